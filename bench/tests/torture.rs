@@ -257,7 +257,7 @@ fn a_broker_that_stands_still_passes_and_a_failing_command_proves_nothing() {
 }
 
 #[test]
-fn a_topic_made_anew_behind_its_back_has_lost_its_records() {
+fn a_topic_recreated_during_the_run_has_lost_its_records() {
     let mut case = Case::new();
     let meeting = case.meeting("final");
     case.torture(&[

@@ -172,7 +172,7 @@ fn a_crash_at_every_boundary_around_a_loss_that_is_given_up() {
 }
 
 #[test]
-fn a_crash_at_boundaries_of_two_lives_of_one_address() {
+fn a_crash_at_boundaries_of_two_uses_of_one_address() {
     crash_everywhere(Script::TwoLives, 7);
 }
 

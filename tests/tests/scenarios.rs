@@ -74,7 +74,7 @@ fn a_lowered_minimum_costs_nothing() {
 }
 
 #[test]
-fn a_log_damaged_where_it_has_to_be_cut_comes_back() {
+fn a_log_damaged_at_its_truncation_point_comes_back() {
     told(Scenario::DamagedFork, 20);
 }
 
@@ -95,7 +95,7 @@ fn a_follower_that_is_elected_during_a_backoff_keeps_its_epoch() {
 }
 
 #[test]
-fn a_controller_that_is_cut_off_leaves_the_office_to_others() {
+fn an_isolated_controller_resigns() {
     told(Scenario::CutController, 20);
 }
 
@@ -180,7 +180,7 @@ const FOUND: [(u64, Option<Scenario>, &str); 2] = [
 ];
 
 #[test]
-fn what_was_found_once_stays_mended() {
+fn seeds_that_once_failed_pass() {
     for (seed, scenario, was) in FOUND {
         let plan = Plan::new(seed, 12).with_scenario(scenario).with_plain(true);
         if let Err(violation) = run(plan) {

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_are_told_what_they_are_for_and_their_status_counts() {
+    fn commands_get_their_purpose_and_their_status_counts() {
         let line = r#"test "$RINGFENCE_TORTURE" = break && test "$RINGFENCE_TORTURE_NUMBER" = 3"#;
         assert_eq!(execute(line, "break", 3), Ok(()));
         assert!(execute(line, "mend", 3).is_err());

@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_history_is_read_up_to_its_last_whole_line() {
+    fn a_truncated_history_is_read_up_to_its_last_whole_line() {
         let bytes = written();
         let head = bytes.iter().position(|byte| *byte == b'\n').unwrap() + 1;
         for len in head..bytes.len() {

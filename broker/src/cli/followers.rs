@@ -80,7 +80,7 @@ mod tests {
     use crate::protocol::native::{MetricValue, NodeId};
 
     #[test]
-    fn figures_are_put_together_by_node() {
+    fn metrics_are_aggregated_by_node() {
         let figure = |name: &str, value| MetricValue {
             name: name.into(),
             value,

@@ -56,7 +56,7 @@ fn check_strings<'a>(mut strings: impl Iterator<Item = &'a str>) -> Result<(), C
 
 macro_rules! call {
     ($client:ident, $request:expr, $pattern:pat => $value:expr) => {{
-        match $client.ask(&$request).await? {
+        match $client.request_with_retries(&$request).await? {
             $pattern => Ok($value),
             _ => Err(ClientError::Protocol {
                 address: $client.config().bootstrap.join(","),

@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_that_was_frozen_does_not_hide_the_news() {
+    fn a_frozen_broker_does_not_hide_newer_metadata() {
         // Broker 1 does not know yet that it is no longer the controller.
         let look = look(&[(1, report(1, 1, 4, 70)), (2, report(2, 3, 5, 90))]);
         assert_eq!(look.info.controller, Some(NodeId(2)));

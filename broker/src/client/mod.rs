@@ -373,7 +373,10 @@ impl Client {
     }
 
     /// Sends a request to any broker, and retries transient errors until the retry deadline.
-    pub(crate) async fn ask(&self, request: &Request<Bytes>) -> Result<Response<Bytes>, ClientError> {
+    pub(crate) async fn request_with_retries(
+        &self,
+        request: &Request<Bytes>,
+    ) -> Result<Response<Bytes>, ClientError> {
         let deadline = Instant::now() + self.inner.config.retry_deadline;
         self.retry(deadline, || async { Ok(self.request_any(request).await?.1) })
             .await

@@ -209,7 +209,7 @@ mod tests {
 
     /// A broker that has just started may not know the topic yet. The client must keep requesting it.
     #[test]
-    fn a_topic_that_is_missing_is_asked_for_again() {
+    fn a_missing_topic_is_requested_again() {
         let mut topology = Topology::default();
         topology.learn(response(Some(WireError::UnknownTopicOrPartition)));
         assert!(topology.names().is_empty(), "nobody knew it");

@@ -151,15 +151,16 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_does_not_answer_is_told() {
+    fn an_unresponsive_leader_is_reported() {
         let whole = standing(Some(1), &[1, 2], &[1, 2]);
-        let told = |silent: &[u32]| observed_state(&whole, &nodes(silent).into_iter().collect()).to_string();
-        assert_eq!(told(&[2]), "ok");
-        assert_eq!(told(&[1]), "its leader, 1, does not respond");
+        let reported =
+            |silent: &[u32]| observed_state(&whole, &nodes(silent).into_iter().collect()).to_string();
+        assert_eq!(reported(&[2]), "ok");
+        assert_eq!(reported(&[1]), "its leader, 1, does not respond");
     }
 
     #[test]
-    fn the_worst_is_told() {
+    fn the_worst_state_is_reported() {
         let whole = standing(Some(1), &[1, 2], &[2, 1]);
         let short = standing(Some(1), &[1, 2, 3], &[1]);
         let moving = PartitionStatus {
@@ -179,7 +180,7 @@ mod tests {
             eligible: nodes(&[2]),
             ..standing(None, &[1, 2, 3], &[3])
         };
-        let told = [
+        let reported = [
             (&offline, "offline, waits for 2,3"),
             (&fenced, "a write failed"),
             (&short, "without 2,3"),
@@ -187,11 +188,12 @@ mod tests {
             (&unclean, "unclean election, records may be lost"),
             (&whole, "ok"),
         ];
-        for (standing, text) in told {
+        for (standing, text) in reported {
             assert_eq!(state(standing).to_string(), text);
         }
         assert!(
-            told.windows(2)
+            reported
+                .windows(2)
                 .all(|pair| state(pair[0].0).rank() < state(pair[1].0).rank())
         );
         assert!(is_moving(&moving) && !is_under_replicated(&moving) && is_under_replicated(&offline));

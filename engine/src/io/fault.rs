@@ -619,7 +619,7 @@ mod tests {
     }
 
     #[test]
-    fn names_tell_classes() {
+    fn file_names_determine_classes() {
         for (path, class) in [
             ("logs/t-1/00000000000000000000.log", Some(FileClass::Segment)),
             (

@@ -111,8 +111,8 @@ impl Log {
     }
 
     /// Whether the batch at `base` may be served to a read at `asked`: not if the range is given up.
-    pub(crate) fn may_serve(&self, base: Offset, asked: Offset) -> bool {
-        self.given_up_at(base.max(asked)).is_none()
+    pub(crate) fn may_serve(&self, base: Offset, requested: Offset) -> bool {
+        self.given_up_at(base.max(requested)).is_none()
     }
 
     /// Whether anything in `from..to` is given up, or about to be.

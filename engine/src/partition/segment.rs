@@ -790,7 +790,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_keeps_what_lies_below_and_appends_go_on() {
+    fn a_truncation_keeps_what_lies_below_and_appends_go_on() {
         for cut in [0u64, 1, 4095, 4096, 4097, 12_288, 20_000, 30_000] {
             let (mut tail, data) = filled(30_000);
             tail.truncate(Pos(cut));

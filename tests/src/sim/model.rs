@@ -609,7 +609,7 @@ mod tests {
     }
 
     #[test]
-    fn a_durable_end_before_a_cut_says_nothing_about_bytes_after_it() {
+    fn a_durable_end_before_a_truncation_says_nothing_about_bytes_after_it() {
         let mut p = two_batches();
         p.accept(Change::Truncate(2), Some(2));
         p.accept(append(2, 3, b'c'), None);

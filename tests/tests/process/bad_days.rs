@@ -202,7 +202,7 @@ fn a_missing_journal_file_is_missed() {
 
 /// Without descriptors no client gets in, but whoever asks the admin port how the node is gets an answer.
 #[test]
-fn the_admin_port_answers_without_descriptors() {
+fn the_admin_port_responds_without_descriptors() {
     let f = Fixture::new();
     let free = || {
         let names = fs::read_dir(format!("/proc/{}/fd", f.broker.pid())).expect("the broker runs");

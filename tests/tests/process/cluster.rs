@@ -86,7 +86,7 @@ fn a_replica_that_lost_its_disk_gets_everything_back() {
 
 /// Its leader has deleted what comes next in its log: it begins anew where the leader's begins.
 #[test]
-fn a_replica_that_was_away_too_long_begins_anew() {
+fn a_replica_that_was_offline_too_long_resyncs() {
     let Some(mut cluster) = Members::start("a_replica_that_was_away_too_long", 3, |setup| setup) else {
         return;
     };
@@ -159,7 +159,7 @@ fn a_leader_that_is_stopped_for_a_while_is_replaced_and_follows() {
 }
 
 #[test]
-fn topics_are_made_and_told_by_every_broker() {
+fn every_broker_creates_and_describes_topics() {
     let Some(cluster) = Members::start("topics_are_told", 3, |setup| setup) else {
         return;
     };

@@ -450,7 +450,7 @@ fn a_stall_delays_its_acknowledgement_and_nobody_else() {
 
 /// Beyond the limit nobody new has to wait: clients are refused at once, try again, and get their records in, once.
 #[test]
-fn a_journal_that_hangs_refuses_until_it_answers_and_clients_try_again() {
+fn a_journal_that_hangs_refuses_until_it_recovers_and_clients_retry() {
     let limit = ["--set", "log.stall.limit.ms=2000"];
     let f = Fixture::with(|setup| setup.args(&ENABLED).args(&limit));
     let p = create(&f, "hang");

@@ -63,7 +63,7 @@ fn stop_the_third(cluster: &mut Members, topics: &[TopicId]) {
 }
 
 #[test]
-fn a_deletion_waits_for_who_is_away_and_for_no_one_who_is_forgotten() {
+fn a_deletion_waits_for_offline_brokers_but_not_for_forgotten_ones() {
     const LATER: (&str, &str) = ("file.delete.delay.ms", "3600000");
     let Some(mut cluster) = Members::start("a_deletion_waits", 3, |setup| setup.config(LATER.0, LATER.1))
     else {

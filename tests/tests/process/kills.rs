@@ -27,7 +27,7 @@ fn nothing_acknowledged_is_lost_or_doubled_over_many_kills() {
 }
 
 #[test]
-fn an_idempotent_retry_after_a_kill_is_answered_with_its_old_place() {
+fn an_idempotent_retry_after_a_kill_gets_its_original_offset() {
     let mut f = Fixture::new();
     let mut native = f.connect();
     let topic = native.create_topic("retry", 1, &[]).expect("a good topic");

@@ -191,7 +191,7 @@ fn a_record_is_stored_behind_those_acknowledged_before_it_was_sent() {
 }
 
 #[test]
-fn a_told_offset_must_hold_the_record() {
+fn an_acknowledged_offset_must_hold_the_record() {
     check(&with(7, &["A 8 0 0 2 3 2"]), &[Kind::Misplaced], &[9, 13]);
 }
 

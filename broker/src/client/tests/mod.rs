@@ -95,7 +95,7 @@ fn without_faults_everything_is_stored_once() {
 }
 
 #[test]
-fn a_lost_answer_does_not_double_the_batch() {
+fn a_lost_response_does_not_duplicate_the_batch() {
     check_exactly_once(&[Fault::StoreAndClose]);
     check_exactly_once(&[
         Fault::None,
@@ -149,15 +149,21 @@ fn check_prefix(faults: &[Fault]) {
     for partition in 0..2 {
         let of_partition: Vec<&RecordResult> = results.iter().skip(partition).step_by(2).collect();
         let stored = model.values(partition as u32);
-        let acknowledged = of_partition.iter().take_while(|told| told.is_ok()).count();
+        let acknowledged = of_partition
+            .iter()
+            .take_while(|reported| reported.is_ok())
+            .count();
         let (before, behind) = of_partition.split_at(acknowledged);
-        assert!(behind.iter().all(|told| told.is_err()), "no gap in {faults:?}");
+        assert!(
+            behind.iter().all(|reported| reported.is_err()),
+            "no gap in {faults:?}"
+        );
         assert!(stored.len() >= acknowledged, "partition {partition}, {faults:?}");
-        for (number, told) in before.iter().enumerate() {
+        for (number, reported) in before.iter().enumerate() {
             let right = [Ok(None), Ok(Some(Offset(number as u64)))];
-            assert!(right.contains(told), "{told:?} of {number}, {faults:?}");
+            assert!(right.contains(reported), "{reported:?} of {number}, {faults:?}");
         }
-        let in_doubt = |told: &&&RecordResult| matches!(told, Err(ClientError::InDoubt(_)));
+        let in_doubt = |reported: &&&RecordResult| matches!(reported, Err(ClientError::InDoubt(_)));
         let doubtful = behind.iter().take_while(in_doubt).count();
         assert!(
             stored.len() <= acknowledged + doubtful,
@@ -275,7 +281,7 @@ fn one_connection_per_shard_carries_all_its_partitions() {
 }
 
 #[test]
-fn a_consumer_begins_where_it_was_told_and_reads_in_order() {
+fn a_consumer_starts_at_its_position_and_reads_in_order() {
     let (broker, _) = produce_under(&[], 30);
     start(async {
         let client = Client::connect(config(&broker)).await.unwrap();
@@ -386,7 +392,7 @@ fn after_an_election() -> [FakeBroker; 2] {
 
 /// The old leader is partitioned from the other brokers but not from its clients, so they get no leader hint.
 #[test]
-fn a_leader_that_is_cut_off_is_left() {
+fn a_client_leaves_an_isolated_leader() {
     let [old, new] = after_an_election();
     old.model.lock().unwrap().deposed = true;
     start(async {
@@ -418,7 +424,7 @@ fn a_leader_that_is_cut_off_is_left() {
 
 /// The new leader is elected only after the client's first metadata request.
 #[test]
-fn a_leader_that_is_gone_is_asked_after_until_there_is_another() {
+fn metadata_is_refreshed_until_a_dead_leader_is_replaced() {
     let [mut old, new] = after_an_election();
     new.model.lock().unwrap().late = u32::MAX;
     start(async {

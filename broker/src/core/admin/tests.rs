@@ -44,7 +44,7 @@ impl Bench {
         commands
     }
 
-    fn ask(&mut self, request: Request<BufSlice>) -> Commands {
+    fn call(&mut self, request: Request<BufSlice>) -> Commands {
         let request = Box::new(request);
         self.event(1, ShardEvent::AdminRequest { call: 9, request })
     }
@@ -67,7 +67,7 @@ impl Bench {
     }
 
     fn create(&mut self) -> Commands {
-        self.ask(Request::CreateTopic(CreateTopic {
+        self.call(Request::CreateTopic(CreateTopic {
             name: "a".into(),
             partitions: 0,
             replication_factor: 0,
@@ -103,7 +103,7 @@ fn refusal(response: Response<BufSlice>) -> WireError {
 }
 
 #[test]
-fn a_topic_is_answered_when_every_shard_serves_it() {
+fn a_creation_completes_when_every_shard_serves_the_topic() {
     let mut bench = bench();
     let commands = bench.create();
     let response = response_of(bench.done(&commands));
@@ -115,7 +115,7 @@ fn a_topic_is_answered_when_every_shard_serves_it() {
         "{response:?}"
     );
     let name = "a".to_owned();
-    match response_of(bench.ask(Request::DescribeTopic(DescribeTopic { name }))) {
+    match response_of(bench.call(Request::DescribeTopic(DescribeTopic { name }))) {
         Response::DescribeTopic(topic) => {
             assert_eq!(topic.partitions.len(), 3);
             let own: Vec<_> = topic.settings.iter().filter(|setting| setting.own).collect();
@@ -130,7 +130,7 @@ fn a_topic_is_answered_when_every_shard_serves_it() {
 }
 
 #[test]
-fn a_deletion_is_answered_and_forgotten_when_every_shard_dropped_it() {
+fn a_deletion_completes_and_is_forgotten_when_every_shard_dropped_the_topic() {
     let mut bench = bench();
     let commands = bench.create();
     bench.done(&commands);
@@ -140,7 +140,7 @@ fn a_deletion_is_answered_and_forgotten_when_every_shard_dropped_it() {
             id: TopicId::default(),
         })
     };
-    let commands = bench.ask(delete());
+    let commands = bench.call(delete());
     assert!(
         matches!(&commands[0].1, ControlCommand::Drop { partitions, forget: true, .. } if partitions.len() == 3)
     );
@@ -151,7 +151,7 @@ fn a_deletion_is_answered_and_forgotten_when_every_shard_dropped_it() {
     ));
     assert_eq!(bench.service.catalog.tombstones().unwrap(), []);
     assert_eq!(
-        refusal(response_of(bench.ask(delete()))),
+        refusal(response_of(bench.call(delete()))),
         WireError::UnknownTopicOrPartition
     );
 }
@@ -163,7 +163,7 @@ fn a_drop_that_failed_keeps_its_tombstone_for_the_next_start() {
     bench.done(&commands);
     let name = "a".to_owned();
     let id = TopicId::default();
-    bench.ask(Request::DeleteTopic(DeleteTopic { name, id }));
+    bench.call(Request::DeleteTopic(DeleteTopic { name, id }));
     let partition = PartitionId {
         topic: TopicId(ID),
         index: 0,
@@ -217,7 +217,7 @@ fn producer_ids_are_never_given_twice() {
 }
 
 #[test]
-fn a_member_serves_what_its_controller_says_before_it_answers() {
+fn a_member_applies_the_controllers_metadata_before_it_responds() {
     let mut bench = bench();
     bench.service.join().unwrap();
     let id = TopicId([5; 16]);
@@ -276,7 +276,7 @@ fn a_member_serves_what_its_controller_says_before_it_answers() {
     assert!(matches!(commands[0].1, ControlCommand::Brokers { .. }) && !bench.service.has_joined());
     let response = response_of(bench.done(&topics));
     assert!(matches!(response, Response::CreateTopic(_)) && bench.service.has_joined());
-    match response_of(bench.ask(Request::ListTopics)) {
+    match response_of(bench.call(Request::ListTopics)) {
         Response::ListTopics(list) => assert_eq!(list[0].name, "theirs"),
         other => panic!("{other:?}"),
     }
@@ -285,7 +285,7 @@ fn a_member_serves_what_its_controller_says_before_it_answers() {
 #[test]
 fn a_report_waits_for_every_shard() {
     let mut bench = bench();
-    let commands = bench.ask(Request::ClusterInfo);
+    let commands = bench.call(Request::ClusterInfo);
     let token = bench.service.next_token;
     assert_eq!(commands.len(), 2);
     let report = |shard| ShardEvent::Report {

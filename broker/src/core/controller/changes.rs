@@ -82,21 +82,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_is_told_once_in_its_latest_form() {
+    fn a_record_is_sent_once_in_its_latest_form() {
         let topic = TopicId([1; 16]);
         let mut changes = Changes::default();
         for item in [Item::Brokers, Item::Topic(topic), Item::Brokers] {
             changes.note(item);
         }
-        let told: Vec<_> = changes.since(0).collect();
-        assert_eq!(told, [(2, Item::Topic(topic)), (3, Item::Brokers)]);
+        let reported: Vec<_> = changes.since(0).collect();
+        assert_eq!(reported, [(2, Item::Topic(topic)), (3, Item::Brokers)]);
         assert_eq!(changes.since(2).count(), 1);
         changes.forget(Item::Brokers);
         assert_eq!((changes.since(2).count(), changes.last()), (0, 3));
     }
 
     #[test]
-    fn who_missed_a_deletion_that_is_over_begins_anew() {
+    fn a_broker_that_missed_a_completed_deletion_gets_a_full_update() {
         let topic = TopicId([1; 16]);
         let mut changes = Changes::default();
         for item in [Item::Topic(topic), Item::Brokers, Item::Deleted(topic)] {

@@ -369,15 +369,15 @@ mod tests {
         cluster.complete(2, &topic, &mut older.settings);
         assert_eq!(older, TopicState::of(&topic));
         cluster.complete(3, &topic, &mut newer.settings);
-        let told = newer.into_topic(None, &careful()).config;
+        let reported = newer.into_topic(None, &careful()).config;
         let own =
             BrokerSettings::of(&[("log.cleaner.delete.retention.ms".to_owned(), "5".to_owned())].into());
-        let policy = told.compaction(own.topic.options).unwrap();
+        let policy = reported.compaction(own.topic.options).unwrap();
         assert_eq!(
             (policy.delete_retention_ms, policy.min_dirty_ratio),
             (86_400_000, 0.75)
         );
-        assert_eq!(told.goal, topic.config.goal);
+        assert_eq!(reported.goal, topic.config.goal);
     }
 
     #[test]

@@ -122,7 +122,7 @@ impl Controller {
     /// The unfinished deletions, with the brokers that still have files.
     pub(super) fn deletions_left(&self) -> Vec<TopicDeletion> {
         let open = self.deletions.iter().filter(|(_, deletion)| !deletion.is_done());
-        let told = open.map(|(id, deletion)| {
+        let reported = open.map(|(id, deletion)| {
             let stages = deletion.replicas.iter();
             let left = stages.filter(|(_, stage)| **stage != ReplicaStage::DeletionSuccessful);
             let lives = |node: &NodeId| self.brokers.live().any(|broker| broker.info.node == *node);
@@ -136,7 +136,7 @@ impl Controller {
                 away,
             }
         });
-        told.collect()
+        reported.collect()
     }
 
     /// Deletions stop waiting for brokers that were forgotten.
@@ -205,7 +205,7 @@ mod tests {
         type Event = fn(&mut Deletion);
         let left: Event = |deletion| deletion.on_broker_lost(NODE);
         let came: Event = |deletion| _ = deletion.on_broker_returned(NODE);
-        let told: Event = |deletion| deletion.mark_sent(NODE);
+        let reported: Event = |deletion| deletion.mark_sent(NODE);
         let dropped: Event = |deletion| deletion.dropped(NODE);
         let table = [
             (Offline, [DeletionIneligible, Offline, DeletionStarted, Offline]),
@@ -221,7 +221,7 @@ mod tests {
             (DeletionSuccessful, [DeletionSuccessful; 4]),
         ];
         for (from, ends) in table {
-            for (event, to) in [left, came, told, dropped].into_iter().zip(ends) {
+            for (event, to) in [left, came, reported, dropped].into_iter().zip(ends) {
                 let mut deletion = deletion(from);
                 event(&mut deletion);
                 assert_eq!(

@@ -49,7 +49,7 @@ pub(super) struct Sessions {
 impl Sessions {
     /// Drops the report requests for a dead broker. Its parked heartbeat expires by itself.
     pub(super) fn forget(&mut self, node: u32) {
-        self.asked.retain(|(asked, _), _| *asked != node);
+        self.asked.retain(|(other, _), _| *other != node);
     }
 
     /// Whether a broker has been sent metadata in this term.
@@ -87,8 +87,8 @@ impl Sessions {
             topic: TopicId([u8::MAX; 16]),
             index: u32::MAX,
         };
-        let asked = self.asked.range_mut((node, first)..=(node, last));
-        let due = asked.filter(|(_, (at, _))| *at == 0 || now >= *at + REPORT_RETRY_NS);
+        let requested = self.asked.range_mut((node, first)..=(node, last));
+        let due = requested.filter(|(_, (at, _))| *at == 0 || now >= *at + REPORT_RETRY_NS);
         due.flat_map(|((_, partition), (at, start))| {
             *at = now.max(1);
             std::iter::once(*partition).chain(start.map(history::demand))

@@ -208,7 +208,7 @@ impl Controller {
         if expired.is_empty() {
             return;
         }
-        if self.has_taken_over && self.is_cut_off(now) {
+        if self.has_taken_over && self.is_isolated(now) {
             self.resign_as_isolated(out);
             return;
         }
@@ -219,7 +219,7 @@ impl Controller {
 
     /// Whether fewer than half of the expected brokers are sending heartbeats. Brokers that are cut off together stop
     /// within one heartbeat interval of each other, so half a session timeout of silence is enough here.
-    fn is_cut_off(&self, now: u64) -> bool {
+    fn is_isolated(&self, now: u64) -> bool {
         let since = now.saturating_sub(self.session_ns() / 2);
         self.brokers.hears_minority(since, &self.absent_brokers()) && !canary::has(Canary::DecidesAlone)
     }

@@ -63,7 +63,7 @@ fn a_new_topic_is_led_and_whole_and_everybody_knows() {
     assert_eq!(topic.settings.min_insync_replicas, 2, "of three, two are enough");
     rig.check_metadata_propagated();
     assert!(
-        matches!(rig.answer(create("t", 1, &[])), Response::Refused(refusal)
+        matches!(rig.response(create("t", 1, &[])), Response::Refused(refusal)
         if refusal.error == Some(WireError::TopicAlreadyExists))
     );
 }
@@ -126,7 +126,7 @@ fn a_broker_on_another_disk_leaves_the_sets_before_it_hears_anything() {
 }
 
 #[test]
-fn a_wish_that_speaks_of_an_earlier_life_is_refused() {
+fn an_isr_change_that_names_an_earlier_incarnation_is_refused() {
     let mut rig = Rig::new(3);
     let id = rig.create("t", 1, &[]);
     let leader = rig.record(id, 0).leader.unwrap();
@@ -232,7 +232,7 @@ fn a_tail_that_is_lost_everywhere_is_waited_for() {
 
 /// The first incarnation on the empty disk ended before the records reflected the loss.
 #[test]
-fn what_a_life_lost_is_not_forgotten_before_it_is_admitted() {
+fn an_incarnations_loss_is_remembered_until_it_is_admitted() {
     let mut rig = Rig::new(3);
     let id = rig.create("t", 1, &[("min.insync.replicas", "3")]);
     rig.kill(2);
@@ -263,14 +263,14 @@ fn what_a_life_lost_is_not_forgotten_before_it_is_admitted() {
 
 /// Otherwise its replicas would be on the brokers that reported first.
 #[test]
-fn a_topic_waits_until_it_is_known_who_lives() {
+fn a_creation_waits_until_the_live_brokers_are_known() {
     let mut rig = Rig::new(3);
     rig.take_over();
     rig.send_heartbeat(1);
-    let call = rig.ask(create("early", 1, &[]));
-    assert!(!rig.answers.contains_key(&call));
+    let call = rig.call(create("early", 1, &[]));
+    assert!(!rig.responses.contains_key(&call));
     rig.run(4);
-    let Some(Response::CreateTopic(made)) = rig.answers.remove(&call) else {
+    let Some(Response::CreateTopic(made)) = rig.responses.remove(&call) else {
         panic!("no topic");
     };
     assert_eq!(rig.record(made.id, 0).replicas.len(), 3);
@@ -278,7 +278,7 @@ fn a_topic_waits_until_it_is_known_who_lives() {
 
 /// Otherwise a topic created during a rolling restart would lack a replica for good.
 #[test]
-fn who_is_away_gets_replicas_too() {
+fn an_offline_broker_gets_replicas_too() {
     let mut rig = Rig::new(3);
     rig.kill(2);
     rig.run(1);
@@ -293,7 +293,7 @@ fn who_is_away_gets_replicas_too() {
     assert_eq!(rig.record(id, 0).replicas[2], 2);
     // A broker that was drained before it stopped is not expected back.
     for index in 0..12 {
-        rig.answer(reassign(index, &[1, 3]));
+        rig.response(reassign(index, &[1, 3]));
     }
     rig.kill(2);
     rig.run(3);
@@ -321,7 +321,7 @@ fn new_partitions_are_where_their_maker_wants_them() {
         grow(4, &[&[1, 2]], false),
         grow(3, &[&[1]], true),
     ] {
-        let Response::Refused(refusal) = rig.answer(refused) else {
+        let Response::Refused(refusal) = rig.response(refused) else {
             panic!()
         };
         assert_eq!(
@@ -331,8 +331,8 @@ fn new_partitions_are_where_their_maker_wants_them() {
         );
     }
     for (replicas, validate_only) in [([1, 2], true), ([2, 1], false)] {
-        let answer = rig.answer(grow(3, &[&replicas], validate_only));
-        assert!(matches!(answer, Response::AddPartitions), "{answer:?}");
+        let response = rig.response(grow(3, &[&replicas], validate_only));
+        assert!(matches!(response, Response::AddPartitions), "{response:?}");
     }
     for (index, replicas) in [[3, 1], [2, 3], [2, 1]].into_iter().enumerate() {
         let record = rig.record(id, index as u32);
@@ -344,7 +344,7 @@ fn new_partitions_are_where_their_maker_wants_them() {
 }
 
 #[test]
-fn who_stops_politely_leads_nothing_any_more() {
+fn a_controlled_shutdown_moves_all_leaders_away() {
     let mut rig = Rig::new(3);
     let id = rig.create("t", 30, &[]);
     rig.brokers.get_mut(&2).unwrap().leaving = true;
@@ -370,7 +370,7 @@ fn who_stops_politely_leads_nothing_any_more() {
 }
 
 #[test]
-fn who_stops_with_the_office_waits_until_all_have_heard() {
+fn a_stopping_controller_waits_until_all_brokers_have_its_metadata() {
     let mut rig = Rig::new(3);
     let id = rig.create("t", 30, &[]);
     rig.run(4);
@@ -388,7 +388,7 @@ fn who_stops_with_the_office_waits_until_all_have_heard() {
 
 /// A leader counts the proposed ISR members until it sees a newer record, so one must be written.
 #[test]
-fn a_wish_that_is_refused_is_answered_too() {
+fn a_refused_isr_change_gets_a_response_too() {
     let mut rig = Rig::new(3);
     let id = rig.create("t", 1, &[]);
     let leader = rig.record(id, 0).leader.unwrap();
@@ -438,8 +438,8 @@ fn everybody_down_and_up_again_loses_no_place() {
 fn a_protected_topic_stays() {
     let mut rig = Rig::new(1);
     let id = rig.create("t", 1, &[("deletion.protection", "true")]);
-    let call = rig.ask(delete("t"));
-    let refused = rig.answers.remove(&call);
+    let call = rig.call(delete("t"));
+    let refused = rig.responses.remove(&call);
     let disabled = Some(WireError::TopicDeletionDisabled);
     assert!(
         matches!(&refused, Some(Response::Refused(refusal)) if refusal.error == disabled),
@@ -453,12 +453,12 @@ fn a_protected_topic_stays() {
 }
 
 #[test]
-fn a_deletion_waits_for_who_is_away_and_the_name_does_not() {
+fn a_deletion_waits_for_offline_brokers_but_frees_the_name() {
     let mut rig = Rig::new(3);
     let id = rig.create("t", 5, &[]);
     rig.kill(3);
     rig.run(1);
-    assert!(matches!(rig.answer(delete("t")), Response::DeleteTopic));
+    assert!(matches!(rig.response(delete("t")), Response::DeleteTopic));
     let again = rig.create("t", 1, &[]);
     rig.run(4);
     assert_eq!(rig.controller.metrics().deletions_pending, 1);
@@ -492,7 +492,7 @@ fn a_partition_moves_when_the_new_replicas_are_in_sync() {
     let new = (1..=4).find(|node| !before.replicas.contains(node)).unwrap();
     let old = before.leader.unwrap();
     let target: Vec<u32> = before.replicas[1..].iter().copied().chain([new]).collect();
-    assert!(matches!(rig.answer(reassign(0, &target)), Response::Reassign));
+    assert!(matches!(rig.response(reassign(0, &target)), Response::Reassign));
     let moving = rig.record(id, 0);
     assert_eq!((moving.replicas.len(), moving.leader), (4, Some(old)));
     rig.request_isr(id, &[(1, 0), (2, 0), (3, 0), (4, 0)]);
@@ -504,11 +504,13 @@ fn a_partition_moves_when_the_new_replicas_are_in_sync() {
         after.dropping.is_empty(),
         "the old replica was deleted: {after:?}"
     );
-    assert!(matches!(rig.answer(reassign(0, &[])), Response::Refused(refusal)
-        if refusal.error == Some(WireError::NoReassignmentInProgress)));
+    assert!(
+        matches!(rig.response(reassign(0, &[])), Response::Refused(refusal)
+        if refusal.error == Some(WireError::NoReassignmentInProgress))
+    );
     // A cancelled reassignment.
-    rig.answer(reassign(0, &before.replicas));
-    rig.answer(reassign(0, &[]));
+    rig.response(reassign(0, &before.replicas));
+    rig.response(reassign(0, &[]));
     rig.run(3);
     let back = rig.record(id, 0);
     assert_eq!(
@@ -530,7 +532,7 @@ fn an_unclean_election_takes_the_longest_log() {
     let others: Vec<u32> = (1..=3).filter(|node| *node != leader).collect();
     rig.brokers.get_mut(&others[1]).unwrap().end = 50;
     rig.brokers.get_mut(&others[0]).unwrap().end = 49;
-    let Response::Elect(results) = rig.answer(elect(ElectionKind::Unclean)) else {
+    let Response::Elect(results) = rig.response(elect(ElectionKind::Unclean)) else {
         panic!()
     };
     assert_eq!(results[0].leader, Some(NodeId(others[1])));
@@ -584,20 +586,20 @@ fn where_the_topic_says_so_an_unclean_election_comes_by_itself_but_not_at_once()
 }
 
 #[test]
-fn preferred_leaders_lead_again_when_asked() {
+fn preferred_leaders_lead_again_on_request() {
     let mut rig = Rig::new(3);
     let id = rig.create("t", 6, &[]);
     rig.kill(1);
     rig.run(2);
     rig.start(1, 1);
     rig.run(3);
-    let Response::Elect(results) = rig.answer(elect(ElectionKind::Preferred)) else {
+    let Response::Elect(results) = rig.response(elect(ElectionKind::Preferred)) else {
         panic!()
     };
     let refused = results.iter().filter(|result| result.error.is_some()).count();
     assert_eq!(refused, 2, "node 1 is not in sync: {results:?}");
     rig.catch_up(id);
-    rig.answer(elect(ElectionKind::Preferred));
+    rig.response(elect(ElectionKind::Preferred));
     assert!((0..6).all(|index| {
         let record = rig.record(id, index);
         record.leader == Some(record.replicas[0])
@@ -651,10 +653,10 @@ fn a_take_over_at_every_step_of_everything() {
         rig.create("goes", 200, &[]);
         rig.run(1);
         rig.commits_left = commits;
-        rig.ask(create("comes", 9_000, &[]));
-        rig.ask(delete("goes"));
-        rig.ask(reassign(0, &[2, 1]));
-        rig.ask(elect(ElectionKind::Preferred));
+        rig.call(create("comes", 9_000, &[]));
+        rig.call(delete("goes"));
+        rig.call(reassign(0, &[2, 1]));
+        rig.call(elect(ElectionKind::Preferred));
         rig.kill(1);
         rig.run(4);
         rig.take_over();
@@ -723,8 +725,8 @@ fn two_processes_with_one_number_do_not_depose_each_other() {
     let twin = rig.brokers[&2].clone();
     rig.start(2, 99);
     rig.send_heartbeat(2);
-    let refused = rig.answers.values().any(|answer| {
-        matches!(answer, Response::Refused(refusal)
+    let refused = rig.responses.values().any(|response| {
+        matches!(response, Response::Refused(refusal)
         if refusal.message.contains("choose another node.id"))
     });
     assert!(refused);
@@ -749,7 +751,7 @@ fn a_damaged_copy_loses_its_place_unless_it_is_the_only_one() {
         panic!()
     };
     alone.replication_factor = 1;
-    let Response::CreateTopic(made) = rig.answer(Request::CreateTopic(alone)) else {
+    let Response::CreateTopic(made) = rig.response(Request::CreateTopic(alone)) else {
         panic!()
     };
     let home = rig.record(made.id, 0).replicas[0];
@@ -832,7 +834,7 @@ fn the_last_leader_goes_on_though_its_copy_takes_no_records() {
 
 /// Every disk acknowledged record 10, but node 1's lost it.
 #[test]
-fn after_a_power_cut_everywhere_who_has_most_leads() {
+fn after_a_power_cut_everywhere_the_longest_log_leads() {
     let mut rig = Rig::new(3);
     let id = rig.create("t", 3, &[]);
     (1..=3).for_each(|node| rig.kill(node));
@@ -861,7 +863,7 @@ fn after_a_power_cut_everywhere_who_has_most_leads() {
 }
 
 #[test]
-fn who_lost_its_power_alone_catches_up_first() {
+fn a_broker_that_lost_power_alone_catches_up_first() {
     let mut rig = Rig::new(3);
     let id = rig.create("t", 1, &[]);
     let leader = rig.record(id, 0).leader.unwrap();
@@ -926,7 +928,7 @@ fn a_full_store_refuses_people_and_keeps_the_controller() {
     let id = rig.create("t", 1, &[]);
     rig.full = true;
     assert!(
-        matches!(rig.answer(create("u", 300, &[])), Response::Refused(refusal)
+        matches!(rig.response(create("u", 300, &[])), Response::Refused(refusal)
         if refusal.error == Some(WireError::StorageError))
     );
     let leader = rig.record(id, 0).leader.unwrap();
@@ -950,13 +952,13 @@ fn a_move_taken_back_keeps_a_copy_that_others_need() {
     let before = rig.record(id, 0);
     let new = (1..=4).find(|node| !before.replicas.contains(node)).unwrap();
     let target = [new, before.replicas[1], before.replicas[2]];
-    rig.answer(reassign(0, &target));
+    rig.response(reassign(0, &target));
     let leader = before.leader.unwrap();
     rig.request_isr(id, &[(leader, 0), (new, 0)]);
     rig.kill(leader);
     rig.run(2);
     assert_eq!(rig.record(id, 0).isr, [new]);
-    rig.answer(reassign(0, &[]));
+    rig.response(reassign(0, &[]));
     rig.run(3);
     let record = rig.record(id, 0);
     assert_eq!(
@@ -992,7 +994,7 @@ fn a_lower_minimum_ends_what_was_eligible() {
         }],
         unset: Vec::new(),
     });
-    assert!(matches!(rig.answer(alter), Response::AlterTopic));
+    assert!(matches!(rig.response(alter), Response::AlterTopic));
     rig.kill(leader);
     rig.run(3);
     let record = rig.record(id, 0);

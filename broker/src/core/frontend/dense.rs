@@ -102,8 +102,8 @@ struct Rewrite {
 impl Rewrite {
     fn new(call: NativeCall, mut response: FetchResponse<BufSlice>, limits: Limits) -> Rewrite {
         let mut parts = VecDeque::new();
-        let asked = response.partitions.iter_mut().zip(limits.partitions);
-        for (index, (part, (from, room))) in asked.enumerate().filter(|(_, (part, _))| has_sparse(part)) {
+        let requested = response.partitions.iter_mut().zip(limits.partitions);
+        for (index, (part, (from, room))) in requested.enumerate().filter(|(_, (part, _))| has_sparse(part)) {
             parts.push_back(Part {
                 index,
                 from,

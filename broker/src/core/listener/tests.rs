@@ -188,7 +188,7 @@ proptest! {
 }
 
 #[test]
-fn answers_leave_in_the_order_of_their_requests() {
+fn responses_leave_in_the_order_of_their_requests() {
     let mut bench = bench(limits());
     bench.open(CONN);
     let stream: Vec<u8> = (0..3).flat_map(request).collect();
@@ -208,7 +208,7 @@ fn answers_leave_in_the_order_of_their_requests() {
 }
 
 #[test]
-fn too_many_requests_pause_the_connection_until_some_are_answered() {
+fn too_many_requests_pause_the_connection_until_some_complete() {
     let mut bench = bench(limits());
     bench.open(CONN);
     let stream: Vec<u8> = (0..7).flat_map(request).collect();
@@ -320,7 +320,7 @@ fn a_shard_takes_so_many_requests_at_a_time() {
 }
 
 #[test]
-fn what_a_request_becomes_counts_until_it_is_answered() {
+fn a_decoded_request_counts_until_its_response() {
     let mut bench = bench(limits());
     bench.open(CONN);
     bench.open(OTHER);
@@ -506,15 +506,15 @@ fn a_leaving_connection_takes_its_unread_bytes_along() {
 }
 
 #[test]
-fn who_does_not_read_is_not_served_on_and_keeps_nobody_out() {
+fn a_client_that_does_not_read_is_paused_and_blocks_no_other() {
     let mut bench = bench(limits());
     bench.open(CONN);
     bench.receive(CONN, &[request(1), request(2), request(3)].concat());
     let first = bench.listener.next_frame().expect("nothing is unsent yet");
-    let answer = vec![BufSlice::copy_of(&[0; 64]), BufSlice::copy_of(&vec![0; 3 << 19])];
+    let response = vec![BufSlice::copy_of(&[0; 64]), BufSlice::copy_of(&vec![0; 3 << 19])];
     bench
         .listener
-        .answer(at(2), CONN, first.seq, answer, &mut bench.net);
+        .answer(at(2), CONN, first.seq, response, &mut bench.net);
     assert!(bench.listener.next_frame().is_none(), "too much is unsent");
     let other = ConnId {
         slot: 2,
@@ -531,7 +531,7 @@ fn who_does_not_read_is_not_served_on_and_keeps_nobody_out() {
 
 /// With acks=0 no response is sent, so no send completion can resume the connection.
 #[test]
-fn requests_without_answers_never_stop_their_connection() {
+fn requests_without_responses_never_stall_their_connection() {
     let mut bench = bench(limits());
     bench.open(CONN);
     // Two requests fill the connection's budget, and the start of a third exceeds it.
@@ -552,11 +552,11 @@ fn requests_without_answers_never_stop_their_connection() {
     bench.open(CONN);
     bench.receive(CONN, &[request(1), frame_of(large), request(2)].concat());
     let mut next = || bench.listener.next_frame().expect("nothing is unsent").seq;
-    let (answered, silent) = (next(), next());
-    let answer = vec![BufSlice::copy_of(&vec![0; 500 << 10])];
+    let (responded, silent) = (next(), next());
+    let response = vec![BufSlice::copy_of(&vec![0; 500 << 10])];
     bench
         .listener
-        .answer(at(3), CONN, answered, answer, &mut bench.net);
+        .answer(at(3), CONN, responded, response, &mut bench.net);
     assert!(bench.frames().is_empty());
     bench.listener.skip(at(4), CONN, silent, &mut bench.net);
     assert_eq!(bench.frames().len(), 1);
@@ -564,7 +564,7 @@ fn requests_without_answers_never_stop_their_connection() {
 
 /// The first four bytes of a Kafka frame are its length; there is no Hello, so they have to be enough to refuse it.
 #[test]
-fn kafka_frames_are_cut_out_and_absurd_lengths_cost_nothing() {
+fn kafka_frames_are_delimited_and_absurd_lengths_cost_nothing() {
     let mut bench = bench(Limits {
         max_connections: 9,
         ..limits()

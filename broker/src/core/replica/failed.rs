@@ -90,7 +90,7 @@ impl FailedReplicas {
         let waits = |at: &PartitionId, replica: &ResyncState| {
             !replica.is_deleting && self.resyncs.get(at).is_none_or(|times| *times < MAX_RESYNCS)
         };
-        let told = self.failed.iter().map(|(at, replica)| FailedReplica {
+        let reported = self.failed.iter().map(|(at, replica)| FailedReplica {
             partition: *at,
             epoch: LeaderEpoch(if waits(at, replica) {
                 replica.last_reported_epoch
@@ -98,7 +98,7 @@ impl FailedReplicas {
                 0
             }),
         });
-        told.collect()
+        reported.collect()
     }
 }
 
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_begins_anew_when_another_leads_in_a_later_epoch() {
+    fn a_failed_replica_resyncs_when_another_leads_in_a_later_epoch() {
         let mut suspects = FailedReplicas::default();
         suspects.mark_failed(AT, 5);
         for (records, why) in [

@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn logs_are_cut_where_they_part() {
+    fn a_log_is_truncated_where_it_diverges() {
         let follower = following(&[1], 100);
         let judge = |diverging| follower.next_step(&response(diverging), &own(0, 300), end_of);
         assert_eq!(judge(None), Step::Take);
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_in_sync_lets_go_of_nothing_committed() {
+    fn an_isr_member_truncates_nothing_committed() {
         let in_sync = following(&[1, 2], 260);
         let judge =
             |follower: &Follower, at| follower.next_step(&response(Some((2, at))), &own(0, 300), end_of);
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_is_committed_no_more() {
+    fn a_truncation_lowers_the_high_watermark() {
         let mut follower = following(&[1], 260);
         follower.on_leader_high_watermark(Offset(290), Offset(300));
         follower.begin_truncation(Offset(240));
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn far_behind_it_begins_anew_unless_it_is_in_sync() {
+    fn a_follower_far_behind_resyncs_unless_it_is_in_the_isr() {
         let gone = FetchedPartition {
             error: Some(WireError::OffsetOutOfRange),
             log_start: Some(Offset(400)),
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_to_other_questions_are_dropped() {
+    fn responses_to_other_requests_are_dropped() {
         let follower = following(&[1], 0);
         assert_eq!(
             follower.next_step(&response(None), &own(0, 299), end_of),

@@ -376,8 +376,9 @@ impl Shard {
     ) {
         let id = part.partition;
         let damage = self.next_damage(id);
-        let asked = |own: &&Attempt| matches!(own.stage, RepairState::Fetching { node, .. } if node == from);
-        let Some(attempt) = self.replica_repairs.attempts.get(&id).filter(asked) else {
+        let is_source =
+            |own: &&Attempt| matches!(own.stage, RepairState::Fetching { node, .. } if node == from);
+        let Some(attempt) = self.replica_repairs.attempts.get(&id).filter(is_source) else {
             return;
         };
         let damage = damage.filter(|damage| damage.offsets.start == attempt.first.0);

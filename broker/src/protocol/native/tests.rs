@@ -234,7 +234,7 @@ proptest! {
     }
 
     #[test]
-    fn answers_round_trip(api in api(), seed in prop::collection::vec(any::<u8>(), 0..600), correlation: u64) {
+    fn responses_round_trip(api in api(), seed in prop::collection::vec(any::<u8>(), 0..600), correlation: u64) {
         let response = sample_response(api, &mut Entropy { left: &seed });
         let bytes = response.clone().encode(api, correlation).into_vec();
         let frame = Frame::open(bytes.as_slice(), MAX).unwrap();

@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_listens_a_moment_longer_has_ended_all_the_same() {
+    fn a_controller_whose_port_stays_open_a_moment_longer_still_counts_as_ended() {
         let listen = || {
             let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
             let address = listener.local_addr().unwrap().to_string();

@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_not_the_controller_says_where_it_is() {
+    fn a_broker_that_is_not_the_controller_redirects() {
         crate::client::executor::run(async {
             let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
             listener.set_nonblocking(true).unwrap();
@@ -414,7 +414,7 @@ mod tests {
                 Err(ClientError::Refused { error, .. }) => assert_eq!(error, WireError::InvalidRequest),
                 other => panic!("a client spoke for a broker: {other:?}"),
             }
-            let told = [
+            let reported = [
                 (None, "no controller at the moment"),
                 (
                     active(2, "10.0.0.2:9193"),
@@ -427,7 +427,7 @@ mod tests {
                 ),
                 (active(1, &address), "cannot reach etcd"),
             ];
-            for (active, expected) in told {
+            for (active, expected) in reported {
                 announcer.send_replace(active);
                 let request = Request::DeleteTopic(DeleteTopic {
                     name: "t".into(),

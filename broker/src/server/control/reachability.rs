@@ -88,12 +88,12 @@ impl Reporter {
                 .resigned
                 .get()
                 .is_some_and(|at| at.elapsed() < self.session * QUIET_SESSIONS);
-            let is_cut_off = self.last_response_at.get().elapsed() > self.session && !is_quiet;
-            if is_cut_off == (listed_in == Some(term)) {
+            let is_isolated = self.last_response_at.get().elapsed() > self.session && !is_quiet;
+            if is_isolated == (listed_in == Some(term)) {
                 continue;
             }
-            match self.write(term, is_cut_off).await {
-                Ok(()) => listed_in = is_cut_off.then_some(term),
+            match self.write(term, is_isolated).await {
+                Ok(()) => listed_in = is_isolated.then_some(term),
                 Err(error) => tracing::debug!(%error, "cannot report whether the controller is reachable"),
             }
         }
@@ -108,11 +108,11 @@ impl Reporter {
             .map(|active| active.term)
     }
 
-    async fn write(&self, term: Version, is_cut_off: bool) -> Result<(), MetadataError> {
+    async fn write(&self, term: Version, is_isolated: bool) -> Result<(), MetadataError> {
         while self.term() == Some(term) {
             let (mut nodes, version) = read(&self.store, term).await?;
             nodes.remove(&self.node);
-            nodes.extend(is_cut_off.then_some(self.node));
+            nodes.extend(is_isolated.then_some(self.node));
             let mut transaction = Transaction::default();
             transaction.guard(KEY, version);
             transaction.put(KEY, encode(Record { term: term.0, nodes }));

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_names_that_no_stranger_can_own_are_known() {
+    fn only_names_that_no_third_party_can_own_are_known() {
         let settings = [
             (ALLOWED_HOSTS, "Console.example"),
             ("advertised.listeners", "KAFKA://broker.example:9092"),

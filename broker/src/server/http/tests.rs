@@ -8,7 +8,7 @@ use crate::core::controller::{ControllerMetrics, ElectionCause};
 use crate::core::stats::FollowerLag;
 
 #[test]
-fn figures_are_summed_over_shards() {
+fn metrics_are_summed_over_shards() {
     let stats: Vec<Arc<ShardStats>> = (0..2).map(|_| Arc::default()).collect();
     stats[0].connections.set(3);
     stats[1].connections.set(4);
@@ -40,7 +40,7 @@ fn figures_are_summed_over_shards() {
 }
 
 #[test]
-fn followers_are_told_by_node_over_all_shards() {
+fn followers_are_reported_by_node_over_all_shards() {
     let stats: Vec<Arc<ShardStats>> = (0..2).map(|_| Arc::default()).collect();
     let lag = |node, max_ms, bytes| FollowerLag {
         node,
@@ -65,7 +65,7 @@ fn followers_are_told_by_node_over_all_shards() {
 }
 
 #[test]
-fn the_controller_tells_what_it_does_while_it_is_here() {
+fn controller_metrics_appear_only_on_the_active_controller() {
     let health = Health::new(Vec::new(), Arc::default());
     let check = |lines: &[&str]| {
         let text = health.page("/metrics").2;
@@ -108,7 +108,7 @@ fn the_controller_tells_what_it_does_while_it_is_here() {
 }
 
 #[test]
-fn faults_are_told_by_class_and_effect_when_there_is_a_plan() {
+fn faults_are_reported_by_class_and_effect_when_there_is_a_plan() {
     use ringfence_engine::io::uring::Injector;
 
     let stats: Vec<Arc<ShardStats>> = (0..2).map(|_| Arc::default()).collect();
@@ -153,7 +153,7 @@ fn readiness_says_why_not() {
 }
 
 #[test]
-fn a_disk_that_hangs_is_told_by_shard_until_it_answers() {
+fn a_disk_that_hangs_is_reported_by_shard_until_it_recovers() {
     let stats: Vec<Arc<ShardStats>> = (0..2).map(|_| Arc::default()).collect();
     let health = Health::new(stats.clone(), Arc::default());
     health.ready();

@@ -82,14 +82,14 @@ impl Cluster {
             // Requests are not forwarded to the controller: the simulator administers topics there directly.
             ShardEvent::AdminRequest { .. } => {}
             ShardEvent::Fenced(_) | ShardEvent::ReplicasFailed(_) => {
-                self.tell_admin(node, from, event);
+                self.notify_admin(node, from, event);
                 self.send_heartbeat(node);
             }
-            event => self.tell_admin(node, from, event),
+            event => self.notify_admin(node, from, event),
         }
     }
 
-    fn tell_admin(&mut self, node: u32, from: ShardId, event: ShardEvent) {
+    fn notify_admin(&mut self, node: u32, from: ShardId, event: ShardEvent) {
         // The host's generation is not restored with its directory.
         let random = Rng::new(self.hosts[&node].generation << 8 | u64::from(node)).bits();
         let (fresh_id, now_ms) = (u128::from(random).to_be_bytes(), self.now_at(node).wall_ms);

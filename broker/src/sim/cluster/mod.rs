@@ -541,7 +541,7 @@ impl Cluster {
         host.is_some_and(|host| host.generation == generation && host.process.is_some())
     }
 
-    fn tell_controller(&mut self, event: ControlEvent) {
+    fn notify_controller(&mut self, event: ControlEvent) {
         self.control.step(self.now_at(0), event);
         self.flush_controller();
     }
@@ -585,10 +585,10 @@ impl Cluster {
                 self.flush_controller();
             }
             SimEvent::Hung { node, generation } => {
-                self.tell_controller(ControlEvent::Hung { node, generation });
+                self.notify_controller(ControlEvent::Hung { node, generation });
             }
             SimEvent::Refused { node, generation } => {
-                self.tell_controller(ControlEvent::Refused { node, generation });
+                self.notify_controller(ControlEvent::Refused { node, generation });
             }
             SimEvent::Message {
                 node,

@@ -315,15 +315,15 @@ proptest! {
                 let found = table.epoch_at(Offset(offset));
                 prop_assert!(found == Some(LeaderEpoch(*epoch)) || (found.is_none() && table.bounded()));
             }
-            for asked in (0..epoch + 2).map(LeaderEpoch) {
-                let expect = exact.end_offset_for(asked, end);
+            for requested in (0..epoch + 2).map(LeaderEpoch) {
+                let expect = exact.end_offset_for(requested, end);
                 // The model: the largest epoch at or below the one asked ends where a larger one begins.
-                let model_end = log.iter().position(|e| *e > asked.0).map(|at| Offset(start + at as u64));
+                let model_end = log.iter().position(|e| *e > requested.0).map(|at| Offset(start + at as u64));
                 if let EpochEnd::Known { end: found, .. } = expect {
-                    let empty_last = exact.last().is_some_and(|last| last.start == end && last.epoch > asked);
+                    let empty_last = exact.last().is_some_and(|last| last.start == end && last.epoch > requested);
                     prop_assert!(Some(found) == model_end || (model_end.is_none() && (found == end || empty_last)));
                 }
-                let found = table.end_offset_for(asked, end);
+                let found = table.end_offset_for(requested, end);
                 let unknown = matches!(found, EpochEnd::Older { .. } | EpochEnd::Empty);
                 prop_assert!(found == expect || (table.bounded() && unknown));
             }

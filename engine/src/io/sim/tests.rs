@@ -299,7 +299,7 @@ fn later_changes_of_a_name_hold_without_the_earlier_ones() {
 }
 
 #[test]
-fn lengths_survive_as_a_prefix_and_cut_bytes_come_back_as_zeros() {
+fn lengths_survive_as_a_prefix_and_truncated_bytes_come_back_as_zeros() {
     let make = || {
         let mut disk = with_file(FileClass::Meta);
         run(&mut disk, DiskOp::Resize { file: A, len: 100 }).unwrap();

@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn log_lines_are_bounded_and_what_was_left_out_is_told() {
+    fn log_lines_are_bounded_and_omissions_are_reported() {
         let mut limit = LogLimit::default();
         let lines = (0..1000)
             .filter(|n| limit.allow(5 * SECOND + n).is_some())

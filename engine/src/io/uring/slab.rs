@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_of_an_earlier_life_finds_nothing() {
+    fn a_key_of_an_earlier_generation_finds_nothing() {
         let mut slab = Slab::new();
         let first = slab.insert("a");
         assert_eq!(slab.remove(first), Some("a"));

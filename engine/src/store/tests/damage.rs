@@ -282,7 +282,7 @@ fn an_index_that_leads_nowhere_is_built_again() {
 }
 
 #[test]
-fn a_torn_tail_is_cut_and_nothing_is_fenced() {
+fn a_torn_tail_is_truncated_and_nothing_is_fenced() {
     for part in ["header", "directory", "body"] {
         let (rig, before) = one_frame_each(6);
         // No later frame proves the last record durable, so it may be a torn write.
@@ -383,8 +383,8 @@ fn a_journal_file_of_another_version_is_refused() {
         }
     };
     let refused = rig.try_restart(Crash::Kill, later).err();
-    let told = |error: &RecoverError| error.to_string().contains("format version 9");
-    assert!(refused.as_ref().is_some_and(told), "{refused:?}");
+    let reported = |error: &RecoverError| error.to_string().contains("format version 9");
+    assert!(refused.as_ref().is_some_and(reported), "{refused:?}");
 }
 
 /// Frames 10 and 11 are in flight. A crash tears 10 and leaves 11. The next run writes a frame 10' of the same size and
@@ -458,7 +458,7 @@ fn the_journal_wraps_and_the_older_snapshot_is_enough() {
 }
 
 #[test]
-fn all_snapshots_lost_after_recycling_is_an_error_and_never_a_cut() {
+fn all_snapshots_lost_after_recycling_is_an_error_and_never_a_truncation() {
     let mut rig = Rig::new();
     laps(&mut rig, 0, 600);
     let lost = rig.try_restart(Crash::Power, |disk| {

@@ -18,7 +18,7 @@ fn until_direct(rig: &mut Rig) -> usize {
 }
 
 #[test]
-fn load_that_lasts_goes_straight_and_a_burst_does_not() {
+fn sustained_load_is_written_directly_and_a_burst_is_not() {
     let cfg = StoreConfig {
         burst_bytes: 200_000,
         extent_bytes: 16_000,
@@ -51,7 +51,7 @@ fn load_that_lasts_goes_straight_and_a_burst_does_not() {
 }
 
 #[test]
-fn what_went_straight_survives_and_is_written_once() {
+fn direct_writes_survive_and_are_written_once() {
     for crash in [Crash::Kill, Crash::Power] {
         let mut rig = Rig::new_direct();
         for i in 0..40 {

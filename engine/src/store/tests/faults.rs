@@ -213,7 +213,7 @@ fn accepted_bytes_without_a_place_do_not_stop_checkpoints() {
 }
 
 #[test]
-fn a_directory_that_is_gone_fences_and_is_never_made_anew() {
+fn a_missing_directory_fences_and_is_never_recreated() {
     let mut rig = Rig::new();
     (0..30).for_each(|i| rig.append(&value(i)));
     rig.settle();

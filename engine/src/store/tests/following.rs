@@ -118,7 +118,7 @@ fn what_does_not_continue_the_log_is_refused() {
 }
 
 #[test]
-fn a_log_begins_anew_far_behind_its_end() {
+fn a_log_restarts_far_beyond_its_end() {
     let mut leader = leader();
     let log = batches(&mut leader, 0);
     for (checkpoints, crash) in [(0, Crash::Power), (1, Crash::Kill), (2, Crash::Power)] {

@@ -46,15 +46,15 @@ impl Rig {
 
 /// A follower's log may end within the range, and the filler that it gets must start there.
 #[test]
-fn what_leads_past_a_range_begins_where_it_was_asked_for() {
+fn a_filler_begins_at_the_requested_offset() {
     let mut rig = with_losses();
     assert_eq!(rig.give_up(2..5), Ok(()));
-    for asked in 2..5 {
-        let read = rig.read(P, Offset(asked)).expect("it is led past");
+    for requested in 2..5 {
+        let read = rig.read(P, Offset(requested)).expect("it is led past");
         let first = batch::peek(&read.batches[0]).expect("a batch");
         assert_eq!(
             (first.base_offset.0, first.next_offset().0, first.count),
-            (asked, 5, 0)
+            (requested, 5, 0)
         );
     }
 }

@@ -199,14 +199,14 @@ fn directories(disk: &SimDisk) -> Vec<String> {
 
 #[test]
 fn a_dropped_partition_is_gone_after_a_crash_and_its_files_with_it() {
-    for (crash, answered) in [(Crash::Kill, true), (Crash::Power, true), (Crash::Power, false)] {
+    for (crash, responded) in [(Crash::Kill, true), (Crash::Power, true), (Crash::Power, false)] {
         let mut rig = fill(settings(), 25);
         rig.append_to(Q, &small(1));
         rig.settle();
         // Until a checkpoint, a power loss may remove both directory entries.
         rig.checkpoint();
         rig.call(|store, now, out| store.drop_partition(now, 60, P, out));
-        if answered {
+        if responded {
             assert_eq!(rig.done(60), Ok(()));
             assert!(rig.store.view(P).is_none());
         } else {
@@ -214,7 +214,7 @@ fn a_dropped_partition_is_gone_after_a_crash_and_its_files_with_it() {
             rig.turn();
         }
         let mut rig = rig.restart(crash);
-        if answered {
+        if responded {
             assert_eq!(rig.view(P).log_end, Offset(0), "a new, empty one under the id");
             rig.pass(1_000);
             rig.pass(5_000);
@@ -291,7 +291,7 @@ fn a_directory_of_an_unknown_partition_goes_with_its_drop() {
 
 /// A caller that missed the result repeats the drop while the directory is still being renamed.
 #[test]
-fn a_repeated_drop_is_answered_like_the_first() {
+fn a_repeated_drop_completes_like_the_first() {
     let mut rig = fill(settings(), 1);
     rig.call(|store, now, out| store.drop_partition(now, 60, P, out));
     while rig.store.by_id.contains_key(&P) {
@@ -317,9 +317,9 @@ fn retries_of_idempotent_producers_are_known_after_a_restart() {
         rig.events.clear();
         for sequence in 3..8usize {
             rig.append_batch(P, &batch_of(&small(sequence), 5, Some((77, sequence as i32))));
-            let answer = rig.appended().expect("a duplicate");
-            assert!(answer.duplicate);
-            assert_eq!(answer.base, Offset(sequence as u64));
+            let response = rig.appended().expect("a duplicate");
+            assert!(response.duplicate);
+            assert_eq!(response.base, Offset(sequence as u64));
         }
         rig.append_batch(P, &batch_of(&small(9), 5, Some((77, 9))));
         assert!(matches!(
@@ -415,7 +415,7 @@ fn after_a_clean_stop_the_newest_segment_is_a_whole_file() {
 
 /// Power is lost before any record of a partition is durable, but its files may survive.
 #[test]
-fn files_of_a_life_that_left_no_record_never_pass_for_segments() {
+fn files_of_a_run_that_left_no_record_never_pass_for_segments() {
     const NEW: PartitionId = PartitionId {
         topic: TopicId([9; 16]),
         index: 1,

@@ -94,7 +94,7 @@ fn every_epoch_of_the_log_has_its_end() {
 }
 
 #[test]
-fn a_question_reads_few_indexes() {
+fn a_lookup_reads_few_indexes() {
     let mut rig = many_epochs();
     rig.checkpoint();
     rig.cfg.term = Term(EPOCHS + 1);
@@ -113,7 +113,7 @@ fn a_question_reads_few_indexes() {
 /// The truncation removes every epoch in the table. The segments supply the remaining ones, before and after a restart,
 /// and the log continues with later epochs.
 #[test]
-fn a_cut_far_below_the_table_leaves_every_epoch_known() {
+fn a_truncation_far_below_the_table_leaves_every_epoch_known() {
     for checkpoints in [false, true] {
         let mut rig = many_epochs();
         rig.call(|store, now, out| store.truncate(now, 50, P, Offset(59), out));
@@ -139,7 +139,7 @@ fn a_cut_far_below_the_table_leaves_every_epoch_known() {
 }
 
 #[test]
-fn below_the_log_start_nothing_is_told() {
+fn below_the_log_start_no_epoch_is_reported() {
     let mut rig = many_epochs();
     rig.store.set_high_watermark(P, Offset(480));
     rig.call(|store, now, out| store.set_log_start(now, 41, P, Offset(40), out));

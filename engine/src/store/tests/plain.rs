@@ -138,7 +138,7 @@ fn another_number_of_shards_or_size_of_journals_keeps_every_record() {
 /// A frame beyond one run's torn tail stays on the disk. A later run writes exactly up to its LSN, and a snapshot
 /// begins there, so replay has no preceding frame to compare its term with.
 #[test]
-fn a_frame_that_an_earlier_life_left_behind_its_cut_does_not_follow_a_snapshot() {
+fn a_frame_that_an_earlier_run_left_beyond_the_journal_end_does_not_follow_a_snapshot() {
     let mut beyond = 0;
     for appends in 0..6 {
         let mut rig = Rig::new();

@@ -19,8 +19,8 @@ fn take_all(rig: &mut Rig, wanted: usize) {
         } else if let Some(completion) = rig.disk.step(u64::MAX) {
             rig.call(|store, now, out| store.handle(now, completion, out));
         }
-        let answered = |event: &StoreEvent| matches!(event, StoreEvent::Appended { result: Ok(_), .. });
-        accepted += rig.events.extract_if(.., |event| answered(event)).count();
+        let responded = |event: &StoreEvent| matches!(event, StoreEvent::Appended { result: Ok(_), .. });
+        accepted += rig.events.extract_if(.., |event| responded(event)).count();
         turns += 1;
         assert!(turns < 1_000_000, "{accepted} of {wanted} taken");
     }
@@ -92,7 +92,7 @@ fn last_blocks_do_not_use_up_the_memory_for_dirty_bytes() {
 
 /// A checkpoint may be requested after the turn's checkpoint work is done.
 #[test]
-fn a_checkpoint_that_was_asked_for_is_due() {
+fn a_requested_checkpoint_is_due() {
     let mut rig = Rig::new();
     rig.append_durably(&small(1));
     assert_eq!(rig.disk.in_flight(), 0);

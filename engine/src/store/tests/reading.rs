@@ -158,12 +158,12 @@ fn a_lookup_by_time_over_damage_ends() {
         assert!(disk.flip_bit(&first, 100_000, 5));
     };
     let mut rig = rig.try_restart(Crash::Power, touch).expect("recovery");
-    let answers: Vec<_> = (0..60).map(|i| lookup(&mut rig, 1000 + 10 * i)).collect();
+    let responses: Vec<_> = (0..60).map(|i| lookup(&mut rig, 1000 + 10 * i)).collect();
     // The damaged record's timestamp is unknown, so the lookup returns either the next readable record or the damage.
     let behind = Ok(Some((Offset(6), 1060)));
-    assert!(answers[5] == behind || matches!(answers[5], Err(ReadError::Damaged { .. })));
-    assert_eq!(answers[0], Ok(Some((Offset(0), 1000))));
-    assert_eq!(answers[59], Ok(Some((Offset(59), 1590))));
+    assert!(responses[5] == behind || matches!(responses[5], Err(ReadError::Damaged { .. })));
+    assert_eq!(responses[0], Ok(Some((Offset(0), 1000))));
+    assert_eq!(responses[59], Ok(Some((Offset(59), 1590))));
 }
 
 /// A scan that stops at damage leaves the rest of the segment unindexed. A lookup must not skip that part.
@@ -193,7 +193,7 @@ fn a_lookup_by_time_does_not_pass_over_a_segment_that_cannot_be_walked() {
 /// New batches of the same size as the truncated ones get the same positions and offsets, so the index file from before
 /// the truncation would look valid.
 #[test]
-fn a_lookup_by_time_after_a_cut_does_not_believe_the_index_from_before() {
+fn a_lookup_by_time_after_a_truncation_ignores_the_stale_index() {
     for crash in [Crash::Kill, Crash::Power] {
         for checkpoints in 0..3 {
             let mut rig = Rig::new();
@@ -313,11 +313,11 @@ fn appends_during_a_read_are_no_damage() {
         for _ in 0..200 {
             rig.append(b"x");
             rig.turn();
-            let answer = |event: &StoreEvent| match event {
+            let response = |event: &StoreEvent| match event {
                 StoreEvent::Read { result, .. } => Some(result.clone()),
                 _ => None,
             };
-            result = result.or_else(|| rig.events.iter().find_map(answer));
+            result = result.or_else(|| rig.events.iter().find_map(response));
             if result.is_some() {
                 break;
             }

@@ -114,10 +114,10 @@ fn producers_of_restored_batches_are_known_again() {
             assert!(batches(&mut rig, 0) == log[..count], "{count} {lost} {crash:?}");
             for i in count.saturating_sub(5)..count {
                 rig.append_batch(P, &produced(i));
-                let answer = rig.appended().expect("a retry");
+                let response = rig.appended().expect("a retry");
                 assert!(
-                    answer.duplicate && answer.base == Offset(i as u64),
-                    "{count} {lost} {crash:?}: {answer:?}"
+                    response.duplicate && response.base == Offset(i as u64),
+                    "{count} {lost} {crash:?}: {response:?}"
                 );
             }
         }
@@ -201,7 +201,7 @@ fn bad_sector(disk: &mut SimDisk, base: u64) {
 }
 
 #[test]
-fn missing_segment_files_are_written_anew() {
+fn missing_segment_files_are_rebuilt() {
     let (rig, _, _) = healthy();
     let all = segments(&rig);
     assert!(all.len() > 3, "{all:?}");
@@ -267,7 +267,7 @@ fn a_file_that_vanishes_under_a_running_store_comes_back_as_it_was() {
 }
 
 #[test]
-fn a_segment_with_a_bad_sector_is_written_anew() {
+fn a_segment_with_a_bad_sector_is_rebuilt() {
     let (rig, log, values) = healthy();
     let mut rig = rig.reopen(|disk| flip(disk, 1));
     let (base, next) = segments(&rig)[0];
@@ -298,7 +298,7 @@ fn a_segment_with_a_bad_sector_is_written_anew() {
 /// If the truncation point is unreadable, an exact truncation leaves the log unchanged. `truncate_to_readable` removes
 /// as little extra as possible, and nothing readable.
 #[test]
-fn a_cut_goes_deeper_only_when_it_may() {
+fn a_truncation_goes_deeper_only_when_it_may() {
     let (rig, _, _) = healthy();
     assert_eq!(segments(&rig), [(0, 12), (12, 21), (21, 30), (30, 40)]);
     // Corrupt offsets, missing files, the unreadable file, the truncation offset, and the log end after
@@ -540,7 +540,7 @@ fn a_new_file_that_vanishes_is_begun_again() {
 
 /// While one file waits for a replica that has its next batches, the others continue, and none starts over.
 #[test]
-fn several_files_are_written_anew_by_turns() {
+fn several_files_are_rebuilt_in_turn() {
     let (first, _, _) = healthy();
     let all = segments(&first);
     let (rig, log, values) = healthy();

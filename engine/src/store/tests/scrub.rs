@@ -315,7 +315,7 @@ impl Rig {
 
 /// The scrub reads continuously while segments are rolled, truncated and expired, and the partition is dropped.
 #[test]
-fn cuts_drops_retention_and_rolls_go_on_under_it() {
+fn truncations_drops_retention_and_rolls_go_on_during_a_scrub() {
     for seed in 0..8 {
         let cfg = StoreConfig {
             scrub_bytes_per_second: 1 << 40,
@@ -371,7 +371,7 @@ impl Rig {
 }
 
 #[test]
-fn a_partition_that_is_asked_for_comes_first() {
+fn a_requested_partition_comes_first() {
     let cfg = StoreConfig {
         // The round would take minutes.
         scrub_bytes_per_second: 16 << 10,

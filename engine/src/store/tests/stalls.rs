@@ -46,7 +46,7 @@ impl Rig {
     }
 
     /// The results of the appends so far.
-    fn answers(&mut self) -> Vec<Result<Appended, AppendError>> {
+    fn responses(&mut self) -> Vec<Result<Appended, AppendError>> {
         let is_answer = |event: &mut StoreEvent| matches!(event, StoreEvent::Appended { .. });
         let answers = self.events.extract_if(.., is_answer);
         answers
@@ -62,19 +62,19 @@ impl Rig {
 fn a_journal_that_hangs_refuses_appends_and_keeps_what_it_took() {
     let mut rig = Rig::new();
     rig.append_durably(&small(0));
-    rig.answers();
+    rig.responses();
     let fault = hang(OpKind::Write, 8 * SECOND).class(FileClass::Journal);
     rig.disk.add_fault(fault.at_most(1));
     rig.append(&small(1));
     rig.run_for(5 * SECOND - 1_000_000);
     rig.append(&small(2));
-    assert!(rig.answers().iter().all(Result::is_ok));
+    assert!(rig.responses().iter().all(Result::is_ok));
     assert_eq!((rig.began(), rig.store.stalled()), (None, None));
     rig.run_for(2_000_000);
     let cause = StallCause::Journal;
     assert_eq!(rig.began().map(|wait| wait.cause), Some(cause));
     rig.append(&small(3));
-    assert_eq!(rig.answers(), [Err(AppendError::Stalled)]);
+    assert_eq!(rig.responses(), [Err(AppendError::Stalled)]);
     assert_eq!(
         rig.view(P).durable_end,
         Offset(1),
@@ -91,7 +91,7 @@ fn a_journal_that_hangs_refuses_appends_and_keeps_what_it_took() {
     assert!((8 * SECOND..9 * SECOND).contains(&lasted), "{lasted}");
     assert_eq!(rig.store.stall_watch().count(), 1);
     rig.append_durably(&small(4));
-    assert!(rig.answers()[0].is_ok());
+    assert!(rig.responses()[0].is_ok());
     assert_eq!(rig.read_all().len(), 4);
 }
 
@@ -108,7 +108,10 @@ fn a_stall_lasts_until_the_disk_has_proved_itself() {
             rig.append(&small(1));
         }
     }
-    assert_eq!(rig.answers().iter().filter(|answer| answer.is_ok()).count(), 1);
+    assert_eq!(
+        rig.responses().iter().filter(|response| response.is_ok()).count(),
+        1
+    );
     assert_eq!(rig.ended(), None);
     rig.run_for(2 * SECOND);
     assert!(rig.ended().is_some_and(|lasted| lasted >= 30 * SECOND));
@@ -121,7 +124,7 @@ fn write_back_that_hangs_refuses_appends_when_there_is_no_room() {
     for (kind, class) in [(OpKind::Write, Some(FileClass::Segment)), (OpKind::SyncAll, None)] {
         let mut rig = Rig::new();
         rig.append_durably(&small(0));
-        rig.answers();
+        rig.responses();
         let fault = hang(kind, LONG);
         rig.disk.add_fault(match class {
             Some(class) => fault.class(class),
@@ -131,7 +134,7 @@ fn write_back_that_hangs_refuses_appends_when_there_is_no_room() {
         let waits = loop {
             rig.append(&value(7));
             rig.run_for(1_000_000);
-            match rig.answers().pop() {
+            match rig.responses().pop() {
                 Some(answer) => assert!(answer.is_ok(), "{answer:?}"),
                 None => break rig.disk.now(),
             }
@@ -139,40 +142,40 @@ fn write_back_that_hangs_refuses_appends_when_there_is_no_room() {
             assert!(taken < 10_000, "there is always room");
         };
         rig.run_for(5 * SECOND);
-        assert_eq!(rig.answers(), [Err(AppendError::Stalled)], "{kind:?}");
+        assert_eq!(rig.responses(), [Err(AppendError::Stalled)], "{kind:?}");
         let began = rig.began().expect("a stall");
         assert_eq!(began.cause, StallCause::Room);
         assert!(began.since <= waits);
         rig.append(&value(7));
-        assert_eq!(rig.answers(), [Err(AppendError::Stalled)], "at once");
+        assert_eq!(rig.responses(), [Err(AppendError::Stalled)], "at once");
         assert_eq!(rig.view(P).durable_end, Offset(taken));
         rig.disk.clear_faults();
         rig.run_for(2 * LONG);
         assert!(rig.ended().is_some(), "{kind:?}");
         rig.append_durably(&value(7));
-        assert!(rig.answers()[0].is_ok());
+        assert!(rig.responses()[0].is_ok());
         assert_eq!(rig.read_all().len() as u64, taken + 1);
     }
 }
 
 /// One partition's file hangs: its appends are refused in time, and those of others do not notice.
 #[test]
-fn a_place_that_is_not_made_in_time_refuses_those_who_wait_for_it() {
+fn an_allocation_that_times_out_refuses_the_appends_that_wait_for_it() {
     for kind in [OpKind::MakeDir, OpKind::Open, OpKind::Allocate] {
         let mut rig = Rig::new();
         rig.append_durably(&small(0));
-        rig.answers();
+        rig.responses();
         let path = format!("logs/{}", Q.dir_name());
         rig.disk.add_fault(hang(kind, LONG).path(&path).at_most(1));
         rig.append_to(Q, &small(1));
         rig.run_for(4 * SECOND);
         rig.append_to(Q, &small(2));
         rig.append(&small(1));
-        let answers = rig.answers();
-        assert!(matches!(answers[..], [Ok(_)]), "{kind:?}: {answers:?}");
+        let responses = rig.responses();
+        assert!(matches!(responses[..], [Ok(_)]), "{kind:?}: {responses:?}");
         rig.run_for(2 * SECOND);
         assert_eq!(
-            rig.answers(),
+            rig.responses(),
             [Err(AppendError::Stalled), Err(AppendError::Stalled)]
         );
         assert_eq!(rig.store.stalled(), None);
@@ -180,7 +183,7 @@ fn a_place_that_is_not_made_in_time_refuses_those_who_wait_for_it() {
         rig.append_to(Q, &small(3));
         rig.run_for(SECOND);
         assert!(matches!(
-            rig.answers()[..],
+            rig.responses()[..],
             [Ok(Appended { base: Offset(0), .. })]
         ));
     }
@@ -190,14 +193,14 @@ fn a_place_that_is_not_made_in_time_refuses_those_who_wait_for_it() {
 fn a_full_disk_is_no_stall() {
     let mut rig = Rig::new();
     rig.append_durably(&small(0));
-    rig.answers();
+    rig.responses();
     let refuse = Fault::new(FaultKind::Error(DiskError::NoSpace), When::From(0));
     rig.disk.add_fault(refuse.kind(OpKind::Allocate));
     let mut refused = None;
     while refused.is_none() {
         rig.append(&value(7));
         rig.run_for(SECOND);
-        refused = rig.answers().into_iter().find_map(Result::err);
+        refused = rig.responses().into_iter().find_map(Result::err);
     }
     rig.run_for(20 * SECOND);
     assert_eq!((refused, rig.began()), (Some(AppendError::NoSpace), None));
@@ -207,7 +210,7 @@ fn a_full_disk_is_no_stall() {
 fn a_stall_that_ends_in_an_error_ends_as_a_fence() {
     let mut rig = Rig::new();
     rig.append_durably(&small(0));
-    rig.answers();
+    rig.responses();
     let hangs = hang(OpKind::Write, LONG).class(FileClass::Journal);
     rig.disk.add_fault(hangs.at_most(1));
     rig.append(&small(1));
@@ -222,7 +225,7 @@ fn a_stall_that_ends_in_an_error_ends_as_a_fence() {
     assert!(rig.ended().is_some() && rig.store.stalled().is_none());
     rig.append(&small(2));
     let fenced = AppendError::Fenced(FenceReason::JournalFailed);
-    assert!(rig.answers().contains(&Err(fenced)));
+    assert!(rig.responses().contains(&Err(fenced)));
     let wake = rig.store.next_wake();
     assert!(
         wake.is_none_or(|at| at > rig.disk.now()),

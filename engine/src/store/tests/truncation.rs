@@ -17,7 +17,7 @@ enum Crashes {
 }
 
 #[test]
-fn a_cut_keeps_exactly_what_lies_below_it() {
+fn a_truncation_keeps_exactly_what_lies_below_it() {
     // Records, whether to restart first (so that bytes come from files), and the truncation offset.
     let table = [
         (10, false, 5),
@@ -95,7 +95,7 @@ fn truncation_case(
 /// After a truncation in mid-block, a power loss tears the block's rewrite. The prefix in the record preserves the
 /// acknowledged half.
 #[test]
-fn the_prefix_of_a_cut_block_survives_a_torn_rewrite() {
+fn the_prefix_of_a_truncated_block_survives_a_torn_rewrite() {
     for seed in 0..20 {
         let mut rig =
             Rig::with(SimDisk::new(seed, SimConfig::default()), 1, config(), settings()).expect("recovery");
@@ -122,7 +122,7 @@ fn the_prefix_of_a_cut_block_survives_a_torn_rewrite() {
 
 /// A range written back before a truncation must not cause the eviction of the unwritten bytes that replaced it.
 #[test]
-fn eviction_after_a_cut_keeps_what_is_in_no_file() {
+fn eviction_after_a_truncation_keeps_what_is_in_no_file() {
     let cfg = StoreConfig {
         memory_bytes: 256 << 10,
         ..config()
@@ -148,7 +148,7 @@ fn eviction_after_a_cut_keeps_what_is_in_no_file() {
 
 /// The last operation that a truncation waits for may be the rename of a file below the log start.
 #[test]
-fn a_cut_goes_on_when_the_last_rename_has_ended() {
+fn a_truncation_goes_on_when_the_last_rename_has_ended() {
     let mut rig = Rig::new();
     let all: Vec<_> = (0..40).map(value).collect();
     all.iter().for_each(|value| rig.append_durably(value));
@@ -175,7 +175,7 @@ fn produce(rig: &mut Rig, sequence: i32) -> Result<Appended, AppendError> {
 /// After a truncation, a producer's last remaining batches are known again: from the newest `.producers` file below it,
 /// an older one, or the log alone. This also holds after a restart.
 #[test]
-fn a_retry_after_a_cut_is_answered_with_the_original() {
+fn a_retry_after_a_truncation_gets_the_original_offset() {
     // The truncation offset, checkpoints before a restart (`None`: no restart), and the number of corrupt `.producers`
     // files.
     for (cut, restart, spoilt) in [
@@ -275,7 +275,7 @@ fn a_table_that_was_built_again_is_not_lost_by_a_restart() {
 /// A producer's batches are all below the log start, and a truncation causes a rebuild from the remaining log. The
 /// producer must continue its sequence.
 #[test]
-fn a_cut_forgets_no_producer_that_retention_has_left_nothing_of() {
+fn a_truncation_forgets_no_producer_whose_batches_retention_deleted() {
     let mut rig = Rig::new();
     rig.append_batch(P, &batch_of(b"first", 5, Some((8, 0))));
     rig.appended().expect("the first one of another producer");
@@ -333,7 +333,7 @@ fn a_producer_whose_first_batches_were_truncated_sends_them_again() {
 
 /// A checkpoint waits for the write-back of captured bytes, and a truncation removes some of them first.
 #[test]
-fn a_checkpoint_does_not_wait_for_what_a_cut_removed() {
+fn a_checkpoint_does_not_wait_for_what_a_truncation_removed() {
     // Large records already in files, and the truncation offset: in the active segment, or in the one before it.
     for (settled, cut) in [(0, 4), (12, 5)] {
         let cfg = StoreConfig {
@@ -380,7 +380,7 @@ fn a_checkpoint_does_not_wait_for_what_a_cut_removed() {
 
 /// A truncation arrives during a rebuild of the table, and a read of the rebuild fails.
 #[test]
-fn a_rebuild_gives_way_to_a_cut_and_is_tried_again_after_a_failure() {
+fn a_rebuild_yields_to_a_truncation_and_is_retried_after_a_failure() {
     let mut rig = Rig::new();
     for sequence in 0..25 {
         produce(&mut rig, sequence).expect("in order");

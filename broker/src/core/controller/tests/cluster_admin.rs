@@ -12,8 +12,8 @@ fn forget(node: u32) -> Request<BufSlice> {
 }
 
 #[track_caller]
-fn refusal(answer: Response<BufSlice>) -> Refusal {
-    match answer {
+fn refusal(response: Response<BufSlice>) -> Refusal {
+    match response {
         Response::Refused(refusal) => refusal,
         other => panic!("{other:?}"),
     }
@@ -22,11 +22,11 @@ fn refusal(answer: Response<BufSlice>) -> Refusal {
 /// The error with which a broker's heartbeat is refused now.
 #[track_caller]
 fn refused(rig: &mut Rig, node: u32) -> Option<WireError> {
-    rig.answers.clear();
+    rig.responses.clear();
     rig.send_heartbeat(node);
-    let answers = std::mem::take(&mut rig.answers);
-    let (_, answer) = answers.into_iter().next().expect("an answer at once");
-    refusal(answer).error
+    let responses = std::mem::take(&mut rig.responses);
+    let (_, response) = responses.into_iter().next().expect("an answer at once");
+    refusal(response).error
 }
 
 #[test]
@@ -34,13 +34,13 @@ fn a_broker_that_is_gone_for_good_is_forgotten_with_all_that_it_had_to_do() {
     let mut rig = Rig::new(3);
     rig.create("gone", 5, &[]);
     let stays = rig.create("t", 1, &[]);
-    assert!(refusal(rig.answer(forget(9))).message.contains("no broker 9"));
-    assert!(refusal(rig.answer(forget(3))).message.contains("is running"));
+    assert!(refusal(rig.response(forget(9))).message.contains("no broker 9"));
+    assert!(refusal(rig.response(forget(3))).message.contains("is running"));
     rig.kill(3);
     rig.run(1);
-    rig.answer(delete("gone"));
+    rig.response(delete("gone"));
     rig.run(3);
-    let Response::ListDeletions(left) = rig.answer(Request::ListDeletions) else {
+    let Response::ListDeletions(left) = rig.response(Request::ListDeletions) else {
         panic!("no list");
     };
     assert_eq!(left.len(), 1);
@@ -49,27 +49,30 @@ fn a_broker_that_is_gone_for_good_is_forgotten_with_all_that_it_had_to_do() {
         (&left[0].deleting[..], &left[0].away[..]),
         (&[][..], &[NodeId(3)][..])
     );
-    let held = refusal(rig.answer(forget(3)));
+    let held = refusal(rig.response(forget(3)));
     assert!(held.message.contains("t partition 0"), "{held:?}");
-    rig.answer(reassign(0, &[1, 2]));
+    rig.response(reassign(0, &[1, 2]));
     rig.run(3);
     assert_eq!(rig.record(stays, 0).dropping, [3]);
     // With a full store nothing changes.
     rig.full = true;
     assert_eq!(
-        refusal(rig.answer(forget(3))).error,
+        refusal(rig.response(forget(3))).error,
         Some(WireError::StorageError)
     );
     rig.full = false;
     rig.run(25);
     assert_eq!(rig.controller.metrics().deletions_pending, 1);
     // The broker returns just then, and is refused until its record is removed.
-    let call = rig.ask(forget(3));
+    let call = rig.call(forget(3));
     rig.start(3, 3);
     assert_eq!(refused(&mut rig, 3), Some(WireError::NotController));
     rig.brokers.get_mut(&3).unwrap().up = false;
     rig.run(3);
-    assert!(matches!(rig.answers.remove(&call), Some(Response::ForgetBroker)));
+    assert!(matches!(
+        rig.responses.remove(&call),
+        Some(Response::ForgetBroker)
+    ));
     assert_eq!(rig.controller.metrics().deletions_pending, 0);
     assert!(rig.record(stays, 0).dropping.is_empty());
     let keys: Vec<String> = rig.store.snapshot().into_iter().map(|(key, _)| key).collect();
@@ -88,7 +91,7 @@ fn a_broker_that_is_gone_for_good_is_forgotten_with_all_that_it_had_to_do() {
 #[test]
 fn a_deletion_that_waits_for_others_too_waits_for_no_forgotten_broker() {
     let mut rig = Rig::new(4);
-    let Response::CreateTopic(made) = rig.answer(super::create("t", 4, &[])) else {
+    let Response::CreateTopic(made) = rig.response(super::create("t", 4, &[])) else {
         panic!("no topic");
     };
     assert_eq!(rig.record(made.id, 0).replicas.len(), 3);
@@ -96,9 +99,9 @@ fn a_deletion_that_waits_for_others_too_waits_for_no_forgotten_broker() {
         rig.kill(node);
     }
     rig.run(1);
-    rig.answer(delete("t"));
+    rig.response(delete("t"));
     rig.run(3);
-    assert!(matches!(rig.answer(forget(3)), Response::ForgetBroker));
+    assert!(matches!(rig.response(forget(3)), Response::ForgetBroker));
     assert_eq!(rig.controller.metrics().deletions_pending, 1);
     rig.take_over();
     rig.start(4, 4);
@@ -133,7 +136,7 @@ fn a_throttle_outlives_its_controller_until_it_is_taken_away() {
     let mut rig = Rig::new(2);
     for (bytes_per_second, records) in [(5_000, 1), (7_000, 1), (0, 0)] {
         let request = Request::Throttle(ThrottleRequest { bytes_per_second });
-        assert!(matches!(rig.answer(request), Response::Throttle));
+        assert!(matches!(rig.response(request), Response::Throttle));
         rig.take_over();
         rig.run(3);
         assert_eq!(rig.controller.throttle, bytes_per_second);

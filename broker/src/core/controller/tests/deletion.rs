@@ -3,12 +3,12 @@
 use super::*;
 
 fn left(rig: &Rig) -> (usize, bool) {
-    let told = rig
+    let reported = rig
         .controller
         .changes
         .since(0)
         .any(|(_, item)| matches!(item, Item::Deleted(_)));
-    (rig.controller.deletions.len(), told)
+    (rig.controller.deletions.len(), reported)
 }
 
 /// Otherwise every event would scan all deletions of the term, and every starting broker would repeat them.
@@ -17,7 +17,7 @@ fn a_deletion_that_is_over_is_forgotten() {
     let mut rig = Rig::new(3);
     for _ in 0..3 {
         rig.create("t", 130, &[]);
-        assert!(matches!(rig.answer(delete("t")), Response::DeleteTopic));
+        assert!(matches!(rig.response(delete("t")), Response::DeleteTopic));
     }
     rig.run(4);
     assert_eq!(left(&rig), (0, false));
@@ -32,12 +32,12 @@ fn a_deletion_that_is_over_is_forgotten() {
 
 /// Node 4 knows the topic but has no replica, so the deletion does not wait for it.
 #[test]
-fn who_could_not_hear_of_a_deletion_lets_go_of_the_topic_later() {
+fn a_broker_that_missed_a_deletion_drops_the_topic_later() {
     let mut rig = Rig::new(4);
     let id = rig.create_on("t", &[&[1, 2, 3]]);
     rig.run(2);
     rig.brokers.get_mut(&4).unwrap().up = false;
-    assert!(matches!(rig.answer(delete("t")), Response::DeleteTopic));
+    assert!(matches!(rig.response(delete("t")), Response::DeleteTopic));
     rig.create_on("t", &[&[1, 2, 3]]);
     rig.run(5);
     assert_eq!(left(&rig), (0, false));
@@ -47,7 +47,7 @@ fn who_could_not_hear_of_a_deletion_lets_go_of_the_topic_later() {
     rig.run(2);
     rig.check_metadata_propagated();
     rig.brokers.get_mut(&4).unwrap().up = false;
-    assert!(matches!(rig.answer(delete("t")), Response::DeleteTopic));
+    assert!(matches!(rig.response(delete("t")), Response::DeleteTopic));
     rig.run(70);
     rig.brokers.get_mut(&4).unwrap().up = true;
     rig.run(3);
@@ -59,7 +59,7 @@ fn who_could_not_hear_of_a_deletion_lets_go_of_the_topic_later() {
 fn a_tombstone_that_a_full_store_keeps_goes_when_there_is_room() {
     let mut rig = Rig::new(3);
     rig.create("t", 1, &[]);
-    assert!(matches!(rig.answer(delete("t")), Response::DeleteTopic));
+    assert!(matches!(rig.response(delete("t")), Response::DeleteTopic));
     rig.full = true;
     rig.run(5);
     assert_eq!(left(&rig), (1, true));
@@ -74,23 +74,23 @@ fn a_tombstone_that_a_full_store_keeps_goes_when_there_is_room() {
 fn a_deletion_knows_of_replicas_that_were_just_added() {
     let mut rig = Rig::new(4);
     rig.create_on("t", &[&[1, 2, 3]]);
-    let moved = rig.ask(reassign(0, &[1, 2, 4]));
-    let deleted = rig.ask(delete("t"));
-    let late = rig.ask(reassign(0, &[1, 2, 3]));
+    let moved = rig.call(reassign(0, &[1, 2, 4]));
+    let deleted = rig.call(delete("t"));
+    let late = rig.call(reassign(0, &[1, 2, 3]));
     // The broker dies before it has reported anything.
     rig.brokers.get_mut(&4).unwrap().up = false;
     rig.run(3);
     assert!(matches!(
-        rig.answers.remove(&deleted),
+        rig.responses.remove(&deleted),
         Some(Response::DeleteTopic)
     ));
     for call in [moved, late] {
         let unknown = Some(WireError::UnknownTopicOrPartition);
-        let answer = rig.answers.remove(&call);
+        let response = rig.responses.remove(&call);
         assert!(
-            matches!(&answer, Some(Response::Reassign))
-                || matches!(&answer, Some(Response::Refused(refusal)) if refusal.error == unknown),
-            "{answer:?}"
+            matches!(&response, Some(Response::Reassign))
+                || matches!(&response, Some(Response::Refused(refusal)) if refusal.error == unknown),
+            "{response:?}"
         );
     }
     assert_eq!(
@@ -109,7 +109,7 @@ fn where_nothing_is_deleted_a_topic_stays() {
     let mut rig = Rig::new(1);
     rig.controller.settings.limits.deletion = false;
     let id = rig.create("t", 1, &[]);
-    assert!(matches!(rig.answer(delete("t")), Response::Refused(refusal)
+    assert!(matches!(rig.response(delete("t")), Response::Refused(refusal)
         if refusal.error == Some(WireError::TopicDeletionDisabled)));
     assert_eq!(rig.record(id, 0).leader, Some(1));
 }
@@ -120,7 +120,7 @@ fn a_broker_that_lost_the_full_update_after_a_deletion_gets_it_again() {
     rig.create_on("t", &[&[1, 2]]);
     rig.run(3);
     rig.brokers.get_mut(&3).unwrap().deaf = true;
-    rig.answer(delete("t"));
+    rig.response(delete("t"));
     rig.run(8);
     assert_eq!(left(&rig), (0, false));
     rig.brokers.get_mut(&3).unwrap().deaf = false;

@@ -25,10 +25,10 @@ fn leadership_moves_to_a_replica_that_can_write_and_back_only_by_a_preferred_ele
     set_full(&mut rig, &[1, 2]);
     let moved = rig.record(id, 0);
     assert_eq!((moved.leader, moved.isr.len()), (Some(3), 3));
-    rig.answer(elect(ElectionKind::Preferred));
+    rig.response(elect(ElectionKind::Preferred));
     set_full(&mut rig, &[]);
     assert_eq!(rig.record(id, 0), moved);
-    rig.answer(elect(ElectionKind::Preferred));
+    rig.response(elect(ElectionKind::Preferred));
     assert_eq!(rig.record(id, 0).leader, Some(1));
     assert_eq!(rig.controller.metrics().illegal_transitions, 0);
 }

@@ -36,7 +36,7 @@ fn compaction_waits_for_every_broker_and_then_keeps_old_ones_out() {
     [1, 2].into_iter().for_each(|node| restart(&mut rig, node, true));
     rig.kill(3);
     for request in [create("new", 1, &[("cleanup.policy", "compact")]), alter()] {
-        let (error, message) = refusal(rig.answer(request)).unwrap();
+        let (error, message) = refusal(rig.response(request)).unwrap();
         assert_eq!(error, WireError::InvalidConfig);
         assert!(
             message.starts_with("broker 3 runs a release without compaction"),
@@ -44,9 +44,11 @@ fn compaction_waits_for_every_broker_and_then_keeps_old_ones_out() {
         );
     }
     restart(&mut rig, 3, true);
-    assert_eq!(refusal(rig.answer(alter())), None);
+    assert_eq!(refusal(rig.response(alter())), None);
     restart(&mut rig, 3, false);
-    let refusals = std::mem::take(&mut rig.answers).into_values().filter_map(refusal);
+    let refusals = std::mem::take(&mut rig.responses)
+        .into_values()
+        .filter_map(refusal);
     let messages: Vec<String> = refusals.map(|(_, message)| message).collect();
     assert!(
         messages.iter().any(|message| message.contains("uses compaction")),

@@ -16,7 +16,7 @@ pub(super) fn set_minimum(least: u32) -> Request<BufSlice> {
 
 #[track_caller]
 fn check_refused(rig: &mut Rig, request: Request<BufSlice>, error: WireError) {
-    match rig.answer(request) {
+    match rig.response(request) {
         Response::Refused(refusal) => assert_eq!(refusal.error, Some(error), "{}", refusal.message),
         other => panic!("{other:?}"),
     }
@@ -24,12 +24,12 @@ fn check_refused(rig: &mut Rig, request: Request<BufSlice>, error: WireError) {
 
 #[track_caller]
 fn check_done(rig: &mut Rig, request: Request<BufSlice>) {
-    let answer = rig.answer(request);
-    assert!(!matches!(answer, Response::Refused(_)), "{answer:?}");
+    let response = rig.response(request);
+    assert!(!matches!(response, Response::Refused(_)), "{response:?}");
 }
 
 /// The topic's replication factor, on which all brokers must agree.
-fn told_factor(rig: &Rig, id: TopicId) -> u16 {
+fn reported_factor(rig: &Rig, id: TopicId) -> u16 {
     let mut factors = rig
         .brokers
         .values()
@@ -47,7 +47,7 @@ fn a_topic_has_as_many_copies_as_its_partitions() {
     check_refused(&mut rig, set_minimum(2), WireError::InvalidConfig);
     check_done(&mut rig, reassign(0, &[1, 2, 3]));
     rig.catch_up(id);
-    assert_eq!(told_factor(&rig, id), 1, "one of two has moved");
+    assert_eq!(reported_factor(&rig, id), 1, "one of two has moved");
     check_refused(&mut rig, set_minimum(2), WireError::InvalidConfig);
     let grown = Request::AddPartitions(AddPartitions {
         name: "t".into(),
@@ -63,13 +63,13 @@ fn a_topic_has_as_many_copies_as_its_partitions() {
     );
     check_done(&mut rig, reassign(1, &[2, 3, 1]));
     rig.catch_up(id);
-    assert_eq!(told_factor(&rig, id), 3);
+    assert_eq!(reported_factor(&rig, id), 3);
     check_done(&mut rig, set_minimum(2));
     // With fewer replicas than `min.insync.replicas`, no write would be acknowledged.
     check_refused(&mut rig, reassign(0, &[1]), WireError::InvalidReplicaAssignment);
     check_done(&mut rig, reassign(0, &[1, 2]));
     rig.run(3);
-    assert_eq!(told_factor(&rig, id), 2);
+    assert_eq!(reported_factor(&rig, id), 2);
     check_refused(&mut rig, set_minimum(3), WireError::InvalidConfig);
     rig.take_over();
     rig.run(4);
@@ -135,7 +135,7 @@ fn a_full_store_does_not_forget_which_copies_were_deleted() {
 
 /// Node 4 has the longest log, but is reassigned away during the comparison and must not lead.
 #[test]
-fn who_is_no_replica_any_more_is_not_elected() {
+fn a_removed_replica_is_not_elected() {
     let mut rig = Rig::new(4);
     let id = rig.create_on("t", &[&[1, 2, 3]]);
     check_done(&mut rig, set_minimum(1));
@@ -147,18 +147,18 @@ fn who_is_no_replica_any_more_is_not_elected() {
     for (node, end) in [(2, 10), (3, 9), (4, 20)] {
         rig.brokers.get_mut(&node).unwrap().end = end;
     }
-    let elected = rig.ask(elect(ElectionKind::Unclean));
-    let back = rig.ask(reassign(0, &[]));
+    let elected = rig.call(elect(ElectionKind::Unclean));
+    let back = rig.call(reassign(0, &[]));
     rig.run(5);
-    assert!(matches!(rig.answers.remove(&back), Some(Response::Reassign)));
-    assert!(matches!(rig.answers.remove(&elected), Some(Response::Elect(_))));
+    assert!(matches!(rig.responses.remove(&back), Some(Response::Reassign)));
+    assert!(matches!(rig.responses.remove(&elected), Some(Response::Elect(_))));
     let record = rig.record(id, 0);
     assert_eq!(
         (record.leader, &record.replicas[..]),
         (None, &[1, 2, 3][..]),
         "{record:?}"
     );
-    let Response::Elect(results) = rig.answer(elect(ElectionKind::Unclean)) else {
+    let Response::Elect(results) = rig.response(elect(ElectionKind::Unclean)) else {
         panic!()
     };
     assert_eq!(

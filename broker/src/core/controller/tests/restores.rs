@@ -37,7 +37,7 @@ fn set_retention(rig: &mut Rig, name: &str, ms: &str) {
     }];
     let (name, unset) = (name.into(), Vec::new());
     assert!(matches!(
-        rig.answer(Request::AlterTopic(AlterTopic { name, set, unset })),
+        rig.response(Request::AlterTopic(AlterTopic { name, set, unset })),
         Response::AlterTopic
     ));
 }
@@ -77,14 +77,14 @@ fn what_changed_since_the_backup_comes_back_from_the_brokers() {
             rig.store.clone()
         };
         set_retention(&mut rig, "grown", "-1");
-        rig.answer(Request::AddPartitions(AddPartitions {
+        rig.response(Request::AddPartitions(AddPartitions {
             name: "grown".into(),
             total: 300,
             assignment: Vec::new(),
             validate_only: false,
         }));
         let name = "replaced".into();
-        rig.answer(Request::DeleteTopic(DeleteTopic { name, id }));
+        rig.response(Request::DeleteTopic(DeleteTopic { name, id }));
         rig.run(5);
         rig.create_on("replaced", &[&[2], &[3]]);
         let before = topics(&rig);
@@ -169,14 +169,14 @@ fn a_deletion_waits_for_a_broker_whose_record_was_lost_with_the_store() {
         let id = rig.create_on("t", &[&[1, 3]]);
         rig.kill(3);
         restore(&mut rig, Memory::default());
-        rig.answer(Request::DeleteTopic(DeleteTopic { name: "t".into(), id }));
+        rig.response(Request::DeleteTopic(DeleteTopic { name: "t".into(), id }));
         rig.take_over();
         run_terms(&mut rig);
         let left = rig.controller.deletions_left();
         assert_eq!((left.len(), &left[0].away[..]), (1, &[NodeId(3)][..]));
         if is_forgotten {
             let forget = Request::ForgetBroker(crate::protocol::native::ForgetBroker { node: NodeId(3) });
-            assert!(matches!(rig.answer(forget), Response::ForgetBroker));
+            assert!(matches!(rig.response(forget), Response::ForgetBroker));
         } else {
             rig.start(3, 3);
         }

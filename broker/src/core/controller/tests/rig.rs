@@ -60,7 +60,7 @@ pub(super) struct Rig {
     pub(super) store: Memory,
     pub(super) brokers: BTreeMap<u32, FakeBroker>,
     pub(super) keepers: BTreeMap<u32, Keeper>,
-    pub(super) answers: BTreeMap<u64, Response<BufSlice>>,
+    pub(super) responses: BTreeMap<u64, Response<BufSlice>>,
     pub(super) resigned: Option<String>,
     /// The store is full.
     pub(super) full: bool,
@@ -94,7 +94,7 @@ impl Rig {
             store: Memory::default(),
             brokers: BTreeMap::new(),
             keepers: BTreeMap::new(),
-            answers: BTreeMap::new(),
+            responses: BTreeMap::new(),
             resigned: None,
             full: false,
             commits_left: usize::MAX,
@@ -171,7 +171,7 @@ impl Rig {
         previous
     }
 
-    pub(super) fn ask(&mut self, request: Request<BufSlice>) -> u64 {
+    pub(super) fn call(&mut self, request: Request<BufSlice>) -> u64 {
         self.calls += 1;
         let call = self.calls;
         let mut fresh = TopicId([0; 16]);
@@ -185,10 +185,10 @@ impl Rig {
     }
 
     /// Sends a request, and runs until its response arrives.
-    pub(super) fn answer(&mut self, request: Request<BufSlice>) -> Response<BufSlice> {
-        let call = self.ask(request);
+    pub(super) fn response(&mut self, request: Request<BufSlice>) -> Response<BufSlice> {
+        let call = self.call(request);
         for _ in 0..200 {
-            if let Some(answer) = self.answers.remove(&call) {
+            if let Some(answer) = self.responses.remove(&call) {
                 return answer;
             }
             self.run(1);
@@ -197,7 +197,7 @@ impl Rig {
     }
 
     pub(super) fn create(&mut self, name: &str, partitions: u32, settings: &[(&str, &str)]) -> TopicId {
-        match self.answer(create(name, partitions, settings)) {
+        match self.response(create(name, partitions, settings)) {
             Response::CreateTopic(made) => made.id,
             other => panic!("{other:?}"),
         }
@@ -205,7 +205,7 @@ impl Rig {
 
     /// Creates a topic with an explicit assignment.
     pub(super) fn create_on(&mut self, name: &str, replicas: &[&[u32]]) -> TopicId {
-        match self.answer(create_on(name, replicas)) {
+        match self.response(create_on(name, replicas)) {
             Response::CreateTopic(made) => made.id,
             other => panic!("{other:?}"),
         }
@@ -226,7 +226,7 @@ impl Rig {
                         if let Some(keeper) = node.and_then(|node| self.keepers.get_mut(&node)) {
                             keeper.is_wanted = true;
                         }
-                        self.answers.insert(call, response);
+                        self.responses.insert(call, response);
                     }
                 },
                 Effect::Commit { write, transaction } => self.commits.push((write, transaction)),
@@ -354,7 +354,7 @@ impl Rig {
                 .attach(&mut request, std::mem::take(&mut keeper.is_wanted));
         }
         self.asked.insert(self.calls + 1, node);
-        self.ask(Request::Session(Box::new(request)));
+        self.call(Request::Session(Box::new(request)));
     }
 
     fn commit_all(&mut self) {

@@ -53,7 +53,7 @@ fn only_topics_with_the_default_factor_grow_as_brokers_join() {
     rig.create("default", 200, &[]);
     rig.create("own-minimum", 1, &[("min.insync.replicas", "1")]);
     rig.create_on("chosen", &[&[1]]);
-    rig.answer(Request::CreateTopic(creation(0)));
+    rig.response(Request::CreateTopic(creation(0)));
     let shapes = |rig: &Rig| ["default", "own-minimum", "chosen", OFFSETS].map(|name| shape(rig, name));
     join(&mut rig, &[2]);
     assert_eq!(shapes(&rig), [(2, 1), (2, 1), (1, 1), (2, 1)]);
@@ -67,7 +67,7 @@ fn only_topics_with_the_default_factor_grow_as_brokers_join() {
 #[test]
 fn an_offsets_topic_of_an_earlier_release_grows_to_the_configured_factor() {
     let mut rig = one_broker();
-    rig.answer(Request::CreateTopic(creation(0)));
+    rig.response(Request::CreateTopic(creation(0)));
     let (mut record, _) = fetch::<TopicRecord>(&rig.store, &topic_key(OFFSETS))
         .unwrap()
         .unwrap();
@@ -86,7 +86,7 @@ fn replicas_that_an_operator_removes_do_not_return() {
     let mut rig = one_broker();
     join(&mut rig, &[2]);
     rig.create("t", 1, &[]);
-    rig.answer(Request::CreateTopic(CreateTopic {
+    rig.response(Request::CreateTopic(CreateTopic {
         partitions: 1,
         ..creation(0)
     }));
@@ -96,7 +96,7 @@ fn replicas_that_an_operator_removes_do_not_return() {
         };
         let topic = topic.to_owned();
         assert!(matches!(
-            rig.answer(Request::Reassign(ReassignRequest { topic, ..request })),
+            rig.response(Request::Reassign(ReassignRequest { topic, ..request })),
             Response::Reassign
         ));
     }

@@ -8,7 +8,7 @@ const GRACE: usize = 190;
 fn cluster(min_isr: u32) -> (Rig, TopicId) {
     let mut rig = Rig::new(3);
     let id = rig.create_on("t", &[&[1, 2, 3]]);
-    rig.answer(moves::set_minimum(min_isr));
+    rig.response(moves::set_minimum(min_isr));
     (rig, id)
 }
 
@@ -57,7 +57,7 @@ fn an_operator_can_end_the_wait() {
     let (mut rig, id) = killed_in_turn(2);
     recover(&mut rig, 1, 10);
     rig.run(3);
-    rig.answer(elect(ElectionKind::Unclean));
+    rig.response(elect(ElectionKind::Unclean));
     assert_eq!(leader_after(&mut rig, id, GRACE), Some((1, true)));
 }
 
@@ -99,7 +99,7 @@ fn the_last_isr_member_is_not_elected_unchecked() {
     recover(&mut rig, 1, 10);
     recover(&mut rig, 2, 10);
     assert_eq!(leader_after(&mut rig, id, 10 * GRACE), None);
-    rig.answer(elect(ElectionKind::Unclean));
+    rig.response(elect(ElectionKind::Unclean));
     assert_eq!(leader_after(&mut rig, id, 1), Some((1, true)));
 }
 
@@ -138,7 +138,7 @@ fn a_clone_does_not_displace_the_running_original() {
         clone.lives.retain(|_| starts > 0);
         clone.lives.push(99);
         rig.send_heartbeat(1);
-        let response = rig.answers.pop_last();
+        let response = rig.responses.pop_last();
         assert!(
             matches!(&response, Some((_, Response::Refused(refusal))) if refusal.error == Some(WireError::DuplicateBrokerRegistration)),
             "{response:?}"

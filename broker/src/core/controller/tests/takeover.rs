@@ -23,7 +23,7 @@ fn count(rig: &Rig, name: &str) -> Option<usize> {
 const STORIES: [Story; 9] = [
     Story {
         name: "creation",
-        begin: |rig, _| _ = rig.ask(create("new", 2_000, &[])),
+        begin: |rig, _| _ = rig.call(create("new", 2_000, &[])),
         check: |rig, _| [None, Some(2_000)].contains(&count(rig, "new")),
     },
     Story {
@@ -31,7 +31,7 @@ const STORIES: [Story; 9] = [
         begin: |rig, _| {
             let (name, assignment) = ("t".to_owned(), Vec::new());
             let (total, validate_only) = (2_000, false);
-            rig.ask(Request::AddPartitions(AddPartitions {
+            rig.call(Request::AddPartitions(AddPartitions {
                 name,
                 total,
                 assignment,
@@ -42,7 +42,7 @@ const STORIES: [Story; 9] = [
     },
     Story {
         name: "deletion",
-        begin: |rig, _| _ = rig.ask(delete("t")),
+        begin: |rig, _| _ = rig.call(delete("t")),
         check: |rig, id| {
             let text = id.to_string();
             let named = |(key, found): &(String, Versioned)| {
@@ -57,7 +57,7 @@ const STORIES: [Story; 9] = [
     Story {
         name: "reassignment",
         begin: |rig, id| {
-            rig.ask(reassign(0, &[4, 2, 3]));
+            rig.call(reassign(0, &[4, 2, 3]));
             rig.run(2);
             rig.catch_up(id);
             rig.run(2);
@@ -70,11 +70,11 @@ const STORIES: [Story; 9] = [
     Story {
         name: "a reassignment that is taken back",
         begin: |rig, id| {
-            rig.ask(reassign(0, &[4, 2, 3]));
+            rig.call(reassign(0, &[4, 2, 3]));
             rig.run(2);
             // The added replica is complete, so it is removed only once the others have caught up.
             rig.request_isr(id, &[(1, 0), (4, 0)]);
-            rig.ask(reassign(0, &[]));
+            rig.call(reassign(0, &[]));
             rig.run(2);
             rig.catch_up(id);
             rig.run(2);
@@ -102,7 +102,7 @@ const STORIES: [Story; 9] = [
             rig.start(1, 1);
             rig.run(2);
             rig.catch_up(id);
-            rig.ask(elect(ElectionKind::Preferred));
+            rig.call(elect(ElectionKind::Preferred));
         },
         check: |rig, id| rig.record(id, 0).isr.len() == 3,
     },
@@ -112,7 +112,7 @@ const STORIES: [Story; 9] = [
             rig.request_isr(id, &[(1, 0)]);
             rig.kill(1);
             rig.run(2);
-            rig.ask(elect(ElectionKind::Unclean));
+            rig.call(elect(ElectionKind::Unclean));
             rig.run(2);
             // The complete replica returns, in case no leader was elected.
             rig.start(1, 1);
@@ -127,10 +127,10 @@ const STORIES: [Story; 9] = [
 ];
 
 /// Kills the controller after `commits` commits of the operation. Returns whether it had already finished.
-fn tell(story: &Story, commits: usize, last_is_lost: bool) -> bool {
+fn replay(story: &Story, commits: usize, last_is_lost: bool) -> bool {
     let mut rig = Rig::new(4);
     let id = rig.create_on("t", &[&[1, 2, 3], &[2, 3, 1]]);
-    rig.answer(moves::set_minimum(1));
+    rig.response(moves::set_minimum(1));
     (rig.commits_left, rig.last_is_lost) = (commits, last_is_lost);
     (story.begin)(&mut rig, id);
     rig.run(4);
@@ -173,7 +173,7 @@ fn tell(story: &Story, commits: usize, last_is_lost: bool) -> bool {
 fn a_take_over_at_every_step_of_every_operation() {
     for story in &STORIES {
         for last_is_lost in [false, true] {
-            let steps = (0..100).position(|commits| tell(story, commits, last_is_lost));
+            let steps = (0..100).position(|commits| replay(story, commits, last_is_lost));
             assert!(steps.is_some_and(|steps| steps > 0), "{}: {steps:?}", story.name);
         }
     }
@@ -300,7 +300,7 @@ fn a_controller_that_does_not_hear_most_brokers_stands_back() {
 }
 
 #[test]
-fn who_comes_after_a_controller_that_stood_back_goes_on_with_those_it_hears() {
+fn the_successor_of_a_resigned_controller_goes_on_with_the_brokers_it_reaches() {
     let mut rig = Rig::new(3);
     let id = rig.create("t", 1, &[]);
     [2, 3].into_iter().for_each(|node| rig.vanish(node));
@@ -329,7 +329,7 @@ fn a_controller_that_hears_nobody_takes_no_leader_away() {
 /// After a cluster-wide power cut, the controller marks the partition leaderless and dies. The next one first hears a
 /// broker whose disk lost acknowledged records, while the others restart again.
 #[test]
-fn a_new_controller_waits_for_all_who_lost_their_power() {
+fn a_new_controller_waits_for_all_brokers_that_lost_power() {
     let mut rig = Rig::new(4);
     // Node 4 has no replica and must not shorten the wait.
     let id = rig.create_on("t", &[&[1, 2, 3]]);
@@ -376,7 +376,7 @@ fn slow_loading_does_not_use_up_the_brokers_time() {
 fn a_failover_of_many_topics_is_decided_over_several_steps() {
     let mut rig = Rig::new(3);
     for number in 0..crate::core::controller::writes::CHUNKS_PER_STEP + 50 {
-        rig.ask(create(&format!("t{number}"), 1, &[]));
+        rig.call(create(&format!("t{number}"), 1, &[]));
     }
     rig.run(3);
     rig.kill(1);

@@ -91,11 +91,11 @@ impl Handler<'_> {
             };
             let partitions = partitions.into_iter().map(|part| {
                 let index = index(&part);
-                let asked = topic.and_then(|topic| partition(topic, index)).and_then(|at| {
+                let requested = topic.and_then(|topic| partition(topic, index)).and_then(|at| {
                     items.push(to_item(at, part)?);
                     Ok(at)
                 });
-                (index, asked)
+                (index, requested)
             });
             let partitions = partitions.collect();
             ResolvedTopic { name, id, partitions }

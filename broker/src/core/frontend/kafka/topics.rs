@@ -100,7 +100,7 @@ impl Handler<'_> {
     }
 
     /// The result for one topic, with the settings that it has or would have.
-    fn created(&self, asked: CreatableTopic, outcome: Outcome, omits_settings: bool) -> CreatedTopic {
+    fn created(&self, requested: CreatableTopic, outcome: Outcome, omits_settings: bool) -> CreatedTopic {
         let Outcome {
             error,
             message,
@@ -108,16 +108,18 @@ impl Handler<'_> {
         } = outcome;
         let id = shape.as_ref().map_or(TopicId::default(), |shape| shape.id);
         let is_hidden = shape.is_some()
-            && !self
-                .access
-                .allows(AclOperation::DescribeConfigs, ResourceType::Topic, &asked.name);
+            && !self.access.allows(
+                AclOperation::DescribeConfigs,
+                ResourceType::Topic,
+                &requested.name,
+            );
         let shape = shape.filter(|_| !is_hidden);
         let describer = Describer::new(&self.metadata.node().settings);
         let settings = shape.as_ref().map(|shape| match self.metadata.topic(shape.id) {
             Some(topic) => describer.topic(&topic.config, &topic.settings),
             None if omits_settings => Vec::new(),
             None => {
-                let config = settings(&asked)
+                let config = settings(&requested)
                     .and_then(|given| parse_settings(&given))
                     .unwrap_or_default();
                 describer.topic(&config, &config.over(&self.metadata.settings().topic.settings))
@@ -133,7 +135,7 @@ impl Handler<'_> {
                 .as_ref()
                 .map_or(-1, |shape| shape.replication_factor.cast_signed()),
             settings: settings.map(|settings| settings.into_iter().map(to_wire).collect()),
-            name: asked.name,
+            name: requested.name,
         }
     }
 

@@ -61,7 +61,7 @@ fn too_few_replicas_freeze_the_watermark_and_refuse_acks_all() {
 
 /// The new disk's first boot had an earlier clock than the old disk's, so its generations are lower.
 #[test]
-fn a_new_disk_counts_though_its_lives_have_lower_numbers() {
+fn a_new_disk_counts_though_its_incarnations_have_lower_numbers() {
     let record = PartitionRecord {
         replicas: vec![1, 2],
         ..PartitionRecord::single(1, LeaderEpoch(3))
@@ -178,7 +178,7 @@ fn late_words_of_other_epochs_and_sessions_move_nothing() {
 }
 
 #[test]
-fn who_falls_behind_leaves_and_comes_back_only_with_everything() {
+fn a_lagging_follower_leaves_the_isr_and_rejoins_only_when_caught_up() {
     let mut leader = among_three(&[1, 2, 3]);
     leader.fetched(0, identity(2), Offset(100), Offset(100));
     leader.fetched(0, identity(3), Offset(95), Offset(95));
@@ -204,7 +204,7 @@ fn who_falls_behind_leaves_and_comes_back_only_with_everything() {
 
 /// Otherwise every acknowledgement would wait for a follower that stopped just as it was proposed for the ISR.
 #[test]
-fn who_is_refused_is_waited_for_no_more() {
+fn a_follower_whose_admission_is_refused_is_no_longer_awaited() {
     let mut leader = among_three(&[1, 2]);
     for node in [2, 3] {
         leader.fetched(1, identity(node), Offset(100), Offset(100));
@@ -216,17 +216,17 @@ fn who_is_refused_is_waited_for_no_more() {
     assert_eq!(leader.high_watermark(), Offset(110));
     leader.fetched(5, identity(3), Offset(110), Offset(110));
     assert_eq!(leader.propose_isr(6, LAG), None);
-    let next_life = FollowerIdentity {
+    let next_incarnation = FollowerIdentity {
         generation: 2,
         ..identity(3)
     };
-    leader.fetched(7, next_life, Offset(110), Offset(110));
+    leader.fetched(7, next_incarnation, Offset(110), Offset(110));
     assert_eq!(leader.propose_isr(8, LAG), Some(vec![1, 2, 3]));
 }
 
 /// The follower may have another disk by now, so the progress of an earlier incarnation must not bring it into the ISR.
 #[test]
-fn who_left_joins_by_what_it_says_afterwards() {
+fn a_removed_follower_rejoins_only_by_later_fetches() {
     let mut leader = among_three(&[1, 2, 3]);
     for node in [2, 3] {
         leader.fetched(1, identity(node), Offset(100), Offset(100));
@@ -248,7 +248,7 @@ fn who_left_joins_by_what_it_says_afterwards() {
 
 /// A damaged replica is deleted and resynced on the same connection.
 #[test]
-fn a_copy_that_begins_anew_is_not_taken_for_the_last_one() {
+fn a_resyncing_replica_does_not_inherit_its_earlier_progress() {
     let mut leader = among_three(&[1, 2]);
     for node in [2, 3] {
         leader.fetched(1, identity(node), Offset(100), Offset(100));
@@ -265,7 +265,7 @@ fn a_copy_that_begins_anew_is_not_taken_for_the_last_one() {
 
 /// KAFKA-7152: an idle partition lost followers that were caught up.
 #[test]
-fn who_has_everything_stays_in_sync_while_nothing_is_written() {
+fn a_caught_up_follower_stays_in_the_isr_while_nothing_is_written() {
     let mut leader = among_three(&[1, 2, 3]);
     for turn in 1..20 {
         let now = turn * LAG / 2;
@@ -279,7 +279,7 @@ fn who_has_everything_stays_in_sync_while_nothing_is_written() {
 }
 
 #[test]
-fn who_is_behind_is_told_since_when() {
+fn a_lagging_follower_is_reported_with_the_start_of_its_lag() {
     let mut leader = among_three(&[1, 2, 3]);
     leader.fetched(SECOND, identity(2), Offset(100), Offset(100));
     leader.fetched(SECOND, identity(3), Offset(95), Offset(95));
@@ -303,7 +303,7 @@ fn who_is_behind_is_told_since_when() {
 /// An idle follower sends nothing about the partition. An active session keeps it in the ISR, also at the first record
 /// after the idle period.
 #[test]
-fn who_listens_stays_in_sync() {
+fn a_follower_with_a_parked_fetch_stays_in_the_isr() {
     let mut leader = among_three(&[1, 2, 3]);
     for node in [2, 3] {
         leader.fetched(1, identity(node), Offset(100), Offset(100));
@@ -344,13 +344,13 @@ fn a_follower_that_flaps_has_to_keep_up_for_a_while() {
     for second in 2..=31 {
         leader.fetched(second * SECOND, identity(2), Offset(100), Offset(100));
         leader.fetched(second * SECOND, identity(3), Offset(100), Offset(100));
-        let asked = leader.propose_isr(second * SECOND, LAG);
-        assert_eq!(asked.is_some(), second == 31, "{second}");
+        let requested = leader.propose_isr(second * SECOND, LAG);
+        assert_eq!(requested.is_some(), second == 31, "{second}");
     }
 }
 
 #[test]
-fn who_flaps_is_welcome_where_too_few_are_in_sync() {
+fn a_flapping_follower_is_admitted_below_the_minimum_isr() {
     let mut leader = among_three(&[1, 2]);
     for round in 0..=FLAP_SHRINKS as u32 {
         leader.update(round.into(), &record(2 * round + 2, &[1, 2]));
@@ -360,8 +360,8 @@ fn who_flaps_is_welcome_where_too_few_are_in_sync() {
     leader.fetched(SECOND, identity(2), Offset(100), Offset(100));
     leader.propose_isr(SECOND, LAG);
     leader.fetched(2 * SECOND, identity(2), Offset(100), Offset(100));
-    let asked = leader.proposals.last().cloned();
-    assert_eq!(asked, Some(vec![1, 2]));
+    let requested = leader.proposals.last().cloned();
+    assert_eq!(requested, Some(vec![1, 2]));
 }
 
 #[test]

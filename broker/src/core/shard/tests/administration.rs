@@ -45,20 +45,20 @@ fn exists(_: &Request<BufSlice>) -> Response<BufSlice> {
 fn what_control_has_no_room_for_waits_its_turn() {
     let mut rig = Rig::new(1);
     let sizes = [100, 100, 100, 100, 100, 1];
-    let asked = sizes.map(|size| rig.send_kafka(Api::CreateTopics, 7, &new_topics(size)));
-    let mut answered = 0;
+    let requested = sizes.map(|size| rig.send_kafka(Api::CreateTopics, 7, &new_topics(size)));
+    let mut responded = 0;
     let mut heard = None;
-    while rig.answer_admin(1, exists) > 0 {
-        answered += 1;
-        if heard.is_none() && rig.has_response(asked[5].client) {
-            heard = Some(answered);
+    while rig.respond_as_admin(1, exists) > 0 {
+        responded += 1;
+        if heard.is_none() && rig.has_response(requested[5].client) {
+            heard = Some(responded);
         }
     }
-    for (asked, size) in asked.iter().zip(sizes) {
-        let made: CreateTopicsResponse = rig.receive_kafka(asked);
+    for (requested, size) in requested.iter().zip(sizes) {
+        let made: CreateTopicsResponse = rig.receive_kafka(requested);
         assert_eq!(errors(&made), vec![WireError::TopicAlreadyExists.code(); size]);
     }
-    assert_eq!(answered, sizes.iter().sum::<usize>());
+    assert_eq!(responded, sizes.iter().sum::<usize>());
     assert!(
         heard < Some(250),
         "one topic had to wait for all others: {heard:?}"
@@ -67,13 +67,13 @@ fn what_control_has_no_room_for_waits_its_turn() {
 
 /// Otherwise a client that repeatedly requests a million topics and disconnects would exhaust the memory.
 #[test]
-fn nothing_more_is_asked_for_a_client_that_is_gone() {
+fn nothing_more_is_requested_for_a_disconnected_client() {
     let mut rig = Rig::new(1);
-    let asked = rig.send_kafka(Api::CreateTopics, 7, &new_topics(1_000));
-    rig.hang_up(asked.client);
-    let begun = rig.answer_admin(usize::MAX, exists);
+    let requested = rig.send_kafka(Api::CreateTopics, 7, &new_topics(1_000));
+    rig.hang_up(requested.client);
+    let begun = rig.respond_as_admin(usize::MAX, exists);
     assert!((1..=100).contains(&begun), "{begun}");
-    assert_eq!(rig.answer_admin(usize::MAX, exists), 0);
+    assert_eq!(rig.respond_as_admin(usize::MAX, exists), 0);
 }
 
 /// Some clients set no timeout, and the control thread may never respond.
@@ -86,11 +86,11 @@ fn administration_ends_though_its_client_gives_no_time() {
             ..limits()
         },
     );
-    let asked = rig.send_kafka(Api::CreateTopics, 7, &new_topics(1));
+    let requested = rig.send_kafka(Api::CreateTopics, 7, &new_topics(1));
     rig.run(9 * MS);
-    assert!(!rig.has_response(asked.client));
+    assert!(!rig.has_response(requested.client));
     rig.run(2 * MS);
-    let made: CreateTopicsResponse = rig.receive_kafka(&asked);
+    let made: CreateTopicsResponse = rig.receive_kafka(&requested);
     assert_eq!(errors(&made), [WireError::RequestTimedOut.code()]);
 }
 
@@ -98,14 +98,14 @@ fn administration_ends_though_its_client_gives_no_time() {
 #[test]
 fn a_broker_that_stops_sends_administration_elsewhere() {
     let mut rig = Rig::new(1);
-    let asked = rig.send_kafka(Api::CreateTopics, 7, &new_topics(100));
+    let requested = rig.send_kafka(Api::CreateTopics, 7, &new_topics(100));
     rig.post(ControlCommand::Stop);
     rig.run(MS);
     let mut begun = 0;
-    while rig.answer_admin(1, exists) > 0 {
+    while rig.respond_as_admin(1, exists) > 0 {
         begun += 1;
     }
-    let made: CreateTopicsResponse = rig.receive_kafka(&asked);
+    let made: CreateTopicsResponse = rig.receive_kafka(&requested);
     let mut expected = vec![WireError::TopicAlreadyExists.code(); begun];
     expected.resize(100, WireError::NotController.code());
     assert!(begun < 100);
@@ -134,11 +134,11 @@ fn a_broker_that_stops_serves_no_one_on() {
         topics: vec![topic],
         ..ListOffsetsRequest::default()
     };
-    let asked = rig.send_kafka_on(client, Api::ListOffsets, 4, &request);
+    let requested = rig.send_kafka_on(client, Api::ListOffsets, 4, &request);
     rig.run(MS);
-    let answer: ListOffsetsResponse = rig.receive_kafka(&asked);
+    let response: ListOffsetsResponse = rig.receive_kafka(&requested);
     assert_eq!(
-        answer.topics[0].partitions[0].error,
+        response.topics[0].partitions[0].error,
         WireError::NotLeaderOrFollower.code()
     );
 }
@@ -226,14 +226,14 @@ fn replicas_stay_in_the_only_directory() {
                 }],
             }],
         };
-        let answer: AlterLogDirsResponse = rig.ask_kafka(Api::AlterReplicaLogDirs, 2, &request);
-        assert_eq!(answer.topics[0].partitions[0].error, error);
+        let response: AlterLogDirsResponse = rig.call_kafka(Api::AlterReplicaLogDirs, 2, &request);
+        assert_eq!(response.topics[0].partitions[0].error, error);
     }
 }
 
 /// A validate-only request creates no topic, but still reports what it would create.
 #[test]
-fn a_check_tells_what_a_topic_would_be() {
+fn a_validation_describes_the_topic_that_would_be_created() {
     let mut rig = Rig::new(1);
     let mut request = new_topics(1);
     request.validate_only = true;
@@ -241,14 +241,14 @@ fn a_check_tells_what_a_topic_would_be() {
         name: "retention.ms".to_owned(),
         value: Some("9000".to_owned()),
     }];
-    let answer: CreateTopicsResponse = rig.administer(Api::CreateTopics, 7, &request, |_| {
+    let response: CreateTopicsResponse = rig.administer(Api::CreateTopics, 7, &request, |_| {
         Response::CreateTopic(TopicCreated {
             id: TopicId::default(),
             partitions: 6,
             replication_factor: 3,
         })
     });
-    let made = &answer.topics[0];
+    let made = &response.topics[0];
     assert_eq!((made.error, made.partitions, made.replication_factor), (0, 6, 3));
     let settings = made
         .settings

@@ -72,7 +72,7 @@ impl Consumer {
 
     fn write(&mut self, index: i32) {
         let client = self.rig.connect(0);
-        self.rig.ask(
+        self.rig.call(
             client,
             &produce(Acks::All, vec![(at(self.topic, index as u32), batch(1_000))]),
         );
@@ -142,7 +142,7 @@ fn an_idle_partition_reports_its_deletion() {
 #[test]
 fn a_wrong_epoch_and_another_connection_are_refused() {
     let mut consumer = Consumer::new();
-    let elsewhere: FetchResponse = consumer.rig.ask_kafka(Api::Fetch, 17, &consumer.request);
+    let elsewhere: FetchResponse = consumer.rig.call_kafka(Api::Fetch, 17, &consumer.request);
     consumer.request.session_epoch += 1;
     let sent = consumer.send(&[]);
     assert_eq!(

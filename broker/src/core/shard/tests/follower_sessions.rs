@@ -65,7 +65,7 @@ struct Follower {
     got: BTreeMap<PartitionId, (usize, Offset)>,
     /// The partitions that appeared in responses.
     named: Vec<PartitionId>,
-    answers: usize,
+    responses: usize,
     /// The size limit of its fetches.
     most: u32,
 }
@@ -82,18 +82,18 @@ impl Follower {
             software: "test".into(),
         });
         rig.send(client, &hello);
-        assert!(matches!(rig.answer(client), Response::Hello(_)));
+        assert!(matches!(rig.response(client), Response::Hello(_)));
         Follower {
             node,
             client,
             got: BTreeMap::new(),
             named: Vec::new(),
-            answers: 0,
+            responses: 0,
             most: 8 << 20,
         }
     }
 
-    fn ask(&mut self, rig: &mut Rig, partitions: &[PartitionId]) {
+    fn call(&mut self, rig: &mut Rig, partitions: &[PartitionId]) {
         let question = |id: &PartitionId| {
             let end = self.got.get(id).map_or(Offset(0), |(_, end)| *end);
             FetchPartition {
@@ -121,13 +121,13 @@ impl Follower {
     fn run(&mut self, rig: &mut Rig, millis: u64) {
         for _ in 0..millis {
             rig.run(MS);
-            for answer in rig.answers(self.client) {
-                let Response::Fetch(answer) = answer else {
-                    panic!("{answer:?}")
+            for response in rig.responses(self.client) {
+                let Response::Fetch(response) = response else {
+                    panic!("{response:?}")
                 };
-                self.answers += 1;
+                self.responses += 1;
                 let mut named = Vec::new();
-                for part in answer.partitions {
+                for part in response.partitions {
                     assert_eq!(part.error, None);
                     let (bytes, end) = self.got.entry(part.partition).or_default();
                     for (header, whole) in part
@@ -142,7 +142,7 @@ impl Follower {
                     }
                     named.push(part.partition);
                 }
-                self.ask(rig, &named);
+                self.call(rig, &named);
                 self.named.append(&mut named);
             }
         }
@@ -154,7 +154,7 @@ impl Follower {
 }
 
 #[test]
-fn who_is_outside_is_held_to_the_rate_and_still_comes_in() {
+fn a_follower_outside_the_isr_is_throttled_and_still_joins() {
     let mut rig = Rig::with(
         1,
         Limits {
@@ -169,10 +169,10 @@ fn who_is_outside_is_held_to_the_rate_and_still_comes_in() {
         let batches = vec![(outside, record(100_000)), (inside, record(100_000))];
         rig.send(writer, &produce(Acks::Leader, batches));
         rig.run(20 * MS);
-        assert_eq!(produced(rig.answer(writer)).len(), 2);
+        assert_eq!(produced(rig.response(writer)).len(), 2);
     }
     let mut follower = Follower::connect(&mut rig, 3);
-    follower.ask(&mut rig, &[outside, inside]);
+    follower.call(&mut rig, &[outside, inside]);
     follower.run(&mut rig, 50);
     assert!(follower.bytes(inside) > 2_000_000, "{}", follower.bytes(inside));
     assert!(follower.bytes(outside) < 1_200_000, "{}", follower.bytes(outside));
@@ -203,11 +203,11 @@ fn the_cluster_changes_the_pace_of_copies() {
     for _ in 0..20 {
         rig.send(writer, &produce(Acks::Leader, vec![(at(id, 0), record(100_000))]));
         rig.run(20 * MS);
-        assert_eq!(produced(rig.answer(writer)).len(), 1);
+        assert_eq!(produced(rig.response(writer)).len(), 1);
     }
     rig.post(ControlCommand::Throttle(RATE));
     let mut follower = Follower::connect(&mut rig, 3);
-    follower.ask(&mut rig, &[at(id, 0)]);
+    follower.call(&mut rig, &[at(id, 0)]);
     follower.run(&mut rig, 500);
     let slow = follower.bytes(at(id, 0));
     assert!((300_000..1_000_000).contains(&slow), "{slow}");
@@ -217,16 +217,16 @@ fn the_cluster_changes_the_pace_of_copies() {
 }
 
 #[test]
-fn answers_name_only_what_has_something_to_say() {
+fn responses_name_only_partitions_that_changed() {
     let mut rig = Rig::new(1);
     let sets: Vec<&[u32]> = vec![&[1, 2, 3]; 200];
     let id = serve(&mut rig, &copied(&sets, 0));
     let all: Vec<PartitionId> = (0..200).map(|index| at(id, index)).collect();
     let mut follower = Follower::connect(&mut rig, 2);
-    follower.ask(&mut rig, &all);
+    follower.call(&mut rig, &all);
     follower.run(&mut rig, 1_000);
     assert_eq!(follower.named, []);
-    assert!((5..=12).contains(&follower.answers), "{}", follower.answers);
+    assert!((5..=12).contains(&follower.responses), "{}", follower.responses);
     let writer = rig.connect(0);
     rig.send(writer, &produce(Acks::Leader, vec![(all[7], record(10))]));
     follower.run(&mut rig, 100);
@@ -250,16 +250,16 @@ fn answers_name_only_what_has_something_to_say() {
 
 /// Each response costs the follower a journal write, which acknowledgements wait for.
 #[test]
-fn many_partitions_with_little_news_share_an_answer() {
+fn many_partitions_with_little_data_share_a_response() {
     let mut rig = Rig::new(1);
     let sets: Vec<&[u32]> = vec![&[1, 2]; 200];
     let id = serve(&mut rig, &copied(&sets, 0));
     let all: Vec<PartitionId> = (0..200).map(|index| at(id, index)).collect();
     let mut follower = Follower::connect(&mut rig, 2);
-    follower.ask(&mut rig, &all);
+    follower.call(&mut rig, &all);
     let writer = rig.connect(0);
     for round in 1..=3 {
-        follower.answers = 0;
+        follower.responses = 0;
         let batches = all.iter().map(|partition| (*partition, record(10))).collect();
         rig.send(writer, &produce(Acks::Leader, batches));
         let lacks = |follower: &Follower| {
@@ -269,30 +269,30 @@ fn many_partitions_with_little_news_share_an_answer() {
         while lacks(&follower) {
             follower.run(&mut rig, 1);
         }
-        assert!(follower.answers <= 3, "{} answers", follower.answers);
+        assert!(follower.responses <= 3, "{} answers", follower.responses);
     }
 }
 
 /// An ISR member and the controller are both silent, so another broker may lead by now.
 #[test]
-fn a_leader_that_is_cut_off_tells_what_it_has_and_sends_consumers_on() {
+fn an_isolated_leader_serves_what_it_has_and_redirects_consumers() {
     let mut rig = Rig::new(1);
     let copied = copied(&[&[1, 2]], 0);
     let p = at(serve(&mut rig, &copied), 0);
     let mut follower = Follower::connect(&mut rig, 2);
-    follower.ask(&mut rig, &[p]);
+    follower.call(&mut rig, &[p]);
     let client = rig.connect(0);
     rig.send(client, &produce(Acks::All, vec![(p, record(10))]));
     follower.run(&mut rig, 100);
-    assert_eq!(produced(rig.answer(client)).len(), 1);
+    assert_eq!(produced(rig.response(client)).len(), 1);
     let until = rig.now().mono;
     rig.post(ControlCommand::InSession { until });
     rig.run(3_000 * MS);
-    let [(error, bytes, _)] = fetched(rig.ask(client, &fetch(0, 1, &[(p, 0)])))[..] else {
+    let [(error, bytes, _)] = fetched(rig.call(client, &fetch(0, 1, &[(p, 0)])))[..] else {
         panic!("one partition");
     };
     assert_eq!((error, bytes > 0), (None, true));
-    let [(error, ..)] = fetched(rig.ask(client, &fetch(60_000, 1, &[(p, 1)])))[..] else {
+    let [(error, ..)] = fetched(rig.call(client, &fetch(60_000, 1, &[(p, 1)])))[..] else {
         panic!("one partition");
     };
     assert_eq!(error, Some(WireError::NotLeaderOrFollower));
@@ -305,11 +305,11 @@ fn a_leader_that_is_cut_off_tells_what_it_has_and_sends_consumers_on() {
         record_now.partition_epoch,
     ) = (Some(2), 2, 1);
     serve(&mut rig, &moved);
-    let answer = rig.ask(client, &produce(Acks::All, vec![(p, record(10))]));
-    let Response::Produce(answer) = answer else {
-        panic!("{answer:?}");
+    let response = rig.call(client, &produce(Acks::All, vec![(p, record(10))]));
+    let Response::Produce(response) = response else {
+        panic!("{response:?}");
     };
-    let leaders: Vec<(PartitionId, NodeId)> = answer
+    let leaders: Vec<(PartitionId, NodeId)> = response
         .leaders
         .iter()
         .map(|now| (now.partition, now.broker.node))
@@ -328,12 +328,12 @@ fn partitions_come_forward_side_by_side() {
     let writer = rig.connect(0);
     for _ in 0..EACH {
         let batches = all.iter().map(|partition| (*partition, record(10_000))).collect();
-        let answer = rig.ask(writer, &produce(Acks::Leader, batches));
-        assert_eq!(produced(answer).len(), 12);
+        let response = rig.call(writer, &produce(Acks::Leader, batches));
+        assert_eq!(produced(response).len(), 12);
     }
     let mut follower = Follower::connect(&mut rig, 2);
     follower.most = 60_000;
-    follower.ask(&mut rig, &all);
+    follower.call(&mut rig, &all);
     let end = |follower: &Follower, id: &PartitionId| follower.got.get(id).map_or(0, |(_, end)| end.0);
     let mut spread = 0;
     while all.iter().any(|id| end(&follower, id) < EACH) {
@@ -390,11 +390,11 @@ fn one_partition_gets_the_whole_rate_of_a_node_with_several_shards() {
     serve(&mut rig, &copied(&sets, 0));
     let writer = rig.connect(0);
     for _ in 0..20 {
-        rig.ask(writer, &produce(Acks::Leader, vec![(outside, record(50_000))]));
+        rig.call(writer, &produce(Acks::Leader, vec![(outside, record(50_000))]));
     }
     rig.run(200 * MS);
     let mut follower = Follower::connect(&mut rig, 3);
-    follower.ask(&mut rig, &[outside]);
+    follower.call(&mut rig, &[outside]);
     follower.run(&mut rig, 500);
     let copied = follower.bytes(outside);
     assert!((400_000..=700_000).contains(&copied), "{copied}");
@@ -412,9 +412,9 @@ fn an_idle_follower_is_polled_within_the_leaders_lag() {
     );
     let id = at(serve(&mut rig, &copied(&[&[1, 2]], 0)), 0);
     let mut follower = Follower::connect(&mut rig, 2);
-    follower.ask(&mut rig, &[id]);
+    follower.call(&mut rig, &[id]);
     follower.run(&mut rig, 90);
-    assert_eq!(follower.answers, 3);
+    assert_eq!(follower.responses, 3);
 }
 
 /// Scripted followers report no log start, like those of older releases.
@@ -423,10 +423,10 @@ fn a_deletion_waits_for_every_live_follower_of_an_older_version() {
     let mut rig = Rig::new(1);
     let id = at(serve(&mut rig, &copied(&[&[1]], 0)), 0);
     let client = rig.connect(0);
-    rig.ask(client, &produce(Acks::All, vec![(id, record(10))]));
+    rig.call(client, &produce(Acks::All, vec![(id, record(10))]));
     let mut followers = [2, 3].map(|node| Follower::connect(&mut rig, node));
     for follower in &mut followers {
-        follower.ask(&mut rig, &[id]);
+        follower.call(&mut rig, &[id]);
         follower.run(&mut rig, 10);
     }
     rig.send(
@@ -440,7 +440,7 @@ fn a_deletion_waits_for_every_live_follower_of_an_older_version() {
         assert!(!rig.has_response(client));
         follower.run(&mut rig, 150);
     }
-    let Response::DeleteRecords(parts) = rig.answer(client) else {
+    let Response::DeleteRecords(parts) = rig.response(client) else {
         panic!("another response")
     };
     assert_eq!((parts[0].error, parts[0].log_start), (None, Some(Offset(1))));

@@ -24,16 +24,16 @@ fn check(rig: &mut Rig, api: Api, version: i16, seed: u64) {
     let frame = sample_frame(api, version, &mut Source::large(seed, BYTES, WORDS));
     let what = format!("{api:?} {version}, seed {seed}, {} bytes", frame.len());
     let before = rig.shard(0).metadata.looked_up.get();
-    let is_answered = seed.is_multiple_of(2);
+    let has_response = seed.is_multiple_of(2);
     let memory = allocation_counter::measure(|| {
         let client = rig.dial_kafka();
         rig.send_bytes(client, &frame);
-        if is_answered {
-            while rig.answer_admin(usize::MAX, |_| refused()) > 0 {}
+        if has_response {
+            while rig.respond_as_admin(usize::MAX, |_| refused()) > 0 {}
         }
         rig.run(2 * MS);
         rig.hang_up(client);
-        while rig.answer_admin(usize::MAX, |_| refused()) > 0 {}
+        while rig.respond_as_admin(usize::MAX, |_| refused()) > 0 {}
         // Some responses are delayed.
         rig.run(LONGEST_PAUSE);
         rig.events.clear();

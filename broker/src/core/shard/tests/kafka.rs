@@ -61,7 +61,7 @@ fn a_client_hears_in_its_own_time_that_nothing_was_heard() {
         timeout_ms: 10,
         validate_only: false,
     };
-    let made: CreateTopicsResponse = rig.ask_kafka(Api::CreateTopics, 7, &request);
+    let made: CreateTopicsResponse = rig.call_kafka(Api::CreateTopics, 7, &request);
     let errors: Vec<i16> = made.topics.iter().map(|topic| topic.error).collect();
     let (late, wrong) = (
         WireError::RequestTimedOut.code(),
@@ -87,8 +87,8 @@ fn produced(rig: &mut Rig, version: i16, topic: TopicId, records: BufSlice) -> P
         }],
         ..ProduceRequest::default()
     };
-    let answer: ProduceResponse = rig.ask_kafka(Api::Produce, version, &request);
-    answer.topics[0].partitions[0].clone()
+    let response: ProduceResponse = rig.call_kafka(Api::Produce, version, &request);
+    response.topics[0].partitions[0].clone()
 }
 
 #[test]
@@ -132,11 +132,11 @@ fn records_of_old_clients_and_of_wrong_clocks_are_refused_by_name() {
         ),
     ];
     for (version, topic, records, error) in cases {
-        let answer = produced(&mut rig, version, topic, records);
+        let response = produced(&mut rig, version, topic, records);
         assert_eq!(
-            answer.error,
+            response.error,
             error.map_or(0, WireError::code),
-            "version {version}: {answer:?}"
+            "version {version}: {response:?}"
         );
     }
 }
@@ -163,7 +163,7 @@ fn offsets_of_a_new_leader_come_later_and_its_successor_is_named() {
     });
     lead(&mut rig, 1, 1);
     let client = rig.connect(0);
-    rig.ask(client, &produce(Acks::Leader, vec![(at(ours.id, 0), batch(10))]));
+    rig.call(client, &produce(Acks::Leader, vec![(at(ours.id, 0), batch(10))]));
     lead(&mut rig, 2, 1);
     let request = ListOffsetsRequest {
         replica: -1,
@@ -181,7 +181,7 @@ fn offsets_of_a_new_leader_come_later_and_its_successor_is_named() {
         (10, WireError::OffsetNotAvailable),
         (4, WireError::LeaderNotAvailable),
     ] {
-        let answer: ListOffsetsResponse = rig.ask_kafka(Api::ListOffsets, version, &request);
+        let answer: ListOffsetsResponse = rig.call_kafka(Api::ListOffsets, version, &request);
         assert_eq!(answer.topics[0].partitions[0].error, error.code());
     }
     lead(&mut rig, 3, 2);
@@ -199,7 +199,7 @@ fn offsets_of_a_new_leader_come_later_and_its_successor_is_named() {
             }],
             ..FetchRequest::default()
         };
-        let answer: FetchResponse = rig.ask_kafka(Api::Fetch, version, &request);
+        let answer: FetchResponse = rig.call_kafka(Api::Fetch, version, &request);
         let moved = &answer.topics[0].partitions[0];
         assert_eq!(moved.error, WireError::NotLeaderOrFollower.code());
         assert_eq!(moved.leader.as_ref().map(|now| now.node), leader);
@@ -210,7 +210,7 @@ fn offsets_of_a_new_leader_come_later_and_its_successor_is_named() {
 
 /// Otherwise a small request could cause much work, and hold much memory while it is parked.
 #[test]
-fn what_is_named_twice_is_answered_once() {
+fn an_item_named_twice_appears_once_in_the_response() {
     let mut rig = Rig::new(1);
     let id = rig.topic(1, 2, &[]);
     let twice = |index| vec![index; 2];
@@ -230,13 +230,13 @@ fn what_is_named_twice_is_answered_once() {
         }],
         ..ListOffsetsRequest::default()
     };
-    let answer: ListOffsetsResponse = rig.ask_kafka(Api::ListOffsets, 10, &times);
-    let told: Vec<i32> = answer.topics[0]
+    let response: ListOffsetsResponse = rig.call_kafka(Api::ListOffsets, 10, &times);
+    let reported: Vec<i32> = response.topics[0]
         .partitions
         .iter()
         .map(|part| part.index)
         .collect();
-    assert_eq!(told, [0, 1]);
+    assert_eq!(reported, [0, 1]);
     let topic = FetchTopic {
         id,
         partitions: vec![FetchTopicPartition::default(); 2],
@@ -246,9 +246,13 @@ fn what_is_named_twice_is_answered_once() {
         topics: vec![topic; 2],
         ..FetchRequest::default()
     };
-    let answer: FetchResponse = rig.ask_kafka(Api::Fetch, 16, &fetch);
-    let told: Vec<usize> = answer.topics.iter().map(|topic| topic.partitions.len()).collect();
-    assert_eq!(told, [1, 0]);
+    let response: FetchResponse = rig.call_kafka(Api::Fetch, 16, &fetch);
+    let reported: Vec<usize> = response
+        .topics
+        .iter()
+        .map(|topic| topic.partitions.len())
+        .collect();
+    assert_eq!(reported, [1, 0]);
 }
 
 /// A consumer sends its current leader epoch and the epoch of its last record.
@@ -271,7 +275,7 @@ fn epochs_that_a_consumer_names_are_compared() {
             topics: vec![Arc::clone(&topic)],
         });
         for _ in 0..batches {
-            rig.ask(client, &produce(Acks::Leader, vec![(at(ours.id, 0), batch(10))]));
+            rig.call(client, &produce(Acks::Leader, vec![(at(ours.id, 0), batch(10))]));
         }
     }
     let nothing = (-1, -1);
@@ -299,20 +303,20 @@ fn epochs_that_a_consumer_names_are_compared() {
             }],
             ..FetchRequest::default()
         };
-        let answer: FetchResponse = rig.ask_kafka(Api::Fetch, 16, &request);
-        let found = &answer.topics[0].partitions[0];
-        let told = found.leader.as_ref().map_or(nothing, |now| (now.node, now.epoch));
+        let response: FetchResponse = rig.call_kafka(Api::Fetch, 16, &request);
+        let found = &response.topics[0].partitions[0];
+        let reported = found.leader.as_ref().map_or(nothing, |now| (now.node, now.epoch));
         let parts = found
             .diverging
             .as_ref()
             .map_or(nothing, |parts| (parts.epoch, parts.end as i32));
         assert_eq!(
-            (found.error, told, parts),
+            (found.error, reported, parts),
             (error, leader, diverging),
             "{wanted:?}"
         );
         // The leader's address comes with its id.
-        let places = answer.endpoints.unwrap_or_default();
+        let places = response.endpoints.unwrap_or_default();
         let places: Vec<(i32, i32)> = places.iter().map(|at| (at.node, at.port)).collect();
         assert_eq!(
             places,
@@ -328,13 +332,13 @@ fn epochs_that_a_consumer_names_are_compared() {
 /// The consumer read an earlier topic of this name, which had higher leader epochs, so its offsets are meaningless. It
 /// would notice if the new log ended below them, but otherwise would skip the first records.
 #[test]
-fn who_read_an_earlier_topic_of_the_name_begins_anew() {
+fn a_consumer_of_an_earlier_topic_of_the_name_starts_over() {
     let mut rig = Rig::new(1);
     let id = rig.topic(1, 1, &[]);
     let name = rig.shard(0).metadata.topic(id).unwrap().name.clone();
     let client = rig.connect(0);
     for _ in 0..3 {
-        rig.ask(client, &produce(Acks::Leader, vec![(at(id, 0), batch(10))]));
+        rig.call(client, &produce(Acks::Leader, vec![(at(id, 0), batch(10))]));
     }
     for (epoch, expected) in [(1, (0, 1, 3)), (5, (0, -1, -1))] {
         let request = EpochEndsRequest {
@@ -347,8 +351,8 @@ fn who_read_an_earlier_topic_of_the_name_begins_anew() {
                 }],
             }],
         };
-        let answer: EpochEndsResponse = rig.ask_kafka(Api::OffsetForLeaderEpoch, 4, &request);
-        let found = &answer.topics[0].partitions[0];
+        let response: EpochEndsResponse = rig.call_kafka(Api::OffsetForLeaderEpoch, 4, &request);
+        let found = &response.topics[0].partitions[0];
         assert_eq!((found.error, found.epoch, found.end), expected, "epoch {epoch}");
     }
     for (last_epoch, error) in [(1, 0), (5, WireError::OffsetOutOfRange.code())] {
@@ -365,14 +369,17 @@ fn who_read_an_earlier_topic_of_the_name_begins_anew() {
             }],
             ..FetchRequest::default()
         };
-        let answer: FetchResponse = rig.ask_kafka(Api::Fetch, 16, &request);
-        assert_eq!(answer.topics[0].partitions[0].error, error, "epoch {last_epoch}");
+        let response: FetchResponse = rig.call_kafka(Api::Fetch, 16, &request);
+        assert_eq!(
+            response.topics[0].partitions[0].error, error,
+            "epoch {last_epoch}"
+        );
     }
 }
 
 /// The Java tools retry as soon as they get the response.
 #[test]
-fn who_looks_for_a_coordinator_is_slowed_down() {
+fn a_client_that_looks_for_a_coordinator_is_slowed_down() {
     let mut rig = Rig::new(1);
     // Its leader has no Kafka listener.
     let mut offsets = topic(9, 1, &[]);
@@ -383,9 +390,9 @@ fn who_looks_for_a_coordinator_is_slowed_down() {
         ..FindCoordinatorRequest::default()
     };
     let before = rig.now().mono;
-    let answer: FindCoordinatorResponse = rig.ask_kafka(Api::FindCoordinator, 6, &request);
+    let response: FindCoordinatorResponse = rig.call_kafka(Api::FindCoordinator, 6, &request);
     assert_eq!(
-        answer.coordinators[0].error,
+        response.coordinators[0].error,
         WireError::CoordinatorNotAvailable.code()
     );
     assert!(rig.now().mono - before >= 20 * MS && !rig.shard(0).frontend.has_kafka_deadlines());
@@ -413,7 +420,7 @@ fn a_leader_that_clients_cannot_dial_is_none() {
         topics: vec![Arc::clone(&topic)],
     });
 
-    let known: MetadataResponse = rig.ask_kafka(Api::Metadata, 12, &MetadataRequest::default());
+    let known: MetadataResponse = rig.call_kafka(Api::Metadata, 12, &MetadataRequest::default());
     let nodes: Vec<i32> = known.brokers.iter().map(|broker| broker.node).collect();
     assert_eq!((nodes, known.controller), (vec![1, 2], -1));
     assert_eq!(known.brokers[0].rack.as_deref(), Some("east"));
@@ -434,9 +441,9 @@ fn a_leader_that_clients_cannot_dial_is_none() {
         }],
         ..FetchRequest::default()
     };
-    let answer: FetchResponse = rig.ask_kafka(Api::Fetch, 16, &fetch);
+    let response: FetchResponse = rig.call_kafka(Api::Fetch, 16, &fetch);
     let moved = WireError::NotLeaderOrFollower.code();
-    let partitions = answer.topics[0].partitions.iter();
+    let partitions = response.topics[0].partitions.iter();
     let leader = |found: &PartitionFetched| found.leader.as_ref().map(|leader| leader.node);
     let leaders: Vec<(i16, Option<i32>)> = partitions.map(|found| (found.error, leader(found))).collect();
     assert_eq!(
@@ -458,7 +465,7 @@ fn an_empty_key_list_describes_every_setting_with_its_default() {
             }],
             ..DescribeConfigsRequest::default()
         };
-        let response: DescribeConfigsResponse = rig.ask_kafka(Api::DescribeConfigs, 4, &request);
+        let response: DescribeConfigsResponse = rig.call_kafka(Api::DescribeConfigs, 4, &request);
         let mut settings = response.resources[0].settings.iter();
         let setting = settings.find(|setting| setting.name == key).expect(key);
         assert_eq!((setting.value.as_deref(), setting.source), (Some("1048588"), 5));
@@ -475,7 +482,7 @@ fn the_error_for_group_settings_names_groups() {
         }],
         validate_only: false,
     };
-    let response: AlterConfigsResponse = Rig::new(1).ask_kafka(Api::AlterConfigs, 2, &request);
+    let response: AlterConfigsResponse = Rig::new(1).call_kafka(Api::AlterConfigs, 2, &request);
     let result = &response.resources[0];
     assert_eq!(result.error, WireError::InvalidRequest.code());
     assert!(

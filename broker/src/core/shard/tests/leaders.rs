@@ -37,7 +37,7 @@ fn with_a_batch_that_waits(prepare: impl FnOnce(&mut Nodes)) -> Nodes {
     prepare(&mut nodes);
     nodes.begin(1, produce(Acks::All));
     nodes.run(5 * MS);
-    assert!(nodes.answer().is_none());
+    assert!(nodes.response().is_none());
     nodes
 }
 
@@ -45,14 +45,14 @@ fn with_a_batch_that_waits(prepare: impl FnOnce(&mut Nodes)) -> Nodes {
 fn check_too_few(mut nodes: Nodes) {
     nodes.lead(1, 1, &[1], &[1]);
     nodes.run(200 * MS);
-    let answer = nodes.answer().expect("it is told at once");
-    assert_eq!(error(&answer), Some(WireError::NotEnoughReplicasAfterAppend));
+    let response = nodes.response().expect("it is told at once");
+    assert_eq!(error(&response), Some(WireError::NotEnoughReplicasAfterAppend));
     assert_eq!(nodes.log_end(1), Offset(1), "the batch stays");
     assert_eq!(nodes.stats(1).parked_produces.get(), 0);
 }
 
 #[test]
-fn too_few_in_sync_is_told_to_who_waits_for_followers() {
+fn too_small_an_isr_fails_produces_that_wait_for_followers() {
     let nodes = with_a_batch_that_waits(|_| ());
     assert_eq!(nodes.stats(1).parked_produces.get(), 1);
     check_too_few(nodes);
@@ -60,7 +60,7 @@ fn too_few_in_sync_is_told_to_who_waits_for_followers() {
 
 /// The ISR shrinks while the store allocates space for the batch, so the append comes after the shrink.
 #[test]
-fn too_few_in_sync_is_told_to_who_waited_for_a_place() {
+fn too_small_an_isr_fails_produces_that_waited_for_admission() {
     let nodes = with_a_batch_that_waits(|nodes| {
         let slow = Fault::new(FaultKind::Stall(50 * MS), When::From(0));
         let slow = slow.class(FileClass::Segment).kind(OpKind::Allocate);
@@ -91,13 +91,13 @@ fn a_new_leader_acknowledges_as_soon_as_its_epoch_is_durable() {
     nodes.lead(2, 2, &[2, 3], &[3, 1, 2]);
     loop {
         nodes.begin(2, produce(Acks::All));
-        let answer = loop {
-            match nodes.answer() {
-                Some(answer) => break error(&answer),
+        let response = loop {
+            match nodes.response() {
+                Some(response) => break error(&response),
                 None => nodes.run(MS / 10),
             }
         };
-        match answer {
+        match response {
             None => break,
             Some(WireError::LeaderNotAvailable) => nodes.run(MS),
             other => panic!("{other:?}"),
@@ -109,11 +109,11 @@ fn a_new_leader_acknowledges_as_soon_as_its_epoch_is_durable() {
 
 /// A parked produce and a parked consumer fetch both fail at once when another node becomes the leader.
 #[test]
-fn who_waits_hears_that_another_node_leads() {
+fn parked_requests_learn_of_a_new_leader() {
     let mut nodes = with_a_batch_that_waits(|_| ());
     nodes.lead(2, 2, &[1, 2], &[1]);
-    let answer = nodes.answer().expect("it is told at once");
-    assert_eq!(error(&answer), Some(WireError::NotLeaderOrFollower));
+    let response = nodes.response().expect("it is told at once");
+    assert_eq!(error(&response), Some(WireError::NotLeaderOrFollower));
     let mut nodes = Nodes::new(2);
     nodes.lead(1, 1, &[1, 2], &[1, 2]);
     let wanted = FetchPartition {
@@ -133,16 +133,16 @@ fn who_waits_hears_that_another_node_leads() {
         },
     );
     nodes.run(5 * MS);
-    assert!(nodes.answer().is_none(), "there is nothing to read yet");
+    assert!(nodes.response().is_none(), "there is nothing to read yet");
     nodes.lead(2, 2, &[1, 2], &[1]);
-    match nodes.answer() {
+    match nodes.response() {
         Some(WorkResult::Fetch(parts)) => assert_eq!(parts[0].1.error, Some(WireError::NotLeaderOrFollower)),
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
-fn how_far_a_follower_is_behind_is_told() {
+fn a_followers_lag_is_reported() {
     let mut nodes = Nodes::new(2);
     nodes.lead(1, 1, &[1, 2], &[1, 2]);
     nodes.run(1_100 * MS);

@@ -56,7 +56,7 @@ fn a_hello_for_another_shard_moves_the_connection_and_its_unread_bytes() {
     rig.send_bytes(client, &bytes);
     rig.send_bytes(client, &request[10..]);
     rig.run(MS);
-    match &rig.answers(client)[..] {
+    match &rig.responses(client)[..] {
         [Response::Hello(hello), Response::Metadata(metadata)] => {
             assert_eq!((hello.shard.0, hello.shards), (1, 2));
             assert_eq!(metadata.brokers.len(), 1);
@@ -89,7 +89,7 @@ fn a_hello_that_cannot_be_served_is_refused_and_closed() {
     ] {
         let client = rig.dial(0);
         rig.send(client, &request);
-        match rig.answer(client) {
+        match rig.response(client) {
             Response::Refused(refusal) => assert_eq!(refusal.error, Some(error)),
             other => panic!("{other:?}"),
         }
@@ -106,7 +106,7 @@ fn malformed_requests_get_a_typed_error_and_garbage_a_close() {
     let checksum = crc_of(&unknown);
     unknown[16..20].copy_from_slice(&checksum.to_le_bytes());
     rig.send_bytes(client, &unknown);
-    let unsupported = rig.answer(client);
+    let unsupported = rig.response(client);
     assert!(
         matches!(
             &unsupported,
@@ -151,14 +151,14 @@ fn a_batch_is_acknowledged_when_the_journal_has_it_and_read_only_then() {
     rig.disk(0).add_fault(stall_journal(5 * MS));
     rig.send(writer, &produce(Acks::All, vec![(at(id, 0), batch(100))]));
     rig.run(2 * MS);
-    assert!(rig.answers(writer).is_empty());
+    assert!(rig.responses(writer).is_empty());
     assert_eq!(rig.stats(0).parked_produces.get(), 1);
     assert_eq!(
         fetched(rig_fetch(&mut rig, reader, at(id, 0))),
         [(None, 0, Some(0))]
     );
     rig.run(10 * MS);
-    assert_eq!(produced(rig.answer(writer)), [(None, Some(0))]);
+    assert_eq!(produced(rig.response(writer)), [(None, Some(0))]);
     assert_eq!(rig.stats(0).parked_produces.get(), 0);
     let parts = fetched(rig_fetch(&mut rig, reader, at(id, 0)));
     assert_eq!(parts, [(None, batch(100).len(), Some(1))]);
@@ -172,7 +172,7 @@ fn rig_fetch(
 ) -> Response<BufSlice> {
     rig.send(client, &fetch(0, 0, &[(partition, 0)]));
     rig.run(MS);
-    rig.answer(client)
+    rig.response(client)
 }
 
 #[test]
@@ -184,13 +184,13 @@ fn durability_memory_is_acknowledged_and_read_before_the_journal() {
     for (at_offset, acks) in [Acks::All, Acks::Leader].into_iter().enumerate() {
         rig.send(client, &produce(acks, vec![(at(id, 0), batch(10))]));
         rig.run(MS);
-        assert_eq!(produced(rig.answer(client)), [(None, Some(at_offset as u64))]);
+        assert_eq!(produced(rig.response(client)), [(None, Some(at_offset as u64))]);
     }
     assert_eq!(fetched(rig_fetch(&mut rig, client, at(id, 0)))[0].2, Some(2));
 }
 
 #[test]
-fn a_retry_is_answered_with_the_original_and_only_when_that_is_durable() {
+fn a_retry_gets_the_original_offset_once_that_is_durable() {
     let mut rig = Rig::new(1);
     let id = rig.topic(1, 1, &[]);
     let client = rig.connect(0);
@@ -199,14 +199,14 @@ fn a_retry_is_answered_with_the_original_and_only_when_that_is_durable() {
     rig.send(client, &request);
     rig.send(client, &request);
     rig.run(2 * MS);
-    assert!(rig.answers(client).is_empty());
+    assert!(rig.responses(client).is_empty());
     rig.run(20 * MS);
-    let answers: Vec<_> = rig.answers(client).into_iter().map(produced).collect();
-    assert_eq!(answers, [[(None, Some(0))], [(None, Some(0))]]);
+    let responses: Vec<_> = rig.responses(client).into_iter().map(produced).collect();
+    assert_eq!(responses, [[(None, Some(0))], [(None, Some(0))]]);
     assert_eq!(rig.stats(0).produced_duplicates.get(), 1);
     let gap = produce(Acks::All, vec![(at(id, 0), batch_of(10, Some((77, 9))))]);
     assert_eq!(
-        produced(rig.ask(client, &gap))[0].0,
+        produced(rig.call(client, &gap))[0].0,
         Some(WireError::OutOfOrderSequenceNumber)
     );
 }
@@ -221,7 +221,7 @@ fn an_unknown_producer_begins_with_the_lowest_sequence_that_it_sends() {
     let client = rig.connect(0);
     let send = |rig: &mut Rig, acks, producer, sequence| {
         let batch = batch_of(10, Some((producer, sequence)));
-        produced(rig.ask(client, &produce(acks, vec![(at(id, 0), batch)])))[0].0
+        produced(rig.call(client, &produce(acks, vec![(at(id, 0), batch)])))[0].0
     };
     // 283 comes after 282, which was refused for another reason.
     assert_eq!(
@@ -259,7 +259,7 @@ fn an_unknown_producer_begins_with_the_lowest_sequence_that_it_sends() {
 }
 
 #[test]
-fn one_connection_reaches_every_shard_and_answers_keep_their_order() {
+fn one_connection_reaches_every_shard_and_responses_keep_their_order() {
     let mut rig = Rig::new(3);
     let id = rig.topic(1, 6, &[]);
     let client = rig.connect(0);
@@ -267,15 +267,15 @@ fn one_connection_reaches_every_shard_and_answers_keep_their_order() {
     rig.send(client, &produce(Acks::All, batches));
     rig.send(client, &metadata());
     rig.run(20 * MS);
-    match &rig.answers(client)[..] {
-        [Response::Produce(answer), Response::Metadata(_)] => {
-            let indexes: Vec<u32> = answer
+    match &rig.responses(client)[..] {
+        [Response::Produce(response), Response::Metadata(_)] => {
+            let indexes: Vec<u32> = response
                 .partitions
                 .iter()
                 .map(|part| part.partition.index)
                 .collect();
             assert_eq!(indexes, [0, 1, 2, 3, 4, 5]);
-            assert!(answer.partitions.iter().all(|part| part.error.is_none()));
+            assert!(response.partitions.iter().all(|part| part.error.is_none()));
         }
         other => panic!("{other:?}"),
     }
@@ -283,10 +283,10 @@ fn one_connection_reaches_every_shard_and_answers_keep_their_order() {
     let ranges: Vec<_> = (0..6).map(|index| (at(id, index), 0)).collect();
     rig.send(client, &fetch(500, 6 * batch(50).len() as u32, &ranges));
     rig.run(5 * MS);
-    let early = rig.answers(client);
+    let early = rig.responses(client);
     rig.run(600 * MS);
-    let answer = early.into_iter().chain(rig.answers(client)).next().unwrap();
-    let parts = fetched(answer);
+    let response = early.into_iter().chain(rig.responses(client)).next().unwrap();
+    let parts = fetched(response);
     assert_eq!(parts.len(), 6);
     assert!(
         parts
@@ -297,7 +297,7 @@ fn one_connection_reaches_every_shard_and_answers_keep_their_order() {
 }
 
 #[test]
-fn a_fetch_over_several_shards_is_answered_as_soon_as_one_has_data() {
+fn a_fetch_over_several_shards_completes_as_soon_as_one_has_data() {
     let mut rig = Rig::new(2);
     let id = rig.topic(1, 2, &[]);
     let (reader, writer) = (rig.connect(0), rig.connect(0));
@@ -306,10 +306,10 @@ fn a_fetch_over_several_shards_is_answered_as_soon_as_one_has_data() {
     let parked = rig.stats(0).parked_fetches.get() + rig.stats(1).parked_fetches.get();
     assert_eq!(parked, 2);
     assert_eq!(
-        produced(rig.ask(writer, &produce(Acks::All, vec![(at(id, 1), batch(9))]))),
+        produced(rig.call(writer, &produce(Acks::All, vec![(at(id, 1), batch(9))]))),
         [(None, Some(0))]
     );
-    let parts = fetched(rig.answer(reader));
+    let parts = fetched(rig.response(reader));
     assert_eq!((parts[0].1, parts[1].1), (0, batch(9).len()));
     let parked = rig.stats(0).parked_fetches.get() + rig.stats(1).parked_fetches.get();
     assert_eq!(parked, 0);
@@ -341,11 +341,14 @@ fn too_much_for_one_other_shard_is_overloaded_not_queued() {
         &produce(Acks::All, vec![(remote, batch(40_000)), (own, batch(40_000))]),
     );
     rig.run(30 * MS);
-    let answers: Vec<_> = rig.answers(client).into_iter().map(produced).collect();
-    assert_eq!(answers[0], [(None, Some(0))]);
-    assert_eq!(answers[1], [(Some(WireError::Overloaded), None), (None, Some(0))]);
+    let responses: Vec<_> = rig.responses(client).into_iter().map(produced).collect();
+    assert_eq!(responses[0], [(None, Some(0))]);
     assert_eq!(
-        produced(rig.ask(client, &produce(Acks::All, vec![(remote, batch(40_000))])))[0].0,
+        responses[1],
+        [(Some(WireError::Overloaded), None), (None, Some(0))]
+    );
+    assert_eq!(
+        produced(rig.call(client, &produce(Acks::All, vec![(remote, batch(40_000))])))[0].0,
         None
     );
 }
@@ -358,23 +361,26 @@ fn a_long_poll_collects_until_there_is_enough_or_the_wait_is_over() {
     let size = batch(100).len() as u32;
     rig.send(reader, &fetch(1_000, 2 * size, &[(at(id, 0), 0)]));
     assert_eq!(
-        produced(rig.ask(writer, &produce(Acks::All, vec![(at(id, 0), batch(100))]))).len(),
+        produced(rig.call(writer, &produce(Acks::All, vec![(at(id, 0), batch(100))]))).len(),
         1
     );
-    assert!(rig.answers(reader).is_empty());
+    assert!(rig.responses(reader).is_empty());
     assert_eq!(rig.stats(0).parked_fetches.get(), 1);
     assert_eq!(
-        produced(rig.ask(writer, &produce(Acks::All, vec![(at(id, 0), batch(100))]))).len(),
+        produced(rig.call(writer, &produce(Acks::All, vec![(at(id, 0), batch(100))]))).len(),
         1
     );
-    assert_eq!(fetched(rig.answer(reader)), [(None, 2 * size as usize, Some(2))]);
+    assert_eq!(
+        fetched(rig.response(reader)),
+        [(None, 2 * size as usize, Some(2))]
+    );
     assert_eq!(rig.stats(0).memory_reads.get().max(2), 2);
 
     rig.send(reader, &fetch(50, 1, &[(at(id, 0), 2)]));
     rig.run(49 * MS);
-    assert!(rig.answers(reader).is_empty());
+    assert!(rig.responses(reader).is_empty());
     rig.run(2 * MS);
-    assert_eq!(fetched(rig.answer(reader)), [(None, 0, Some(2))]);
+    assert_eq!(fetched(rig.response(reader)), [(None, 0, Some(2))]);
     assert_eq!(rig.stats(0).parked_fetches.get(), 0);
 }
 
@@ -393,15 +399,15 @@ fn many_reads_at_once_share_the_memory() {
     let writer = rig.connect(0);
     for _ in 0..60 {
         let request = produce(Acks::All, vec![(at(id, 0), batch(100_000))]);
-        assert_eq!(produced(rig.ask(writer, &request))[0].0, None);
+        assert_eq!(produced(rig.call(writer, &request))[0].0, None);
     }
     let shard = rig.shard_mut(0);
     shard.fetch_bytes = ROOM - 1_000_000;
     let reader = rig.connect(0);
-    let came = fetched(rig.ask(reader, &fetch(0, 1, &[(at(id, 0), 0)])))[0].1;
+    let came = fetched(rig.call(reader, &fetch(0, 1, &[(at(id, 0), 0)])))[0].1;
     assert!((100_000..1_000_000).contains(&came), "{came}");
     rig.shard_mut(0).fetch_bytes = 10 * ROOM;
-    let came = fetched(rig.ask(reader, &fetch(0, 1, &[(at(id, 0), 0)])))[0].1;
+    let came = fetched(rig.call(reader, &fetch(0, 1, &[(at(id, 0), 0)])))[0].1;
     assert!((100_000..101_000).contains(&came), "one batch always: {came}");
 }
 
@@ -421,11 +427,11 @@ fn parked_fetches_cost_no_work_and_leave_nothing_behind() {
     assert_eq!(rig.stats(0).parked_fetches.get(), (COUNT - half.len()) as u64);
     let writer = rig.connect(0);
     assert_eq!(
-        produced(rig.ask(writer, &produce(Acks::All, vec![(at(id, 3), batch(10))])))[0].0,
+        produced(rig.call(writer, &produce(Acks::All, vec![(at(id, 3), batch(10))])))[0].0,
         None
     );
     for client in rest {
-        assert_eq!(fetched(rig.answer(*client))[3].1, batch(10).len());
+        assert_eq!(fetched(rig.response(*client))[3].1, batch(10).len());
     }
     let shard = rig.shard(0);
     assert!(shard.waiters.is_empty() && shard.deadlines.is_empty() && shard.fetches.is_empty());
@@ -450,10 +456,10 @@ fn fetches_that_wait_at_another_shard_keep_no_producer_out() {
     rig.run(MS);
     assert_eq!(rig.stats(1).parked_fetches.get(), COUNT as u64);
     let writer = rig.connect(0);
-    let answer = rig.ask(writer, &produce(Acks::All, vec![(remote, batch(10))]));
-    assert_eq!(produced(answer), [(None, Some(0))]);
+    let response = rig.call(writer, &produce(Acks::All, vec![(remote, batch(10))]));
+    assert_eq!(produced(response), [(None, Some(0))]);
     for reader in readers {
-        assert_eq!(fetched(rig.answer(reader))[0].1, batch(10).len());
+        assert_eq!(fetched(rig.response(reader))[0].1, batch(10).len());
     }
 }
 
@@ -474,8 +480,11 @@ fn too_many_waiting_fetches_end_the_oldest_waits() {
         rig.send(*client, &fetch(30_000, 1, &[(at(id, 0), 0)]));
         rig.run(MS);
     }
-    let answered: Vec<usize> = clients.iter().map(|client| rig.answers(*client).len()).collect();
-    assert_eq!(answered, [1, 1, 0, 0, 0]);
+    let responded: Vec<usize> = clients
+        .iter()
+        .map(|client| rig.responses(*client).len())
+        .collect();
+    assert_eq!(responded, [1, 1, 0, 0, 0]);
 }
 
 #[test]
@@ -484,12 +493,12 @@ fn bounds_and_epochs_of_a_fetch_are_checked() {
     let id = rig.topic(1, 1, &[]);
     let client = rig.connect(0);
     assert_eq!(
-        produced(rig.ask(client, &produce(Acks::All, vec![(at(id, 0), batch(10))])))[0].0,
+        produced(rig.call(client, &produce(Acks::All, vec![(at(id, 0), batch(10))])))[0].0,
         None
     );
     let other = ringfence_engine::types::TopicId([8; 16]);
     let ranges = [(at(id, 0), 0), (at(id, 0), 2), (at(id, 1), 0), (at(other, 0), 0)];
-    let parts = fetched(rig.ask(client, &fetch(1_000, 1, &ranges)));
+    let parts = fetched(rig.call(client, &fetch(1_000, 1, &ranges)));
     let errors: Vec<_> = parts.iter().map(|part| part.0).collect();
     assert_eq!(
         errors,
@@ -510,7 +519,7 @@ fn bounds_and_epochs_of_a_fetch_are_checked() {
         };
         request.partitions[0].epoch = Some(LeaderEpoch(epoch));
         assert_eq!(
-            fetched(rig.ask(client, &Request::Fetch(request)))[0].0,
+            fetched(rig.call(client, &Request::Fetch(request)))[0].0,
             Some(error)
         );
     }
@@ -518,7 +527,7 @@ fn bounds_and_epochs_of_a_fetch_are_checked() {
         unreachable!()
     };
     request.partitions[0].last_fetched_epoch = Some(LeaderEpoch(1));
-    match rig.ask(client, &Request::Fetch(request)) {
+    match rig.call(client, &Request::Fetch(request)) {
         Response::Fetch(answer) => {
             let part = &answer.partitions[0];
             let diverging = (part.diverging_epoch, part.diverging_end);
@@ -529,25 +538,25 @@ fn bounds_and_epochs_of_a_fetch_are_checked() {
 }
 
 #[test]
-fn offsets_and_epoch_ends_are_told() {
+fn offsets_and_epoch_ends_are_listed() {
     let mut rig = Rig::new(2);
     let id = rig.topic(1, 2, &[]);
     let client = rig.connect(0);
     let both = vec![(at(id, 0), batch(10)), (at(id, 1), batch(10))];
-    assert_eq!(produced(rig.ask(client, &produce(Acks::All, both)))[1].0, None);
-    let question = |index, timestamp| OffsetLookup {
+    assert_eq!(produced(rig.call(client, &produce(Acks::All, both)))[1].0, None);
+    let request = |index, timestamp| OffsetLookup {
         partition: at(id, index),
         current: None,
         timestamp,
     };
-    let questions = vec![
-        question(0, TIMESTAMP_LATEST),
-        question(1, TIMESTAMP_EARLIEST),
-        question(1, 5),
-        question(0, 6),
-        question(9, 0),
+    let requests = vec![
+        request(0, TIMESTAMP_LATEST),
+        request(1, TIMESTAMP_EARLIEST),
+        request(1, 5),
+        request(0, 6),
+        request(9, 0),
     ];
-    let Response::ListOffsets(found) = rig.ask(client, &Request::ListOffsets(questions)) else {
+    let Response::ListOffsets(found) = rig.call(client, &Request::ListOffsets(requests)) else {
         panic!()
     };
     let offsets: Vec<_> = found
@@ -569,7 +578,7 @@ fn offsets_and_epoch_ends_are_told() {
         current: Some(LeaderEpoch(1)),
         epoch: LeaderEpoch(7),
     }];
-    let Response::EpochEnd(found) = rig.ask(client, &Request::EpochEnd(ends)) else {
+    let Response::EpochEnd(found) = rig.call(client, &Request::EpochEnd(ends)) else {
         panic!()
     };
     assert_eq!(
@@ -579,18 +588,18 @@ fn offsets_and_epoch_ends_are_told() {
 }
 
 #[test]
-fn without_acks_nothing_is_answered_and_a_refusal_closes() {
+fn without_acks_there_is_no_response_and_a_refusal_closes() {
     let mut rig = Rig::new(1);
     let id = rig.topic(1, 1, &[]);
     let client = rig.connect(0);
     rig.send(client, &produce(Acks::None, vec![(at(id, 0), batch(10))]));
     rig.send(client, &metadata());
     rig.run(5 * MS);
-    assert!(matches!(rig.answers(client)[..], [Response::Metadata(_)]));
+    assert!(matches!(rig.responses(client)[..], [Response::Metadata(_)]));
     assert!(!rig.is_closed(client));
     rig.send(client, &produce(Acks::None, vec![(at(id, 7), batch(10))]));
     rig.run(MS);
-    assert!(rig.answers(client).is_empty());
+    assert!(rig.responses(client).is_empty());
     assert!(rig.is_closed(client));
 }
 
@@ -602,10 +611,10 @@ fn a_late_acknowledgement_times_out() {
     rig.disk(0).add_fault(stall_journal(3_000 * MS));
     rig.send(client, &produce(Acks::All, vec![(at(id, 0), batch(10))]));
     rig.run(999 * MS);
-    assert!(rig.answers(client).is_empty());
+    assert!(rig.responses(client).is_empty());
     rig.run(2 * MS);
     assert_eq!(
-        produced(rig.answer(client)),
+        produced(rig.response(client)),
         [(Some(WireError::RequestTimedOut), None)]
     );
     rig.disk(0).clear_faults();
@@ -621,7 +630,7 @@ fn a_failed_journal_write_fences_the_shard_and_is_never_acknowledged() {
     let broken = usize::from(at(id, 0).shard(2).0);
     let client = rig.connect(broken);
     assert_eq!(
-        produced(rig.ask(client, &produce(Acks::All, vec![(at(id, 0), batch(10))])))[0].0,
+        produced(rig.call(client, &produce(Acks::All, vec![(at(id, 0), batch(10))])))[0].0,
         None
     );
     let fault = Fault::new(FaultKind::Error(DiskError::Io(5)), When::From(0))
@@ -629,7 +638,7 @@ fn a_failed_journal_write_fences_the_shard_and_is_never_acknowledged() {
         .kind(OpKind::Write);
     rig.disk(broken).add_fault(fault);
     let both = vec![(at(id, 0), batch(10)), (at(id, 1), batch(10))];
-    let parts = produced(rig.ask(client, &produce(Acks::All, both.clone())));
+    let parts = produced(rig.call(client, &produce(Acks::All, both.clone())));
     assert_eq!(parts, [(Some(WireError::StorageError), None), (None, Some(0))]);
     assert!(
         rig.events
@@ -637,7 +646,7 @@ fn a_failed_journal_write_fences_the_shard_and_is_never_acknowledged() {
             .any(|(shard, event)| *shard == broken && matches!(event, ShardEvent::Fenced(_)))
     );
     assert_eq!(
-        produced(rig.ask(client, &produce(Acks::All, both)))[0].0,
+        produced(rig.call(client, &produce(Acks::All, both)))[0].0,
         Some(WireError::StorageError)
     );
     assert_eq!(
@@ -657,15 +666,15 @@ fn too_few_replicas_refuse_acks_all() {
     let client = rig.connect(0);
     let all = produce(Acks::All, vec![(at(id, 0), batch(10))]);
     assert_eq!(
-        produced(rig.ask(client, &all))[0].0,
+        produced(rig.call(client, &all))[0].0,
         Some(WireError::NotEnoughReplicas)
     );
     let leader = produce(Acks::Leader, vec![(at(id, 0), batch(10))]);
-    assert_eq!(produced(rig.ask(client, &leader))[0], (None, Some(0)));
+    assert_eq!(produced(rig.call(client, &leader))[0], (None, Some(0)));
 }
 
 #[test]
-fn a_dropped_topic_answers_its_waiters_and_is_gone() {
+fn a_dropped_topic_fails_its_waiters_and_is_gone() {
     let mut rig = Rig::new(1);
     let id = rig.topic(1, 2, &[]);
     let client = rig.connect(0);
@@ -677,13 +686,16 @@ fn a_dropped_topic_answers_its_waiters_and_is_gone() {
         forget: true,
     });
     assert_eq!(failed, 0);
-    assert_eq!(fetched(rig.answer(client))[0].0, Some(WireError::UnknownTopicId));
-    let late = produce(Acks::All, vec![(at(id, 0), batch(10))]);
     assert_eq!(
-        produced(rig.ask(client, &late))[0].0,
+        fetched(rig.response(client))[0].0,
         Some(WireError::UnknownTopicId)
     );
-    let Response::Metadata(answer) = rig.ask(client, &metadata()) else {
+    let late = produce(Acks::All, vec![(at(id, 0), batch(10))]);
+    assert_eq!(
+        produced(rig.call(client, &late))[0].0,
+        Some(WireError::UnknownTopicId)
+    );
+    let Response::Metadata(answer) = rig.call(client, &metadata()) else {
         panic!()
     };
     assert!(answer.topics.is_empty());
@@ -713,7 +725,7 @@ fn nothing_is_served_before_the_leader_epoch_is_durable() {
     rig.send(client, &request);
     rig.run(MS);
     assert_eq!(
-        produced(rig.answer(client))[0].0,
+        produced(rig.response(client))[0].0,
         Some(WireError::LeaderNotAvailable)
     );
     rig.run(20 * MS);
@@ -721,7 +733,7 @@ fn nothing_is_served_before_the_leader_epoch_is_durable() {
         rig.events[..],
         [(0, ShardEvent::CommandDone { token: 99, .. })]
     ));
-    assert_eq!(produced(rig.ask(client, &request))[0], (None, Some(0)));
+    assert_eq!(produced(rig.call(client, &request))[0], (None, Some(0)));
 }
 
 #[test]
@@ -735,7 +747,7 @@ fn altered_settings_count_at_once() {
         topics: vec![topic(1, 1, &[("max.message.bytes", "100")])],
     });
     assert_eq!(failed, 0);
-    let parts = produced(rig.ask(client, &produce(Acks::All, vec![(at(id, 0), batch(200))])));
+    let parts = produced(rig.call(client, &produce(Acks::All, vec![(at(id, 0), batch(200))])));
     assert_eq!(parts[0].0, Some(WireError::MessageTooLarge));
 }
 
@@ -756,7 +768,7 @@ fn producer_ids_come_from_control_and_are_given_once() {
     rig.run(MS);
     rig.post(ControlCommand::NoProducerIds);
     rig.run(MS);
-    match &rig.answers(client)[..] {
+    match &rig.responses(client)[..] {
         [
             Response::InitProducer(a),
             Response::InitProducer(b),
@@ -770,7 +782,7 @@ fn producer_ids_come_from_control_and_are_given_once() {
 }
 
 #[test]
-fn a_stop_answers_everyone_and_ends() {
+fn a_stop_completes_every_request_and_ends() {
     let mut rig = Rig::new(2);
     let id = rig.topic(1, 2, &[]);
     let (reader, writer) = (rig.connect(0), rig.connect(0));
@@ -781,8 +793,8 @@ fn a_stop_answers_everyone_and_ends() {
     );
     rig.post(ControlCommand::Stop);
     rig.run(50 * MS);
-    assert_eq!(produced(rig.answer(writer)), [(None, Some(0)), (None, Some(0))]);
-    assert_eq!(fetched(rig.answer(reader)).len(), 2);
+    assert_eq!(produced(rig.response(writer)), [(None, Some(0)), (None, Some(0))]);
+    assert_eq!(fetched(rig.response(reader)).len(), 2);
     assert!(rig.is_closed(reader) && rig.is_closed(writer));
     assert!(rig.shard(0).is_stopped() && rig.shard(1).is_stopped());
 }
@@ -796,7 +808,7 @@ fn a_mail_of_an_unknown_call_is_ignored() {
         call: 5,
     }));
     rig.run(MS);
-    assert!(matches!(rig.ask(client, &metadata()), Response::Metadata(_)));
+    assert!(matches!(rig.call(client, &metadata()), Response::Metadata(_)));
 }
 
 /// An append can wait in the store for segment space while leadership moves. Only the new leader can decide its
@@ -829,13 +841,13 @@ fn an_append_that_waited_while_another_leader_began_is_not_acknowledged() {
     rig.disk(0).add_fault(hangs);
     rig.send(client, &produce(Acks::Leader, vec![(at(id, 0), batch(10))]));
     rig.run(10 * MS);
-    assert!(rig.answers(client).is_empty(), "it waits for its place");
+    assert!(rig.responses(client).is_empty(), "it waits for its place");
     lead(&mut rig, 2, 2);
     rig.run(200 * MS);
-    let parts = produced(rig.answer(client));
+    let parts = produced(rig.response(client));
     assert_eq!(parts, [(Some(WireError::NotLeaderOrFollower), None)]);
     // The node leads again. The record is in its log, and counts like any other.
     lead(&mut rig, 1, 3);
-    let parts = produced(rig.ask(client, &produce(Acks::Leader, vec![(at(id, 0), batch(10))])));
+    let parts = produced(rig.call(client, &produce(Acks::Leader, vec![(at(id, 0), batch(10))])));
     assert_eq!(parts, [(None, Some(1))]);
 }

@@ -87,14 +87,14 @@ impl Nodes {
 
 /// A new replica fetches the whole log, which makes the leader find its own damage.
 #[test]
-fn a_leader_heals_itself_and_its_followers_go_on() {
+fn a_leader_repairs_itself_and_its_followers_go_on() {
     let mut nodes = Nodes::with_records();
     nodes.restart(1, |disk| {
         [3, 4, 30, 59].iter().for_each(|offset| rot(disk, *offset));
     });
     nodes.lead(1, 2, &[1, 2], &[1, 2]);
     nodes.restart(3, |disk| *disk = SimDisk::new(77, SimConfig::default()));
-    nodes.tell(3);
+    nodes.send_metadata(3);
     nodes.run_until("the new replica has it", |n| n.log_end(3) == Offset(60));
     assert!(nodes.restored(1) > 0);
     nodes.scrub(1);
@@ -103,7 +103,7 @@ fn a_leader_heals_itself_and_its_followers_go_on() {
 }
 
 #[test]
-fn a_follower_heals_what_the_scrub_finds() {
+fn a_follower_repairs_what_the_scrub_finds() {
     let mut nodes = Nodes::with_records();
     nodes.restart(2, |disk| (10..20).for_each(|offset| rot(disk, offset)));
     nodes.scrub(2);
@@ -117,7 +117,7 @@ fn a_follower_heals_what_the_scrub_finds() {
 }
 
 #[test]
-fn who_has_it_damaged_too_says_so_and_another_is_asked() {
+fn a_source_with_the_same_damage_fails_and_another_is_tried() {
     let mut nodes = Nodes::with_records();
     for node in [1, 2] {
         nodes.restart(node, |disk| rot(disk, 25));
@@ -172,7 +172,7 @@ fn what_nobody_has_stays_damaged() {
 
 /// A missing file, unreadable sectors and adjacent bit rot, on a follower and on the leader.
 #[test]
-fn a_segment_file_is_written_anew_from_others() {
+fn a_segment_file_is_rebuilt_from_other_replicas() {
     let harms: [fn(&mut SimDisk); 4] = [
         |disk| lose_file(disk, 0),
         |disk| [25, 59].iter().for_each(|offset| lose_file(disk, *offset)),
@@ -230,7 +230,7 @@ fn two_disks_that_fail_in_different_places_make_each_other_whole() {
 }
 
 #[test]
-fn what_nobody_can_heal_holds_up_nothing_else() {
+fn irreparable_damage_holds_up_no_other_repair() {
     let mut nodes = Nodes::with_records();
     for node in [1, 2, 3] {
         nodes.restart(node, |disk| rot(disk, 5));

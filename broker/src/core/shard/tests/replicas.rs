@@ -139,12 +139,12 @@ impl Nodes {
         self.record.leader_epoch = epoch;
         self.record.partition_epoch += 1;
         self.record.isr = isr.to_vec();
-        hear.iter().for_each(|node| self.tell(*node));
+        hear.iter().for_each(|node| self.send_metadata(*node));
         self.run(3 * MS);
     }
 
     /// Sends the current partition record to a node.
-    pub(super) fn tell(&mut self, node: u32) {
+    pub(super) fn send_metadata(&mut self, node: u32) {
         let mut topic = topic(1, 1, &self.settings);
         let record = self.record.clone();
         Arc::get_mut(&mut topic).expect("nobody else has it").partitions = vec![record];
@@ -176,7 +176,7 @@ impl Nodes {
         let new = start(node, old.generation + 1, disk);
         self.nodes.insert(node as usize - 1, new);
         self.catch_up();
-        self.tell(node);
+        self.send_metadata(node);
         self.run(3 * MS);
     }
 
@@ -203,7 +203,7 @@ impl Nodes {
     pub(super) fn work(&mut self, node: u32, kind: WorkKind) -> WorkResult {
         self.begin(node, kind);
         for _ in 0..1_000 {
-            if let Some(result) = self.answer() {
+            if let Some(result) = self.response() {
                 return result;
             }
             self.run(STEP);
@@ -224,7 +224,7 @@ impl Nodes {
     }
 
     /// The task's result, if it has finished.
-    pub(super) fn answer(&mut self) -> Option<WorkResult> {
+    pub(super) fn response(&mut self) -> Option<WorkResult> {
         self.results.pop()
     }
 
@@ -529,7 +529,7 @@ fn a_replica_that_is_becoming_leader_stops_fetching_from_the_old_one() {
     // Node 1 learns of its epoch late, so node 2 backs off.
     nodes.lead(1, 1, &[1, 2], &[2]);
     nodes.run(250 * MS);
-    nodes.tell(1);
+    nodes.send_metadata(1);
     nodes.run(3 * MS);
     nodes.write(1, 3, 100);
     let view = |nodes: &mut Nodes| nodes.store(2).view(partition()).map(|it| (it.epoch, it.log_end));
@@ -542,7 +542,7 @@ fn a_replica_that_is_becoming_leader_stops_fetching_from_the_old_one() {
 }
 
 #[test]
-fn a_follower_cuts_where_its_leader_began_anew() {
+fn a_follower_truncates_where_its_leaders_log_restarted() {
     let mut nodes = Nodes::new(2);
     for (epoch, leader, end) in [(0, 1, 100), (1, 1, 250), (2, 2, 280)] {
         nodes.lead(leader, epoch, &[1, 2], &[1, 2]);
@@ -556,7 +556,7 @@ fn a_follower_cuts_where_its_leader_began_anew() {
     let common = [Some((0, 100)), Some((1, 250))];
     let own = [Some((2, 300)), Some((2, 300))];
     assert_eq!(ends(&mut nodes, 2), [common, own].concat());
-    nodes.tell(2);
+    nodes.send_metadata(2);
     nodes.run_until("it cut", |n| n.cuts(2, TruncationKind::Diverged) == 1);
     nodes.run_until("both have it", |n| n.log_end(1) == n.log_end(2));
     let whole = [common, [Some((2, 280)), Some((3, 300))]].concat();
@@ -565,20 +565,20 @@ fn a_follower_cuts_where_its_leader_began_anew() {
     let log = nodes.compare();
     assert_eq!(batch::batches(&log).count(), 300);
     // The byte count is estimated from the segment's average record size.
-    let (told, gone) = (
+    let (reported, gone) = (
         nodes.stats(2).cut_bytes[TruncationKind::Diverged as usize].get(),
         log.len() as u64 / 300 * 20,
     );
     assert!(
-        (gone * 9 / 10..gone * 11 / 10).contains(&told),
-        "{told} for {gone} bytes"
+        (gone * 9 / 10..gone * 11 / 10).contains(&reported),
+        "{reported} for {gone} bytes"
     );
 }
 
 /// Otherwise the leader would propose the stopping broker for the ISR again, and acknowledgements would wait for it
 /// after it is gone.
 #[test]
-fn who_leaves_copies_only_what_it_has_to() {
+fn a_departing_replica_copies_only_what_it_has_to() {
     for (isr, goes_on) in [(&[1, 2][..], false), (&[1, 2, 3], true)] {
         for epoch in [1, 2] {
             let mut nodes = Nodes::new(3);
@@ -680,24 +680,24 @@ fn a_follower_that_parted_in_an_old_epoch_comes_back() {
     }
     nodes.restart(1, |_| ());
     nodes.lead(1, 181, &[1], &[1]);
-    let question = LeaderEpoch(21);
+    let request = LeaderEpoch(21);
     assert!(
-        nodes.store(1).end_offset_for(partition(), question).is_err(),
+        nodes.store(1).end_offset_for(partition(), request).is_err(),
         "it has to be read"
     );
     // A consumer that sends its last fetched epoch gets the same divergence as a follower.
-    let asked = FetchPartition {
+    let requested = FetchPartition {
         partition: partition(),
         epoch: None,
         offset: Offset(65),
         max_bytes: 1 << 20,
-        last_fetched_epoch: Some(question),
+        last_fetched_epoch: Some(request),
         durable_end: None,
     };
     let fetch = WorkKind::Fetch {
         min_bytes: 1,
         max_bytes: 1 << 20,
-        parts: vec![(0, asked)],
+        parts: vec![(0, requested)],
     };
     match nodes.work(1, fetch) {
         WorkResult::Fetch(parts) => {
@@ -709,7 +709,7 @@ fn a_follower_that_parted_in_an_old_epoch_comes_back() {
     }
     nodes.restart(1, |_| ());
     nodes.lead(1, 182, &[1], &[1]);
-    nodes.tell(2);
+    nodes.send_metadata(2);
     nodes.run_until("both have it", |n| n.log_end(1) == n.log_end(2));
     assert_eq!(nodes.cuts(2, TruncationKind::Diverged), 1);
     let log = nodes.compare();
@@ -719,7 +719,7 @@ fn a_follower_that_parted_in_an_old_epoch_comes_back() {
 /// Node 1 has deleted its first records. Node 2, which was down, wins an unclean election and writes past node 1's log
 /// start. Node 1's remaining records are not the new leader's.
 #[test]
-fn a_log_that_begins_behind_where_it_parts_begins_anew() {
+fn a_log_that_starts_beyond_its_divergence_resyncs() {
     for deleted in [8, 10] {
         let mut nodes = Nodes::new(2);
         nodes.lead(1, 1, &[1, 2], &[1, 2]);
@@ -742,7 +742,7 @@ fn a_log_that_begins_behind_where_it_parts_begins_anew() {
         nodes.record.unclean = true;
         nodes.lead(2, 3, &[2], &[2]);
         nodes.write(2, 9, 100);
-        nodes.tell(1);
+        nodes.send_metadata(1);
         nodes.run_until("both have it", |n| n.log_end(1) == n.log_end(2));
         assert_eq!(
             batch::batches(&nodes.compare()).count(),

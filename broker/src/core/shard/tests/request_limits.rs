@@ -27,7 +27,7 @@ fn write(rig: &mut Rig, topic: TopicId, partition: u32, batches: usize) {
     let client = rig.connect(0);
     let request = produce(Acks::All, vec![(at(topic, partition), batch(VALUE)); batches]);
     assert!(
-        produced(rig.ask(client, &request))
+        produced(rig.call(client, &request))
             .iter()
             .all(|(error, _)| error.is_none())
     );
@@ -137,7 +137,7 @@ fn the_session_epoch_decides_whether_a_fetch_is_full() {
             session_epoch,
             ..request(topic, 0, [0, 100, 100])
         };
-        let response: FetchResponse = rig.ask_kafka(Api::Fetch, 17, &request);
+        let response: FetchResponse = rig.call_kafka(Api::Fetch, 17, &request);
         assert_eq!((response.error, response.topics.len()), (error, topics));
     }
 }
@@ -162,7 +162,7 @@ fn the_local_write_does_not_time_out() {
             }],
             ..ProduceRequest::default()
         };
-        let response: ProduceResponse = rig.ask_kafka(Api::Produce, 13, &request);
+        let response: ProduceResponse = rig.call_kafka(Api::Produce, 13, &request);
         assert_eq!(response.topics[0].partitions[0].error, 0);
     }
 }

@@ -56,13 +56,13 @@ struct Wire {
     /// Bytes the broker sent and the client has not decoded.
     inbox: Vec<u8>,
     /// The APIs of the requests in flight, by correlation id.
-    asked: HashMap<u64, Api>,
+    requested: HashMap<u64, Api>,
     correlation: u64,
     /// A buffer that the shard lent out, and the bytes to read into it.
     fill: Option<(AppendBuf, usize)>,
 }
 
-struct Seat {
+struct Slot {
     disk: SimDisk,
     shard: Shard,
     stats: Arc<ShardStats>,
@@ -71,7 +71,7 @@ struct Seat {
 }
 
 pub(super) struct Rig {
-    seats: Vec<Seat>,
+    slots: Vec<Slot>,
     messages: VecDeque<(Peer, usize, Message)>,
     pub(super) events: Vec<(usize, ShardEvent)>,
     wires: Vec<Wire>,
@@ -88,11 +88,11 @@ impl Rig {
     }
 
     pub(super) fn with(shards: u16, limits: Limits) -> Rig {
-        let seats = (0..shards)
-            .map(|shard| seat(ShardId(shard), shards, &limits))
+        let slots = (0..shards)
+            .map(|shard| slot(ShardId(shard), shards, &limits))
             .collect();
         let mut rig = Rig {
-            seats,
+            slots,
             messages: VecDeque::new(),
             events: Vec::new(),
             wires: Vec::new(),
@@ -102,7 +102,7 @@ impl Rig {
             topics: HashMap::new(),
         };
         // Recovery took different time on each disk.
-        rig.time = rig.seats.iter().map(|seat| seat.disk.now()).max().unwrap();
+        rig.time = rig.slots.iter().map(|slot| slot.disk.now()).max().unwrap();
         rig
     }
 
@@ -114,38 +114,38 @@ impl Rig {
     }
 
     pub(super) fn disk(&mut self, shard: usize) -> &mut SimDisk {
-        &mut self.seats[shard].disk
+        &mut self.slots[shard].disk
     }
 
     pub(super) fn stats(&self, shard: usize) -> &ShardStats {
-        &self.seats[shard].stats
+        &self.slots[shard].stats
     }
 
     pub(super) fn shard_mut(&mut self, shard: usize) -> &mut Shard {
-        &mut self.seats[shard].shard
+        &mut self.slots[shard].shard
     }
 
     pub(super) fn shard(&self, shard: usize) -> &Shard {
-        &self.seats[shard].shard
+        &self.slots[shard].shard
     }
 
     fn step(&mut self, shard: usize, event: Event<'_>) {
         let now = self.now();
-        let seat = &mut self.seats[shard];
-        seat.shard.step(now, event, &mut seat.out);
+        let slot = &mut self.slots[shard];
+        slot.shard.step(now, event, &mut slot.out);
     }
 
     /// Executes the effects in a shard's outbox.
     fn flush(&mut self, shard: usize) {
-        let seat = &mut self.seats[shard];
-        for (op, disk_op) in seat.out.disk.ops.drain(..) {
-            seat.disk.submit(op, disk_op);
+        let slot = &mut self.slots[shard];
+        for (op, disk_op) in slot.out.disk.ops.drain(..) {
+            slot.disk.submit(op, disk_op);
         }
         assert!(
-            seat.out.disk.events.is_empty(),
+            slot.out.disk.events.is_empty(),
             "the machine consumes the store's events"
         );
-        for (peer, message) in std::mem::take(&mut seat.out.messages) {
+        for (peer, message) in std::mem::take(&mut slot.out.messages) {
             match (peer, message) {
                 (Peer::Shard(to), message) => {
                     self.messages
@@ -157,7 +157,7 @@ impl Rig {
                 }
             }
         }
-        for op in std::mem::take(&mut self.seats[shard].out.net) {
+        for op in std::mem::take(&mut self.slots[shard].out.net) {
             self.net(shard, op);
         }
     }
@@ -217,26 +217,26 @@ impl Rig {
     }
 
     fn next_conn(&mut self, shard: usize) -> ConnId {
-        self.seats[shard].connections += 1;
+        self.slots[shard].connections += 1;
         ConnId {
-            slot: self.seats[shard].connections,
+            slot: self.slots[shard].connections,
             generation: 1,
         }
     }
 
     /// Delivers messages and everything that follows from them at this moment.
     fn settle(&mut self) {
-        for shard in 0..self.seats.len() {
+        for shard in 0..self.slots.len() {
             self.flush(shard);
         }
         while let Some((from, to, message)) = self.messages.pop_front() {
             self.step(to, Event::Message { from, message });
             self.flush(to);
         }
-        for shard in 0..self.seats.len() {
+        for shard in 0..self.slots.len() {
             let now = self.now();
-            let seat = &mut self.seats[shard];
-            seat.shard.turn_end(now, &mut seat.out);
+            let slot = &mut self.slots[shard];
+            slot.shard.turn_end(now, &mut slot.out);
             self.flush(shard);
         }
         if !self.messages.is_empty() {
@@ -250,12 +250,12 @@ impl Rig {
         let end = self.time + nanos;
         while self.time < end {
             self.time = (self.time + STEP).min(end);
-            for shard in 0..self.seats.len() {
-                while let Some(completion) = self.seats[shard].disk.step(self.time) {
+            for shard in 0..self.slots.len() {
+                while let Some(completion) = self.slots[shard].disk.step(self.time) {
                     self.step(shard, Event::Disk(completion));
                     self.flush(shard);
                 }
-                if self.seats[shard]
+                if self.slots[shard]
                     .shard
                     .next_wake()
                     .is_some_and(|due| due <= self.time)
@@ -271,7 +271,7 @@ impl Rig {
     pub(super) fn command(&mut self, make: impl Fn(u64) -> ControlCommand) -> usize {
         self.token += 1;
         let token = self.token;
-        for shard in 0..self.seats.len() {
+        for shard in 0..self.slots.len() {
             let message = Message::Command(make(token));
             self.messages.push_back((Peer::Control, shard, message));
         }
@@ -287,11 +287,11 @@ impl Rig {
                 }
                 _ => true,
             });
-            if done == self.seats.len() {
+            if done == self.slots.len() {
                 return failures;
             }
         }
-        panic!("{done} of {} shards did the command", self.seats.len());
+        panic!("{done} of {} shards did the command", self.slots.len());
     }
 
     /// A topic, served from epoch 1.
@@ -314,13 +314,13 @@ impl Rig {
     }
 
     /// Sends one Kafka request on a new connection, and returns the response.
-    pub(super) fn ask_kafka<T: Field>(&mut self, api: kafka::Api, version: i16, body: &dyn Field) -> T {
-        let asked = self.send_kafka(api, version, body);
+    pub(super) fn call_kafka<T: Field>(&mut self, api: kafka::Api, version: i16, body: &dyn Field) -> T {
+        let requested = self.send_kafka(api, version, body);
         self.run(20 * MS);
-        self.receive_kafka(&asked)
+        self.receive_kafka(&requested)
     }
 
-    /// Like `ask_kafka`, and also responds to the resulting requests to the control thread.
+    /// Like `call_kafka`, and also responds to the resulting requests to the control thread.
     pub(super) fn administer<T: Field>(
         &mut self,
         api: kafka::Api,
@@ -328,9 +328,9 @@ impl Rig {
         body: &dyn Field,
         answer: impl Fn(&Request<BufSlice>) -> Response<BufSlice>,
     ) -> T {
-        let asked = self.send_kafka(api, version, body);
-        while self.answer_admin(usize::MAX, &answer) > 0 {}
-        self.receive_kafka(&asked)
+        let requested = self.send_kafka(api, version, body);
+        while self.respond_as_admin(usize::MAX, &answer) > 0 {}
+        self.receive_kafka(&requested)
     }
 
     /// A connection of a Kafka client.
@@ -360,9 +360,9 @@ impl Rig {
     }
 
     /// Decodes the response that has arrived.
-    pub(super) fn receive_kafka<T: Field>(&mut self, asked: &SentRequest) -> T {
-        let answer = BufSlice::copy_of(&std::mem::take(&mut self.wires[asked.client.0].inbox));
-        asked.header.decode_response(&answer).expect("one answer").1
+    pub(super) fn receive_kafka<T: Field>(&mut self, requested: &SentRequest) -> T {
+        let response = BufSlice::copy_of(&std::mem::take(&mut self.wires[requested.client.0].inbox));
+        requested.header.decode_response(&response).expect("one answer").1
     }
 
     /// Discards the bytes that a client has received.
@@ -376,7 +376,7 @@ impl Rig {
     }
 
     /// Responds to a limited number of the oldest requests to the control thread. Returns how many there were.
-    pub(super) fn answer_admin(
+    pub(super) fn respond_as_admin(
         &mut self,
         most: usize,
         answer: impl Fn(&Request<BufSlice>) -> Response<BufSlice>,
@@ -404,7 +404,7 @@ impl Rig {
             closed: false,
             inbox: Vec::new(),
             fill: None,
-            asked: HashMap::new(),
+            requested: HashMap::new(),
             correlation: 0,
         });
         let peer = "127.0.0.1:9".parse().unwrap();
@@ -417,7 +417,7 @@ impl Rig {
     pub(super) fn connect(&mut self, shard: usize) -> Client {
         let client = self.dial(shard);
         self.send(client, &hello(None));
-        assert!(matches!(self.answers(client)[..], [Response::Hello(_)]));
+        assert!(matches!(self.responses(client)[..], [Response::Hello(_)]));
         client
     }
 
@@ -437,7 +437,7 @@ impl Rig {
     pub(super) fn bytes(&mut self, client: Client, request: &Request<BufSlice>) -> Vec<u8> {
         let wire = &mut self.wires[client.0];
         wire.correlation += 1;
-        wire.asked.insert(wire.correlation, request.api());
+        wire.requested.insert(wire.correlation, request.api());
         request.encode(wire.correlation).into_vec()
     }
 
@@ -466,34 +466,34 @@ impl Rig {
     }
 
     /// Takes the responses that have arrived, in order.
-    pub(super) fn answers(&mut self, client: Client) -> Vec<Response<BufSlice>> {
+    pub(super) fn responses(&mut self, client: Client) -> Vec<Response<BufSlice>> {
         let wire = &mut self.wires[client.0];
         let mut answers = Vec::new();
         while let Ok(Some(header)) = Header::peek(&wire.inbox, 1 << 30) {
             let bytes: Vec<u8> = wire.inbox.drain(..header.frame_len()).collect();
             let frame = Frame::open(BufSlice::copy_of(&bytes), 1 << 30).unwrap();
-            let api = wire.asked.remove(&header.correlation).unwrap_or(Api::Hello);
+            let api = wire.requested.remove(&header.correlation).unwrap_or(Api::Hello);
             answers.push(Response::decode(api, &frame).unwrap());
         }
         answers
     }
 
     /// Takes the only response that has arrived.
-    pub(super) fn answer(&mut self, client: Client) -> Response<BufSlice> {
-        let mut answers = self.answers(client);
-        assert_eq!(answers.len(), 1, "{answers:?}");
-        answers.remove(0)
+    pub(super) fn response(&mut self, client: Client) -> Response<BufSlice> {
+        let mut responses = self.responses(client);
+        assert_eq!(responses.len(), 1, "{responses:?}");
+        responses.remove(0)
     }
 
     /// Sends a request and waits for its response.
-    pub(super) fn ask(&mut self, client: Client, request: &Request<BufSlice>) -> Response<BufSlice> {
+    pub(super) fn call(&mut self, client: Client, request: &Request<BufSlice>) -> Response<BufSlice> {
         self.send(client, request);
         self.run(20 * MS);
-        self.answer(client)
+        self.response(client)
     }
 }
 
-fn seat(id: ShardId, shards: u16, limits: &Limits) -> Seat {
+fn slot(id: ShardId, shards: u16, limits: &Limits) -> Slot {
     let mut disk = SimDisk::new(u64::from(id.0) + 1, SimConfig::default());
     let config = StoreConfig {
         term: Term(1),
@@ -515,7 +515,7 @@ fn seat(id: ShardId, shards: u16, limits: &Limits) -> Seat {
         shards,
         ..NodeInfo::default()
     };
-    Seat {
+    Slot {
         disk,
         shard: Shard::new(id, node, limits.clone(), store, Arc::clone(&stats)),
         stats,
@@ -644,7 +644,7 @@ impl Rig {
     pub(super) fn post(&mut self, command: ControlCommand) {
         let copies: Vec<ControlCommand> = match command {
             ControlCommand::Topics { token, epoch, topics } => self
-                .seats
+                .slots
                 .iter()
                 .map(|_| ControlCommand::Topics {
                     token,
@@ -652,7 +652,7 @@ impl Rig {
                     topics: topics.clone(),
                 })
                 .collect(),
-            ControlCommand::Stop => self.seats.iter().map(|_| ControlCommand::Stop).collect(),
+            ControlCommand::Stop => self.slots.iter().map(|_| ControlCommand::Stop).collect(),
             single => vec![single],
         };
         for (shard, command) in copies.into_iter().enumerate() {

@@ -34,7 +34,7 @@ fn standing(rig: &mut Rig) -> ShardStatus {
 }
 
 #[test]
-fn a_shard_whose_journal_hangs_refuses_at_once_and_says_so_until_it_answers() {
+fn a_shard_whose_journal_hangs_refuses_at_once_and_reports_it_until_it_recovers() {
     const HANGS: u64 = 3_000 * MS;
     let mut rig = Rig::new(2);
     let [hanging, well] = two_shards(&mut rig);
@@ -46,12 +46,12 @@ fn a_shard_whose_journal_hangs_refuses_at_once_and_says_so_until_it_answers() {
             vec![(hanging, batch(sequence)), (well, batch(sequence))],
         )
     };
-    assert_eq!(produced(rig.ask(client, &both(0))), [(None, Some(0)); 2]);
+    assert_eq!(produced(rig.call(client, &both(0))), [(None, Some(0)); 2]);
 
     rig.disk(0).add_fault(stall_journal(HANGS).at_most(1));
     rig.send(client, &both(1));
     rig.run(STALL_LIMIT - MS);
-    assert!(rig.answers(client).is_empty(), "it waits for the disk");
+    assert!(rig.responses(client).is_empty(), "it waits for the disk");
     assert_eq!(rig.stats(0).disk_stalled.get(), 0);
     rig.run(2 * MS);
     assert_eq!(
@@ -62,25 +62,25 @@ fn a_shard_whose_journal_hangs_refuses_at_once_and_says_so_until_it_answers() {
     // Only this shard rejects new records, and it does so in the same step.
     rig.send(other, &both(2));
     rig.run(MS);
-    let parts = produced(rig.answer(other));
+    let parts = produced(rig.response(other));
     assert_eq!(parts, [(Some(WireError::DiskStalled), None), (None, Some(2))]);
     // Reads of durable records and metadata requests still work.
-    let read = fetched(rig.ask(other, &fetch(0, 0, &[(hanging, 0)])));
+    let read = fetched(rig.call(other, &fetch(0, 0, &[(hanging, 0)])));
     assert_eq!((read[0].0, read[0].2), (None, Some(1)));
-    assert!(matches!(rig.ask(other, &metadata()), Response::Metadata(_)));
-    let told = standing(&mut rig);
+    assert!(matches!(rig.call(other, &metadata()), Response::Metadata(_)));
+    let reported = standing(&mut rig);
     assert!(
-        told.fenced.contains("a journal write is stalled"),
+        reported.fenced.contains("a journal write is stalled"),
         "{}",
-        told.fenced
+        reported.fenced
     );
 
     // A produce in flight when the stall began times out, which leaves its outcome open.
     rig.run(600 * MS);
-    let parts = produced(rig.answer(client));
+    let parts = produced(rig.response(client));
     assert_eq!(parts, [(Some(WireError::RequestTimedOut), None), (None, Some(1))]);
     assert_eq!(
-        produced(rig.ask(client, &both(1)))[0].0,
+        produced(rig.call(client, &both(1)))[0].0,
         Some(WireError::DiskStalled)
     );
 
@@ -90,9 +90,9 @@ fn a_shard_whose_journal_hangs_refuses_at_once_and_says_so_until_it_answers() {
     assert!((3_000..3_100).contains(&rig.stats(0).disk_stalled_ms.get()));
     assert_eq!(standing(&mut rig).fenced, "");
     // The retry is recognised as a duplicate, and gets the original offset.
-    assert_eq!(produced(rig.ask(client, &both(1))), [(None, Some(1)); 2]);
-    assert_eq!(produced(rig.ask(client, &both(2))), [(None, Some(2)); 2]);
-    let read = fetched(rig.ask(other, &fetch(0, 0, &[(hanging, 0)])));
+    assert_eq!(produced(rig.call(client, &both(1))), [(None, Some(1)); 2]);
+    assert_eq!(produced(rig.call(client, &both(2))), [(None, Some(2)); 2]);
+    let read = fetched(rig.call(other, &fetch(0, 0, &[(hanging, 0)])));
     assert_eq!(
         read,
         [(None, 3 * batch(0).len(), Some(3))],
@@ -108,14 +108,14 @@ fn a_hanging_journal_refuses_records_of_topics_in_memory_too() {
     let client = rig.connect(0);
     rig.disk(0).add_fault(stall_journal(2_000 * MS).at_most(1));
     let request = produce(Acks::All, vec![(at(id, 0), batch_of(10, None))]);
-    assert_eq!(produced(rig.ask(client, &request)), [(None, Some(0))]);
+    assert_eq!(produced(rig.call(client, &request)), [(None, Some(0))]);
     rig.run(STALL_LIMIT);
     assert_eq!(
-        produced(rig.ask(client, &request))[0].0,
+        produced(rig.call(client, &request))[0].0,
         Some(WireError::DiskStalled)
     );
     rig.run(2_000 * MS);
-    assert_eq!(produced(rig.ask(client, &request)), [(None, Some(1))]);
+    assert_eq!(produced(rig.call(client, &request)), [(None, Some(1))]);
 }
 
 /// Segment writes hang but the journal works. Clients notice only when memory is full, and then get an error within the
@@ -132,12 +132,12 @@ fn write_back_that_hangs_does_not_keep_clients_waiting() {
     let refused = loop {
         rig.send(client, &request);
         rig.run(5 * MS);
-        let mut answers = rig.answers(client);
-        if answers.is_empty() {
+        let mut responses = rig.responses(client);
+        if responses.is_empty() {
             rig.run(STALL_LIMIT);
-            answers = rig.answers(client);
+            responses = rig.responses(client);
         }
-        match produced(answers.remove(0))[0] {
+        match produced(responses.remove(0))[0] {
             (None, offset) => assert_eq!(offset, Some(stored)),
             (Some(error), _) => break error,
         }
@@ -147,7 +147,7 @@ fn write_back_that_hangs_does_not_keep_clients_waiting() {
     assert!(stored > 10, "{stored}");
     rig.send(client, &request);
     assert_eq!(
-        produced(rig.answer(client))[0].0,
+        produced(rig.response(client))[0].0,
         Some(WireError::DiskStalled),
         "at once"
     );
@@ -174,11 +174,11 @@ fn an_epoch_refused_for_space_begins_when_space_returns() {
     let client = rig.connect(0);
     let request = produce(Acks::All, vec![(at(id, 0), batch(1))]);
     assert_eq!(
-        produced(rig.ask(client, &request)),
+        produced(rig.call(client, &request)),
         [(Some(WireError::LeaderNotAvailable), None)]
     );
     rig.disk(0).clear_faults();
     rig.run(2_000 * MS);
     let client = rig.connect(0);
-    assert_eq!(produced(rig.ask(client, &request)), [(None, Some(0))]);
+    assert_eq!(produced(rig.call(client, &request)), [(None, Some(0))]);
 }

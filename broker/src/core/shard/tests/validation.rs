@@ -28,11 +28,11 @@ fn a_highly_compressible_batch_keeps_its_place_and_lets_other_clients_pass() {
     while !rig.has_response(other) && !rig.shard(0).validator.is_idle() {
         rig.run(MS / 10);
     }
-    assert_eq!(produced(rig.answer(other)), [(None, Some(0))]);
+    assert_eq!(produced(rig.response(other)), [(None, Some(0))]);
     assert!(!rig.shard(0).validator.is_idle());
     assert_eq!(rig.shard(0).next_wake(), Some(0));
     rig.run(300 * MS);
-    let responses: Vec<_> = rig.answers(slow).into_iter().flat_map(produced).collect();
+    let responses: Vec<_> = rig.responses(slow).into_iter().flat_map(produced).collect();
     assert_eq!(responses, [0, 1, 2, 3, 4].map(|offset| (None, Some(offset))));
 }
 
@@ -54,7 +54,7 @@ fn a_leader_that_is_deposed_during_validation_appends_nothing() {
     );
     nodes.lead(2, 2, &[1, 2], &[1, 2]);
     nodes.run(300 * MS);
-    let Some(WorkResult::Produce(parts)) = nodes.answer() else {
+    let Some(WorkResult::Produce(parts)) = nodes.response() else {
         panic!("no response")
     };
     assert_eq!(parts[0].1.error, Some(WireError::NotLeaderOrFollower));

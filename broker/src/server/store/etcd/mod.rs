@@ -114,8 +114,8 @@ impl Etcd {
         let versions = guards
             .iter()
             .map(|(key, version)| self.has_version(key, *version));
-        let asked = leadership.map(|_| CONTROLLER).into_iter();
-        let found = asked.chain(guards.iter().map(|(key, _)| key.as_str()));
+        let requested = leadership.map(|_| CONTROLLER).into_iter();
+        let found = requested.chain(guards.iter().map(|(key, _)| key.as_str()));
         let found = found.map(|key| TxnOp::get(self.key(key), Some(GetOptions::new().with_keys_only())));
         // etcd allows only one write per key in a transaction, so the last one wins.
         let writes: BTreeMap<String, Option<Vec<u8>>> = writes.into_iter().collect();

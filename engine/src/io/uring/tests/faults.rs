@@ -123,7 +123,7 @@ fn an_open_that_fails_leaves_the_id_free() {
 }
 
 #[test]
-fn a_lost_write_is_told_as_done() {
+fn a_lost_write_is_reported_as_done() {
     let (_dir, mut disk) = with_fault(always(FaultKind::Lose));
     let (result, sectors) = overwrite(&mut disk);
     assert_eq!(result, Ok(()));

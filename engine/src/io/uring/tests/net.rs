@@ -535,7 +535,7 @@ fn a_waker_of_another_thread_wakes_a_sleeping_shard() {
 }
 
 #[test]
-fn mail_that_comes_during_start_up_is_told_afterwards() {
+fn a_message_that_arrives_during_startup_is_delivered_afterwards() {
     let dir = TempDir::new().unwrap();
     let mut node = mesh::<u8>(1, 1).unwrap().remove(0);
     let mut reactor = Reactor::new(&config(&dir)).unwrap();
