@@ -18,6 +18,7 @@ use crate::core::metadata::catalog::{Catalog, NewTopic};
 use crate::core::metadata::copy::MetadataCopy;
 use crate::core::metadata::producer_ids::ProducerIds;
 use crate::core::metadata::records::{FollowedRecord, PartitionRecord};
+use crate::core::metadata::shard_load::ShardLoad;
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::topic_state::partition_infos;
 use crate::core::metadata::validation::TopicError;
@@ -106,6 +107,8 @@ pub(crate) struct AdminService<S> {
     epoch: LeaderEpoch,
     default_partitions: u32,
     factors: Factors,
+    /// A single node's partitions per shard; counted when a topic is created, and again after any other change.
+    shard_load: Option<ShardLoad>,
     open: HashMap<u64, PendingJob>,
     next_token: u64,
     fenced: BTreeSet<ShardId>,
@@ -135,6 +138,7 @@ impl<S: MetadataStore> AdminService<S> {
             is_verified: false,
             producer_ids: None,
             created: Vec::new(),
+            shard_load: None,
             factors: Factors::new(&BrokerSettings::of(&node.settings)),
             node,
             epoch,
@@ -563,6 +567,7 @@ impl<S: MetadataStore> AdminService<S> {
             Request::DeleteTopic(request) => self.delete(origin, &request, now_ms, commands),
             Request::AlterTopic(request) => self.alter(origin, &request, commands),
             Request::AddPartitions(request) => {
+                self.shard_load = None;
                 let topic = self.catalog.add_partitions(&request);
                 topic.map(|topic| {
                     // With `validate_only` the topic is unchanged, so the command has no effect.
@@ -596,14 +601,27 @@ impl<S: MetadataStore> AdminService<S> {
         }
     }
 
+    fn shard_load(&mut self) -> Result<&mut ShardLoad, TopicError> {
+        let mut load = ShardLoad::new([(self.node.node.0, self.node.shards)]);
+        if self.shard_load.is_none() {
+            self.catalog
+                .topics()?
+                .iter()
+                .for_each(|topic| load.add_leaders(topic));
+        }
+        Ok(self.shard_load.get_or_insert(load))
+    }
+
     fn create(
         &mut self,
         origin: RequestOrigin,
         request: &CreateTopic,
-        id: TopicId,
+        random: TopicId,
         now_ms: i64,
         commands: &mut Commands,
     ) -> Result<(), TopicError> {
+        let me = self.node.node.0;
+        let id = self.shard_load()?.topic_id(random, |_| Some(me));
         let settings = request
             .settings
             .iter()
@@ -615,7 +633,7 @@ impl<S: MetadataStore> AdminService<S> {
             },
             request.replication_factor.max(1),
         );
-        let (partitions, replication_factor) = of_new(request, &[self.node.node.0])?.unwrap_or(counted);
+        let (partitions, replication_factor) = of_new(request, &[me])?.unwrap_or(counted);
         let mut config = TopicConfig::new(settings)?;
         config.goal = self.factors.shortfall(request, replication_factor);
         let new = NewTopic {
@@ -640,6 +658,7 @@ impl<S: MetadataStore> AdminService<S> {
             return Ok(());
         }
         tracing::info!(topic = %topic.name, %id, partitions = topic.partitions.len(), "topic created");
+        self.shard_load()?.add_leaders(&topic);
         warn_of_shortfall(&topic.name, replication_factor, topic.config.goal);
         let response = Box::new(Response::CreateTopic(created));
         self.send_topics(Job::Respond { origin, response }, vec![topic], commands);
@@ -653,6 +672,7 @@ impl<S: MetadataStore> AdminService<S> {
         now_ms: i64,
         commands: &mut Commands,
     ) -> Result<(), TopicError> {
+        self.shard_load = None;
         let wanted = Some(request.id).filter(|id| *id != TopicId::default());
         let topic = self.catalog.delete(&request.name, wanted, now_ms)?;
         tracing::info!(topic = %topic.name, id = %topic.id, "topic deleted");

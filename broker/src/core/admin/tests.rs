@@ -9,7 +9,8 @@ use crate::protocol::native::{
 use crate::server::store::embedded::Embedded;
 use crate::settings::TopicSettings;
 
-const ID: [u8; 16] = [4; 16];
+/// Its first partition is on shard 0, so the first topic gets it unchanged.
+const ID: [u8; 16] = *b"0123456789abcdeg";
 
 struct Bench {
     service: AdminService<Embedded>,
@@ -100,6 +101,28 @@ fn refusal(response: Response<BufSlice>) -> WireError {
         Response::Refused(refusal) => refusal.error.unwrap(),
         other => panic!("{other:?}"),
     }
+}
+
+#[test]
+fn topics_of_one_partition_take_turns_on_the_shards() {
+    let mut bench = bench();
+    let mut create = |number: u8| {
+        let request = Box::new(Request::CreateTopic(CreateTopic {
+            name: format!("t{number}"),
+            partitions: 1,
+            replication_factor: 1,
+            assignment: Vec::new(),
+            settings: Vec::new(),
+            validate_only: false,
+        }));
+        let event = ShardEvent::AdminRequest { call: 9, request };
+        bench
+            .service
+            .on_shard_event(ShardId(0), event, [number; 16], 7, &mut Commands::new());
+        let topic = bench.service.catalog.topic(&format!("t{number}")).unwrap().id;
+        PartitionId { topic, index: 0 }.shard(2).0
+    };
+    assert_eq!([1, 2, 3, 4, 5, 6].map(&mut create), [0, 1, 0, 1, 0, 1]);
 }
 
 #[test]

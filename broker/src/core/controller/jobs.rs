@@ -35,6 +35,16 @@ pub(super) struct Job {
     finish: Finish,
 }
 
+impl Job {
+    /// The topic that this job creates.
+    pub(super) fn new_topic(&self) -> Option<&Topic> {
+        match &self.finish {
+            Finish::Create(stored) => Some(&stored.topic),
+            _ => None,
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(super) enum Finish {
     Create(Box<StoredTopic>),

@@ -2,71 +2,132 @@
 
 use std::collections::BTreeMap;
 
-/// A broker and its rack.
-pub(super) type BrokerRack<'a> = (u32, &'a str);
+use ringfence_engine::types::{PartitionId, TopicId};
 
-/// Spreads leaders evenly over the live brokers, and the replicas of each partition evenly over the racks.
+use crate::core::metadata::shard_load::ShardLoad;
+
+/// A broker that can get replicas.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Candidate<'a> {
+    pub(super) node: u32,
+    pub(super) rack: &'a str,
+    pub(super) shards: u16,
+}
+
+/// Spreads a topic's leaders evenly over the live brokers and their shards, and the replicas of each partition evenly over
+/// the racks.
 ///
 /// An offline broker gets a replica only where no live one would do: there are too few, or its rack would be left out for good.
 pub(super) struct Placement<'a> {
-    live: Vec<BrokerRack<'a>>,
-    offline: Vec<BrokerRack<'a>>,
+    topic: TopicId,
+    live: Vec<Candidate<'a>>,
+    offline: Vec<Candidate<'a>>,
     /// Live replicas that a partition needs to accept writes. This takes priority over rack balance.
     min_isr: usize,
-    /// Rotates the placement, so that small topics do not all begin at the same broker.
-    start: usize,
+    /// After this many partitions, the round robins over the brokers and over the shards are both back at their start.
+    period: usize,
+    leaders: ShardLoad,
+    followers: ShardLoad,
 }
 
 impl<'a> Placement<'a> {
     pub(super) fn new(
-        live: &[BrokerRack<'a>],
-        offline: Vec<BrokerRack<'a>>,
+        topic: TopicId,
+        live: &[Candidate<'a>],
+        offline: Vec<Candidate<'a>>,
         min_isr: usize,
-        start: usize,
     ) -> Placement<'a> {
+        let load = ShardLoad::new(live.iter().chain(&offline).map(|it| (it.node, it.shards)));
+        let shards = usize::from(live.iter().map(|it| it.shards).max().unwrap_or(1).max(1));
+        let mut multiples = (1..=shards).map(|count| count * live.len().max(1));
         Placement {
+            topic,
             live: alternate_racks(live),
             offline,
             min_isr,
-            start: start % live.len().max(1),
+            period: multiples.find(|it| it.is_multiple_of(shards)).unwrap_or(shards),
+            leaders: load.clone(),
+            followers: load,
+        }
+    }
+
+    /// Counts an existing partition, so that later ones make up for where it is.
+    pub(super) fn count(&mut self, index: u32, replicas: &[u32]) {
+        for (position, node) in replicas.iter().enumerate() {
+            let partition = self.partition(index);
+            self.load_at(position).add(*node, partition);
         }
     }
 
     /// The replicas of a new partition, the preferred leader first.
-    pub(super) fn place(&self, partition: u32, factor: usize) -> Vec<u32> {
-        self.complete(Vec::new(), partition, factor)
+    pub(super) fn place(&mut self, index: u32, factor: usize) -> Vec<u32> {
+        self.complete(Vec::new(), index, factor)
     }
 
-    /// Extends `replicas` to `factor` brokers, or to all if there are fewer.
-    pub(super) fn complete(&self, mut replicas: Vec<u32>, partition: u32, factor: usize) -> Vec<u32> {
-        let candidates = self.in_turn(partition);
+    /// Extends `replicas`, which are counted already, to `factor` brokers, or to all if there are fewer.
+    pub(super) fn complete(&mut self, mut replicas: Vec<u32>, index: u32, factor: usize) -> Vec<u32> {
+        let (candidates, partition) = (self.in_turn(index), self.partition(index));
         while replicas.len() < factor {
-            let chosen = || candidates.iter().filter(|(node, _)| replicas.contains(node));
-            let live = replicas.iter().filter(|node| self.is_live(**node)).count();
-            let needs_live = live + (factor - replicas.len()) <= self.min_isr;
-            let free = candidates.iter().filter(|(node, _)| !replicas.contains(node));
-            let best = free.min_by_key(|(node, rack)| {
-                (
-                    needs_live && !self.is_live(*node),
-                    chosen().filter(|other| other.1 == *rack).count(),
-                )
-            });
-            let Some((node, _)) = best else { break };
-            replicas.push(*node);
+            let suitable = self.most_suitable(&candidates, &replicas, factor);
+            let load = self.load_at(replicas.len());
+            let Some(node) = load.best_broker(&suitable, partition) else {
+                break;
+            };
+            load.add(node, partition);
+            replicas.push(node);
         }
         replicas
     }
 
     pub(super) fn is_live(&self, node: u32) -> bool {
-        self.live.iter().any(|home| home.0 == node)
+        self.live.iter().any(|it| it.node == node)
     }
 
-    /// All brokers in the order in which a partition prefers them. Each round over the brokers pairs a leader with other followers.
-    fn in_turn(&self, partition: u32) -> Vec<BrokerRack<'a>> {
-        let (turn, count) = (self.start + partition as usize, self.live.len());
+    /// The preferred leader that the first partition of a new topic would get.
+    pub(super) fn first_leader(&self, topic: TopicId) -> Option<u32> {
+        Some(self.live.get(self.start(topic))?.node)
+    }
+
+    fn partition(&self, index: u32) -> PartitionId {
+        let topic = self.topic;
+        PartitionId { topic, index }
+    }
+
+    fn load_at(&mut self, position: usize) -> &mut ShardLoad {
+        match position {
+            0 => &mut self.leaders,
+            _ => &mut self.followers,
+        }
+    }
+
+    /// Rotates the placement, so that small topics do not all begin at the same broker.
+    fn start(&self, topic: TopicId) -> usize {
+        (usize::from(topic.0[0]) + usize::from(topic.0[15])) % self.live.len().max(1)
+    }
+
+    /// The candidates for the next replica that are best for availability.
+    fn most_suitable(&self, candidates: &[Candidate<'a>], replicas: &[u32], factor: usize) -> Vec<u32> {
+        let (chosen, free): (Vec<&Candidate<'_>>, Vec<_>) =
+            candidates.iter().partition(|it| replicas.contains(&it.node));
+        let live = replicas.iter().filter(|node| self.is_live(**node)).count();
+        let needs_live = live + (factor - replicas.len()) <= self.min_isr;
+        let rank = |candidate: &Candidate<'_>| {
+            let is_offline = self.offline.iter().any(|it| it.node == candidate.node);
+            let on_rack = chosen.iter().filter(|it| it.rack == candidate.rack).count();
+            (needs_live && is_offline, on_rack, is_offline)
+        };
+        let best = free.iter().map(|it| rank(it)).min();
+        let suitable = free.iter().filter(|it| Some(rank(it)) == best);
+        suitable.map(|it| it.node).collect()
+    }
+
+    /// All brokers in the order in which a partition prefers equally loaded ones. Each round over the brokers pairs a
+    /// leader with other followers. Each period skips a broker; otherwise a broker would always get the same shards.
+    fn in_turn(&self, index: u32) -> Vec<Candidate<'a>> {
+        let (turn, count) = (self.start(self.topic) + index as usize, self.live.len());
         let mut order = self.live.clone();
         if count > 1 {
-            order.rotate_left(turn % count);
+            order.rotate_left((turn + index as usize / self.period) % count);
             order[1..].rotate_left(turn / count % (count - 1));
         }
         let offline = self.offline.iter().cycle().skip(turn % self.offline.len().max(1));
@@ -76,10 +137,10 @@ impl<'a> Placement<'a> {
 }
 
 /// Orders brokers so that neighbours are on different racks where possible.
-fn alternate_racks<'a>(brokers: &[(u32, &'a str)]) -> Vec<(u32, &'a str)> {
-    let mut racks: BTreeMap<&str, Vec<(u32, &'a str)>> = BTreeMap::new();
+fn alternate_racks<'a>(brokers: &[Candidate<'a>]) -> Vec<Candidate<'a>> {
+    let mut racks: BTreeMap<&str, Vec<Candidate<'a>>> = BTreeMap::new();
     for broker in brokers {
-        racks.entry(broker.1).or_default().push(*broker);
+        racks.entry(broker.rack).or_default().push(*broker);
     }
     let longest = racks.values().map(Vec::len).max().unwrap_or(0);
     let rounds = (0..longest).flat_map(|round| racks.values().filter_map(move |rack| rack.get(round)));
@@ -92,13 +153,55 @@ mod tests {
 
     use super::*;
 
-    fn place(
-        live: &[BrokerRack<'_>],
-        factor: usize,
-        range: std::ops::Range<u32>,
-        start: usize,
-    ) -> Vec<Vec<u32>> {
-        let placement = Placement::new(live, Vec::new(), 1, start);
+    fn topic(start: u8) -> TopicId {
+        TopicId(u128::from(start).to_be_bytes())
+    }
+
+    fn candidates<'a>(brokers: &[(u32, &'a str)]) -> Vec<Candidate<'a>> {
+        let candidate = |&(node, rack)| Candidate {
+            node,
+            rack,
+            shards: 1,
+        };
+        brokers.iter().map(candidate).collect()
+    }
+
+    /// Brokers from 0 on, with these shard counts.
+    fn with_shards(shards: &[u16]) -> Vec<Candidate<'static>> {
+        let candidate = |(node, &shards)| Candidate {
+            node,
+            rack: "",
+            shards,
+        };
+        (0..).zip(shards).map(candidate).collect()
+    }
+
+    /// Partitions by broker and shard.
+    struct Counts(Vec<Vec<u32>>);
+
+    impl Counts {
+        fn new(shards: &[u16]) -> Counts {
+            Counts(shards.iter().map(|count| vec![0; usize::from(*count)]).collect())
+        }
+
+        fn add(&mut self, nodes: &[u32], topic: TopicId, index: u32) {
+            for node in nodes {
+                let shards = &mut self.0[*node as usize];
+                let shard = PartitionId { topic, index }.shard(shards.len() as u16);
+                shards[usize::from(shard.0)] += 1;
+            }
+        }
+
+        /// The greatest difference between two brokers, or between two shards of one.
+        fn spread(&self) -> u32 {
+            let spread = |counts: &Vec<u32>| counts.iter().max().unwrap() - counts.iter().min().unwrap();
+            let totals = self.0.iter().map(|shards| shards.iter().sum()).collect();
+            self.0.iter().chain([&totals]).map(spread).max().unwrap()
+        }
+    }
+
+    fn place(live: &[(u32, &str)], factor: usize, range: std::ops::Range<u32>, start: u8) -> Vec<Vec<u32>> {
+        let mut placement = Placement::new(topic(start), &candidates(live), Vec::new(), 1);
         range.map(|index| placement.place(index, factor)).collect()
     }
 
@@ -108,15 +211,15 @@ mod tests {
         let rack = |node: &u32| char::from(racks.as_bytes()[*node as usize - 1]);
         let homes = (0..racks.len()).map(|at| (at as u32 + 1, &lower[at..=at]));
         let (live, offline): (Vec<_>, Vec<_>) = homes.partition(|home| rack(&home.0).is_lowercase());
-        let placement = Placement::new(&live, offline, min_isr, 3);
-        let places = (0..60).map(|index| placement.place(index, factor));
+        let mut placement = Placement::new(topic(3), &candidates(&live), candidates(&offline), min_isr);
+        let places: Vec<_> = (0..60).map(|index| placement.place(index, factor)).collect();
         let sorted = |place: Vec<u32>| {
             assert!(placement.is_live(place[0]), "{place:?}");
             let mut racks: Vec<char> = place.iter().map(rack).collect();
             racks.sort_unstable();
             racks.into_iter().collect()
         };
-        places.map(sorted).collect()
+        places.into_iter().map(sorted).collect()
     }
 
     #[test]
@@ -152,6 +255,78 @@ mod tests {
         }
         assert!(led.values().all(|count| *count == 20), "{led:?}");
         assert!(held.values().all(|count| (55..=65).contains(count)), "{held:?}");
+    }
+
+    #[test]
+    fn a_topic_of_any_size_is_spread_evenly_over_the_shards() {
+        for (brokers, shards) in (1..=8).flat_map(|brokers| (1..=64).map(move |shards| (brokers, shards))) {
+            let (layout, topic) = (vec![shards; brokers], topic(shards as u8));
+            let mut placement = Placement::new(topic, &with_shards(&layout), Vec::new(), 1);
+            let (mut leaders, mut replicas) = (Counts::new(&layout), Counts::new(&layout));
+            for index in 0..2 * brokers as u32 * u32::from(shards) + 3 {
+                let place = placement.place(index, 3);
+                leaders.add(&place[..1], topic, index);
+                replicas.add(&place, topic, index);
+                let spreads = (leaders.spread(), replicas.spread());
+                assert!(
+                    spreads.0 <= 1 && spreads.1 <= 4,
+                    "{brokers} x {shards}, {index}: {spreads:?}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn brokers_with_different_shard_counts_stay_nearly_even() {
+        for layout in [&[2, 3][..], &[1, 64], &[4, 8, 8], &[24, 24, 32], &[2, 2, 4, 4, 6]] {
+            let mut placement = Placement::new(topic(5), &with_shards(layout), Vec::new(), 1);
+            let mut leaders = Counts::new(layout);
+            for index in 0..400 {
+                leaders.add(&placement.place(index, 1), topic(5), index);
+                assert!(leaders.spread() <= 3, "{layout:?}, {index}: {:?}", leaders.0);
+            }
+        }
+    }
+
+    #[test]
+    fn added_partitions_make_up_for_moved_ones() {
+        let (layout, topic) = ([2, 2], topic(1));
+        let mut placement = Placement::new(topic, &with_shards(&layout), Vec::new(), 1);
+        let mut leaders = Counts::new(&layout);
+        for index in 0..16 {
+            placement.count(index, &[index % 2]);
+            leaders.add(&[index % 2], topic, index);
+        }
+        assert_eq!(leaders.spread(), 8);
+        (16..32).for_each(|index| leaders.add(&placement.place(index, 1), topic, index));
+        assert_eq!(leaders.0, [[8, 8], [8, 8]]);
+    }
+
+    #[test]
+    fn topics_of_one_partition_are_spread_evenly_by_their_ids() {
+        for (brokers, shards) in (1..=8).flat_map(|brokers| [1, 2, 3, 24, 64].map(|shards| (brokers, shards)))
+        {
+            let layout = vec![shards; brokers];
+            let live = with_shards(&layout);
+            let mut load = ShardLoad::new(live.iter().map(|it| (it.node, it.shards)));
+            let (any, mut leaders) = (
+                Placement::new(topic(0), &live, Vec::new(), 1),
+                Counts::new(&layout),
+            );
+            for number in 1..=brokers as u128 * u128::from(shards) + 3 {
+                let random = TopicId(
+                    number
+                        .wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835)
+                        .to_be_bytes(),
+                );
+                let topic = load.topic_id(random, |topic| any.first_leader(topic));
+                assert_eq!(topic.0[..14], random.0[..14]);
+                let place = Placement::new(topic, &live, Vec::new(), 1).place(0, 1);
+                load.add(place[0], PartitionId { topic, index: 0 });
+                leaders.add(&place, topic, 0);
+                assert!(leaders.spread() <= 1, "{brokers} x {shards}: {:?}", leaders.0);
+            }
+        }
     }
 
     #[test]

@@ -86,7 +86,7 @@ impl Controller {
 
     fn add_replicas(&mut self, id: TopicId, factor: usize) {
         let topic = &self.topics[&id].topic;
-        let (placement, mut moves) = (self.placement(topic), Vec::new());
+        let (mut placement, mut moves) = (self.placement(topic), Vec::new());
         for (index, record) in (0..).zip(&topic.partitions) {
             let at = PartitionId { topic: id, index };
             let is_changing = !record.adding.is_empty()

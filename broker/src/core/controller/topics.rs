@@ -7,11 +7,12 @@ use ringfence_engine::types::{Now, PartitionId, TopicId};
 use super::admin::{Outcome, Result, nodes, numbers, refuse};
 use super::election::{PartitionInputs, next_record};
 use super::jobs::{Finish, put_topic, steps_of};
-use super::placement::Placement;
+use super::placement::{Candidate, Placement};
 use super::{ChunkId, Controller, Outbox, StoredTopic};
 use crate::core::features::FeatureLevel;
 use crate::core::metadata::assignment::{check_added, of_new};
 use crate::core::metadata::records::{CHUNK, PartitionRecord, Tombstone, encode, tombstone_key, topic_key};
+use crate::core::metadata::shard_load::ShardLoad;
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::validation::{TopicError, authorize_deletion, check_replicas, check_stored_name};
 use crate::core::metadata::{Transaction, Version};
@@ -25,17 +26,37 @@ use crate::settings::compaction::Cleanup;
 use crate::settings::goal::{Factors, MIN_ISR};
 
 impl Controller {
-    /// The replica placement for a topic.
+    /// The placement of further replicas of a topic.
     pub(super) fn placement(&self, topic: &Topic) -> Placement<'_> {
-        let rack = |node| Some((node, self.brokers.get(node)?.info.rack.as_str()));
-        let offline = self.absent_brokers().into_iter().filter_map(rack).collect();
-        let start = usize::from(topic.id.0[0]) + usize::from(topic.id.0[15]);
-        Placement::new(
-            &self.usable_brokers(),
-            offline,
+        let mut placement = Placement::new(
+            topic.id,
+            &self.candidates(nodes(&self.usable_brokers())),
+            self.candidates(self.absent_brokers()),
             topic.settings.min_insync_replicas as usize,
-            start,
-        )
+        );
+        for (index, record) in (0..).zip(&topic.partitions) {
+            placement.count(index, &record.replicas);
+        }
+        placement
+    }
+
+    fn candidates(&self, nodes: Vec<u32>) -> Vec<Candidate<'_>> {
+        let candidate = |node| {
+            let info = &self.brokers.get(node)?.info;
+            let (rack, shards) = (info.rack.as_str(), info.shards);
+            Some(Candidate { node, rack, shards })
+        };
+        nodes.into_iter().filter_map(candidate).collect()
+    }
+
+    /// Derives a new topic's id from a random one, so that the topic begins at the shard with the fewest preferred leaders.
+    pub(crate) fn new_topic_id(&self, random: TopicId) -> TopicId {
+        let live = self.candidates(nodes(&self.usable_brokers()));
+        let mut leaders = ShardLoad::new(live.iter().map(|it| (it.node, it.shards)));
+        let topics = self.topics().chain(self.writes.new_topics());
+        topics.for_each(|topic| leaders.add_leaders(topic));
+        let placement = Placement::new(random, &live, Vec::new(), 1);
+        leaders.topic_id(random, |id| placement.first_leader(id))
     }
 
     pub(super) fn factors(&self) -> Factors {
@@ -151,7 +172,7 @@ impl Controller {
     /// brokers.
     fn extend(&self, topic: &mut Topic, total: u32, factor: u16, assignment: &[Vec<NodeId>]) {
         let first = topic.partitions.len() as u32;
-        let placement = self.placement(topic);
+        let mut placement = self.placement(topic);
         let places: Vec<Vec<u32>> = match assignment {
             [] => (first..total)
                 .map(|index| placement.place(index, factor.into()))

@@ -18,6 +18,7 @@ use super::{ChunkId, Controller, Effect, ElectionCause, MS, Outbox, chunk_of, re
 use crate::core::metadata::records::{
     CHUNK, LAST_WRITE, PartitionChunk, PartitionRecord, broker_key, encode, partitions_key, tombstone_key,
 };
+use crate::core::metadata::topic::Topic;
 use crate::core::metadata::{Commit, MetadataError, Transaction, Version};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{ElectionKind, ElectionResult, NodeId, Refusal, Response};
@@ -113,6 +114,14 @@ impl Writes {
     /// Ignores the outcomes of the transactions in flight.
     pub(super) fn abandon(&mut self) {
         self.open.clear();
+    }
+
+    /// The topics that are being created.
+    pub(super) fn new_topics(&self) -> impl Iterator<Item = &Topic> {
+        self.open.values().filter_map(|write| match write {
+            Write::Step(job) => job.new_topic(),
+            _ => None,
+        })
     }
 
     pub(super) fn in_flight(&self) -> usize {

@@ -12,6 +12,7 @@ pub(crate) mod copy;
 pub(crate) mod memory;
 pub(crate) mod producer_ids;
 pub(crate) mod records;
+pub(crate) mod shard_load;
 pub(crate) mod stamp;
 mod stored_topic;
 pub(crate) mod topic;

@@ -23,7 +23,7 @@ use super::reachability::{Reporter, outnumbered};
 use crate::core::controller::{Controller, Effect, Event, Outbox, Settings};
 use crate::core::metadata::records::{CLUSTER, LAST_WRITE};
 use crate::core::metadata::{Commit, MetadataError, Transaction, Version};
-use crate::protocol::native::{ClusterId, ControllerEpoch, Response};
+use crate::protocol::native::{ClusterId, ControllerEpoch, Request, Response};
 use crate::server::http::ControllerStatus;
 use crate::server::store::etcd::{Campaign, Etcd, Leadership, Renewal};
 
@@ -437,10 +437,14 @@ impl Term {
             PortEvent::Request { request, reply } => {
                 self.next_call += 1;
                 self.calls.insert(self.next_call, reply);
+                let mut fresh = TopicId(random_id()?);
+                if matches!(*request, Request::CreateTopic(_)) {
+                    fresh = self.controller.new_topic_id(fresh);
+                }
                 Event::Request {
                     call: self.next_call,
                     request,
-                    fresh: TopicId(random_id()?),
+                    fresh,
                 }
             }
         })

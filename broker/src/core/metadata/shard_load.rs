@@ -1,0 +1,98 @@
+//! Counts partitions per broker and shard, so that new ones go where there are the fewest.
+//!
+//! A partition's shard follows from its topic id and index, and stored data depends on that. What can be chosen is the
+//! broker, and the id of a new topic.
+
+use std::collections::BTreeMap;
+
+use ringfence_engine::types::{PartitionId, ShardId, TopicId};
+
+use super::topic::Topic;
+
+/// How many partitions a broker may be ahead of another, if that evens out its shards.
+const BROKER_SLACK: u32 = 1;
+
+#[derive(Debug, Clone)]
+struct BrokerLoad {
+    total: u32,
+    by_shard: Vec<u32>,
+}
+
+impl BrokerLoad {
+    fn shard_of(&self, partition: PartitionId) -> usize {
+        partition.shard(self.by_shard.len() as u16).0.into()
+    }
+
+    /// How far the partition's shard is ahead of the least loaded one.
+    fn excess(&self, partition: PartitionId) -> u32 {
+        self.by_shard[self.shard_of(partition)] - self.by_shard.iter().min().unwrap_or(&0)
+    }
+}
+
+/// Partitions per shard of each broker. Other brokers than those it was created with are ignored.
+#[derive(Debug, Clone)]
+pub(crate) struct ShardLoad {
+    brokers: BTreeMap<u32, BrokerLoad>,
+}
+
+impl ShardLoad {
+    /// No load, on brokers with these ids and shard counts.
+    pub(crate) fn new(brokers: impl IntoIterator<Item = (u32, u16)>) -> ShardLoad {
+        let empty = |(node, shards): (u32, u16)| {
+            let by_shard = vec![0; shards.max(1).into()];
+            (node, BrokerLoad { total: 0, by_shard })
+        };
+        ShardLoad {
+            brokers: brokers.into_iter().map(empty).collect(),
+        }
+    }
+
+    pub(crate) fn add(&mut self, node: u32, partition: PartitionId) {
+        if let Some(broker) = self.brokers.get_mut(&node) {
+            let shard = broker.shard_of(partition);
+            broker.by_shard[shard] += 1;
+            broker.total += 1;
+        }
+    }
+
+    /// Counts each partition of a topic at its preferred leader.
+    pub(crate) fn add_leaders(&mut self, topic: &Topic) {
+        let leaders = topic.partitions.iter().map(|record| record.replicas.first());
+        for (index, leader) in (0..).zip(leaders) {
+            let topic = topic.id;
+            leader
+                .into_iter()
+                .for_each(|node| self.add(*node, PartitionId { topic, index }));
+        }
+    }
+
+    /// The candidate on which the partition keeps the load most even; the first of equals.
+    pub(crate) fn best_broker(&self, candidates: &[u32], partition: PartitionId) -> Option<u32> {
+        let known = || {
+            let load = |node: &u32| Some((*node, self.brokers.get(node)?));
+            candidates.iter().filter_map(load)
+        };
+        let limit = known().map(|(_, load)| load.total).min()? + BROKER_SLACK;
+        known()
+            .filter(|(_, load)| load.total <= limit)
+            .min_by_key(|(_, load)| (load.excess(partition), load.total))
+            .map(|(node, _)| node)
+    }
+
+    /// Varies a random id until the topic's first partition falls on the least loaded shard of the least loaded broker.
+    /// `first_broker` gives that partition's broker for an id.
+    pub(crate) fn topic_id(&self, random: TopicId, first_broker: impl Fn(TopicId) -> Option<u32>) -> TopicId {
+        let Some((node, load)) = self.brokers.iter().min_by_key(|(_, load)| load.total) else {
+            return random;
+        };
+        let shards = load.by_shard.len() as u16;
+        let shard = (0..shards).min_by_key(|shard| load.by_shard[usize::from(*shard)]);
+        let vary = |suffix: u16| TopicId((u128::from_be_bytes(random.0) ^ u128::from(suffix)).to_be_bytes());
+        let fits = |&topic: &TopicId| {
+            Some(PartitionId { topic, index: 0 }.shard(shards)) == shard.map(ShardId)
+                && first_broker(topic) == Some(*node)
+                && topic != TopicId::default()
+        };
+        (0..=u16::MAX).map(vary).find(fits).unwrap_or(random)
+    }
+}
