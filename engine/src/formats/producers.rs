@@ -351,6 +351,35 @@ impl ProducerTable {
         }
     }
 
+    /// Takes over the producers of which `older` has later batches. The rebuild of this table skipped those as damaged,
+    /// but a repair may restore them.
+    pub(crate) fn keep_later(&mut self, older: &ProducerTable) {
+        for (id, producer) in older.iter() {
+            if self.get(id).is_some_and(|rebuilt| rebuilt.end() < producer.end()) {
+                self.remove(id);
+                self.insert(
+                    id,
+                    Producer {
+                        incomplete: false,
+                        ..*producer
+                    },
+                );
+            }
+        }
+    }
+
+    /// Whether the batch should be among the cached ones of a known producer, but is not.
+    pub(crate) fn lacks(&self, header: &BatchHeader) -> bool {
+        self.get(header.producer_id).is_some_and(|known| {
+            let (cached, base) = (known.batches(), header.base_offset);
+            let is_recent = match known.epoch == header.producer_epoch {
+                true => cached.len() < CACHED_BATCHES || cached[0].base < base,
+                false => known.epoch < header.producer_epoch,
+            };
+            is_recent && cached.iter().all(|batch| batch.base != base)
+        })
+    }
+
     /// Copies expiry and last-write times from `live`, since the log does not record them.
     pub(crate) fn adopt_lifetimes(&mut self, live: &ProducerTable) {
         self.retain(|id, producer| {

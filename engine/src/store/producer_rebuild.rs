@@ -8,6 +8,7 @@
 //!
 //! A producer that the rebuild does not find keeps its state if its last batch lies below the first segment. If that
 //! batch may be damaged, the producer is rejected until it bumps its epoch. Otherwise its retry could be stored twice.
+//! A producer that the rebuild finds keeps those of its cached batches that are damaged.
 //!
 //! Invariants:
 //!
@@ -249,6 +250,7 @@ impl Store {
             table.settle();
             table.adopt_lifetimes(&log.producers);
             if !rebuild.complete {
+                table.keep_later(&log.producers);
                 table.keep_known(&log.producers, rebuild.first);
             }
             for header in &rebuild.repaired_batches {

@@ -15,6 +15,8 @@ use crate::core::work::WorkResult;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{Acks, ProduceBatch, ProducedPartition};
 
+const AWAITS_REPAIR: &str = "the sequence cannot be checked until damaged records are repaired; try again";
+
 /// Batches of one request that are appended here.
 #[derive(Debug)]
 pub(super) struct ProduceTask {
@@ -258,6 +260,11 @@ impl Shard {
         }
         let appended = match result {
             Ok(appended) => appended,
+            // The gap may be the producer's own batches, which the repair brings back. A sequence error is final.
+            Err(AppendError::OutOfOrderSequence { .. }) if self.may_repair(partition) => {
+                let response = self.not_appended(partition, WireError::Overloaded, AWAITS_REPAIR.to_owned());
+                return self.settle_produce(now, task, part, response, out);
+            }
             Err(error) => {
                 let response = self.not_appended(partition, (&error).into(), error.to_string());
                 self.settle_produce(now, task, part, response, out);

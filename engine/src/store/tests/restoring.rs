@@ -124,6 +124,34 @@ fn producers_of_restored_batches_are_known_again() {
     }
 }
 
+/// A truncation starts a rebuild of the producer table, which skips the damaged batch before it. The producer's cached
+/// batches either include that one, or are all truncated.
+#[test]
+fn a_producer_goes_on_after_a_damaged_batch_that_a_rebuild_skipped() {
+    let produced = |i: u64| batch_of(&value(i as usize), 5, Some((77, i as i32)));
+    for (end, is_cached) in [(38, true), (33, false)] {
+        let mut rig = Rig::scrubbing();
+        for i in 0..40 {
+            rig.append_batch(P, &produced(i));
+            rig.appended().expect("in sequence");
+        }
+        rig.settle();
+        let log = batches(&mut rig, 0);
+        let mut rig = rig.reopen(|disk| flip(disk, end - 1));
+        rig.scrub_round();
+        rig.call(|store, now, out| store.truncate(now, 9, P, Offset(end), out));
+        assert_eq!(rig.done(9), Ok(()));
+        rig.append_batch(P, &produced(end));
+        assert_eq!(rig.appended().is_ok(), is_cached, "{end}");
+        assert_eq!(rig.restore_all(&log, 100), 1);
+        for (i, duplicate) in [(end - 1, true), (end, is_cached), (end + 1, false)] {
+            rig.append_batch(P, &produced(i));
+            let appended = rig.appended().expect("a retry or the next batch");
+            assert_eq!((appended.base, appended.duplicate), (Offset(i), duplicate));
+        }
+    }
+}
+
 #[test]
 fn bytes_that_are_not_what_stood_there_are_refused() {
     let (rig, log, _) = healthy();
