@@ -7,6 +7,8 @@ logs=$PWD/target/test-logs
 sim_seeds=334
 cluster_seeds=400
 harsh_seeds=8
+# Integration tests that run in simulated time only.
+clockless=(model property scenarios)
 if [[ -n ${RINGFENCE_QUICK:-} ]]; then
     sim_seeds=12
     cluster_seeds=16
@@ -64,7 +66,7 @@ integration() {
     local file targets=()
     for file in {engine,bench,tests}/tests/*.rs tests/tests/*/main.rs; do
         file=$(basename "${file%/main.rs}" .rs)
-        [[ $file == *canaries || $file == compat ]] || targets+=(--test "$file")
+        [[ $file == *canaries || " compat ${clockless[*]} " == *" $file "* ]] || targets+=(--test "$file")
     done
     cargo test --workspace --no-fail-fast --locked "${targets[@]}" || status=$?
     cargo test --workspace --locked --doc && return "$status"
@@ -103,6 +105,7 @@ perform() {
     cluster) simulate_clusters "$cluster_seeds" ;;
     groups | compaction) simulate_clusters "$((cluster_seeds / 4))" "--$1" ;;
     flips) build dev flips && target/debug/flips --every 997 --jobs 2 ;;
+    models) cargo test --workspace --no-fail-fast --locked "${clockless[@]/#/--test=}" ;;
     canaries) canaries ;;
     run) first_steps ;;
     demo) RINGFENCE_PROFILE=dev scripts/demo --short ;;
