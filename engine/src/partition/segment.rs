@@ -6,6 +6,7 @@
 //! them. Write-back skips the blocks that large batches were written to directly ([`Extent`]).
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use crate::formats::batch::BatchHeader;
 use crate::formats::index::{IndexBuilder, SegmentIndex, SegmentKey};
@@ -136,22 +137,27 @@ impl Tail {
     /// When the range is not wholly in memory.
     #[must_use]
     pub fn slices(&self, from: Pos, to: Pos) -> Vec<BufSlice> {
+        self.pieces(from, to)
+            .map(|(buf, range)| buf.slice(range))
+            .collect()
+    }
+
+    /// The buffers that hold `from..to`, each with its part of that range.
+    fn pieces(&self, from: Pos, to: Pos) -> impl Iterator<Item = (&AppendBuf, Range<usize>)> {
         assert!(
             self.start() <= from && from <= to && to <= self.end,
             "the range is in memory"
         );
         let first = self.chunks.partition_point(|chunk| chunk.end() <= from);
         self.chunks
-            .iter()
-            .skip(first)
-            .take_while(|chunk| chunk.start < to)
-            .map(|chunk| {
+            .range(first..)
+            .take_while(move |chunk| chunk.start < to)
+            .map(move |chunk| {
                 let start = from.max(chunk.start).0 - chunk.start.0;
                 let end = to.min(chunk.end()).0 - chunk.start.0;
-                chunk.buf.slice(start as usize..end as usize)
+                (&chunk.buf, start as usize..end as usize)
             })
-            .filter(|slice| !slice.is_empty())
-            .collect()
+            .filter(|(_, range)| !range.is_empty())
     }
 
     /// Copies bytes from `from` on into `out`, as far as there are any; returns how many.
@@ -164,17 +170,18 @@ impl Tail {
             return 0;
         }
         let mut done = 0;
-        for slice in self.slices(from, to) {
-            out[done..done + slice.len()].copy_from_slice(&slice);
-            done += slice.len();
+        for (buf, range) in self.pieces(from, to) {
+            let bytes = &buf[range];
+            out[done..done + bytes.len()].copy_from_slice(bytes);
+            done += bytes.len();
         }
         done
     }
 
     fn copy_of(&self, from: Pos, to: Pos) -> Vec<u8> {
         let mut bytes = Vec::with_capacity((to.0 - from.0) as usize);
-        for slice in self.slices(from, to) {
-            bytes.extend_from_slice(&slice);
+        for (buf, range) in self.pieces(from, to) {
+            bytes.extend_from_slice(&buf[range]);
         }
         bytes
     }

@@ -10,8 +10,11 @@ mod plan;
 mod search;
 mod times;
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::task::Poll;
+
+use foldhash::HashMap;
+use smallvec::SmallVec;
 
 use crate::error::ReadError;
 use crate::formats::batch::scheduler::{Budget, Scan, Scheduler, Turn};
@@ -144,7 +147,7 @@ pub(crate) struct TruncationPoint {
 pub(crate) struct Reads {
     next: u64,
     jobs: HashMap<u64, Job>,
-    by_log: HashMap<LogNo, Vec<u64>>,
+    by_log: HashMap<LogNo, SmallVec<[u64; 2]>>,
     /// Sealed segments whose files are open, in the order of opening.
     open_sealed: VecDeque<(LogNo, Offset)>,
     searches: Scheduler<Search>,
@@ -170,7 +173,7 @@ impl Reads {
     }
 
     fn of_log(&self, no: LogNo, wanted: impl Fn(Blocked) -> bool) -> Vec<u64> {
-        let ids = self.by_log.get(&no).map_or(&[][..], Vec::as_slice);
+        let ids = self.by_log.get(&no).map_or(&[][..], SmallVec::as_slice);
         ids.iter()
             .copied()
             .filter(|id| wanted(self.jobs[id].blocked))

@@ -5,12 +5,12 @@
 //! first batch of the response may exceed a limit (KIP-74), together with the empty batches that compaction left before it.
 //! A later round continues where the last one ended.
 
-use std::collections::BTreeMap;
-
 use ringfence_engine::batch::{self, BatchHeader, HEADER_BYTES};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{Offset, ShardId};
+use smallvec::SmallVec;
 
+use super::by_shard::ByShard;
 use crate::core::work::WorkKind;
 use crate::protocol::native::{FetchPartition, FetchedPartition};
 
@@ -53,7 +53,10 @@ struct Part {
 }
 
 /// One owner's budget and partitions in a round.
-type Round = BTreeMap<ShardId, (usize, Vec<(u32, FetchPartition)>)>;
+type Round = ByShard<(usize, Vec<(u32, FetchPartition)>)>;
+
+/// The work of a round, by owner.
+type RoundWork = SmallVec<[(ShardId, WorkKind); 1]>;
 
 impl FetchPlan {
     /// The partition at `rotation` (modulo their number) is served first.
@@ -90,7 +93,7 @@ impl FetchPlan {
     }
 
     /// Returns the next round's work, once all owners have responded; empty when the response is complete.
-    pub(super) fn next_round(&mut self, now: u64) -> Vec<(ShardId, WorkKind)> {
+    pub(super) fn next_round(&mut self, now: u64) -> RoundWork {
         let bytes: usize = self.parts.iter().map(|part| part.bytes).sum();
         let missing = self.limits.min_bytes.saturating_sub(bytes);
         let is_first = self.parts.iter().all(|part| part.result.is_none());
@@ -100,7 +103,7 @@ impl FetchPlan {
             return self.work(round, missing);
         }
         if self.refills == 0 {
-            return Vec::new();
+            return RoundWork::new();
         }
         self.refills -= 1;
         let round = self.allot(|part, budget| part.granted.max(part.bytes) < budget && part.has_backlog());
@@ -109,14 +112,14 @@ impl FetchPlan {
 
     /// Sets `max_bytes` aside for the parts that `reads` selects, as if each had a backlog.
     fn allot(&mut self, reads: impl Fn(&Part, usize) -> bool) -> Round {
-        let mut round = Round::new();
+        let mut round = Round::default();
         let mut left = self.limits.max_bytes;
         for (index, part) in (0u32..).zip(&mut self.parts) {
             let budget = part.limit().min(left);
             let is_read = reads(part, budget);
             if is_read {
                 part.granted = budget;
-                let (bytes, parts) = round.entry(part.owner).or_default();
+                let (bytes, parts) = round.entry(part.owner);
                 *bytes += budget.saturating_sub(part.bytes);
                 parts.push((index, part.remainder()));
             }
@@ -131,7 +134,8 @@ impl FetchPlan {
         round
     }
 
-    fn work(&mut self, round: Round, missing: usize) -> Vec<(ShardId, WorkKind)> {
+    fn work(&mut self, round: Round, missing: usize) -> RoundWork {
+        let round = round.into_entries();
         let owners = round.len().max(1);
         let min_bytes = missing.div_ceil(owners);
         let least = (self.limits.max_bytes / SPECULATION / owners).max(min_bytes);

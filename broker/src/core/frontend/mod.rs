@@ -3,6 +3,7 @@
 //! The frontend has no access to partition state or the store. It queues [`Action`]s instead, which the shard drains in
 //! order and before the next frame. That preserves the order of a connection's produce requests.
 
+mod by_shard;
 mod connections;
 mod dense;
 pub(crate) mod fetch_plan;

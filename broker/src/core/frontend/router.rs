@@ -1,13 +1,15 @@
 //! Splits operations into work for the shards that own their partitions, and gathers the results. It knows no listener.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
 use ringfence_engine::io::ConnId;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{PartitionId, ShardId};
+use smallvec::SmallVec;
 
+use super::by_shard::ByShard;
 use super::fetch_plan::{FetchLimits, FetchPlan, length};
 use super::offsets_topic;
 use super::operation::{Fetch, Inspect, Operation, OperationResult, Produce, ReplyTo};
@@ -50,7 +52,7 @@ struct Call {
     reply_to: ReplyTo,
     started: u64,
     /// Owners whose result is missing, and the bytes that count against their quota.
-    owners: Vec<(ShardId, Option<usize>)>,
+    owners: SmallVec<[(ShardId, Option<usize>); 1]>,
     state: CallState,
 }
 
@@ -151,7 +153,7 @@ impl Router {
         let key = self.calls.insert(Call {
             reply_to,
             started: cx.now.mono,
-            owners: Vec::new(),
+            owners: SmallVec::new(),
             state: CallState::Single,
         });
         match operation {
@@ -315,22 +317,19 @@ impl Router {
             return;
         };
         let protected = offsets_topic::protected_from(cx.metadata, reply_to, &results);
-        let mut shares: BTreeMap<ShardId, Vec<(u32, T)>> = BTreeMap::new();
+        let mut shares: ByShard<Vec<(u32, T)>> = ByShard::default();
         for (index, item) in (0u32..).zip(items) {
             let (partition, _) = weigh(&item);
             if protected == Some(partition.topic) {
                 results.fail(index, partition, WireError::InvalidTopic);
                 continue;
             }
-            shares
-                .entry(partition.shard(self.shards))
-                .or_default()
-                .push((index, item));
+            shares.entry(partition.shard(self.shards)).push((index, item));
         }
         // No client would retry acks=0, and a repair must not wait for producers.
         let has_quota =
             !matches!(reply_to, ReplyTo::Unacknowledged { .. }) && !matches!(results, WorkResult::Fetch(_));
-        for (owner, items) in shares {
+        for (owner, items) in shares.into_entries() {
             let bytes =
                 (has_quota && owner != self.id).then(|| items.iter().map(|(_, item)| weigh(item).1).sum());
             if bytes.is_none_or(|bytes| self.reserve(owner, bytes)) {

@@ -42,8 +42,10 @@ impl<S> Listener<S> {
         let mut ready = Vec::new();
         while let Some(Slot::Ready(_) | Slot::NoResponse) = conn.slots.front() {
             conn.first += 1;
-            if let Some(Slot::Ready(bufs)) = conn.slots.pop_front() {
-                ready.extend(bufs);
+            match conn.slots.pop_front() {
+                Some(Slot::Ready(bufs)) if ready.is_empty() => ready = bufs,
+                Some(Slot::Ready(bufs)) => ready.extend(bufs),
+                _ => {}
             }
         }
         if !ready.is_empty() {

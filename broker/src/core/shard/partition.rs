@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use ringfence_engine::types::{LeaderEpoch, Offset};
+use smallvec::SmallVec;
 
 use crate::canary::Mutant;
 use crate::core::replica::follower::Follower;
@@ -186,11 +187,11 @@ impl Partition {
     }
 
     /// Removes and returns every batch that may now be acknowledged.
-    pub(super) fn acknowledge(&mut self) -> Vec<(u64, u32)> {
+    pub(super) fn acknowledge(&mut self) -> SmallVec<[(u64, u32); 8]> {
+        let mut due = SmallVec::new();
         let Some(leader) = &self.leader else {
-            return Vec::new();
+            return due;
         };
-        let mut due = Vec::new();
         for (acks, queue) in [
             (Acks::Leader, &mut self.parked_acks_one),
             (Acks::All, &mut self.parked_acks_all),
@@ -232,9 +233,9 @@ mod tests {
         partition.park(Acks::Leader, Offset(7), 4, 0);
         assert!(partition.acknowledge().is_empty());
         partition.leader_mut().unwrap().durable(Offset(5));
-        assert_eq!(partition.acknowledge(), [(1, 0), (3, 1)]);
+        assert_eq!(partition.acknowledge()[..], [(1, 0), (3, 1)]);
         partition.leader_mut().unwrap().durable(Offset(8));
-        assert_eq!(partition.acknowledge(), [(4, 0)]);
+        assert_eq!(partition.acknowledge()[..], [(4, 0)]);
         assert_eq!(partition.take_parked(), [(2, 0)]);
     }
 

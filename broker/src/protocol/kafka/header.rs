@@ -73,7 +73,7 @@ impl RequestHeader {
 
     /// Encodes a response frame in pieces, without copying records.
     pub(crate) fn encode_response(&self, body: &dyn Field) -> Vec<BufSlice> {
-        let mut out = Writer::new(self.shape);
+        let mut out = Writer::for_response(self.shape);
         self.correlation.put(&mut out);
         if self.response_has_tags() {
             out.varint(0);

@@ -5,9 +5,12 @@
 //! [`MAX_ITEMS`], and nothing is reserved that the rest of the message could not fill. Records are never copied in
 //! either direction, but stay slices of the frame.
 
-use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::io::buf::{AppendBuf, BufSlice};
 use ringfence_engine::types::TopicId;
+use smallvec::SmallVec;
 use thiserror::Error;
+
+use super::LENGTH;
 
 /// The maximum total number of list items in one message, such as partitions, topics and settings.
 pub const MAX_ITEMS: usize = 1 << 20;
@@ -195,8 +198,9 @@ impl<'a> Reader<'a> {
 /// Encodes a message as pieces: written bytes, with references to records between them.
 #[derive(Debug)]
 pub struct Writer {
-    done: Vec<BufSlice>,
     bytes: Vec<u8>,
+    /// Each piece of records, and the position in `bytes` at which it belongs.
+    records: SmallVec<[(usize, BufSlice); 2]>,
     /// See [`Shape`].
     pub shape: Shape,
 }
@@ -206,9 +210,18 @@ impl Writer {
     #[must_use]
     pub fn new(shape: Shape) -> Writer {
         Writer {
-            done: Vec::new(),
             bytes: Vec::new(),
+            records: SmallVec::new(),
             shape,
+        }
+    }
+
+    /// A writer that need not grow for the response to a small produce or fetch.
+    pub(super) fn for_response(shape: Shape) -> Writer {
+        let bytes = Vec::with_capacity(256);
+        Writer {
+            bytes,
+            ..Writer::new(shape)
         }
     }
 
@@ -252,18 +265,20 @@ impl Writer {
 
     /// Returns the frame in pieces, starting with its length.
     #[must_use]
-    pub fn finish(mut self) -> Vec<BufSlice> {
-        let length: usize = self.done.iter().map(|piece| piece.len()).sum::<usize>() + self.bytes.len();
-        let length = i32::try_from(length).expect("a response is far below 2 GiB");
-        if self.done.is_empty() {
-            self.bytes.splice(0..0, length.to_be_bytes());
-            return vec![BufSlice::copy_of(&self.bytes)];
+    pub fn finish(self) -> Vec<BufSlice> {
+        let records: usize = self.records.iter().map(|(_, piece)| piece.len()).sum();
+        let length = i32::try_from(self.bytes.len() + records).expect("a response is far below 2 GiB");
+        // All written bytes share one buffer, because each takes at least a block.
+        let mut written = AppendBuf::with_capacity(LENGTH + self.bytes.len());
+        written.append(&length.to_be_bytes());
+        written.append(&self.bytes);
+        let (mut pieces, mut from) = (Vec::with_capacity(2 * self.records.len() + 1), 0);
+        for (at, piece) in self.records {
+            let before = std::mem::replace(&mut from, LENGTH + at)..from;
+            pieces.extend((!before.is_empty()).then(|| written.slice(before)));
+            pieces.push(piece);
         }
-        let mut pieces = vec![BufSlice::copy_of(&length.to_be_bytes())];
-        pieces.append(&mut self.done);
-        if !self.bytes.is_empty() {
-            pieces.push(BufSlice::copy_of(&self.bytes));
-        }
+        pieces.extend((from < written.len()).then(|| written.slice(from..written.len())));
         pieces
     }
 }
@@ -466,12 +481,8 @@ impl Field for Records {
     fn put(&self, out: &mut Writer) {
         // No records are written as length 0, never null, because some clients treat null as an error.
         out.length(Some(self.len()), |out, length| length.put(out));
-        if !self.is_empty() {
-            let before = std::mem::take(&mut out.bytes);
-            out.done.push(BufSlice::copy_of(&before));
-            out.done
-                .extend(self.0.iter().filter(|piece| !piece.is_empty()).cloned());
-        }
+        let (at, pieces) = (out.bytes.len(), self.0.iter().filter(|piece| !piece.is_empty()));
+        out.records.extend(pieces.map(|piece| (at, piece.clone())));
     }
 }
 

@@ -275,7 +275,9 @@ pub(super) fn frame_head(
     tail: usize,
     fill: impl FnOnce(&mut Vec<u8>),
 ) -> Vec<u8> {
-    let mut bytes = vec![0; PREFIX];
+    // Enough for a produce or fetch of one partition.
+    let mut bytes = Vec::with_capacity(256);
+    bytes.resize(PREFIX, 0);
     fill(&mut bytes);
     let head_len = u32::try_from(bytes.len() - PREFIX).expect("a head is bounded by max_frame");
     bytes[HEADER..PREFIX].copy_from_slice(&head_len.to_le_bytes());

@@ -46,7 +46,13 @@ pub(super) fn dedup_partitions<'a, P: 'a>(
     index: impl Fn(&P) -> i32,
 ) {
     let mut seen: BTreeMap<(&str, TopicId), BTreeSet<i32>> = BTreeMap::new();
-    for (topic, partitions) in topics {
+    let mut topics = topics.peekable();
+    while let Some((topic, partitions)) = topics.next() {
+        // The usual request has one topic with ascending partitions.
+        let is_only = seen.is_empty() && topics.peek().is_none();
+        if is_only && partitions.is_sorted_by(|a, b| index(a) < index(b)) {
+            return;
+        }
         let seen = seen.entry(topic).or_default();
         partitions.retain(|part| seen.insert(index(part)));
     }

@@ -1,11 +1,13 @@
 //! The shard machine driven by scripted events, on simulated disks.
 
 mod administration;
+mod costs;
 mod fetch_sessions;
 mod follower_sessions;
 mod frugality;
 mod kafka;
 mod leaders;
+mod meter;
 mod replica_repair;
 mod replicas;
 mod request_limits;

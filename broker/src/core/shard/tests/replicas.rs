@@ -13,6 +13,7 @@ use ringfence_engine::recovery::open_set;
 use ringfence_engine::store::{ReadRequest, Store, StoreEvent};
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, ShardId, TopicId};
 
+use super::meter::shard_call;
 use super::rig::{MS, at, batch_of, limits, topic};
 use crate::core::call::CallRef;
 use crate::core::command::{ControlCommand, ShardEvent};
@@ -231,17 +232,19 @@ impl Nodes {
     fn step(&mut self, node: u32, event: Event<'_>) {
         let now = self.now();
         let own = self.at(node);
-        own.shard.step(now, event, &mut own.out);
+        shard_call(|| own.shard.step(now, event, &mut own.out));
         self.flush(node);
     }
 
     fn flush(&mut self, node: u32) {
         let own = self.at(node);
-        let out = std::mem::take(&mut own.out);
-        for (op, disk_op) in out.disk.ops {
+        for (op, disk_op) in own.out.disk.ops.drain(..) {
             own.disk.submit(op, disk_op);
         }
-        for (_, message) in out.messages {
+        // The outbox keeps its capacity, as in the server.
+        let messages: Vec<_> = own.out.messages.drain(..).collect();
+        let net: Vec<_> = own.out.net.drain(..).collect();
+        for (_, message) in messages {
             match message {
                 Message::ShardEvent(ShardEvent::Dial { node: to, shard }) => {
                     let socket = Some(self.connect(node, to));
@@ -256,7 +259,7 @@ impl Nodes {
                 _ => {}
             }
         }
-        out.net.into_iter().for_each(|op| self.net(node, op));
+        net.into_iter().for_each(|op| self.net(node, op));
     }
 
     fn next_conn(&mut self, node: u32) -> ConnId {
@@ -374,7 +377,7 @@ impl Nodes {
                 self.deliver();
                 let now = self.now();
                 let own = self.at(node);
-                own.shard.turn_end(now, &mut own.out);
+                shard_call(|| own.shard.turn_end(now, &mut own.out));
                 self.flush(node);
             }
         }

@@ -12,6 +12,7 @@ use ringfence_engine::io::{ConnId, NetEvent, NetOp};
 use ringfence_engine::store::Store;
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, ShardId, Term, TopicId};
 
+use super::meter::shard_call;
 use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::event::{Event, Outbox};
 use crate::core::frontend::KAFKA_LISTENER;
@@ -132,7 +133,7 @@ impl Rig {
     fn step(&mut self, shard: usize, event: Event<'_>) {
         let now = self.now();
         let slot = &mut self.slots[shard];
-        slot.shard.step(now, event, &mut slot.out);
+        shard_call(|| slot.shard.step(now, event, &mut slot.out));
     }
 
     /// Executes the effects in a shard's outbox.
@@ -145,7 +146,7 @@ impl Rig {
             slot.out.disk.events.is_empty(),
             "the machine consumes the store's events"
         );
-        for (peer, message) in std::mem::take(&mut slot.out.messages) {
+        for (peer, message) in slot.out.messages.drain(..) {
             match (peer, message) {
                 (Peer::Shard(to), message) => {
                     self.messages
@@ -157,7 +158,9 @@ impl Rig {
                 }
             }
         }
-        for op in std::mem::take(&mut self.slots[shard].out.net) {
+        // The outbox keeps its capacity, as in the server.
+        let ops: Vec<NetOp> = slot.out.net.drain(..).collect();
+        for op in ops {
             self.net(shard, op);
         }
     }
@@ -236,7 +239,7 @@ impl Rig {
         for shard in 0..self.slots.len() {
             let now = self.now();
             let slot = &mut self.slots[shard];
-            slot.shard.turn_end(now, &mut slot.out);
+            shard_call(|| slot.shard.turn_end(now, &mut slot.out));
             self.flush(shard);
         }
         if !self.messages.is_empty() {
@@ -250,21 +253,32 @@ impl Rig {
         let end = self.time + nanos;
         while self.time < end {
             self.time = (self.time + STEP).min(end);
-            for shard in 0..self.slots.len() {
-                while let Some(completion) = self.slots[shard].disk.step(self.time) {
-                    self.step(shard, Event::Disk(completion));
-                    self.flush(shard);
-                }
-                if self.slots[shard]
-                    .shard
-                    .next_wake()
-                    .is_some_and(|due| due <= self.time)
-                {
-                    self.step(shard, Event::Tick);
-                }
-            }
-            self.settle();
+            self.turn();
         }
+    }
+
+    fn turn(&mut self) {
+        for shard in 0..self.slots.len() {
+            while let Some(completion) = self.slots[shard].disk.step(self.time) {
+                self.step(shard, Event::Disk(completion));
+                self.flush(shard);
+            }
+            if self.slots[shard]
+                .shard
+                .next_wake()
+                .is_some_and(|due| due <= self.time)
+            {
+                self.step(shard, Event::Tick);
+            }
+        }
+        self.settle();
+    }
+
+    /// Skips to the next disk completion and handles it in one turn.
+    pub(super) fn run_to_next_completion(&mut self) {
+        let due = self.slots.iter().filter_map(|slot| slot.disk.next_at()).min();
+        self.time = self.time.max(due.unwrap_or(self.time + STEP));
+        self.turn();
     }
 
     /// Runs a control command on every shard. Returns the number of failures.
@@ -359,6 +373,25 @@ impl Rig {
         SentRequest { client, header }
     }
 
+    /// Sends the same Kafka request on each connection, all in one turn.
+    pub(super) fn send_together(
+        &mut self,
+        clients: &[Client],
+        api: kafka::Api,
+        version: i16,
+        body: &dyn Field,
+    ) -> Vec<SentRequest> {
+        let pieces = api.header(version).encode_request(body);
+        let bytes: Vec<u8> = pieces.iter().flat_map(|piece| piece.iter().copied()).collect();
+        clients.iter().for_each(|client| self.deliver(*client, &bytes));
+        self.settle();
+        let sent = |&client| SentRequest {
+            client,
+            header: api.header(version),
+        };
+        clients.iter().map(sent).collect()
+    }
+
     /// Decodes the response that has arrived.
     pub(super) fn receive_kafka<T: Field>(&mut self, requested: &SentRequest) -> T {
         let response = BufSlice::copy_of(&std::mem::take(&mut self.wires[requested.client.0].inbox));
@@ -446,7 +479,12 @@ impl Rig {
         self.send_bytes(client, &bytes);
     }
 
-    pub(super) fn send_bytes(&mut self, client: Client, mut data: &[u8]) {
+    pub(super) fn send_bytes(&mut self, client: Client, data: &[u8]) {
+        self.deliver(client, data);
+        self.settle();
+    }
+
+    fn deliver(&mut self, client: Client, mut data: &[u8]) {
         if let Some((shard, conn)) = self.wires[client.0].at {
             if let Some((mut buf, left)) = self.wires[client.0].fill.take() {
                 let (ours, rest) = data.split_at(data.len().min(left));
@@ -462,7 +500,6 @@ impl Rig {
                 self.step(shard, Event::Net(NetEvent::Received { conn, data }));
             }
         }
-        self.settle();
     }
 
     /// Takes the responses that have arrived, in order.

@@ -1,0 +1,159 @@
+//! Allocations per request on the hot paths. Each test fails if its count rises; lower the limit when it falls.
+//!
+//! `scripts/costs` runs the same workloads under Valgrind, for instructions and copied bytes.
+
+use allocation_counter::AllocationInfo;
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::TopicId;
+
+use super::meter::measure;
+use super::replicas::{Nodes, partition};
+use super::rig::{Client, Rig, SentRequest, at, batch};
+use crate::core::work::{WorkKind, WorkResult};
+use crate::protocol::kafka::Api;
+use crate::protocol::kafka::records::{
+    FetchRequest, FetchResponse, FetchTopic, FetchTopicPartition, PartitionProduced, ProduceRequest,
+    ProduceResponse, TopicProduced,
+};
+use crate::protocol::kafka::wire::{Field, Records};
+use crate::protocol::native::{Acks, ProduceBatch};
+
+/// Requests that arrive in one turn, each on its own connection.
+const CLIENTS: usize = 8;
+/// Rounds in which files are created and buffers grow, and rounds that count.
+const WARM_UP: u64 = 8;
+const ROUNDS: u64 = 24;
+
+struct Bench {
+    rig: Rig,
+    topic: TopicId,
+    clients: Vec<Client>,
+}
+
+impl Bench {
+    /// The clients are connected to shard 0.
+    fn new(shards: u16, partitions: u32) -> Bench {
+        let mut rig = Rig::new(shards);
+        let topic = rig.topic(1, partitions, &[("retention.ms", "-1")]);
+        let clients = (0..CLIENTS).map(|_| rig.dial_kafka()).collect();
+        Bench { rig, topic, clients }
+    }
+
+    fn round<T: Field>(&mut self, api: Api, version: i16, body: &dyn Field) -> Vec<T> {
+        let sent: Vec<SentRequest> = self.rig.send_together(&self.clients, api, version, body);
+        while !self.clients.iter().all(|client| self.rig.has_response(*client)) {
+            self.rig.run_to_next_completion();
+        }
+        sent.iter().map(|sent| self.rig.receive_kafka(sent)).collect()
+    }
+
+    fn produce(&mut self, partitions: std::ops::Range<i32>, records: &BufSlice) {
+        let part = |index| PartitionProduced {
+            index,
+            records: Records(vec![records.clone()]),
+        };
+        let request = ProduceRequest {
+            acks: -1,
+            timeout_ms: 30_000,
+            topics: vec![TopicProduced {
+                name: "topic-1".into(),
+                id: self.topic,
+                partitions: partitions.map(part).collect(),
+            }],
+            ..ProduceRequest::default()
+        };
+        for response in self.round::<ProduceResponse>(Api::Produce, 11, &request) {
+            assert!(response.topics[0].partitions.iter().all(|part| part.error == 0));
+        }
+    }
+
+    /// Fetches the batch at `offset`, which must be the last of partition 0.
+    fn fetch(&mut self, offset: i64, bytes: usize) {
+        let part = FetchTopicPartition {
+            offset,
+            max_bytes: 1 << 20,
+            ..FetchTopicPartition::default()
+        };
+        let request = FetchRequest {
+            max_wait_ms: 500,
+            min_bytes: 1,
+            max_bytes: 50 << 20,
+            topics: vec![FetchTopic {
+                id: self.topic,
+                partitions: vec![part],
+                ..FetchTopic::default()
+            }],
+            ..FetchRequest::default()
+        };
+        for response in self.round::<FetchResponse>(Api::Fetch, 16, &request) {
+            let pieces = &response.topics[0].partitions[0].records.0;
+            assert_eq!(pieces.iter().map(|piece| piece.len()).sum::<usize>(), bytes);
+        }
+    }
+}
+
+/// Runs the rounds, of `requests` each, prints the cost of a request and compares its allocations with the limit.
+fn assert_cost(limit: f64, requests: usize, mut round: impl FnMut()) {
+    (0..WARM_UP).for_each(|_| round());
+    let AllocationInfo { count_total, .. } = measure(|| (0..ROUNDS).for_each(|_| round()));
+    let requests = ROUNDS * requests as u64;
+    let allocations = count_total as f64 / requests as f64;
+    println!("requests={requests} allocations={allocations:.1}");
+    assert!(
+        allocations <= limit,
+        "{allocations:.1} allocations per request; the limit is {limit}"
+    );
+}
+
+#[test]
+fn small_produce() {
+    let (mut bench, records) = (Bench::new(1, 1), batch(100));
+    assert_cost(21.5, CLIENTS, || bench.produce(0..1, &records));
+}
+
+#[test]
+fn produce_of_16_kb() {
+    let (mut bench, records) = (Bench::new(1, 1), batch(16_000));
+    assert_cost(22.5, CLIENTS, || bench.produce(0..1, &records));
+}
+
+#[test]
+fn produce_to_100_partitions() {
+    let (mut bench, records) = (Bench::new(1, 100), batch(100));
+    assert_cost(248.0, CLIENTS, || bench.produce(0..100, &records));
+}
+
+#[test]
+fn small_produce_with_a_hop() {
+    let (mut bench, records) = (Bench::new(2, 2), batch(100));
+    let remote = i32::from(at(bench.topic, 0).shard(2).0 == 0);
+    assert_cost(23.5, CLIENTS, || bench.produce(remote..remote + 1, &records));
+    assert_eq!(
+        bench.rig.stats(0).forwarded.get(),
+        (WARM_UP + ROUNDS) * CLIENTS as u64
+    );
+}
+
+#[test]
+fn tail_fetch() {
+    let (mut bench, records) = (Bench::new(1, 1), batch(100));
+    bench.produce(0..1, &records);
+    assert_cost(20.5, CLIENTS, || bench.fetch(CLIENTS as i64 - 1, records.len()));
+}
+
+/// One batch at a time on three nodes, from the partition's owner on.
+#[test]
+fn replicated_append() {
+    let (mut nodes, records) = (Nodes::new(3), batch(100));
+    nodes.lead(1, 1, &[1, 2, 3], &[1, 2, 3]);
+    assert_cost(130.0, 1, || {
+        let batch = ProduceBatch {
+            partition: partition(),
+            epoch: None,
+            records: records.clone(),
+        };
+        let (acks, batches) = (Acks::All, vec![(0, batch)]);
+        let result = nodes.work(1, WorkKind::Produce { acks, batches });
+        assert!(matches!(result, WorkResult::Produce(parts) if parts[0].1.error.is_none()));
+    });
+}
