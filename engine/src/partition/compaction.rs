@@ -269,6 +269,8 @@ pub(crate) struct Compaction {
     pub(crate) progress: Progress,
     /// A follower that is still copying needs the tombstones from here on.
     pub(crate) purge_limit: Option<Offset>,
+    /// Another replica's repair waits until this one is cleaned up to here.
+    pub(crate) requested: Offset,
     /// Counts truncations and ranges given up. Work that began at another count is stale.
     pub(crate) revision: u64,
     /// Counts the damaged ranges found. Snapshots record their byte positions, so a range must be gone from the
@@ -294,6 +296,6 @@ impl Compaction {
     pub(crate) fn truncate(&mut self, end: Offset) {
         self.revision += 1;
         self.progress.dirty_from(end);
-        (self.prefix, self.recopy_to) = Default::default();
+        (self.prefix, self.recopy_to, self.requested) = Default::default();
     }
 }

@@ -42,6 +42,15 @@ impl Store {
         }
     }
 
+    /// Has a compacted partition cleaned up to `end` whatever its dirty ratio, if that much is committed.
+    ///
+    /// A replica that has purged the tombstones below `end` can be repaired only from a log without their victims.
+    pub fn request_cleaning(&mut self, partition: PartitionId, end: Offset) {
+        if let Some(log) = self.served_mut(partition).filter(|log| end <= log.high_watermark) {
+            log.compaction.requested = log.compaction.requested.max(end);
+        }
+    }
+
     /// How far compaction has changed a partition.
     #[must_use]
     pub fn horizon(&self, partition: PartitionId) -> Horizon {

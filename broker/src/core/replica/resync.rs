@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use ringfence_engine::batch;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::PartitionView;
-use ringfence_engine::types::{Now, Offset, PartitionId, TopicId};
+use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
 
 use crate::canary::Mutant;
 use crate::core::metadata::records::PartitionRecord;
@@ -32,8 +32,8 @@ pub(crate) enum ResyncStep {
     Read {
         leader: u32,
         offset: Offset,
-        /// The end of the failed replica, in the read that the leader must scrub for.
-        scrub_to: Option<Offset>,
+        /// The epoch of the failed replica, in the read that the leader must scrub for.
+        scrub_for: Option<LeaderEpoch>,
     },
     /// Delete the replica for these control commands.
     Delete(Vec<u64>),
@@ -167,7 +167,7 @@ impl Deferred {
         ResyncStep::Read {
             leader,
             offset: verification.next,
-            scrub_to: (!verification.is_scrubbed).then_some(view.log_end),
+            scrub_for: (!verification.is_scrubbed).then_some(view.epoch),
         }
     }
 }
@@ -195,7 +195,6 @@ fn verified_end(part: &FetchedPartition<BufSlice>, next: Offset) -> Option<Offse
 #[cfg(test)]
 mod tests {
     use ringfence_engine::error::FenceReason;
-    use ringfence_engine::types::LeaderEpoch;
 
     use super::*;
 
@@ -244,7 +243,7 @@ mod tests {
         ResyncStep::Read {
             leader,
             offset: Offset(offset),
-            scrub_to: (offset == FAILED.log_start.0).then_some(FAILED.log_end),
+            scrub_for: (offset == FAILED.log_start.0).then_some(FAILED.epoch),
         }
     }
 

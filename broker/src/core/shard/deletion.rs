@@ -60,12 +60,12 @@ impl Shard {
             ResyncStep::Read {
                 leader,
                 offset,
-                scrub_to,
+                scrub_for,
             } => {
                 if let Some(broker) = self.metadata.brokers().get(&leader) {
                     let link_id = LinkId::for_verification(id, leader, broker.shards.max(1));
                     self.links
-                        .queue_repair_read(link_id, id, Piece::for_verification(offset, scrub_to));
+                        .queue_repair_read(link_id, id, Piece::for_verification(offset, scrub_for));
                 }
             }
             ResyncStep::Delete(commands) => {

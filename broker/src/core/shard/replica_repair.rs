@@ -25,7 +25,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::restore::RepairableRange;
 use ringfence_engine::scheduler::IoClass;
 use ringfence_engine::store::{ReadBytes, ReadRequest};
-use ringfence_engine::types::{Now, Offset, PartitionId};
+use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
 use super::partition::Partition;
 use super::replica_fetcher::LinkId;
@@ -118,17 +118,20 @@ pub(super) struct ReplicaRepairs {
 pub(super) struct Piece {
     first: Offset,
     bytes: u32,
-    scrub_to: Option<Offset>,
+    /// The source must scrub its log first. The value is the epoch of the failed replica that waits for that.
+    scrub_for: Option<LeaderEpoch>,
+    /// The source must be cleaned up to here, because the tombstones below are purged in this log.
+    clean_to: Option<Offset>,
 }
 
 impl Piece {
     /// A read that checks the leader's log before a failed replica is deleted.
-    pub(super) fn for_verification(first: Offset, scrub_to: Option<Offset>) -> Piece {
-        let bytes = PIECE as u32;
+    pub(super) fn for_verification(first: Offset, scrub_for: Option<LeaderEpoch>) -> Piece {
         Piece {
             first,
-            bytes,
-            scrub_to,
+            bytes: PIECE as u32,
+            scrub_for,
+            clean_to: None,
         }
     }
 
@@ -146,8 +149,8 @@ impl Piece {
                 epoch: None,
                 offset: self.first,
                 max_bytes: self.bytes,
-                last_fetched_epoch: None,
-                durable_end: self.scrub_to,
+                last_fetched_epoch: self.scrub_for,
+                durable_end: self.clean_to,
             }],
         })
     }
@@ -254,7 +257,8 @@ impl Shard {
         let piece = Piece {
             first: attempt.gathered.as_ref().map_or(attempt.first, |(_, next)| *next),
             bytes: damage.bytes.unwrap_or(PIECE).min(PIECE) as u32,
-            scrub_to: None,
+            scrub_for: None,
+            clean_to: Some(self.store.horizon(id).purged).filter(|purged| *purged > attempt.first),
         };
         if damage.ask_yourself && !attempt.tried_local {
             attempt.stage = RepairState::Reading;
@@ -475,16 +479,19 @@ impl Shard {
         &mut self,
         now: Now,
         call: CallRef,
-        (index, asked): (u32, &FetchPartition),
+        (index, request): (u32, &FetchPartition),
         out: &mut Outbox,
     ) {
-        let partition = asked.partition;
+        let partition = request.partition;
+        if let Some(end) = request.durable_end {
+            self.store.request_cleaning(partition, end);
+        }
         let limit = match (self.committed(partition), self.store.view(partition)) {
             (None, _) | (_, None) => Err(WireError::NotLeaderOrFollower),
-            _ if asked.durable_end.is_some() && !self.scrub_for_resync(now, partition) => {
+            _ if request.last_fetched_epoch.is_some() && !self.scrub_for_resync(now, partition) => {
                 Err(WireError::Overloaded)
             }
-            (Some(limit), Some(view)) if (view.log_start..limit).contains(&asked.offset) => Ok(limit),
+            (Some(limit), Some(view)) if (view.log_start..limit).contains(&request.offset) => Ok(limit),
             _ => Err(WireError::OffsetOutOfRange),
         };
         match limit {
@@ -494,14 +501,14 @@ impl Shard {
                     index,
                     horizon: self.store.horizon(partition),
                 });
-                let request = ReadRequest {
+                let read = ReadRequest {
                     token,
                     partition,
-                    offset: asked.offset,
+                    offset: request.offset,
                     limit,
-                    max_bytes: asked.max_bytes as usize,
+                    max_bytes: request.max_bytes as usize,
                 };
-                self.store.read_as(now, IoClass::CatchUp, request, &mut out.disk);
+                self.store.read_as(now, IoClass::CatchUp, read, &mut out.disk);
             }
             Err(error) => self.respond_to_repair_read(now, call, index, partition, Err(error), out),
         }

@@ -53,10 +53,11 @@ layout! {
         pub offset: Offset,
         /// A soft limit on the bytes from this partition.
         pub max_bytes: u32,
-        /// Epoch of the follower's last record, for the divergence check; `None` for a consumer.
+        /// Epoch of the follower's last record, for the divergence check; `None` for a consumer. In a repair
+        /// fetch, it makes the leader scrub the partition first.
         pub last_fetched_epoch: Option<LeaderEpoch>,
-        /// Exclusive end of what the follower has synced; `None` for a consumer. In a repair fetch, it makes the
-        /// leader scrub the partition first.
+        /// Exclusive end of what the follower has synced; `None` for a consumer. In a repair fetch, the offset up
+        /// to which a compacted log must be cleaned.
         pub durable_end: Option<Offset>,
     }
 }

@@ -67,10 +67,15 @@ impl<'a> CompactedLog<'a> {
         })
     }
 
-    /// Only sealed segments are cleaned, so `max.compaction.lag.ms` rolls the active one.
+    /// Only sealed segments are cleaned, so `max.compaction.lag.ms` or a request rolls the active one.
     pub(super) fn needs_roll(&self) -> bool {
         let active = self.log.active();
-        active.next > active.base && self.is_overdue(active)
+        let is_requested = self.is_requested() && active.base < self.log.compaction.requested;
+        active.next > active.base && (is_requested || self.is_overdue(active))
+    }
+
+    fn is_requested(&self) -> bool {
+        first_dirty(self.log) < self.log.compaction.requested
     }
 
     fn is_overdue(&self, segment: &Segment) -> bool {
@@ -85,7 +90,8 @@ impl<'a> CompactedLog<'a> {
         }
         let dirty_from = first_dirty(log);
         let limit = self.limit(dirty_from)?;
-        let is_dirty = dirty_from < limit && (is_behind || self.is_dirty_enough(dirty_from, limit));
+        let is_dirty = dirty_from < limit
+            && (is_behind || self.is_requested() || self.is_dirty_enough(dirty_from, limit));
         let plan = Plan {
             limit,
             map_to: if is_dirty { limit } else { dirty_from.min(limit) },

@@ -365,6 +365,27 @@ fn the_ratio_and_the_lags_decide_when_a_pass_begins() {
 }
 
 #[test]
+fn a_request_cleans_committed_records_whatever_the_ratio() {
+    let mut rig = new_rig(1);
+    rig.churn(P, 20, 60);
+    rig.clean();
+    let lazy = CompactionPolicy {
+        min_dirty_ratio: 1.0,
+        ..CompactionPolicy::default()
+    };
+    rig.store.set_compaction(P, Some(lazy));
+    rig.put("key", Some(b"1"));
+    rig.put("key", None);
+    rig.commit_all(P);
+    let end = rig.view(P).log_end;
+    for (requested, is_cleaned) in [(end.plus(1), false), (end, true)] {
+        rig.store.request_cleaning(P, requested);
+        rig.run_cleaner(5_000);
+        assert_eq!(rig.store.horizon(P).clean == end, is_cleaned);
+    }
+}
+
+#[test]
 fn a_retry_is_recognised_after_its_records_are_removed() {
     let mut rig = new_rig(1);
     let numbered = |sequence| {
