@@ -178,7 +178,7 @@ impl Tail {
         done
     }
 
-    fn copy_of(&self, from: Pos, to: Pos) -> Vec<u8> {
+    pub(crate) fn copy_of(&self, from: Pos, to: Pos) -> Vec<u8> {
         let mut bytes = Vec::with_capacity((to.0 - from.0) as usize);
         for (buf, range) in self.pieces(from, to) {
             bytes.extend_from_slice(&buf[range]);

@@ -197,11 +197,24 @@ impl Log {
         }
         damage.offsets.start = copy.next.0;
         damage.bytes.start = copy.to.0;
-        let whole = damage.offsets.is_empty();
+        let whole = damage.offsets.is_empty() || self.is_intact_in_memory(&self.damage[at]);
         if whole {
             self.damage.remove(at);
         }
         whole
+    }
+
+    /// A missing file counts as lost up to the first known batch boundary in memory. A repair reveals an earlier one,
+    /// and no other replica may have the batches after it.
+    fn is_intact_in_memory(&self, damage: &Damage) -> bool {
+        let (from, to) = (Pos(damage.bytes.start), Pos(damage.bytes.end));
+        let tail = self.segment(damage.segment).map(|segment| &segment.tail);
+        let held =
+            tail.filter(|tail| damage.cause == Cause::Lost && tail.start() <= from && to <= tail.end());
+        held.is_some_and(|tail| {
+            let (first, next) = (Offset(damage.offsets.start), Offset(damage.offsets.end));
+            batches_are_good(self, &tail.copy_of(from, to), first, Some(next))
+        })
     }
 }
 

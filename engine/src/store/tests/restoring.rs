@@ -631,6 +631,24 @@ fn an_unreadable_segment_before_a_missing_one_is_repaired() {
     assert!(rig.read_all() == values);
 }
 
+/// A snapshot holds the last partial block, but not where the batches in it begin.
+#[test]
+fn the_batches_that_outlive_a_missing_file_need_no_other_copy() {
+    let mut rig = Rig::new();
+    let values = [5_000, 5_000, 5_000, 10].map(|len| vec![7; len]);
+    values.iter().for_each(|value| rig.append_durably(value));
+    let log = batches(&mut rig, 0);
+    let mut rig = rig.reopen(|disk| unlink(disk, 0));
+    rig.store.check_files();
+    rig.settle();
+    let lost = rig.store.repairable_range(P, 0, Offset(u64::MAX));
+    assert_eq!(lost.map(|range| range.offsets), Some(0..4));
+    assert_eq!(rig.restore(&log[..3].concat()), Ok(()));
+    assert_eq!(rig.damaged(), []);
+    assert!(rig.read_all() == values);
+    assert!(rig.reopen(|_| ()).read_all() == values);
+}
+
 /// Batches of 50,000 bytes in one segment.
 fn large(rig: &mut Rig, count: usize) {
     (0..count).for_each(|i| rig.append_durably(&[i as u8; 50_000]));
