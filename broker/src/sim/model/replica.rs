@@ -16,6 +16,10 @@ use crate::settings::{Durability, TopicSettings};
 
 /// A replica's role.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a box would allocate for every copy of a state"
+)]
 pub(super) enum Role {
     /// The replica knows no current leader. Everything below the offset is committed.
     Idle(Offset),

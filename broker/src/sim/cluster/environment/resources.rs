@@ -153,7 +153,17 @@ fn fill_all(workload: &mut impl Workload, at: PartitionId) -> Result<(), Violati
     workload.expect("time has passed", |cluster| cluster.now >= end)?;
     let requested = workload.cluster().judge.deletions.get(at).requested();
     workload.expect("records can be deleted while all disks are full", |cluster| {
-        cluster.leader_of(at).is_some() && cluster.judge.deletions.get(at).promised().1 >= requested
+        // Below the minimum ISR a new leader's high watermark stays behind the old one's, and a deletion beyond it is
+        // refused, as in Kafka.
+        let is_short = cluster
+            .record(at)
+            .is_some_and(|record| record.isr.len() < cluster.min_isr(at));
+        let is_refused = is_short
+            && cluster
+                .leader_view(at)
+                .is_some_and(|view| view.high_watermark.0 < requested);
+        cluster.leader_of(at).is_some()
+            && (is_refused || cluster.judge.deletions.get(at).promised().1 >= requested)
     })?;
     let cluster = workload.cluster();
     let record = cluster.record(at).expect("it has a leader");
