@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use ringfence_engine::types::TopicId;
 use serde::{Deserialize, Serialize};
 
 use super::changes::Item;
@@ -14,8 +15,8 @@ use super::merge::Merge;
 use super::writes::Write;
 use super::{Controller, Outbox};
 use crate::canary::{self, Canary, Mutant};
-use crate::core::metadata::Transaction;
-use crate::core::metadata::copy::MetadataCopy;
+use crate::core::metadata::copy::{MAX_DELETED, MetadataCopy};
+use crate::core::metadata::{Transaction, Version};
 use crate::core::metadata::records::{
     CONTROLLER_EPOCH, ControllerEpochRecord, PartitionRecord, RESTORED, RestoredRecord, encode,
 };
@@ -29,6 +30,8 @@ pub(super) const RECOVERY: &str = "recovery";
 pub(crate) const LEADER_EPOCH_STEP: u32 = 1_000_000;
 /// The same for controller epochs that only missing brokers have seen.
 const CONTROLLER_STEP: u32 = 1_000;
+/// `merged_at` while a merge writes topic records.
+const MERGING: u64 = u64::MAX;
 
 /// The stored state of the last reconciliation.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -40,12 +43,43 @@ pub(super) struct Recovery {
     /// Brokers that may have a newer copy. They are members until they are forgotten, although etcd may have lost their records.
     pub(super) pending: BTreeSet<u32>,
     /// Topic records of a later revision were changed by an operator; 0 stands for the revision of this record.
-    pub(super) merged_at: u64,
+    merged_at: u64,
     /// Ids of topics that an operator changed before that.
     pub(super) altered: BTreeSet<String>,
+    /// Ids of the latest topics that an operator deleted since the restore. Their tombstones may be gone.
+    #[serde(default)]
+    deleted: VecDeque<String>,
     /// Only partial copies were merged. The number of missing replicas is unknown, so the operator starts the
     /// elections.
     is_manual: bool,
+}
+
+impl Recovery {
+    /// Resolves `merged_at` of the record at `revision`, in a store that is at `latest`. Returns whether the record must
+    /// be written again.
+    pub(super) fn resume(&mut self, revision: Version, latest: Version) -> bool {
+        let was_interrupted = self.merged_at == MERGING;
+        match self.merged_at {
+            0 => self.merged_at = revision.0,
+            // Its broker may never repeat the merge, so the operator's changes count from here.
+            MERGING => self.merged_at = latest.0,
+            _ => {}
+        }
+        was_interrupted
+    }
+
+    /// Records a deletion in its transaction, so that no late copy undoes it.
+    pub(super) fn note_deleted(&mut self, id: TopicId, transaction: &mut Transaction) {
+        if self.floor > 0 {
+            self.deleted.push_front(id.to_string());
+            self.deleted.truncate(MAX_DELETED);
+            transaction.put(RECOVERY, encode(&self));
+        }
+    }
+
+    pub(super) fn is_deleted(&self, id: TopicId) -> bool {
+        self.deleted.contains(&id.to_string())
+    }
 }
 
 /// The phase of a controller that has detected a restore.
@@ -198,7 +232,7 @@ impl Controller {
         }
         recovery.floor = recovery.floor.max(floor_above(copy.head.leader_epoch));
         recovery.is_manual &= copy.head.is_partial || !copy.exists();
-        recovery.merged_at = u64::MAX;
+        recovery.merged_at = MERGING;
         steps.push_front(self.floor_transaction(followed));
         self.lineage.cover(copy.head.stamp);
         self.recovery.merged_at = 0;
@@ -226,6 +260,7 @@ impl Controller {
                 .nodes()
                 .chain(self.recovery.pending.iter().copied())
                 .collect(),
+            deleted: std::mem::take(&mut self.recovery.deleted),
             ..Recovery::default()
         };
     }

@@ -11,7 +11,7 @@ use super::writes::Write;
 use super::{ChunkId, Controller, Outbox, SHORT_SESSION_NS, StoredTopic};
 use crate::core::metadata::records::{
     BROKERS, BrokerRecord, CHUNK, PARTITIONS, PartitionChunk, PartitionRecord, RESTORED, THROTTLE,
-    TOMBSTONES, TOPICS, ThrottleRecord, Tombstone, TopicRecord, decode, topic_id,
+    TOMBSTONES, TOPICS, ThrottleRecord, Tombstone, TopicRecord, decode, encode, topic_id,
 };
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::{MetadataError, Version, Versioned};
@@ -23,6 +23,7 @@ impl Controller {
         out: &mut Outbox,
     ) -> Result<(), MetadataError> {
         let mut chunks: BTreeMap<ChunkId, (Version, Vec<PartitionRecord>)> = BTreeMap::new();
+        let mut first = self.lineage.transaction();
         for (key, found) in &records {
             let value = &found.value;
             if let Some(node) = key.strip_prefix(BROKERS) {
@@ -42,8 +43,9 @@ impl Controller {
                 self.restored = decode(key, value)?;
             } else if key == RECOVERY {
                 self.recovery = decode(key, value)?;
-                if self.recovery.merged_at == 0 {
-                    self.recovery.merged_at = found.version.0;
+                let latest = records.iter().map(|(_, found)| found.version).max();
+                if self.recovery.resume(found.version, latest.unwrap_or(found.version)) {
+                    first.put(RECOVERY, encode(&self.recovery));
                 }
             } else if key == THROTTLE {
                 self.throttle = decode::<ThrottleRecord>(key, value)?.bytes_per_second;
@@ -68,7 +70,7 @@ impl Controller {
             .into_iter()
             .filter(|((id, _), _)| !self.deletions.contains_key(id));
         let then = Write::Lineage(orphans.map(|(at, _)| at).collect());
-        self.writes.commit(self.lineage.transaction(), then, out);
+        self.writes.commit(first, then, out);
         Ok(())
     }
 

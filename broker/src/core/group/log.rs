@@ -9,6 +9,7 @@ use ringfence_engine::batch::{BatchBuilder, NewRecord};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{Now, Offset};
 
+use super::context::Env;
 use super::records::{BATCH_OVERHEAD, Record};
 use crate::protocol::error::WireError;
 
@@ -103,8 +104,8 @@ impl LogWriter {
         (self.in_flight == 0 && !self.queue.is_empty()).then_some(self.retry_at)
     }
 
-    pub(super) fn next_batch(&mut self, now: Now, max_bytes: usize) -> Option<BufSlice> {
-        self.next_wake().filter(|wake| *wake <= now.mono)?;
+    pub(super) fn next_batch(&mut self, env: Env<'_>, max_bytes: usize) -> Option<BufSlice> {
+        self.next_wake().filter(|wake| *wake <= env.now.mono)?;
         let mut batch = BatchBuilder::new();
         for change in &self.queue {
             if self.in_flight > 0 && batch.size() + size(change) > max_bytes {
@@ -112,7 +113,7 @@ impl LogWriter {
             }
             for record in change {
                 let record = NewRecord {
-                    timestamp: now.wall_ms,
+                    timestamp: env.time.stamp(),
                     key: Some(&record.key),
                     value: record.value.as_deref(),
                     headers: &[],

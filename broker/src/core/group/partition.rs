@@ -231,7 +231,7 @@ impl OffsetsPartition {
                 return Some(LogOperation::Trim(start));
             }
         }
-        self.log.next_batch(env.now, max_bytes).map(LogOperation::Append)
+        self.log.next_batch(env, max_bytes).map(LogOperation::Append)
     }
 
     fn fire_timers(&mut self, env: Env<'_>) {

@@ -22,7 +22,7 @@ const TOPICS: &str = "copy/topics/";
 /// Marks the entry of a heartbeat's `dropped` that holds a compressed copy.
 const CARRIER: [u8; 8] = *b"rf-copy.";
 /// Deletions to remember. A topic deleted before these returns, empty, if a backup that has it is restored.
-const MAX_DELETED: usize = 1_000;
+pub(crate) const MAX_DELETED: usize = 1_000;
 const MAX_UNPACKED_BYTES: usize = 1 << 30;
 
 /// A partition's replica assignment.

@@ -9,6 +9,7 @@ use ringfence_engine::types::{PartitionId, TopicId};
 
 use super::{CONVERGENCE_NS, Cluster, MS, SECOND};
 use crate::core::frontend::KAFKA_LISTENER;
+use crate::core::group;
 use crate::protocol::native::{CreateTopic, Request, Setting};
 use crate::sim::Violation;
 use members::{Member, Next, Owners};
@@ -88,17 +89,12 @@ impl GroupRun<'_> {
     }
 
     fn create_offsets_topic(&mut self) -> Result<(), Violation> {
-        let topic = CreateTopic {
-            name: "__consumer_offsets".to_owned(),
-            partitions: 1,
-            replication_factor: 3,
-            assignment: Vec::new(),
-            settings: vec![Setting {
-                key: "segment.bytes".to_owned(),
-                value: "60000".to_owned(),
-            }],
-            validate_only: false,
-        };
+        let mut topic = group::topic::creation(3);
+        topic.partitions = 1;
+        let sizes = topic.settings.iter_mut();
+        sizes
+            .filter(|setting| setting.key == "segment.bytes")
+            .for_each(|setting| setting.value = "60000".to_owned());
         while self.cluster.record(OFFSETS).is_none() {
             if self.cluster.now > CONVERGENCE_NS {
                 return Err(Violation("the offsets topic is not created".to_owned()));

@@ -128,6 +128,59 @@ fn a_late_copy_is_waited_for_and_does_not_undo_the_operators_changes() {
     assert!(!is_suspended(&rig, 1));
 }
 
+/// Broker 3 alone has the newest copy, and is down while the metadata is restored.
+fn restore_without_the_newest_copy() -> (Rig, TopicId) {
+    let mut rig = cluster(3);
+    let backup = rig.store.clone();
+    let id = rig.create_on("topic", &[&[1, 2]]);
+    rig.run(3);
+    (1..=2).for_each(|node| rig.kill(node));
+    set_retention(&mut rig, "topic", "70");
+    rig.run(3);
+    rig.kill(3);
+    (1..=2).for_each(|node| rig.start(node, node as u8));
+    rig.store = backup;
+    rig.take_over();
+    run_terms(&mut rig);
+    (rig, id)
+}
+
+#[test]
+fn a_late_copy_does_not_bring_back_a_topic_that_was_deleted_since() {
+    let (mut rig, id) = restore_without_the_newest_copy();
+    let name = "topic".into();
+    rig.response(Request::DeleteTopic(DeleteTopic { name, id }));
+    run_terms(&mut rig);
+    assert!(rig.controller.deletions.is_empty(), "the tombstone is gone");
+    rig.create_on("topic", &[&[2, 1]]);
+    let before = topics(&rig);
+    rig.take_over();
+    rig.start(3, 3);
+    run_terms(&mut rig);
+    assert_eq!(topics(&rig), before);
+}
+
+#[test]
+fn changes_after_an_interrupted_merge_survive_its_repetition() {
+    let mut interrupted = 0;
+    for commits in 1..4 {
+        let (mut rig, _) = restore_without_the_newest_copy();
+        rig.commits_left = commits;
+        rig.start(3, 3);
+        rig.run(10);
+        rig.kill(3);
+        rig.take_over();
+        run_terms(&mut rig);
+        interrupted += rig.controller.unreconciled();
+        set_retention(&mut rig, "topic", "900");
+        rig.take_over();
+        rig.start(3, 3);
+        run_terms(&mut rig);
+        assert_eq!(topics(&rig)[0].2, Some(900), "after {commits} transactions");
+    }
+    assert!(interrupted > 0);
+}
+
 #[test]
 fn a_merge_may_be_interrupted_after_any_transaction() {
     for commits in 0..6 {
