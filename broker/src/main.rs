@@ -7,6 +7,9 @@ const _: () = assert!(
     "a broker is never built with the deliberate bugs of the engine's tests"
 );
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     ringfence_broker::main()
 }

@@ -128,6 +128,20 @@ impl Setup {
         self.text(MAP, map)
     }
 
+    /// Adds the shard-aware listener SHARDS, which has ports for up to four shards.
+    #[must_use]
+    pub fn shard_aware(self, protocol: &str) -> Setup {
+        let address = self.shard_aware_address();
+        self.listener("SHARDS", protocol, address)
+            .text("shard.aware.listeners", "SHARDS")
+    }
+
+    /// The first address of that listener. Other ports of the harness start at 20,000.
+    #[must_use]
+    pub fn shard_aware_address(&self) -> SocketAddr {
+        SocketAddr::new(self.kafka.ip(), self.kafka.port() - 15_000)
+    }
+
     /// Changes how the harness connects to the native and admin ports.
     #[must_use]
     pub fn connecting_as(mut self, identity: Identity) -> Setup {
@@ -502,7 +516,7 @@ pub fn cpu_time(pid: u32) -> io::Result<Duration> {
 /// # Panics
 /// When it does not in time.
 #[track_caller]
-pub fn wait_until(what: &str, condition: impl Fn() -> bool) {
+pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !condition() {
         assert!(Instant::now() < deadline, "{what} did not happen");

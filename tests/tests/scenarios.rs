@@ -48,6 +48,11 @@ fn followers_may_know_of_an_election_before_their_leader() {
 }
 
 #[test]
+fn brokers_of_64_shards_lose_nothing() {
+    told(Scenario::ManyShards, 1);
+}
+
+#[test]
 fn a_store_from_a_backup_costs_nothing() {
     told(Scenario::Restored, 40);
 }

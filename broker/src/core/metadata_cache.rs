@@ -125,6 +125,21 @@ impl MetadataCache {
         }
     }
 
+    /// The port of each shard of a live broker, if its listener of the same name as this one is shard-aware.
+    pub(crate) fn shard_ports(&self, node: u32, listener: u16) -> Option<&[u16]> {
+        let name = self
+            .listener_names
+            .get(usize::from(listener))
+            .filter(|_| listener > 1)?;
+        let ports = self.security()?.listeners(node)?.shard_ports.get(name)?;
+        let shards = match self.brokers.get(&node) {
+            None if node == self.node.node.0 => self.node.shards,
+            broker => broker?.shards,
+        };
+        // The ports are published apart from the broker's registration, so they may be from its previous start.
+        (ports.len() == usize::from(shards)).then_some(ports)
+    }
+
     pub(crate) fn node(&self) -> &NodeInfo {
         &self.node
     }

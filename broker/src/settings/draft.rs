@@ -160,6 +160,7 @@ impl Draft {
         }
         self.named
             .finish(&mut config)
+            .and_then(|()| config.check_shard_aware())
             .and_then(|()| config.check_security())
             .and_then(|()| self.history.check(&config))
             .and_then(|()| config.check_effects())

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
 
 use super::security::Policy;
+use super::shard_aware::is_shard_aware;
 use super::{Config, Draft, HostPort};
 
 pub(crate) const NATIVE: &str = "NATIVE";
@@ -16,6 +17,7 @@ pub(crate) struct KafkaListener {
     pub(crate) name: String,
     pub(crate) address: SocketAddr,
     pub(crate) advertised: Option<HostPort>,
+    pub(crate) is_shard_aware: bool,
 }
 
 /// The Kafka listeners that the layers have named so far.
@@ -223,6 +225,7 @@ impl Config {
             name: shard_listener_names(&self.given).remove(1),
             address,
             advertised: self.advertised_kafka.clone(),
+            is_shard_aware: false,
         };
         let others = entries(&self.given, "listeners")
             .skip(1)
@@ -230,6 +233,7 @@ impl Config {
                 let advertised =
                     entries(&self.given, "advertised.listeners").find(|(other, _)| *other == name);
                 Some(KafkaListener {
+                    is_shard_aware: is_shard_aware(&self.given, &name),
                     name,
                     address: address.parse().ok()?,
                     advertised: advertised.and_then(|(_, at)| host_port(at).ok()),

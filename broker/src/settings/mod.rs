@@ -28,6 +28,7 @@ mod parse;
 pub(crate) mod security;
 #[cfg(test)]
 mod security_tests;
+pub(crate) mod shard_aware;
 #[cfg(test)]
 mod tests;
 mod topic;

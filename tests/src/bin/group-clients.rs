@@ -69,13 +69,13 @@ struct Run {
 
 impl Run {
     fn start_members(&mut self) {
-        let brokers: Vec<String> = self
-            .cluster
-            .brokers
-            .iter()
-            .map(|broker| broker.setup.kafka.to_string())
-            .collect();
         for group in &mut self.groups {
+            // Each group has members on both listeners.
+            let address = |broker: &ringfence_tests::process::Broker| match group.members.len() % 2 {
+                0 => broker.setup.shard_aware_address().to_string(),
+                _ => broker.setup.kafka.to_string(),
+            };
+            let brokers: Vec<String> = self.cluster.brokers.iter().map(address).collect();
             let output = self
                 .dir
                 .path()
@@ -237,6 +237,8 @@ fn main() {
     let cluster = Members::start("group-clients", 3, |mut setup| {
         setup.program = ringfence.clone().into();
         setup
+            .cores("2")
+            .shard_aware("PLAINTEXT")
             .config("replica.lag.time.max.ms", "10000")
             .config("group.consumer.session.timeout.ms", "10000")
             .config("group.consumer.heartbeat.interval.ms", "1000")

@@ -22,7 +22,7 @@ const NOBODY: [&str; 5] = [
 
 /// A start that is refused, with every word of `words` in what it prints.
 #[track_caller]
-fn assert_refused(setup: &Setup, words: &[&str]) {
+pub(crate) fn assert_refused(setup: &Setup, words: &[&str]) {
     let (status, output) = setup.refused();
     assert!(!status.success(), "it served:\n{output}");
     assert!(

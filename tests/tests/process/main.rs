@@ -25,6 +25,7 @@ mod log_start;
 mod monitoring;
 mod pair;
 mod security;
+mod shard_aware;
 mod shortfall;
 mod stale;
 mod topics;

@@ -16,11 +16,11 @@ use super::writes::Write;
 use super::{Controller, Outbox};
 use crate::canary::{self, Canary, Mutant};
 use crate::core::metadata::copy::{MAX_DELETED, MetadataCopy};
-use crate::core::metadata::{Transaction, Version};
 use crate::core::metadata::records::{
     CONTROLLER_EPOCH, ControllerEpochRecord, PartitionRecord, RESTORED, RestoredRecord, encode,
 };
 use crate::core::metadata::stamp::{Notice, Stamp};
+use crate::core::metadata::{Transaction, Version};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{ControllerEpoch, Refusal, SessionRequest};
 

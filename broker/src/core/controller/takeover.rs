@@ -44,7 +44,10 @@ impl Controller {
             } else if key == RECOVERY {
                 self.recovery = decode(key, value)?;
                 let latest = records.iter().map(|(_, found)| found.version).max();
-                if self.recovery.resume(found.version, latest.unwrap_or(found.version)) {
+                if self
+                    .recovery
+                    .resume(found.version, latest.unwrap_or(found.version))
+                {
                     first.put(RECOVERY, encode(&self.recovery));
                 }
             } else if key == THROTTLE {

@@ -54,6 +54,16 @@ struct Call {
     /// Owners whose result is missing, and the bytes that count against their quota.
     owners: SmallVec<[(ShardId, Option<usize>); 1]>,
     state: CallState,
+    route: Route,
+}
+
+/// The farthest that any part of a call went.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Route {
+    /// It needs no partition.
+    None,
+    Local,
+    Hop,
 }
 
 #[derive(Debug)]
@@ -155,6 +165,7 @@ impl Router {
             started: cx.now.mono,
             owners: SmallVec::new(),
             state: CallState::Single,
+            route: Route::None,
         });
         match operation {
             Operation::Produce(request) => self.produce(cx, key, request),
@@ -365,7 +376,7 @@ impl Router {
         kind: WorkKind,
         out: &mut Outbox,
     ) {
-        if let Some(call) = self.calls.get_mut(key) {
+        if let Some(call) = self.route(key, owner) {
             call.owners.push((owner, bytes));
         }
         let work = Work {
@@ -382,6 +393,17 @@ impl Router {
             self.stats.forwarded.add(1);
             out.send(owner, Message::Work(Box::new(work)));
         }
+    }
+
+    /// Notes that a part of a call goes to `owner`.
+    fn route(&mut self, key: u64, owner: ShardId) -> Option<&mut Call> {
+        let call = self.calls.get_mut(key)?;
+        call.route = call.route.max(if owner == self.id {
+            Route::Local
+        } else {
+            Route::Hop
+        });
+        Some(call)
     }
 
     /// Handles an owner's result.
@@ -445,10 +467,12 @@ impl Router {
     }
 
     fn complete(&mut self, key: u64, result: OperationResult) {
-        let Some(Call { reply_to, .. }) = self.calls.remove(key) else {
+        let Some(Call { reply_to, route, .. }) = self.calls.remove(key) else {
             return;
         };
         if let Some(conn) = reply_to.conn() {
+            self.stats.routed_requests.add((route != Route::None).into());
+            self.stats.hopped_requests.add((route == Route::Hop).into());
             self.parked.remove(&(conn, key));
         }
         self.outputs.push_back(Output::Completed(reply_to, result));
@@ -494,6 +518,7 @@ impl Router {
             self.parked.extend(reply_to.conn().map(|conn| (conn, key)));
         }
         let owner = call.partition.shard(self.shards);
+        self.route(key, owner);
         let message = Message::Group(
             CallRef {
                 home: self.id,

@@ -36,10 +36,13 @@ struct UserRecord {
 }
 
 /// Advertised host and port of a broker's Kafka listeners after the first, by name.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ListenersRecord {
     pub(crate) node: u32,
     pub(crate) addresses: BTreeMap<String, (String, u16)>,
+    /// The advertised port of each shard, for the shard-aware ones among them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) shard_ports: BTreeMap<String, Vec<u16>>,
 }
 
 impl ListenersRecord {

@@ -88,8 +88,8 @@ pub(crate) struct Setup {
     pub(crate) default_partitions: u32,
     pub(crate) endpoint: Endpoint<Post>,
     pub(crate) stats: Vec<Arc<ShardStats>>,
-    /// The shards' listen addresses: the native one, then the Kafka one if it is enabled.
-    pub(crate) listeners: Vec<SocketAddr>,
+    /// Each shard's listen addresses: the native one, then Kafka's.
+    pub(crate) listeners: Vec<Vec<SocketAddr>>,
     pub(crate) advertised: ListenersRecord,
     pub(crate) gateway: Arc<Gateway>,
     /// Already bound.
@@ -204,7 +204,7 @@ struct Control {
     member: Option<BrokerSession>,
     session_events: (UnboundedSender<SessionEvent>, UnboundedReceiver<SessionEvent>),
     node: NodeInfo,
-    listeners: Vec<SocketAddr>,
+    listeners: Vec<Vec<SocketAddr>>,
     admin: SocketAddr,
     endpoint: Endpoint<Post>,
     outgoing: Outgoing,
@@ -286,7 +286,7 @@ impl Control {
             node: setup.node,
             listeners: setup.listeners,
             admin,
-            outgoing: Outgoing::new(usize::from(shards) + 1),
+            outgoing: Outgoing::default(),
             endpoint: setup.endpoint,
             health,
             phase: Phase::Opening,
@@ -371,13 +371,13 @@ impl Control {
             && self.admin_service.is_serving()
             && (self.is_in_cluster() || !self.awaits_security)
         {
-            self.phase = Phase::Listening(usize::from(self.node.shards) * self.listeners.len());
+            self.phase = Phase::Listening(self.listeners.iter().map(Vec::len).sum());
             if self.membership.is_some() {
                 let command = |shard| (ShardId(shard), ControlCommand::InSession { until: 0 });
                 self.send((0..self.node.shards).map(command).collect());
             }
-            for shard in 0..usize::from(self.node.shards) {
-                for address in &self.listeners {
+            for (shard, addresses) in self.listeners.iter().enumerate() {
+                for address in addresses {
                     self.outgoing
                         .send(&mut self.endpoint, shard, Post::Listen(*address));
                 }
@@ -699,8 +699,8 @@ impl Control {
             tracing::warn!(%error, "cannot notify systemd of readiness");
         }
         let (node, shards) = (self.node.node, self.node.shards);
-        let (native, admin) = (self.listeners[0], self.admin);
-        let kafka = self.listeners.get(1);
+        let (native, admin) = (self.listeners[0][0], self.admin);
+        let kafka = self.listeners[0].get(1);
         let kafka = kafka.map_or_else(|| "off".to_owned(), ToString::to_string);
         tracing::info!(%node, shards, %native, kafka, %admin, "ready");
         let tls = self

@@ -80,7 +80,8 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
         stats: setup.stats,
         faults_published: 0,
         reactor,
-        outgoing: Outgoing::new(shards + 1),
+        outgoing: Outgoing::default(),
+        posts: Vec::new(),
         endpoint: setup.endpoint,
         control: shards,
         out: Outbox::default(),
@@ -110,6 +111,8 @@ struct Driver {
     reactor: Reactor,
     endpoint: Endpoint<Post>,
     outgoing: Outgoing,
+    /// Empty between turns; kept for its capacity.
+    posts: Vec<(usize, Post)>,
     /// The control thread's index in the mesh.
     control: usize,
     out: Outbox,
@@ -188,9 +191,9 @@ impl Driver {
     }
 
     fn read_mailbox(&mut self) {
-        let mut posts = Vec::new();
+        let mut posts = std::mem::take(&mut self.posts);
         self.endpoint.drain(|from, post| posts.push((from, post)));
-        for (from, post) in posts {
+        for (from, post) in posts.drain(..) {
             let from = match from == self.control {
                 true => Peer::Control,
                 false => Peer::Shard(ShardId(from as u16)),
@@ -212,6 +215,7 @@ impl Driver {
                 Post::Listening { .. } | Post::FaultCounts { .. } | Post::Ended => {}
             }
         }
+        self.posts = posts;
     }
 
     /// Submits the state machine's output to the ring and the mailboxes.

@@ -1,6 +1,6 @@
 //! What the mailboxes between threads carry, and the queue in front of a full one.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::SocketAddr;
 
@@ -10,6 +10,12 @@ use ringfence_engine::io::mailbox::{Endpoint, Full};
 use crate::core::message::Message;
 use crate::server::control::faults::{FaultCommand, RuleCount};
 use crate::server::tls::TlsState;
+
+/// Messages that fit into the mailbox of each directed pair; more wait at the sender. There are as many pairs as shards
+/// squared, but each carries less as they grow in number, so a shard's mailboxes together have a fixed size.
+pub(super) fn capacity(shards: u16) -> usize {
+    (4096 / usize::from(shards)).clamp(64, 1024)
+}
 
 /// The content of a mailbox: a [`Message`], or a driver's own operation, which no state machine sees.
 #[derive(Debug)]
@@ -53,34 +59,63 @@ impl Post {
 
 /// Messages waiting for a full mailbox, in order per receiver. Bounded by the state machines' limits on requests in
 /// flight.
-pub(crate) struct Outgoing(Vec<VecDeque<Post>>);
+#[derive(Default)]
+pub(crate) struct Outgoing(BTreeMap<usize, VecDeque<Post>>);
 
 impl Outgoing {
-    pub(crate) fn new(endpoints: usize) -> Outgoing {
-        Outgoing((0..endpoints).map(|_| VecDeque::new()).collect())
-    }
-
     pub(crate) fn send(&mut self, endpoint: &mut Endpoint<Post>, to: usize, post: Post) {
-        if !self.0[to].is_empty() {
-            self.0[to].push_back(post);
+        if let Some(queue) = self.0.get_mut(&to) {
+            queue.push_back(post);
         } else if let Err(Full(post)) = endpoint.send(to, post) {
-            self.0[to].push_back(post);
+            self.0.insert(to, [post].into());
         }
     }
 
     /// Retries the waiting messages.
     pub(crate) fn flush(&mut self, endpoint: &mut Endpoint<Post>) {
-        for (to, queue) in self.0.iter_mut().enumerate() {
+        self.0.retain(|to, queue| {
             while let Some(post) = queue.pop_front() {
-                if let Err(Full(post)) = endpoint.send(to, post) {
+                if let Err(Full(post)) = endpoint.send(*to, post) {
                     queue.push_front(post);
                     break;
                 }
             }
-        }
+            !queue.is_empty()
+        });
     }
 
     pub(crate) fn is_waiting(&self) -> bool {
-        self.0.iter().any(|queue| !queue.is_empty())
+        !self.0.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringfence_engine::io::mailbox::mesh;
+
+    use super::*;
+
+    #[test]
+    fn the_mailboxes_of_64_shards_take_under_1_mib_for_each() {
+        assert!(65 * capacity(64) * size_of::<Post>() < 1 << 20);
+    }
+
+    #[test]
+    fn messages_to_a_full_mailbox_keep_their_order() {
+        let mut endpoints = mesh(2, 2).unwrap();
+        let (mut outgoing, mut tokens) = (Outgoing::default(), Vec::new());
+        for token in 0..7 {
+            let counts = Vec::new();
+            outgoing.send(&mut endpoints[0], 1, Post::FaultCounts { token, counts });
+        }
+        while tokens.len() < 7 {
+            assert_eq!(outgoing.is_waiting(), tokens.len() + 2 < 7);
+            endpoints[1].drain(|_, post| match post {
+                Post::FaultCounts { token, .. } => tokens.push(token),
+                other => panic!("{other:?}"),
+            });
+            outgoing.flush(&mut endpoints[0]);
+        }
+        assert_eq!(tokens, Vec::from_iter(0..7));
     }
 }

@@ -7,17 +7,18 @@
 
 mod driver;
 pub(super) mod mailbox;
+mod ports;
 
 use driver::{ShardSetup, run_shard};
+use ports::{Ports, advertised, listen};
 use std::any::Any;
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
-use std::time::Duration;
 
 use ringfence_engine::config::StoreConfig;
 use ringfence_engine::error::Fatal;
@@ -49,22 +50,13 @@ use crate::core::metadata::boot::{Boot, Start, boot, cluster_id};
 use crate::core::metadata::catalog::Catalog;
 use crate::core::metadata::validation::TopicLimits;
 use crate::core::metadata_cache::NodeInfo;
-use crate::core::security::state::ListenersRecord;
 use crate::core::stats::ShardStats;
 use crate::protocol::native::{ClusterId, DiskId, NodeId};
 use crate::server::store::embedded::Embedded;
-use crate::settings::listeners::KafkaListener;
-use crate::settings::{Config, Cores, HostPort, MetadataChoice, is_loopback};
-
-/// Retries of a bind to an address in use.
-const BIND_TRIES: u32 = 20;
-const BIND_PAUSE: Duration = Duration::from_millis(100);
+use crate::settings::{Config, Cores, MetadataChoice, is_loopback};
 
 /// Nice value of the control thread: it gets nine times a shard's CPU share when they compete for a core.
 const CONTROL_NICE: i32 = -10;
-
-/// Messages that fit into the mailbox of each directed pair; more wait at the sender.
-const MAILBOX_CAPACITY: usize = 1024;
 
 /// File descriptors needed besides connections: segments, indexes, journals, rings.
 const OTHER_DESCRIPTORS: u64 = 4096;
@@ -178,24 +170,21 @@ pub(crate) fn serve_with(config: &Config, faults: Option<Plan>, recovers: bool) 
         ..config.clone()
     };
     warn_of_small_journals(config);
-    let Bound { native, kafka, admin } = bind(config)?;
+    let admin = listen(config.admin)?;
+    let ports = Ports::claim(config, shards)?;
+    let advertised = ports.record(config.node_id)?;
     let (mut catalog, boot, disk) = open_metadata(&data, config, recovers)?;
     if let (true, MetadataChoice::Etcd(etcd)) = (recovers, &config.metadata) {
         recovery::prepare(data.path(), etcd, config.node_id, &mut catalog, &boot)?;
     }
     let membership = membership(&data, config, &catalog, (disk, &boot))?;
     let set = open_journals(&data, config, shards, &journals, sizes)?;
-    let node = node_info(
-        config,
-        native,
-        kafka.first().map(|listener| listener.address),
-        shards,
-        &boot,
-    );
-    let mut endpoints = mesh(usize::from(shards) + 1, MAILBOX_CAPACITY).map_err(|source| ServeError::Io {
-        what: "creating the mailboxes",
-        source,
-    })?;
+    let node = node_info(config, ports.native(), ports.first_kafka(), shards, &boot);
+    let mut endpoints =
+        mesh(usize::from(shards) + 1, mailbox::capacity(shards)).map_err(|source| ServeError::Io {
+            what: "creating the mailboxes",
+            source,
+        })?;
     let stats: Vec<Arc<ShardStats>> = cores.iter().map(|_| Arc::default()).collect();
     if let Some(plan) = &faults {
         announce_faults(plan);
@@ -209,10 +198,8 @@ pub(crate) fn serve_with(config: &Config, faults: Option<Plan>, recovers: bool) 
         default_partitions: config.num_partitions,
         endpoint: endpoints.pop().expect("the mesh has one corner more than shards"),
         stats: stats.clone(),
-        listeners: std::iter::once(native)
-            .chain(kafka.iter().map(|listener| listener.address))
-            .collect(),
-        advertised: further_listeners(config, &kafka),
+        listeners: (0..shards).map(|shard| ports.of_shard(shard)).collect(),
+        advertised,
         gateway: Arc::clone(&gateway),
         admin,
         membership,
@@ -301,17 +288,6 @@ fn open_gateway(config: &Config) -> Result<Arc<Gateway>, ServeError> {
             what: "TLS",
             source: io::Error::other(error),
         })
-}
-
-fn further_listeners(config: &Config, kafka: &[KafkaListener]) -> ListenersRecord {
-    let addresses = kafka.iter().skip(1).map(|listener| {
-        let HostPort { host, port } = advertised(listener.advertised.as_ref(), listener.address);
-        (listener.name.clone(), (host, port))
-    });
-    ListenersRecord {
-        node: config.node_id,
-        addresses: addresses.collect(),
-    }
 }
 
 fn bad_layout(error: LayoutError) -> ServeError {
@@ -425,45 +401,6 @@ fn pick_cores(wanted: &Cores, machine: Machine) -> Result<Vec<Vec<usize>>, Serve
         }
     };
     Ok(picked.into_iter().map(|core| vec![core]).collect())
-}
-
-/// The shards' listen addresses, known to be free, and the admin listener.
-struct Bound {
-    native: SocketAddr,
-    kafka: Vec<KafkaListener>,
-    admin: TcpListener,
-}
-
-/// Binds each port once without SO_REUSEPORT. The shards use that option, which would let a second broker share their
-/// ports.
-///
-/// Binds are retried: a killed process keeps its listeners until the kernel has torn down its ring, which waits for the
-/// disk.
-fn bind(config: &Config) -> Result<Bound, ServeError> {
-    let admin = listen(config.admin)?;
-    // Hold all sockets until each has a port, so that no two get the same one.
-    let (mut native, mut kafka, mut held) = (config.native, config.kafka_listeners(), Vec::new());
-    for address in std::iter::once(&mut native).chain(kafka.iter_mut().map(|listener| &mut listener.address))
-    {
-        let socket = listen(*address)?;
-        *address = socket.local_addr().map_err(|source| ServeError::Listen {
-            address: *address,
-            source,
-        })?;
-        held.push(socket);
-    }
-    Ok(Bound { native, kafka, admin })
-}
-
-/// Listens as soon as the address is free.
-fn listen(address: SocketAddr) -> Result<TcpListener, ServeError> {
-    for _ in 0..BIND_TRIES {
-        match TcpListener::bind(address) {
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse => thread::sleep(BIND_PAUSE),
-            result => return result.map_err(|source| ServeError::Listen { address, source }),
-        }
-    }
-    TcpListener::bind(address).map_err(|source| ServeError::Listen { address, source })
 }
 
 fn random(what: &'static str) -> Result<[u8; 16], ServeError> {
@@ -585,14 +522,6 @@ fn membership(
     }))
 }
 
-/// The advertised address of a listener.
-fn advertised(configured: Option<&HostPort>, own: SocketAddr) -> HostPort {
-    configured.cloned().unwrap_or_else(|| HostPort {
-        host: own_host(own),
-        port: own.port(),
-    })
-}
-
 /// Durably raises the journal term before any journal is used. If the number of shards has changed since the last
 /// start, everything moves to new journals first.
 fn open_journals(
@@ -644,17 +573,6 @@ fn node_info(
         data_dir: config.data_dir.display().to_string(),
         space: Arc::default(),
         settings: Arc::new(config.given.clone()),
-    }
-}
-
-/// The default advertised host: the listener's address, or the host name for a wildcard address.
-fn own_host(native: SocketAddr) -> String {
-    if !native.ip().is_unspecified() {
-        return native.ip().to_string();
-    }
-    match std::fs::read_to_string("/proc/sys/kernel/hostname") {
-        Ok(name) if !name.trim().is_empty() => name.trim().to_owned(),
-        _ => "localhost".to_owned(),
     }
 }
 

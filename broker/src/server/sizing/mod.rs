@@ -119,11 +119,13 @@ impl Sizes {
 
 /// The number of shards when none is configured.
 pub(crate) fn default_shards(machine: Machine) -> u16 {
-    let max_shards = (buffer_budget(machine) / MIN_MEMORY).min(machine.cpus as u64);
+    // On two cores, a second shard takes more from the kernel and from local clients than it adds.
+    let cpus = if machine.cpus == 2 { 1 } else { machine.cpus };
+    let max_shards = (buffer_budget(machine) / MIN_MEMORY).min(cpus as u64);
     u16::try_from(max_shards).unwrap_or(u16::MAX).max(1)
 }
 
-/// The least memory with which [`default_shards`] gives each of `cpus` a shard.
+/// The least memory that is enough for a shard on each of `cpus`.
 pub(crate) fn memory_for_shards(cpus: usize) -> u64 {
     2 * MIN_MEMORY * cpus as u64
 }
@@ -182,7 +184,8 @@ mod tests {
     #[test]
     fn shards_follow_cpus_and_memory() {
         for (cpus, memory, shards) in [
-            (2, 4 * GIB, 2),
+            (2, 4 * GIB, 1),
+            (4, 4 * GIB, 4),
             (64, 4 * GIB, 16),
             (64, 256 * GIB, 64),
             (8, 100 * MIB, 1),

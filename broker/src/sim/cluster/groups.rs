@@ -10,7 +10,7 @@ use ringfence_engine::types::{PartitionId, TopicId};
 use super::{CONVERGENCE_NS, Cluster, MS, SECOND};
 use crate::core::frontend::KAFKA_LISTENER;
 use crate::core::group;
-use crate::protocol::native::{CreateTopic, Request, Setting};
+use crate::protocol::native::Request;
 use crate::sim::Violation;
 use members::{Member, Next, Owners};
 

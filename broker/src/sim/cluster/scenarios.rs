@@ -57,6 +57,8 @@ pub enum Scenario {
     ElectedInBackoff,
     /// As `failed-source`, but the damaged records are in the replica's cache until it crashes during the other's resync.
     CachedSource,
+    /// Random faults on brokers of up to 64 shards, whose number changes at some restarts.
+    ManyShards,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -75,6 +77,7 @@ impl Cluster {
             Scenario::Starved => self.starve(),
             Scenario::AheadOfItsLeader => (0..6).try_for_each(|_| self.delay_new_leader()),
             Scenario::WrongClocks => self.run_random_faults(12),
+            Scenario::ManyShards => self.run_random_faults(6),
             Scenario::Restored => self.restore_store(),
             Scenario::PastSession => self.outlive_session(),
             Scenario::LoweredMinimum => self.lower_minimum(),

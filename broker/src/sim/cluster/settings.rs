@@ -69,7 +69,10 @@ impl Variety {
         flags.extend(super::groups::SETTINGS);
         let (mut shards, mut journal_blocks) = (1, 129);
         if !self.plan.plain {
-            shards = *self.rng.pick(&[1, 2, 2, 3]);
+            shards = *self.rng.pick(match self.plan.scenario {
+                Some(Scenario::ManyShards) => &[64, 64, 64, 24],
+                _ => &[1, 2, 2, 3],
+            });
             journal_blocks = *self.rng.pick(&[65, 129]);
             flags.extend(
                 UNUSUAL
@@ -139,7 +142,10 @@ pub(super) fn topic(rng: &mut Rng, plan: Plan) -> CreateTopic {
     });
     let mut topic = CreateTopic {
         name: "simulated".to_owned(),
-        partitions: 2,
+        partitions: match plan.scenario {
+            Some(Scenario::ManyShards) => 64,
+            _ => 2,
+        },
         replication_factor: copies,
         assignment: Vec::new(),
         settings: settings.collect(),

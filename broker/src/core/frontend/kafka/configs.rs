@@ -104,7 +104,9 @@ impl Handler<'_> {
                 let topic = topic.ok_or_else(|| Refusal::of(WireError::UnknownTopicOrPartition))?;
                 Ok(describer.topic(&topic.config, &topic.settings))
             }
-            BROKER if wanted.name == self.metadata.node().node.0.to_string() => Ok(describer.broker()),
+            BROKER if wanted.name.parse().is_ok_and(|id| self.view().is_this_node(id)) => {
+                Ok(describer.broker())
+            }
             // The cluster-wide broker defaults, of which there are none.
             BROKER if wanted.name.is_empty() => Ok(Vec::new()),
             BROKER => {

@@ -70,15 +70,11 @@ impl Handler<'_> {
         } else {
             request.keys
         };
-        let (brokers, offsets) = (self.brokers(), self.metadata.named(topic::NAME));
+        let (brokers, offsets) = (self.view().brokers(), self.metadata.named(topic::NAME));
         let leader = |key: &str| -> Option<&MetadataBroker> {
-            let leader = self
-                .metadata
-                .partition(topic::partition_of(offsets?, key))?
-                .leader?;
-            brokers
-                .iter()
-                .find(|broker| broker.node.cast_unsigned() == leader)
+            let at = topic::partition_of(offsets?, key);
+            let leader = self.view().leader(self.metadata.partition(at)?.leader, at)?;
+            brokers.iter().find(|broker| broker.node == leader)
         };
         let error = match request.kind {
             GROUP => GroupError::NOT_AVAILABLE,

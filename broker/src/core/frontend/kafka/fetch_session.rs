@@ -47,6 +47,8 @@ pub(in crate::core::frontend) struct FetchSession {
     by_topic_id: bool,
     partitions: Partitions,
     request: Option<InProgress>,
+    /// The shards that may have watches of this session.
+    owners: BTreeSet<ShardId>,
 }
 
 #[derive(Debug)]
@@ -171,6 +173,7 @@ impl FetchSessions {
             by_topic_id,
             partitions: Partitions::default(),
             request: None,
+            owners: BTreeSet::new(),
         }));
         true
     }
@@ -270,6 +273,7 @@ impl FetchSessions {
         }
         self.outputs.push_back(request.origin.respond(&response));
         session.request = None;
+        session.owners.extend(watches.keys());
         let watcher = Watcher {
             shard: self.shard,
             conn,
@@ -338,8 +342,9 @@ impl FetchSessions {
             shard: self.shard,
             conn,
         };
+        let owners = session.owners.into_iter();
         self.outputs
-            .extend((0..self.shards).map(|owner| Output::Send(ShardId(owner), Message::Unwatch(watcher))));
+            .extend(owners.map(|owner| Output::Send(owner, Message::Unwatch(watcher))));
     }
 
     pub(super) fn next_deadline(&self) -> Option<u64> {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use ringfence_engine::types::PartitionId;
 
+use super::broker_view::BrokerView;
 use super::handler::Handler;
 use super::plan::Plan;
 use super::topics::dedup_by_name;
@@ -42,6 +43,7 @@ pub(super) struct GroupHandler<'a> {
     pub(super) config: &'a GroupConfig,
     pub(super) version: i16,
     pub(super) access: &'a Access,
+    view: BrokerView<'a>,
     /// What the API requires on each group.
     right: AclOperation,
     client: Arc<Client>,
@@ -102,6 +104,7 @@ impl<'a> GroupHandler<'a> {
             config,
             version: handler.version,
             access: &handler.access,
+            view: handler.view(),
             right,
             client,
         }
@@ -385,7 +388,8 @@ impl<'a> GroupHandler<'a> {
             move |name: &str| names.is_empty() || names.contains(&name.to_lowercase())
         });
         call_all(
-            led.map(|partition| Ok(self.operation(partition, String::new(), GroupRequest::List))),
+            led.filter(|at| self.view.hosts(*at))
+                .map(|partition| Ok(self.operation(partition, String::new(), GroupRequest::List))),
             move |results| {
                 let mut response = ListGroupsResponse::default();
                 for result in results {

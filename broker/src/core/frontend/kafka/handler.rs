@@ -2,8 +2,9 @@
 //! once keep their position among the results of the other partitions.
 
 use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, TopicId};
+use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId, TopicId};
 
+use super::broker_view::BrokerView;
 use crate::core::frontend::native_access::DENIED;
 use crate::core::frontend::operation::OperationResult;
 use crate::core::metadata::topic::Topic;
@@ -18,9 +19,15 @@ pub(super) struct Handler<'a> {
     pub(super) access: Access,
     /// The API version of the request.
     pub(super) version: i16,
+    /// The shard that has the connection.
+    pub(super) shard: ShardId,
 }
 
-impl Handler<'_> {
+impl<'a> Handler<'a> {
+    pub(super) fn view(&self) -> BrokerView<'a> {
+        BrokerView::new(self.metadata, self.access.caller().listener, self.shard)
+    }
+
     /// Looks a topic up by its id if there is one, and otherwise by name.
     pub(super) fn resolve_topic(&self, name: &str, id: TopicId) -> Result<&Topic, WireError> {
         let (topic, unknown) = match id == TopicId::default() {

@@ -11,15 +11,14 @@ use super::topics::check_name;
 use crate::core::frontend::native_access::DENIED;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata::topic::Topic;
-use crate::core::metadata_cache::broker_info;
 use crate::protocol::acl::{AclOperation, ResourceType};
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::metadata::{
-    ApiVersionsResponse, BrokerDescribed, DescribeClusterRequest, DescribeClusterResponse, MetadataBroker,
-    MetadataPartition, MetadataRequest, MetadataResponse, MetadataTopic, OPERATIONS_UNKNOWN, TopicNamed,
+    ApiVersionsResponse, BrokerDescribed, DescribeClusterRequest, DescribeClusterResponse, MetadataPartition,
+    MetadataRequest, MetadataResponse, MetadataTopic, OPERATIONS_UNKNOWN, TopicNamed,
 };
 use crate::protocol::kafka::{self, Addressee};
-use crate::protocol::native::{BrokerInfo, CreateTopic, Request};
+use crate::protocol::native::{CreateTopic, Request};
 use crate::settings::check_topic_name;
 
 /// The maximum number of topics that one request auto-creates.
@@ -37,8 +36,7 @@ impl Handler<'_> {
     pub(super) fn api_versions(&self, frame: &BufSlice) -> Plan {
         let addressee = Addressee::read(frame, self.version).unwrap_or_default();
         let is_this = |cluster: &str, node: i32| {
-            cluster == self.metadata.node().cluster.to_string()
-                && node.cast_unsigned() == self.metadata.node().node.0
+            cluster == self.metadata.node().cluster.to_string() && self.view().is_this_node(node)
         };
         let error = match (addressee.cluster, addressee.node) {
             (None, None) => return Plan::respond(kafka::api_versions()),
@@ -52,39 +50,6 @@ impl Handler<'_> {
             error,
             ..ApiVersionsResponse::default()
         })
-    }
-
-    /// The brokers that Kafka clients can dial.
-    pub(super) fn brokers(&self) -> Vec<MetadataBroker> {
-        let own = [broker_info(self.metadata.node())];
-        let brokers: Vec<&BrokerInfo> = match self.metadata.brokers().is_empty() {
-            true => own.iter().collect(),
-            false => self.metadata.brokers().values().collect(),
-        };
-        let known = |broker: &BrokerInfo| {
-            let (host, port) = self.metadata.endpoint(broker, self.access.caller().listener)?;
-            Some(MetadataBroker {
-                node: or_minus_1(Some(broker.node.0)),
-                host: host.to_owned(),
-                port: port.into(),
-                rack: (!broker.rack.is_empty()).then(|| broker.rack.clone()),
-            })
-        };
-        brokers.into_iter().filter_map(known).collect()
-    }
-
-    /// Returns the node if clients can connect to it. Responses name no other as leader or controller, because some
-    /// clients would retry forever.
-    pub(super) fn reachable(&self, node: u32) -> Option<u32> {
-        let serves = match self.metadata.brokers().is_empty() {
-            true => node == self.metadata.node().node.0,
-            false => self.metadata.brokers().get(&node).is_some_and(|broker| {
-                self.metadata
-                    .endpoint(broker, self.access.caller().listener)
-                    .is_some()
-            }),
-        };
-        serves.then_some(node)
     }
 
     pub(super) fn metadata(&self, right: AclOperation, mut request: MetadataRequest) -> Plan {
@@ -188,9 +153,9 @@ impl Handler<'_> {
         }
         MetadataResponse {
             throttle_ms: 0,
-            brokers: self.brokers(),
+            brokers: self.view().brokers(),
             cluster: Some(self.metadata.node().cluster.to_string()),
-            controller: or_minus_1(self.reachable(self.metadata.controller().0)),
+            controller: self.view().controller(),
             topics,
             cluster_operations: if request.cluster_operations {
                 self.access.cluster_operations()
@@ -265,15 +230,15 @@ impl Handler<'_> {
     }
 
     pub(super) fn describe_partition(&self, at: PartitionId, record: &PartitionRecord) -> MetadataPartition {
-        let nodes = |ids: &[u32]| ids.iter().map(|id| or_minus_1(Some(*id))).collect();
+        let nodes = |ids: &[u32]| self.view().replicas(ids, at);
         let is_gone =
             |node: &&u32| !self.metadata.brokers().is_empty() && !self.metadata.brokers().contains_key(node);
         let offline: Vec<u32> = record.replicas.iter().filter(is_gone).copied().collect();
-        let leader = record.leader.and_then(|leader| self.reachable(leader));
+        let leader = self.view().leader(record.leader, at);
         MetadataPartition {
             error: code(leader.is_none().then_some(WireError::LeaderNotAvailable)),
             index: or_minus_1(Some(at.index)),
-            leader: or_minus_1(leader),
+            leader: leader.unwrap_or(-1),
             leader_epoch: or_minus_1(Some(record.leader_epoch)),
             replicas: nodes(&record.replicas),
             isr: nodes(&record.isr),
@@ -294,7 +259,7 @@ impl Handler<'_> {
             };
             return Plan::respond(response);
         }
-        let brokers = self.brokers().into_iter().map(|broker| BrokerDescribed {
+        let brokers = self.view().brokers().into_iter().map(|broker| BrokerDescribed {
             node: broker.node,
             host: broker.host,
             port: broker.port,
@@ -304,7 +269,7 @@ impl Handler<'_> {
         let response = DescribeClusterResponse {
             endpoints: request.endpoints,
             cluster: self.metadata.node().cluster.to_string(),
-            controller: or_minus_1(self.reachable(self.metadata.controller().0)),
+            controller: self.view().controller(),
             brokers: brokers.collect(),
             operations: match request.operations {
                 true => self.access.cluster_operations(),

@@ -1,5 +1,6 @@
 //! Kafka requests in progress. A [`Handler`] turns each into a [`Plan`]; this runs the plans.
 
+mod broker_view;
 mod configs;
 mod coordinator;
 mod dispatch;
@@ -67,6 +68,7 @@ struct Origin {
     seq: Seq,
     header: RequestHeader,
     access: Access,
+    shard: ShardId,
 }
 
 impl Origin {
@@ -75,6 +77,7 @@ impl Origin {
             metadata: cx.metadata,
             access: self.access.clone(),
             version: self.header.shape.version,
+            shard: self.shard,
         }
     }
 
@@ -106,6 +109,7 @@ impl fmt::Debug for Pending {
 
 #[derive(Debug)]
 pub(super) struct KafkaApis {
+    shard: ShardId,
     max_timeout_ms: u64,
     groups: GroupConfig,
     sessions: FetchSessions,
@@ -119,6 +123,7 @@ pub(super) struct KafkaApis {
 impl KafkaApis {
     pub(super) fn new(id: ShardId, node: &NodeInfo, limits: &Limits) -> KafkaApis {
         KafkaApis {
+            shard: id,
             max_timeout_ms: limits.max_request_timeout_ms,
             groups: BrokerSettings::of(&node.settings).groups,
             sessions: FetchSessions::new(id, node, limits),
@@ -153,6 +158,7 @@ impl KafkaApis {
             seq,
             header,
             access,
+            shard: self.shard,
         };
         let plan = origin
             .handler(cx)

@@ -56,7 +56,7 @@ fn check_framing(records: &[u8], knows_zstd: bool) -> Result<(), WireError> {
 
 /// The new leaders that a response names, which saves clients a Metadata request (KIP-951).
 #[derive(Default)]
-struct Leaders(BTreeSet<u32>);
+struct Leaders(BTreeSet<i32>);
 
 impl Leaders {
     /// Returns the current leader if `error` means that the client's view of it is stale.
@@ -77,10 +77,10 @@ impl Leaders {
         let leader = record
             .leader
             .filter(|leader| may_be_own || *leader != handler.metadata.node().node.0);
-        let leader = leader.and_then(|leader| handler.reachable(leader))?;
+        let leader = handler.view().leader(leader, at)?;
         self.0.insert(leader);
         Some(CurrentLeader {
-            node: or_minus_1(Some(leader)),
+            node: leader,
             epoch: or_minus_1(Some(record.leader_epoch)),
         })
     }
@@ -89,8 +89,8 @@ impl Leaders {
         if self.0.is_empty() {
             return None;
         }
-        let brokers = handler.brokers().into_iter();
-        let named = brokers.filter(|broker| known(broker.node, |node| self.0.contains(&node)) == Some(true));
+        let brokers = handler.view().brokers().into_iter();
+        let named = brokers.filter(|broker| self.0.contains(&broker.node));
         let endpoints: Vec<Endpoint> = named
             .map(|broker| Endpoint {
                 node: broker.node,

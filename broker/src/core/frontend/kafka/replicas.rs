@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::TopicId;
+use ringfence_engine::types::{PartitionId, TopicId};
 
 use super::handler::{Handler, code, code_and_message, or_minus_1, single_result};
 use super::plan::{Plan, finish};
@@ -224,7 +224,10 @@ impl Handler<'_> {
         }
         let mut nodes = Vec::new();
         for node in replicas.iter().flatten() {
-            match u32::try_from(*node).ok().filter(|node| self.is_broker(*node)) {
+            match u32::try_from(self.view().node_of(*node))
+                .ok()
+                .filter(|node| self.is_broker(*node))
+            {
                 Some(node) if nodes.contains(&NodeId(node)) => {
                     return invalid(format!("broker {node} is named twice"));
                 }
@@ -272,18 +275,24 @@ impl Handler<'_> {
             let wanted = wanted.as_ref();
             wanted.is_none_or(|wanted| wanted.contains(&(&*topic.name, index)))
         };
-        let nodes = |ids: &[u32]| ids.iter().map(|id| or_minus_1(Some(*id))).collect();
         let topics = self.metadata.topics().map(|topic| {
             let partitions = (0i32..).zip(&topic.partitions);
             let moving = partitions.filter(|(index, record)| {
                 let moves = !record.adding.is_empty() || !record.removing.is_empty();
                 moves && is_wanted(topic, *index)
             });
+            let nodes = |ids: &[u32], index: i32| {
+                let at = PartitionId {
+                    topic: topic.id,
+                    index: index.cast_unsigned(),
+                };
+                self.view().replicas(ids, at)
+            };
             let moving = moving.map(|(index, record)| PartitionMoving {
                 index,
-                replicas: nodes(&record.replicas),
-                adding: nodes(&record.adding),
-                removing: nodes(&record.removing),
+                replicas: nodes(&record.replicas, index),
+                adding: nodes(&record.adding, index),
+                removing: nodes(&record.removing, index),
             });
             TopicMoving {
                 name: topic.name.clone(),
@@ -343,7 +352,11 @@ impl Handler<'_> {
                 _ => None,
             });
             let error = code(info.as_ref().err().copied());
-            let topics = info.map(|info| sizes(&info, request.topics.as_deref()));
+            let topics = info.map(|mut info| {
+                info.partitions
+                    .retain(|replica| handler.view().hosts(replica.partition));
+                sizes(&info, request.topics.as_deref())
+            });
             let space = handler
                 .metadata
                 .node()

@@ -106,13 +106,11 @@ impl Handler<'_> {
     fn describe_page(&self, topic: &Topic, indexes: Range<u32>) -> DescribedTopic {
         let partitions = indexes.map(|index| {
             let record = &topic.partitions[index as usize];
-            let known = self.describe_partition(
-                PartitionId {
-                    topic: topic.id,
-                    index,
-                },
-                record,
-            );
+            let at = PartitionId {
+                topic: topic.id,
+                index,
+            };
+            let known = self.describe_partition(at, record);
             DescribedPartition {
                 error: 0,
                 index: known.index,
@@ -120,7 +118,7 @@ impl Handler<'_> {
                 leader_epoch: known.leader_epoch,
                 replicas: known.replicas,
                 isr: known.isr,
-                eligible: record.eligible.iter().map(|node| node.cast_signed()).collect(),
+                eligible: self.view().replicas(&record.eligible, at),
                 last_known_eligible: Vec::new(),
                 offline: known.offline,
             }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::TopicId;
 
+use super::broker_view::BrokerView;
 use super::configs::parse_settings;
 use super::handler::{AdminItem, Handler, Outcome, refused};
 use super::plan::Plan;
@@ -75,7 +76,7 @@ impl Handler<'_> {
                 false if !right(&self.access, &topic.name) => {
                     Err(denial(&self.access, AclOperation::Create, "the topic"))
                 }
-                false => creation_request(topic, validate_only),
+                false => creation_request(self.view(), topic, validate_only),
             });
         let admin_items = admin_items.collect();
         let omits_settings = validate_only && request.topics.len() > MAX_PREVIEWED_TOPICS;
@@ -274,15 +275,15 @@ impl Handler<'_> {
             name: topic.name.clone(),
             total,
             assignment: assignment
-                .map(|chosen| brokers(&chosen.brokers))
+                .map(|chosen| brokers(self.view(), &chosen.brokers))
                 .collect::<Result<_, _>>()?,
             validate_only,
         })))
     }
 }
 
-fn brokers(chosen: &[i32]) -> Result<Vec<NodeId>, Refusal> {
-    let known = |node: &i32| match u32::try_from(*node) {
+fn brokers(view: BrokerView<'_>, chosen: &[i32]) -> Result<Vec<NodeId>, Refusal> {
+    let known = |node: &i32| match u32::try_from(view.node_of(*node)) {
         Ok(node) => Ok(NodeId(node)),
         Err(_) => Err(Refusal::of(WireError::InvalidReplicaAssignment)),
     };
@@ -290,7 +291,7 @@ fn brokers(chosen: &[i32]) -> Result<Vec<NodeId>, Refusal> {
 }
 
 /// Replicas by partition, whatever order they are named in.
-fn assignment(topic: &CreatableTopic) -> Result<Vec<Vec<NodeId>>, Refusal> {
+fn assignment(view: BrokerView<'_>, topic: &CreatableTopic) -> Result<Vec<Vec<NodeId>>, Refusal> {
     let by_index: BTreeMap<i32, &Vec<i32>> = topic
         .assignments
         .iter()
@@ -299,7 +300,10 @@ fn assignment(topic: &CreatableTopic) -> Result<Vec<Vec<NodeId>>, Refusal> {
     if !by_index.keys().copied().eq(0..topic.assignments.len() as i32) {
         return Err(Refusal::because(WireError::InvalidReplicaAssignment, GAPS));
     }
-    by_index.into_values().map(|chosen| brokers(chosen)).collect()
+    by_index
+        .into_values()
+        .map(|chosen| brokers(view, chosen))
+        .collect()
 }
 
 fn is_invalid(outcome: &Outcome) -> bool {
@@ -345,7 +349,7 @@ fn settings(topic: &CreatableTopic) -> Result<Vec<Setting>, Refusal> {
 }
 
 /// Validates in Kafka's order, so that a request with several faults gets the same error.
-fn creation_request(topic: &CreatableTopic, validate_only: bool) -> AdminItem {
+fn creation_request(view: BrokerView<'_>, topic: &CreatableTopic, validate_only: bool) -> AdminItem {
     let count = |value: i32, error| match value {
         -1 => Ok(0),
         1.. => Ok(value.unsigned_abs()),
@@ -364,7 +368,7 @@ fn creation_request(topic: &CreatableTopic, validate_only: bool) -> AdminItem {
             WireError::InvalidReplicationFactor,
         )? as u16,
         partitions: count(topic.partitions, WireError::InvalidPartitions)?,
-        assignment: assignment(topic)?,
+        assignment: assignment(view, topic)?,
         settings,
         validate_only,
     })))

@@ -1,0 +1,137 @@
+//! Finds the ports of a node free, and says which of them each shard listens on and what is advertised.
+
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::thread;
+use std::time::Duration;
+
+use super::ServeError;
+use crate::core::security::state::ListenersRecord;
+use crate::settings::listeners::KafkaListener;
+use crate::settings::shard_aware::shard_ports;
+use crate::settings::{Config, HostPort};
+
+/// Retries of a bind to an address in use.
+const BIND_TRIES: u32 = 20;
+const BIND_PAUSE: Duration = Duration::from_millis(100);
+
+/// The shards' listen addresses, known to be free.
+pub(super) struct Ports {
+    native: SocketAddr,
+    /// Each listener with its ports: one for all shards, or one for each.
+    kafka: Vec<(KafkaListener, Vec<u16>)>,
+}
+
+impl Ports {
+    /// Binds each port once without SO_REUSEPORT. The shards use that option, which would let a second broker share their
+    /// ports.
+    pub(super) fn claim(config: &Config, shards: u16) -> Result<Ports, ServeError> {
+        // Hold all sockets until each has a port, so that no two get the same one.
+        let mut held = Vec::new();
+        let mut claim = |address: SocketAddr| {
+            let socket = listen(address)?;
+            let bound = socket.local_addr();
+            held.push(socket);
+            bound.map_err(|source| ServeError::Listen { address, source })
+        };
+        let native = claim(config.native)?;
+        let mut kafka = Vec::new();
+        for mut listener in config.kafka_listeners() {
+            let count = if listener.is_shard_aware { shards } else { 1 };
+            let wanted = match listener.address.port() {
+                0 => vec![0; count.into()],
+                first => consecutive(&listener, first, count)?,
+            };
+            let bound = wanted
+                .into_iter()
+                .map(|port| claim(with_port(listener.address, port)));
+            let ports: Vec<u16> = bound
+                .map(|bound| Ok(bound?.port()))
+                .collect::<Result<_, ServeError>>()?;
+            listener.address.set_port(ports[0]);
+            kafka.push((listener, ports));
+        }
+        Ok(Ports { native, kafka })
+    }
+
+    pub(super) fn native(&self) -> SocketAddr {
+        self.native
+    }
+
+    pub(super) fn first_kafka(&self) -> Option<SocketAddr> {
+        self.kafka.first().map(|(listener, _)| listener.address)
+    }
+
+    /// The addresses of one shard: the native one, then Kafka's.
+    pub(super) fn of_shard(&self, shard: u16) -> Vec<SocketAddr> {
+        let own = |(listener, ports): &(KafkaListener, Vec<u16>)| {
+            with_port(listener.address, ports[usize::from(shard) % ports.len()])
+        };
+        std::iter::once(self.native)
+            .chain(self.kafka.iter().map(own))
+            .collect()
+    }
+
+    /// What other brokers must know about the Kafka listeners after the first.
+    pub(super) fn record(&self, node: u32) -> Result<ListenersRecord, ServeError> {
+        let mut record = ListenersRecord {
+            node,
+            ..ListenersRecord::default()
+        };
+        for (listener, ports) in self.kafka.iter().skip(1) {
+            let HostPort { host, port } = advertised(listener.advertised.as_ref(), listener.address);
+            record.addresses.insert(listener.name.clone(), (host, port));
+            if listener.is_shard_aware {
+                let ports = match listener.advertised {
+                    Some(_) => consecutive(listener, port, ports.len() as u16)?,
+                    None => ports.clone(),
+                };
+                record.shard_ports.insert(listener.name.clone(), ports);
+            }
+        }
+        Ok(record)
+    }
+}
+
+fn with_port(mut address: SocketAddr, port: u16) -> SocketAddr {
+    address.set_port(port);
+    address
+}
+
+fn consecutive(listener: &KafkaListener, first: u16, count: u16) -> Result<Vec<u16>, ServeError> {
+    shard_ports(&listener.name, first, count).map_err(|message| ServeError::Io {
+        what: "listeners",
+        source: io::Error::other(message),
+    })
+}
+
+/// Listens as soon as the address is free. A killed process keeps its listeners until the kernel has torn down its ring,
+/// which waits for the disk.
+pub(super) fn listen(address: SocketAddr) -> Result<TcpListener, ServeError> {
+    for _ in 0..BIND_TRIES {
+        match TcpListener::bind(address) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => thread::sleep(BIND_PAUSE),
+            result => return result.map_err(|source| ServeError::Listen { address, source }),
+        }
+    }
+    TcpListener::bind(address).map_err(|source| ServeError::Listen { address, source })
+}
+
+/// The advertised address of a listener.
+pub(super) fn advertised(configured: Option<&HostPort>, own: SocketAddr) -> HostPort {
+    configured.cloned().unwrap_or_else(|| HostPort {
+        host: own_host(own),
+        port: own.port(),
+    })
+}
+
+/// The default advertised host: the listener's address, or the host name for a wildcard address.
+fn own_host(address: SocketAddr) -> String {
+    if !address.ip().is_unspecified() {
+        return address.ip().to_string();
+    }
+    match std::fs::read_to_string("/proc/sys/kernel/hostname") {
+        Ok(name) if !name.trim().is_empty() => name.trim().to_owned(),
+        _ => "localhost".to_owned(),
+    }
+}
