@@ -4,6 +4,7 @@ mod broker_view;
 mod configs;
 mod coordinator;
 mod dispatch;
+mod empty_batches;
 mod fetch_session;
 mod group_offsets;
 mod groups;

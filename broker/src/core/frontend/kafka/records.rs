@@ -7,6 +7,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 
 use super::dispatch::FETCH_RIGHT;
+use super::empty_batches::without_empty_batches;
 use super::fetch_session::FINAL_EPOCH;
 use super::handler::{
     Handler, PartitionOutcome, ResolvedTopic, at_least_0, code, epoch_or_minus_1, known, offset_or_minus_1,
@@ -327,7 +328,7 @@ fn fetched(
             log_start: offset_or_minus_1(result.log_start),
             aborted: committed_only.then(Vec::new),
             preferred_replica: -1,
-            records: Records(result.records),
+            records: Records(without_empty_batches(result.records)),
             diverging,
             leader,
         }
