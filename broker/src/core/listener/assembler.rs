@@ -17,6 +17,12 @@ const MIN_FILL_BYTES: usize = 64 << 10;
 /// A buffer with less free space than this is grown before it is lent out.
 const MIN_ROOM_BYTES: usize = 4 << 10;
 
+/// A peer gets memory for a frame of at most this many times what it has sent: of that frame, or as an earlier one.
+const CREDIT: usize = 8;
+/// A frame of up to this length needs no such credit, and none needs more than the second.
+const SMALL_FRAME_BYTES: usize = 4 << 10;
+const MAX_DEPOSIT_BYTES: usize = MAX_PREALLOCATED_BYTES / CREDIT;
+
 impl Protocol {
     /// The number of bytes needed to determine a frame's length.
     fn head(self) -> usize {
@@ -39,8 +45,10 @@ impl Protocol {
 #[derive(Debug, Default)]
 pub(crate) struct Assembler {
     protocol: Protocol,
-    /// The beginning of a frame whose length is not known yet.
+    /// The beginning of a frame whose length is not known yet, or that has no buffer yet.
     start: Vec<u8>,
+    /// The longest frame that the peer has completed.
+    longest: usize,
     /// A frame being received, and its full length.
     frame: Option<(AppendBuf, usize)>,
     /// For a frame whose buffer is lent out: its full length, and the bytes received before.
@@ -54,6 +62,8 @@ pub(crate) struct Assembler {
 pub(crate) enum Step {
     /// All input is consumed.
     More,
+    /// All input is consumed, and began a frame of this length. Too little of it has arrived for a buffer.
+    Announced { len: usize },
     /// A frame of this length has started.
     Started { len: usize },
     /// A frame is complete.
@@ -71,6 +81,32 @@ impl Assembler {
             protocol,
             ..Assembler::default()
         }
+    }
+
+    /// Creates an assembler for a peer whose lengths are believed at once.
+    pub(crate) fn trusting(protocol: Protocol) -> Assembler {
+        Assembler {
+            longest: usize::MAX,
+            ..Assembler::new(protocol)
+        }
+    }
+
+    /// The bytes of an [announced](Step::Announced) frame that it holds, without the header.
+    pub(crate) fn deposit(&self) -> usize {
+        self.start.len().saturating_sub(self.protocol.head())
+    }
+
+    /// Moves the deposit to the backlog, which must be empty, and returns its size.
+    pub(crate) fn return_deposit(&mut self) -> usize {
+        let deposit = self.deposit();
+        self.backlog
+            .extend(self.start.drain(self.start.len() - deposit..));
+        self.start.shrink_to(HEADER);
+        deposit
+    }
+
+    pub(crate) fn is_between_frames(&self) -> bool {
+        self.frame.is_none() && self.lent.is_none()
     }
 
     pub(crate) fn protocol(&self) -> Protocol {
@@ -123,7 +159,7 @@ impl Assembler {
             self.frame = Some((buf, len));
             return (arrived, Step::More);
         }
-        (arrived, Step::Whole(buf.freeze()))
+        (arrived, self.finish(buf))
     }
 
     /// Parses one step and advances `data` past the consumed bytes. `room` decides whether a frame of a given length
@@ -142,7 +178,7 @@ impl Assembler {
                 return Step::More;
             }
             let (buf, _) = self.frame.take().expect("the frame was there a line ago");
-            return Step::Whole(buf.freeze());
+            return self.finish(buf);
         }
         let missing = self
             .protocol
@@ -154,8 +190,23 @@ impl Assembler {
         match self.protocol.frame_len(&self.start, max) {
             Err(error) => Step::Garbage(error),
             Ok(None) => Step::More,
-            Ok(Some(len)) => self.begin(len, room),
+            Ok(Some(len)) if self.has_credit(len, data.len()) => self.begin(len, room),
+            Ok(Some(len)) if data.is_empty() || room(self.deposit() + data.len()) => {
+                self.start.extend_from_slice(std::mem::take(data));
+                Step::Announced { len }
+            }
+            Ok(Some(_)) => Step::Blocked,
         }
+    }
+
+    fn has_credit(&self, len: usize, arriving: usize) -> bool {
+        let sent = self.longest.max(self.start.len() + arriving);
+        len <= SMALL_FRAME_BYTES || sent >= (len / CREDIT).min(MAX_DEPOSIT_BYTES)
+    }
+
+    fn finish(&mut self, buf: AppendBuf) -> Step {
+        self.longest = self.longest.max(buf.len());
+        Step::Whole(buf.freeze())
     }
 
     fn begin(&mut self, len: usize, room: impl FnOnce(usize) -> bool) -> Step {
@@ -165,10 +216,11 @@ impl Assembler {
         let mut buf = AppendBuf::with_capacity(if len <= MAX_PREALLOCATED_BYTES {
             len
         } else {
-            FIRST_BYTES
+            FIRST_BYTES.max(self.start.len())
         });
         buf.append(&self.start);
         self.start.clear();
+        self.start.shrink_to(HEADER);
         self.frame = Some((buf, len));
         Step::Started { len }
     }

@@ -3,7 +3,7 @@
 //! The listener assembles arbitrary chunks of bytes into frames, and sends responses in request order even if they
 //! complete out of order. It does not decode requests.
 //!
-//! A frame's full size is reserved before it is buffered, against a budget per connection and one per shard. Without
+//! Once an eighth of a frame has arrived, its full size is reserved against a budget per connection and one per shard. Without
 //! room, reading from the connection pauses. A reserved frame must arrive within a deadline that grows with its length,
 //! so that a slow sender cannot hold a reservation indefinitely. A long frame's buffer grows as its bytes arrive, and
 //! the driver reads large remainders directly into it (`NetOp::Fill`). Every path that ends a connection releases its

@@ -11,9 +11,15 @@ use super::{Incoming, Listener, WARNING_INTERVAL_MS};
 use crate::core::call::Seq;
 use crate::core::stats::latency::Timer;
 use crate::protocol::native::FrameError;
+use crate::settings::Limits;
 
 /// The slowest tolerated sender: a frame's deadline is the base timeout plus one second per this many bytes.
 const SLOWEST_BYTES_PER_SECOND: u64 = 1 << 20;
+
+fn frame_deadline(now: Now, limits: &Limits, len: usize) -> u64 {
+    let seconds = (len as u64).div_ceil(SLOWEST_BYTES_PER_SECOND);
+    now.after_ms(limits.handshake_ms.saturating_add(seconds * 1000))
+}
 
 impl<S> Listener<S> {
     /// Handles bytes from the network, or those left over from a handover.
@@ -99,7 +105,7 @@ impl<S> Listener<S> {
             let (max_frame, max_in_flight) = conn.request_limits(&limits);
             // A first frame is small and must get through however busy the shard is.
             let greeting = matches!(conn.stage, Stage::Greeting { .. });
-            let mut is_starved = false;
+            let (mut is_starved, deposit) = (false, conn.assembler.deposit());
             let address_room = if free == usize::MAX {
                 free
             } else {
@@ -109,32 +115,50 @@ impl<S> Listener<S> {
                 Step::Blocked
             } else {
                 conn.assembler.feed(&mut data, max_frame, |len| {
-                    let has_own = len <= limits.max_connection_bytes.saturating_sub(conn.held.own());
+                    let has_own = len
+                        <= limits
+                            .max_connection_bytes
+                            .saturating_sub(conn.held.own() - deposit);
                     // Admit small frames from brokers regardless of the budget: the produces that hold it wait for
                     // followers' acknowledgements.
                     let is_awaited = conn.is_broker && len <= LARGE_FRAME;
                     // One request may be larger than the share.
-                    let is_over_share = len.min(limits.max_shard_bytes / 4) > address_room;
+                    let is_over_share =
+                        len.min(limits.max_shard_bytes / 4) > address_room.saturating_add(deposit);
                     let has_room = is_awaited
-                        || (!at_request_limit && !is_over_share && fits(len, free, limits.max_shard_bytes));
+                        || (!at_request_limit
+                            && !is_over_share
+                            && fits(len, free.saturating_add(deposit), limits.max_shard_bytes));
                     is_starved = has_own && !has_room;
                     greeting || (has_own && has_room)
                 })
             };
+            let mut taken = conn.assembler.deposit();
             match step {
-                Step::More => {
-                    if conn.assembler.wants_fill() {
-                        self.large.push(id);
-                    }
-                    break;
+                Step::More if conn.assembler.wants_fill() => self.large.push(id),
+                Step::Announced { len } | Step::Started { len } => {
+                    conn.frame_deadline
+                        .get_or_insert_with(|| frame_deadline(now, &limits, len));
+                    taken += if matches!(step, Step::Started { .. }) {
+                        len
+                    } else {
+                        0
+                    };
                 }
-                Step::Started { len } => {
-                    conn.held += len;
-                    let seconds = (len as u64).div_ceil(SLOWEST_BYTES_PER_SECOND);
-                    let deadline = now.after_ms(limits.handshake_ms.saturating_add(seconds * 1000));
-                    conn.frame_deadline = Some(deadline);
-                    self.hold(len);
+                // The wait for room is not the peer's fault.
+                Step::Blocked if conn.assembler.is_between_frames() => {
+                    conn.frame_deadline = None;
+                    self.backlog_bytes += conn.assembler.return_deposit();
                 }
+                _ => {}
+            }
+            if taken != deposit {
+                conn.held += taken - deposit;
+                self.hold(taken - deposit);
+            }
+            match step {
+                Step::More | Step::Announced { .. } => break,
+                Step::Started { .. } => {}
                 Step::Whole(frame) => self.complete(now, id, frame),
                 Step::Blocked => return self.block(id, data, is_starved, net),
                 Step::Garbage(error) => return self.refuse(now, id, error, net),

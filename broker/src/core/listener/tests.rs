@@ -247,7 +247,7 @@ fn a_connection_that_closes_leaves_its_room_to_those_that_wait_for_it() {
     });
     bench.open(CONN);
     bench.open(OTHER);
-    bench.receive(CONN, &frame_of(1 << 20)[..100]);
+    bench.receive(CONN, &frame_of(1 << 20)[..200_000]);
     bench.receive(OTHER, &request(1));
     assert!(bench.frames().is_empty(), "the first frame has it all");
     bench.closed(CONN);
@@ -285,8 +285,8 @@ fn of_those_that_wait_for_everything_one_is_served() {
     let frame = frame_of(1 << 20);
     bench.receive(CONN, &frame);
     // Each connection holds memory that the other needs.
-    bench.receive(OTHER, &frame[..60_000]);
-    bench.receive(THIRD, &frame[..60_000]);
+    bench.receive(OTHER, &frame[..200_000]);
+    bench.receive(THIRD, &frame[..200_000]);
     assert_eq!(bench.frames().len(), 1);
     bench.closed(CONN);
     assert_eq!(bench.count(|op| matches!(op, NetOp::Resume { .. })), 1);
@@ -345,8 +345,8 @@ fn a_large_frame_is_filled_in_place_and_grows_with_what_came() {
     });
     bench.open(CONN);
     let frame = frame_of(len);
-    bench.receive(CONN, &frame[..100]);
-    let mut at = 100;
+    bench.receive(CONN, &frame[..300_000]);
+    let mut at = 300_000;
     while at < len {
         assert!(bench.lend());
         let (buf, want) = bench.fill.as_ref().unwrap();
@@ -386,7 +386,7 @@ fn a_frame_without_budget_waits_for_others_to_finish() {
     bench.receive(CONN, &frame_of(900 << 10));
     let held = bench.frames();
     assert_eq!(held.len(), 1);
-    bench.receive(other, &frame_of(400 << 10)[..100]);
+    bench.receive(other, &frame_of(400 << 10)[..60_000]);
     assert_eq!(
         bench.count(|op| matches!(op, NetOp::Pause { conn } if *conn == ConnId { slot: 2, generation: 1 })),
         1
@@ -396,8 +396,48 @@ fn a_frame_without_budget_waits_for_others_to_finish() {
         bench.count(|op| matches!(op, NetOp::Resume { conn } if *conn == ConnId { slot: 2, generation: 1 })),
         1
     );
-    bench.receive(other, &frame_of(400 << 10)[100..]);
+    bench.receive(other, &frame_of(400 << 10)[60_000..]);
     assert_eq!(bench.frames().len(), 1);
+}
+
+#[test]
+fn memory_follows_the_bytes_that_have_arrived() {
+    for len in [5_000, 100_000, 1 << 20] {
+        let (mut bench, frame) = (bench(limits()), frame_of(len));
+        bench.open(CONN);
+        for (at, piece) in (0..).step_by(100).zip(frame.chunks(100)) {
+            bench.receive(CONN, piece);
+            assert!(bench.stats.held_bytes.get() <= 8 * (at + 100), "{len} at {at}");
+        }
+        assert!(*bench.frames()[0].frame == frame[..]);
+        assert_eq!(bench.stats.held_bytes.get(), len as u64);
+    }
+}
+
+#[test]
+fn a_frame_that_is_only_announced_expires_and_one_that_waits_for_room_does_not() {
+    let mut bench = bench(Limits {
+        max_shard_bytes: 1 << 20,
+        ..limits()
+    });
+    let frame = frame_of(600_000);
+    [CONN, OTHER].into_iter().for_each(|id| bench.open(id));
+    bench.receive(OTHER, &frame[..1_000]);
+    bench.receive(CONN, &frame);
+    let first = bench.frames();
+    bench.receive(OTHER, &frame[1_000..]);
+    bench.listener.tick(at(5_000), &mut bench.net);
+    bench.answer(first[0].seq, 0);
+    assert!(*bench.frames()[0].frame == frame[..]);
+
+    bench.closed(CONN);
+    bench.open(CONN);
+    bench.receive(CONN, &frame[..1_000]);
+    assert_eq!(bench.count(|op| matches!(op, NetOp::Close { .. })), 0);
+    bench.listener.tick(at(5_000), &mut bench.net);
+    assert_eq!(bench.count(|op| matches!(op, NetOp::Close { conn: CONN, .. })), 1);
+    [CONN, OTHER].into_iter().for_each(|id| _ = bench.closed(id));
+    assert_eq!(bench.stats.held_bytes.get(), 0);
 }
 
 #[test]

@@ -175,7 +175,7 @@ impl Links {
     fn to(&mut self, link_id: LinkId) -> &mut Link {
         self.by_peer.entry(link_id).or_insert_with(|| Link {
             state: LinkState::Down(0),
-            assembler: Assembler::new(Protocol::Native),
+            assembler: Assembler::trusting(Protocol::Native),
             correlation: 0,
             in_flight: VecDeque::new(),
             max_partitions: 1,
@@ -604,7 +604,7 @@ impl Shard {
             return;
         };
         link.state = LinkState::Greeting(conn);
-        link.assembler = Assembler::new(Protocol::Native);
+        link.assembler = Assembler::trusting(Protocol::Native);
         self.links.conns.insert(conn, link_id);
         let hello = Request::Hello(HelloRequest {
             role: native::Role::Broker,
@@ -637,7 +637,7 @@ impl Shard {
             return;
         };
         link.state = LinkState::Down(now.after_ms(RECONNECT_BACKOFF_MS));
-        link.assembler = Assembler::new(Protocol::Native);
+        link.assembler = Assembler::trusting(Protocol::Native);
         let in_flight = std::mem::take(&mut link.in_flight);
         let registered = std::mem::take(&mut link.registered);
         for id in in_flight.into_iter().filter_map(|in_flight| in_flight.copy) {
@@ -655,7 +655,7 @@ impl Shard {
         };
         while let Some(link) = self.links.by_peer.get_mut(&link_id) {
             let keep_open = match link.assembler.feed(&mut data, MAX_RESPONSE_BYTES, |_| true) {
-                assembler::Step::More => return,
+                assembler::Step::More | assembler::Step::Announced { .. } => return,
                 assembler::Step::Started { .. } => true,
                 assembler::Step::Whole(frame) => self.on_link_frame(now, link_id, conn, frame, out),
                 assembler::Step::Blocked | assembler::Step::Garbage(_) => false,
