@@ -219,8 +219,8 @@ impl Shard {
     ) {
         let responses = partitions.into_iter().map(|(index, partition)| {
             let response = match self.leading(partition, None) {
-                Err(error) => PartitionProducers::failed(partition, error),
-                Ok(_) => PartitionProducers {
+                Err(error) if !self.is_following(partition) => PartitionProducers::failed(partition, error),
+                _ => PartitionProducers {
                     partition,
                     error: None,
                     producers: self.producer_states(partition),
@@ -230,6 +230,11 @@ impl Shard {
         });
         let responses = responses.collect();
         self.finish(now, call, WorkResult::Producers(responses), out);
+    }
+
+    fn is_following(&self, partition: PartitionId) -> bool {
+        let state = self.partitions.get(&partition);
+        state.is_some_and(|state| state.follower().is_some())
     }
 
     fn producer_states(&self, partition: PartitionId) -> Vec<ProducerStatus> {
