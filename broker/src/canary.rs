@@ -128,7 +128,7 @@ pub enum Mutant {
     GroupRespondsBeforeCommit,
     /// A new group coordinator loads only up to the high watermark that it knows.
     GroupLoadStopsAtWatermark,
-    /// The offsets log is trimmed to the end of its snapshot, not its start.
+    /// A new group coordinator discards what precedes a compacted range, as if the log were trimmed there.
     GroupTrimsSnapshot,
     /// A classic group's generations are not stored.
     GroupForgetsGeneration,
@@ -138,7 +138,7 @@ pub enum Mutant {
     FollowerMissesTombstones,
     /// A leader whose disk is full keeps its partitions.
     ExhaustedLeaderStays,
-    /// `max.message.bytes` of the offsets topic also applies to the stored records that a snapshot repeats.
+    /// `max.message.bytes` of the offsets topic also applies to the tombstones of stored records.
     LimitAppliesToStoredGroups,
     /// Followers record only epochs that have records, and count towards the high watermark before they have accepted
     /// the leader's epoch.

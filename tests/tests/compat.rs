@@ -143,6 +143,21 @@ impl Additions {
             .map(|command| run(broker, broker.setup.identity(), command, ""))
     }
 
+    /// The release trimmed its offsets topic instead.
+    fn assert_offsets_are_compacted(broker: &Broker) {
+        wait_until("the migration of the offsets topic", || {
+            let described = run(
+                broker,
+                broker.setup.identity(),
+                "topics describe __consumer_offsets",
+                "",
+            );
+            described
+                .lines()
+                .any(|line| line.split_whitespace().take(2).eq(["cleanup.policy", "compact"]))
+        });
+    }
+
     fn assert_kept(&mut self, broker: &Broker) {
         assert_eq!(Self::listings(broker), self.listings);
         assert_eq!(run(broker, &self.alice, Self::COMPACTED, ""), "kept\nnew\n");
@@ -231,6 +246,7 @@ fn upgrade_single_node(release: Release, stop: impl Fn(&mut Broker), cores: &str
     assert!(contents(&new) == before);
     if let Some(mut additions) = additions {
         additions.assert_kept(&new);
+        Additions::assert_offsets_are_compacted(&new);
     }
     let mut client = kafka(&new);
     let retry = client.produce("kept", 0, &last);
@@ -322,6 +338,7 @@ fn upgrade_killed_cluster(release: Release) {
     assert_holds_lines(release, &members, topic, 2_000);
     if let Some(mut additions) = additions {
         additions.assert_kept(&members.brokers[1]);
+        Additions::assert_offsets_are_compacted(&members.brokers[1]);
     }
 }
 

@@ -200,7 +200,7 @@ fn on_runtime(command: impl Future<Output = Result<(), CliError>>) -> Result<(),
 /// Reads a file with a fault plan.
 fn read_plan(path: &Path) -> Result<Plan, CliError> {
     let name = path.display();
-    let text = std::fs::read_to_string(path)
+    let text = crate::settings::text::read(path)
         .map_err(|error| CliError::failed(format!("cannot read the fault plan {name}: {error}")))?;
     Plan::from_toml(&text)
         .map_err(|error| CliError::failed(format!("{name}: {error}; see `ringfence fault add --help`")))

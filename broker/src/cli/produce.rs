@@ -39,6 +39,9 @@ pub(super) struct Produce {
     /// Write a key or value that equals this text as null; in a compacted topic a null value deletes its key
     #[arg(long, value_name = "S")]
     null_marker: Option<String>,
+    /// Remove a byte order mark from the start of the input, and a carriage return from the end of each line
+    #[arg(long)]
+    strip: bool,
     /// What an acknowledgement means: synced on all in-sync replicas, synced on the leader, or none is awaited
     #[arg(long, value_enum, default_value_t = AcksArg::All)]
     acks: AcksArg,
@@ -112,6 +115,8 @@ impl Produce {
             separator: self.key_separator.as_deref().map(str::as_bytes),
             null_marker: self.null_marker.as_deref().map(str::as_bytes),
             fixed: self.partition,
+            marks: Marks::new(self.strip),
+            is_json: self.remote.json,
             partitioner: Partitioner::new(topic.partitions),
             producer: &producer,
             max_batch_bytes,
@@ -206,6 +211,8 @@ struct Job<'a> {
     separator: Option<&'a [u8]>,
     null_marker: Option<&'a [u8]>,
     fixed: Option<u32>,
+    marks: Marks,
+    is_json: bool,
     partitioner: Partitioner,
     producer: &'a Producer,
     /// Largest batch that the topic takes.
@@ -245,6 +252,12 @@ impl Job<'_> {
     }
 
     async fn send(&mut self, line: &[u8]) -> Result<(), CliError> {
+        let (line, notice) = self.marks.inspect(line, self.lines == 0);
+        match (notice, self.is_json) {
+            (Some(notice), true) => eprintln!("{}", json!({ "notice": notice })),
+            (Some(notice), false) => eprintln!("note: {notice}"),
+            (None, _) => {}
+        }
         self.lines += 1;
         let (key, value) = match self.separator {
             None => (None, line),
@@ -381,6 +394,47 @@ impl Lines {
     }
 }
 
+/// Byte order marks and CRLF, which are usually the editor's and not meant as data.
+struct Marks {
+    strips: bool,
+    has_warned: bool,
+}
+
+impl Marks {
+    const BOM: &[u8] = "\u{feff}".as_bytes();
+
+    fn new(strips: bool) -> Marks {
+        Marks {
+            strips,
+            has_warned: false,
+        }
+    }
+
+    /// The line to write, and a notice for the first one that keeps a mark.
+    fn inspect<'a>(&mut self, line: &'a [u8], is_first: bool) -> (&'a [u8], Option<&'static str>) {
+        let unmarked = line.strip_prefix(Marks::BOM).filter(|_| is_first);
+        let bare = unmarked.unwrap_or(line);
+        let notice = match (unmarked.is_some(), line.ends_with(b"\r")) {
+            _ if is_first && matches!(line, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) => Some(
+                "the input starts with a UTF-16 byte order mark and is written as it is; convert it with `iconv -f utf-16 -t utf-8`",
+            ),
+            _ if self.strips => return (bare.strip_suffix(b"\r").unwrap_or(bare), None),
+            (true, true) => Some(
+                "the input starts with a byte order mark and its lines end in CRLF; the records keep both unless you add --strip",
+            ),
+            (true, false) => Some(
+                "the input starts with a byte order mark; the first record keeps it unless you add --strip",
+            ),
+            (false, true) => Some("lines end in CRLF; the records keep the CR unless you add --strip"),
+            (false, false) => None,
+        };
+        (
+            line,
+            notice.filter(|_| !std::mem::replace(&mut self.has_warned, true)),
+        )
+    }
+}
+
 /// The lines of a piece, without their newlines.
 fn split(chunk: &[u8]) -> impl Iterator<Item = &[u8]> {
     let whole = chunk.strip_suffix(b"\n").unwrap_or(chunk);
@@ -398,6 +452,21 @@ fn split_key<'a>(line: &'a [u8], separator: &[u8]) -> Option<(&'a [u8], &'a [u8]
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn marks_are_kept_and_named_once_or_stripped() {
+        let lines: [&[u8]; 3] = [b"\xef\xbb\xbfa\r", b"b\r", b"\xef\xbb\xbfc"];
+        let run = |strips| {
+            let mut marks = Marks::new(strips);
+            let seen = [0, 1, 2].map(|at| marks.inspect(lines[at], at == 0));
+            (
+                seen.map(|(line, _)| line),
+                seen.map(|(_, notice)| notice.is_some()),
+            )
+        };
+        assert_eq!(run(false), (lines, [true, false, false]));
+        assert_eq!(run(true), ([b"a", b"b", lines[2]], [false; 3]));
+    }
 
     /// Hands out its pieces one by one, as a pipe does.
     struct Pieces(Vec<&'static [u8]>);

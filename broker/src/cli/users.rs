@@ -17,6 +17,7 @@ use crate::protocol::kafka::security::{
     DescribeUsersResponse, DescribedUser,
 };
 use crate::protocol::kafka::wire::Blob;
+use crate::settings::text;
 
 const NOT_FOUND: i16 = 91;
 
@@ -115,11 +116,7 @@ impl Named {
 fn read_password() -> Result<Zeroizing<String>, CliError> {
     let read = match std::io::stdin().is_terminal() {
         true => rpassword::prompt_password("Password: "),
-        false => std::io::stdin()
-            .lines()
-            .next()
-            .transpose()
-            .map(Option::unwrap_or_default),
+        false => first_line(&mut std::io::stdin().lock()),
     };
     let password =
         Zeroizing::new(read.map_err(|error| CliError::failed(format!("cannot read the password: {error}")))?);
@@ -129,6 +126,17 @@ fn read_password() -> Result<Zeroizing<String>, CliError> {
         )),
         false => Ok(password),
     }
+}
+
+fn first_line(input: &mut impl std::io::BufRead) -> std::io::Result<String> {
+    let mut bytes = Zeroizing::new(Vec::new());
+    input.read_until(b'\n', &mut bytes)?;
+    // In UTF-16 that byte can be part of any character.
+    if text::encoding_of(&bytes).0 != encoding_rs::UTF_8 {
+        input.read_to_end(&mut bytes)?;
+    }
+    let text = Zeroizing::new(text::decode(&bytes)?);
+    Ok(text.lines().next().unwrap_or_default().to_owned())
 }
 
 fn credential(name: &str, hash: Hash, password: &str) -> CredentialUpsertion {
@@ -173,4 +181,16 @@ async fn list(remote: &Remote) -> Result<(), CliError> {
         .iter()
         .for_each(|user| table.row(vec![printable(&user.name), mechanisms(user).join(",")]));
     table.print()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_file_is_read_in_any_encoding() {
+        for bytes in text::variants("p\u{10a}w\r\nrest") {
+            assert_eq!(first_line(&mut &bytes[..]).unwrap(), "p\u{10a}w");
+        }
+    }
 }

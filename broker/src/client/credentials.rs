@@ -12,7 +12,8 @@ use super::login::LoginExchange;
 use super::tls_settings;
 use crate::core::security::sasl::{Login, Mechanism};
 use crate::settings::file::properties;
-use crate::settings::security::{SecurityProtocol, Settings, pem_only};
+use crate::settings::security::{SecurityProtocol, Settings, store_type};
+use crate::settings::text;
 use crate::tls::{BrokerNames, Material};
 
 static PROCESS_DEFAULT: RwLock<Option<Credentials>> = RwLock::new(None);
@@ -50,7 +51,8 @@ impl Credentials {
     /// # Errors
     /// As for [`Credentials::from_properties`].
     pub fn from_file(path: &Path) -> Result<Credentials, CredentialsError> {
-        let text = std::fs::read_to_string(path).map_err(|error| CredentialsError(error.to_string()));
+        let text = std::fs::read(path).and_then(|bytes| text::decode_properties(&bytes));
+        let text = text.map_err(|error| CredentialsError(error.to_string()));
         text.and_then(|text| Credentials::from_properties(&text))
             .map_err(|error| CredentialsError(format!("client settings in {}: {error}", path.display())))
     }
@@ -84,7 +86,7 @@ impl Credentials {
         ["ssl.truststore.type", "ssl.keystore.type"]
             .iter()
             .filter_map(|key| settings.get(*key))
-            .try_for_each(|kind| pem_only(kind))?;
+            .try_for_each(|kind| store_type(kind))?;
         Ok(Credentials {
             tls: protocol
                 .tls

@@ -10,27 +10,26 @@ const HONOURED: &[&str] = &[
     "ssl.crl.location",
     "ssl.enabled.protocols",
     "ssl.key.location",
+    "ssl.key.password",
     "ssl.keystore.location",
+    "ssl.keystore.password",
     "ssl.keystore.type",
     "ssl.truststore.location",
+    "ssl.truststore.password",
     "ssl.truststore.type",
 ];
 
-/// Safe to ignore: these configure another TLS library, give passwords that are not needed here, or request what is
-/// always done.
+/// Safe to ignore: these configure another TLS library, or request what is always done.
 const HARMLESS: &[&str] = &[
     "ssl.ca.certificate.stores",
     "ssl.client.auth",
     "ssl.endpoint.identification.algorithm",
-    "ssl.key.password",
     "ssl.keymanager.algorithm",
-    "ssl.keystore.password",
     "ssl.protocol",
     "ssl.provider",
     "ssl.providers",
     "ssl.secure.random.implementation",
     "ssl.trustmanager.algorithm",
-    "ssl.truststore.password",
 ];
 
 /// Refuses unsupported `ssl.*` properties. Called only when TLS is enabled.
@@ -39,7 +38,7 @@ pub(super) fn check(settings: &Settings) -> Result<(), String> {
     let mut all = settings.iter();
     match all.find(|(key, value)| key.starts_with("ssl.") && !value.is_empty() && !is_known(key)) {
         Some((key, _)) => Err(format!(
-            "{key} is not supported{}; remove it, and name certificates and keys as PEM files",
+            "{key} is not supported{}; remove it, and name certificates and keys as files",
             suggestion(key, HONOURED.iter().copied().filter(|known| is_typo(key, known)))
         )),
         None => Ok(()),

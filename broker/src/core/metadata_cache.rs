@@ -69,6 +69,7 @@ pub(crate) struct MetadataCache {
     listener_names: Vec<String>,
     /// `None` while a node that needs users and ACLs has not loaded them yet.
     security: Option<Arc<SecurityState>>,
+    security_version: u64,
     by_id: Map<TopicId, Arc<Topic>>,
     /// Clients choose the names, so the hash is keyed. Its order is random, and is never used.
     by_name: std::collections::HashMap<String, TopicId>,
@@ -89,6 +90,7 @@ impl MetadataCache {
             settings: BrokerSettings::of(&node.settings),
             listener_names: shard_listener_names(&node.settings),
             security: (!needs_state(&node.settings)).then(Arc::default),
+            security_version: 0,
             node,
             by_id: Map::default(),
             by_name: Default::default(),
@@ -107,6 +109,12 @@ impl MetadataCache {
 
     pub(crate) fn set_security(&mut self, state: Arc<SecurityState>) {
         self.security = Some(state);
+        self.security_version += 1;
+    }
+
+    /// Changes with the users and ACLs.
+    pub(crate) fn security_version(&self) -> u64 {
+        self.security_version
     }
 
     /// Returns the address of `broker` for clients of one of this shard's listeners.

@@ -75,7 +75,6 @@ pub(crate) struct GroupConfig {
     pub(crate) retention_ms: i64,
     pub(crate) retention_check_ms: u64,
     pub(crate) commit_timeout_ms: u64,
-    pub(crate) snapshot_min_bytes: usize,
     /// 0 is three, or as many as there are brokers.
     pub(crate) replication_factor: u16,
 }

@@ -10,6 +10,7 @@ use super::{KEYS, Key, TopicConfig, TopicSettings};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
     Topic = 1,
+    DynamicBroker = 2,
     Broker = 4,
     Default = 5,
 }
@@ -36,6 +37,17 @@ pub(crate) struct Described {
 }
 
 impl Described {
+    /// Puts a value that was set at run time above the others.
+    pub(crate) fn set_dynamic(&mut self, value: String) {
+        self.value = Some(value);
+        let candidate = Candidate {
+            name: self.name.clone(),
+            value: self.value.clone(),
+            origin: Origin::DynamicBroker,
+        };
+        self.candidates.insert(0, candidate);
+    }
+
     pub(crate) fn origin(&self) -> Origin {
         self.candidates
             .first()

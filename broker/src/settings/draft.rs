@@ -90,7 +90,11 @@ impl Draft {
             from,
             reason,
         };
-        let value = units::normalize(key.name, value.trim()).map_err(bad_value)?;
+        let value = units::normalize(
+            key.name,
+            foreign::unlimited(key, value.trim()).unwrap_or(value.trim()),
+        )
+        .map_err(bad_value)?;
         key.set(self, &value).map_err(bad_value)?;
         let given = &mut self.config.given;
         let clears = value.is_empty() && given.get(&stored).is_some_and(|earlier| !earlier.is_empty());

@@ -1,7 +1,7 @@
 //! Security settings that protect less than they seem to. A setting with no effect at all fails startup.
 
 use super::listeners::{ADMIN, CONTROLLER, NATIVE, canonical};
-use super::security::{CLUSTER_NAME, MAP, Policy, has_authorizer, split_override};
+use super::security::{CLUSTER_NAME, MAP, Policy, REAUTH, has_authorizer, split_override};
 use super::{Config, MetadataChoice, is_loopback};
 
 /// A weakness that may be intended, and its remedy.
@@ -33,6 +33,7 @@ fn need_of(key: &str, value: &str, is_override: bool) -> Option<Need> {
             Some(("SSL or SASL_SSL", |policy| policy.protocol.tls))
         }
         ("sasl.enabled.mechanisms", _) => Some(("SASL_SSL", |policy| policy.protocol.sasl)),
+        (REAUTH, ms) if ms != "0" => Some(("SASL_SSL", |policy| policy.protocol.sasl)),
         _ => None,
     }
 }

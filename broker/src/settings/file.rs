@@ -5,7 +5,7 @@ use std::path::Path;
 
 use java_properties::PropertiesIter;
 
-use super::{ConfigError, Layer, Source};
+use super::{ConfigError, Layer, Source, text};
 
 impl Layer {
     /// Reads the text of a configuration file. Dotted keys and tables mean the same: `log.dirs = "x"` and
@@ -32,18 +32,16 @@ impl Layer {
 
     /// Reads TOML if the content is that, and otherwise properties unless it was evidently meant as TOML.
     pub(crate) fn from_file(path: &Path, bytes: Vec<u8>) -> Result<Layer, ConfigError> {
-        // Java writes properties in Latin-1.
-        let text = String::from_utf8(bytes)
-            .unwrap_or_else(|error| error.into_bytes().into_iter().map(char::from).collect());
-        let text = text.trim_start_matches('\u{feff}');
+        let unreadable = |reason: String| ConfigError::Unreadable {
+            path: path.display().to_string(),
+            reason,
+        };
+        let text = &text::decode_properties(&bytes).map_err(|error| unreadable(error.to_string()))?;
         let not_toml = match Layer::from_toml(text) {
             Err(error) if path.extension() != Some("toml".as_ref()) => error,
             result => return result,
         };
-        let entries = properties(text).map_err(|error| ConfigError::Unreadable {
-            path: path.display().to_string(),
-            reason: error.to_string(),
-        })?;
+        let entries = properties(text).map_err(|error| unreadable(error.to_string()))?;
         let has_toml_syntax = entries
             .iter()
             .any(|(key, value)| key.starts_with('[') || value.starts_with(['"', '\'']));
@@ -109,6 +107,20 @@ mod tests {
             assert_eq!(config.kafka, "0.0.0.0:9092".parse().ok());
             assert_eq!(config.cluster.control.port(), 9093);
             assert_eq!(config.topic_defaults.retention_ms, Some(5));
+        }
+    }
+
+    #[test]
+    fn encodings_and_kafkas_unlimited_values_give_the_clean_files_result() {
+        let clean = read("server.properties", "log.dirs=/dätä").unwrap();
+        let unlimited = "log.dirs=/dätä\r\nmax.connections=2147483647\r\nqueued.max.request.bytes=-1\r\n\
+                         leader.replication.throttled.rate=9223372036854775807";
+        for (name, text) in [("server.properties", unlimited), ("a.toml", "log.dirs = '/dätä'")] {
+            for bytes in text::variants(text) {
+                let config = Config::from_layers(&[Layer::from_file(name.as_ref(), bytes).unwrap()]).unwrap();
+                assert_eq!(config.data_dir, clean.data_dir);
+                assert_eq!(format!("{:?}", config.limits), format!("{:?}", clean.limits));
+            }
         }
     }
 

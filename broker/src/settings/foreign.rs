@@ -1,6 +1,6 @@
 //! Keys that are not ours: Kafka's synonyms, its settings that do not apply here, and misspellings.
 
-use super::KEYS;
+use super::{KEYS, Key};
 
 /// Ignoring one of these would leave a broker more open than its configuration says.
 const SECURITY: &[&str] = &[
@@ -55,6 +55,17 @@ pub(super) fn canonical(key: &str) -> &str {
         "log.dir" => "log.dirs",
         "log.segment.delete.delay.ms" => "file.delete.delay.ms",
         other => other,
+    }
+}
+
+/// Our value for Kafka's "unlimited", where that is out of our range. Memory and descriptors always have a limit here.
+pub(super) fn unlimited(key: &Key, value: &str) -> Option<&'static str> {
+    match (key.name, value) {
+        ("max.connections", "2147483647")
+        | ("queued.max.request.bytes", "-1")
+        | ("leader.replication.throttled.rate", "9223372036854775807") => key.default,
+        ("connections.max.idle.ms", "-1") => Some("9223372036854775807"),
+        _ => None,
     }
 }
 

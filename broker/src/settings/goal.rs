@@ -87,7 +87,8 @@ pub(crate) fn warn_of_shortfall(topic: &str, replicas: u16, goal: Option<Replica
             topic,
             replicas,
             configured,
-            "too few brokers for the default replication factor; replicas are added when brokers join"
+            "too few brokers for the default replication factor (default.replication.factor, or \
+             offsets.topic.replication.factor for the offsets topic); replicas are added when brokers join"
         );
     }
 }

@@ -31,6 +31,7 @@ mod security_tests;
 pub(crate) mod shard_aware;
 #[cfg(test)]
 mod tests;
+pub(crate) mod text;
 mod topic;
 pub(crate) mod units;
 

@@ -10,6 +10,7 @@ use crate::protocol::sasl::Mechanism;
 pub(crate) type Settings = BTreeMap<String, String>;
 
 pub(super) const MAP: &str = "listener.security.protocol.map";
+pub(super) const REAUTH: &str = "connections.max.reauth.ms";
 pub(super) const CLUSTER_NAME: &str = "security.cluster.name";
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -51,9 +52,9 @@ pub(super) fn one_of(text: &str, allowed: &[&str]) -> Result<(), String> {
         .ok_or_else(|| format!("expected {}", allowed.join(" or ")))
 }
 
-pub(crate) fn pem_only(text: &str) -> Result<(), String> {
-    one_of(text, &["PEM"])
-        .map_err(|_| "only PEM is supported; convert a PKCS12 store with `openssl pkcs12 -nodes`".to_owned())
+/// JKS is Kafka's default, under which Java reads PKCS#12 too.
+pub(crate) fn store_type(text: &str) -> Result<(), String> {
+    one_of(&text.to_ascii_uppercase(), &["PEM", "PKCS12", "JKS"])
 }
 
 pub(super) fn protocol_map(text: &str) -> Result<Vec<(String, SecurityProtocol)>, String> {
@@ -132,7 +133,7 @@ pub(super) fn split_override(key: &str) -> Option<(&str, &str)> {
 }
 
 pub(super) fn is_overridable(key: &str) -> bool {
-    key.starts_with("ssl.") || key == "sasl.enabled.mechanisms"
+    key.starts_with("ssl.") || key == "sasl.enabled.mechanisms" || key == REAUTH
 }
 
 pub(crate) fn has_authorizer(settings: &Settings) -> bool {
@@ -193,6 +194,8 @@ pub(crate) struct Policy {
     /// A TLS listener that takes anonymous plaintext too.
     pub(crate) is_migrating: bool,
     pub(crate) mechanisms: Vec<Mechanism>,
+    /// How long a SASL login lasts (KIP-368); 0 is for ever.
+    pub(crate) login_lifetime_ms: u64,
     pub(crate) client_auth: ClientAuth,
     /// The `ssl.*` keys.
     pub(crate) ssl: Settings,
@@ -232,6 +235,7 @@ impl Policy {
             mechanisms: mechanisms.map_or(Mechanism::ALL.into(), |names| {
                 list(&names).flat_map(Mechanism::named).collect()
             }),
+            login_lifetime_ms: ssl.remove(REAUTH).and_then(|ms| ms.parse().ok()).unwrap_or(0),
             client_auth: match (name, ssl.get("ssl.client.auth").map(String::as_str)) {
                 (CONTROLLER, _) | (_, Some("required")) => ClientAuth::Required,
                 (_, Some("requested")) => ClientAuth::Requested,

@@ -8,6 +8,7 @@ use x509_cert::certificate::TbsCertificate;
 use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
 
+use super::principal::java_form;
 use super::{Material, TlsError, parse};
 use crate::core::security::Identity;
 use crate::settings::Config;
@@ -63,7 +64,10 @@ impl BrokerNames {
             broker: certificate
                 .as_ref()
                 .and_then(|certificate| self.node(certificate)),
-            subject: certificate.map(|certificate| certificate.subject.to_string()),
+            subject: certificate
+                .as_ref()
+                .map(|certificate| java_form(&certificate.subject)),
+            former_subject: certificate.map(|certificate| certificate.subject.to_string()),
         })
     }
 }

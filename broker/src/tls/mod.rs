@@ -1,7 +1,11 @@
 //! Certificates and rustls configurations from `ssl.*` settings, for brokers and clients.
 
+mod files;
+mod holder;
 mod identity;
+mod principal;
 mod revocation;
+mod signatures;
 #[cfg(test)]
 mod tests;
 mod trust;
@@ -11,9 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
+use rustls::sign::SingleCertAndKey;
 use rustls::{
     AlertDescription, CertificateError, ClientConfig, ServerConfig, SupportedCipherSuite,
     SupportedProtocolVersion,
@@ -25,6 +29,7 @@ use x509_cert::time::Time;
 
 use crate::settings::etcd::EtcdTls;
 use crate::settings::security::{ClientAuth, Settings, list};
+use files::{Source, to_pem};
 pub(crate) use identity::BrokerNames;
 use revocation::Revocations;
 use trust::Truststore;
@@ -39,6 +44,11 @@ pub(crate) const PLAINTEXT_ON_TLS: &str = "this port requires TLS, but the clien
 pub(crate) const TLS_ON_PLAINTEXT: &str =
     "this port is plaintext, but the client began a TLS handshake; check its security.protocol";
 
+const CA_AS_HOLDER: &str = "the peer's certificate is a CA's; put it into the truststore itself, or reissue it with \
+    `-addext basicConstraints=critical,CA:FALSE`";
+const VERSION_1: &str = "a certificate of X.509 version 1 works only for a client whose issuer is in the truststore; reissue it with \
+    `openssl x509 -req -extfile <(echo subjectAltName=DNS:HOST)`";
+
 /// Whether `start` begins a TLS handshake. The third byte is the minor version, which varies between clients.
 pub(crate) fn is_handshake(start: &[u8]) -> bool {
     matches!(start, [0x16, 3, 1..=4, ..])
@@ -48,9 +58,9 @@ pub(crate) fn is_handshake(start: &[u8]) -> bool {
 pub(crate) enum TlsError {
     #[error("cannot read {path}: {cause}")]
     File { path: String, cause: String },
-    #[error("{path} has no {what} in PEM format")]
+    #[error("{path} has no {what} in PEM or PKCS#12 format")]
     Missing { path: String, what: &'static str },
-    #[error("the certificate and the key cannot be used; do they belong together? {0}")]
+    #[error("the TLS settings cannot be used: {0}")]
     Rustls(#[from] rustls::Error),
     #[error("the truststore or the revocation list cannot be used: {0}")]
     Verifier(#[from] rustls::client::VerifierBuilderError),
@@ -90,22 +100,6 @@ fn parse(der: &CertificateDer<'_>) -> Option<TbsCertificate> {
     Some(Certificate::from_der(der).ok()?.tbs_certificate)
 }
 
-fn read<T: PemObject>(path: Option<&Path>, what: &'static str) -> Result<Vec<T>, TlsError> {
-    let Some(path) = path else { return Ok(Vec::new()) };
-    let bytes = zeroize::Zeroizing::new(std::fs::read(path).map_err(|error| TlsError::file(path, error))?);
-    let items: Vec<T> = T::pem_slice_iter(&bytes)
-        .collect::<Result<_, _>>()
-        .map_err(|_| TlsError::file(path, "it is not valid PEM"))?;
-    if items.is_empty() {
-        Err(TlsError::Missing {
-            path: path.display().to_string(),
-            what,
-        })
-    } else {
-        Ok(items)
-    }
-}
-
 /// The first of these settings that is set.
 fn location<'a>(settings: &'a Settings, keys: &[&str]) -> Option<&'a Path> {
     keys.iter().find_map(|key| settings.get(*key)).map(Path::new)
@@ -121,6 +115,17 @@ pub(crate) fn key_location(settings: &Settings) -> Option<&Path> {
             "ssl.keystore.location",
         ],
     )
+}
+
+/// Changes with the files that settings name. It is far cheaper than decrypting them.
+pub(crate) fn digest_of_files(settings: &Settings) -> Vec<u8> {
+    let mut digest = ring::digest::Context::new(&ring::digest::SHA256);
+    for (_, path) in settings.iter().filter(|(key, _)| key.ends_with(".location")) {
+        let bytes = zeroize::Zeroizing::new(std::fs::read(path).unwrap_or_default());
+        digest.update(&bytes.len().to_be_bytes());
+        digest.update(&bytes);
+    }
+    digest.finish().as_ref().to_vec()
 }
 
 /// The contents of the files that settings name.
@@ -144,6 +149,8 @@ fn provider() -> Arc<CryptoProvider> {
     provider
         .cipher_suites
         .sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
+    provider.signature_verification_algorithms =
+        signatures::with_p521(provider.signature_verification_algorithms);
     Arc::new(provider)
 }
 
@@ -173,13 +180,15 @@ impl Material {
             ("TLSv1.3", &rustls::version::TLS13),
             ("TLSv1.2", &rustls::version::TLS12),
         ];
+        let source = |path| Source::new(path, Some(settings));
         let files = Material::of_files(
-            location(settings, &["ssl.certificate.location", "ssl.keystore.location"]),
-            key_location(settings),
-            location(settings, &["ssl.truststore.location", "ssl.ca.location"]),
+            location(settings, &["ssl.certificate.location", "ssl.keystore.location"]).map(source),
+            key_location(settings).map(source),
+            location(settings, &["ssl.truststore.location", "ssl.ca.location"]).map(source),
         )?;
+        let lists = location(settings, &["ssl.crl.location"]).map(source);
         Ok(Material {
-            revoked: read(location(settings, &["ssl.crl.location"]), "revocation list")?,
+            revoked: lists.map_or(Ok(Vec::new()), Source::revocation_lists)?,
             versions: versions
                 .into_iter()
                 .filter(|(name, _)| is_enabled(*name))
@@ -194,20 +203,37 @@ impl Material {
         let (chain, key) = files
             .identity
             .as_ref()
-            .map(|(chain, key)| (&**chain, &**key))
+            .map(|(chain, key)| (Source::new(chain, None), Source::new(key, None)))
             .unzip();
-        Material::of_files(chain, key, Some(&files.ca))
+        Material::of_files(chain, key, Some(Source::new(&files.ca, None)))
+    }
+
+    /// The chain and the key, for a library that takes only PEM.
+    pub(crate) fn identity_as_pem(&self) -> Option<(String, String)> {
+        let key = self.key.as_ref()?;
+        let label = match key {
+            PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
+            PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
+            _ => "PRIVATE KEY",
+        };
+        let chain = self.chain.iter().map(|der| to_pem("CERTIFICATE", der));
+        Some((chain.collect(), to_pem(label, key.secret_der())))
     }
 
     fn of_files(
-        chain: Option<&Path>,
-        key: Option<&Path>,
-        trusted: Option<&Path>,
+        chain: Option<Source<'_>>,
+        key: Option<Source<'_>>,
+        trusted: Option<Source<'_>>,
     ) -> Result<Material, TlsError> {
+        let bundle = chain.map_or(Ok(Vec::new()), Source::certificates)?;
+        let key = key.map(Source::key).transpose()?;
         Ok(Material {
-            chain: read(chain, "certificate")?,
-            key: read(key, "unencrypted private key")?.pop(),
-            authorities: read(trusted, "certificate")?,
+            chain: match &key {
+                Some(key) => holder::sorted_chain(bundle, key)?,
+                None => bundle,
+            },
+            key,
+            authorities: trusted.map_or(Ok(Vec::new()), Source::trusted)?,
             revoked: Vec::new(),
             versions: rustls::ALL_VERSIONS.to_vec(),
             suites: suites("")?,
@@ -225,6 +251,10 @@ impl Material {
         })
     }
 
+    fn resolver(&self, key: &PrivateKeyDer<'static>) -> Result<Arc<SingleCertAndKey>, TlsError> {
+        Ok(Arc::new(holder::certified(&self.chain, key)?.into()))
+    }
+
     pub(crate) fn server(&self, auth: ClientAuth) -> Result<Arc<ServerConfig>, TlsError> {
         let verifier = match auth {
             ClientAuth::None => WebPkiClientVerifier::no_client_auth(),
@@ -239,7 +269,7 @@ impl Material {
             ServerConfig::builder_with_provider(self.provider()).with_protocol_versions(&self.versions)?;
         let mut config = builder
             .with_client_cert_verifier(verifier)
-            .with_single_cert(self.chain.clone(), key.clone_key())?;
+            .with_cert_resolver(self.resolver(key)?);
         // A resumed session would outlive the expiry of its certificate.
         config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
@@ -252,7 +282,7 @@ impl Material {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(self.truststore()?));
         Ok(Arc::new(match &self.key {
-            Some(key) => builder.with_client_auth_cert(self.chain.clone(), key.clone_key())?,
+            Some(key) => builder.with_client_cert_resolver(self.resolver(key)?),
             None => builder.with_no_client_auth(),
         }))
     }
@@ -311,6 +341,16 @@ pub(crate) fn explain(error: &std::io::Error) -> Option<String> {
     let advice = match error {
         InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
             "its issuer is an unknown CA; check ssl.truststore.location, where an issuer needs CA:TRUE"
+        }
+        InvalidCertificate(CertificateError::Other(cause))
+            if cause.to_string().contains("CaUsedAsEndEntity") =>
+        {
+            return Some(format!("TLS failed: {CA_AS_HOLDER}"));
+        }
+        InvalidCertificate(CertificateError::Other(cause))
+            if cause.to_string().contains("UnsupportedCertVersion") =>
+        {
+            return Some(format!("TLS failed: {VERSION_1}"));
         }
         InvalidCertificate(CertificateError::Revoked) => "it is in ssl.crl.location; issue a new one",
         InvalidCertificate(CertificateError::ExpiredContext { .. }) => "renew it, or check the clock",

@@ -7,20 +7,24 @@ use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{
+    WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
+    verify_tls13_signature_with_raw_key,
+};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
 };
-use x509_cert::certificate::{TbsCertificate, Version};
-use x509_cert::der::Encode;
+use x509_cert::certificate::{Certificate, TbsCertificate, Version};
 use x509_cert::der::oid::ObjectIdentifier;
 use x509_cert::der::oid::db::rfc5280::{ID_KP_CLIENT_AUTH, ID_KP_SERVER_AUTH};
-use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, KeyUsage};
+use x509_cert::der::{Decode, Encode};
+use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, KeyUsage, NameConstraints};
 
 use super::revocation::Revocations;
+use super::signatures::{is_signed_by, verifies};
 use super::{TlsError, parse, provider, seconds};
 
 #[derive(Debug)]
@@ -43,19 +47,29 @@ impl Entry {
             None => may_sign.unwrap_or(fields.version == Version::V1 && fields.subject == fields.issuer),
         }
     }
+}
 
-    /// Whether its holder may use it for `purpose` at `time`.
-    fn check(&self, purpose: ObjectIdentifier, time: UnixTime) -> Result<(), CertificateError> {
-        let validity = self.fields.validity;
-        let [not_before, not_after] = [validity.not_before, validity.not_after]
-            .map(|time| UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds(time))));
-        match self.fields.get::<ExtendedKeyUsage>() {
-            _ if time < not_before => Err(CertificateError::NotValidYetContext { time, not_before }),
-            _ if time > not_after => Err(CertificateError::ExpiredContext { time, not_after }),
-            Ok(usage) if usage.iter().all(|(_, usage)| usage.0.contains(&purpose)) => Ok(()),
-            _ => Err(CertificateError::InvalidPurpose),
-        }
+/// Whether its holder may use a certificate for `purpose` at `time`.
+fn check_use(
+    fields: &TbsCertificate,
+    purpose: ObjectIdentifier,
+    time: UnixTime,
+) -> Result<(), CertificateError> {
+    let [not_before, not_after] = [fields.validity.not_before, fields.validity.not_after]
+        .map(|time| UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds(time))));
+    match fields.get::<ExtendedKeyUsage>() {
+        _ if time < not_before => Err(CertificateError::NotValidYetContext { time, not_before }),
+        _ if time > not_after => Err(CertificateError::ExpiredContext { time, not_after }),
+        Ok(usage) if usage.iter().all(|(_, usage)| usage.0.contains(&purpose)) => Ok(()),
+        _ => Err(CertificateError::InvalidPurpose),
     }
+}
+
+fn version_1(der: &CertificateDer<'_>) -> Option<Certificate> {
+    let is_version_1 = |fields: &TbsCertificate| fields.version == Version::V1 && fields.extensions.is_none();
+    Certificate::from_der(der)
+        .ok()
+        .filter(|certificate| is_version_1(&certificate.tbs_certificate))
 }
 
 /// Removes revoked entries, and entries whose only issuer is revoked.
@@ -119,7 +133,7 @@ impl Truststore {
         let entries: Vec<Entry> = certificates.iter().filter_map(entry).collect();
         if entries.is_empty() {
             return Err(TlsError::Setting(
-                "set ssl.truststore.location to a PEM file with the CA of the brokers".to_owned(),
+                "set ssl.truststore.location to a file with the CA of the brokers".to_owned(),
             ));
         }
         let entries = without_revoked(entries, &revocations);
@@ -161,6 +175,58 @@ impl Truststore {
         Ok(self.entries.iter().find(|entry| entry.der == *presented))
     }
 
+    /// Verifies a client's certificate of version 1, which webpki refuses. It has no extensions to check, and its issuer
+    /// must be an entry without constraints on names. `None` for any other certificate.
+    fn verify_version_1(
+        &self,
+        presented: &CertificateDer<'_>,
+        now: UnixTime,
+    ) -> Option<Result<(), CertificateError>> {
+        let certificate = version_1(presented)?;
+        let fields = &certificate.tbs_certificate;
+        let is_issuer = |entry: &&Entry| {
+            entry.is_authority()
+                && entry.fields.subject == fields.issuer
+                && matches!(entry.fields.get::<NameConstraints>(), Ok(None))
+                && is_signed_by(
+                    self.algorithms.all,
+                    &certificate,
+                    &entry.fields.subject_public_key_info,
+                )
+        };
+        self.entries.iter().find(is_issuer)?;
+        Some(check_use(fields, ID_KP_CLIENT_AUTH, now))
+    }
+
+    /// Verifies the handshake of a peer with a certificate of version 1. `None` for any other certificate.
+    fn verify_version_1_handshake(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+        is_tls13: bool,
+    ) -> Option<Result<HandshakeSignatureValid, Error>> {
+        let key = version_1(certificate)?.tbs_certificate.subject_public_key_info;
+        if is_tls13 {
+            return Some(verify_tls13_signature_with_raw_key(
+                message,
+                &key.to_der().ok()?.into(),
+                signed,
+                &self.algorithms,
+            ));
+        }
+        let schemes = self
+            .algorithms
+            .mapping
+            .iter()
+            .filter(|(scheme, _)| *scheme == signed.scheme);
+        let algorithms = schemes.flat_map(|(_, algorithms)| algorithms.iter().copied());
+        Some(match verifies(algorithms, &key, message, signed.signature()) {
+            true => Ok(HandshakeSignatureValid::assertion()),
+            false => Err(CertificateError::BadSignature.into()),
+        })
+    }
+
     fn chains(&self) -> Result<&Chains, CertificateError> {
         self.chains.as_ref().ok_or(CertificateError::UnknownIssuer)
     }
@@ -175,7 +241,8 @@ macro_rules! signature_methods {
             certificate: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            verify_tls12_signature(message, certificate, signature, &self.algorithms)
+            self.verify_version_1_handshake(message, certificate, signature, false)
+                .unwrap_or_else(|| verify_tls12_signature(message, certificate, signature, &self.algorithms))
         }
 
         fn verify_tls13_signature(
@@ -184,7 +251,8 @@ macro_rules! signature_methods {
             certificate: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            verify_tls13_signature(message, certificate, signature, &self.algorithms)
+            self.verify_version_1_handshake(message, certificate, signature, true)
+                .unwrap_or_else(|| verify_tls13_signature(message, certificate, signature, &self.algorithms))
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -209,12 +277,17 @@ impl ClientCertVerifier for Truststore {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let Some(entry) = self.look_up(presented, intermediates)? else {
+            if let Some(result) = self.verify_version_1(presented, now) {
+                return result
+                    .map(|()| ClientCertVerified::assertion())
+                    .map_err(Into::into);
+            }
             return self
                 .chains()?
                 .clients
                 .verify_client_cert(presented, intermediates, now);
         };
-        entry.check(ID_KP_CLIENT_AUTH, now)?;
+        check_use(&entry.fields, ID_KP_CLIENT_AUTH, now)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -236,7 +309,7 @@ impl ServerCertVerifier for Truststore {
                 .servers
                 .verify_server_cert(presented, intermediates, name, ocsp, now);
         };
-        entry.check(ID_KP_SERVER_AUTH, now)?;
+        check_use(&entry.fields, ID_KP_SERVER_AUTH, now)?;
         verify_server_name(&ParsedCertificate::try_from(presented)?, name)?;
         Ok(ServerCertVerified::assertion())
     }

@@ -28,6 +28,7 @@ mod security;
 mod shard_aware;
 mod shortfall;
 mod stale;
+mod tools;
 mod topics;
 mod typed_input;
 mod unequal;

@@ -7,6 +7,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::super::output::CliError;
+use crate::settings::text;
 
 /// The only version there is.
 const VERSION: u32 = 1;
@@ -38,12 +39,14 @@ impl Plan {
     /// Reads a file, or standard input for `-`.
     pub(super) fn read(path: &Path) -> Result<Plan, CliError> {
         let name = path.display();
-        let mut text = String::new();
+        let mut bytes = Vec::new();
         let read = match path.to_str() {
-            Some("-") => std::io::stdin().lock().read_to_string(&mut text).map(drop),
-            _ => std::fs::read_to_string(path).map(|read| text = read),
+            Some("-") => std::io::stdin()
+                .read_to_end(&mut bytes)
+                .and_then(|_| text::decode(&bytes)),
+            _ => text::read(path),
         };
-        read.map_err(|error| CliError::failed(format!("cannot read the plan {name}: {error}")))?;
+        let text = read.map_err(|error| CliError::failed(format!("cannot read the plan {name}: {error}")))?;
         Plan::parse(&text).map_err(|why| {
             CliError::failed(format!(
                 "{name}: {why}; `ringfence reassign --generate` writes a valid plan"

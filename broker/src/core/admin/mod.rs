@@ -176,7 +176,8 @@ impl<S: MetadataStore> AdminService<S> {
     /// # Errors
     /// When the metadata cannot be read.
     pub(crate) fn start(&mut self, commands: &mut Commands) -> Result<(), MetadataError> {
-        let topics = self.catalog.topics()?;
+        let mut topics = self.catalog.topics()?;
+        topics.iter_mut().for_each(|topic| self.migrate(topic));
         let tombstones = self.catalog.tombstones()?;
         tracing::info!(
             topics = topics.len(),
@@ -193,6 +194,20 @@ impl<S: MetadataStore> AdminService<S> {
             );
         }
         Ok(())
+    }
+
+    /// Adds the settings that a topic from an earlier release lacks.
+    fn migrate(&mut self, topic: &mut Arc<Topic>) {
+        let missing = crate::core::group::topic::missing_settings(topic);
+        if missing.is_empty() {
+            return;
+        }
+        match self.catalog.alter(&topic.name, missing, []) {
+            Ok(altered) => *topic = altered,
+            Err(error) => {
+                tracing::warn!(topic = topic.name, %error, "cannot enable compaction; the next start tries again")
+            }
+        }
     }
 
     fn send_topics(&mut self, job: Job, topics: Vec<Arc<Topic>>, commands: &mut Commands) {

@@ -5,7 +5,8 @@
 use ringfence_engine::types::{PartitionId, TopicId};
 
 use super::{Controller, MS, Outbox, chunk_of};
-use crate::core::group::topic::NAME as OFFSETS_TOPIC;
+use crate::core::features::FeatureLevel;
+use crate::core::group::topic::{NAME as OFFSETS_TOPIC, missing_settings};
 use crate::core::metadata::topic::Topic;
 use crate::settings::TopicConfig;
 use crate::settings::goal::ReplicaGoal;
@@ -64,9 +65,14 @@ impl Controller {
         }
     }
 
-    /// The topic's configuration with the goal and minimum ISR that fit its present replicas.
+    /// The topic's configuration with the goal and minimum ISR that fit its present replicas, and what an upgrade adds.
     fn config_due(&self, topic: &Topic) -> TopicConfig {
         let (mut config, factor) = (topic.config.clone(), settled_factor(topic));
+        if self.brokers.first_below(FeatureLevel::COMPACTION).is_none() {
+            for (key, value) in missing_settings(topic) {
+                config.set(key, value).expect("these settings are valid");
+            }
+        }
         let (min_isr, derived) = (topic.settings.min_insync_replicas, self.derived_min_isr(factor));
         let goal = match config.goal {
             Some(goal) if goal.replicas == 0 => return config,

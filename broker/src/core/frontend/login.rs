@@ -1,13 +1,14 @@
 //! The requests that a connection may send before it is authenticated: ApiVersions and SASL.
 
 use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::Now;
 
 use super::sessions::{Policies, Progress, Session};
 use crate::core::security::SecurityState;
 use crate::core::security::sasl::{PasswordCheck, SaslError};
 use crate::protocol::kafka::security::SaslAuthenticateResponse;
 use crate::protocol::kafka::wire::Blob;
-use crate::protocol::kafka::{self, Request, RequestHeader};
+use crate::protocol::kafka::{self, Api, Request, RequestHeader};
 
 const SASL_AUTHENTICATION_FAILED: i16 = 58;
 pub(super) const LOGIN_REQUIRED: &str = "this listener requires SASL authentication; set security.protocol=SASL_SSL and credentials (--command-config)";
@@ -20,7 +21,13 @@ pub(super) enum Step {
     Fail(Vec<BufSlice>, String),
 }
 
+/// Whether a request frame is a SaslHandshake.
+pub(super) fn is_handshake(frame: &[u8]) -> bool {
+    frame.get(kafka::LENGTH..kafka::LENGTH + 2) == Some(&Api::SaslHandshake.key().to_be_bytes())
+}
+
 pub(super) fn on_frame(
+    now: Now,
     session: &mut Session,
     policies: &Policies,
     state: &SecurityState,
@@ -29,7 +36,12 @@ pub(super) fn on_frame(
     if session.awaits_raw_token() {
         return conclude(
             None,
-            session.token(state, frame.get(kafka::LENGTH..).unwrap_or_default()),
+            session.token(
+                now,
+                policies,
+                state,
+                frame.get(kafka::LENGTH..).unwrap_or_default(),
+            ),
         );
     }
     match kafka::decode_request(frame).map(|request| (request.header, request.body)) {
@@ -44,7 +56,7 @@ pub(super) fn on_frame(
         }
         Ok((header, Request::SaslAuthenticate(request))) => conclude(
             Some(header),
-            session.token(state, &zeroize::Zeroizing::new(request.token.0)),
+            session.token(now, policies, state, &zeroize::Zeroizing::new(request.token.0)),
         ),
         Ok((header, Request::ApiVersions(_))) => {
             Step::Respond(header.encode_response(&kafka::api_versions()))
@@ -57,33 +69,42 @@ pub(super) fn on_frame(
 }
 
 /// Handles the result of a [`Step::Check`].
-pub(super) fn checked(session: &mut Session, header: Option<RequestHeader>, user: Option<String>) -> Step {
-    let user = user.inspect(|user| session.logged_in(user));
-    conclude(
-        header,
-        user.map(|_| Progress::Respond(String::new()))
-            .ok_or(SaslError::Credentials),
-    )
+pub(super) fn checked(
+    now: Now,
+    session: &mut Session,
+    policies: &Policies,
+    header: Option<RequestHeader>,
+    user: Option<String>,
+) -> Step {
+    let lifetime = user
+        .ok_or(SaslError::Credentials)
+        .and_then(|user| session.log_in(now, policies, &user));
+    conclude(header, lifetime.map(|ms| Progress::Done(String::new(), ms)))
+}
+
+fn respond(header: Option<RequestHeader>, token: String, lifetime_ms: u64) -> Step {
+    Step::Respond(match header {
+        Some(header) => header.encode_response(&SaslAuthenticateResponse {
+            token: Blob(token.into()),
+            session_lifetime_ms: lifetime_ms.cast_signed(),
+            ..SaslAuthenticateResponse::default()
+        }),
+        None => vec![BufSlice::copy_of(
+            &[&(token.len() as u32).to_be_bytes(), token.as_bytes()].concat(),
+        )],
+    })
 }
 
 fn conclude(header: Option<RequestHeader>, progress: Result<Progress, SaslError>) -> Step {
-    let none = SaslAuthenticateResponse::default();
     match (header, progress) {
         (header, Ok(Progress::Check(check))) => Step::Check(header, check),
-        (Some(header), Ok(Progress::Respond(token))) => {
-            Step::Respond(header.encode_response(&SaslAuthenticateResponse {
-                token: Blob(token.into()),
-                ..none
-            }))
-        }
-        (None, Ok(Progress::Respond(token))) => Step::Respond(vec![BufSlice::copy_of(
-            &[&(token.len() as u32).to_be_bytes(), token.as_bytes()].concat(),
-        )]),
+        (header, Ok(Progress::Respond(token))) => respond(header, token, 0),
+        (header, Ok(Progress::Done(token, lifetime_ms))) => respond(header, token, lifetime_ms),
         (header, Err(error)) => {
             let response = SaslAuthenticateResponse {
                 error: SASL_AUTHENTICATION_FAILED,
                 message: Some(error.to_string()),
-                ..none
+                ..SaslAuthenticateResponse::default()
             };
             Step::Fail(
                 header

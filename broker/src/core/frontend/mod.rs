@@ -272,7 +272,13 @@ impl Frontend {
                 user,
             } => {
                 if let Some(state) = self.listener.state_mut(conn) {
-                    let step = login::checked(&mut state.session, header, user);
+                    let step = login::checked(
+                        cx.now,
+                        &mut state.session,
+                        self.connections.policies(),
+                        header,
+                        user,
+                    );
                     self.on_login_step(cx, conn, seq, step);
                 }
             }
@@ -474,6 +480,13 @@ impl Frontend {
             .close(conn, protocol == Protocol::Native, &mut cx.out.net);
     }
 
+    /// Drops a request whose login was not renewed in time. Its client connects again.
+    fn close_expired(&mut self, cx: &mut Context<'_>, conn: ConnId, seq: Seq) {
+        self.stats.logins_expired.add(1);
+        self.listener.skip(cx.now, conn, seq, &mut cx.out.net);
+        self.listener.close(conn, false, &mut cx.out.net);
+    }
+
     fn on_kafka_frame(
         &mut self,
         cx: &mut Context<'_>,
@@ -484,7 +497,12 @@ impl Frontend {
             debug_assert!(false, "only an open connection has frames to dispatch");
             return Ok(());
         };
-        if let Some(caller) = state.session.caller() {
+        if login::is_handshake(&incoming.frame) {
+            state.session.begin_renewal(cx.now);
+        }
+        if state.session.has_expired(cx.now) {
+            self.close_expired(cx, conn, seq);
+        } else if let Some(caller) = state.session.caller() {
             let access = Access::new(self.authorizer.as_ref(), caller, cx.now.mono);
             let memory = self
                 .kafka
@@ -492,7 +510,7 @@ impl Frontend {
             self.listener.charge(conn, seq, memory);
         } else if let Some(security) = cx.metadata.security() {
             let policies = self.connections.policies();
-            let step = login::on_frame(&mut state.session, policies, security, &incoming.frame);
+            let step = login::on_frame(cx.now, &mut state.session, policies, security, &incoming.frame);
             self.on_login_step(cx, conn, seq, step);
         }
         self.stats.kafka_requests.add(1);
@@ -506,6 +524,13 @@ impl Frontend {
         frame: &Frame<BufSlice>,
         greeted: bool,
     ) {
+        if self
+            .listener
+            .state(call.conn)
+            .is_some_and(|state| state.session.has_expired(cx.now))
+        {
+            return self.close_expired(cx, call.conn, call.seq);
+        }
         if greeted && report::is_report(&frame.header) {
             return match self.reported_partition(cx, call.conn, &frame.tail()) {
                 Ok(partition) => self.actions.push_back(Action::Report(call, partition)),

@@ -9,7 +9,7 @@ use crate::core::group::{LogOperation, LogResult, Term};
 use crate::core::metadata_cache::MetadataCache;
 use crate::core::work::WorkResult;
 use crate::protocol::error::WireError;
-use crate::protocol::native::{Acks, FetchPartition, ProduceBatch, RecordDeletion, Refusal, Request};
+use crate::protocol::native::{Acks, FetchPartition, ProduceBatch, Refusal, Request};
 
 /// The size of each read while the coordinator loads a partition.
 const READ_BYTES: u32 = 256 << 10;
@@ -87,20 +87,12 @@ pub(super) fn operation(term: Term, operation: LogOperation) -> Operation {
                 records,
             }],
         }),
-        LogOperation::Trim(start) => Operation::DeleteRecords(
-            vec![RecordDeletion {
-                partition,
-                before: Some(start),
-            }],
-            0,
-        ),
     }
 }
 
 /// Bounds how long an append can hold up a shutdown.
 const APPEND_TIMEOUT_MS: u32 = 5_000;
 
-/// `None` for a trim.
 pub(super) fn result(result: OperationResult) -> Option<LogResult> {
     let failed = |error: Option<WireError>| LogResult::Failed(error.unwrap_or(WireError::UnknownServerError));
     match result {
@@ -117,7 +109,7 @@ pub(super) fn result(result: OperationResult) -> Option<LogResult> {
                 })
         }
         OperationResult::Produce(mut parts) => parts.pop().map(|part| match (part.error, part.base_offset) {
-            (None, Some(base)) => LogResult::Appended { base },
+            (None, Some(_)) => LogResult::Appended,
             (error, _) => failed(error),
         }),
         _ => None,

@@ -3,13 +3,17 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use ringfence_engine::types::Now;
+
 use crate::core::security::sasl::{PasswordCheck, SaslError, Server, ServerStep};
 use crate::core::security::{Caller, Identity, SecurityState};
 use crate::protocol::kafka::security::SaslHandshakeResponse;
+use crate::protocol::sasl::Mechanism;
 use crate::settings::security::{Policy, Settings, has_authorizer};
 
 const UNSUPPORTED_SASL_MECHANISM: i16 = 33;
 pub(super) const ILLEGAL_SASL_STATE: i16 = 34;
+const MIN_RENEWAL_INTERVAL_MS: u64 = 1_000;
 
 #[derive(Debug)]
 enum Stage {
@@ -33,10 +37,22 @@ struct Peer {
     caller: Arc<Caller>,
     identity: Identity,
     stage: Stage,
+    mechanism: Option<Mechanism>,
+    /// Of a SASL login that must be renewed (KIP-368).
+    term: Option<LoginTerm>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct LoginTerm {
+    expires_at: u64,
+    /// A renewal costs a password check, so they are spaced. The first may come at once.
+    renewable_at: u64,
 }
 
 pub(super) enum Progress {
     Respond(String),
+    /// The last token, and for how many milliseconds the login lasts; 0 is for ever.
+    Done(String, u64),
     Check(PasswordCheck),
 }
 
@@ -77,6 +93,7 @@ impl Policies {
         };
         let caller = Caller {
             principal: Caller::principal_of(identity.subject.as_deref()),
+            alias: identity.alias(),
             address: peer.ip().to_canonical(),
             listener,
             is_broker,
@@ -85,6 +102,8 @@ impl Policies {
             caller: Arc::new(caller),
             identity,
             stage,
+            mechanism: None,
+            term: None,
         }))
     }
 }
@@ -111,6 +130,21 @@ impl Session {
         })
     }
 
+    pub(super) fn has_expired(&self, now: Now) -> bool {
+        let term = self.authenticated().and_then(|peer| peer.term);
+        term.is_some_and(|term| term.expires_at <= now.mono)
+    }
+
+    /// Suspends a login that may be renewed now, so that a SaslHandshake starts the next.
+    pub(super) fn begin_renewal(&mut self, now: Now) {
+        if let Some(peer) = &mut self.0
+            && matches!(peer.stage, Stage::Authenticated)
+            && peer.term.is_some_and(|term| term.renewable_at <= now.mono)
+        {
+            peer.stage = Stage::AwaitsHandshake;
+        }
+    }
+
     pub(super) fn awaits_raw_token(&self) -> bool {
         self.0
             .as_ref()
@@ -134,7 +168,12 @@ impl Session {
             };
         };
         let enabled = &policies.by_listener[usize::from(peer.caller.listener)].mechanisms;
-        let chosen = enabled.iter().find(|mechanism| mechanism.name() == name);
+        // A renewal keeps its mechanism.
+        let is_allowed = |mechanism: &Mechanism| peer.mechanism.is_none_or(|first| first == *mechanism);
+        let chosen = enabled
+            .iter()
+            .find(|mechanism| mechanism.name() == name && is_allowed(mechanism));
+        peer.mechanism = chosen.copied();
         peer.stage = chosen.map_or(Stage::Blocked, |mechanism| Stage::AwaitsToken {
             server: Server::First(*mechanism),
             is_raw,
@@ -148,7 +187,13 @@ impl Session {
         }
     }
 
-    pub(super) fn token(&mut self, state: &SecurityState, token: &[u8]) -> Result<Progress, SaslError> {
+    pub(super) fn token(
+        &mut self,
+        now: Now,
+        policies: &Policies,
+        state: &SecurityState,
+        token: &[u8],
+    ) -> Result<Progress, SaslError> {
         let peer = self.0.as_mut().ok_or(SaslError::Malformed)?;
         let Stage::AwaitsToken { server, is_raw } = std::mem::replace(&mut peer.stage, Stage::Blocked) else {
             return Err(SaslError::Malformed);
@@ -159,17 +204,27 @@ impl Session {
                 Progress::Respond(token)
             }
             ServerStep::Check(check) => Progress::Check(check),
-            ServerStep::Done { user, token } => {
-                self.logged_in(&user);
-                Progress::Respond(token)
-            }
+            ServerStep::Done { user, token } => Progress::Done(token, self.log_in(now, policies, &user)?),
         })
     }
 
-    pub(super) fn logged_in(&mut self, user: &str) {
-        if let Some(peer) = self.0.as_mut() {
-            Arc::make_mut(&mut peer.caller).principal = Caller::principal_of(Some(user));
-            peer.stage = Stage::Authenticated;
+    /// Returns the lifetime of the login in milliseconds. A renewal must be by the same user.
+    pub(super) fn log_in(&mut self, now: Now, policies: &Policies, user: &str) -> Result<u64, SaslError> {
+        let peer = self.0.as_mut().ok_or(SaslError::Malformed)?;
+        let principal = Caller::principal_of(Some(user));
+        if peer.term.is_some() && principal != peer.caller.principal {
+            return Err(SaslError::OtherUser);
         }
+        let lifetime_ms = policies.by_listener[usize::from(peer.caller.listener)].login_lifetime_ms;
+        peer.term = (lifetime_ms > 0).then(|| LoginTerm {
+            expires_at: now.after_ms(lifetime_ms),
+            renewable_at: peer
+                .term
+                .map_or(0, |_| now.after_ms(MIN_RENEWAL_INTERVAL_MS.min(lifetime_ms / 2))),
+        });
+        let caller = Arc::make_mut(&mut peer.caller);
+        (caller.principal, caller.alias) = (principal, None);
+        peer.stage = Stage::Authenticated;
+        Ok(lifetime_ms)
     }
 }

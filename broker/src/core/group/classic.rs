@@ -6,24 +6,26 @@
 mod member;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Bound, RangeBounds};
 
 use ringfence_engine::clock::Correction;
 
 use super::context::{Context, Env};
-use super::records::{ClassicValue, Key};
+use super::protocols::Protocols;
+use super::records::{ClassicMemberValue, ClassicValue, Key};
 use super::{Client, GroupResponse, Ticket};
 use crate::canary::Mutant;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{
     ConsumerSubscription, DescribedGroup, DescribedMember, HeartbeatRequest, JoinGroupRequest,
-    JoinGroupResponse, JoinedMember, LeavingMember, OffsetCommitRequest, SyncAssignment, SyncGroupRequest,
-    SyncGroupResponse,
+    JoinGroupResponse, JoinProtocol, JoinedMember, LeavingMember, OffsetCommitRequest, SyncAssignment,
+    SyncGroupRequest, SyncGroupResponse,
 };
 use crate::protocol::kafka::wire::Blob;
 use member::Member;
 
 /// From this version of JoinGroup on a new member first fetches its id (KIP-394).
-const NEEDS_MEMBER_ID: i16 = 4;
+pub(super) const NEEDS_MEMBER_ID: i16 = 4;
 /// From this one on a returning static leader can be told not to assign (KIP-814).
 const SKIPS_ASSIGNMENT: i16 = 9;
 const MAX_PROTOCOLS: usize = 64;
@@ -56,6 +58,23 @@ pub(super) struct ClassicGroup {
     instances: BTreeMap<String, String>,
     /// Member ids that were handed out and have not joined yet, and when they expire.
     pending: BTreeMap<String, u64>,
+    protocols: Protocols,
+    /// The members that the rebalance in preparation waits for.
+    awaited: BTreeSet<String>,
+}
+
+/// Checks that what a member offers fits the record at `key`.
+pub(super) fn check_protocol_size(
+    cx: &Context<'_>,
+    key: &Key,
+    request: &JoinGroupRequest,
+) -> Result<(), GroupError> {
+    let bytes = request
+        .protocols
+        .iter()
+        .map(|own| own.name.len() + own.metadata.0.len());
+    GroupError::RECORD_TOO_LARGE
+        .unless(request.protocols.len() <= MAX_PROTOCOLS && cx.fits_at(key, bytes.sum()))
 }
 
 impl ClassicGroup {
@@ -65,7 +84,7 @@ impl ClassicGroup {
             .members
             .iter()
             .filter_map(|own| Some((own.instance.clone()?, own.member.clone())));
-        ClassicGroup {
+        let mut group = ClassicGroup {
             phase: if value.members.is_empty() {
                 Phase::Empty
             } else {
@@ -82,13 +101,67 @@ impl ClassicGroup {
                 .map(|member| Member::restore(member, &protocol))
                 .collect(),
             protocol,
-            pending: BTreeMap::new(),
-        }
+            ..ClassicGroup::default()
+        };
+        group.recount();
+        group
     }
 
-    fn store(&self, cx: &mut Context<'_>) -> Result<(), GroupError> {
+    /// Takes over the members of a KIP-848 group, stores them, and starts a rebalance.
+    ///
+    /// The record also has a member that never heartbeats. After a failover its expiry starts the rebalance again.
+    pub(super) fn take_over(
+        cx: &mut Context<'_>,
+        mut value: ClassicValue,
+        mut protocols: BTreeMap<String, Vec<JoinProtocol>>,
+    ) -> Result<ClassicGroup, GroupError> {
+        let departed = cx.new_member_id("departed");
+        let first = value.members.first().cloned().unwrap_or_default();
+        protocols.insert(
+            departed.clone(),
+            protocols.get(&first.member).cloned().unwrap_or_default(),
+        );
+        value.members.push(ClassicMemberValue {
+            member: departed.clone(),
+            instance: None,
+            assignment: Blob::default(),
+            ..first
+        });
+        let mut group = ClassicGroup::restore(value);
+        for (id, member) in &mut group.members {
+            member.protocols = protocols.remove(id).unwrap_or_default();
+            member.renew(cx.env);
+        }
+        group.recount();
+        group.protocol = group.elect_protocol();
+        group.enter(cx.env, Phase::Stable);
+        group.store(cx)?;
+        group.remove(cx, &departed, "the last KIP-848 member left");
+        Ok(group)
+    }
+
+    /// Rebuilds what is derived from all members.
+    fn recount(&mut self) {
+        self.protocols = Protocols::of(self.members.values().map(|member| &*member.protocols));
+        let absent = self.members.iter().filter(|(_, member)| member.parked.is_none());
+        self.awaited = match self.phase {
+            Phase::Preparing { .. } => absent.map(|(id, _)| id.clone()).collect(),
+            _ => BTreeSet::new(),
+        };
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.members.len() + self.pending.len()
+    }
+
+    /// The protocols of each member, in the order of [`Self::value`].
+    pub(super) fn protocols(&self) -> impl Iterator<Item = Vec<JoinProtocol>> {
+        self.members.values().map(|member| member.protocols.clone())
+    }
+
+    pub(super) fn value(&self) -> ClassicValue {
         let has_members = !self.members.is_empty();
-        let value = ClassicValue {
+        ClassicValue {
             protocol_type: self.protocol_type.clone(),
             generation: self.generation,
             protocol: has_members.then(|| self.protocol.clone()),
@@ -99,7 +172,11 @@ impl ClassicGroup {
                 .iter()
                 .map(|(id, member)| member.value(id, &self.protocol))
                 .collect(),
-        };
+        }
+    }
+
+    fn store(&self, cx: &mut Context<'_>) -> Result<(), GroupError> {
+        let value = self.value();
         if !cx.can_store(&Key::Classic, &value) {
             tracing::warn!(group = ?cx.group, "{}", GroupError::RECORD_TOO_LARGE.message);
             return Err(GroupError::RECORD_TOO_LARGE);
@@ -270,8 +347,7 @@ impl ClassicGroup {
             let old = std::mem::replace(old, id.clone());
             return self.replace(cx, ticket, client, (old, id), request);
         }
-        GroupError::MAX_SIZE_REACHED
-            .unless(self.members.len() + self.pending.len() < cx.env.config.max_members)?;
+        GroupError::MAX_SIZE_REACHED.unless(self.len() < cx.env.config.max_members)?;
         if request.instance.is_some() || client.version < NEEDS_MEMBER_ID {
             self.add(cx, ticket, client, id, request);
             return Ok(());
@@ -288,31 +364,19 @@ impl ClassicGroup {
     }
 
     fn check_protocols(&self, cx: &Context<'_>, request: &JoinGroupRequest) -> Result<(), GroupError> {
-        let bytes = request
-            .protocols
-            .iter()
-            .map(|own| own.name.len() + own.metadata.0.len());
-        GroupError::RECORD_TOO_LARGE
-            .unless(request.protocols.len() <= MAX_PROTOCOLS && cx.fits_at(&Key::Classic, bytes.sum()))?;
+        check_protocol_size(cx, &Key::Classic, request)?;
         let has_type = match self.phase {
             Phase::Empty => !request.protocol_type.is_empty(),
             _ => request.protocol_type == self.protocol_type,
         };
-        GroupError::INCONSISTENT_PROTOCOL
-            .unless(has_type && request.protocols.iter().any(|own| self.all_support(&own.name)))
-    }
-
-    fn all_support(&self, protocol: &str) -> bool {
-        self.members
-            .values()
-            .all(|member| member.metadata(protocol).is_some())
+        GroupError::INCONSISTENT_PROTOCOL.unless(has_type && self.protocols.admits(&request.protocols))
     }
 
     /// Each member votes for its first choice among the protocols that all support.
     fn elect_protocol(&self) -> String {
         let offered = self.members.values().take(1).flat_map(|member| &member.protocols);
         let mut votes: BTreeMap<&str, usize> = offered
-            .filter(|own| self.all_support(&own.name))
+            .filter(|own| self.protocols.all_support(&own.name))
             .map(|own| (&*own.name, 0))
             .collect();
         for member in self.members.values() {
@@ -351,6 +415,7 @@ impl ClassicGroup {
         self.instances
             .extend(request.instance.clone().map(|instance| (instance, id.clone())));
         let member = Member::new(client, request.instance.clone());
+        self.protocols.add(&request.protocols);
         self.members
             .entry(id.clone())
             .or_insert(member)
@@ -367,7 +432,10 @@ impl ClassicGroup {
         let id = request.member.clone();
         let member = self.member(&id, request.instance.as_deref())?;
         let is_unchanged = member.protocols == request.protocols;
+        let (before, after) = (std::mem::take(&mut member.protocols), request.protocols.clone());
         member.update(cx.env, request);
+        self.protocols.remove(&before);
+        self.protocols.add(&after);
         // A member may have missed its response. A stable group's leader rejoins in order to assign again.
         if is_unchanged
             && (self.phase == Phase::Completing || (self.phase == Phase::Stable && id != self.leader))
@@ -390,6 +458,9 @@ impl ClassicGroup {
     ) -> Result<(), GroupError> {
         let mut previous = self.members.remove(&old).ok_or(GroupError::UNKNOWN_MEMBER)?;
         previous.refuse_parked(cx, GroupError::FENCED_INSTANCE);
+        self.awaited.remove(&old);
+        self.protocols.remove(&previous.protocols);
+        self.protocols.add(&request.protocols);
         let member = self
             .members
             .entry(id.clone())
@@ -418,6 +489,7 @@ impl ClassicGroup {
         if let Some(member) = self.members.get_mut(id) {
             member.park(cx, ticket);
         }
+        self.awaited.remove(id);
         self.complete_join_if_due(cx);
     }
 
@@ -431,14 +503,16 @@ impl ClassicGroup {
     }
 
     fn prepare_rebalance(&mut self, cx: &mut Context<'_>, reason: &str) {
+        if matches!(self.phase, Phase::Preparing { .. }) {
+            return;
+        }
         let latest = self.rebalance_deadline(cx.env);
         let (deadline, gather_until) = match self.phase {
-            Phase::Preparing { .. } => return,
             Phase::Empty => (
                 cx.env.after(cx.env.config.initial_rebalance_delay_ms).min(latest),
                 Some(latest),
             ),
-            Phase::Completing | Phase::Stable => (latest, None),
+            _ => (latest, None),
         };
         tracing::info!(group = ?cx.group, generation = self.generation, reason, "group rebalances");
         for member in self.members.values_mut() {
@@ -455,6 +529,7 @@ impl ClassicGroup {
                 gather_until,
             },
         );
+        self.recount();
     }
 
     fn complete_join_if_due(&mut self, cx: &mut Context<'_>) {
@@ -466,14 +541,14 @@ impl ClassicGroup {
             return;
         };
         let has_joined = |member: &Member| member.parked.is_some();
-        let is_complete =
-            gather_until.is_none() && self.pending.is_empty() && self.members.values().all(has_joined);
+        let is_complete = gather_until.is_none() && self.pending.is_empty() && self.awaited.is_empty();
         if !is_complete && cx.env.now.mono < deadline {
             return;
         }
         // Static members stay until their sessions expire.
         self.members
             .retain(|_, member| has_joined(member) || member.instance.is_some());
+        self.recount();
         let mut candidates = self
             .members
             .get_key_value(&self.leader)
@@ -553,11 +628,13 @@ impl ClassicGroup {
         let member = self.member(&request.member, None)?;
         member.sync_by = None;
         member.park(cx, ticket);
+        let mut served = (Bound::Included(&request.member), Bound::Included(&request.member));
         if self.phase == Phase::Completing && request.member == self.leader {
             self.assign(cx, request.assignments);
+            served = (Bound::Unbounded, Bound::Unbounded);
         }
         if self.phase == Phase::Stable {
-            self.send_assignments(cx);
+            self.send_assignments(cx, served);
         }
         Ok(())
     }
@@ -580,8 +657,8 @@ impl ClassicGroup {
         }
     }
 
-    fn send_assignments(&mut self, cx: &mut Context<'_>) {
-        for member in self.members.values_mut() {
+    fn send_assignments(&mut self, cx: &mut Context<'_>, ids: impl RangeBounds<String>) {
+        for (_, member) in self.members.range_mut(ids) {
             let Some(ticket) = member.unpark(cx.env) else {
                 continue;
             };
@@ -615,6 +692,8 @@ impl ClassicGroup {
             return;
         };
         member.refuse_parked(cx, GroupError::UNKNOWN_MEMBER);
+        self.awaited.remove(id);
+        self.protocols.remove(&member.protocols);
         if let Some(instance) = &member.instance {
             self.instances.remove(instance);
         }
@@ -653,9 +732,19 @@ impl ClassicGroup {
     }
 
     pub(super) fn take_parked(&mut self) -> Vec<Ticket> {
-        self.members
+        let parked = self
+            .members
             .values_mut()
-            .filter_map(|member| member.parked.take())
-            .collect()
+            .filter_map(|member| member.parked.take());
+        let tickets = parked.collect();
+        self.recount();
+        tickets
+    }
+
+    /// Makes all members that wait for a response rejoin.
+    pub(super) fn refuse_parked(&mut self, cx: &mut Context<'_>) {
+        for ticket in self.take_parked() {
+            cx.respond(ticket, Err(GroupError::REBALANCE_IN_PROGRESS));
+        }
     }
 }

@@ -3,7 +3,9 @@
 //! A partition goes to a member only after its previous holder has released it or is gone. That rests on each member's
 //! own record alone, so a target assignment may be stored over several batches.
 
+mod classic_members;
 mod member;
+mod pattern;
 pub(super) mod subscription;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,8 +14,9 @@ use ringfence_engine::types::PartitionId;
 
 use super::Client;
 use super::assignor::Assignor;
-use super::context::{Context, Env, Stored};
+use super::context::{Context, Env, Stored, pause_after};
 use super::entry::MODERN_COMMIT;
+use super::protocols::Protocols;
 use super::records::{EpochValue, Key, MemberValue, RecordError, Value};
 use crate::core::metadata_cache::MetadataCache;
 use crate::protocol::group_error::GroupError;
@@ -39,6 +42,14 @@ pub(super) struct ConsumerGroup {
     members: BTreeMap<String, Member>,
     /// What the members hold.
     taken: Partitions,
+    /// Member ids by instance id.
+    instances: BTreeMap<String, String>,
+    /// Of the members that speak the classic protocol.
+    classic: Protocols,
+    /// A member has left or changed its protocol since the group was last checked for a downgrade.
+    may_downgrade: bool,
+    /// Changes wait until then, so that one assignment covers many.
+    next_assignment_at: u64,
 }
 
 impl ConsumerGroup {
@@ -65,7 +76,43 @@ impl ConsumerGroup {
             }
         }
         group.taken = group.members.values().flat_map(Member::held).copied().collect();
+        group.index();
         Ok(group)
+    }
+
+    /// Builds what is derived from the members' records.
+    fn index(&mut self) {
+        let infos = self.members.iter().map(|(id, member)| (id, &member.info));
+        let instances = infos
+            .clone()
+            .filter_map(|(id, info)| Some((info.instance.clone()?, id.clone())));
+        self.instances = instances.collect();
+        self.classic = Protocols::of(infos.filter_map(|(_, info)| Some(&*info.classic()?.protocols)));
+    }
+
+    pub(super) fn check_size(&self, cx: &Context<'_>) -> Result<(), GroupError> {
+        let mut members = self.members.iter();
+        GroupError::RECORD_TOO_LARGE
+            .unless(members.all(|(id, member)| cx.can_store(&Key::Member(id.clone()), &member.info)))
+    }
+
+    /// Writes all records of the group.
+    pub(super) fn store(&self, cx: &mut Context<'_>) {
+        self.store_epoch(cx);
+        for (id, member) in &self.members {
+            cx.store(Key::Member(id.clone()), &member.info);
+            cx.store(Key::Target(id.clone()), &to_assignment(&member.target));
+            cx.store(Key::Current(id.clone()), &member.value());
+        }
+        self.store_target_epoch(cx);
+    }
+
+    pub(super) fn take_downgrade(&mut self) -> bool {
+        std::mem::take(&mut self.may_downgrade) && self.is_all_classic()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.members.len()
     }
 
     fn entry(&mut self, id: &str) -> &mut Member {
@@ -102,9 +149,7 @@ impl ConsumerGroup {
     }
 
     fn instance(&self, instance: &str) -> Option<(&String, &Member)> {
-        self.members
-            .iter()
-            .find(|(_, member)| member.info.instance.as_deref() == Some(instance))
+        self.members.get_key_value(self.instances.get(instance)?)
     }
 
     fn member(&self, id: &str, instance: Option<&str>) -> Result<&Member, GroupError> {
@@ -137,18 +182,15 @@ impl ConsumerGroup {
         let known_as = self.admit(cx.env, &request, owned.as_ref())?;
         let info = self.members.get(&known_as).map(|member| member.info.clone());
         let info = subscription::updated(info.unwrap_or_default(), client, request);
-        GroupError::RECORD_TOO_LARGE.unless(cx.can_store(&Key::Member(known_as.clone()), &info))?;
-        self.rename(cx, &known_as, &id);
-        self.update_member(cx, &id, info);
-        self.update_target(cx);
-
-        let member = self.members.entry(id.clone()).or_default();
-        member.renew(cx.env);
-        let mut sends_assignment = is_full || epoch != member.epoch;
-        if !member.is_reconciled(self.target_epoch) {
-            sends_assignment |= member.reconcile(cx.env, self.target_epoch, owned.as_ref(), &mut self.taken);
-            cx.store(Key::Current(id.clone()), &member.value());
-        }
+        self.subscribe(cx, (&known_as, &id), info)?;
+        let is_behind = epoch != self.entry(&id).epoch;
+        let has_changed = self.reconcile(cx, &id, owned.as_ref());
+        let has_regex = self.has_regex(&id);
+        let member = self.entry(&id);
+        // The frontend hides the topics of a pattern that the member may not see.
+        let has_other_rights =
+            member.rights_version.replace(client.rights_version) != Some(client.rights_version);
+        let sends_assignment = is_full || is_behind || has_changed || (has_regex && has_other_rights);
         Ok(ConsumerHeartbeatResponse {
             member: Some(id),
             member_epoch: member.epoch,
@@ -156,6 +198,37 @@ impl ConsumerGroup {
             assignment: Nullable(sends_assignment.then(|| member.assignment())),
             ..ConsumerHeartbeatResponse::default()
         })
+    }
+
+    /// Stores what a member says about itself. `old` is the id under which the group knows it.
+    fn subscribe(
+        &mut self,
+        cx: &mut Context<'_>,
+        (old, id): (&str, &str),
+        info: MemberValue,
+    ) -> Result<(), GroupError> {
+        GroupError::RECORD_TOO_LARGE.unless(cx.can_store(&Key::Member(old.to_owned()), &info))?;
+        self.rename(cx, old, id);
+        self.update_member(cx, id, info);
+        self.update_target(cx);
+        Ok(())
+    }
+
+    /// Renews a member's session and moves it towards its target. Returns whether its assignment changed.
+    fn reconcile(&mut self, cx: &mut Context<'_>, id: &str, owned: Option<&Partitions>) -> bool {
+        let member = self.members.entry(id.to_owned()).or_default();
+        member.renew(cx.env);
+        if member.is_reconciled(self.target_epoch) {
+            return false;
+        }
+        let has_changed = member.reconcile(cx.env, self.target_epoch, owned, &mut self.taken);
+        cx.store(Key::Current(id.to_owned()), &member.value());
+        has_changed
+    }
+
+    fn has_room_for(&self, env: Env<'_>, id: &str) -> Result<(), GroupError> {
+        GroupError::MAX_SIZE_REACHED
+            .unless(self.members.contains_key(id) || self.len() < env.config.max_members)
     }
 
     pub(super) fn has_regex(&self, id: &str) -> bool {
@@ -177,12 +250,13 @@ impl ConsumerGroup {
                     .accepts_epoch(request.member_epoch, owned),
             )?;
         } else if let Some((old, member)) = instance.and_then(|instance| self.instance(instance)) {
-            let is_released = member.epoch == LEAVE_STATIC && !self.members.contains_key(id);
+            // A classic member does not announce its restart.
+            let has_left = member.epoch == LEAVE_STATIC || member.info.classic().is_some();
+            let is_released = has_left && !self.members.contains_key(id);
             GroupError::UNRELEASED_INSTANCE.unless(old == id || is_released)?;
             return Ok(old.clone());
         } else {
-            GroupError::MAX_SIZE_REACHED
-                .unless(self.members.contains_key(id) || self.members.len() < env.config.max_members)?;
+            self.has_room_for(env, id)?;
         }
         Ok(id.clone())
     }
@@ -192,6 +266,7 @@ impl ConsumerGroup {
             && let Some(member) = self.take(cx, old)
         {
             cx.store(Key::Target(id.to_owned()), &to_assignment(&member.target));
+            self.list(id, &member.info);
             *self.entry(id) = member;
         }
     }
@@ -202,7 +277,27 @@ impl ConsumerGroup {
             self.bump_epoch(cx);
         }
         cx.store(Key::Member(id.to_owned()), &info);
-        self.entry(id).info = info;
+        let member = self.entry(id);
+        member.stop_response_timer();
+        let old = std::mem::replace(&mut member.info, info.clone());
+        self.unlist(&old);
+        self.list(id, &info);
+        self.may_downgrade |= old.classic.is_none() && info.classic.is_some();
+    }
+
+    fn list(&mut self, id: &str, info: &MemberValue) {
+        self.instances
+            .extend(info.instance.clone().map(|instance| (instance, id.to_owned())));
+        info.classic()
+            .inspect(|classic| self.classic.add(&classic.protocols));
+    }
+
+    fn unlist(&mut self, info: &MemberValue) {
+        info.instance
+            .as_ref()
+            .map(|instance| self.instances.remove(instance));
+        info.classic()
+            .inspect(|classic| self.classic.remove(&classic.protocols));
     }
 
     fn bump_epoch(&mut self, cx: &mut Context<'_>) {
@@ -218,6 +313,14 @@ impl ConsumerGroup {
                 metadata_hash: Some(self.metadata_hash),
             },
         );
+    }
+
+    fn store_target_epoch(&self, cx: &mut Context<'_>) {
+        let value = EpochValue {
+            epoch: self.target_epoch,
+            metadata_hash: None,
+        };
+        cx.store(Key::TargetEpoch, &value);
     }
 
     /// The assignor that most members ask for.
@@ -238,7 +341,9 @@ impl ConsumerGroup {
     /// Assigns again when members, subscriptions or their topics have changed.
     fn update_target(&mut self, cx: &mut Context<'_>) {
         let version = cx.env.metadata.topics_version();
-        if self.topics_version.replace(version) == Some(version) && self.epoch == self.target_epoch {
+        if cx.env.now.mono < self.next_assignment_at
+            || (self.topics_version.replace(version) == Some(version) && self.epoch == self.target_epoch)
+        {
             return;
         }
         // Static members keep their rank when their member ids change.
@@ -246,6 +351,10 @@ impl ConsumerGroup {
         ranked.sort_by_key(|(_, member)| (member.info.instance.is_none(), member.info.instance.as_deref()));
         let topics = subscription::resolve(cx.env.metadata, ranked.iter().map(|(_, member)| &member.info));
         let hash = subscription::hash(&topics);
+        let sizes = topics
+            .values()
+            .map(|topic| topic.partitions as usize + topic.subscribers.len());
+        self.next_assignment_at = cx.env.now.mono + pause_after(ranked.len() + sizes.sum::<usize>());
         if hash == self.metadata_hash && self.epoch == self.target_epoch {
             return;
         }
@@ -264,16 +373,12 @@ impl ConsumerGroup {
         (self.target_epoch, self.metadata_hash) = (self.epoch, hash);
         self.store_epoch(cx);
         for (id, target) in targets {
-            cx.store(Key::Target(id.clone()), &to_assignment(&target));
-            self.entry(&id).target = target;
+            if let Some(member) = self.members.get_mut(&id).filter(|member| member.target != target) {
+                cx.store(Key::Target(id), &to_assignment(&target));
+                member.target = target;
+            }
         }
-        cx.store(
-            Key::TargetEpoch,
-            &EpochValue {
-                epoch: self.epoch,
-                metadata_hash: None,
-            },
-        );
+        self.store_target_epoch(cx);
     }
 
     fn leave(
@@ -316,6 +421,7 @@ impl ConsumerGroup {
 
     fn remove(&mut self, cx: &mut Context<'_>, id: &str) {
         self.bump_epoch(cx);
+        self.may_downgrade = true;
         for at in self.take(cx, id).iter().flat_map(Member::held) {
             self.taken.remove(at);
         }
@@ -325,7 +431,9 @@ impl ConsumerGroup {
         for key in [Key::Current, Key::Target, Key::Member] {
             cx.erase(&key(id.to_owned()));
         }
-        self.members.remove(id)
+        self.members
+            .remove(id)
+            .inspect(|member| self.unlist(&member.info))
     }
 
     pub(super) fn admit_commit(
@@ -338,6 +446,9 @@ impl ConsumerGroup {
             return Ok(());
         }
         let member = self.member(&request.member, None)?;
+        if member.info.classic().is_some() {
+            return GroupError::ILLEGAL_GENERATION.unless(epoch == member.epoch);
+        }
         GroupError::UNSUPPORTED_VERSION.unless(client.version >= MODERN_COMMIT)?;
         let mut partitions = request.topics.iter().flat_map(|topic| {
             topic.partitions.iter().map(|part| PartitionId {
@@ -378,6 +489,7 @@ impl ConsumerGroup {
         for member in self.members.values_mut() {
             member.renew(env);
             member.restart_revocation_timer(env);
+            member.stop_response_timer();
         }
     }
 
@@ -395,7 +507,7 @@ impl ConsumerGroup {
                 regex: info.regex,
                 assignment: with_names(metadata, to_assignment(member.held().collect::<BTreeSet<_>>())),
                 target: with_names(metadata, to_assignment(&member.target)),
-                ..DescribedConsumer::default()
+                member_type: member.info.classic().is_none().into(),
             }
         });
         DescribedConsumerGroup {

@@ -1,5 +1,6 @@
 //! What a group sees and may do while it handles one event.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use ringfence_engine::clock::WallTime;
@@ -12,6 +13,14 @@ use crate::core::metadata_cache::MetadataCache;
 /// The part of a client or instance id that a member id repeats.
 const MAX_ID_PREFIX: usize = 255;
 
+/// Nanoseconds to wait after a pass over so many members or partitions, which keeps such passes to a small share of the
+/// shard's time. A small group does not wait.
+pub(super) fn pause_after(items: usize) -> u64 {
+    const SMALL: usize = 200;
+    const NS_PER_ITEM: u64 = 20_000;
+    items.saturating_sub(SMALL) as u64 * NS_PER_ITEM
+}
+
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Env<'a> {
     pub(super) now: Now,
@@ -19,11 +28,18 @@ pub(super) struct Env<'a> {
     pub(super) time: WallTime,
     pub(super) metadata: &'a MetadataCache,
     pub(super) config: &'a GroupConfig,
+    /// The earliest deadline that a group has set during the event.
+    pub(super) earliest: Option<&'a Cell<u64>>,
 }
 
 impl Env<'_> {
+    /// A deadline. All of a group's come from here, so that its timer is set without a pass over its members.
     pub(super) fn after(&self, ms: i32) -> u64 {
-        self.now.after_ms(u64::try_from(ms).unwrap_or(0))
+        let deadline = self.now.after_ms(u64::try_from(ms).unwrap_or(0));
+        if let Some(earliest) = self.earliest {
+            earliest.set(earliest.get().min(deadline));
+        }
+        deadline
     }
 }
 
@@ -90,6 +106,12 @@ impl Context<'_> {
         while let Some((key, _)) = self.stored.pop_last() {
             self.append(&key, None);
         }
+    }
+
+    pub(super) fn erase_all_but(&mut self, kept: &Key) {
+        let value = self.stored.remove(kept);
+        self.erase_all();
+        self.stored.extend(value.map(|value| (kept.clone(), value)));
     }
 
     /// The leader epoch and a counter make it unique; the clock covers a restored data directory.

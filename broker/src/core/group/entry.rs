@@ -7,9 +7,9 @@ use ringfence_engine::types::TopicId;
 
 use super::classic::ClassicGroup;
 use super::consumer::ConsumerGroup;
-use super::context::{Context, Effects, Env, Stored};
+use super::context::{Context, Effects, Env, Stored, pause_after};
 use super::offsets::Offsets;
-use super::records::{Key, OffsetValue, Record, RecordError, Value};
+use super::records::{Key, OffsetValue, RecordError, Value};
 use super::{Client, GroupRequest, GroupResponse, GroupResult, Ticket};
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{
@@ -21,16 +21,16 @@ use crate::protocol::kafka::groups::{
 pub(super) const MODERN_COMMIT: i16 = 9;
 
 const NOT_CLASSIC: GroupError = GroupError::GROUP_NOT_FOUND.because("the group uses group.protocol=consumer");
-const NOT_CONSUMER: GroupError = GroupError::GROUP_NOT_FOUND
-    .because("the group uses group.protocol=classic; it can change its protocol once it has no members");
+const NOT_CONSUMER: GroupError = GroupError::GROUP_NOT_FOUND.because("the group uses group.protocol=classic");
 
 #[derive(Debug)]
 pub(super) struct Group {
     id: String,
     stored: Stored,
     state: State,
-    /// The time for which its partition has set a timer.
-    armed: Option<u64>,
+    timer: Option<u64>,
+    /// A tick visits all members, so the next one waits until then.
+    rests_until: u64,
 }
 
 #[derive(Debug, Default)]
@@ -57,7 +57,8 @@ impl Group {
             id,
             stored: Stored::new(),
             state: State::default(),
-            armed: None,
+            timer: None,
+            rests_until: 0,
         }
     }
 
@@ -90,7 +91,7 @@ impl Group {
         Ok(())
     }
 
-    /// Builds the membership once all records are replayed: after a snapshot their order means nothing.
+    /// Builds the membership once all records are replayed: after compaction their order means nothing.
     pub(super) fn restore(&mut self) -> Result<(), RecordError> {
         if let Some(value) = self.stored.get(&Key::Classic) {
             self.state.membership = Membership::Classic(ClassicGroup::restore(Value::decode(value)?));
@@ -100,22 +101,14 @@ impl Group {
         Ok(())
     }
 
-    /// Its live records.
-    pub(super) fn records(&self) -> impl Iterator<Item = Record> {
-        let membership = self
-            .stored
-            .iter()
-            .map(|(key, value)| key.record(&self.id, Some(value.clone())));
-        membership.chain(self.state.offsets.records(&self.id))
+    /// When [`Self::tick`] is due. No deadline is earlier, but renewals may have made all later.
+    pub(super) fn timer(&self) -> Option<u64> {
+        self.timer
     }
 
-    /// The old and the new time of its timer, when they differ.
-    pub(super) fn rearm(&mut self) -> Option<(Option<u64>, Option<u64>)> {
-        let next = match &self.state.membership {
-            Membership::Classic(group) => group.next_deadline(),
-            Membership::Consumer(group) => group.next_deadline(),
-        };
-        (next != self.armed).then(|| (std::mem::replace(&mut self.armed, next), next))
+    pub(super) fn wake_by(&mut self, deadline: u64) {
+        let at = deadline.max(self.rests_until);
+        self.timer = Some(self.timer.map_or(at, |timer| timer.min(at)));
     }
 
     pub(super) fn tick(&mut self, env: Env<'_>, effects: &mut Effects) {
@@ -124,6 +117,13 @@ impl Group {
             Membership::Classic(group) => group.tick(&mut cx),
             Membership::Consumer(group) => group.tick(&mut cx),
         }
+        state.membership.downgrade_if_due(&mut cx);
+        let (next, members) = match &state.membership {
+            Membership::Classic(group) => (group.next_deadline(), group.len()),
+            Membership::Consumer(group) => (group.next_deadline(), group.len()),
+        };
+        (self.timer, self.rests_until) = (None, env.now.mono + pause_after(members));
+        next.into_iter().for_each(|deadline| self.wake_by(deadline));
     }
 
     /// Time in which the coordinator did not serve counts against no member.
@@ -156,9 +156,10 @@ impl Group {
 
     pub(super) fn heartbeat(&mut self, env: Env<'_>, request: &HeartbeatRequest) -> GroupResult {
         match &mut self.state.membership {
-            Membership::Classic(group) => group.heartbeat(env, request).map(|()| GroupResponse::Done),
-            Membership::Consumer(_) => Err(GroupError::UNKNOWN_MEMBER),
+            Membership::Classic(group) => group.heartbeat(env, request),
+            Membership::Consumer(group) => group.heartbeat_classic(env, request),
         }
+        .map(|()| GroupResponse::Done)
     }
 
     pub(super) fn handle(
@@ -179,6 +180,7 @@ impl Group {
         if let Some(result) = result.transpose() {
             cx.respond(ticket, result);
         }
+        state.membership.downgrade_if_due(&mut cx);
     }
 
     pub(super) fn forget_topics(&mut self, env: Env<'_>, effects: &mut Effects, deleted: &BTreeSet<TopicId>) {
@@ -255,7 +257,9 @@ impl State {
                 return membership.join(cx, ticket, client, join).map(|()| None);
             }
             (GroupRequest::Sync(sync), Classic(group)) => return group.sync(cx, ticket, sync).map(|()| None),
-            (GroupRequest::Sync(_), Consumer(_)) => return Err(GroupError::UNKNOWN_MEMBER),
+            (GroupRequest::Sync(sync), Consumer(group)) => {
+                GroupResponse::Sync(group.sync_classic(cx.env, &sync)?)
+            }
             (GroupRequest::Leave(members), membership) => GroupResponse::Left(
                 members
                     .into_iter()
@@ -350,7 +354,45 @@ impl Membership {
         }
         match self {
             Membership::Classic(group) => group.join(cx, ticket, client, request),
-            Membership::Consumer(_) => Err(GroupError::INCONSISTENT_PROTOCOL),
+            Membership::Consumer(group) => {
+                let response = group.join_classic(cx, client, request)?;
+                cx.respond(ticket, Ok(GroupResponse::Join(response)));
+                Ok(())
+            }
+        }
+    }
+
+    /// Makes a classic group a KIP-848 one. Its old record goes last, and prevails for as long as it is in the log.
+    fn upgrade(&mut self, cx: &mut Context<'_>) -> Result<(), GroupError> {
+        let Membership::Classic(classic) = self else {
+            return Ok(());
+        };
+        if classic.is_empty() {
+            cx.erase_all();
+            *self = Membership::Consumer(ConsumerGroup::create(cx));
+            return Ok(());
+        }
+        let group = ConsumerGroup::from_classic(cx.env, classic.value(), classic.protocols())?;
+        group.check_size(cx)?;
+        tracing::info!(group = ?cx.group, "group changes to group.protocol=consumer");
+        classic.refuse_parked(cx);
+        cx.erase_all_but(&Key::Classic);
+        group.store(cx);
+        cx.erase(&Key::Classic);
+        *self = Membership::Consumer(group);
+        Ok(())
+    }
+
+    /// Makes a group classic again once its last KIP-848 member is gone. One that is too large for a classic record stays.
+    fn downgrade_if_due(&mut self, cx: &mut Context<'_>) {
+        if let Membership::Consumer(group) = self
+            && group.take_downgrade()
+            && let (value, protocols) = group.to_classic(cx.env)
+            && let Ok(classic) = ClassicGroup::take_over(cx, value, protocols)
+        {
+            tracing::info!(group = ?cx.group, "group changes to group.protocol=classic");
+            cx.erase_all_but(&Key::Classic);
+            *self = Membership::Classic(classic);
         }
     }
 
@@ -360,9 +402,8 @@ impl Membership {
         client: &Client,
         request: ConsumerHeartbeatRequest,
     ) -> GroupResult {
-        if request.member_epoch == 0 && matches!(self, Membership::Classic(group) if group.is_empty()) {
-            cx.erase_all();
-            *self = Membership::Consumer(ConsumerGroup::create(cx));
+        if request.member_epoch == 0 {
+            self.upgrade(cx)?;
         }
         match self {
             Membership::Consumer(group) => {

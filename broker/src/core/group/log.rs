@@ -22,8 +22,6 @@ pub(crate) enum LogOperation {
     Read { from: Offset, wait_ms: u32 },
     /// Completes when the batch is committed.
     Append(BufSlice),
-    /// Deletes the records below an offset; needs no result, as the next snapshot does it again.
-    Trim(Offset),
 }
 
 #[derive(Debug)]
@@ -34,9 +32,7 @@ pub(crate) enum LogResult {
         start: Offset,
         end: Offset,
     },
-    Appended {
-        base: Offset,
-    },
+    Appended,
     Failed(WireError),
 }
 
@@ -53,10 +49,6 @@ pub(super) struct LogWriter {
     pushed: u64,
     committed: u64,
     retry_at: u64,
-    /// The end of the committed records.
-    end: Offset,
-    /// The size of all records pushed.
-    bytes: usize,
 }
 
 fn size(change: &[Record]) -> usize {
@@ -64,19 +56,10 @@ fn size(change: &[Record]) -> usize {
 }
 
 impl LogWriter {
-    pub(super) fn new(end: Offset, bytes: usize) -> LogWriter {
-        LogWriter {
-            end,
-            bytes,
-            ..LogWriter::default()
-        }
-    }
-
     /// A change that no batch can hold is split; callers order those so that every prefix is a valid state.
     pub(super) fn push(&mut self, change: Vec<Record>, max_batch_bytes: usize) {
         let bytes = size(&change);
         self.pushed += change.len() as u64;
-        self.bytes += bytes;
         if BATCH_OVERHEAD + bytes > max_batch_bytes {
             self.queue.extend(change.into_iter().map(|record| vec![record]));
         } else if !change.is_empty() {
@@ -90,14 +73,6 @@ impl LogWriter {
 
     pub(super) fn is_committed(&self, position: Position) -> bool {
         position.0 <= self.committed
-    }
-
-    pub(super) fn end(&self) -> Offset {
-        self.end
-    }
-
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
     }
 
     pub(super) fn next_wake(&self) -> Option<u64> {
@@ -127,11 +102,9 @@ impl LogWriter {
         batch.finish().map(|bytes| BufSlice::copy_of(&bytes))
     }
 
-    pub(super) fn appended(&mut self, base: Offset) {
+    pub(super) fn appended(&mut self) {
         let changes = self.queue.drain(..std::mem::take(&mut self.in_flight));
-        let records: u64 = changes.map(|change| change.len() as u64).sum();
-        self.committed += records;
-        self.end = Offset(base.0 + records);
+        self.committed += changes.map(|change| change.len() as u64).sum::<u64>();
     }
 
     pub(super) fn refused(&mut self, now: Now) {

@@ -12,6 +12,7 @@ mod entry;
 mod log;
 mod offsets;
 mod partition;
+mod protocols;
 mod records;
 mod request;
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ringfence_engine::clock::Correction;
 
 use super::context::Context;
-use super::records::{Key, OffsetValue, RECORD_OVERHEAD, Record, Value};
+use super::records::{Key, OffsetValue, RECORD_OVERHEAD, Value};
 use crate::core::metadata_cache::MetadataCache;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{
@@ -162,14 +162,6 @@ impl Offsets {
             name: topic.name,
             id: topic.id,
         }
-    }
-
-    pub(super) fn records<'a>(&'a self, group: &'a String) -> impl Iterator<Item = Record> + 'a {
-        self.0.iter().flat_map(move |(topic, partitions)| {
-            partitions.iter().map(move |(index, value)| {
-                Key::Offset(topic.clone(), *index).record(group, Some(value.encode()))
-            })
-        })
     }
 }
 

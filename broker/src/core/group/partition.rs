@@ -1,8 +1,8 @@
 //! The groups of one partition of the offsets topic: loading, timers, and responses that wait for the log.
 
 mod loader;
-mod snapshot;
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ringfence_engine::clock::Clock;
@@ -19,7 +19,6 @@ use crate::core::metadata_cache::MetadataCache;
 use crate::protocol::error::WireError;
 use crate::protocol::group_error::GroupError;
 use loader::Loader;
-use snapshot::Snapshots;
 
 type Groups = BTreeMap<String, Group>;
 type Responses = Vec<(Ticket, GroupResult)>;
@@ -40,7 +39,6 @@ pub(super) struct OffsetsPartition {
     groups: Groups,
     effects: Effects,
     log: LogWriter,
-    snapshots: Snapshots,
     held: VecDeque<Held>,
     /// The log refuses or delays writes: requests are refused, and no session expires.
     is_stalled: bool,
@@ -64,7 +62,6 @@ impl OffsetsPartition {
                 responses: Vec::new(),
             },
             log: LogWriter::default(),
-            snapshots: Snapshots::default(),
             held: VecDeque::new(),
             is_stalled: false,
             timers: BTreeSet::new(),
@@ -92,6 +89,7 @@ impl OffsetsPartition {
             time,
             metadata,
             config,
+            earliest: None,
         }
     }
 
@@ -134,8 +132,8 @@ impl OffsetsPartition {
             _ if self.loader.is_some() => out.push((ticket, Err(GroupError::LOAD_IN_PROGRESS))),
             // It writes nothing, so stable groups outlive a full disk.
             GroupRequest::Heartbeat(request) => {
-                let group = self.groups.get_mut(&id).ok_or(GroupError::UNKNOWN_MEMBER);
-                out.push((ticket, group.and_then(|group| group.heartbeat(env, &request))));
+                let result = self.update(env, &id, |group, env, _| group.heartbeat(env, &request));
+                out.push((ticket, result));
             }
             GroupRequest::List => {
                 let listed = self.groups.values().map(Group::listed).collect();
@@ -144,7 +142,7 @@ impl OffsetsPartition {
             _ if self.is_stalled => out.push((ticket, Err(GroupError::NOT_AVAILABLE))),
             request => {
                 let may_create = self.groups.len() < env.config.max_groups;
-                self.update(env, &id, |group, effects| {
+                self.update(env, &id, |group, env, effects| {
                     group.handle(env, effects, (ticket, &client), request, may_create);
                 });
                 self.release(out);
@@ -153,13 +151,24 @@ impl OffsetsPartition {
     }
 
     /// Lets a group, which need not exist before or after, handle an event, and carries out what it decides.
-    fn update(&mut self, env: Env<'_>, id: &str, event: impl FnOnce(&mut Group, &mut Effects)) {
+    fn update<T>(
+        &mut self,
+        env: Env<'_>,
+        id: &str,
+        event: impl FnOnce(&mut Group, Env<'_>, &mut Effects) -> T,
+    ) -> T {
         let group = self
             .groups
             .entry(id.to_owned())
             .or_insert_with(|| Group::new(id.to_owned()));
-        event(group, &mut self.effects);
-        if let Some((old, new)) = group.rearm() {
+        let (old, deadline) = (group.timer(), Cell::new(u64::MAX));
+        let earliest = Some(&deadline);
+        let result = event(group, Env { earliest, ..env }, &mut self.effects);
+        if deadline.get() < u64::MAX {
+            group.wake_by(deadline.get());
+        }
+        let new = group.timer().filter(|_| group.exists());
+        if new != old {
             old.map(|old| self.timers.remove(&(old, id.to_owned())));
             self.timers.extend(new.map(|new| (new, id.to_owned())));
         }
@@ -178,9 +187,10 @@ impl OffsetsPartition {
             ticket,
             result,
         }));
+        result
     }
 
-    fn update_all(&mut self, env: Env<'_>, event: impl Fn(&mut Group, &mut Effects)) {
+    fn update_all(&mut self, env: Env<'_>, event: impl Fn(&mut Group, Env<'_>, &mut Effects)) {
         for id in self.groups.keys().cloned().collect::<Vec<_>>() {
             self.update(env, &id, &event);
         }
@@ -197,7 +207,7 @@ impl OffsetsPartition {
         match &self.loader {
             Some(loader) => loader.next_wake(),
             None if self.is_stalled => self.log.next_wake(),
-            None if !self.deleted_topics.is_empty() || self.snapshots.is_ready(&self.log) => Some(0),
+            None if !self.deleted_topics.is_empty() => Some(0),
             None => {
                 let timer = self.timers.first().map(|(at, _)| *at);
                 let timeout = self.held.front().map(|held| held.deadline);
@@ -224,12 +234,6 @@ impl OffsetsPartition {
         if !self.is_stalled {
             self.fire_timers(env);
             self.release(out);
-            if let Some(start) = self
-                .snapshots
-                .advance(env.config, &self.groups, &mut self.log, max_bytes)
-            {
-                return Some(LogOperation::Trim(start));
-            }
         }
         self.log.next_batch(env, max_bytes).map(LogOperation::Append)
     }
@@ -237,17 +241,19 @@ impl OffsetsPartition {
     fn fire_timers(&mut self, env: Env<'_>) {
         let due = self.timers.iter().take_while(|(at, _)| *at <= env.now.mono);
         for (_, id) in due.cloned().collect::<Vec<_>>() {
-            self.update(env, &id, |group, effects| group.tick(env, effects));
+            self.update(env, &id, |group, env, effects| group.tick(env, effects));
         }
         let deleted = std::mem::take(&mut self.deleted_topics);
         if !deleted.is_empty() {
-            self.update_all(env, |group, effects| group.forget_topics(env, effects, &deleted));
+            self.update_all(env, |group, env, effects| {
+                group.forget_topics(env, effects, &deleted)
+            });
         }
         if self.expire_offsets_at <= env.now.mono {
             self.expire_offsets_at = env.now.after_ms(env.config.retention_check_ms);
-            self.update_all(env, |group, effects| group.expire_offsets(env, effects));
+            self.update_all(env, |group, env, effects| group.expire_offsets(env, effects));
             if let Some(correction) = self.clock.as_mut().and_then(|clock| clock.settle(env.now)) {
-                self.update_all(env, |group, effects| {
+                self.update_all(env, |group, env, effects| {
                     group.correct_times(env, effects, &correction);
                 });
             }
@@ -265,18 +271,17 @@ impl OffsetsPartition {
     pub(super) fn complete(&mut self, env: Env<'_>, result: LogResult, out: &mut Responses) {
         match (&mut self.loader, result) {
             (Some(loader), result) => {
-                if let Some(log) = loader.complete(env, result, &mut self.groups) {
-                    (self.loader, self.log) = (None, log);
-                    self.snapshots = Snapshots::new(&self.groups);
+                if loader.complete(env, result, &mut self.groups) {
+                    self.loader = None;
                     self.expire_offsets_at = env.now.after_ms(env.config.retention_check_ms);
-                    self.update_all(env, |group, _| group.renew_sessions(env));
+                    self.update_all(env, |group, env, _| group.renew_sessions(env));
                 }
             }
-            (None, LogResult::Appended { base }) => {
-                self.log.appended(base);
+            (None, LogResult::Appended) => {
+                self.log.appended();
                 self.release(out);
                 if std::mem::take(&mut self.is_stalled) {
-                    self.update_all(env, |group, _| group.renew_sessions(env));
+                    self.update_all(env, |group, env, _| group.renew_sessions(env));
                 }
             }
             // The log will never take it: go back to what the log has.

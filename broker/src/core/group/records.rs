@@ -3,8 +3,8 @@
 
 use ringfence_engine::types::TopicId;
 
-use crate::protocol::kafka::groups::Assignment;
-use crate::protocol::kafka::wire::{Blob, DecodeError, Field, Reader, Shape, Writer, messages};
+use crate::protocol::kafka::groups::{Assignment, JoinProtocol};
+use crate::protocol::kafka::wire::{Blob, DecodeError, Field, Nullable, Reader, Shape, Writer, messages};
 
 /// Upper bound of what a batch and a record in it add to key and value.
 pub(super) const BATCH_OVERHEAD: usize = 61;
@@ -133,6 +133,12 @@ impl Value for ClassicValue {
     const FIRST_FLEXIBLE: i16 = 4;
 }
 
+impl MemberValue {
+    pub(super) fn classic(&self) -> Option<&ClassicMetadata> {
+        self.classic.as_ref()?.0.as_ref()
+    }
+}
+
 impl Value for EpochValue {}
 impl Value for MemberValue {}
 impl Value for Assignment {}
@@ -189,6 +195,16 @@ messages! {
         regex: Option<String> [0..] = Some(String::new()),
         rebalance_timeout_ms: i32 [0..],
         assignor: Option<String> [0..],
+        @tagged {
+            /// Of a member that speaks the classic protocol.
+            0 => classic: Nullable<ClassicMetadata> [0..],
+        }
+    }
+
+    #[derive(PartialEq)]
+    struct ClassicMetadata {
+        session_timeout_ms: i32 [0..],
+        protocols: Vec<JoinProtocol> [0..],
     }
 
     struct CurrentValue {

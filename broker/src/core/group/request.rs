@@ -21,6 +21,8 @@ pub(crate) struct Client {
     pub(crate) host: String,
     /// The API version of its request.
     pub(crate) version: i16,
+    /// Changes with the ACLs that its request was checked against.
+    pub(crate) rights_version: u64,
 }
 
 #[derive(Debug)]

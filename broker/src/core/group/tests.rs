@@ -1,5 +1,8 @@
 //! The coordinator over a log in memory, without a store.
 
+mod crowds;
+mod migration;
+
 use std::sync::Arc;
 
 use ringfence_engine::batch;
@@ -29,6 +32,7 @@ struct Rig {
     is_full: bool,
     max_batch_bytes: usize,
     clock_error_ms: i64,
+    rights_version: u64,
     calls: u64,
     responses: BTreeMap<u64, GroupResult>,
 }
@@ -54,6 +58,7 @@ impl Rig {
             is_full: false,
             max_batch_bytes: 16 << 10,
             clock_error_ms: 0,
+            rights_version: 0,
             calls: 0,
             responses: BTreeMap::new(),
         };
@@ -70,7 +75,7 @@ impl Rig {
     fn execute(&mut self, operation: LogOperation) -> Option<LogResult> {
         match operation {
             LogOperation::Read { from, .. } => {
-                let start = self.log.keys().next().copied().unwrap_or(self.end);
+                let start = Offset(0);
                 Some(LogResult::Read {
                     records: self.log.get(&from).cloned().into_iter().collect(),
                     start,
@@ -85,11 +90,7 @@ impl Rig {
                 batch::stamp(&mut bytes, &mut header, base, self.term.epoch, None);
                 self.log.insert(base, BufSlice::copy_of(&bytes));
                 self.end = header.next_offset();
-                Some(LogResult::Appended { base })
-            }
-            LogOperation::Trim(start) => {
-                self.log = self.log.split_off(&start);
-                None
+                Some(LogResult::Appended)
             }
         }
     }
@@ -122,6 +123,7 @@ impl Rig {
         self.calls += 1;
         let client = Arc::new(Client {
             version,
+            rights_version: self.rights_version,
             ..Client::default()
         });
         let call = GroupCall {
@@ -503,28 +505,6 @@ fn offsets_end_with_their_topic() {
 }
 
 #[test]
-fn the_log_follows_the_live_offsets() {
-    let mut rig = Rig::new(&[("offsets.snapshot.min.bytes", "2000")]);
-    let [a, _] = rig.pair();
-    for group in ["quiet", "deleted"] {
-        rig.commit(group, OUTSIDER, 42).unwrap();
-    }
-    rig.call("deleted", GroupRequest::Delete).unwrap();
-    for offset in 0..2_000 {
-        rig.commit("g", (&a.member, 1), offset).unwrap();
-        assert!(rig.log.len() < 50);
-        if offset % 97 == 0 {
-            rig.fail_over();
-        }
-    }
-    rig.fail_over();
-    assert_eq!(
-        ["g", "quiet", "deleted"].map(|group| rig.committed(group)),
-        [1_999, 42, -1]
-    );
-}
-
-#[test]
 fn a_partition_moves_only_after_it_is_revoked() {
     let mut rig = Rig::new(&[]);
     assert_eq!(rig.beat("a", 0, &[]), Ok((2, vec![0, 1, 2, 3])));
@@ -569,21 +549,4 @@ fn a_regex_follows_topics_and_a_static_member_keeps_its_partitions() {
         rig.beat("static-2", epoch, &owned),
         Ok((epoch + 1, vec![0, 1, 2, 3, 0]))
     );
-}
-
-#[test]
-fn only_an_empty_group_changes_protocol() {
-    let mut rig = Rig::new(&[]);
-    let [a, _] = rig.pair();
-    rig.commit("g", (&a.member, 1), 3).unwrap();
-    assert_eq!(
-        rig.beat("new", 0, &[]).unwrap_err().code,
-        GroupError::GROUP_NOT_FOUND.code
-    );
-    rig.run(11_000);
-    rig.beat("new", 0, &[]).unwrap();
-    rig.fail_over();
-    let call = rig.join("", None);
-    assert_eq!(rig.result(call).unwrap_err(), GroupError::INCONSISTENT_PROTOCOL);
-    assert_eq!(rig.committed("g"), 3);
 }

@@ -10,7 +10,11 @@ pub(crate) use crate::settings::OFFSETS_TOPIC as NAME;
 pub(crate) const PARTITIONS: u32 = 50;
 
 /// Stored with the topic, so that no broker's defaults apply.
-pub(crate) const SETTINGS: [(&str, &str); 9] = [
+pub(crate) const SETTINGS: [(&str, &str); 12] = [
+    ("cleanup.policy", "compact"),
+    // A coordinator that loads the log must not miss a tombstone.
+    ("delete.retention.ms", "86400000"),
+    ("min.compaction.lag.ms", "0"),
     ("durability", "sync"),
     ("unclean.leader.election.enable", "false"),
     ("deletion.protection", "true"),
@@ -37,7 +41,16 @@ pub(crate) fn creation(replication_factor: u16) -> CreateTopic {
     }
 }
 
-/// The coordinator applies `max.message.bytes` to new records. Its snapshots and tombstones repeat stored ones, which may be larger.
+/// The settings that an offsets topic from an earlier release lacks, because that trimmed it instead of compacting it.
+pub(crate) fn missing_settings(topic: &Topic) -> Vec<(&'static str, &'static str)> {
+    let is_missing = |(key, _): &(&str, &str)| topic.config.overrides().all(|(own, _)| own != *key);
+    match topic.name == NAME && !topic.config.cleanup().compacts {
+        true => SETTINGS.into_iter().filter(is_missing).collect(),
+        false => Vec::new(),
+    }
+}
+
+/// The coordinator applies `max.message.bytes` to new records. Those that replace or delete a stored one may be larger.
 pub(crate) fn limits_itself(topic: &Topic) -> bool {
     topic.name == NAME && !Mutant::LimitAppliesToStoredGroups.is_on()
 }

@@ -17,6 +17,8 @@ const EVERYBODY: &str = "User:*";
 #[derive(Debug, Clone)]
 pub(crate) struct Caller {
     pub(crate) principal: String,
+    /// Another spelling of the principal.
+    pub(crate) alias: Option<String>,
     pub(crate) address: IpAddr,
     /// Index among the shard's listeners.
     pub(crate) listener: u16,
@@ -24,6 +26,10 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
+    fn principals(&self) -> impl Iterator<Item = &str> {
+        std::iter::once(&*self.principal).chain(self.alias.as_deref())
+    }
+
     /// `host` is the wildcard, an address or a CIDR range.
     fn is_at(&self, host: &str) -> bool {
         host == WILDCARD
@@ -52,9 +58,14 @@ impl Rules {
             .push(Arc::clone(acl));
     }
 
-    fn deciding(&self, caller: &Caller, operation: AclOperation) -> impl Iterator<Item = &Arc<Acl>> {
-        let own = [&*caller.principal, EVERYBODY]
-            .into_iter()
+    fn deciding<'a>(
+        &'a self,
+        caller: &'a Caller,
+        operation: AclOperation,
+    ) -> impl Iterator<Item = &'a Arc<Acl>> {
+        let own = caller
+            .principals()
+            .chain([EVERYBODY])
             .filter_map(|principal| self.0.get(principal));
         own.flatten()
             .filter(move |acl| acl.covers(operation) && caller.is_at(&acl.host))
@@ -133,7 +144,7 @@ impl Authorizer {
         kind: ResourceType,
         (pattern, name): (i8, &str),
     ) -> bool {
-        if caller.is_broker || self.super_users.contains(&caller.principal) {
+        if caller.is_broker || caller.principals().any(|name| self.super_users.contains(name)) {
             return true;
         }
         let Some(state) = &self.state else { return false };

@@ -20,8 +20,17 @@ pub(crate) struct Identity {
     pub(crate) is_encrypted: bool,
     /// The subject of a verified client certificate.
     pub(crate) subject: Option<String>,
+    /// The same as earlier releases wrote it. ACLs in that form still match.
+    pub(crate) former_subject: Option<String>,
     /// The node id that the peer has proven.
     pub(crate) broker: Option<u32>,
+}
+
+impl Identity {
+    /// The principal of `former_subject`, if it differs from today's.
+    pub(crate) fn alias(&self) -> Option<String> {
+        (self.former_subject != self.subject).then(|| Caller::principal_of(self.former_subject.as_deref()))
+    }
 }
 
 /// Lets ten log lines through in ten seconds.

@@ -22,6 +22,8 @@ pub(crate) enum SaslError {
     Nonce,
     #[error("Authentication failed: the broker does not know the password")]
     ServerSignature,
+    #[error("Authentication failed: a login must be renewed by the same user")]
+    OtherUser,
 }
 
 /// Wiped when dropped, and never printed.

@@ -348,9 +348,30 @@ messages! {
         topics: Vec<String> [0..],
     }
 
+    /// A classic consumer's whole subscription.
+    struct MemberSubscription {
+        version: i16 [0..],
+        topics: Vec<String> [0..],
+        user_data: Blob [0..],
+        owned: Vec<TopicPartitions> [1..],
+        generation: i32 [2..] = -1,
+        rack: Option<String> [3..],
+    }
+
+    /// A classic consumer's whole assignment.
+    struct MemberAssignment {
+        version: i16 [0..],
+        topics: Vec<TopicPartitions> [0..],
+        user_data: Blob [0..],
+    }
+
     /// The part of a classic consumer's assignment that all its versions share.
     struct ConsumerAssignment {
         version: i16 [0..],
         topics: Vec<TopicPartitions> [0..],
     }
+}
+
+impl MemberAssignment {
+    pub(crate) const LATEST: i16 = 3;
 }

@@ -416,6 +416,21 @@ impl Blob {
     pub(crate) fn decode<T: Field>(&self) -> Result<T> {
         T::take(&mut Reader::of_bytes(&self.0, Shape::PLAIN))
     }
+
+    /// Reads a message whose first field is its version.
+    pub(crate) fn decode_versioned<T: Field>(&self) -> Result<T> {
+        let shape = Shape {
+            version: self.decode::<i16>()?.max(0),
+            flexible: false,
+        };
+        T::take(&mut Reader::of_bytes(&self.0, shape))
+    }
+
+    pub(crate) fn encode(message: &impl Field) -> Blob {
+        let mut out = Writer::new(Shape::PLAIN);
+        message.put(&mut out);
+        Blob(out.into_bytes())
+    }
 }
 
 impl Field for Blob {
@@ -431,7 +446,7 @@ impl Field for Blob {
 }
 
 /// A structure that may be null.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Nullable<T>(pub(crate) Option<T>);
 
 impl<T: Field> Field for Nullable<T> {

@@ -90,6 +90,9 @@ impl Guard {
         };
         let caller = Caller {
             principal: Caller::principal_of(user.as_deref()),
+            alias: identity
+                .alias()
+                .filter(|_| !self.policy.needs_login(identity.is_encrypted)),
             address: address.to_canonical(),
             listener: 0,
             is_broker: false,

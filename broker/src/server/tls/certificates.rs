@@ -41,6 +41,14 @@ impl Purpose {
         }
     }
 
+    /// `None` for files that are never encrypted, and so are cheap to read.
+    fn digest(&self) -> Option<Vec<u8>> {
+        match self {
+            Purpose::Listener(policy, _) => Some(tls::digest_of_files(&policy.ssl)),
+            Purpose::Etcd(_) => None,
+        }
+    }
+
     fn key_file(&self) -> Option<&std::path::Path> {
         match self {
             Purpose::Listener(policy, _) => tls::key_location(&policy.ssl),
@@ -81,11 +89,14 @@ struct Loaded {
 struct Entry {
     purpose: Purpose,
     loaded: Mutex<Loaded>,
+    /// Of the files as they were last read without an error.
+    digest: Mutex<Option<Vec<u8>>>,
 }
 
 impl Entry {
     fn new(purpose: Purpose) -> Result<Entry, TlsError> {
         Ok(Entry {
+            digest: Mutex::new(purpose.digest()),
             loaded: Mutex::new(purpose.load(purpose.read()?)?),
             purpose,
         })
@@ -96,6 +107,11 @@ impl Entry {
     }
 
     fn reload(&self) -> Result<(), TlsError> {
+        let mut known = self.digest.lock().unwrap_or_else(PoisonError::into_inner);
+        let digest = self.purpose.digest();
+        if digest.is_some() && digest == *known {
+            return Ok(());
+        }
         let material = self.purpose.read()?;
         if material != self.loaded().material {
             let loaded = self.purpose.load(material)?;
@@ -103,6 +119,7 @@ impl Entry {
             *self.loaded() = loaded;
             tracing::info!(listener = self.purpose.name(), "certificates reloaded");
         }
+        *known = digest;
         Ok(())
     }
 }

@@ -22,14 +22,13 @@ const OFFSETS: PartitionId = PartitionId {
 const STEP_NS: u64 = 5 * MS;
 const TIMEOUT_NS: u64 = 2 * SECOND;
 
-/// Short sessions and frequent snapshots.
-pub(super) const SETTINGS: [(&str, &str); 6] = [
+/// Short sessions.
+pub(super) const SETTINGS: [(&str, &str); 5] = [
     ("group.min.session.timeout.ms", "100"),
     ("group.initial.rebalance.delay.ms", "50"),
     ("group.consumer.session.timeout.ms", "3000"),
     ("offsets.commit.timeout.ms", "1000"),
     ("offsets.retention.check.interval.ms", "200"),
-    ("offsets.snapshot.min.bytes", "1"),
 ];
 
 struct Client {
@@ -94,7 +93,7 @@ impl GroupRun<'_> {
         let sizes = topic.settings.iter_mut();
         sizes
             .filter(|setting| setting.key == "segment.bytes")
-            .for_each(|setting| setting.value = "60000".to_owned());
+            .for_each(|setting| setting.value = "4096".to_owned());
         while self.cluster.record(OFFSETS).is_none() {
             if self.cluster.now > CONVERGENCE_NS {
                 return Err(Violation("the offsets topic is not created".to_owned()));

@@ -85,6 +85,8 @@ const KAFKA_PORT: u16 = 9092;
 const TOPIC: TopicId = TopicId([7; 16]);
 /// The maximum number of messages per second between all nodes of an idle cluster.
 const MAX_IDLE_MESSAGES: u64 = 150;
+/// Two followers, each with six fetches and their responses.
+const MAX_IDLE_MESSAGES_PER_PARTITION: u64 = 24;
 /// How often the judge reads the disks of the ISR members.
 const INSPECTION_NS: u64 = 3 * SECOND;
 /// The time that a healed cluster has to converge. Replicas that only a restart repairs are restarted after half of it,
@@ -743,8 +745,11 @@ impl Cluster {
         self.run_for(SECOND)?;
         let before = self.network.between_nodes;
         self.run_for(SECOND)?;
+        // With many shards, each partition has connections of its own.
+        let allowed =
+            MAX_IDLE_MESSAGES.max(MAX_IDLE_MESSAGES_PER_PARTITION * u64::from(self.wanted.partitions));
         match self.network.between_nodes - before {
-            0..=MAX_IDLE_MESSAGES => Ok(()),
+            count if count <= allowed => Ok(()),
             many => Err(Violation(format!(
                 "the nodes of an idle cluster send each other {many} messages in a second"
             ))),

@@ -4,9 +4,11 @@ mod access;
 mod brokers;
 mod certificates;
 mod effective;
+mod files;
 mod limits;
 mod listeners;
 mod messages;
+mod renewal;
 mod table;
 mod users;
 

@@ -18,7 +18,7 @@ use crate::protocol::kafka::topics::{
     SettingChange, SettingDescribed, SettingGiven, Synonym,
 };
 use crate::protocol::native::{AlterTopic, Refusal, Request, Setting, ThrottleRequest};
-use crate::settings::describe::{Described, Describer, ValueType, topic_value_type};
+use crate::settings::describe::{Described, Describer, Origin, ValueType, topic_value_type};
 use crate::settings::{TopicConfig, TopicSettings};
 
 /// Kinds of resources.
@@ -105,7 +105,7 @@ impl Handler<'_> {
                 Ok(describer.topic(&topic.config, &topic.settings))
             }
             BROKER if wanted.name.parse().is_ok_and(|id| self.view().is_this_node(id)) => {
-                Ok(describer.broker())
+                Ok(self.with_throttle(describer.broker()))
             }
             // The cluster-wide broker defaults, of which there are none.
             BROKER if wanted.name.is_empty() => Ok(Vec::new()),
@@ -119,6 +119,27 @@ impl Handler<'_> {
             }
             kind => Err(unsupported(kind)),
         }
+    }
+
+    fn with_throttle(&self, mut settings: Vec<Described>) -> Vec<Described> {
+        let rate = self.metadata.throttle();
+        for name in THROTTLES.into_iter().filter(|_| rate > 0) {
+            let at = settings
+                .iter()
+                .position(|setting| setting.name == name)
+                .unwrap_or_else(|| {
+                    settings.push(Described {
+                        name: name.to_owned(),
+                        value: None,
+                        value_type: ValueType::Long,
+                        candidates: Vec::new(),
+                        doc: None,
+                    });
+                    settings.len() - 1
+                });
+            settings[at].set_dynamic(rate.to_string());
+        }
+        settings
     }
 
     pub(super) fn incremental_alter_configs(
@@ -246,7 +267,7 @@ fn to_wire(setting: Described, resource: i8, request: &DescribeConfigsRequest) -
     SettingDescribed {
         name: setting.name,
         value: setting.value,
-        read_only: resource == BROKER,
+        read_only: resource == BROKER && source != Origin::DynamicBroker as i8,
         source,
         sensitive: setting.value_type == ValueType::Password,
         synonyms: synonyms.collect(),

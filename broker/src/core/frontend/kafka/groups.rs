@@ -98,6 +98,7 @@ impl<'a> GroupHandler<'a> {
             id: header.client.clone().unwrap_or_default(),
             host: format!("/{}", handler.access.caller().address),
             version: handler.version,
+            rights_version: handler.metadata.security_version(),
         });
         GroupHandler {
             metadata: handler.metadata,

@@ -25,9 +25,54 @@ pub(super) struct Member {
     revoking: Held,
     expires_at: u64,
     revoke_by: u64,
+    /// A classic member is evicted unless it sends the JoinGroup or SyncGroup that is due by then.
+    respond_by: Option<u64>,
+    /// That of its last heartbeat.
+    pub(super) rights_version: Option<u64>,
 }
 
 impl Member {
+    /// A member that has reached its target.
+    pub(super) fn holding(info: MemberValue, epoch: i32, target: Partitions) -> Member {
+        Member {
+            info,
+            epoch,
+            previous_epoch: epoch,
+            assigned: target.iter().map(|at| (*at, epoch)).collect(),
+            target,
+            ..Member::default()
+        }
+    }
+
+    /// Adds its partitions to `taken`, and gives up those that another member has there.
+    pub(super) fn claim(&mut self, taken: &mut Partitions) {
+        self.assigned.retain(|at, _| taken.insert(*at));
+        self.target = self.assigned.keys().copied().collect();
+    }
+
+    pub(super) fn assigned(&self) -> impl Iterator<Item = &PartitionId> {
+        self.assigned.keys()
+    }
+
+    pub(super) fn is_revoking(&self) -> bool {
+        !self.revoking.is_empty()
+    }
+
+    /// Whether it lacks partitions of its target, and all of those are free.
+    pub(super) fn can_take_more(&self, taken: &Partitions) -> bool {
+        let mut missing = self.target.iter().filter(|at| !self.assigned.contains_key(at));
+        !self.has_target() && missing.all(|at| !taken.contains(at))
+    }
+
+    pub(super) fn start_response_timer(&mut self, env: Env<'_>) {
+        self.respond_by
+            .get_or_insert_with(|| env.after(self.info.rebalance_timeout_ms));
+    }
+
+    pub(super) fn stop_response_timer(&mut self) {
+        self.respond_by = None;
+    }
+
     pub(super) fn restore(&mut self, value: &CurrentValue) {
         (self.epoch, self.previous_epoch) = (value.epoch, value.previous_epoch);
         (self.assigned, self.revoking) = (decode_held(&value.assigned), decode_held(&value.revoking));
@@ -83,7 +128,8 @@ impl Member {
     }
 
     pub(super) fn renew(&mut self, env: Env<'_>) {
-        self.expires_at = env.after(env.config.consumer_session_timeout_ms);
+        let own = self.info.classic().map(|classic| classic.session_timeout_ms);
+        self.expires_at = env.after(own.unwrap_or(env.config.consumer_session_timeout_ms));
     }
 
     pub(super) fn restart_revocation_timer(&mut self, env: Env<'_>) {
@@ -91,11 +137,11 @@ impl Member {
     }
 
     pub(super) fn deadline(&self) -> u64 {
-        if self.revoking.is_empty() {
-            self.expires_at
-        } else {
-            self.expires_at.min(self.revoke_by)
-        }
+        let revoke_by = self.is_revoking().then_some(self.revoke_by);
+        revoke_by
+            .into_iter()
+            .chain(self.respond_by)
+            .fold(self.expires_at, u64::min)
     }
 
     pub(super) fn release_revoked(&mut self, taken: &mut Partitions) {

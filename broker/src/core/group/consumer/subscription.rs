@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use regex_lite::{Regex, RegexBuilder};
 use ring::digest;
 
+use super::pattern::compile;
 use super::{LEAVE, LEAVE_STATIC};
 use crate::core::group::Client;
 use crate::core::group::assignor::{Assignor, Subscriptions};
@@ -13,18 +13,6 @@ use crate::core::metadata::topic::Topic;
 use crate::core::metadata_cache::MetadataCache;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::ConsumerHeartbeatRequest;
-
-/// Bounds the memory of a compiled expression, and so the time of a match.
-const MAX_REGEX_BYTES: usize = 256 << 10;
-
-/// The expression has to match a whole name.
-fn compile(pattern: &str) -> Result<Regex, GroupError> {
-    let build = |pattern: &str| RegexBuilder::new(pattern).size_limit(MAX_REGEX_BYTES).build();
-    // Alone first: `a)|(b` is valid only once it is wrapped.
-    build(pattern)
-        .and_then(|_| build(&format!("^(?:{pattern})$")))
-        .map_err(|_| GroupError::INVALID_REGEX)
-}
 
 /// The checks that need no group.
 pub(crate) fn validate(request: &ConsumerHeartbeatRequest, version: i16) -> Result<(), GroupError> {
@@ -85,6 +73,7 @@ pub(super) fn updated(info: MemberValue, client: &Client, request: ConsumerHeart
             timeout => timeout,
         },
         assignor: request.assignor.or(info.assignor),
+        classic: None,
     }
 }
 

@@ -11,7 +11,7 @@ use super::Groups;
 use crate::canary::Mutant;
 use crate::core::group::context::Env;
 use crate::core::group::entry::Group;
-use crate::core::group::log::{LogWriter, RETRY_MS};
+use crate::core::group::log::RETRY_MS;
 use crate::core::group::records::{Key, RecordError};
 use crate::core::group::{LogOperation, LogResult};
 
@@ -24,7 +24,6 @@ pub(super) struct Loader {
     next: Offset,
     /// 0 until the first read has returned.
     end: Offset,
-    bytes: usize,
     /// `None` while a read is in flight.
     read_at: Option<u64>,
     has_failed: bool,
@@ -36,7 +35,6 @@ impl Loader {
             partition,
             next: Offset(0),
             end: Offset(0),
-            bytes: 0,
             read_at: Some(0),
             has_failed: false,
         }
@@ -54,21 +52,16 @@ impl Loader {
         }
     }
 
-    /// The log's writer once everything is loaded.
-    pub(super) fn complete(
-        &mut self,
-        env: Env<'_>,
-        result: LogResult,
-        groups: &mut Groups,
-    ) -> Option<LogWriter> {
+    /// Returns whether everything is loaded.
+    pub(super) fn complete(&mut self, env: Env<'_>, result: LogResult, groups: &mut Groups) -> bool {
         self.read_at = Some(0);
         let cause = match result {
             LogResult::Read { records, start, end } => match self.replay(&records, start, end, groups) {
-                Ok(is_done) => return is_done.then(|| LogWriter::new(end, self.bytes)),
+                Ok(is_done) => return is_done,
                 Err(error) => error.to_string(),
             },
             LogResult::Failed(error) => error.to_string(),
-            LogResult::Appended { .. } => return None,
+            LogResult::Appended => return false,
         };
         if !std::mem::replace(&mut self.has_failed, true) {
             let (partition, offset) = (self.partition.index, self.next.0);
@@ -80,7 +73,7 @@ impl Loader {
             );
         }
         self.read_at = Some(env.now.after_ms(RETRY_MS));
-        None
+        false
     }
 
     fn replay(
@@ -92,13 +85,16 @@ impl Loader {
     ) -> Result<bool, RecordError> {
         self.end = end;
         if self.next < start {
-            // The tombstones of what was read so far may have been trimmed.
+            // An earlier release trims the log, and with it the tombstones of what was read so far.
             groups.clear();
             self.next = start;
         }
         let bytes = pieces.iter().map(|piece| &piece[..]).collect::<Vec<_>>().concat();
         for found in batch::batches(&bytes) {
             let (header, batch) = found?;
+            if header.count == 0 && Mutant::GroupTrimsSnapshot.is_on() {
+                groups.clear();
+            }
             for record in batch::records(batch)? {
                 let record = record?;
                 let (id, key) = Key::decode(record.key.unwrap_or_default())?;
@@ -108,7 +104,6 @@ impl Loader {
                     .replay(key, record.value)?;
             }
             self.next = header.next_offset();
-            self.bytes += header.size;
         }
         let stops_early = Mutant::GroupLoadStopsAtWatermark.is_on() && !bytes.is_empty();
         if self.next < end && !stops_early {

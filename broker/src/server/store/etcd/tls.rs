@@ -1,7 +1,5 @@
 //! TLS connections to etcd, with the certificates that the files hold now.
 
-use std::fs;
-use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -19,13 +17,11 @@ pub(super) struct Dialer {
 }
 
 impl Dialer {
-    fn new(config: &EtcdConfig, files: &EtcdTls, material: Material) -> Result<Dialer, TlsError> {
+    fn new(config: &EtcdConfig, material: Material) -> Result<Dialer, TlsError> {
         let mut options = TlsOptions::new();
-        if let Some((certificate, key)) = &files.identity {
-            options = options.identity(Identity::from_pem(read(certificate)?, read(key)?));
+        if let Some((chain, key)) = material.identity_as_pem() {
+            options = options.identity(Identity::from_pem(chain, key));
         }
-        // Names the cause if certificate and key do not match.
-        material.client()?;
         let truststore = Arc::new(material.truststore()?);
         let endpoint = |address: &String| {
             Endpoint::from_shared(format!("https://{address}"))
@@ -52,10 +48,6 @@ fn with_timeouts(endpoint: Endpoint, timeout: Duration) -> Endpoint {
         .keep_alive_while_idle(false)
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    fs::read(path).map_err(|error| TlsError::file(path, error))
-}
-
 pub(super) struct Reloader {
     config: EtcdConfig,
     files: EtcdTls,
@@ -65,7 +57,7 @@ pub(super) struct Reloader {
 
 impl Reloader {
     pub(super) fn new(config: &EtcdConfig, files: &EtcdTls) -> Result<Arc<Reloader>, TlsError> {
-        let dialer = Dialer::new(config, files, Material::of_etcd(files)?)?;
+        let dialer = Dialer::new(config, Material::of_etcd(files)?)?;
         Ok(Arc::new(Reloader {
             config: config.clone(),
             files: files.clone(),
@@ -93,7 +85,7 @@ impl Reloader {
         if material == old.material || material.may_replace(&old.material).is_err() {
             return None;
         }
-        Dialer::new(&self.config, &self.files, material).ok()
+        Dialer::new(&self.config, material).ok()
     }
 
     fn state(&self) -> MutexGuard<'_, (Arc<Dialer>, Option<Instant>)> {

@@ -53,7 +53,7 @@ pub(super) enum Member {
 }
 
 impl Member {
-    /// One committer stops early: only snapshots keep its offset.
+    /// One committer stops early: its offset must outlive compaction.
     pub(super) fn all() -> impl Iterator<Item = Member> {
         let committers = [2, i64::MAX - 1, i64::MAX].map(|last| {
             Member::Committer(Committer {

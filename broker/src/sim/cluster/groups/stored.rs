@@ -1,10 +1,10 @@
 //! Records that are written to the offsets topic before the members start, and must survive wrong clocks and lowered
 //! limits.
 
-use kafka_protocol::messages::OffsetCommitRequest;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
+use kafka_protocol::messages::{DeleteGroupsRequest, OffsetCommitRequest};
 use ringfence_engine::types::TopicId;
 
 use super::{GroupRun, OFFSETS, STEP_NS};
@@ -14,8 +14,10 @@ use crate::sim::cluster::environment::{self, Drill, Workload};
 use crate::sim::cluster::{CONVERGENCE_NS, Cluster, SECOND};
 use crate::sim::kafka::{self, text, topic_name};
 
-const METADATA_BYTES: usize = 4_000;
+const NAME_BYTES: usize = 4_000;
 const LOWERED_BYTES: usize = 3_000;
+/// After a deletion whose response was lost.
+const GROUP_NOT_FOUND: i16 = 69;
 
 impl Workload for GroupRun<'_> {
     fn cluster(&mut self) -> &mut Cluster {
@@ -30,18 +32,19 @@ impl Workload for GroupRun<'_> {
 impl GroupRun<'_> {
     pub(super) fn begin_environment(&mut self) -> Result<(), Violation> {
         // A group without offsets would expire when it is empty, and count its generations from 1 again.
-        self.commit_once("classic", 0)?;
-        self.commit_once("consumer", 0)?;
+        self.commit_once("classic")?;
+        self.commit_once("consumer")?;
         if self.cluster.environment.drill == Some(Drill::LoweredLimits) {
             self.lower_limit()?;
         }
         environment::begin(self, OFFSETS)
     }
 
-    /// Lowers `max.message.bytes` below a stored record, which every later snapshot must repeat.
+    /// Lowers `max.message.bytes` below a stored record, whose group can still be deleted.
     fn lower_limit(&mut self) -> Result<(), Violation> {
         self.cluster.count("lowered limits");
-        self.commit_once("large", METADATA_BYTES)?;
+        let group = "g".repeat(NAME_BYTES);
+        self.commit_once(&group)?;
         let request = Request::AlterTopic(AlterTopic {
             name: "__consumer_offsets".to_owned(),
             set: vec![Setting {
@@ -62,20 +65,30 @@ impl GroupRun<'_> {
                 .administer(self.cluster.now_at(0), request.clone(), TopicId::default());
             self.cluster.run_for(SECOND / 2)?;
         }
-        let end = self.cluster.leader_view(OFFSETS).map_or(0, |view| view.log_end.0);
-        self.expect(
-            "a snapshot repeats the records that are above the lowered limit",
-            |cluster| {
-                cluster
-                    .leader_view(OFFSETS)
-                    .is_some_and(|view| view.log_start.0 > end)
-            },
-        )
+        self.delete_group(&group)
     }
 
-    fn commit_once(&mut self, group: &str, metadata_bytes: usize) -> Result<(), Violation> {
-        let partition = OffsetCommitRequestPartition::default()
-            .with_committed_metadata(Some(text(&"m".repeat(metadata_bytes))));
+    fn delete_group(&mut self, group: &str) -> Result<(), Violation> {
+        let request = DeleteGroupsRequest::default().with_groups_names(vec![text(group).into()]);
+        let frame = kafka::encode(0, 2, &request).expect("the version has these fields");
+        while self.cluster.now < CONVERGENCE_NS {
+            let response = self.exchange(frame.clone())?;
+            let response =
+                response.and_then(|frame| kafka::decode::<DeleteGroupsRequest>(2, &frame[4..]).ok());
+            if response
+                .is_some_and(|(_, response)| matches!(response.results[0].error_code, 0 | GROUP_NOT_FOUND))
+            {
+                return Ok(());
+            }
+            self.cluster.run_for(10 * STEP_NS)?;
+        }
+        Err(Violation(
+            "a group whose records are above the lowered limit cannot be deleted".to_owned(),
+        ))
+    }
+
+    fn commit_once(&mut self, group: &str) -> Result<(), Violation> {
+        let partition = OffsetCommitRequestPartition::default();
         let topic = OffsetCommitRequestTopic::default()
             .with_name(topic_name("simulated"))
             .with_partitions(vec![partition]);
@@ -93,7 +106,7 @@ impl GroupRun<'_> {
             self.cluster.run_for(10 * STEP_NS)?;
         }
         Err(Violation(format!(
-            "the first commit of group {group} is never acknowledged"
+            "the first commit of group {group:.20} is never acknowledged"
         )))
     }
 

@@ -1,0 +1,100 @@
+//! Signature checks that Java does and rustls with ring does not: P-521 keys, and certificates of X.509 version 1.
+
+use std::sync::OnceLock;
+
+use p521::ecdsa::signature::hazmat::PrehashVerifier;
+use p521::ecdsa::{Signature, VerifyingKey};
+use ring::digest;
+use rustls::SignatureScheme;
+use rustls::crypto::WebPkiSupportedAlgorithms;
+use rustls::pki_types::{AlgorithmIdentifier, InvalidSignature, SignatureVerificationAlgorithm, alg_id};
+use x509_cert::Certificate;
+use x509_cert::der::{Any, Encode};
+use x509_cert::spki::{AlgorithmIdentifierOwned, SubjectPublicKeyInfoOwned};
+
+type Algorithm = &'static dyn SignatureVerificationAlgorithm;
+
+#[derive(Debug)]
+struct P521(&'static digest::Algorithm, AlgorithmIdentifier);
+
+static P521_ALGORITHMS: [Algorithm; 3] = [
+    &P521(&digest::SHA512, alg_id::ECDSA_SHA512),
+    &P521(&digest::SHA384, alg_id::ECDSA_SHA384),
+    &P521(&digest::SHA256, alg_id::ECDSA_SHA256),
+];
+
+impl SignatureVerificationAlgorithm for P521 {
+    fn verify_signature(&self, key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
+        let hash = digest::digest(self.0, message);
+        // The library refuses a short hash. Leading zeros do not change its value.
+        let mut padded = [0; digest::SHA512_OUTPUT_LEN];
+        padded[digest::SHA512_OUTPUT_LEN - hash.as_ref().len()..].copy_from_slice(hash.as_ref());
+        let key = VerifyingKey::from_sec1_bytes(key).map_err(|_| InvalidSignature)?;
+        let signature = Signature::from_der(signature).map_err(|_| InvalidSignature)?;
+        key.verify_prehash(&padded, &signature)
+            .map_err(|_| InvalidSignature)
+    }
+
+    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
+        alg_id::ECDSA_P521
+    }
+
+    fn signature_alg_id(&self) -> AlgorithmIdentifier {
+        self.1
+    }
+}
+
+/// The provider's algorithms and P-521.
+pub(super) fn with_p521(provided: WebPkiSupportedAlgorithms) -> WebPkiSupportedAlgorithms {
+    static EXTENDED: OnceLock<WebPkiSupportedAlgorithms> = OnceLock::new();
+    // In TLS 1.2 a scheme names only the hash. TLS 1.3 uses the first algorithm of a scheme alone.
+    let extend = |&(scheme, algorithms): &(SignatureScheme, &'static [Algorithm])| match scheme {
+        SignatureScheme::ECDSA_NISTP384_SHA384 => {
+            (scheme, &*[algorithms, &P521_ALGORITHMS[1..2]].concat().leak())
+        }
+        SignatureScheme::ECDSA_NISTP256_SHA256 => {
+            (scheme, &*[algorithms, &P521_ALGORITHMS[2..]].concat().leak())
+        }
+        _ => (scheme, algorithms),
+    };
+    let own = (SignatureScheme::ECDSA_NISTP521_SHA512, &P521_ALGORITHMS[..1]);
+    *EXTENDED.get_or_init(|| WebPkiSupportedAlgorithms {
+        all: [provided.all, &P521_ALGORITHMS].concat().leak(),
+        mapping: Vec::from_iter(provided.mapping.iter().map(extend).chain([own])).leak(),
+    })
+}
+
+fn is(id: &AlgorithmIdentifierOwned, wanted: AlgorithmIdentifier) -> bool {
+    Any::encode_from(id).is_ok_and(|sequence| sequence.value() == &*wanted)
+}
+
+/// Whether one of the algorithms for this kind of key accepts the signature.
+pub(super) fn verifies(
+    algorithms: impl IntoIterator<Item = Algorithm>,
+    key: &SubjectPublicKeyInfoOwned,
+    message: &[u8],
+    signature: &[u8],
+) -> bool {
+    let mut fitting = algorithms
+        .into_iter()
+        .filter(|it| is(&key.algorithm, it.public_key_alg_id()));
+    fitting.any(|it| {
+        it.verify_signature(key.subject_public_key.raw_bytes(), message, signature)
+            .is_ok()
+    })
+}
+
+pub(super) fn is_signed_by(
+    algorithms: &[Algorithm],
+    certificate: &Certificate,
+    key: &SubjectPublicKeyInfoOwned,
+) -> bool {
+    let stated = &certificate.tbs_certificate.signature;
+    let fitting = algorithms
+        .iter()
+        .copied()
+        .filter(|it| is(stated, it.signature_alg_id()));
+    let signed = certificate.tbs_certificate.to_der();
+    *stated == certificate.signature_algorithm
+        && signed.is_ok_and(|signed| verifies(fitting, key, &signed, certificate.signature.raw_bytes()))
+}

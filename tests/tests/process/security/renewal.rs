@@ -1,0 +1,83 @@
+//! Logins that expire unless they are renewed on their connection (KIP-368).
+
+use std::io;
+use std::time::Duration;
+
+use kafka_protocol::messages::{MetadataRequest, SaslAuthenticateRequest, SaslHandshakeRequest};
+use ringfence_harness::kafka::{Client, text};
+use ringfence_harness::security::{ADMIN, Identity, password};
+
+use super::{ALICE, kafka, secured};
+
+const LIFETIME_MS: i64 = 3_000;
+
+/// The lifetime, or the error code.
+fn log_in(client: &mut Client, mechanism: &str, user: &str) -> io::Result<Result<i64, i16>> {
+    let handshake = client.call(
+        1,
+        &SaslHandshakeRequest::default().with_mechanism(text(mechanism)),
+    )?;
+    if handshake.error_code != 0 {
+        return Ok(Err(handshake.error_code));
+    }
+    let token = format!("\0{user}\0{}", password(user));
+    let response = client.call(
+        2,
+        &SaslAuthenticateRequest::default().with_auth_bytes(token.into()),
+    )?;
+    Ok(match response.error_code {
+        0 => Ok(response.session_lifetime_ms),
+        error => Err(error),
+    })
+}
+
+fn is_served(client: &mut Client) -> bool {
+    client.call(12, &MetadataRequest::default()).is_ok()
+}
+
+#[test]
+fn a_login_lasts_until_its_lifetime_ends_unless_the_same_user_renews_it() {
+    let (ca, f) = secured(|setup| setup.config("listener.name.kafka.connections.max.reauth.ms", "3000"));
+    f.broker.add_user(ALICE);
+    let [
+        mut renewing,
+        mut stale,
+        mut other_user,
+        mut other_mechanism,
+        mut changed,
+    ] = [ADMIN, ADMIN, ALICE, ADMIN, ALICE].map(|user| {
+        let mut client = kafka(&f.broker, &Identity::anonymous(&ca));
+        assert_eq!(
+            log_in(&mut client, "PLAIN", user).expect("a response"),
+            Ok(LIFETIME_MS)
+        );
+        client
+    });
+    assert_eq!(f.broker.cli(&["users", "set", ALICE], b"another").code, 0);
+    std::thread::sleep(Duration::from_millis(LIFETIME_MS.cast_unsigned()));
+
+    assert!(!is_served(&mut stale));
+    assert_eq!(f.broker.metric("ringfence_logins_expired_total"), 1.0);
+    for (client, mechanism, user, error) in [
+        (&mut changed, "PLAIN", ALICE, 58),
+        (&mut other_user, "PLAIN", ADMIN, 58),
+        (&mut other_mechanism, "SCRAM-SHA-256", ADMIN, 33),
+    ] {
+        assert_eq!(log_in(client, mechanism, user).expect("a response"), Err(error));
+        assert!(!is_served(client));
+    }
+    assert_eq!(
+        log_in(&mut renewing, "PLAIN", ADMIN).expect("a response"),
+        Ok(LIFETIME_MS)
+    );
+    assert!(is_served(&mut renewing));
+}
+
+#[test]
+fn without_the_setting_a_login_neither_ends_nor_is_renewed() {
+    let (ca, f) = secured(|setup| setup);
+    let mut client = kafka(&f.broker, &Identity::anonymous(&ca));
+    let results = [(); 2].map(|()| log_in(&mut client, "PLAIN", ADMIN).expect("a response"));
+    assert_eq!(results, [Ok(0), Err(34)]);
+    assert!(is_served(&mut client));
+}
