@@ -61,6 +61,7 @@ integration() {
     PATH=$PATH:/usr/sbin need mkfs.ext4 e2fsprogs || true
     PATH=$PATH:/usr/sbin need mkfs.xfs xfsprogs || true
     PATH=$PATH:/usr/sbin need ip iproute2 || true
+    need openssl openssl || return
     need_etcd || true
     need_prometheus || true
     local file targets=()

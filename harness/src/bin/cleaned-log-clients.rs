@@ -11,6 +11,7 @@ use ringfence_harness::keyed::{self, Keyed, TIME};
 use ringfence_harness::process::{Setup, scratch};
 
 const PATIENCE_SECONDS: &str = "150";
+const LARGE: u32 = 1 << 20;
 
 /// One read of all partitions to their end.
 struct Case {
@@ -19,18 +20,25 @@ struct Case {
     start: u64,
 }
 
-fn cases(topic: &CleanedTopic) -> Vec<Case> {
+fn cases(topic: &CleanedTopic, client: &str) -> Vec<Case> {
+    // kafka-go stalls if a response ends with a compressed batch whose last record is removed. Kafka keeps such batches too.
+    let [least, small] = if client == "kafka-go" {
+        [LARGE; 2]
+    } else {
+        [1, 200]
+    };
     let by_offset = |bytes: u32, start: u64| Case {
         name: format!("{bytes}:{start}"),
         start,
     };
     let by_time = |start: &u64| Case {
-        name: format!("200:@{}", TIME + start.cast_signed()),
+        name: format!("{small}:@{}", TIME + start.cast_signed()),
         start: *start,
     };
-    let smallest = topic.starts.iter().map(|start| by_offset(1, *start));
+    let smallest = topic.starts.iter().map(|start| by_offset(least, *start));
     let timed = topic.starts.iter().skip(1).step_by(2).map(by_time);
-    smallest.chain(timed).chain([by_offset(1 << 20, 0)]).collect()
+    let whole = (least < LARGE).then(|| by_offset(LARGE, 0));
+    smallest.chain(timed).chain(whole).collect()
 }
 
 /// The output has a line `CASE PARTITION OFFSET KEY VALUE` for each record.
@@ -68,9 +76,10 @@ fn main() -> ExitCode {
     let setup = keyed::eager(Setup::of(ringfence.into(), dir.path()).small().cores("2"));
     let broker = setup.config("group.initial.rebalance.delay.ms", "0").start();
     let topic = CleanedTopic::create(&broker);
-    let (cases, bootstrap) = (cases(&topic), broker.setup.kafka.to_string());
+    let bootstrap = broker.setup.kafka.to_string();
     let last = topic.survivors.last().map_or(0, |record| record.offset);
     let read = |client: &str| {
+        let cases = cases(&topic, client);
         let output = Command::new("timeout")
             .args([PATIENCE_SECONDS, program, client, &bootstrap, TOPIC])
             .args([PARTITIONS.to_string(), last.to_string()])

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/IBM/sarama"
+	kafkago "github.com/segmentio/kafka-go"
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
@@ -82,11 +83,26 @@ func readSarama(c readCase) {
 	}
 }
 
-func main() {
-	read := readFranz
-	if os.Args[1] == "sarama" {
-		read = readSarama
+func readKafkaGo(c readCase) {
+	ctx := context.Background()
+	for partition := range c.partitions {
+		reader := kafkago.NewReader(kafkago.ReaderConfig{Brokers: []string{c.bootstrap}, Topic: c.topic, Partition: int(partition),
+			MinBytes: 1, MaxBytes: int(c.fetchBytes), MaxWait: 10 * wait})
+		if c.byTime {
+			must(c, reader.SetOffsetAt(ctx, time.UnixMilli(c.start)))
+		} else {
+			must(c, reader.SetOffset(c.start))
+		}
+		for done := false; !done; {
+			message := must(reader.ReadMessage(ctx))
+			done = c.show(partition, message.Offset, message.Key, message.Value)
+		}
+		must(c, reader.Close())
 	}
+}
+
+func main() {
+	read := map[string]func(readCase){"franz-go": readFranz, "sarama": readSarama, "kafka-go": readKafkaGo}[os.Args[1]]
 	for _, name := range os.Args[6:] {
 		size, start, _ := strings.Cut(name, ":")
 		start, byTime := strings.CutPrefix(start, "@")

@@ -15,6 +15,6 @@ kcat)
     ;;
 java) exec java -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -XX:-UsePerfData -Xmx256m -cp "$home/java/lib/*" CleanedLog "${@:2}" ;;
 kafkajs) NODE_PATH=$home/node/node_modules exec node "$here/read.js" "${@:2}" ;;
-franz-go | sarama) exec "$home/go/read" "$@" ;;
+franz-go | sarama | kafka-go) exec "$home/go/read" "$@" ;;
 *) exec "$home/python/bin/python" -B "$here/read.py" "$@" ;;
 esac

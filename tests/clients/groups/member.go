@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/IBM/sarama"
+	kafkago "github.com/segmentio/kafka-go"
+	"github.com/segmentio/kafka-go/sasl/plain"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 )
@@ -74,13 +76,30 @@ func runSarama(ctx context.Context, brokers []string, topic string) error {
 	return group.Close()
 }
 
+func runKafkaGo(ctx context.Context, brokers []string, topic string) error {
+	config := kafkago.ReaderConfig{Brokers: brokers, GroupID: "kafka-go", Topic: topic, SessionTimeout: session, HeartbeatInterval: heartbeat,
+		MaxWait: heartbeat, JoinGroupBackoff: heartbeat, CommitInterval: heartbeat}
+	if login := loadCredentials("PLAIN"); login != nil {
+		config.Dialer = &kafkago.Dialer{TLS: login.tls, SASLMechanism: plain.Mechanism{Username: login.user, Password: login.password}}
+	}
+	reader := kafkago.NewReader(config)
+	for ctx.Err() == nil {
+		message, err := reader.FetchMessage(ctx)
+		if err == nil {
+			fmt.Println(string(message.Value))
+			err = reader.CommitMessages(ctx, message)
+		}
+		if err != nil {
+			log.Print(err)
+		}
+	}
+	return reader.Close()
+}
+
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
-	run := runFranz
-	if os.Args[1] == "sarama" {
-		run = runSarama
-	}
+	run := map[string]func(context.Context, []string, string) error{"franz-go": runFranz, "sarama": runSarama, "kafka-go": runKafkaGo}[os.Args[1]]
 	if err := run(ctx, strings.Split(os.Args[2], ","), os.Args[3]); err != nil {
 		log.Fatal(err)
 	}

@@ -84,6 +84,7 @@ impl Run {
                 .map(|ending| File::create(output.with_extension(ending)).expect("a scratch file"));
             let child = Command::new(&self.program)
                 .args([&group.name, &brokers.join(","), "t"])
+                .env("MEMBER_NUMBER", group.members.len().to_string())
                 .stdout(out)
                 .stderr(err)
                 .spawn();
