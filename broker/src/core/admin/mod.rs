@@ -205,7 +205,7 @@ impl<S: MetadataStore> AdminService<S> {
         match self.catalog.alter(&topic.name, missing, []) {
             Ok(altered) => *topic = altered,
             Err(error) => {
-                tracing::warn!(topic = topic.name, %error, "cannot enable compaction; the next start tries again")
+                tracing::warn!(topic = topic.name, %error, "cannot enable compaction; the next start tries again");
             }
         }
     }

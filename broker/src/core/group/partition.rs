@@ -246,7 +246,7 @@ impl OffsetsPartition {
         let deleted = std::mem::take(&mut self.deleted_topics);
         if !deleted.is_empty() {
             self.update_all(env, |group, env, effects| {
-                group.forget_topics(env, effects, &deleted)
+                group.forget_topics(env, effects, &deleted);
             });
         }
         if self.expire_offsets_at <= env.now.mono {
