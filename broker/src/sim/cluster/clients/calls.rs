@@ -53,6 +53,8 @@ pub(super) struct Fetched {
     pub(super) log_start: u64,
     pub(super) high_watermark: u64,
     pub(super) batches: Vec<u8>,
+    /// The protocol omits the batches that compaction has emptied.
+    pub(super) has_gaps: bool,
 }
 
 #[derive(Debug)]

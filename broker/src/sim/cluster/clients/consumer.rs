@@ -72,6 +72,7 @@ impl Progress {
             received_at: cx.now,
             leader_epoch: fetched.epoch,
             server: Some(cx.node),
+            has_gaps: fetched.has_gaps,
         };
         self.scan.next = self.next;
         cx.summary.consumed += self.scan.read(keyed, at, &fetched.batches, reading)?;

@@ -151,6 +151,7 @@ impl Kafka {
                     log_start: part.log_start_offset as u64,
                     high_watermark: part.high_watermark as u64,
                     batches: part.records.as_deref().unwrap_or_default().to_vec(),
+                    has_gaps: true,
                 };
                 (at.partition, error(part.error_code).map_or(Ok(fetched), Err))
             });

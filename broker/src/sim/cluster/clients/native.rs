@@ -136,6 +136,7 @@ fn fetched(part: &FetchedPartition<BufSlice>) -> (PartitionId, Result<Fetched, W
         log_start: number(part.log_start),
         high_watermark: number(part.high_watermark),
         batches: pieces.concat(),
+        has_gaps: false,
     };
     (part.partition, part.error.map_or(Ok(fetched), Err))
 }

@@ -77,6 +77,7 @@ impl Cluster {
                 received_at: self.now,
                 leader_epoch: None,
                 server: None,
+                has_gaps: false,
             };
             let mut scan = Scan::starting_at(log.start);
             scan.read(self.keyed(), id, &log.batches, reading)

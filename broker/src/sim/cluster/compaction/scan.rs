@@ -21,6 +21,8 @@ pub(in crate::sim::cluster) struct Reading {
     pub(in crate::sim::cluster) leader_epoch: Option<u32>,
     /// The node that served a consumer; `None` when the judge reads a disk.
     pub(in crate::sim::cluster) server: Option<u32>,
+    /// Offsets may lie between batches. Each still needs a reason to be absent.
+    pub(in crate::sim::cluster) has_gaps: bool,
 }
 
 #[derive(Debug, Default)]
@@ -59,12 +61,15 @@ impl Scan {
         let mut count = 0;
         for (index, parsed) in batch::batches(batches).enumerate() {
             let (header, bytes) = parsed.map_err(|error| format!("a batch at {}: {error}", self.next))?;
+            while reading.has_gaps && self.next < header.base_offset.0 {
+                self.absent(keyed, history, written_at(history, self.next)?, reading)?;
+                self.next += 1;
+            }
             self.check_header(&header, index == 0)?;
             let mut records = decode(&header, bytes)?.into_iter().peekable();
             for offset in header.base_offset.0..header.next_offset().0 {
                 let found = records.next_if(|record| record.offset as u64 == offset);
-                let written = history.get(offset);
-                let written = written.ok_or_else(|| format!("offset {offset} was never written"))?;
+                let written = written_at(history, offset)?;
                 match found {
                     _ if offset < self.next => continue,
                     Some(found) => {
@@ -175,6 +180,11 @@ impl Scan {
             _ => Ok(()),
         }
     }
+}
+
+fn written_at(history: &History, offset: u64) -> Result<&Written, String> {
+    let written = history.get(offset);
+    written.ok_or_else(|| format!("offset {offset} was never written"))
 }
 
 /// A reader that saw a value may miss its tombstone only if it takes longer than `delete.retention.ms` or switches to
