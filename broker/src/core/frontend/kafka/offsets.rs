@@ -24,6 +24,7 @@ use crate::protocol::native::{
     EpochEnd, EpochLookup, OffsetFound, OffsetLookup, PartitionProducers as Known, RecordDeletion,
     RecordsDeleted, TIMESTAMP_EARLIEST, TIMESTAMP_LATEST, TIMESTAMP_NEWEST,
 };
+use crate::settings::OFFSETS_TOPIC;
 
 /// Kafka's code for DeleteRecords on a compact-only topic, and the internal error that stands in for it.
 const POLICY_VIOLATION: i16 = 44;
@@ -218,10 +219,10 @@ impl Handler<'_> {
             topics,
             |part| part.index,
             |partition, part| {
-                let cleanup = self
-                    .metadata
-                    .topic(partition.topic)
-                    .map(|topic| topic.config.cleanup());
+                // The router refuses the offsets topic, with Kafka's code for internal topics.
+                let topic = self.metadata.topic(partition.topic);
+                let topic = topic.filter(|topic| topic.name != OFFSETS_TOPIC);
+                let cleanup = topic.map(|topic| topic.config.cleanup());
                 if cleanup.is_some_and(|cleanup| cleanup.compacts && !cleanup.deletes) {
                     return Err(ONLY_COMPACTED);
                 }
