@@ -542,8 +542,14 @@ public final class Suite {
         admin.createPartitions(Map.of(topic, NewPartitions.increaseTo(3, List.of(home)))).all().get();
         partitions(topic, 3);
         for (var partition : describe(topic).partitions()) {
-            Report.equal(partition.replicas().stream().map(Node::id).toList(), home, "replicas of " + partition.partition());
+            Report.equal(partition.replicas().stream().map(node -> broker(node.id())).toList(), List.of(broker(home.get(0))),
+                    "replicas of " + partition.partition());
         }
+    }
+
+    /** On a shard-aware listener, an assignment chooses the broker and the broker chooses the shard. */
+    private static int broker(int id) {
+        return id % 1_000_000;
     }
 
     /** Moves a partition to other brokers, or ends that (null). */
