@@ -47,7 +47,10 @@ fn check_section(page: &str, section: &str, wanted: &str) {
     let (found, after) = rest.split_once(end).expect("the section has an end marker");
     if std::env::var_os("UPDATE_DOCS").is_some() {
         let text = format!("{before}{start}\n{wanted}\n{end}{after}");
-        return fs::write(&path, text).expect("the page is writable");
+        // Other tests read the page meanwhile.
+        let new = path.with_extension("new");
+        fs::write(&new, text).expect("the directory is writable");
+        return fs::rename(new, path).expect("the page can be replaced");
     }
     let (found, wanted) = (found.trim(), wanted.trim());
     assert!(
