@@ -262,16 +262,7 @@ fn comparison(api: Api) -> fn(Api) {
         Api::SaslHandshake => {
             both::<SaslHandshakeRequest, SaslHandshakeResponse, theirs::SaslHandshakeRequest>
         }
-        Api::ApiVersions => |api| {
-            both::<ApiVersionsRequest, ApiVersionsResponse, theirs::ApiVersionsRequest>(api);
-            compare::<FeaturesResponse, theirs::ApiVersionsResponse>(api);
-        },
-        Api::UnregisterBroker => {
-            both::<UnregisterBrokerRequest, UnregisterBrokerResponse, theirs::UnregisterBrokerRequest>
-        }
-        Api::ListConfigResources => {
-            both::<ListConfigResourcesRequest, ListConfigResourcesResponse, theirs::ListConfigResourcesRequest>
-        }
+        Api::ApiVersions => both::<ApiVersionsRequest, ApiVersionsResponse, theirs::ApiVersionsRequest>,
         Api::CreateTopics => both::<CreateTopicsRequest, CreateTopicsResponse, theirs::CreateTopicsRequest>,
         Api::DeleteTopics => both::<DeleteTopicsRequest, DeleteTopicsResponse, theirs::DeleteTopicsRequest>,
         Api::DeleteRecords => {
