@@ -237,6 +237,10 @@ impl MetadataCache {
         self.throttle = rate;
     }
 
+    pub(crate) fn is_clustered(&self) -> bool {
+        self.is_clustered
+    }
+
     pub(crate) fn set_clustered(&mut self) {
         self.is_clustered = true;
     }

@@ -25,7 +25,7 @@ pub const KEYS: &[Key] = &[
         "Directory for the journal, usually on a faster device. An existing journal is moved there at startup. Default: its current location.",
         Field(|s, v| put(&mut s.journal_dir, Some(directory(v)?)))),
     key("shard.cores", Text, None,
-        "Cores that run a shard each: a count (4) or a list (0,2-5 or 3-3). Default: as many as the CPU quota and the memory limit allow, but one of two cores.",
+        "Cores that run a shard each: a count (4) or a list (0,2-5 or 3-3). Default: as many as the CPU quota and the memory limit allow. If that is two, only one runs a shard.",
         Public(|d, v| put(&mut d.config.cores, cores(v)?))),
     key("listeners", List, None,
         "Listen addresses, as comma-separated NAME://HOST:PORT with the names NATIVE, KAFKA (or PLAINTEXT), ADMIN and CONTROLLER. KAFKA://off disables the Kafka listener; other names are further Kafka listeners.",

@@ -13,6 +13,7 @@ import org.apache.kafka.common.utils.internals.Exit;
 import org.apache.kafka.tools.ConfigCommand;
 import org.apache.kafka.tools.ConsoleProducer;
 import org.apache.kafka.tools.DumpLogSegments;
+import org.apache.kafka.tools.FeatureCommand;
 import org.apache.kafka.tools.GetOffsetShell;
 import org.apache.kafka.tools.ProducerPerformance;
 import org.apache.kafka.tools.TopicCommand;
@@ -60,6 +61,12 @@ final class Tools {
             ask(ConfigCommand::main, "", "--alter", "--topic", topic, "--add-config", "retention.ms=7200000");
             Report.eventually(() -> ask(ConfigCommand::main, "", "--describe", "--topic", topic).contains("retention.ms=7200000"),
                     true, "whether it is shown");
+        });
+        report.check("kafka-features", () -> {
+            Stream<String> brokers = Stream.concat(Stream.of("--bootstrap-server", bootstrap), Security.options());
+            String said = run(FeatureCommand::main, "", Stream.concat(brokers, Stream.of("describe")).toArray(String[]::new));
+            has(said, "Feature: group.version");
+            has(said, "FinalizedVersionLevel: 1");
         });
         report.check("kafka-producer-perf-test", () -> {
             String said = ask(ProducerPerformance::main, "", "--topic", topic,

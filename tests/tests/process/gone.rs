@@ -2,7 +2,9 @@
 
 use std::fs;
 
+use kafka_protocol::messages::UnregisterBrokerRequest;
 use ringfence_engine::types::TopicId;
+use ringfence_harness::kafka::Client;
 use ringfence_tests::members::Members;
 use ringfence_tests::process::wait_until;
 use serde_json::{Value, json};
@@ -103,6 +105,23 @@ fn a_deletion_waits_for_offline_brokers_but_not_for_forgotten_ones() {
     a_broker_goes_for_good(cluster, new, spare);
 }
 
+/// The error code of Kafka's UnregisterBroker.
+fn unregister(cluster: &Members, node: i32) -> i16 {
+    let request = UnregisterBrokerRequest::default().with_broker_id(node.into());
+    let mut client = Client::connect(cluster.brokers[0].setup.kafka).expect("a connection");
+    client.call(0, &request).expect("a response").error_code
+}
+
+#[test]
+fn kafkas_request_unregisters_a_stopped_broker() {
+    let Some(mut cluster) = Members::start("kafkas_request_unregisters", 3, |setup| setup) else {
+        return;
+    };
+    assert!(cluster.node(3).stop().success());
+    wait_until("the broker is unregistered", || unregister(&cluster, 3) == 0);
+    assert_eq!(unregister(&cluster, 3), 102);
+}
+
 /// And comes back.
 fn a_broker_goes_for_good(mut cluster: Members, stays: TopicId, goes: TopicId) {
     for topic in [stays, goes] {
@@ -119,6 +138,7 @@ fn a_broker_goes_for_good(mut cluster: Members, stays: TopicId, goes: TopicId) {
         assert_eq!(refused.code, 1, "{refused:?}");
         assert!(refused.stderr.contains(why), "{refused:?}");
     }
+    assert_eq!([1, 3, 7].map(|node| unregister(&cluster, node)), [42, 42, 102]);
     let mut generate = vec!["reassign", "--generate", "--topics", "orders"];
     generate.extend(["--brokers", "1,2", "--replication-factor", "2"]);
     let plan = run(&cluster, &generate, "");
@@ -134,6 +154,7 @@ fn a_broker_goes_for_good(mut cluster: Members, stays: TopicId, goes: TopicId) {
         value(&cluster, &["cluster", "--json"])["throttle"].is_null()
     });
     run(&cluster, &["cluster", "forget", "3"], "");
+    assert_eq!(unregister(&cluster, 3), 102);
     assert_eq!(deletions(&cluster), []);
     // What it still has is nobody's: it is kept, and not served.
     cluster.restart(3);

@@ -15,7 +15,7 @@ use super::{Controller, Outbox};
 use crate::core::metadata::records::{PartitionRecord, THROTTLE, ThrottleRecord, broker_key, encode};
 use crate::core::metadata::{Transaction, Version};
 use crate::protocol::error::WireError;
-use crate::protocol::native::Refusal;
+use crate::protocol::native::{ForgetBroker, Refusal};
 
 fn refuse<T>(message: String) -> Result<T, Refusal> {
     Err(Refusal::because(WireError::InvalidRequest, message))
@@ -52,7 +52,7 @@ impl Controller {
     fn forget_transaction(&self, node: u32) -> Result<Transaction, Refusal> {
         let broker = self.brokers.get(node);
         if broker.is_none() && !self.recovery.pending.contains(&node) {
-            return refuse(format!("there is no broker {node} in the cluster metadata"));
+            return refuse(ForgetBroker::unknown(node));
         }
         if broker.is_some_and(|broker| broker.state != BrokerState::Gone) {
             return refuse(format!(

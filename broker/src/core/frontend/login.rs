@@ -58,9 +58,7 @@ pub(super) fn on_frame(
             Some(header),
             session.token(now, policies, state, &zeroize::Zeroizing::new(request.token.0)),
         ),
-        Ok((header, Request::ApiVersions(_))) => {
-            Step::Respond(header.encode_response(&kafka::api_versions()))
-        }
+        Ok((header, Request::ApiVersions(_))) => Step::Respond(header.encode_response(&kafka::features())),
         other => match other.err().and_then(kafka::RequestError::response) {
             Some(response) => Step::Respond(response),
             None => Step::Fail(Vec::new(), LOGIN_REQUIRED.to_owned()),

@@ -103,7 +103,7 @@ define_metrics! {
     Gauge pub requests_in_flight "Requests in flight.";
     Counter pub forwarded "Parts of requests forwarded to another shard.";
     Counter pub(crate) routed_requests "Requests for partitions or groups. Each round of a fetch session counts.";
-    Counter pub(crate) hopped_requests "Those of them that needed another shard than their connection's.";
+    Counter pub(crate) hopped_requests "Requests for partitions or groups that needed a shard other than their connection's.";
     Counter pub produced_batches "Record batches appended.";
     Counter pub produced_bytes "Bytes of record batches appended.";
     Counter pub produced_duplicates "Batches recognised as retries.";

@@ -108,8 +108,10 @@ apis! {
     AlterUserScramCredentials(security::AlterUsersRequest) = 51, 0..=0, flexible 0;
     DescribeCluster(metadata::DescribeClusterRequest) = 60, 0..=2, flexible 0;
     DescribeProducers(offsets::DescribeProducersRequest) = 61, 0..=0, flexible 0;
+    UnregisterBroker(replicas::UnregisterBrokerRequest) = 64, 0..=0, flexible 0;
     ConsumerGroupHeartbeat(groups::ConsumerHeartbeatRequest) = 68, 0..=1, flexible 0;
     ConsumerGroupDescribe(groups::ConsumerDescribeRequest) = 69, 0..=1, flexible 0;
+    ListConfigResources(topics::ListConfigResourcesRequest) = 74, 0..=1, flexible 0;
     DescribeTopicPartitions(topic_partitions::DescribeTopicPartitionsRequest) = 75, 0..=0, flexible 0;
 }
 

@@ -1,4 +1,5 @@
 //! ApiVersions, Metadata, DescribeCluster and FindCoordinator.
+#![allow(unreachable_pub, reason = "the macro also defines public messages")]
 
 use ringfence_engine::types::TopicId;
 
@@ -24,6 +25,32 @@ messages! {
         error: i16 [0..],
         apis: Vec<ApiVersionRange> [0..],
         throttle_ms: i32 [1..],
+    }
+
+    /// [`ApiVersionsResponse`], which is released and cannot gain members, with feature levels (KIP-584).
+    struct FeaturesResponse {
+        error: i16 [0..],
+        apis: Vec<ApiVersionRange> [0..],
+        throttle_ms: i32 [1..],
+        @tagged {
+            0 => supported: Vec<SupportedFeature> [3..],
+            1 => finalized_epoch: i64 [3..],
+            2 => finalized: Vec<FinalizedFeature> [3..],
+        }
+    }
+
+    /// The levels of a feature that a broker can run.
+    struct SupportedFeature {
+        name: String [3..],
+        min: i16 [3..],
+        max: i16 [3..],
+    }
+
+    /// The level of a feature that the cluster runs.
+    struct FinalizedFeature {
+        name: String [3..],
+        max: i16 [3..],
+        min: i16 [3..],
     }
 
     /// The version range of one API.

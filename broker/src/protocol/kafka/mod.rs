@@ -26,8 +26,8 @@ use ringfence_engine::io::buf::BufSlice;
 use crate::protocol::native::FrameError;
 pub(crate) use api::{Api, Request};
 pub(crate) use header::RequestHeader;
-pub(crate) use negotiation::Addressee;
 pub use negotiation::api_versions;
+pub(crate) use negotiation::{Addressee, features};
 use wire::{DecodeError, Reader, Shape};
 
 /// Bytes of the length in front of a frame.

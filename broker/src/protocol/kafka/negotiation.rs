@@ -2,11 +2,16 @@
 
 use ringfence_engine::io::buf::BufSlice;
 
-use super::metadata::{ApiVersionRange, ApiVersionsResponse};
+use super::metadata::{
+    ApiVersionRange, ApiVersionsResponse, FeaturesResponse, FinalizedFeature, SupportedFeature,
+};
 use super::wire::{DecodeError, Field, Reader};
 use super::{Api, LENGTH, RequestHeader};
 
 const UNSUPPORTED_VERSION: i16 = 35;
+
+/// Kafka's features that apply here, each with its level, which is fixed. Level 1 of `group.version` is KIP-848.
+const FEATURES: [(&str, i16); 1] = [("group.version", 1)];
 
 fn version_range(api: Api) -> ApiVersionRange {
     let (first, last) = api.versions();
@@ -23,6 +28,27 @@ pub fn api_versions() -> ApiVersionsResponse {
     ApiVersionsResponse {
         apis: Api::ALL.iter().copied().map(version_range).collect(),
         ..ApiVersionsResponse::default()
+    }
+}
+
+/// The supported API versions and feature levels.
+pub(crate) fn features() -> FeaturesResponse {
+    let supported = FEATURES.map(|(name, level)| SupportedFeature {
+        name: name.to_owned(),
+        min: level,
+        max: level,
+    });
+    let finalized = FEATURES.map(|(name, level)| FinalizedFeature {
+        name: name.to_owned(),
+        max: level,
+        min: level,
+    });
+    FeaturesResponse {
+        apis: api_versions().apis,
+        supported: Some(supported.into()),
+        finalized_epoch: Some(0),
+        finalized: Some(finalized.into()),
+        ..FeaturesResponse::default()
     }
 }
 

@@ -1,4 +1,5 @@
 //! ElectLeaders, partition reassignments and log directories.
+#![allow(unreachable_pub, reason = "the macro also defines public messages")]
 
 use super::offsets::TopicIndexes;
 use super::wire::messages;
@@ -165,5 +166,17 @@ messages! {
         /// How many records a replica lacks.
         lag: i64 [0..],
         future: bool [0..],
+    }
+
+    /// Removes a broker from the cluster.
+    struct UnregisterBrokerRequest {
+        node: i32 [0..],
+    }
+
+    /// Whether the broker was removed.
+    struct UnregisterBrokerResponse {
+        throttle_ms: i32 [0..],
+        error: i16 [0..],
+        message: Option<String> [0..],
     }
 }

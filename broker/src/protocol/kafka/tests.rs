@@ -262,7 +262,16 @@ fn comparison(api: Api) -> fn(Api) {
         Api::SaslHandshake => {
             both::<SaslHandshakeRequest, SaslHandshakeResponse, theirs::SaslHandshakeRequest>
         }
-        Api::ApiVersions => both::<ApiVersionsRequest, ApiVersionsResponse, theirs::ApiVersionsRequest>,
+        Api::ApiVersions => |api| {
+            both::<ApiVersionsRequest, ApiVersionsResponse, theirs::ApiVersionsRequest>(api);
+            compare::<FeaturesResponse, theirs::ApiVersionsResponse>(api);
+        },
+        Api::UnregisterBroker => {
+            both::<UnregisterBrokerRequest, UnregisterBrokerResponse, theirs::UnregisterBrokerRequest>
+        }
+        Api::ListConfigResources => {
+            both::<ListConfigResourcesRequest, ListConfigResourcesResponse, theirs::ListConfigResourcesRequest>
+        }
         Api::CreateTopics => both::<CreateTopicsRequest, CreateTopicsResponse, theirs::CreateTopicsRequest>,
         Api::DeleteTopics => both::<DeleteTopicsRequest, DeleteTopicsResponse, theirs::DeleteTopicsRequest>,
         Api::DeleteRecords => {

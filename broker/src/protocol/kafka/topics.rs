@@ -1,4 +1,5 @@
 //! Administration of topics and their settings.
+#![allow(unreachable_pub, reason = "the macro also defines public messages")]
 
 use ringfence_engine::types::TopicId;
 
@@ -216,5 +217,24 @@ messages! {
         message: Option<String> [0..],
         kind: i8 [0..],
         name: String [0..],
+    }
+
+    /// Lists what has settings. Version 0 lists only client metrics subscriptions.
+    struct ListConfigResourcesRequest {
+        /// Empty means all kinds.
+        kinds: Vec<i8> [1..],
+    }
+
+    /// What has settings.
+    struct ListConfigResourcesResponse {
+        throttle_ms: i32 [0..],
+        error: i16 [0..],
+        resources: Vec<ResourceListed> [0..],
+    }
+
+    /// A topic or broker.
+    struct ResourceListed {
+        name: String [0..],
+        kind: i8 [1..],
     }
 }

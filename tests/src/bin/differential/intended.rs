@@ -40,6 +40,19 @@ pub(crate) const INTENDED: &[Intended] = &[
         evidence: Evidence::Matches(|e, d| e.request.api == "ApiVersions" && d.ringfence.is_null()),
     },
     Intended {
+        reason: "Feature levels are fixed, so each has one supported level and their epoch stays 0",
+        evidence: Evidence::Matches(|_, d| {
+            d.path == "/FinalizedFeaturesEpoch" && d.ringfence == 0
+                || d.path.starts_with("/SupportedFeatures/group.version/") && d.ringfence == 1
+        }),
+    },
+    Intended {
+        reason: "Log levels are not settings, so broker loggers are not listed",
+        evidence: Evidence::Matches(|_, d| {
+            d.path.starts_with("/ConfigResources/8:") && d.ringfence.is_null()
+        }),
+    },
+    Intended {
         reason: "Transactions and group settings are not implemented, so they are refused rather than ignored",
         evidence: Evidence::Examples(|_| {
             vec![

@@ -124,6 +124,10 @@ impl<'a> Side<'a> {
         {
             groups.retain(|group| text(&group["GroupId"]).starts_with(&self.prefix));
         }
+        if let Some(Value::Array(resources)) = response.get_mut("ConfigResources") {
+            resources
+                .retain(|it| it["ResourceType"] != 2 || text(&it["ResourceName"]).starts_with(&self.prefix));
+        }
         if request.api == "DescribeUserScramCredentials"
             && items(&request.body["Users"]).is_empty()
             && let Some(users) = response["Results"].as_array_mut()

@@ -1,4 +1,4 @@
-//! DescribeConfigs, IncrementalAlterConfigs, AlterConfigs.
+//! DescribeConfigs, IncrementalAlterConfigs, AlterConfigs, ListConfigResources.
 
 use std::collections::BTreeSet;
 
@@ -14,8 +14,9 @@ use crate::protocol::acl::{AclOperation, CLUSTER_AUTHORIZATION_FAILED};
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::topics::{
     AlterConfigsRequest, AlterConfigsResponse, ConfigResource, DescribeConfigsRequest,
-    DescribeConfigsResponse, IncrementalAlterConfigsRequest, ResourceAltered, ResourceDescribed,
-    SettingChange, SettingDescribed, SettingGiven, Synonym,
+    DescribeConfigsResponse, IncrementalAlterConfigsRequest, ListConfigResourcesRequest,
+    ListConfigResourcesResponse, ResourceAltered, ResourceDescribed, ResourceListed, SettingChange,
+    SettingDescribed, SettingGiven, Synonym,
 };
 use crate::protocol::native::{AlterTopic, Refusal, Request, Setting, ThrottleRequest};
 use crate::settings::describe::{Described, Describer, Origin, ValueType, topic_value_type};
@@ -24,6 +25,8 @@ use crate::settings::{TopicConfig, TopicSettings};
 /// Kinds of resources.
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
+const BROKER_LOGGER: i8 = 8;
+const CLIENT_METRICS: i8 = 16;
 const GROUP: i8 = 32;
 
 /// The operations of IncrementalAlterConfigs.
@@ -60,6 +63,29 @@ impl Handler<'_> {
             BROKER => require_cluster(&self.access, operation),
             other => Err(unsupported(other)),
         }
+    }
+
+    pub(super) fn list_config_resources(
+        &self,
+        right: AclOperation,
+        request: &ListConfigResourcesRequest,
+    ) -> Plan {
+        let is_known = |kind: &i8| [TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP].contains(kind);
+        let mut response = ListConfigResourcesResponse::default();
+        if !self.access.cluster(right) {
+            response.error = CLUSTER_AUTHORIZATION_FAILED;
+        } else if !request.kinds.iter().all(is_known) {
+            response.error = WireError::UnsupportedVersion.code();
+        } else if self.version > 0 {
+            let brokers = self.view().brokers().into_iter();
+            let brokers = brokers.map(|broker| (BROKER, broker.node.to_string()));
+            let topics = self.metadata.topics().map(|topic| (TOPIC, topic.name.clone()));
+            let wanted = brokers
+                .chain(topics)
+                .filter(|(kind, _)| request.kinds.is_empty() || request.kinds.contains(kind));
+            response.resources = wanted.map(|(kind, name)| ResourceListed { name, kind }).collect();
+        }
+        Plan::respond(response)
     }
 
     pub(super) fn describe_configs(&self, right: AclOperation, mut request: DescribeConfigsRequest) -> Plan {
@@ -201,6 +227,10 @@ impl Handler<'_> {
     ) -> Change {
         let topic = self.metadata.named(name).map(|topic| &**topic);
         let change = change(topic)?;
+        if name.is_empty() {
+            let message = "topics have no default resource; name a topic, or set the default on the brokers";
+            return Err(Refusal::because(WireError::InvalidRequest, message));
+        }
         check_name(name)?;
         parse_settings(&change.set)?;
         topic.ok_or_else(|| Refusal::of(WireError::UnknownTopicOrPartition))?;

@@ -96,6 +96,8 @@ impl Handler<'_> {
             Request::ListPartitionReassignments(body) => self.reassignments(Describe, &body),
             Request::AlterReplicaLogDirs(body) => self.alter_log_dirs(Alter, body),
             Request::DescribeLogDirs(body) => self.log_dirs(Describe, body),
+            Request::UnregisterBroker(body) => self.unregister_broker(Alter, &body),
+            Request::ListConfigResources(body) => self.list_config_resources(DescribeConfigs, &body),
             Request::DescribeAcls(body) => self.security(Describe, AdminRequest::DescribeAcls(body)),
             Request::CreateAcls(body) => self.security(Alter, AdminRequest::CreateAcls(body)),
             Request::DeleteAcls(body) => self.security(Alter, AdminRequest::DeleteAcls(body)),

@@ -39,9 +39,9 @@ impl Handler<'_> {
             cluster == self.metadata.node().cluster.to_string() && self.view().is_this_node(node)
         };
         let error = match (addressee.cluster, addressee.node) {
-            (None, None) => return Plan::respond(kafka::api_versions()),
+            (None, None) => return Plan::respond(kafka::features()),
             (Some(cluster), Some(node)) if is_this(&cluster, node) => {
-                return Plan::respond(kafka::api_versions());
+                return Plan::respond(kafka::features());
             }
             (Some(_), Some(_)) => REBOOTSTRAP_REQUIRED,
             _ => WireError::InvalidRequest.code(),

@@ -1,11 +1,11 @@
-//! ElectLeaders, AlterPartitionReassignments, ListPartitionReassignments, DescribeLogDirs.
+//! ElectLeaders, AlterPartitionReassignments, ListPartitionReassignments, DescribeLogDirs, UnregisterBroker.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{PartitionId, TopicId};
 
-use super::handler::{Handler, code, code_and_message, or_minus_1, single_result};
+use super::handler::{Handler, code, code_and_message, or_minus_1, outcome, single_result};
 use super::plan::{Plan, finish};
 use crate::core::frontend::operation::OperationResult;
 use crate::core::metadata::records::PartitionRecord;
@@ -17,15 +17,18 @@ use crate::protocol::kafka::replicas::{
     AlterLogDirsRequest, AlterLogDirsResponse, AlterReassignmentsRequest, AlterReassignmentsResponse,
     ElectLeadersRequest, ElectLeadersResponse, ListReassignmentsRequest, ListReassignmentsResponse, LogDir,
     LogDirsRequest, LogDirsResponse, PartitionMoving, PartitionPlaced, PartitionResult, PartitionSize,
-    PartitionToMove, TopicElected, TopicMoved, TopicMoving, TopicPlaced, TopicSizes,
+    PartitionToMove, TopicElected, TopicMoved, TopicMoving, TopicPlaced, TopicSizes, UnregisterBrokerRequest,
+    UnregisterBrokerResponse,
 };
 use crate::protocol::native::{
-    ClusterInfo, ElectRequest, ElectionKind, Move, NodeId, ReassignRequest, Refusal, Request, Response,
+    ClusterInfo, ElectRequest, ElectionKind, ForgetBroker, Move, NodeId, ReassignRequest, Refusal, Request,
+    Response,
 };
 
 /// A broker has one data directory.
 const LOG_DIR_NOT_FOUND: i16 = 57;
 const REPLICA_NOT_AVAILABLE: i16 = 9;
+const BROKER_ID_NOT_REGISTERED: i16 = 102;
 
 /// Election types.
 const PREFERRED: i8 = 0;
@@ -337,6 +340,35 @@ impl Handler<'_> {
             topics: topics.collect(),
         };
         Plan::respond(response)
+    }
+
+    pub(super) fn unregister_broker(&self, right: AclOperation, request: &UnregisterBrokerRequest) -> Plan {
+        let response = |error, message| UnregisterBrokerResponse {
+            throttle_ms: 0,
+            error,
+            message,
+        };
+        if !self.access.cluster(right) {
+            return Plan::respond(response(CLUSTER_AUTHORIZATION_FAILED, None));
+        }
+        let id = self.view().node_of(request.node);
+        let unknown = Some(ForgetBroker::unknown(id));
+        let node = match u32::try_from(id) {
+            Ok(node) if self.metadata.is_clustered() => NodeId(node),
+            Ok(_) if self.view().is_this_node(id) => {
+                let message = format!("broker {id} is a single node; there is no cluster to remove it from");
+                return Plan::respond(response(WireError::InvalidRequest.code(), Some(message)));
+            }
+            _ => return Plan::respond(response(BROKER_ID_NOT_REGISTERED, unknown)),
+        };
+        let respond = finish(move |_, results| {
+            let outcome = outcome(results.first());
+            Box::new(match outcome.message == unknown {
+                true => response(BROKER_ID_NOT_REGISTERED, unknown),
+                false => response(outcome.error, outcome.message),
+            })
+        });
+        Plan::admin(vec![Request::ForgetBroker(ForgetBroker { node })], respond)
     }
 
     pub(super) fn log_dirs(&self, right: AclOperation, request: LogDirsRequest) -> Plan {

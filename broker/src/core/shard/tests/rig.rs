@@ -398,9 +398,10 @@ impl Rig {
         requested.header.decode_response(&response).expect("one answer").1
     }
 
-    /// Discards the bytes that a client has received.
+    /// Frees the rig's record of the newest client, so that it does not count as the shard's memory.
     pub(super) fn forget(&mut self, client: Client) {
-        self.wires[client.0].inbox = Vec::new();
+        assert_eq!(client.0 + 1, self.wires.len());
+        self.wires.pop();
     }
 
     /// Whether the client has received anything.

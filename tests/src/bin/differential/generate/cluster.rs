@@ -21,6 +21,11 @@ pub(super) fn describe_cluster(g: &mut Generator, _: i16) -> Value {
     json!({"IncludeClusterAuthorizedOperations": g.one_in(2), "EndpointType": g.pick(&[1, 1, 2, 3]), "IncludeFencedBrokers": g.one_in(2)})
 }
 
+/// Never the one broker that there is: Kafka would unregister it.
+pub(super) fn unregister_broker(g: &mut Generator, _: i16) -> Value {
+    json!({"BrokerId": g.pick(&[-1, 0, 7])})
+}
+
 pub(super) fn find_coordinator(g: &mut Generator, _: i16) -> Value {
     let keys = &["a", "b"][..g.pick(&[0, 1, 2])];
     json!({"Key": "a", "KeyType": g.mostly(0, &[9]), "CoordinatorKeys": keys})

@@ -86,6 +86,11 @@ pub(super) fn describe(g: &mut Generator, _: i16) -> Value {
     json!({"Resources": resources, "IncludeSynonyms": g.one_in(2), "IncludeDocumentation": g.one_in(4)})
 }
 
+pub(super) fn list_resources(g: &mut Generator, _: i16) -> Value {
+    let kinds: [&[i8]; 7] = [&[], &[2], &[4], &[2, 4, 2], &[8], &[16], &[2, 1]];
+    json!({"ResourceTypes": g.pick(&kinds)})
+}
+
 pub(super) fn alter(g: &mut Generator, _: i16) -> Value {
     alter_with(g, entries)
 }

@@ -14,7 +14,7 @@ use std::ops::{Range, RangeInclusive};
 use ringfence_engine::io::rng::Rng;
 use serde_json::{Value, json};
 
-use crate::connection::Request;
+use crate::connection::{Request, Sender};
 use crate::json::{int, items, text};
 use crate::symbols::UNKNOWN_TOPIC_ID;
 
@@ -49,6 +49,8 @@ const GENERATORS: &[(&str, usize, Generate)] = &[
     ("DescribeConfigs", 2, configs::describe),
     ("AlterConfigs", 2, configs::alter),
     ("IncrementalAlterConfigs", 4, configs::alter_incrementally),
+    ("ListConfigResources", 1, configs::list_resources),
+    ("UnregisterBroker", 1, cluster::unregister_broker),
     ("ApiVersions", 2, cluster::api_versions),
     ("DescribeCluster", 1, cluster::describe_cluster),
     ("FindCoordinator", 2, cluster::find_coordinator),
@@ -125,7 +127,10 @@ impl Generator {
         }
         self.generators.extend(security::GENERATORS);
         let acls = security::first_acls(self, seed);
-        self.planned.push_back(acls);
+        // Random requests reach this access check too rarely.
+        let body = json!({"TransactionalId": "", "TransactionTimeoutMs": 1000});
+        let transactional = Request::new("InitProducerId", 4, body).sent_by(Sender::Restricted);
+        self.planned.extend([acls, transactional]);
     }
 
     pub(crate) fn request(&mut self, versions: &Versions) -> Request {

@@ -173,6 +173,7 @@ fn configs() -> Vec<Row<Call>> {
             .needs(AlterConfigs, Cluster)
             .then("InvalidRequest"),
         row(1, DescribeClientQuotasRequest::default()).needs(DescribeConfigs, Cluster),
+        row(1, ListConfigResourcesRequest::default()).needs(DescribeConfigs, Cluster),
     ]
 }
 
@@ -201,6 +202,9 @@ fn replicas() -> Vec<Row<Call>> {
         row(2, elect).needs(Alter, Cluster).then("ElectionNotNeeded"),
         row(0, reassign).needs(Alter, Cluster),
         row(0, ListPartitionReassignmentsRequest::default()).needs(Describe, Cluster),
+        row(0, UnregisterBrokerRequest::default().with_broker_id(7.into()))
+            .needs(Alter, Cluster)
+            .then("BrokerIdNotRegistered"),
     ]
 }
 
