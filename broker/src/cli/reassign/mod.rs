@@ -2,6 +2,7 @@
 
 mod plan;
 mod progress;
+mod shards;
 mod spread;
 
 use std::collections::BTreeSet;
@@ -21,6 +22,7 @@ use crate::core::text::joined;
 use crate::protocol::native::{Move, NodeId, PartitionStatus};
 use plan::{Assignment, Plan};
 use progress::{Progress, progress};
+use shards::{Planned, Shards, avoidable_imbalance, balance_leaders};
 use spread::{CurrentAssignment, Racks, spread};
 
 /// Poll interval while waiting for reassignments.
@@ -45,7 +47,7 @@ Plans have the format of Kafka's kafka-reassign-partitions. Old replicas are rem
 joined the ISR. Replicas of a partition go to different racks, as with new topics."
 )]
 pub(super) struct Reassign {
-    /// Print a plan that spreads topics evenly with minimal copying; changes nothing
+    /// Print a plan that spreads topics evenly over brokers and shards, with little copying; changes nothing
     #[arg(long, group = "action", requires = "topics")]
     generate: bool,
     /// Start the moves of a plan
@@ -117,7 +119,7 @@ impl Reassign {
     async fn generate(&self, client: &Client) -> Result<(), CliError> {
         let look = cluster::look(client).await?;
         let brokers = self.chosen_brokers(&look)?;
-        let (mut assignments, mut current) = (Vec::new(), Vec::new());
+        let (mut names, mut partitions, mut current) = (Vec::new(), Vec::new(), Vec::new());
         for topic in self.topics.iter().collect::<BTreeSet<_>>() {
             let standings = of_topic(&look, topic)?;
             let usual = standings
@@ -135,25 +137,24 @@ impl Reassign {
             }
             for standing in standings {
                 let replicas = target(standing);
-                current.push(CurrentAssignment {
-                    replicas: replicas.clone(),
-                    factor,
-                });
-                assignments.push(Assignment {
-                    topic: topic.clone(),
-                    partition: standing.partition.index,
-                    replicas,
-                });
+                current.push(CurrentAssignment { replicas, factor });
+                partitions.push(unchanged(standing));
+                names.push(topic);
             }
         }
-        let mut copies = 0;
-        for (assignment, replicas) in assignments.iter_mut().zip(spread(&current, &brokers)) {
-            copies += replicas
-                .iter()
-                .filter(|node| !assignment.replicas.contains(node))
-                .count();
-            assignment.replicas = replicas;
+        for (planned, replicas) in partitions.iter_mut().zip(spread(&current, &brokers)) {
+            planned.replicas = replicas;
         }
+        for topic in partitions.chunk_by_mut(|a, b| a.partition.topic == b.partition.topic) {
+            balance_leaders(topic, &shard_counts(&look));
+        }
+        let copies: usize = partitions.iter().map(|it| it.copies(&it.replicas)).sum();
+        let assignment = |(topic, planned): (&String, Planned)| Assignment {
+            topic: topic.clone(),
+            partition: planned.partition.index,
+            replicas: planned.replicas,
+        };
+        let assignments: Vec<_> = names.into_iter().zip(partitions).map(assignment).collect();
         eprintln!(
             "{} partition(s); {copies} replica(s) would be copied",
             assignments.len()
@@ -190,6 +191,7 @@ impl Reassign {
     async fn execute(&self, client: &Client, plan: &Plan) -> Result<(), CliError> {
         let look = cluster::look(client).await?;
         let before = before(&look, plan)?;
+        warn_of_uneven_shards(&look, plan)?;
         let there = |assignment: &&Assignment| progress(&look, assignment) == Progress::Complete;
         let begun = plan.partitions.len() - plan.partitions.iter().filter(there).count();
         if let Some(throttle) = self.throttle.filter(|_| begun > 0) {
@@ -394,6 +396,39 @@ fn target(standing: &PartitionStatus) -> Vec<u32> {
         .iter()
         .filter(|node| !standing.removing.contains(node));
     stays.map(|node| node.0).collect()
+}
+
+fn unchanged(status: &PartitionStatus) -> Planned {
+    Planned {
+        partition: status.partition,
+        current: target(status),
+        replicas: target(status),
+    }
+}
+
+fn shard_counts(cluster: &ClusterView) -> Shards {
+    let brokers = cluster.info.brokers.iter();
+    brokers.map(|broker| (broker.node.0, broker.shards)).collect()
+}
+
+/// A plan from another tool decides the shards too, without knowing of them.
+fn warn_of_uneven_shards(cluster: &ClusterView, plan: &Plan) -> Result<(), CliError> {
+    for (name, assignments) in plan.by_topic() {
+        let mut topic: Vec<Planned> = of_topic(cluster, name)?.into_iter().map(unchanged).collect();
+        for assignment in assignments {
+            if let Some(planned) = topic.get_mut(assignment.partition as usize) {
+                planned.replicas.clone_from(&assignment.replicas);
+            }
+        }
+        topic.retain(|planned| !planned.replicas.is_empty());
+        if let Some((node, counts)) = avoidable_imbalance(&topic, &shard_counts(cluster)) {
+            eprintln!(
+                "With this plan the shards of broker {node} lead {counts:?} partitions of '{name}'. A plan from \
+                 `ringfence reassign --generate` evens that out."
+            );
+        }
+    }
+    Ok(())
 }
 
 /// The rollback plan for `plan`.
