@@ -56,7 +56,9 @@ pub mod truncate {
 
 /// Validation of batches from clients, before [`crate::store::Store::append_validated`].
 pub mod validation {
-    pub use crate::store::validation::{Outcome, Rejection, Rules, Validated, Validator};
+    pub use crate::store::validation::{
+        InvalidRecord, Outcome, Rejection, Rules, Validated, Validator, Violation,
+    };
 }
 
 /// Has no public items.

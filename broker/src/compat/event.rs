@@ -21,6 +21,41 @@ use crate::core::message::Message;
 pub use crate::core::message::{Handover, Peer};
 use crate::core::{command, event, work};
 
+/// Converts a tuple field between its released and its internal type. Most are the same.
+trait Convert<T> {
+    fn convert(self) -> T;
+}
+
+impl<T> Convert<T> for T {
+    fn convert(self) -> T {
+        self
+    }
+}
+
+impl Convert<Vec<(u32, ProducedPartition)>> for Vec<(u32, work::ProduceResult)> {
+    fn convert(self) -> Vec<(u32, ProducedPartition)> {
+        let parts = self.into_iter();
+        parts.map(|(index, part)| (index, part.into_native())).collect()
+    }
+}
+
+impl Convert<Vec<(u32, work::ProduceResult)>> for Vec<(u32, ProducedPartition)> {
+    fn convert(self) -> Vec<(u32, work::ProduceResult)> {
+        let result = |part: ProducedPartition| work::ProduceResult {
+            partition: part.partition,
+            error: part.error,
+            base_offset: part.base_offset,
+            log_append_time: part.log_append_time,
+            log_start: part.log_start,
+            message: part.message,
+            invalid_records: Vec::new(),
+        };
+        self.into_iter()
+            .map(|(index, part)| (index, result(part)))
+            .collect()
+    }
+}
+
 /// Defines a frozen enum whose variants each equal one of an internal enum, and the conversions in both directions.
 /// Tuple fields need names for the patterns.
 macro_rules! mirror {
@@ -40,7 +75,7 @@ macro_rules! mirror {
             fn into_internal(self) -> $module::$internal {
                 match self {$(
                     Self::$variant $(($($item),*))? $({$($field),*})? =>
-                        $module::$internal::$target $(($($item),*))? $({$($field),*})?,
+                        $module::$internal::$target $(($($item.convert()),*))? $({$($field),*})?,
                 )*}
             }
 
@@ -48,7 +83,7 @@ macro_rules! mirror {
             fn from_internal(value: $module::$internal) -> Result<Self, $module::$internal> {
                 match value {
                     $($module::$internal::$target $(($($item),*))? $({$($field),*})? =>
-                        Ok(Self::$variant $(($($item),*))? $({$($field),*})?),)*
+                        Ok(Self::$variant $(($($item.convert()),*))? $({$($field),*})?),)*
                     #[allow(unreachable_patterns, reason = "the internal enum may grow")]
                     other => Err(other),
                 }

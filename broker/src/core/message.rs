@@ -11,6 +11,7 @@ use crate::core::call::{CallRef, Seq};
 use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::group::{GroupCall, GroupResult, Ticket};
 use crate::core::security::admin::AdminRequest;
+use crate::core::security::group_settings::GroupChange;
 use crate::core::security::sasl::PasswordCheck;
 use crate::core::security::{Identity, SecurityState};
 use crate::core::work::{Work, WorkDone};
@@ -54,8 +55,8 @@ pub(crate) enum Message {
     /// Addressed to [`Peer::Control`], but the driver runs it on a worker thread, because hashing would delay
     /// heartbeats. The response is [`SecurityEvent::Checked`].
     CheckPassword(Box<PasswordCall>),
-    /// Shard to control thread. The response is [`SecurityEvent::AdminDone`].
-    SecurityAdmin(Box<AdminCall>),
+    /// Shard to control thread.
+    SecurityAdmin(Box<SecurityCall>),
     /// Control thread or driver to shard.
     Security(Box<SecurityEvent>),
 }
@@ -110,6 +111,15 @@ impl PasswordCall {
             user: self.check.run(),
         }
     }
+}
+
+/// A request to the service that keeps [`SecurityState`].
+#[derive(Debug)]
+pub(crate) enum SecurityCall {
+    /// The response is [`SecurityEvent::AdminDone`].
+    Admin(AdminCall),
+    /// With the number of its call. The response is [`ControlCommand::AdminResponse`].
+    AlterGroup(u64, GroupChange),
 }
 
 /// An authorized request about users or ACLs.

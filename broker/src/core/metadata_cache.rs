@@ -11,9 +11,10 @@ use crate::core::security::SecurityState;
 use crate::core::space::DiskSpace;
 use crate::core::table::Map;
 use crate::protocol::native::{BrokerInfo, ClusterId, NodeId};
+use crate::settings::group::GroupOverrides;
 use crate::settings::listeners::shard_listener_names;
 use crate::settings::security::needs_state;
-use crate::settings::{BrokerSettings, HostPort};
+use crate::settings::{BrokerSettings, GroupConfig, HostPort};
 
 /// What a shard knows about its node.
 #[derive(Debug, Clone, Default)]
@@ -110,6 +111,14 @@ impl MetadataCache {
     pub(crate) fn set_security(&mut self, state: Arc<SecurityState>) {
         self.security = Some(state);
         self.security_version += 1;
+    }
+
+    pub(crate) fn group_settings(&self, group: &str) -> Option<&GroupOverrides> {
+        self.security()?.group_settings(group)
+    }
+
+    pub(crate) fn group_config(&self) -> &GroupConfig {
+        &self.settings.groups
     }
 
     /// Changes with the users and ACLs.

@@ -5,9 +5,11 @@
 //! shard's own partitions use the same structures without a mailbox.
 
 use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::PartitionId;
+use ringfence_engine::types::{Offset, PartitionId};
+use ringfence_engine::validation::InvalidRecord;
 
 use crate::core::call::CallRef;
+use crate::protocol::error::WireError;
 use crate::protocol::native::{
     Acks, EpochEnd, EpochLookup, FetchPartition, FetchedPartition, Inspected, Inspection, OffsetFound,
     OffsetLookup, PartitionProducers, ProduceBatch, ProducedPartition, RecordDeletion, RecordsDeleted,
@@ -73,7 +75,7 @@ pub(crate) struct WorkDone {
 #[derive(Debug)]
 pub(crate) enum WorkResult {
     /// Of [`WorkKind::Produce`].
-    Produce(Vec<(u32, ProducedPartition)>),
+    Produce(Vec<(u32, ProduceResult)>),
     /// Of [`WorkKind::Fetch`].
     Fetch(Vec<(u32, FetchedPartition<BufSlice>)>),
     /// Of [`WorkKind::EpochEnd`].
@@ -88,4 +90,45 @@ pub(crate) enum WorkResult {
     DeleteRecords(Vec<(u32, RecordsDeleted)>),
     /// Of [`WorkKind::Producers`].
     Producers(Vec<(u32, PartitionProducers)>),
+}
+
+/// The result of one produced batch.
+#[derive(Debug)]
+pub(crate) struct ProduceResult {
+    pub(crate) partition: PartitionId,
+    pub(crate) error: Option<WireError>,
+    pub(crate) base_offset: Option<Offset>,
+    /// -1 if the producer's timestamps were kept.
+    pub(crate) log_append_time: i64,
+    pub(crate) log_start: Option<Offset>,
+    /// Details of the error; may be empty.
+    pub(crate) message: String,
+    /// The records that caused the error, if only some did.
+    pub(crate) invalid_records: Vec<InvalidRecord>,
+}
+
+impl ProduceResult {
+    pub(crate) fn failed(partition: PartitionId, error: WireError) -> ProduceResult {
+        ProduceResult {
+            partition,
+            error: Some(error),
+            base_offset: None,
+            log_append_time: -1,
+            log_start: None,
+            message: String::new(),
+            invalid_records: Vec::new(),
+        }
+    }
+
+    /// The native protocol has no errors for single records.
+    pub(crate) fn into_native(self) -> ProducedPartition {
+        ProducedPartition {
+            partition: self.partition,
+            error: self.error,
+            base_offset: self.base_offset,
+            log_append_time: self.log_append_time,
+            log_start: self.log_start,
+            message: self.message,
+        }
+    }
 }

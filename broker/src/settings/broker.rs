@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 
 use super::etcd::CompactionMode;
+use super::group::ConsumerTiming;
 use super::{Draft, KEYS, TopicValues};
 
 static DEFAULTS: LazyLock<BrokerSettings> = LazyLock::new(|| Draft::default().settings);
@@ -67,8 +68,11 @@ impl BrokerSettings {
 pub(crate) struct GroupConfig {
     pub(crate) session_timeout_ms: Bounds,
     pub(crate) initial_rebalance_delay_ms: i32,
-    pub(crate) consumer_session_timeout_ms: i32,
-    pub(crate) consumer_heartbeat_interval_ms: i32,
+    /// For groups without settings of their own.
+    pub(crate) consumer: ConsumerTiming,
+    /// What a group's own settings may be.
+    pub(super) consumer_session_bounds: Bounds,
+    pub(super) consumer_heartbeat_bounds: Bounds,
     pub(crate) max_members: usize,
     pub(crate) max_groups: usize,
     pub(crate) max_metadata_bytes: usize,

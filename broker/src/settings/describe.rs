@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::group::{GROUP_KEYS, GroupOverrides};
 pub(crate) use super::key::ValueType;
 use super::topic::{INERT_KEYS, InertKey, TOPIC_KEYS, TopicKey};
 use super::{KEYS, Key, TopicConfig, TopicSettings};
@@ -13,6 +14,7 @@ pub(crate) enum Origin {
     DynamicBroker = 2,
     Broker = 4,
     Default = 5,
+    Group = 8,
 }
 
 /// A value that a setting has or would fall back to.
@@ -24,7 +26,7 @@ pub(crate) struct Candidate {
     pub(crate) origin: Origin,
 }
 
-/// One setting of a topic or broker.
+/// One setting of a topic, group or broker.
 #[derive(Debug)]
 pub(crate) struct Described {
     pub(crate) name: String,
@@ -166,6 +168,27 @@ impl<'a> Describer<'a> {
                     .collect(),
                 doc: TopicKey::find(name).map(|key| key.doc),
             }
+        });
+        described.collect()
+    }
+
+    /// Every setting of a group, given its own.
+    pub(crate) fn group(self, own: Option<&GroupOverrides>) -> Vec<Described> {
+        let described = GROUP_KEYS.iter().filter_map(|key| {
+            let default = BrokerEntry::of(Key::find(key.broker_key)?);
+            let own = own.and_then(|own| own.get(key.name)).map(|value| Candidate {
+                name: key.name.to_owned(),
+                value: Some(value.clone()),
+                origin: Origin::Group,
+            });
+            let candidates: Vec<_> = own.into_iter().chain(self.candidates(&[default])).collect();
+            Some(Described {
+                name: key.name.to_owned(),
+                value: candidates.first()?.value.clone(),
+                value_type: default.value_type,
+                candidates,
+                doc: default.doc,
+            })
         });
         described.collect()
     }

@@ -19,6 +19,7 @@ mod exposure;
 pub(crate) mod file;
 mod foreign;
 pub(crate) mod goal;
+pub(crate) mod group;
 mod key;
 mod keys;
 mod layer;

@@ -1,4 +1,4 @@
-//! The cluster simulator ([`run`]) and the replication [`model`] check. They exist only with the cargo feature `sim`.
+//! The cluster simulator ([`run`]) and the replication model check. They exist only with the cargo feature `sim`.
 //!
 //! `docs/internals/testing.md` says what they check, and how to replay a seed.
 
@@ -17,6 +17,8 @@ macro_rules! setters {
 mod batch;
 mod cluster;
 mod kafka;
+// Run by the tests of `ringfence-tests`, and not part of the API.
+#[doc(hidden)]
 pub mod model;
 // The engine's storage simulator in `ringfence-tests` uses it too.
 #[doc(hidden)]

@@ -3,6 +3,7 @@
 //! Compressed batches are read in slices between other work. The valid batches of a partition leave in the order in which
 //! they were submitted; partitions take turns.
 
+mod invalid_records;
 #[cfg(test)]
 mod tests;
 
@@ -20,6 +21,8 @@ use crate::io::buf::BufSlice;
 use crate::limits::MAX_BATCH_BYTES;
 use crate::partition::requests::AppendRequest;
 use crate::types::PartitionId;
+use invalid_records::InvalidRecords;
+pub use invalid_records::{InvalidRecord, Violation};
 
 /// The rules that a batch must satisfy.
 #[derive(Debug, Clone)]
@@ -111,6 +114,8 @@ pub struct Outcome {
     pub partition: PartitionId,
     /// The validated append, or the reason for its rejection.
     pub result: Result<Validated, Rejection>,
+    /// The records that caused a rejection for keys or timestamps, up to 10,000. The others could be sent again.
+    pub invalid_records: Vec<InvalidRecord>,
 }
 
 /// The batches of one shard that are being validated.
@@ -146,6 +151,7 @@ impl Validator {
                 token,
                 partition,
                 result: Err(why),
+                invalid_records: Vec::new(),
             })
         };
         let validation = match Validation::new(request, rules) {
@@ -203,6 +209,7 @@ struct Validation {
     rules: Rules,
     header: BatchHeader,
     times: TimeRange,
+    invalid: InvalidRecords,
     needs_scan: bool,
     stream: Option<Box<RecordStream>>,
     /// Bytes of the records without compression; known after the scan.
@@ -214,13 +221,11 @@ struct Validation {
 impl Validation {
     fn new(request: AppendRequest, rules: Rules) -> Result<Validation, Rejection> {
         let (header, mut times) = batch::inspect(&request.batch)?;
-        if rules.is_compacted
-            && header.codec() == 0
-            && batch::records(&request.batch)?
-                .flatten()
-                .any(|record| record.key.is_none())
-        {
-            return Err(Rejection::NullKey);
+        let mut invalid = InvalidRecords::default();
+        if header.codec() == 0 && (rules.is_compacted || times.outside(&rules.timestamps).is_some()) {
+            for record in batch::records(&request.batch)?.flatten() {
+                invalid.check(&rules, record.key.is_some(), record.timestamp);
+            }
         }
         let is_trusted = !rules.decompress
             && !rules.is_compacted
@@ -236,6 +241,7 @@ impl Validation {
             rules,
             header,
             times,
+            invalid,
             needs_scan,
             stream: None,
             expanded: header.size - batch::HEADER_BYTES,
@@ -261,9 +267,6 @@ impl Validation {
                 BatchError::TooLarge { .. } => Rejection::ExpandsTooFar,
                 error => error.into(),
             })?;
-            if self.rules.is_compacted && stream.has_null_key() {
-                return Poll::Ready(Err(Rejection::NullKey));
-            }
             if self.rules.is_compacted && stream.expanded() > MAX_BATCH_BYTES {
                 return Poll::Ready(Err(Rejection::TooLargeToCompact));
             }
@@ -271,6 +274,7 @@ impl Validation {
                 break;
             };
             self.times.add(timestamp);
+            self.invalid.check(&self.rules, !stream.has_null_key(), timestamp);
         }
         (self.expanded, self.needs_scan) = (stream.expanded(), false);
         self.stream = None;
@@ -298,6 +302,18 @@ impl Validation {
         Poll::Ready(Ok(()))
     }
 
+    /// As in Kafka, a bad timestamp takes precedence, unless its record has no key either.
+    fn check_records(&self) -> Result<(), Rejection> {
+        let keys = match self.invalid.has(Violation::NullKey) {
+            true => Err(Rejection::NullKey),
+            false => Ok(()),
+        };
+        match self.invalid.has(Violation::Timestamp) {
+            true => self.check_times().and(keys),
+            false => keys.and_then(|()| self.check_times()),
+        }
+    }
+
     fn check_times(&self) -> Result<(), Rejection> {
         let allowed = self.rules.timestamps.clone();
         match (self.rules.timestamp_type, self.header.timestamp_type()) {
@@ -311,13 +327,19 @@ impl Validation {
     }
 
     fn finish(mut self, scanned: Result<(), Rejection>) -> Outcome {
-        let checked = scanned.and_then(|()| self.check_times());
+        let checked = scanned.and_then(|()| self.check_records());
+        let is_by_record = matches!(checked, Err(Rejection::NullKey | Rejection::Timestamp { .. }));
         if let Some(recompressed) = self.recompressed.take() {
             (self.header, self.request.batch) = recompressed;
         }
         Outcome {
             token: self.request.token,
             partition: self.request.partition,
+            invalid_records: if is_by_record {
+                self.invalid.into_listed()
+            } else {
+                Vec::new()
+            },
             result: checked.map(|()| Validated {
                 header: self.header.corrected(self.times),
                 request: self.request,
@@ -342,12 +364,15 @@ impl Scan for Validation {
             ready!(self.scan(budget))?;
         }
         match self.rules.target(&self.header) {
-            Some(target) if self.check_times().is_ok() => self.recompress(target, budget),
+            Some(target) if self.check_records().is_ok() => self.recompress(target, budget),
             _ => Poll::Ready(Ok(())),
         }
     }
 
     fn rewind(&mut self) {
         (self.stream, self.recompressor) = (None, None);
+        if self.needs_scan {
+            self.invalid = InvalidRecords::default();
+        }
     }
 }

@@ -15,6 +15,7 @@ mod etcd;
 mod exhaustion;
 mod faults;
 mod gone;
+mod group_settings;
 mod groups;
 mod isolation;
 mod kafka;

@@ -111,7 +111,9 @@ fn check_count(replicas: usize, least: usize) -> Result<()> {
     if replicas >= least {
         return Ok(());
     }
-    let message =
-        format!("{replicas} replicas would be fewer than min.insync.replicas ({least}): lower it first");
+    let message = format!(
+        "{replicas} replicas would be fewer than the topic's min.insync.replicas ({least}), which is 2 by default with \
+         three replicas: lower it first"
+    );
     Err(Refusal::because(WireError::InvalidReplicaAssignment, message))
 }

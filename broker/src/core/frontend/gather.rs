@@ -3,11 +3,10 @@
 use ringfence_engine::types::PartitionId;
 
 use super::operation::OperationResult;
-use crate::core::work::WorkResult;
+use crate::core::work::{ProduceResult, WorkResult};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
-    EpochEnd, FetchedPartition, Inspected, OffsetFound, PartitionProducers, ProducedPartition,
-    RecordsDeleted, Repaired,
+    EpochEnd, FetchedPartition, Inspected, OffsetFound, PartitionProducers, RecordsDeleted, Repaired,
 };
 
 /// A row names a variant of both [`WorkResult`] and [`OperationResult`], and how to make a failed item of it.
@@ -61,7 +60,7 @@ macro_rules! results {
 }
 
 results! {
-    Produce: not_produced;
+    Produce: ProduceResult::failed;
     Fetch: FetchedPartition::failed;
     EpochEnd: no_epoch_end;
     ListOffsets: no_offset;
@@ -69,17 +68,6 @@ results! {
     Repair: Repaired::failed;
     DeleteRecords: RecordsDeleted::failed;
     Producers: PartitionProducers::failed;
-}
-
-pub(super) fn not_produced(partition: PartitionId, error: WireError) -> ProducedPartition {
-    ProducedPartition {
-        partition,
-        error: Some(error),
-        base_offset: None,
-        log_append_time: -1,
-        log_start: None,
-        message: String::new(),
-    }
 }
 
 pub(super) fn no_epoch_end(partition: PartitionId, error: WireError) -> EpochEnd {

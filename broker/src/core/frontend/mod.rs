@@ -675,7 +675,9 @@ impl Frontend {
     fn admit(&self, operation: &mut Operation, reply_to: ReplyTo) -> Result<(), Refusal> {
         match operation {
             // On these errors clients look for another broker.
-            Operation::Admin(_) if self.is_stopping => return Err(Refusal::of(WireError::NotController)),
+            Operation::Admin(_) | Operation::AlterGroup(_) if self.is_stopping => {
+                return Err(Refusal::of(WireError::NotController));
+            }
             _ if self.is_stopping => return Err(Refusal::of(WireError::ShuttingDown)),
             Operation::Admin(request) => offsets_topic::admit(request)?,
             Operation::Fetch(fetch) => {

@@ -6,12 +6,14 @@ use ringfence_engine::types::PartitionId;
 
 use crate::core::call::Seq;
 use crate::core::group::{GroupCall, GroupResult, Term};
+use crate::core::security::group_settings::GroupChange;
+use crate::core::work::ProduceResult;
 use crate::protocol::error::WireError;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::native::{
     self, Acks, Api, EpochEnd, EpochLookup, FetchPartition, FetchedPartition, Inspected, Inspection,
-    OffsetFound, OffsetLookup, PartitionProducers, ProduceBatch, ProducedPartition, ProducerAssigned,
-    RecordDeletion, RecordsDeleted, Refusal, RepairCommand, Repaired,
+    OffsetFound, OffsetLookup, PartitionProducers, ProduceBatch, ProducerAssigned, RecordDeletion,
+    RecordsDeleted, Refusal, RepairCommand, Repaired,
 };
 
 #[derive(Debug)]
@@ -33,6 +35,14 @@ pub(crate) enum Operation {
     /// With its replication factor.
     CreateOffsetsTopic(u16),
     Group(Box<GroupCall>),
+    /// Served by the control thread.
+    AlterGroup(Box<GroupChange>),
+}
+
+impl From<native::Request<BufSlice>> for Operation {
+    fn from(request: native::Request<BufSlice>) -> Operation {
+        Operation::Admin(Box::new(request))
+    }
 }
 
 #[derive(Debug)]
@@ -66,7 +76,7 @@ pub(crate) struct Inspect {
 pub(crate) enum OperationResult {
     /// Any operation may be refused as a whole.
     Refused(Refusal),
-    Produce(Vec<ProducedPartition>),
+    Produce(Vec<ProduceResult>),
     Fetch(Vec<FetchedPartition<BufSlice>>),
     EpochEnd(Vec<EpochEnd>),
     ListOffsets(Vec<OffsetFound>),

@@ -18,7 +18,7 @@ use crate::core::call::CallRef;
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
 use crate::core::group::{self, GroupCall, GroupRequest, GroupResult};
-use crate::core::message::Message;
+use crate::core::message::{Message, SecurityCall};
 use crate::core::stats::ShardStats;
 use crate::core::table::Table;
 use crate::core::work::{Work, WorkDone, WorkKind, WorkResult};
@@ -224,6 +224,12 @@ impl Router {
                 Box::new(Request::CreateTopic(group::topic::creation(factor))),
                 cx.out,
             ),
+            Operation::AlterGroup(change) => {
+                let call = Box::new(SecurityCall::AlterGroup(key, *change));
+                if self.begin_admin_call(key) {
+                    cx.out.send_to_control(Message::SecurityAdmin(call));
+                }
+            }
             Operation::Group(call) => self.call_coordinator(key, reply_to, call),
         }
     }
@@ -550,11 +556,19 @@ impl Router {
     }
 
     fn call_control(&mut self, call: u64, request: Box<Request<BufSlice>>, out: &mut Outbox) {
-        if self.admin_calls >= MAX_ADMIN_CALLS {
-            return self.complete(call, OperationResult::refused(WireError::Overloaded));
+        if self.begin_admin_call(call) {
+            out.send_event(ShardEvent::AdminRequest { call, request });
         }
-        self.admin_calls += 1;
-        out.send_event(ShardEvent::AdminRequest { call, request });
+    }
+
+    /// Counts a call to the control thread, or refuses it if there are too many.
+    fn begin_admin_call(&mut self, call: u64) -> bool {
+        let has_room = self.admin_calls < MAX_ADMIN_CALLS;
+        match has_room {
+            true => self.admin_calls += 1,
+            false => self.complete(call, OperationResult::refused(WireError::Overloaded)),
+        }
+        has_room
     }
 
     pub(super) fn admin_done(&mut self, key: u64, response: Response<BufSlice>) {

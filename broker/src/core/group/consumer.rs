@@ -3,12 +3,14 @@
 //! A partition goes to a member only after its previous holder has released it or is gone. That rests on each member's
 //! own record alone, so a target assignment may be stored over several batches.
 
+mod assigning;
 mod classic_members;
 mod member;
 mod pattern;
 pub(super) mod subscription;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::task::Poll;
 
 use ringfence_engine::types::PartitionId;
 
@@ -26,6 +28,7 @@ use crate::protocol::kafka::groups::{
     OffsetFetchGroup,
 };
 use crate::protocol::kafka::wire::Nullable;
+use assigning::{Assigning, Inputs};
 use member::{Member, Partitions, to_assignment, to_partitions};
 
 /// Member epochs with which a member leaves: for good, or keeping its partitions for its instance id.
@@ -50,6 +53,7 @@ pub(super) struct ConsumerGroup {
     may_downgrade: bool,
     /// Changes wait until then, so that one assignment covers many.
     next_assignment_at: u64,
+    assigning: Option<Assigning>,
 }
 
 impl ConsumerGroup {
@@ -194,7 +198,7 @@ impl ConsumerGroup {
         Ok(ConsumerHeartbeatResponse {
             member: Some(id),
             member_epoch: member.epoch,
-            heartbeat_interval_ms: cx.env.config.consumer_heartbeat_interval_ms,
+            heartbeat_interval_ms: cx.env.timing.heartbeat_interval_ms,
             assignment: Nullable(sends_assignment.then(|| member.assignment())),
             ..ConsumerHeartbeatResponse::default()
         })
@@ -268,6 +272,10 @@ impl ConsumerGroup {
             cx.store(Key::Target(id.to_owned()), &to_assignment(&member.target));
             self.list(id, &member.info);
             *self.entry(id) = member;
+            if self.is_assigning() {
+                // That assignment knows the member by its old id, so another must follow.
+                self.bump_epoch(cx);
+            }
         }
     }
 
@@ -341,7 +349,8 @@ impl ConsumerGroup {
     /// Assigns again when members, subscriptions or their topics have changed.
     fn update_target(&mut self, cx: &mut Context<'_>) {
         let version = cx.env.metadata.topics_version();
-        if cx.env.now.mono < self.next_assignment_at
+        if self.is_assigning()
+            || cx.env.now.mono < self.next_assignment_at
             || (self.topics_version.replace(version) == Some(version) && self.epoch == self.target_epoch)
         {
             return;
@@ -362,23 +371,37 @@ impl ConsumerGroup {
             .iter()
             .enumerate()
             .flat_map(|(rank, (_, member))| member.target.iter().map(move |at| (*at, rank)));
-        let mut targets: Vec<_> = ranked
-            .iter()
-            .map(|(id, _)| ((*id).clone(), Partitions::new()))
-            .collect();
-        for (at, rank) in self.assignor().assign(ranked.len(), &topics, previous.collect()) {
-            targets[rank].1.insert(at);
-        }
-        self.epoch = self.epoch.max(self.target_epoch + 1);
-        (self.target_epoch, self.metadata_hash) = (self.epoch, hash);
+        let inputs = Inputs {
+            assignor: self.assignor(),
+            previous: previous.collect(),
+            members: ranked.iter().map(|(id, _)| (*id).clone()).collect(),
+            topics,
+        };
+        (self.epoch, self.metadata_hash) = (self.epoch.max(self.target_epoch + 1), hash);
         self.store_epoch(cx);
-        for (id, target) in targets {
+        self.assigning = Some(Assigning::new(self.epoch, inputs));
+        self.continue_assignment(cx);
+    }
+
+    pub(super) fn is_assigning(&self) -> bool {
+        self.assigning.is_some()
+    }
+
+    /// Does one slice of the assignment in progress. A small group needs no more than one.
+    pub(super) fn continue_assignment(&mut self, cx: &mut Context<'_>) {
+        let Some(assigning) = &mut self.assigning else {
+            return;
+        };
+        let progress = assigning.advance(|id, target| {
             if let Some(member) = self.members.get_mut(&id).filter(|member| member.target != target) {
                 cx.store(Key::Target(id), &to_assignment(&target));
                 member.target = target;
             }
+        });
+        if let Poll::Ready(epoch) = progress {
+            (self.target_epoch, self.assigning) = (epoch, None);
+            self.store_target_epoch(cx);
         }
-        self.store_target_epoch(cx);
     }
 
     fn leave(

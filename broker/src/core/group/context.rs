@@ -9,6 +9,7 @@ use ringfence_engine::types::Now;
 use super::records::{BATCH_OVERHEAD, Key, Record, Value};
 use super::{GroupConfig, GroupResult, Term, Ticket};
 use crate::core::metadata_cache::MetadataCache;
+use crate::settings::group::ConsumerTiming;
 
 /// The part of a client or instance id that a member id repeats.
 const MAX_ID_PREFIX: usize = 255;
@@ -28,6 +29,8 @@ pub(super) struct Env<'a> {
     pub(super) time: WallTime,
     pub(super) metadata: &'a MetadataCache,
     pub(super) config: &'a GroupConfig,
+    /// With the settings of the group that handles the event.
+    pub(super) timing: ConsumerTiming,
     /// The earliest deadline that a group has set during the event.
     pub(super) earliest: Option<&'a Cell<u64>>,
 }

@@ -1,4 +1,4 @@
-//! One group: its offsets, and its membership under either protocol. Only an empty group changes protocol.
+//! One group: its offsets, and its membership under either protocol.
 
 use std::collections::BTreeSet;
 
@@ -124,6 +124,18 @@ impl Group {
         };
         (self.timer, self.rests_until) = (None, env.now.mono + pause_after(members));
         next.into_iter().for_each(|deadline| self.wake_by(deadline));
+    }
+
+    /// Whether [`Self::continue_assignment`] has work.
+    pub(super) fn is_assigning(&self) -> bool {
+        matches!(&self.state.membership, Membership::Consumer(group) if group.is_assigning())
+    }
+
+    pub(super) fn continue_assignment(&mut self, env: Env<'_>, effects: &mut Effects) {
+        let (state, mut cx) = self.open(env, effects);
+        if let Membership::Consumer(group) = &mut state.membership {
+            group.continue_assignment(&mut cx);
+        }
     }
 
     /// Time in which the coordinator did not serve counts against no member.

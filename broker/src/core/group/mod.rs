@@ -15,6 +15,7 @@ mod partition;
 mod protocols;
 mod records;
 mod request;
+mod sliced;
 #[cfg(test)]
 mod tests;
 pub(crate) mod topic;

@@ -43,6 +43,8 @@ pub(super) struct OffsetsPartition {
     /// The log refuses or delays writes: requests are refused, and no session expires.
     is_stalled: bool,
     timers: BTreeSet<(u64, String)>,
+    /// Groups with an assignment in progress. They take turns, one slice in each poll.
+    assigning: VecDeque<String>,
     expire_offsets_at: u64,
     /// Starts with the first event of this term: the stored times are from other hosts.
     clock: Option<Clock>,
@@ -65,6 +67,7 @@ impl OffsetsPartition {
             held: VecDeque::new(),
             is_stalled: false,
             timers: BTreeSet::new(),
+            assigning: VecDeque::new(),
             expire_offsets_at: 0,
             clock: None,
             deleted_topics: BTreeSet::new(),
@@ -89,6 +92,7 @@ impl OffsetsPartition {
             time,
             metadata,
             config,
+            timing: config.consumer,
             earliest: None,
         }
     }
@@ -162,8 +166,15 @@ impl OffsetsPartition {
             .entry(id.to_owned())
             .or_insert_with(|| Group::new(id.to_owned()));
         let (old, deadline) = (group.timer(), Cell::new(u64::MAX));
-        let earliest = Some(&deadline);
-        let result = event(group, Env { earliest, ..env }, &mut self.effects);
+        let own = Env {
+            timing: env.config.timing(env.metadata.group_settings(id)),
+            earliest: Some(&deadline),
+            ..env
+        };
+        let result = event(group, own, &mut self.effects);
+        if group.is_assigning() && !self.assigning.iter().any(|other| other == id) {
+            self.assigning.push_back(id.to_owned());
+        }
         if deadline.get() < u64::MAX {
             group.wake_by(deadline.get());
         }
@@ -207,7 +218,7 @@ impl OffsetsPartition {
         match &self.loader {
             Some(loader) => loader.next_wake(),
             None if self.is_stalled => self.log.next_wake(),
-            None if !self.deleted_topics.is_empty() => Some(0),
+            None if !self.deleted_topics.is_empty() || !self.assigning.is_empty() => Some(0),
             None => {
                 let timer = self.timers.first().map(|(at, _)| *at);
                 let timeout = self.held.front().map(|held| held.deadline);
@@ -233,6 +244,9 @@ impl OffsetsPartition {
         let max_bytes = self.effects.max_batch_bytes;
         if !self.is_stalled {
             self.fire_timers(env);
+            if let Some(id) = self.assigning.pop_front() {
+                self.update(env, &id, Group::continue_assignment);
+            }
             self.release(out);
         }
         self.log.next_batch(env, max_bytes).map(LogOperation::Append)

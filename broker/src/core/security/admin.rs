@@ -19,6 +19,12 @@ const MAX_FILTERS: usize = 10_000;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Failure(i16, &'static str);
 
+impl Failure {
+    pub(crate) fn message(self) -> &'static str {
+        self.1
+    }
+}
+
 pub(crate) const STORE_FAILED: Failure = Failure(
     7,
     "the metadata store failed, see the broker's log; the change may be partly applied, so repeat it",
@@ -29,7 +35,7 @@ const DISABLED: Failure = Failure(
 );
 const FULL: Failure = Failure(
     44,
-    "there can be at most 100000 users and ACLs; remove some, or use prefixed patterns",
+    "there can be at most 100000 users, ACLs and groups with settings; remove some, or use prefixed patterns",
 );
 const NOT_FOUND: Failure = Failure(91, "the user has no such credential");
 const DUPLICATE: Failure = Failure(92, "the user is named twice in this request");

@@ -3,6 +3,7 @@
 pub(crate) mod acl;
 pub(crate) mod admin;
 pub(crate) mod authorizer;
+pub(crate) mod group_settings;
 pub(crate) mod sasl;
 pub(crate) mod scram;
 pub(crate) mod state;

@@ -1,4 +1,4 @@
-//! Users, ACLs and the addresses of further listeners: their records, and an immutable index of them.
+//! Users, ACLs, group settings and the addresses of further listeners: their records, and an immutable index of them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,16 +10,19 @@ use serde::{Deserialize, Serialize};
 
 use super::acl::Acl;
 use super::authorizer::Patterns;
+use super::group_settings::GroupRecord;
 use super::scram::{Hash, Verifier};
 use crate::core::metadata::records::{decode, encode};
 use crate::core::metadata::{MetadataError, Version, Versioned};
 use crate::protocol::acl::ResourceType;
+use crate::settings::group::GroupOverrides;
 use crate::settings::security::{Settings, bootstrap_user, has_authorizer};
 
 /// Keys below are relative to this.
 pub(crate) const PREFIX: &str = "security/";
 const ACLS: &str = "acls/";
 const USERS: &str = "users/";
+pub(super) const GROUPS: &str = "groups/";
 pub(crate) const LISTENERS: &str = "listeners/";
 pub(super) const MAX_RECORDS: usize = 100_000;
 
@@ -107,6 +110,7 @@ pub(crate) struct SecurityState {
     /// Which credential of each user was set last.
     latest: BTreeMap<String, Age>,
     listeners: BTreeMap<u32, ListenersRecord>,
+    groups: BTreeMap<String, GroupOverrides>,
 }
 
 impl SecurityState {
@@ -140,6 +144,9 @@ impl SecurityState {
             } else if name.starts_with(LISTENERS) {
                 let record: ListenersRecord = decode(key, value)?;
                 state.listeners.insert(record.node, record);
+            } else if name.starts_with(GROUPS) {
+                let record: GroupRecord = decode(key, value)?;
+                state.groups.insert(record.group, record.settings);
             }
         }
         Ok(state)
@@ -205,7 +212,15 @@ impl SecurityState {
         self.listeners.get(&node)
     }
 
+    pub(crate) fn group_settings(&self, group: &str) -> Option<&GroupOverrides> {
+        self.groups.get(group)
+    }
+
+    pub(crate) fn groups_with_settings(&self) -> impl Iterator<Item = &String> {
+        self.groups.keys()
+    }
+
     pub(super) fn room(&self) -> usize {
-        MAX_RECORDS.saturating_sub(self.acls.len() + self.users.len())
+        MAX_RECORDS.saturating_sub(self.acls.len() + self.users.len() + self.groups.len())
     }
 }

@@ -11,9 +11,9 @@ use super::session::SESSION_EXPIRED;
 use super::{Shard, StoreCall, Task};
 use crate::core::call::CallRef;
 use crate::core::event::Outbox;
-use crate::core::work::WorkResult;
+use crate::core::work::{ProduceResult, WorkResult};
 use crate::protocol::error::WireError;
-use crate::protocol::native::{Acks, ProduceBatch, ProducedPartition};
+use crate::protocol::native::{Acks, ProduceBatch};
 
 const AWAITS_REPAIR: &str = "the sequence cannot be checked until damaged records are repaired; try again";
 
@@ -37,12 +37,12 @@ struct ProducePart {
     producer: Option<(i64, i32)>,
     bytes: usize,
     appended: Option<Appended>,
-    result: Option<ProducedPartition>,
+    result: Option<ProduceResult>,
 }
 
 impl ProduceTask {
     /// Sets a part's result unless it has one. Returns whether that completed the task.
-    fn settle(&mut self, part: u32, result: ProducedPartition) -> bool {
+    fn settle(&mut self, part: u32, result: ProduceResult) -> bool {
         let Some(part) = self
             .parts
             .get_mut(part as usize)
@@ -62,14 +62,10 @@ fn producer_of(records: &[u8]) -> Option<(i64, i32)> {
     Some((header.producer_id, header.base_sequence))
 }
 
-fn refused(partition: PartitionId, error: WireError, message: String) -> ProducedPartition {
-    ProducedPartition {
-        partition,
-        error: Some(error),
-        base_offset: None,
-        log_append_time: -1,
-        log_start: None,
+fn refused(partition: PartitionId, error: WireError, message: String) -> ProduceResult {
+    ProduceResult {
         message,
+        ..ProduceResult::failed(partition, error)
     }
 }
 
@@ -220,14 +216,17 @@ impl Shard {
                 self.store.append_validated(now, validated, &mut out.disk);
             }
             Err(why) => {
-                let response = self.not_appended(outcome.partition, rejection_code(&why), why.to_string());
+                let response = ProduceResult {
+                    invalid_records: outcome.invalid_records,
+                    ..self.not_appended(outcome.partition, rejection_code(&why), why.to_string())
+                };
                 self.cancel_append(now, outcome.token, response, out);
             }
         }
     }
 
     /// Responds for a batch that did not reach the store.
-    fn cancel_append(&mut self, now: Now, token: u64, response: ProducedPartition, out: &mut Outbox) {
+    fn cancel_append(&mut self, now: Now, token: u64, response: ProduceResult, out: &mut Outbox) {
         if let Some(StoreCall::Append { task, part, .. }) = self.store_calls.remove(token) {
             self.settle_produce(now, task, part, response, out);
         }
@@ -282,8 +281,8 @@ impl Shard {
         self.wake_followers(partition);
     }
 
-    fn not_appended(&self, partition: PartitionId, error: WireError, message: String) -> ProducedPartition {
-        ProducedPartition {
+    fn not_appended(&self, partition: PartitionId, error: WireError, message: String) -> ProduceResult {
+        ProduceResult {
             // Kafka clients use the log start to distinguish expired producer state from lost records.
             log_start: self.store.view(partition).map(|view| view.log_start),
             ..refused(partition, error, message)
@@ -367,13 +366,14 @@ impl Shard {
             );
             return self.settle_produce(now, key, part, response, out);
         }
-        let response = ProducedPartition {
+        let response = ProduceResult {
             partition,
             error: None,
             base_offset: Some(appended.base),
             log_append_time: appended.log_append_time,
             log_start: self.store.view(partition).map(|view| view.log_start),
             message: String::new(),
+            invalid_records: Vec::new(),
         };
         self.settle_produce(now, key, part, response, out);
     }
@@ -412,7 +412,7 @@ impl Shard {
         self.finish_produce(now, key, out);
     }
 
-    fn settle_produce(&mut self, now: Now, key: u64, part: u32, result: ProducedPartition, out: &mut Outbox) {
+    fn settle_produce(&mut self, now: Now, key: u64, part: u32, result: ProduceResult, out: &mut Outbox) {
         let Some(Task::Produce(task)) = self.tasks.get_mut(key) else {
             return;
         };

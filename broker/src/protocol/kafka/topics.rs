@@ -232,7 +232,7 @@ messages! {
         resources: Vec<ResourceListed> [0..],
     }
 
-    /// A topic or broker.
+    /// A topic, group or broker.
     struct ResourceListed {
         name: String [0..],
         kind: i8 [1..],

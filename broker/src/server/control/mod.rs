@@ -47,10 +47,9 @@ use crate::core::admin::{AdminService, Commands, RequestOrigin};
 use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::controller;
 use crate::core::fault::Plan;
-use crate::core::message::{AdminCall, Message, SecurityEvent};
+use crate::core::message::{Message, SecurityCall, SecurityEvent};
 use crate::core::metadata::catalog::Catalog;
 use crate::core::metadata_cache::{NodeInfo, broker_info};
-use crate::core::security::admin::STORE_FAILED;
 use crate::core::security::state::ListenersRecord;
 use crate::core::stats::ShardStats;
 use crate::protocol::error::WireError;
@@ -163,8 +162,6 @@ async fn watch_space(node: NodeInfo) {
     }
 }
 
-type SecurityCall = (ShardId, Box<AdminCall>);
-
 /// Connects other threads to shard 0.
 fn local_dialer(tasks: UnboundedSender<Task>) -> LocalDialer {
     Arc::new(move || {
@@ -194,8 +191,8 @@ struct Control {
     gateway: Arc<Gateway>,
     guard: Rc<http::Guard>,
     /// Held until the metadata store is available.
-    security: Option<(SecurityService, mpsc::Receiver<SecurityCall>)>,
-    security_calls: mpsc::Sender<SecurityCall>,
+    security: Option<(SecurityService, mpsc::Receiver<(ShardId, SecurityCall)>)>,
+    security_calls: mpsc::Sender<(ShardId, SecurityCall)>,
     /// Clients cannot be served before users and ACLs are loaded.
     awaits_security: bool,
     admin_service: AdminService<Embedded>,
@@ -348,7 +345,7 @@ impl Control {
                 Post::Message(Message::ShardEvent(event)) => {
                     self.on_shard_event(shard, event, &mut commands)?;
                 }
-                Post::Message(Message::SecurityAdmin(call)) => self.on_security_call(shard, call),
+                Post::Message(Message::SecurityAdmin(call)) => self.on_security_call(shard, *call),
                 Post::Message(message) => {
                     tracing::error!(received = ?message, "the control thread received a message meant for a shard");
                 }
@@ -432,11 +429,10 @@ impl Control {
         Ok(())
     }
 
-    fn on_security_call(&mut self, shard: ShardId, call: Box<AdminCall>) {
+    fn on_security_call(&mut self, shard: ShardId, call: SecurityCall) {
         if let Err(refused) = self.security_calls.try_send((shard, call)) {
             let (_, call) = refused.into_inner();
-            let response = security::response(&call, &*call.request.refuse(STORE_FAILED));
-            self.send_message(shard, response.into());
+            self.send_message(shard, security::failure(&call));
         }
     }
 
@@ -455,7 +451,7 @@ impl Control {
                     self.send_message(shard, SecurityEvent::State(Arc::clone(&state)).into());
                 }
             }
-            Task::Respond(shard, event) => self.send_message(shard, event.into()),
+            Task::Respond(shard, response) => self.send_message(shard, response),
             Task::WithStore(work) => work(self.admin_service.store_mut()),
             Task::Connect(socket) => self.outgoing.send(&mut self.endpoint, 0, Post::Local(socket)),
         }

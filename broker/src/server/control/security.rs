@@ -1,4 +1,4 @@
-//! Keeps the node's users and ACLs equal to the metadata store's, and carries out changes.
+//! Keeps the node's users, ACLs and group settings equal to the metadata store's, and carries out changes.
 //!
 //! Each broker reads and writes these records itself: they do not depend on the controller's, and must be at hand
 //! without one. Every write is guarded by, and changes, one version key.
@@ -11,15 +11,20 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::security_copy::{SecurityRecords, VERSION, first_serial, raise_serial};
 use crate::client::transport::CLIENT_ID;
-use crate::core::message::{AdminCall, SecurityEvent};
+use crate::core::command::ControlCommand;
+use crate::core::message::{AdminCall, Message, SecurityCall, SecurityEvent};
 use crate::core::metadata::records::encode;
 use crate::core::metadata::{Commit, MetadataError, MetadataStore, Transaction, Versioned};
 use crate::core::security::SecurityState;
 use crate::core::security::admin::STORE_FAILED;
+use crate::core::security::group_settings::GroupChange;
 use crate::core::security::scram::{self, Hash, Verifier};
 use crate::core::security::state::{ListenersRecord, PREFIX, Write, write_user};
+use crate::protocol::error::WireError;
+use crate::protocol::native::{Refusal, Response};
 use crate::server::store::embedded::Embedded;
 use crate::server::store::etcd::Etcd;
+use crate::settings::BrokerSettings;
 use crate::settings::security::{Settings, bootstrap_user, needs_state};
 
 const POLL: Duration = Duration::from_millis(100);
@@ -34,7 +39,7 @@ pub(super) const MAX_WAITING_CALLS: usize = 256;
 /// Work for the control loop.
 pub(crate) enum Task {
     Publish(Arc<SecurityState>),
-    Respond(ShardId, SecurityEvent),
+    Respond(ShardId, Message),
     WithStore(Box<dyn FnOnce(&mut Embedded) + Send>),
     Connect(ringfence_engine::io::Socket),
 }
@@ -61,11 +66,28 @@ pub(super) struct SecurityService {
     has_started: bool,
 }
 
-pub(super) fn response(call: &AdminCall, body: &dyn crate::protocol::kafka::wire::Field) -> SecurityEvent {
+fn response(call: &AdminCall, body: &dyn crate::protocol::kafka::wire::Field) -> SecurityEvent {
     SecurityEvent::AdminDone {
         conn: call.conn,
         seq: call.seq,
         response: call.header.encode_response(body),
+    }
+}
+
+fn group_response(call: u64, result: Result<(), Refusal>) -> Message {
+    let response = Box::new(result.map_or_else(Response::Refused, |()| Response::AlterTopic));
+    Message::Command(ControlCommand::AdminResponse { call, response })
+}
+
+fn store_failed() -> Refusal {
+    Refusal::because(WireError::RequestTimedOut, STORE_FAILED.message())
+}
+
+/// The response to a call that cannot be served now.
+pub(super) fn failure(call: &SecurityCall) -> Message {
+    match call {
+        SecurityCall::Admin(call) => response(call, &*call.request.refuse(STORE_FAILED)).into(),
+        SecurityCall::AlterGroup(call, _) => group_response(*call, Err(store_failed())),
     }
 }
 
@@ -95,7 +117,7 @@ impl SecurityService {
     pub(super) async fn run(
         mut self,
         etcd: Option<Etcd>,
-        mut calls: mpsc::Receiver<(ShardId, Box<AdminCall>)>,
+        mut calls: mpsc::Receiver<(ShardId, SecurityCall)>,
     ) {
         self.etcd = etcd;
         let poll = if needs_state(&self.settings) {
@@ -111,7 +133,7 @@ impl SecurityService {
             }
             has_failed = result.is_err();
             tokio::select! {
-                Some((shard, call)) = calls.recv() => self.serve(shard, call.into()).await,
+                Some((shard, call)) = calls.recv() => self.serve(shard, call).await,
                 () = tokio::time::sleep(if has_failed { RETRY } else { poll }), if has_failed || self.etcd.is_some() => {}
                 else => return,
             }
@@ -146,9 +168,32 @@ impl SecurityService {
         .inspect(|()| self.has_started = true)
     }
 
-    async fn serve(&mut self, shard: ShardId, call: Arc<AdminCall>) {
+    async fn serve(&mut self, shard: ShardId, call: SecurityCall) {
+        let response = match call {
+            SecurityCall::Admin(call) => self.administer(call.into()).await.into(),
+            SecurityCall::AlterGroup(call, change) => {
+                group_response(call, self.alter_group(change.into()).await)
+            }
+        };
+        // Fails only when the control loop has ended.
+        let _ = self.tasks.send(Task::Respond(shard, response));
+    }
+
+    async fn alter_group(&mut self, change: Arc<GroupChange>) -> Result<(), Refusal> {
+        let (planned, config) = (Arc::clone(&change), BrokerSettings::of(&self.settings).groups);
+        let result = self
+            .update(move |state, writes| planned.plan(state, &config).map(|write| writes.extend(write)))
+            .await;
+        result
+            .inspect_err(
+                |error| tracing::warn!(%error, group = ?change.group, "cannot change a group's settings"),
+            )
+            .map_err(|_| store_failed())?
+    }
+
+    async fn administer(&mut self, call: Arc<AdminCall>) -> SecurityEvent {
         let planned = Arc::clone(&call);
-        let event = match self
+        match self
             .update(move |state, writes| {
                 (
                     response(&planned, &*planned.request.execute(Ok(state), writes)),
@@ -170,9 +215,7 @@ impl SecurityService {
                 tracing::warn!(%error, "a request about users or ACLs failed");
                 response(&call, &*call.request.refuse(STORE_FAILED))
             }
-        };
-        // Fails only when the control loop has ended.
-        let _ = self.tasks.send(Task::Respond(shard, event));
+        }
     }
 
     /// Runs `plan` on the newest state, commits its writes and publishes the result. Retries after a conflict.

@@ -62,7 +62,7 @@ impl Parser {
             Expect::Record => {
                 self.record_head(input)?;
                 let key_len = field_len(input)?;
-                self.has_null_key |= key_len.is_none();
+                self.has_null_key = key_len.is_none();
                 (Expect::Value, key_len)
             }
             Expect::Value => (Expect::HeaderCount, field_len(input)?),
@@ -167,7 +167,7 @@ impl RecordStream {
         }
     }
 
-    /// Whether a record so far has no key.
+    /// Whether the record that was returned last has no key.
     pub(crate) fn has_null_key(&self) -> bool {
         self.parser.has_null_key
     }

@@ -57,12 +57,16 @@ fn request(token: u64, index: u32, batch: &[u8]) -> AppendRequest {
 }
 
 fn validate(batch: &[u8], rules: &Rules) -> Result<BatchHeader, Rejection> {
+    outcome(batch, rules).result.map(|valid| valid.header)
+}
+
+fn outcome(batch: &[u8], rules: &Rules) -> Outcome {
     let mut validator = Validator::new(usize::MAX);
     let mut outcome = validator.submit(request(0, 0, batch), rules.clone());
     while !validator.is_idle() {
         outcome = validator.run().pop();
     }
-    outcome.unwrap().result.map(|valid| valid.header)
+    outcome.unwrap()
 }
 
 fn max_timestamp(batch: &[u8]) -> Result<i64, Rejection> {
@@ -455,4 +459,45 @@ fn a_batch_that_is_recompressed_is_never_trusted() {
         validate(&miscounted, &trusting(LZ4)),
         Err(Rejection::Invalid(_))
     ));
+}
+
+/// Each record is whether it has a key, and its timestamp. Keys are required, and timestamps up to 100 allowed.
+fn outcome_of_records(codec: u16, records: impl IntoIterator<Item = (bool, i64)>) -> Outcome {
+    let mut builder = BatchBuilder::new();
+    for (has_key, timestamp) in records {
+        let record = NewRecord {
+            timestamp,
+            key: has_key.then_some(&b"key"[..]),
+            ..NewRecord::default()
+        };
+        builder.push(record).unwrap();
+    }
+    let rules = Rules {
+        is_compacted: true,
+        timestamps: 0..=100,
+        ..Rules::default()
+    };
+    outcome(&compress(&builder.finish().unwrap(), codec).unwrap(), &rules)
+}
+
+#[test]
+fn a_rejection_names_its_records() {
+    use Violation::{NullKey, Timestamp};
+    let listed = |outcome: &Outcome| -> Vec<_> {
+        let records = outcome.invalid_records.iter();
+        records.map(|record| (record.index, record.violation)).collect()
+    };
+    for codec in CODECS {
+        let keys = outcome_of_records(codec, [(true, 1), (false, 1), (true, -1), (false, 101)]);
+        assert_eq!(listed(&keys), [(1, NullKey), (3, NullKey)]);
+        assert_eq!(keys.result.err(), Some(Rejection::NullKey));
+        let both = outcome_of_records(codec, [(false, 1), (true, 1), (true, 101)]);
+        assert_eq!(listed(&both), [(0, NullKey), (2, Timestamp)]);
+        assert!(matches!(
+            both.result,
+            Err(Rejection::Timestamp { found: 101, .. })
+        ));
+        let many = outcome_of_records(codec, std::iter::repeat_n((false, 1), 10_001));
+        assert_eq!(many.invalid_records.len(), 10_000);
+    }
 }

@@ -230,3 +230,25 @@ fn describe_neither_creates_topics_nor_shows_settings_or_other_offsets() {
         ["shop-a"]
     );
 }
+
+#[test]
+fn an_idle_fetch_session_learns_of_a_revoked_right() {
+    let (ca, f, _) = shop();
+    let mut alice = kafka(&f.broker, &Identity::user(&ca, ALICE));
+    let open = fetch_request(TOPICS[0], &[(0, 1)]).with_max_wait_ms(0);
+    let session = alice.call(12, &open.with_session_epoch(0)).expect("Fetch");
+    let mut epoch = 0;
+    let mut errors = || {
+        epoch += 1;
+        let idle = FetchRequest::default()
+            .with_session_id(session.session_id)
+            .with_session_epoch(epoch);
+        let response = alice.call(12, &idle).expect("Fetch");
+        assert_eq!(response.error_code, 0);
+        let parts = response.responses.into_iter().flat_map(|topic| topic.partitions);
+        parts.map(|part| part.error_code).collect::<Vec<_>>()
+    };
+    assert_eq!(errors(), [0; 0]);
+    superuser(&f.broker).delete_acls(ALICE);
+    assert_eq!(errors(), [DENIED]);
+}

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use ringfence_engine::io::buf::BufSlice;
-
-use super::handler::{Handler, Outcome, code_and_message};
+use super::handler::{AdminItem, Handler, Outcome, code_and_message};
 use super::plan::Plan;
 use super::topics::{check_name, dedup_by_name};
-use crate::core::frontend::native_access::{DENIED, require_cluster, require_topic};
+use crate::core::frontend::native_access::{DENIED, denial, require_cluster, require_topic};
+use crate::core::frontend::operation::Operation;
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::validation::check_replicas;
-use crate::protocol::acl::{AclOperation, CLUSTER_AUTHORIZATION_FAILED};
+use crate::core::security::group_settings::GroupChange;
+use crate::protocol::acl::{AclOperation, CLUSTER_AUTHORIZATION_FAILED, ResourceType};
 use crate::protocol::error::WireError;
+use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::topics::{
     AlterConfigsRequest, AlterConfigsResponse, ConfigResource, DescribeConfigsRequest,
     DescribeConfigsResponse, IncrementalAlterConfigsRequest, ListConfigResourcesRequest,
@@ -45,14 +46,14 @@ const THROTTLES: [&str; 2] = [
 const READ_AT_START: &str = "broker settings are read at startup: change the configuration file or flags";
 
 /// The request that changes one resource, or why it is refused; `None` if nothing changes.
-type Change = Result<Option<Request<BufSlice>>, Refusal>;
+type Change = AdminItem<Operation>;
 
 /// Each kind of resource has its own code for a denial.
 fn code_for(kind: i8, error: i16) -> i16 {
-    if kind == BROKER && error == DENIED.code() {
-        CLUSTER_AUTHORIZATION_FAILED
-    } else {
-        error
+    match kind {
+        BROKER if error == DENIED.code() => CLUSTER_AUTHORIZATION_FAILED,
+        GROUP if error == DENIED.code() => GroupError::GROUP_DENIED.code,
+        _ => error,
     }
 }
 
@@ -61,6 +62,8 @@ impl Handler<'_> {
         match kind {
             TOPIC => require_topic(&self.access, operation, name),
             BROKER => require_cluster(&self.access, operation),
+            GROUP if self.access.check(operation, ResourceType::Group, name) => Ok(()),
+            GROUP => Err(denial(&self.access, operation, "the group")),
             other => Err(unsupported(other)),
         }
     }
@@ -80,8 +83,11 @@ impl Handler<'_> {
             let brokers = self.view().brokers().into_iter();
             let brokers = brokers.map(|broker| (BROKER, broker.node.to_string()));
             let topics = self.metadata.topics().map(|topic| (TOPIC, topic.name.clone()));
+            let groups = self.metadata.security().into_iter();
+            let groups = groups.flat_map(|state| state.groups_with_settings());
             let wanted = brokers
                 .chain(topics)
+                .chain(groups.map(|group| (GROUP, group.clone())))
                 .filter(|(kind, _)| request.kinds.is_empty() || request.kinds.contains(kind));
             response.resources = wanted.map(|(kind, name)| ResourceListed { name, kind }).collect();
         }
@@ -130,6 +136,7 @@ impl Handler<'_> {
                 let topic = topic.ok_or_else(|| Refusal::of(WireError::UnknownTopicOrPartition))?;
                 Ok(describer.topic(&topic.config, &topic.settings))
             }
+            GROUP => self.group_settings(&wanted.name),
             BROKER if wanted.name.parse().is_ok_and(|id| self.view().is_this_node(id)) => {
                 Ok(self.with_throttle(describer.broker()))
             }
@@ -176,6 +183,7 @@ impl Handler<'_> {
         let changes = request.resources.into_iter().map(|resource| {
             let change = match resource.kind {
                 BROKER => self.throttle_by(&resource.changes),
+                GROUP => self.alter_group_incrementally(&resource.name, &resource.changes),
                 TOPIC => self.alter_topic(&resource.name, |topic| {
                     incremental_changes(&resource.name, topic, &resource.changes)
                 }),
@@ -202,7 +210,7 @@ impl Handler<'_> {
             }
         }
         let wanted = wanted.filter(|rate| *rate != self.metadata.throttle());
-        Ok(wanted.map(|bytes_per_second| Request::Throttle(ThrottleRequest { bytes_per_second })))
+        Ok(wanted.map(|bytes_per_second| Request::Throttle(ThrottleRequest { bytes_per_second }).into()))
     }
 
     pub(super) fn alter_configs(&self, right: AclOperation, request: AlterConfigsRequest) -> Plan {
@@ -211,6 +219,8 @@ impl Handler<'_> {
                 TOPIC => self.alter_topic(&resource.name, |topic| {
                     replacement_changes(&resource.name, topic, &resource.settings)
                 }),
+                GROUP => replacement_changes(&resource.name, None, &resource.settings)
+                    .and_then(|change| self.alter_group(change.name, change.set, None)),
                 kind => Err(unsupported(kind)),
             };
             (resource.kind, resource.name, change)
@@ -234,7 +244,20 @@ impl Handler<'_> {
         check_name(name)?;
         parse_settings(&change.set)?;
         topic.ok_or_else(|| Refusal::of(WireError::UnknownTopicOrPartition))?;
-        Ok(Some(Request::AlterTopic(change)))
+        Ok(Some(Request::AlterTopic(change).into()))
+    }
+
+    fn alter_group_incrementally(&self, group: &str, changes: &[SettingChange]) -> Change {
+        let set = incremental_changes(group, None, changes)?.set;
+        let unset = changes.iter().filter(|change| change.operation == DELETE);
+        let unset = unset.map(|change| change.name.clone()).collect();
+        self.alter_group(group.to_owned(), set, Some(unset))
+    }
+
+    fn alter_group(&self, group: String, set: Vec<Setting>, unset: Option<Vec<String>>) -> Change {
+        let change = GroupChange { group, set, unset };
+        self.check_group_change(&change)?;
+        Ok(Some(Operation::AlterGroup(Box::new(change))))
     }
 
     /// The controller's check of `min.insync.replicas`, for a change that is only validated and so never reaches it.
@@ -262,9 +285,10 @@ impl Handler<'_> {
                 false => self.authorize(right, kind, &resource.1).and(change),
             };
             admin_items.push(change.and_then(|change| match change {
-                Some(Request::AlterTopic(change)) if validate_only => {
-                    self.check_min_insync(&change).map(|()| None)
-                }
+                Some(Operation::Admin(request)) if validate_only => match &*request {
+                    Request::AlterTopic(change) => self.check_min_insync(change).map(|()| None),
+                    _ => Ok(None),
+                },
                 change => Ok(change.filter(|_| !validate_only)),
             }));
             resources.push(resource);
@@ -309,8 +333,7 @@ fn to_wire(setting: Described, resource: i8, request: &DescribeConfigsRequest) -
 fn unsupported(kind: i8) -> Refusal {
     let message = match kind {
         BROKER => READ_AT_START,
-        GROUP => "groups have no settings of their own; set group.* on the brokers",
-        _ => "only topics and brokers have settings",
+        _ => "only topics, groups and brokers have settings",
     };
     Refusal::because(WireError::InvalidRequest, message)
 }

@@ -7,7 +7,7 @@
 mod partitions;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::mem::take;
+use std::mem::{replace, take};
 
 use ringfence_engine::io::ConnId;
 use ringfence_engine::types::{PartitionId, ShardId};
@@ -45,6 +45,8 @@ pub(in crate::core::frontend) struct FetchSession {
     id: i32,
     next_epoch: i32,
     by_topic_id: bool,
+    /// The version of the ACLs under which its idle partitions were last authorized.
+    rights_version: Option<u64>,
     partitions: Partitions,
     request: Option<InProgress>,
     /// The shards that may have watches of this session.
@@ -125,6 +127,10 @@ impl FetchSessions {
             .after_ms(u64::from(at_least_0(request.max_wait_ms)).min(self.max_wait_ms));
         match self.update(conn, slot, by_topic_id, &mut request) {
             Ok(session) => {
+                let rights = Some(cx.metadata.security_version());
+                if origin.access.is_enforced() && replace(&mut session.rights_version, rights) != rights {
+                    session.partitions.activate_all();
+                }
                 session.request = Some(InProgress {
                     origin,
                     template: request,
@@ -171,6 +177,7 @@ impl FetchSessions {
             id: self.last_id,
             next_epoch: INITIAL_EPOCH,
             by_topic_id,
+            rights_version: None,
             partitions: Partitions::default(),
             request: None,
             owners: BTreeSet::new(),
@@ -257,7 +264,7 @@ impl FetchSessions {
             return;
         };
         let handler = request.origin.handler(cx);
-        let mut response = layout.respond(&handler, vec![result]);
+        let mut response = layout.respond(&handler, smallvec::smallvec![result]);
         let mut parts = response.topics.iter().flat_map(|topic| &topic.partitions);
         let bytes: usize = parts.clone().map(|part| part.records.len()).sum();
         if request.is_hurried
@@ -305,7 +312,7 @@ impl FetchSessions {
         };
         if request.round.is_none() {
             self.start_round(cx, conn, session);
-        } else if !std::mem::replace(&mut request.is_hurried, true) {
+        } else if !replace(&mut request.is_hurried, true) {
             self.outputs.push_back(Output::Hurry(conn));
         }
     }

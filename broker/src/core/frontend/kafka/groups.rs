@@ -6,7 +6,7 @@ use ringfence_engine::types::PartitionId;
 
 use super::broker_view::BrokerView;
 use super::handler::Handler;
-use super::plan::Plan;
+use super::plan::{Plan, Results};
 use super::topics::dedup_by_name;
 use crate::core::frontend::operation::{Operation, OperationResult};
 use crate::core::group::{
@@ -68,14 +68,14 @@ pub(super) fn call_all<T: Field + 'static>(
         call.map(|operation| operations.push(operation))
     });
     let refusals: Vec<Result<(), GroupError>> = refusals.collect();
-    let finish = move |_: &Handler<'_>, results: Vec<OperationResult>| {
+    let finish = move |_: &Handler<'_>, results: Results| {
         let mut results = results.into_iter().map(OperationResult::into_group);
         let mut all = refusals
             .into_iter()
             .filter_map(|refusal| refusal.err().map(Err).or_else(|| results.next()));
         Box::new(build(&mut all)) as _
     };
-    Plan::Submit(operations, Box::new(finish))
+    Plan::Submit(operations.into(), Box::new(finish))
 }
 
 pub(super) fn call_one<T: Field + 'static>(
@@ -250,10 +250,7 @@ impl<'a> GroupHandler<'a> {
                 GroupRequest::ConsumerHeartbeat(Box::new(request)),
             )
         });
-        let finish = move |handler: &Handler<'_>, mut results: Vec<OperationResult>| match results
-            .remove(0)
-            .into_group()
-        {
+        let finish = move |handler: &Handler<'_>, mut results: Results| match results.remove(0).into_group() {
             Ok(GroupResponse::ConsumerHeartbeat {
                 mut response,
                 has_regex,

@@ -5,6 +5,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId, TopicId};
 
 use super::broker_view::BrokerView;
+use super::plan::Results;
 use crate::core::frontend::native_access::DENIED;
 use crate::core::frontend::operation::OperationResult;
 use crate::core::metadata::topic::Topic;
@@ -199,11 +200,11 @@ pub(super) struct PartitionOutcome<A> {
 }
 
 /// The admin request for one item, or why it is refused at once. `None` if the item is valid and needs no request.
-pub(super) type AdminItem = Result<Option<Request<BufSlice>>, Refusal>;
+pub(super) type AdminItem<T = Request<BufSlice>> = Result<Option<T>, Refusal>;
 
 /// Returns the only result, or why the request was refused. `take` extracts the expected variant.
 pub(super) fn single_result<T>(
-    results: Vec<OperationResult>,
+    results: Results,
     take: impl FnOnce(OperationResult) -> Option<T>,
 ) -> Result<T, WireError> {
     match results.into_iter().next() {

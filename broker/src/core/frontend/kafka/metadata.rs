@@ -81,7 +81,7 @@ impl Handler<'_> {
             })
         };
         let requests = missing.iter().map(create).collect();
-        let respond = finish(move |handler: &Handler<'_>, results: Vec<_>| {
+        let respond = finish(move |handler: &Handler<'_>, results| {
             let refused = missing
                 .into_iter()
                 .zip(results.iter().map(|result| outcome(Some(result)).error));

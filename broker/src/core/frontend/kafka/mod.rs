@@ -6,6 +6,7 @@ mod coordinator;
 mod dispatch;
 mod empty_batches;
 mod fetch_session;
+mod group_configs;
 mod group_offsets;
 mod groups;
 mod handler;
@@ -24,6 +25,7 @@ use std::fmt;
 use ringfence_engine::io::ConnId;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::ShardId;
+use smallvec::SmallVec;
 
 use super::Context;
 use super::connections::Listener;
@@ -31,8 +33,7 @@ use super::operation::{Operation, OperationResult, ReplyTo};
 use crate::core::call::Seq;
 use crate::core::group::GroupConfig;
 use crate::core::listener::Incoming;
-use crate::core::message::AdminCall;
-use crate::core::message::Message;
+use crate::core::message::{AdminCall, Message, SecurityCall};
 use crate::core::metadata_cache::NodeInfo;
 use crate::core::security::Access;
 use crate::core::table::Table;
@@ -43,7 +44,7 @@ use crate::settings::{BrokerSettings, Limits};
 pub(super) use fetch_session::FetchSession;
 use fetch_session::FetchSessions;
 use handler::Handler;
-use plan::{Finish, Plan};
+use plan::{Finish, Plan, Results};
 
 /// The approximate memory of one request item, which may be only a few bytes on the wire.
 const ITEM_BYTES: usize = 96;
@@ -56,7 +57,7 @@ pub(super) enum Output {
     Submit(Operation, ReplyTo),
     Respond(ConnId, Seq, Vec<BufSlice>),
     Close(ConnId),
-    Security(Box<AdminCall>),
+    Security(Box<SecurityCall>),
     /// Makes the connection's fetches stop waiting.
     Hurry(ConnId),
     Send(ShardId, Message),
@@ -91,7 +92,7 @@ impl Origin {
 struct Pending {
     origin: Origin,
     deadline: Option<u64>,
-    results: Vec<Option<OperationResult>>,
+    results: SmallVec<[Option<OperationResult>; 1]>,
     missing: usize,
     /// Its remaining operations, which wait for capacity at the control thread.
     queued: VecDeque<Operation>,
@@ -172,13 +173,16 @@ impl KafkaApis {
         let Origin { conn, seq, .. } = origin;
         match plan {
             Plan::Respond(body) => self.outputs.push_back(origin.respond(&*body)),
-            Plan::Security(request) => self.outputs.push_back(Output::Security(Box::new(AdminCall {
-                conn,
-                seq,
-                principal: origin.access.caller().principal.clone(),
-                header: origin.header,
-                request,
-            }))),
+            Plan::Security(request) => {
+                let call = SecurityCall::Admin(AdminCall {
+                    conn,
+                    seq,
+                    principal: origin.access.caller().principal.clone(),
+                    header: origin.header,
+                    request,
+                });
+                self.outputs.push_back(Output::Security(Box::new(call)));
+            }
             Plan::Close => self.outputs.push_back(Output::Close(conn)),
             Plan::Unacknowledged(operation, refused) => {
                 self.outputs.push_back(Output::Submit(
@@ -193,11 +197,11 @@ impl KafkaApis {
                 }
             }
             Plan::Delay(ms, finish) => _ = self.wait(origin, 0, Some(cx.now.after_ms(ms)), finish),
-            Plan::Submit(operations, finish) | Plan::Admin(operations, _, finish)
-                if operations.is_empty() =>
-            {
-                self.outputs
-                    .push_back(origin.respond(&*finish(&origin.handler(cx), Vec::new())));
+            Plan::Submit(operations, finish) if operations.is_empty() => {
+                self.respond(cx, &origin, finish, Results::new());
+            }
+            Plan::Admin(operations, _, finish) if operations.is_empty() => {
+                self.respond(cx, &origin, finish, Results::new());
             }
             Plan::Submit(operations, finish) => {
                 let request = self.wait(origin, operations.len(), None, finish);
@@ -306,6 +310,10 @@ impl KafkaApis {
             .into_iter()
             .map(|result| result.unwrap_or_else(late))
             .collect();
+        self.respond(cx, &origin, finish, results);
+    }
+
+    fn respond(&mut self, cx: &Context<'_>, origin: &Origin, finish: Finish, results: Results) {
         self.outputs
             .push_back(origin.respond(&*finish(&origin.handler(cx), results)));
     }

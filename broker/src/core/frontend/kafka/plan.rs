@@ -1,6 +1,6 @@
 //! The operations that a Kafka request needs, and how their results become its response.
 
-use ringfence_engine::io::buf::BufSlice;
+use smallvec::{SmallVec, smallvec};
 
 use super::handler::{AdminItem, Handler, Outcome, outcome, refused};
 use crate::core::frontend::operation::{Operation, OperationResult};
@@ -8,14 +8,16 @@ use crate::core::security::admin::AdminRequest;
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::records::FetchRequest;
 use crate::protocol::kafka::wire::Field;
-use crate::protocol::native::Request;
 
-/// Builds the response from the results, one per operation, in order.
-pub(super) type Finish = Box<dyn FnOnce(&Handler<'_>, Vec<OperationResult>) -> Box<dyn Field>>;
+/// One result per operation, in order. Most requests have one, and then this does not allocate.
+pub(super) type Results = SmallVec<[OperationResult; 1]>;
+
+/// Builds the response.
+pub(super) type Finish = Box<dyn FnOnce(&Handler<'_>, Results) -> Box<dyn Field>>;
 
 pub(super) enum Plan {
     Respond(Box<dyn Field>),
-    Submit(Vec<Operation>, Finish),
+    Submit(SmallVec<[Operation; 1]>, Finish),
     /// Operations for the control thread, submitted as it has capacity. It may never respond, hence a timeout in
     /// milliseconds.
     Admin(Vec<Operation>, u64, Finish),
@@ -30,9 +32,7 @@ pub(super) enum Plan {
     Close,
 }
 
-pub(super) fn finish(
-    build: impl FnOnce(&Handler<'_>, Vec<OperationResult>) -> Box<dyn Field> + 'static,
-) -> Finish {
+pub(super) fn finish(build: impl FnOnce(&Handler<'_>, Results) -> Box<dyn Field> + 'static) -> Finish {
     Box::new(build)
 }
 
@@ -42,20 +42,16 @@ impl Plan {
     }
 
     pub(super) fn submit(operation: Operation, finish: Finish) -> Plan {
-        Plan::Submit(vec![operation], finish)
+        Plan::Submit(smallvec![operation], finish)
     }
 
-    pub(super) fn admin(requests: Vec<Request<BufSlice>>, finish: Finish) -> Plan {
-        Plan::Admin(
-            requests.into_iter().map(Box::new).map(Operation::Admin).collect(),
-            u64::MAX,
-            finish,
-        )
+    pub(super) fn admin(requests: Vec<impl Into<Operation>>, finish: Finish) -> Plan {
+        Plan::Admin(requests.into_iter().map(Into::into).collect(), u64::MAX, finish)
     }
 
     /// One admin request for each item that needs one; `build` gets the outcome of every item, in order.
     pub(super) fn admin_each(
-        items: Vec<AdminItem>,
+        items: Vec<AdminItem<impl Into<Operation>>>,
         build: impl FnOnce(&Handler<'_>, Vec<Outcome>) -> Box<dyn Field> + 'static,
     ) -> Plan {
         let mut requests = Vec::new();

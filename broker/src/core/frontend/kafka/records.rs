@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use ringfence_engine::batch::{BatchError, BatchHeader};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
+use ringfence_engine::validation::{InvalidRecord, Violation};
 
 use super::dispatch::FETCH_RIGHT;
 use super::empty_batches::without_empty_batches;
@@ -14,16 +15,17 @@ use super::handler::{
     or_minus_1, refuse_replica, single_result,
 };
 use super::offsets::dedup_partitions;
-use super::plan::{Plan, finish};
+use super::plan::{Plan, Results, finish};
 use crate::core::frontend::operation::{Fetch, Operation, OperationResult, Produce};
+use crate::core::work::ProduceResult;
 use crate::protocol::acl::AclOperation;
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::records::{
     CurrentLeader, DivergingEpoch, Endpoint, FetchRequest, FetchResponse, PartitionAppended,
-    PartitionFetched, ProduceRequest, ProduceResponse, TopicAppended, TopicFetched,
+    PartitionFetched, ProduceRequest, ProduceResponse, RecordError, TopicAppended, TopicFetched,
 };
 use crate::protocol::kafka::wire::Records;
-use crate::protocol::native::{Acks, FetchPartition, FetchedPartition, ProduceBatch, ProducedPartition};
+use crate::protocol::native::{Acks, FetchPartition, FetchedPartition, ProduceBatch};
 
 /// The first version whose records are batches of magic 2.
 const FIRST_WITH_BATCHES: i16 = 3;
@@ -244,7 +246,7 @@ pub(super) struct FetchLayout {
 }
 
 impl FetchLayout {
-    pub(super) fn respond(self, handler: &Handler<'_>, results: Vec<OperationResult>) -> FetchResponse {
+    pub(super) fn respond(self, handler: &Handler<'_>, results: Results) -> FetchResponse {
         let results = single_result(results, |result| match result {
             OperationResult::Fetch(parts) => Some(parts),
             _ => None,
@@ -259,14 +261,26 @@ impl FetchLayout {
     }
 }
 
+/// The partition's message has the details, so that a response stays small.
+fn record_error(record: InvalidRecord) -> RecordError {
+    let message = match record.violation {
+        Violation::Timestamp => "the timestamp is out of range",
+        _ => "the record has no key",
+    };
+    RecordError {
+        index: record.index.cast_signed(),
+        message: Some(message.to_owned()),
+    }
+}
+
 fn produced(
     handler: &Handler<'_>,
     resolved: Vec<ResolvedTopic>,
-    results: Result<Vec<ProducedPartition>, WireError>,
+    results: Result<Vec<ProduceResult>, WireError>,
     knows_storage_error: bool,
 ) -> ProduceResponse {
     let mut leaders = Leaders::default();
-    let part = |found: PartitionOutcome<ProducedPartition>| {
+    let part = |found: PartitionOutcome<ProduceResult>| {
         let leader = leaders.note(handler, found.at, found.error);
         let error = code(downgrade_error(knows_storage_error, found.error));
         let Some(result) = found.result else {
@@ -283,7 +297,7 @@ fn produced(
             base_offset: offset_or_minus_1(result.base_offset),
             log_append_time: result.log_append_time,
             log_start: offset_or_minus_1(result.log_start),
-            record_errors: Vec::new(),
+            record_errors: result.invalid_records.into_iter().map(record_error).collect(),
             message: result.error.map(|error| match result.message.is_empty() {
                 true => error.message().to_owned(),
                 false => result.message,

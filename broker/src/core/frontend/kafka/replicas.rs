@@ -127,7 +127,7 @@ impl Handler<'_> {
                 pending.push((name, checked));
             }
         }
-        let respond = finish(move |_: &Handler<'_>, responses: Vec<_>| {
+        let respond = finish(move |_: &Handler<'_>, responses| {
             let mut responses = responses.into_iter();
             let topics = pending.into_iter().map(|(name, partitions)| {
                 let asked_for = partitions.iter().any(|(_, refusal)| refusal.is_none());
@@ -188,7 +188,7 @@ impl Handler<'_> {
             }
             pending.push((topic.name, checked, asked_for));
         }
-        let respond = finish(move |_: &Handler<'_>, responses: Vec<_>| {
+        let respond = finish(move |_: &Handler<'_>, responses| {
             let mut responses = responses.into_iter();
             let topics = pending.into_iter().map(|(name, partitions, asked_for)| {
                 let response = asked_for.then(|| responses.next()).flatten();

@@ -3,13 +3,14 @@
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{LeaderEpoch, PartitionId};
 
-use crate::core::frontend::gather::{no_epoch_end, no_offset, not_produced};
+use crate::core::frontend::gather::{no_epoch_end, no_offset};
 use crate::core::frontend::operation::OperationResult;
 use crate::core::metadata_cache::MetadataCache;
+use crate::core::work::ProduceResult;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
-    CurrentLeader, FetchResponse, FetchedPartition, PartitionProducers, ProduceResponse, RecordsDeleted,
-    Refusal, Response,
+    CurrentLeader, FetchResponse, FetchedPartition, PartitionProducers, ProduceResponse, ProducedPartition,
+    RecordsDeleted, Refusal, Response,
 };
 
 /// Produce and fetch responses name the current leaders of partitions that this node does not lead, so that the client
@@ -26,6 +27,7 @@ pub(in crate::core::frontend) fn from_result(
                 .iter()
                 .filter_map(|part| leader(part.partition, part.error));
             let leaders = leaders.collect();
+            let partitions = partitions.into_iter().map(ProduceResult::into_native).collect();
             Response::Produce(ProduceResponse { partitions, leaders })
         }
         OperationResult::Fetch(partitions) => {
@@ -122,4 +124,8 @@ pub(in crate::core::frontend) fn insert_failed(
         Response::DescribeProducers(parts) => insert(parts, failed, PartitionProducers::failed),
         _ => {}
     }
+}
+
+fn not_produced(partition: PartitionId, error: WireError) -> ProducedPartition {
+    ProduceResult::failed(partition, error).into_native()
 }

@@ -129,7 +129,7 @@ impl Member {
 
     pub(super) fn renew(&mut self, env: Env<'_>) {
         let own = self.info.classic().map(|classic| classic.session_timeout_ms);
-        self.expires_at = env.after(own.unwrap_or(env.config.consumer_session_timeout_ms));
+        self.expires_at = env.after(own.unwrap_or(env.timing.session_timeout_ms));
     }
 
     pub(super) fn restart_revocation_timer(&mut self, env: Env<'_>) {

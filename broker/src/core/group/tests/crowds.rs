@@ -1,6 +1,12 @@
 //! Large groups. Allocations stand in for work, because they do not depend on the machine.
 
+use std::collections::BTreeSet;
+
 use super::*;
+use crate::core::metadata::Versioned;
+use crate::core::security::SecurityState;
+use crate::core::security::group_settings::GroupChange;
+use crate::protocol::native::Setting;
 
 fn allocations(work: impl FnOnce()) -> u64 {
     allocation_counter::measure(work).count_total
@@ -62,4 +68,84 @@ fn a_member_with_a_pattern_gets_its_assignment_again_when_acls_change() {
         }
     });
     assert_eq!(is_sent, [false, true, false]);
+}
+
+/// Heartbeats until the members hold equal shares of `partitions`, and checks that no two ever hold the same.
+fn converge(rig: &mut Rig, members: &mut [(i32, Vec<i32>)], partitions: usize) {
+    for _ in 0..10 {
+        rig.run(2_000);
+        for (number, (epoch, owned)) in members.iter_mut().enumerate() {
+            (*epoch, *owned) = rig.beat(&number.to_string(), *epoch, owned).unwrap();
+        }
+        let held: Vec<_> = members.iter().flat_map(|(_, owned)| owned).collect();
+        assert_eq!(held.iter().collect::<BTreeSet<_>>().len(), held.len());
+        if held.len() == partitions
+            && members
+                .iter()
+                .all(|(_, owned)| owned.len() == partitions / members.len())
+        {
+            return;
+        }
+    }
+    panic!("the group does not settle");
+}
+
+#[test]
+fn a_large_assignment_runs_in_slices_and_survives_a_failover_after_any() {
+    const PARTITIONS: usize = 6_000;
+    for slices in 0.. {
+        let mut rig = Rig::new(&[]);
+        let mut members = vec![(0, Vec::new()); 20];
+        // In two steps, because the first member's record could not hold all partitions.
+        for partitions in [20, 3_000] {
+            rig.metadata.put_topic(rig::topic(1, partitions, &[]));
+            converge(&mut rig, &mut members, partitions as usize);
+        }
+        rig.run(2_000);
+        rig.metadata.put_topic(rig::topic(1, PARTITIONS as u32, &[]));
+        let heartbeat = ConsumerHeartbeatRequest {
+            member: "0".into(),
+            member_epoch: members[0].0,
+            ..Default::default()
+        };
+        rig.send("g", 1, GroupRequest::ConsumerHeartbeat(Box::new(heartbeat)));
+        for _ in 0..slices {
+            for (term, operation) in rig.coordinator.poll(rig.now, &rig.metadata) {
+                let result = rig.execute(operation).unwrap();
+                rig.coordinator.complete(rig.now, &rig.metadata, term, result);
+            }
+        }
+        let is_done = rig.coordinator.next_wake() > Some(rig.now.mono);
+        rig.fail_over();
+        converge(&mut rig, &mut members, PARTITIONS);
+        if is_done {
+            return assert!(slices > 1, "it took one step");
+        }
+    }
+}
+
+#[test]
+fn a_group_has_its_own_session_timeout() {
+    let mut rig = Rig::new(&[]);
+    let change = GroupChange {
+        group: "g".into(),
+        set: vec![Setting {
+            key: "consumer.session.timeout.ms".into(),
+            value: "60000".into(),
+        }],
+        unset: None,
+    };
+    let write = change.plan(&SecurityState::default(), rig.metadata.group_config());
+    let (key, value) = write.unwrap().unwrap();
+    let record = Versioned {
+        value: value.unwrap(),
+        version: Default::default(),
+    };
+    let state = SecurityState::from_records(&[(key, record)]).unwrap();
+    rig.metadata.set_security(Arc::new(state));
+    let (epoch, owned) = rig.beat("a", 0, &[]).unwrap();
+    rig.run(59_000);
+    assert!(rig.beat("a", epoch, &owned).is_ok());
+    rig.run(61_000);
+    assert!(rig.beat("a", epoch, &owned).is_err());
 }

@@ -108,13 +108,13 @@ fn assert_cost(limit: f64, requests: usize, mut round: impl FnMut()) {
 #[test]
 fn small_produce() {
     let (mut bench, records) = (Bench::new(1, 1), batch(100));
-    assert_cost(21.5, CLIENTS, || bench.produce(0..1, &records));
+    assert_cost(19.5, CLIENTS, || bench.produce(0..1, &records));
 }
 
 #[test]
 fn produce_of_16_kb() {
     let (mut bench, records) = (Bench::new(1, 1), batch(16_000));
-    assert_cost(22.5, CLIENTS, || bench.produce(0..1, &records));
+    assert_cost(20.5, CLIENTS, || bench.produce(0..1, &records));
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn produce_to_100_partitions() {
 fn small_produce_with_a_hop() {
     let (mut bench, records) = (Bench::new(2, 2), batch(100));
     let remote = i32::from(at(bench.topic, 0).shard(2).0 == 0);
-    assert_cost(23.5, CLIENTS, || bench.produce(remote..remote + 1, &records));
+    assert_cost(21.5, CLIENTS, || bench.produce(remote..remote + 1, &records));
     assert_eq!(
         bench.rig.stats(0).forwarded.get(),
         (WARM_UP + ROUNDS) * CLIENTS as u64
@@ -138,7 +138,7 @@ fn small_produce_with_a_hop() {
 fn tail_fetch() {
     let (mut bench, records) = (Bench::new(1, 1), batch(100));
     bench.produce(0..1, &records);
-    assert_cost(20.5, CLIENTS, || bench.fetch(CLIENTS as i64 - 1, records.len()));
+    assert_cost(18.5, CLIENTS, || bench.fetch(CLIENTS as i64 - 1, records.len()));
 }
 
 /// One batch at a time on three nodes, from the partition's owner on.

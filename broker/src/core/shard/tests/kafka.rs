@@ -473,23 +473,26 @@ fn an_empty_key_list_describes_every_setting_with_its_default() {
 }
 
 #[test]
-fn the_error_for_group_settings_names_groups() {
+fn the_error_for_an_unknown_group_setting_names_the_known_ones() {
     let request = AlterConfigsRequest {
         resources: vec![ResourceToSet {
             kind: 32,
             name: "group".into(),
-            settings: Vec::new(),
+            settings: vec![crate::protocol::kafka::topics::SettingGiven {
+                name: "retention.ms".into(),
+                value: Some("1".into()),
+            }],
         }],
         validate_only: false,
     };
     let response: AlterConfigsResponse = Rig::new(1).call_kafka(Api::AlterConfigs, 2, &request);
     let result = &response.resources[0];
-    assert_eq!(result.error, WireError::InvalidRequest.code());
+    assert_eq!(result.error, WireError::InvalidConfig.code());
     assert!(
         result
             .message
             .as_ref()
             .unwrap()
-            .contains("groups have no settings")
+            .contains("consumer.session.timeout.ms")
     );
 }

@@ -16,6 +16,7 @@ use crate::plain;
 const TIMEOUT_MS: i32 = 60_000;
 const TOPIC_CONFIG: i8 = 2;
 const BROKER_CONFIG: i8 = 4;
+const GROUP_CONFIG: i8 = 32;
 
 /// An encoded request, and how to read its response.
 pub(super) struct Call {
@@ -172,6 +173,10 @@ fn configs() -> Vec<Row<Call>> {
         alter(BROKER_CONFIG, "1", "log.retention.bytes")
             .needs(AlterConfigs, Cluster)
             .then("InvalidRequest"),
+        describe(GROUP_CONFIG, GROUP).needs(DescribeConfigs, Group(GROUP)),
+        alter(GROUP_CONFIG, GROUP, "consumer.session.timeout.ms")
+            .needs(AlterConfigs, Group(GROUP))
+            .then("InvalidConfig"),
         row(1, DescribeClientQuotasRequest::default()).needs(DescribeConfigs, Cluster),
         row(1, ListConfigResourcesRequest::default()).needs(DescribeConfigs, Cluster),
     ]

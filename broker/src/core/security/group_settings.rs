@@ -1,0 +1,57 @@
+//! Changes of the settings of consumer groups. They are stored with users and ACLs, because every broker needs them too.
+
+use serde::{Deserialize, Serialize};
+
+use super::SecurityState;
+use super::state::{GROUPS, Write};
+use crate::core::metadata::records::encode;
+use crate::protocol::error::WireError;
+use crate::protocol::native::{Refusal, Setting};
+use crate::settings::GroupConfig;
+use crate::settings::group::GroupOverrides;
+
+/// The longest id of a group that can have settings.
+pub(crate) const MAX_GROUP_BYTES: usize = super::acl::MAX_TEXT_BYTES;
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct GroupRecord {
+    pub(super) group: String,
+    pub(super) settings: GroupOverrides,
+}
+
+/// An authorized change, whose values are valid each by itself.
+#[derive(Debug)]
+pub(crate) struct GroupChange {
+    pub(crate) group: String,
+    pub(crate) set: Vec<Setting>,
+    /// `None` removes all other settings.
+    pub(crate) unset: Option<Vec<String>>,
+}
+
+impl GroupChange {
+    /// Returns the write that applies the change to `state`, if it changes anything.
+    pub(crate) fn plan(&self, state: &SecurityState, config: &GroupConfig) -> Result<Option<Write>, Refusal> {
+        let old = state.group_settings(&self.group);
+        let mut settings = old.cloned().unwrap_or_default();
+        settings.retain(|name, _| self.unset.as_ref().is_some_and(|unset| !unset.contains(name)));
+        settings.extend(
+            self.set
+                .iter()
+                .map(|it| (it.key.clone(), it.value.trim().to_owned())),
+        );
+        config
+            .check_overrides(&settings)
+            .map_err(|why| Refusal::because(WireError::InvalidConfig, why))?;
+        let new = Some(&settings).filter(|settings| !settings.is_empty());
+        if new == old {
+            return Ok(None);
+        }
+        if old.is_none() && state.room() == 0 {
+            let message = "there can be at most 100000 users, ACLs and groups with settings; remove some";
+            return Err(Refusal::because(WireError::InvalidRequest, message));
+        }
+        let (key, group) = (format!("{GROUPS}{}", self.group), self.group.clone());
+        let record = (!settings.is_empty()).then(|| encode(GroupRecord { group, settings }));
+        Ok(Some((key, record)))
+    }
+}
