@@ -3,6 +3,7 @@
 mod busy;
 mod catch_up;
 mod controller;
+mod crowd;
 mod disturbance;
 mod groups;
 mod kafka;
@@ -105,7 +106,7 @@ fn apart(plan: &Plan, name: &str, group: Group) -> Outcome<Vec<Figure>> {
 
 type Group = fn(&Plan) -> Outcome<Vec<Figure>>;
 
-const GROUPS: [(&str, Group); 21] = [
+const GROUPS: [(&str, Group); 22] = [
     ("engine", engine),
     ("throughput", throughput::saturated),
     ("kafka", kafka::figures),
@@ -113,6 +114,7 @@ const GROUPS: [(&str, Group); 21] = [
     ("kafka-client", kafka::client),
     ("kafka-garbage", kafka::garbage),
     ("groups", groups::figures),
+    ("crowd", crowd::figures),
     ("parked", parked::figures),
     ("latency", throughput::low_rate),
     ("partitions", partitions::many_against_few),

@@ -32,7 +32,7 @@ pub(super) fn figures(plan: &Plan) -> Outcome<Vec<Figure>> {
     Ok(figures)
 }
 
-fn ratio(name: &str, unit: &str, [measured, reference]: [f64; 2], most: f64) -> Figure {
+pub(super) fn ratio(name: &str, unit: &str, [measured, reference]: [f64; 2], most: f64) -> Figure {
     Figure {
         name: name.to_owned(),
         measured: format!("{measured:.3} {unit}"),
@@ -43,7 +43,7 @@ fn ratio(name: &str, unit: &str, [measured, reference]: [f64; 2], most: f64) -> 
     }
 }
 
-fn succeeded(error: i16) -> Outcome<()> {
+pub(super) fn succeeded(error: i16) -> Outcome<()> {
     if error == 0 {
         Ok(())
     } else {
@@ -57,7 +57,7 @@ fn milliseconds(work: impl FnOnce() -> Outcome<()>) -> Outcome<f64> {
 }
 
 /// Creates topic `t` and the offsets topic, and connects to every broker.
-fn prepare(brokers: &[SocketAddr], partitions: i32) -> Outcome<Vec<Client>> {
+pub(super) fn prepare(brokers: &[SocketAddr], partitions: i32) -> Outcome<Vec<Client>> {
     let mut clients = brokers
         .iter()
         .copied()
@@ -70,7 +70,7 @@ fn prepare(brokers: &[SocketAddr], partitions: i32) -> Outcome<Vec<Client>> {
     Ok(clients)
 }
 
-fn commit_request(group: u64, partitions: i32) -> OffsetCommitRequest {
+pub(super) fn commit_request(group: u64, partitions: i32) -> OffsetCommitRequest {
     let partitions = (0..partitions).map(|index| {
         OffsetCommitRequestPartition::default()
             .with_partition_index(index)
@@ -85,7 +85,7 @@ fn commit_request(group: u64, partitions: i32) -> OffsetCommitRequest {
 }
 
 /// Offers the commit to each broker until one acknowledges it; which one did.
-fn commit(clients: &mut [Client], request: &OffsetCommitRequest) -> Outcome<usize> {
+pub(super) fn commit(clients: &mut [Client], request: &OffsetCommitRequest) -> Outcome<usize> {
     let deadline = Instant::now() + PATIENCE;
     while Instant::now() < deadline {
         for (number, client) in clients.iter_mut().enumerate() {
