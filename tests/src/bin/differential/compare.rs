@@ -6,7 +6,7 @@ use std::fmt;
 use serde_json::Value;
 
 /// Text for people, which each product words in its own way.
-const PROSE: [&str; 2] = ["ErrorMessage", "Documentation"];
+const PROSE: [&str; 3] = ["ErrorMessage", "BatchIndexErrorMessage", "Documentation"];
 
 /// Fields that identify an element of a list, whose order the protocol leaves open. The first one that is set counts.
 const KEYS: [&str; 21] = [
@@ -43,6 +43,17 @@ const QUALIFIERS: [&str; 6] = [
     "PermissionType",
 ];
 
+/// What clients read of a result that has an error.
+const READ_WITH_ERROR: [&str; 7] = [
+    "ErrorCode",
+    "RecordErrors",
+    "CurrentLeader",
+    "LeaderId",
+    "ReplicaNodes",
+    "IsrNodes",
+    "OfflineReplicas",
+];
+
 /// One field that differs. A value that only one response has is null in the other.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Difference {
@@ -62,7 +73,7 @@ impl fmt::Display for Difference {
     }
 }
 
-/// All differences. Of a result with an error only the code is compared.
+/// All differences. Of a result with an error, only the fields in [`READ_WITH_ERROR`] are compared.
 pub(crate) fn differences(kafka: &Value, ringfence: &Value) -> Vec<Difference> {
     if kafka == ringfence {
         return Vec::new();
@@ -77,9 +88,13 @@ pub(crate) fn differences(kafka: &Value, ringfence: &Value) -> Vec<Difference> {
         .filter_map(|(path, _)| path.strip_suffix("ErrorCode"))
         .collect();
     let is_compared = |path: &&String| {
-        failed
-            .iter()
-            .all(|result| path.strip_prefix(result).is_none_or(|field| field == "ErrorCode"))
+        failed.iter().all(|result| {
+            let code = format!("{result}ErrorCode");
+            let is_read = |field: &str| READ_WITH_ERROR.iter().any(|read| field.starts_with(read));
+            let is_same_error = kafka.get(&code) == ringfence.get(&code);
+            let field = path.strip_prefix(result);
+            field.is_none_or(|field| field == "ErrorCode" || is_same_error && is_read(field))
+        })
     };
     let paths: BTreeSet<&String> = kafka.keys().chain(ringfence.keys()).collect();
     let pairs = paths.into_iter().filter(is_compared).map(|path| Difference {

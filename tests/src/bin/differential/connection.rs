@@ -33,6 +33,8 @@ pub(crate) struct Request {
     pub(crate) version: i16,
     pub(crate) body: Value,
     pub(crate) sender: Sender,
+    /// Which broker of a cluster gets it, counted from 0.
+    pub(crate) broker: usize,
 }
 
 impl Request {
@@ -42,11 +44,16 @@ impl Request {
             version,
             body,
             sender: Sender::Superuser,
+            broker: 0,
         }
     }
 
     pub(crate) fn sent_by(self, sender: Sender) -> Request {
         Request { sender, ..self }
+    }
+
+    pub(crate) fn sent_to(self, broker: usize) -> Request {
+        Request { broker, ..self }
     }
 }
 
@@ -59,8 +66,12 @@ impl fmt::Display for Request {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{:?}: {} v{} {}",
-            self.sender, self.api, self.version, self.body
+            "{:?} to broker {}: {} v{} {}",
+            self.sender,
+            self.broker + 1,
+            self.api,
+            self.version,
+            self.body
         )
     }
 }

@@ -24,13 +24,15 @@ pub(crate) struct Intended {
 pub(crate) enum Evidence {
     /// Recognizes the difference in seeded runs.
     Matches(fn(&Exchange<'_>, &Difference) -> bool),
+    /// The same, for a difference that takes several brokers.
+    Replicated(fn(&Exchange<'_>, &Difference) -> bool),
     /// Requests that the generators avoid, for a given topic, each with the error codes of Kafka and Ringfence.
     Examples(fn(&str) -> Vec<(Request, Value)>),
 }
 
 impl Intended {
     pub(crate) fn explains(&self, exchange: &Exchange<'_>, difference: &Difference) -> bool {
-        matches!(self.evidence, Evidence::Matches(matches) if matches(exchange, difference))
+        matches!(self.evidence, Evidence::Matches(matches) | Evidence::Replicated(matches) if matches(exchange, difference))
     }
 }
 
@@ -53,7 +55,7 @@ pub(crate) const INTENDED: &[Intended] = &[
         }),
     },
     Intended {
-        reason: "Transactions and group settings are not implemented, so they are refused rather than ignored",
+        reason: "Transactions and share groups are not implemented, so they are refused rather than ignored",
         evidence: Evidence::Examples(|_| {
             vec![
                 (
@@ -69,8 +71,8 @@ pub(crate) const INTENDED: &[Intended] = &[
                     json!([16, 42]),
                 ),
                 (
-                    validate(32, "g", "consumer.session.timeout.ms", "50000"),
-                    json!([0, 42]),
+                    validate(32, "g", "share.session.timeout.ms", "50000"),
+                    json!([0, 40]),
                 ),
             ]
         }),
@@ -262,6 +264,31 @@ pub(crate) const INTENDED: &[Intended] = &[
                 && (d.kafka == 2 || d.kafka == 87)
                 && d.ringfence == 29
         }),
+    },
+    Intended {
+        reason: "A follower sends a client to the leader whatever epoch it names; Kafka checks the epoch first",
+        evidence: Evidence::Replicated(|_, d| {
+            d.path.ends_with("/ErrorCode") && (d.kafka == 74 || d.kafka == 75) && d.ringfence == 6
+        }),
+    },
+    Intended {
+        reason: "Only the leader lists offsets; Kafka's followers do for the debugging replica id -2",
+        evidence: Evidence::Replicated(|e, d| {
+            e.request.api == "ListOffsets" && e.request.body["ReplicaId"] == -2 && d.ringfence == 6
+        }),
+    },
+    Intended {
+        reason: "A replica that stops below the minimum ISR leaves the ISR and stays eligible; Kafka runs without eligible replicas here",
+        evidence: Evidence::Replicated(|_, d| {
+            d.path.ends_with("-c/Partitions/0/IsrNodes") && d.kafka == json!([3]) && d.ringfence.is_null()
+                || d.path.ends_with("/EligibleLeaderReplicas")
+                    && d.kafka.is_null()
+                    && d.ringfence == json!([3])
+        }),
+    },
+    Intended {
+        reason: "The controller that is named is the real one; Kafka names a random broker",
+        evidence: Evidence::Replicated(|_, d| d.path == "/ControllerId" && int(&d.ringfence) > 0),
     },
     Intended {
         reason: "A transactional id is refused whatever its ACLs say",

@@ -11,6 +11,7 @@ mod connection;
 mod generate;
 mod intended;
 mod json;
+mod replicated;
 mod run;
 mod schema;
 mod side;
@@ -18,16 +19,19 @@ mod symbols;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
 use clap::Parser;
 use ringfence_tests::etcd::Etcd;
+use ringfence_tests::members::Members;
 use ringfence_tests::process::{Setup, scratch, target_dir};
 use serde_json::json;
 
 use connection::{Connection, PASSWORD, Request, USER};
 use generate::Versions;
+use intended::Evidence;
 use json::{int, items};
+use replicated::{BROKERS, Replicated};
 use run::{Runner, Tally};
 use schema::Schemas;
 use side::{Product, Side};
@@ -44,6 +48,12 @@ struct Args {
     /// Address of its SASL listener.
     #[arg(long)]
     kafka_sasl: SocketAddr,
+    /// Addresses of Kafka's brokers 2 and 3. With them, clusters of three are compared instead of single brokers.
+    #[arg(long, value_delimiter = ',', requires = "kafka_last_pid")]
+    kafka_others: Vec<SocketAddr>,
+    /// The process of Kafka's broker 3, which the run stops.
+    #[arg(long)]
+    kafka_last_pid: Option<u32>,
     /// Directory with Kafka's message schemas.
     #[arg(long)]
     schemas: PathBuf,
@@ -61,25 +71,62 @@ struct Args {
 fn main() -> ExitCode {
     let args = Args::parse();
     let schemas = Schemas::load(&args.schemas).expect("--schemas holds Kafka's message schemas");
+    let program = args.ringfence.clone();
+    let program = program.unwrap_or_else(|| target_dir().join("ringfence"));
+    summarize(&match args.kafka_last_pid {
+        Some(pid) => compare_clusters(&args, &schemas, &program, pid),
+        None => compare_brokers(&args, &schemas, &program),
+    })
+}
+
+fn compare_clusters(args: &Args, schemas: &Schemas, program: &Path, kafka_pid: u32) -> Tally {
+    let folders = (0..BROKERS).map(|_| scratch()).collect();
+    let cluster = Members::of("differential", program, folders, |_, setup| {
+        // An overloaded machine must cause neither an election nor an ISR shrink.
+        like_kafka(setup)
+            .without("message.max.bytes")
+            .config("broker.session.timeout.ms", "60000")
+            .config("replica.lag.time.max.ms", "60000")
+    });
+    let mut cluster = cluster.expect("etcd is in PATH");
+    let addresses: Vec<_> = cluster.brokers.iter().map(|it| it.setup.kafka).collect();
+    let ringfence =
+        Side::connect(Product::Clustered, schemas, addresses[0]).with_others(schemas, &addresses[1..]);
+    let kafka = Side::connect(Product::Kafka, schemas, args.kafka).with_others(schemas, &args.kafka_others);
+    let mut runner = Runner::new(kafka, ringfence, args.seed.is_some());
+    let versions = served_versions(schemas, addresses[0]);
+    Replicated::run(&mut runner, args.seed.unwrap_or(0), &versions, || {
+        let signalled = Command::new("bash")
+            .args(["-c", "kill $0", &kafka_pid.to_string()])
+            .status();
+        assert!(signalled.is_ok_and(|status| status.success()));
+        assert!(cluster.node(BROKERS as u32).stop().success());
+    });
+    if args.seed.is_none() {
+        check_intended(&mut runner.tally, true);
+    }
+    runner.tally
+}
+
+fn compare_brokers(args: &Args, schemas: &Schemas, program: &Path) -> Tally {
     let scratch = scratch();
-    let program = args.ringfence.unwrap_or_else(|| target_dir().join("ringfence"));
     let etcd = Etcd::start("differential").expect("etcd is in PATH");
-    let standalone = setup(&program, &scratch.path().join("standalone")).start();
-    let clustered = setup(&program, &scratch.path().join("clustered"))
-.config("metadata.store", &format!("\"etcd://{}\"", etcd.address))
-// An overloaded machine must not cause an election.
-.config("broker.session.timeout.ms", "60000")
-.start();
-    let secured = with_authorizer(setup(&program, &scratch.path().join("secured"))).start();
+    let standalone = setup(program, &scratch.path().join("standalone")).start();
+    let clustered = setup(program, &scratch.path().join("clustered"))
+        .config("metadata.store", &format!("\"etcd://{}\"", etcd.address))
+        // An overloaded machine must not cause an election.
+        .config("broker.session.timeout.ms", "60000")
+        .start();
+    let secured = with_authorizer(setup(program, &scratch.path().join("secured"))).start();
     let ringfence = |seed: u64| match seed % 4 {
-        _ if generate::has_acls(seed) => Side::connect(Product::Standalone, &schemas, secured.setup.kafka)
-            .with_sasl(&schemas, sasl_address(&secured.setup)),
-        3 => Side::connect(Product::Clustered, &schemas, clustered.setup.kafka),
-        _ => Side::connect(Product::Standalone, &schemas, standalone.setup.kafka),
+        _ if generate::has_acls(seed) => Side::connect(Product::Standalone, schemas, secured.setup.kafka)
+            .with_sasl(schemas, sasl_address(&secured.setup)),
+        3 => Side::connect(Product::Clustered, schemas, clustered.setup.kafka),
+        _ => Side::connect(Product::Standalone, schemas, standalone.setup.kafka),
     };
-    let kafka = Side::connect(Product::Kafka, &schemas, args.kafka).with_sasl(&schemas, args.kafka_sasl);
+    let kafka = Side::connect(Product::Kafka, schemas, args.kafka).with_sasl(schemas, args.kafka_sasl);
     let mut runner = Runner::new(kafka, ringfence(0), args.seed.is_some());
-    let versions = served_versions(&schemas, secured.setup.kafka);
+    let versions = served_versions(schemas, secured.setup.kafka);
     if args.seed.is_none() {
         runner.run_examples();
     }
@@ -90,13 +137,18 @@ fn main() -> ExitCode {
     if args.seed.is_none() && args.seeds >= DEFAULT_SEEDS {
         check_coverage(&mut runner.tally, &versions);
     }
-    summarize(&runner.tally)
+    runner.tally
 }
 
 fn setup(program: &Path, scratch: &Path) -> Setup {
-    Setup::of(program.to_owned(), scratch)
+    like_kafka(Setup::of(program.to_owned(), scratch)).config("node.id", "1")
+}
+
+/// The settings of `tests/differential/server.properties`.
+fn like_kafka(setup: Setup) -> Setup {
+    setup
         .cores("2")
-        .config("node.id", "1")
+        .config("group.consumer.max.session.timeout.ms", "600000")
         .config("num.partitions", "2")
         .config("group.initial.rebalance.delay.ms", "0")
         .config("group.consumer.session.timeout.ms", "600000")
@@ -151,7 +203,12 @@ fn check_coverage(tally: &mut Tally, versions: &Versions) {
             }
         }
     }
-    for intended in intended::INTENDED {
+    check_intended(tally, false);
+}
+
+fn check_intended(tally: &mut Tally, is_replicated: bool) {
+    let listed = intended::INTENDED.iter();
+    for intended in listed.filter(|it| matches!(it.evidence, Evidence::Replicated(_)) == is_replicated) {
         if !tally.intended.contains(intended.reason) {
             tally.violation(&format!(
                 "an intended difference never appeared; remove it: {}",

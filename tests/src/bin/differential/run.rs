@@ -93,7 +93,7 @@ impl<'a> Runner<'a> {
     }
 
     /// Returns the prefix of the run's topics.
-    fn begin(&mut self, name: String) -> String {
+    pub(crate) fn begin(&mut self, name: String) -> String {
         let prefix = format!("d{}-{}-", std::process::id(), self.tally.runs);
         self.kafka.begin(&prefix);
         self.ringfence.begin(&prefix);
@@ -151,7 +151,7 @@ impl<'a> Runner<'a> {
     }
 
     /// Kafka's response, and the unintended differences of Ringfence's.
-    fn compare(&mut self, request: &Request) -> (Value, Vec<Difference>) {
+    pub(crate) fn compare(&mut self, request: &Request) -> (Value, Vec<Difference>) {
         let (kafka, ringfence) = (self.kafka.call(request), self.ringfence.call(request));
         if self.verbose {
             println!("{request}\n    Kafka     {kafka}\n    Ringfence {ringfence}");
@@ -177,7 +177,7 @@ impl<'a> Runner<'a> {
         (kafka, found)
     }
 
-    fn report(&mut self, request: &Request, found: &[Difference]) {
+    pub(crate) fn report(&mut self, request: &Request, found: &[Difference]) {
         self.tally.requests += 1;
         if !found.is_empty() {
             let lines: Vec<String> = found.iter().take(20).map(ToString::to_string).collect();

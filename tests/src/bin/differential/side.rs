@@ -24,13 +24,15 @@ pub(crate) enum Product {
     Kafka,
     /// Ringfence with embedded metadata.
     Standalone,
-    /// Ringfence as the only broker of a cluster, where the controller administers topics.
+    /// Ringfence in a cluster, where the controller administers topics.
     Clustered,
 }
 
 pub(crate) struct Side<'a> {
     product: Product,
     connection: Connection<'a>,
+    /// To the brokers after the first.
+    others: Vec<Connection<'a>>,
     restricted: Option<Connection<'a>>,
     newcomer: Option<Connection<'a>>,
     symbols: Symbols,
@@ -46,6 +48,7 @@ impl<'a> Side<'a> {
         Side {
             product,
             connection: Connection::open(schemas, address),
+            others: Vec::new(),
             restricted: None,
             newcomer: None,
             symbols: Symbols::new(0),
@@ -61,12 +64,49 @@ impl<'a> Side<'a> {
         self
     }
 
+    /// Adds the other brokers of a cluster, in the order of their ids.
+    pub(crate) fn with_others(mut self, schemas: &'a Schemas, addresses: &[SocketAddr]) -> Side<'a> {
+        self.others = addresses
+            .iter()
+            .map(|at| Connection::open(schemas, *at))
+            .collect();
+        let count = addresses.len() + 1;
+        let request = Request::new("Metadata", 12, json!({"Topics": []}));
+        for connection in self.others.iter_mut().chain([&mut self.connection]) {
+            connection.poll(&request, |response| items(&response["Brokers"]).len() == count);
+        }
+        self
+    }
+
     /// Starts a run whose topics begin with `prefix`.
     pub(crate) fn begin(&mut self, prefix: &str) {
         let request = Request::new("Metadata", 12, json!({"Topics": [{"Name": self.marker}]}));
         let metadata = self
             .connection
             .poll(&request, |response| response["Topics"][0]["ErrorCode"] == 0);
+        if self.others.is_empty() {
+            self.await_coordinator();
+        }
+        self.prefix = prefix.to_owned();
+        self.symbols = Symbols::new(int(&metadata["Topics"][0]["Partitions"][0]["LeaderEpoch"]));
+        self.symbols.learn("ClusterId", "cluster", &metadata["ClusterId"]);
+        let mut brokers = items(&metadata["Brokers"]).to_vec();
+        brokers.sort_by_key(|broker| int(&broker["NodeId"]));
+        for (index, broker) in brokers.iter().enumerate() {
+            let request = Request::new("DescribeLogDirs", 4, json!({"Topics": null})).sent_to(index);
+            let log_dirs = self.connection_for(&request).call(&request);
+            self.symbols.learn("Host", "host", &broker["Host"]);
+            self.symbols.learn("Port", "port", &broker["Port"]);
+            self.symbols
+                .learn("LogDir", "dir", &log_dirs["Results"][0]["LogDir"]);
+        }
+        if let Some(restricted) = &self.restricted {
+            self.symbols
+                .learn("Port", "sasl-port", &json!(restricted.address.port()));
+        }
+    }
+
+    fn await_coordinator(&mut self) {
         for request in [
             Request::new("FindCoordinator", 3, json!({"Key": "g"})),
             Request::new("OffsetFetch", 7, json!({"GroupId": "g"})),
@@ -74,20 +114,6 @@ impl<'a> Side<'a> {
         ] {
             self.connection
                 .poll(&request, |response| response["ErrorCode"] == 0);
-        }
-        let log_dirs = self.raw("DescribeLogDirs", 4, json!({"Topics": null}));
-        self.prefix = prefix.to_owned();
-        self.symbols = Symbols::new(int(&metadata["Topics"][0]["Partitions"][0]["LeaderEpoch"]));
-        self.symbols.learn("ClusterId", "cluster", &metadata["ClusterId"]);
-        self.symbols
-            .learn("Host", "host", &metadata["Brokers"][0]["Host"]);
-        self.symbols
-            .learn("Port", "port", &metadata["Brokers"][0]["Port"]);
-        self.symbols
-            .learn("LogDir", "dir", &log_dirs["Results"][0]["LogDir"]);
-        if let Some(restricted) = &self.restricted {
-            self.symbols
-                .learn("Port", "sasl-port", &json!(restricted.address.port()));
         }
     }
 
@@ -125,8 +151,8 @@ impl<'a> Side<'a> {
             groups.retain(|group| text(&group["GroupId"]).starts_with(&self.prefix));
         }
         if let Some(Value::Array(resources)) = response.get_mut("ConfigResources") {
-            resources
-                .retain(|it| it["ResourceType"] != 2 || text(&it["ResourceName"]).starts_with(&self.prefix));
+            let is_shared = |it: &Value| it["ResourceType"] != 2 && it["ResourceType"] != 32;
+            resources.retain(|it| is_shared(it) || text(&it["ResourceName"]).starts_with(&self.prefix));
         }
         if request.api == "DescribeUserScramCredentials"
             && items(&request.body["Users"]).is_empty()
@@ -154,6 +180,8 @@ impl<'a> Side<'a> {
     /// Retries, as any client does, while producer ids are allocated or a topic is created in the background.
     fn call_and_retry(&mut self, request: &Request) -> Value {
         let transient: &[i64] = match self.product {
+            // There, missing leaders are what is compared.
+            _ if !self.others.is_empty() => &[COORDINATOR_LOAD_IN_PROGRESS],
             Product::Kafka if creates_missing_topics(request) => &[UNKNOWN_TOPIC_OR_PARTITION],
             Product::Clustered if creates_missing_topics(request) => {
                 &[UNKNOWN_TOPIC_OR_PARTITION, LEADER_NOT_AVAILABLE]
@@ -173,6 +201,7 @@ impl<'a> Side<'a> {
 
     fn connection_for(&mut self, request: &Request) -> &mut Connection<'a> {
         match (request.sender, &mut self.restricted) {
+            (Sender::Superuser, _) if request.broker > 0 => &mut self.others[request.broker - 1],
             (Sender::Superuser, _) => &mut self.connection,
             (Sender::Restricted, Some(restricted)) => restricted,
             (Sender::Newcomer, Some(restricted)) if request.api == "SaslHandshake" => {

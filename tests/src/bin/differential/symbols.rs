@@ -77,7 +77,7 @@ impl Symbols {
         edit_fields(response, &mut |field, value| {
             *value = match (field, self.symbol(field, value)) {
                 (_, Some(symbol)) => symbol.clone(),
-                ("Partitions", _) if value[0].is_i64() => {
+                ("Partitions" | "IsrNodes", _) if value[0].is_i64() => {
                     let sorted: std::collections::BTreeSet<i64> =
                         crate::json::items(value).iter().map(int).collect();
                     json!(sorted)

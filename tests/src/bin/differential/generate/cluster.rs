@@ -59,3 +59,8 @@ pub(super) fn describe_log_dirs(g: &mut Generator, _: i16) -> Value {
 pub(super) fn alter_log_dirs(g: &mut Generator, _: i16) -> Value {
     json!({"Dirs": [{"Path": g.mostly("dir#0", &["/no/such/directory"]), "Topics": g.partition_indexes(["Name", "Partitions"])}]})
 }
+
+/// Changes no leader: the preferred one either leads or is down.
+pub(super) fn elect_preferred_leaders(g: &mut Generator, _: i16) -> Value {
+    json!({"ElectionType": 0, "TopicPartitions": g.partition_indexes(["Topic", "Partitions"])})
+}

@@ -6,6 +6,9 @@ use super::Generator;
 
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
+const GROUP: i8 = 32;
+
+const GROUP_KEYS: [&str; 2] = ["consumer.session.timeout.ms", "consumer.heartbeat.interval.ms"];
 
 /// None of these rolls or deletes a segment, which the two brokers would do at different times.
 pub(super) const VALID: &[(&str, &str)] = &[
@@ -75,10 +78,32 @@ pub(super) fn entries(g: &mut Generator) -> Value {
     entries
 }
 
+fn group(g: &mut Generator) -> String {
+    g.mostly(format!("{}group", g.prefix), &[String::new()])
+}
+
+fn alter_group(g: &mut Generator, is_incremental: bool) -> Value {
+    let [session, heartbeat] = GROUP_KEYS;
+    let (key, value) = g.pick(&[
+        (session, "50000"),
+        (session, "45000"),
+        (heartbeat, "15000"),
+        (heartbeat, "6000"),
+    ]);
+    let value = g.mostly(Some(value), &[Some("4999"), Some("600001"), Some("x"), None]);
+    let mut config = json!({"Name": g.mostly(key, &["no.such.key"]), "Value": value});
+    if is_incremental {
+        config["ConfigOperation"] = json!(g.pick(&[0, 0, 0, 1, 2]));
+    }
+    let resource = json!({"ResourceType": GROUP, "ResourceName": group(g), "Configs": [config]});
+    json!({"Resources": [resource], "ValidateOnly": g.one_in(4)})
+}
+
 pub(super) fn describe(g: &mut Generator, _: i16) -> Value {
-    let resources = match g.one_in(3) {
-        true => json!([{"ResourceType": BROKER, "ResourceName": g.pick(&["1", "1", "1", "", "2", "x"]), "ConfigurationKeys": BROKER_KEYS}]),
-        false => g.per_topic(Generator::topic, |g, topic| {
+    let resources = match g.between(0, 3) {
+        0 => json!([{"ResourceType": GROUP, "ResourceName": group(g), "ConfigurationKeys": GROUP_KEYS}]),
+        1 => json!([{"ResourceType": BROKER, "ResourceName": g.pick(&["1", "1", "1", "", "2", "x"]), "ConfigurationKeys": BROKER_KEYS}]),
+        _ => g.per_topic(Generator::topic, |g, topic| {
             let some = json!([entry(g)["Name"], entry(g)["Name"]]);
             json!({"ResourceType": TOPIC, "ResourceName": topic.name, "ConfigurationKeys": g.pick(&[Value::Null, json!([]), some])})
         }),
@@ -87,15 +112,21 @@ pub(super) fn describe(g: &mut Generator, _: i16) -> Value {
 }
 
 pub(super) fn list_resources(g: &mut Generator, _: i16) -> Value {
-    let kinds: [&[i8]; 7] = [&[], &[2], &[4], &[2, 4, 2], &[8], &[16], &[2, 1]];
+    let kinds: [&[i8]; 8] = [&[], &[2], &[32], &[4], &[2, 4, 2], &[8], &[16], &[2, 1]];
     json!({"ResourceTypes": g.pick(&kinds)})
 }
 
 pub(super) fn alter(g: &mut Generator, _: i16) -> Value {
+    if g.one_in(4) {
+        return alter_group(g, false);
+    }
     alter_with(g, entries)
 }
 
 pub(super) fn alter_incrementally(g: &mut Generator, _: i16) -> Value {
+    if g.one_in(4) {
+        return alter_group(g, true);
+    }
     alter_with(g, |g| {
         let mut entries = entries(g);
         for entry in entries.as_array_mut().into_iter().flatten() {

@@ -165,6 +165,9 @@ fn consumer_heartbeat(g: &mut Generator, _: i16) -> Value {
         "GroupId": named(g, &["modern"]),
         "MemberId": id,
         "MemberEpoch": epoch,
+        "InstanceId": (id == "m3").then_some("instance-3"),
+        // Kafka resolves a valid pattern in the background, so its effect could not be compared.
+        "SubscribedTopicRegex": g.one_in(30).then_some("("),
         "RebalanceTimeoutMs": if is_full { g.mostly(1_800_000, &[-1]) } else { -1 },
         "SubscribedTopicNames": is_full.then(|| [named(g, &["a", "a", "a", "b"])]),
         "ServerAssignor": g.mostly("range", &["range", "unknown"]),
@@ -189,6 +192,7 @@ fn commit(g: &mut Generator, _: i16) -> Value {
         1 => json!({"GroupId": named(g, &["modern"]), "MemberId": "m1", "GenerationIdOrMemberEpoch": epoch}),
         _ => json!({"GroupId": any_group(g)}),
     };
+    request["RetentionTimeMs"] = json!(g.pick(&[-1, 86_400_000]));
     request["Topics"] = topics(g, "Partitions", |g, index| {
         let metadata = g.mostly(json!("note"), &[Value::Null, json!("x".repeat(4_097))]);
         json!({"PartitionIndex": index, "CommittedOffset": g.between(-1, 99), "CommittedLeaderEpoch": g.between(-1, 3), "CommittedMetadata": metadata})
@@ -199,7 +203,7 @@ fn commit(g: &mut Generator, _: i16) -> Value {
 fn fetch_offsets(g: &mut Generator, version: i16) -> Value {
     let is_listed = version < 2 || g.one_in(2);
     if version < 8 {
-        return json!({"GroupId": any_group(g), "Topics": is_listed.then(|| g.partition_indexes(["Name", "PartitionIndexes"]))});
+        return json!({"GroupId": any_group(g), "RequireStable": g.one_in(2), "Topics": is_listed.then(|| g.partition_indexes(["Name", "PartitionIndexes"]))});
     }
     let topics = is_listed.then(|| topics(g, "PartitionIndexes", |_, index| json!(index)));
     json!({"Groups": [{"GroupId": any_group(g), "Topics": topics, "MemberId": g.mostly(None, &[Some("m1")])}]})

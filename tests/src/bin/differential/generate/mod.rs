@@ -61,6 +61,23 @@ const GENERATORS: &[(&str, usize, Generate)] = &[
     ("AlterReplicaLogDirs", 1, cluster::alter_log_dirs),
 ];
 
+/// For three brokers: the APIs whose response depends on the broker's role. None changes the metadata.
+const REPLICATED: &[(&str, usize, Generate)] = &[
+    ("Produce", 12, records::acknowledged_produce),
+    ("Fetch", 10, records::fetch),
+    ("ListOffsets", 6, records::list_offsets),
+    ("OffsetForLeaderEpoch", 4, records::offset_for_leader_epoch),
+    ("DeleteRecords", 2, records::delete_records),
+    ("DescribeProducers", 4, records::describe_producers),
+    ("Metadata", 2, topics::existing_metadata),
+    ("DescribeTopicPartitions", 2, topics::describe_all_partitions),
+    ("CreateTopics", 2, topics::validate_creation),
+    ("DescribeCluster", 1, cluster::describe_cluster),
+    ("ElectLeaders", 2, cluster::elect_preferred_leaders),
+    ("ListPartitionReassignments", 1, cluster::list_reassignments),
+    ("DescribeLogDirs", 2, cluster::describe_log_dirs),
+];
+
 const TIMEOUT_MS: i32 = 60_000;
 
 /// These seeds start with [`compaction`]: one on a single node, one in a cluster.
@@ -118,6 +135,29 @@ impl Generator {
             generator.add_security(seed);
         }
         generator
+    }
+
+    /// For a cluster of three brokers whose topics exist.
+    pub(crate) fn replicated(seed: u64, prefix: String) -> Generator {
+        let init = Request::new("InitProducerId", 4, json!({"TransactionalId": null}));
+        Generator {
+            rng: Rng::new(seed),
+            planned: [init].into(),
+            generators: REPLICATED.to_vec(),
+            ..Generator::new(0, prefix)
+        }
+    }
+
+    /// Ends the deletion of records, which waits for a replica that is down only in Ringfence.
+    pub(crate) fn broker_stopped(&mut self) {
+        self.generators.retain(|(api, ..)| *api != "DeleteRecords");
+        self.planned.clear();
+    }
+
+    /// The broker for the next request, of so many. A planned request goes where the last one went.
+    pub(crate) fn broker(&mut self, brokers: usize) -> usize {
+        let planned = self.planned.front().map(|request| request.broker);
+        planned.unwrap_or_else(|| self.rng.index(brokers))
     }
 
     fn add_security(&mut self, seed: u64) {
@@ -183,7 +223,7 @@ impl Generator {
                 let (id, logs) = (text(&found["TopicId"]).to_owned(), vec![0..0; partitions.len()]);
                 self.topics.insert(name.clone(), Topic { name, id, logs });
             } else if let Some(topic) = self.topics.get_mut(&name) {
-                for partition in partitions {
+                for partition in partitions.iter().filter(|it| it["ErrorCode"] == 0) {
                     let log = &mut topic.logs[int(&partition["PartitionIndex"]) as usize];
                     match int(&query.body["Topics"][0]["Partitions"][0]["Timestamp"]) {
                         -1 => log.end = int(&partition["Offset"]),

@@ -179,6 +179,7 @@ pub(super) fn fetch(g: &mut Generator, _: i16) -> Value {
                 "PartitionMaxBytes": limit(g, limits_partitions),
                 "CurrentLeaderEpoch": leader_epoch(g),
                 "LastFetchedEpoch": g.mostly(-1, &[0, 0, 1]),
+                "LogStartOffset": g.mostly(-1, &[0, 99]),
             })
         });
         json!({"Topic": topic.name, "TopicId": topic.id, "Partitions": partitions})
@@ -193,6 +194,9 @@ pub(super) fn fetch(g: &mut Generator, _: i16) -> Value {
         "SessionEpoch": session_epoch,
         "RackId": g.mostly("", &["rack"]),
         "Topics": topics,
+        "ForgottenTopicsData": g.per_topic(Generator::topic, |_, topic| {
+            json!({"Topic": topic.name, "TopicId": topic.id, "Partitions": [0]})
+        }),
     })
 }
 
@@ -246,4 +250,11 @@ pub(super) fn init_producer_id(g: &mut Generator, _: i16) -> Value {
 
 pub(super) fn describe_producers(g: &mut Generator, _: i16) -> Value {
     json!({"Topics": g.partition_indexes(["Name", "PartitionIndexes"])})
+}
+
+/// With `acks=all`, so that every in-sync replica has the records when the next request is sent.
+pub(super) fn acknowledged_produce(g: &mut Generator, version: i16) -> Value {
+    let mut request = produce(g, version);
+    (request["Acks"], request["TimeoutMs"]) = (json!(-1), json!(TIMEOUT_MS));
+    request
 }

@@ -71,3 +71,27 @@ pub(super) fn create_partitions(g: &mut Generator, _: i16) -> Value {
     g.maybe_repeat(&mut topics);
     json!({"Topics": topics, "TimeoutMs": TIMEOUT_MS, "ValidateOnly": g.one_in(3)})
 }
+
+/// Creates no topic.
+pub(super) fn existing_metadata(g: &mut Generator, _: i16) -> Value {
+    let topics: Value = g.existing().map(|topic| json!({"Name": topic.name})).collect();
+    json!({"Topics": topics, "AllowAutoTopicCreation": false})
+}
+
+pub(super) fn describe_all_partitions(g: &mut Generator, _: i16) -> Value {
+    json!({"Topics": g.per_topic(Generator::topic, |_, topic| json!({"Name": topic.name})), "ResponsePartitionLimit": 100})
+}
+
+/// Whether there are enough brokers for a replication factor, or the named ones exist.
+pub(super) fn validate_creation(g: &mut Generator, _: i16) -> Value {
+    let name = format!("{}new", g.prefix);
+    let nodes: [&[i32]; 4] = [&[1, 2], &[2, 3], &[3], &[1, 4]];
+    let topic = match g.one_in(2) {
+        true => json!({"Name": name, "NumPartitions": 1, "ReplicationFactor": g.between(1, 4)}),
+        false => {
+            let assignments = json!([{"PartitionIndex": 0, "BrokerIds": g.pick(&nodes)}]);
+            json!({"Name": name, "NumPartitions": -1, "ReplicationFactor": -1, "Assignments": assignments})
+        }
+    };
+    json!({"Topics": [topic], "validateOnly": true})
+}
