@@ -116,7 +116,7 @@ perform() {
     clients) scripts/clients test ;;
     ecosystem) scripts/ecosystem ;;
     console) RINGFENCE_PROFILE=dev scripts/console ;;
-    differential) scripts/differential ;;
+    differential) scripts/differential && scripts/differential --replicated ;;
     compat) scripts/compat data ;;
     api) scripts/compat api ;;
     programs) scripts/compat programs ;;

@@ -76,6 +76,7 @@ pub(crate) struct MetadataCache {
     by_name: std::collections::HashMap<String, TopicId>,
     topics_version: u64,
     brokers: BTreeMap<u32, BrokerInfo>,
+    fenced_brokers: Vec<BrokerInfo>,
     controller: NodeId,
     is_clustered: bool,
     /// Total bytes of the names looked up. Tests use it to check that a request cannot amplify this work.
@@ -97,6 +98,7 @@ impl MetadataCache {
             by_name: Default::default(),
             topics_version: 0,
             brokers: BTreeMap::new(),
+            fenced_brokers: Vec::new(),
             is_clustered: false,
             #[cfg(test)]
             looked_up: std::cell::Cell::default(),
@@ -221,6 +223,15 @@ impl MetadataCache {
 
     pub(crate) fn set_brokers(&mut self, brokers: BTreeMap<u32, BrokerInfo>) {
         self.brokers = brokers;
+    }
+
+    /// The brokers that are registered but down.
+    pub(crate) fn fenced_brokers(&self) -> &[BrokerInfo] {
+        &self.fenced_brokers
+    }
+
+    pub(crate) fn set_fenced_brokers(&mut self, brokers: Vec<BrokerInfo>) {
+        self.fenced_brokers = brokers;
     }
 
     /// The number of shards of a partition's leader; this node's when that is unknown.

@@ -13,7 +13,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId, TopicId};
 
 use crate::core::command::{ControlCommand, ShardEvent};
-use crate::core::metadata::assignment::of_new;
+use crate::core::metadata::assignment::{Assignable, of_new};
 use crate::core::metadata::catalog::{Catalog, NewTopic};
 use crate::core::metadata::copy::MetadataCopy;
 use crate::core::metadata::producer_ids::ProducerIds;
@@ -325,7 +325,7 @@ impl<S: MetadataStore> AdminService<S> {
             self.catalog.mark_verified()?;
             self.is_verified = true;
         }
-        let brokers = records.brokers().to_vec();
+        let brokers = records.registered_brokers();
         let topics = update.topics.len();
         tracing::debug!(
             topics,
@@ -648,7 +648,7 @@ impl<S: MetadataStore> AdminService<S> {
             },
             request.replication_factor.max(1),
         );
-        let (partitions, replication_factor) = of_new(request, &[me])?.unwrap_or(counted);
+        let (partitions, replication_factor) = of_new(request, &Assignable::only(me))?.unwrap_or(counted);
         let mut config = TopicConfig::new(settings)?;
         config.goal = self.factors.shortfall(request, replication_factor);
         let new = NewTopic {

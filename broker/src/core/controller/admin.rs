@@ -6,6 +6,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{Now, TopicId};
 
 use super::{Controller, Outbox, StoredTopic, respond};
+use crate::core::metadata::assignment::Assignable;
 use crate::core::metadata::validation::TopicError;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{NodeId, Refusal, Request, Response};
@@ -91,6 +92,13 @@ impl Controller {
             .filter(|broker| !self.brokers.is_shutting_down(broker.info.node.0));
         live.map(|broker| (broker.info.node.0, broker.info.rack.as_str()))
             .collect()
+    }
+
+    /// The brokers that an explicit assignment may name.
+    pub(super) fn assignable(&self) -> Assignable {
+        let live = nodes(&self.usable_brokers());
+        let absent = self.brokers.nodes().filter(|node| !live.contains(node)).collect();
+        Assignable { live, absent }
     }
 
     /// Brokers that are unavailable but expected back. Without them, a topic created during a restart would lack a

@@ -430,6 +430,12 @@ impl Brokers {
         self.all.values().filter(live)
     }
 
+    /// Brokers that are registered but not in session.
+    pub(super) fn fenced(&self) -> impl Iterator<Item = &Broker> {
+        use BrokerState::{Arriving, Gone, Known};
+        (self.all.values()).filter(|broker| matches!(broker.state, Known | Arriving | Gone))
+    }
+
     fn online_replica(&self, node: u32, at: PartitionId) -> Option<&Broker> {
         self.alive(node).filter(|broker| broker.accepts_writes(at))
     }

@@ -91,6 +91,7 @@ impl Controller {
     pub(super) fn on_forgotten(&mut self, node: u32, out: &mut Outbox) {
         tracing::info!(node, "broker forgotten");
         self.brokers.forget(node);
+        self.changes.note(Item::Brokers);
         self.apply_profile(node, Profile::default());
         self.stop_awaiting(node, out);
         self.exempt_former_members();

@@ -10,8 +10,9 @@ use ringfence_engine::types::{Offset, PartitionId, TopicId};
 use super::brokers::BrokerState;
 use super::changes::Item;
 use super::{Controller, MS, Outbox, history, respond};
+use crate::core::metadata::fenced;
 use crate::protocol::native::{
-    ControllerEpoch, Response, SessionRequest, SessionResponse, TopicGone, TopicState,
+    BrokerInfo, ControllerEpoch, Response, SessionRequest, SessionResponse, TopicGone, TopicState,
 };
 
 /// Time for ISR requests that leaders sent before a decision to reach the controller.
@@ -185,6 +186,15 @@ impl Controller {
         }
     }
 
+    /// The live brokers, and the fenced ones unless `node` runs a release that would take those for live.
+    fn brokers_for(&self, node: u32) -> Vec<BrokerInfo> {
+        let mut brokers: Vec<BrokerInfo> = self.live().cloned().collect();
+        if self.sessions.stamped.contains(&node) {
+            brokers.extend(self.brokers.fenced().map(|broker| fenced::mark(&broker.info)));
+        }
+        brokers
+    }
+
     /// One page of the changes since `known`.
     fn next_page(&mut self, node: u32, known: Option<u64>) -> SessionResponse {
         if known.is_none() {
@@ -238,7 +248,7 @@ impl Controller {
             revision: if complete { self.changes.last() } else { revision },
             anew: known.is_none(),
             complete,
-            brokers: self.live().cloned().collect(),
+            brokers: self.brokers_for(node),
             throttle: self.throttle,
             topics: topics.into_values().collect(),
             gone,

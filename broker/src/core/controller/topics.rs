@@ -79,8 +79,7 @@ impl Controller {
         if request.name == OFFSETS_TOPIC {
             self.require(FeatureLevel::GROUPS, "consumer groups", WireError::InvalidTopic)?;
         }
-        let usable_brokers = self.usable_brokers();
-        let chosen = of_new(request, &nodes(&usable_brokers)).map_err(refused)?;
+        let chosen = of_new(request, &self.assignable()).map_err(refused)?;
         let (count, factor) = chosen.unwrap_or_else(|| self.resolve_size(request));
         self.settings.limits.check_partitions(count).map_err(refused)?;
         let pairs = request
@@ -209,9 +208,8 @@ impl Controller {
             return Err(refuse(&TopicError::FewerPartitions { present, asked }));
         }
         let (added, factor) = (request.total - present, stored.topic.max_replica_count());
-        let usable_brokers = nodes(&self.usable_brokers());
         check_replicas(&stored.topic.settings, factor, self.size())
-            .and_then(|()| check_added(&request.assignment, added, factor, &usable_brokers))
+            .and_then(|()| check_added(&request.assignment, added, factor, &self.assignable()))
             .map_err(|error| refuse(&error))?;
         if request.validate_only {
             return Ok(Outcome::Ready(Response::AddPartitions));

@@ -12,7 +12,25 @@ fn refuse<T>(message: String) -> Result<T, TopicError> {
     Err(TopicError::Assignment(message))
 }
 
-/// Checks that `replicas` are distinct and all among `available`, the brokers that accept new partitions.
+/// The brokers that an assignment of new partitions may name.
+#[derive(Debug)]
+pub(crate) struct Assignable {
+    /// Those that can lead a new partition.
+    pub(crate) live: Vec<u32>,
+    /// Those that are registered, but down or shutting down.
+    pub(crate) absent: Vec<u32>,
+}
+
+impl Assignable {
+    pub(crate) fn only(node: u32) -> Assignable {
+        Assignable {
+            live: vec![node],
+            absent: Vec::new(),
+        }
+    }
+}
+
+/// Checks that `replicas` are distinct and all among `available`.
 pub(crate) fn check_brokers(replicas: &[NodeId], available: &[u32]) -> Result<(), TopicError> {
     let distinct: BTreeSet<u32> = replicas.iter().map(|node| node.0).collect();
     let named = || {
@@ -29,23 +47,30 @@ pub(crate) fn check_brokers(replicas: &[NodeId], available: &[u32]) -> Result<()
 }
 
 /// Checks an assignment for partitions of `factor` replicas each.
-fn check(assignment: &[Vec<NodeId>], factor: usize, available: &[u32]) -> Result<(), TopicError> {
+fn check(assignment: &[Vec<NodeId>], factor: usize, brokers: &Assignable) -> Result<(), TopicError> {
     if let Some(other) = assignment.iter().find(|replicas| replicas.len() != factor) {
         let count = other.len();
         return refuse(format!(
             "one partition has {count} replicas and another {factor}; all must have the same number"
         ));
     }
-    assignment
-        .iter()
-        .try_for_each(|replicas| check_brokers(replicas, available))
+    let registered = [&brokers.live[..], &brokers.absent].concat();
+    for (index, replicas) in assignment.iter().enumerate() {
+        check_brokers(replicas, &registered)?;
+        if !replicas.iter().any(|node| brokers.live.contains(&node.0)) {
+            return refuse(format!(
+                "all brokers of entry {index} of the assignment are offline; start one, or name a live broker"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the partition count and replication factor that a new topic's assignment implies, if it has one.
 ///
 /// # Errors
 /// When the request also sets either number, or the assignment is invalid.
-pub(crate) fn of_new(request: &CreateTopic, available: &[u32]) -> Result<Option<(u32, u16)>, TopicError> {
+pub(crate) fn of_new(request: &CreateTopic, brokers: &Assignable) -> Result<Option<(u32, u16)>, TopicError> {
     let Some(first) = request.assignment.first() else {
         return Ok(None);
     };
@@ -55,7 +80,7 @@ pub(crate) fn of_new(request: &CreateTopic, available: &[u32]) -> Result<Option<
     if first.is_empty() {
         return refuse("a partition has no replicas".to_owned());
     }
-    check(&request.assignment, first.len(), available)?;
+    check(&request.assignment, first.len(), brokers)?;
     // Replicas are distinct brokers, so their count fits. `check_partitions` bounds the partition count.
     Ok(Some((request.assignment.len() as u32, first.len() as u16)))
 }
@@ -68,7 +93,7 @@ pub(crate) fn check_added(
     assignment: &[Vec<NodeId>],
     added: u32,
     factor: u16,
-    available: &[u32],
+    brokers: &Assignable,
 ) -> Result<(), TopicError> {
     if ![0, added as usize].contains(&assignment.len()) {
         let named = assignment.len();
@@ -76,5 +101,5 @@ pub(crate) fn check_added(
             "{added} partitions are added, but replicas are named for {named}"
         ));
     }
-    check(assignment, usize::from(factor), available)
+    check(assignment, usize::from(factor), brokers)
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use ringfence_engine::types::{LeaderEpoch, TopicId};
 
-use super::assignment::check_added;
+use super::assignment::{Assignable, check_added};
 use super::records::{
     BOOT, BootRecord, CHUNK, CLEAN_SHUTDOWN, CleanShutdownRecord, FOLLOWED, FollowedRecord, PRODUCER_IDS,
     PartitionChunk, PartitionRecord, ProducerIdRecord, TOMBSTONES, TOPICS, Tombstone, TopicRecord, decode,
@@ -253,7 +253,7 @@ impl<S: MetadataStore> Catalog<S> {
             &request.assignment,
             added,
             topic.max_replica_count(),
-            &[self.node],
+            &Assignable::only(self.node),
         )?;
         let first_changed = record.partitions / CHUNK;
         if request.validate_only {

@@ -23,6 +23,7 @@ pub struct Records {
     /// The last stale controller epoch that was logged.
     refused: ControllerEpoch,
     brokers: Vec<BrokerInfo>,
+    fenced: Vec<BrokerInfo>,
     throttle: u64,
     /// The throttle last sent to the shards.
     published_throttle: u64,
@@ -107,7 +108,8 @@ impl Records {
         if response.anew {
             self.unlisted = self.topics.keys().copied().collect();
         }
-        (self.brokers, self.throttle) = (response.brokers, response.throttle);
+        (self.brokers, self.fenced) = super::fenced::split(response.brokers);
+        self.throttle = response.throttle;
         for state in response.topics {
             let id = state.id;
             let topic = state.into_topic(self.topics.get(&id).map(|known| &**known), defaults);
@@ -198,6 +200,11 @@ impl Records {
     #[must_use]
     pub fn brokers(&self) -> &[BrokerInfo] {
         &self.brokers
+    }
+
+    /// Live and [fenced](super::fenced) brokers.
+    pub(crate) fn registered_brokers(&self) -> Vec<BrokerInfo> {
+        [&self.brokers[..], &self.fenced].concat()
     }
 
     /// Bytes per second that each broker may send to replicas outside the ISR; 0 leaves it to the broker's setting.

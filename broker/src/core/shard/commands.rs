@@ -75,7 +75,9 @@ impl Shard {
             ControlCommand::ReportLogEnds(partitions) => self.on_log_ends_request(now, &partitions, out),
             ControlCommand::Brokers { brokers, controller } => {
                 self.metadata.set_controller(controller);
-                self.on_brokers(brokers);
+                let (live, fenced) = crate::core::metadata::fenced::split(brokers);
+                self.metadata.set_fenced_brokers(fenced);
+                self.on_brokers(live);
             }
             ControlCommand::Throttle(granted) => self.throttle(granted),
             ControlCommand::InSession { until } => {

@@ -13,9 +13,9 @@ use crate::run::Runner;
 /// Requests before the stop, and after it.
 const STEPS: usize = 400;
 /// How long followers, and the metadata of each broker, may take to catch up.
-const SETTLE_LIMIT: Duration = Duration::from_secs(3);
+const SETTLE_LIMIT: Duration = Duration::from_secs(20);
 /// A run ends after this many differences, because each one takes that long.
-const MAX_VIOLATIONS: usize = 25;
+const MAX_VIOLATIONS: usize = 8;
 /// From the next version on, Kafka's followers serve consumers too (KIP-392), and Ringfence's do not.
 const LAST_LEADER_ONLY_FETCH: i16 = 10;
 pub(crate) const BROKERS: usize = 3;

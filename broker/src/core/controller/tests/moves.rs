@@ -193,3 +193,18 @@ fn a_replica_that_is_away_may_stay_and_gets_no_others() {
         "as it was"
     );
 }
+
+#[test]
+fn new_partitions_may_have_replicas_on_a_broker_that_is_down() {
+    let mut rig = Rig::new(3);
+    rig.kill(3);
+    rig.run(1);
+    let id = rig.create_on("t", &[&[3, 2]]);
+    let record = rig.record(id, 0);
+    assert_eq!((record.leader, record.replicas), (Some(2), vec![3, 2]));
+    check_refused(
+        &mut rig,
+        create_on("offline", &[&[3]]),
+        WireError::InvalidReplicaAssignment,
+    );
+}

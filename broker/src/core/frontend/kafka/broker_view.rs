@@ -43,6 +43,12 @@ impl<'a> BrokerView<'a> {
         real.flat_map(|broker| self.present(broker)).collect()
     }
 
+    /// The brokers that are registered but down.
+    pub(super) fn fenced_brokers(self) -> Vec<MetadataBroker> {
+        let fenced = self.metadata.fenced_brokers().iter();
+        fenced.flat_map(|broker| self.present(broker)).collect()
+    }
+
     fn present(self, broker: &BrokerInfo) -> Vec<MetadataBroker> {
         let Some((host, port)) = self.metadata.endpoint(broker, self.listener) else {
             return Vec::new();

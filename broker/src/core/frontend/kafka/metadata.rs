@@ -29,8 +29,20 @@ const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
 const MISMATCHED_ENDPOINT_TYPE: i16 = 114;
 const UNSUPPORTED_ENDPOINT_TYPE: i16 = 115;
+const REPLICA_NOT_AVAILABLE: i16 = 9;
 /// The client's metadata is stale: another broker has this address now.
 const REBOOTSTRAP_REQUIRED: i16 = 129;
+
+/// Metadata version 0 lists only live replicas, and reports the others with an error.
+fn without_offline_replicas(mut partition: MetadataPartition) -> MetadataPartition {
+    let offline = &partition.offline;
+    partition.replicas.retain(|node| !offline.contains(node));
+    partition.isr.retain(|node| !offline.contains(node));
+    if partition.error == 0 && !offline.is_empty() {
+        partition.error = REPLICA_NOT_AVAILABLE;
+    }
+    partition
+}
 
 impl Handler<'_> {
     pub(super) fn api_versions(&self, frame: &BufSlice) -> Plan {
@@ -217,7 +229,10 @@ impl Handler<'_> {
                 topic: topic.id,
                 index,
             };
-            self.describe_partition(at, record)
+            match self.version {
+                0 => without_offline_replicas(self.describe_partition(at, record)),
+                _ => self.describe_partition(at, record),
+            }
         });
         MetadataTopic {
             error: 0,
@@ -259,12 +274,15 @@ impl Handler<'_> {
             };
             return Plan::respond(response);
         }
-        let brokers = self.view().brokers().into_iter().map(|broker| BrokerDescribed {
+        let live = self.view().brokers().into_iter().map(|broker| (broker, false));
+        let fenced = request.fenced.then(|| self.view().fenced_brokers());
+        let fenced = fenced.into_iter().flatten().map(|broker| (broker, true));
+        let brokers = live.chain(fenced).map(|(broker, fenced)| BrokerDescribed {
             node: broker.node,
             host: broker.host,
             port: broker.port,
             rack: broker.rack,
-            fenced: false,
+            fenced,
         });
         let response = DescribeClusterResponse {
             endpoints: request.endpoints,

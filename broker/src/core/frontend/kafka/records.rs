@@ -53,6 +53,7 @@ fn check_framing(records: &[u8], knows_zstd: bool) -> Result<(), WireError> {
         Err(BatchError::TooShort { .. }) => Err(WireError::InvalidRecord),
         Err(BatchError::Length(_) | BatchError::Magic(3..)) => Err(WireError::CorruptMessage),
         Ok(header) if header.codec() == ZSTD && !knows_zstd => Err(WireError::UnsupportedCompressionType),
+        Ok(header) if BatchHeader::parse(&records[header.size..]).is_ok() => Err(WireError::InvalidRecord),
         _ => Ok(()),
     }
 }
@@ -77,13 +78,14 @@ impl Leaders {
             _ => return None,
         };
         let record = handler.metadata.partition(at)?;
-        let leader = record
-            .leader
-            .filter(|leader| may_be_own || *leader != handler.metadata.node().node.0);
-        let leader = handler.view().leader(leader, at)?;
-        self.0.insert(leader);
+        let node = match record.leader {
+            None => -1,
+            Some(leader) if leader == handler.metadata.node().node.0 && !may_be_own => return None,
+            leader => handler.view().leader(leader, at)?,
+        };
+        self.0.insert(node);
         Some(CurrentLeader {
-            node: leader,
+            node,
             epoch: or_minus_1(Some(record.leader_epoch)),
         })
     }
