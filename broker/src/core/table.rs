@@ -1,11 +1,12 @@
 //! A slab with generational ids: the slot is in the low half of an id, and the generation in the high half.
 
 use std::collections::HashMap;
-use std::hash::{BuildHasherDefault, DefaultHasher};
+
+use foldhash::fast::FixedState;
 
 /// A hash map whose iteration order depends only on the operations applied, which keeps the state machines
 /// deterministic. Its hash is unkeyed, so do not use it for keys that clients choose.
-pub(crate) type Map<K, V> = HashMap<K, V, BuildHasherDefault<DefaultHasher>>;
+pub(crate) type Map<K, V> = HashMap<K, V, FixedState>;
 
 /// Items by id. The id of a removed item is not reused.
 #[derive(Debug)]

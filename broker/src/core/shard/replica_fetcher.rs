@@ -12,7 +12,7 @@
 
 mod apply;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ringfence_engine::compaction::Horizon;
 use ringfence_engine::epochs::EpochOf;
@@ -24,7 +24,7 @@ use ringfence_engine::types::{Now, Offset, PartitionId, ShardId};
 use super::epochs::EpochLookupWaiter;
 use super::partition::{Partition, Role};
 use super::replica_repair::Piece;
-use super::{Shard, StoreCall};
+use super::{Map, Shard, StoreCall};
 use crate::canary::{self, Canary, Mutant};
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
@@ -166,7 +166,7 @@ struct Link {
 #[derive(Debug, Default)]
 pub(super) struct Links {
     by_peer: BTreeMap<LinkId, Link>,
-    conns: HashMap<ConnId, LinkId>,
+    conns: Map<ConnId, LinkId>,
     /// Partitions in backoff, as (monotonic retry time, partition).
     in_backoff: BTreeSet<(u64, PartitionId)>,
 }
