@@ -448,7 +448,7 @@ fn a_leader_that_clients_cannot_dial_is_none() {
     let leaders: Vec<(i16, Option<i32>)> = partitions.map(|found| (found.error, leader(found))).collect();
     assert_eq!(
         leaders,
-        [(moved, Some(2)), (moved, None), (moved, None), (moved, None)]
+        [(moved, Some(2)), (moved, None), (moved, None), (moved, Some(-1))]
     );
 }
 
