@@ -14,9 +14,7 @@ impl FeatureLevel {
     pub(crate) const GROUPS: FeatureLevel = FeatureLevel(1);
     /// The broker compacts topics. An older broker would apply retention to them instead.
     pub(crate) const COMPACTION: FeatureLevel = FeatureLevel(2);
-    /// The broker coordinates transactions. An older broker would serve aborted records as committed.
-    pub(crate) const TRANSACTIONS: FeatureLevel = FeatureLevel(3);
-    const CURRENT: FeatureLevel = FeatureLevel::TRANSACTIONS;
+    const CURRENT: FeatureLevel = FeatureLevel::COMPACTION;
 
     pub(crate) fn of(incarnation: u64) -> FeatureLevel {
         FeatureLevel(incarnation >> RANDOM_BITS)

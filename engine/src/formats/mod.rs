@@ -6,4 +6,3 @@ pub mod epochs;
 pub mod index;
 pub mod meta;
 pub mod producers;
-pub(crate) mod transactions;

@@ -5,17 +5,15 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::PartitionId;
 
 use crate::core::call::Seq;
-use crate::core::coordinator::{Producer, Term};
-use crate::core::group::{GroupCall, GroupResult};
+use crate::core::group::{GroupCall, GroupResult, Term};
 use crate::core::security::group_settings::GroupChange;
-use crate::core::transaction::{TransactionCall, TransactionResponse, TransactionResult};
-use crate::core::work::{FetchResult, ProduceResult, ProducersResult, Writer};
+use crate::core::work::ProduceResult;
 use crate::protocol::error::WireError;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::native::{
-    self, Acks, Api, EpochEnd, EpochLookup, FetchPartition, Inspected, Inspection, Isolation, OffsetFound,
-    OffsetLookup, ProduceBatch, ProducerAssigned, RecordDeletion, RecordsDeleted, Refusal, RepairCommand,
-    Repaired,
+    self, Acks, Api, EpochEnd, EpochLookup, FetchPartition, FetchedPartition, Inspected, Inspection,
+    OffsetFound, OffsetLookup, PartitionProducers, ProduceBatch, ProducerAssigned, RecordDeletion,
+    RecordsDeleted, Refusal, RepairCommand, Repaired,
 };
 
 #[derive(Debug)]
@@ -25,7 +23,7 @@ pub(crate) enum Operation {
     /// A replica's fetch of records to repair its damaged copy.
     RepairFetch(FetchPartition),
     EpochEnd(Vec<EpochLookup>),
-    ListOffsets(Isolation, Vec<OffsetLookup>),
+    ListOffsets(Vec<OffsetLookup>),
     Inspect(Inspect),
     Repair(Vec<RepairCommand>),
     /// With a timeout in milliseconds; 0 is the default.
@@ -34,10 +32,9 @@ pub(crate) enum Operation {
     InitProducer,
     /// Served by the control thread, which may forward it to the controller in the native protocol.
     Admin(Box<native::Request<BufSlice>>),
-    /// With its name and replication factor.
-    CreateInternalTopic(&'static str, u16),
+    /// With its replication factor.
+    CreateOffsetsTopic(u16),
     Group(Box<GroupCall>),
-    Transaction(Box<TransactionCall>),
     /// Served by the control thread.
     AlterGroup(Box<GroupChange>),
 }
@@ -50,7 +47,6 @@ impl From<native::Request<BufSlice>> for Operation {
 
 #[derive(Debug)]
 pub(crate) struct Produce {
-    pub(super) writer: Writer,
     pub(super) acks: Acks,
     pub(super) timeout_ms: u32,
     pub(super) batches: Vec<ProduceBatch<BufSlice>>,
@@ -64,7 +60,6 @@ pub(crate) struct Fetch {
     pub(super) max_bytes: u32,
     /// Whether the consumer accepts batches in which compaction has left gaps.
     pub(super) reads_sparse_batches: bool,
-    pub(super) isolation: Isolation,
     pub(super) partitions: Vec<FetchPartition>,
 }
 
@@ -82,35 +77,22 @@ pub(crate) enum OperationResult {
     /// Any operation may be refused as a whole.
     Refused(Refusal),
     Produce(Vec<ProduceResult>),
-    Fetch(Vec<FetchResult>),
+    Fetch(Vec<FetchedPartition<BufSlice>>),
     EpochEnd(Vec<EpochEnd>),
     ListOffsets(Vec<OffsetFound>),
     Inspect(Vec<Inspected>),
     Repair(Vec<Repaired>),
     DeleteRecords(Vec<RecordsDeleted>),
-    Producers(Vec<ProducersResult>),
+    Producers(Vec<PartitionProducers>),
     InitProducer(ProducerAssigned),
     /// The control thread's response, unless that is a refusal.
     Admin(native::Response<BufSlice>),
     Group(Box<GroupResult>),
-    Transaction(Box<TransactionResult>),
 }
 
 impl OperationResult {
     pub(super) fn refused(error: WireError) -> OperationResult {
         OperationResult::Refused(Refusal::of(error))
-    }
-
-    pub(super) fn into_transaction(self) -> TransactionResult {
-        match self {
-            OperationResult::Transaction(result) => *result,
-            OperationResult::InitProducer(assigned) => Ok(TransactionResponse::Producer(Producer {
-                id: assigned.producer_id,
-                epoch: assigned.producer_epoch,
-            })),
-            // The group coordinator writes the markers of its own log.
-            other => other.into_group().map(|_| TransactionResponse::Done),
-        }
     }
 
     pub(super) fn into_group(self) -> GroupResult {
@@ -149,19 +131,15 @@ pub(super) enum ReplyTo {
     },
     FetchSession(ConnId),
     Coordinator(Term),
-    /// A call of this shard about a transaction, with its token.
-    Shard(u64),
-    /// The same from another broker.
-    Peer(NativeCall),
 }
 
 impl ReplyTo {
     pub(super) fn conn(&self) -> Option<ConnId> {
         match *self {
-            ReplyTo::Native(call) | ReplyTo::Peer(call) => Some(call.conn),
+            ReplyTo::Native(call) => Some(call.conn),
             ReplyTo::Kafka { conn, .. } | ReplyTo::Unacknowledged { conn, .. } => Some(conn),
             ReplyTo::FetchSession(conn) => Some(conn),
-            ReplyTo::Coordinator(_) | ReplyTo::Shard(_) => None,
+            ReplyTo::Coordinator(_) => None,
         }
     }
 }

@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 
-use ringfence_engine::transactions::Marker;
 use ringfence_engine::types::PartitionId;
 
-use crate::core::coordinator::Producer;
-use crate::core::transaction::TransactionRef;
+use crate::core::call::CallRef;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{
     CommittedTopic, ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, DescribedConsumerGroup,
@@ -14,13 +12,8 @@ use crate::protocol::kafka::groups::{
     ListedGroup, OffsetCommitRequest, OffsetFetchGroup, SyncGroupRequest, SyncGroupResponse, TopicPartitions,
 };
 
-/// Offsets that take effect when their transaction commits.
-#[derive(Debug)]
-pub(crate) struct TransactionalCommit {
-    pub(crate) transaction: Arc<TransactionRef>,
-    pub(crate) producer: Producer,
-    pub(crate) commit: OffsetCommitRequest,
-}
+/// Where a response goes.
+pub(crate) type Ticket = CallRef;
 
 #[derive(Debug, Default)]
 pub(crate) struct Client {
@@ -50,13 +43,7 @@ pub(crate) enum GroupRequest {
     ConsumerHeartbeat(Box<ConsumerHeartbeatRequest>),
     /// Its partitions exist, and its topics have both name and id.
     Commit(OffsetCommitRequest),
-    /// Like `Commit`. The producer must have been admitted.
-    CommitInTransaction(TransactionalCommit),
-    /// Concerns all groups of the partition.
-    EndTransaction(Marker),
     FetchOffsets(OffsetFetchGroup),
-    /// Like `FetchOffsets`, but an offset that an open transaction may replace is an error.
-    FetchStableOffsets(OffsetFetchGroup),
     DeleteOffsets(Vec<TopicPartitions>),
     Describe,
     DescribeConsumer,

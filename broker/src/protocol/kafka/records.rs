@@ -171,7 +171,7 @@ messages! {
         }
     }
 
-    /// An aborted transaction.
+    /// An aborted transaction; there are none.
     struct Aborted {
         producer_id: i64 [0..],
         first_offset: i64 [0..],

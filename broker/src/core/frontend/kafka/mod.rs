@@ -18,7 +18,6 @@ mod replicas;
 mod security;
 mod topic_partitions;
 mod topics;
-mod transactions;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;

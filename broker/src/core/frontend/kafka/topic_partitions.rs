@@ -8,6 +8,7 @@ use ringfence_engine::types::PartitionId;
 use super::handler::Handler;
 use super::topics::check_name;
 use crate::core::frontend::native_access::DENIED;
+use crate::core::group;
 use crate::core::metadata::topic::Topic;
 use crate::protocol::acl::{AclOperation, ResourceType};
 use crate::protocol::error::WireError;
@@ -126,7 +127,7 @@ impl Handler<'_> {
             error: 0,
             name: Some(topic.name.clone()),
             id: topic.id,
-            internal: crate::settings::is_internal_topic(&topic.name),
+            internal: topic.name == group::topic::NAME,
             partitions: partitions.collect(),
             operations: self.access.operations(ResourceType::Topic, &topic.name),
         }
