@@ -104,7 +104,7 @@ perform() {
     integration) integration ;;
     sim) build dev sim && target/debug/sim --seed 1 --count "$sim_seeds" --jobs 2 --quiet --totals --open tests/open-seeds.txt ;;
     cluster) simulate_clusters "$cluster_seeds" ;;
-    groups | compaction) simulate_clusters "$((cluster_seeds / 4))" "--$1" ;;
+    groups | transactions | compaction) simulate_clusters "$((cluster_seeds / 4))" "--$1" ;;
     flips) build dev flips && target/debug/flips --every 997 --jobs 2 ;;
     models) cargo test --workspace --no-fail-fast --locked "${clockless[@]/#/--test=}" ;;
     canaries) canaries ;;

@@ -159,6 +159,14 @@ pub enum Mutant {
     ResyncTrustsLeaderCache,
     /// A replica keeps fetching from the old leader while its own leader epoch is being written.
     NewLeaderKeepsFetching,
+    /// The transaction coordinator responds and writes markers before its records are committed.
+    TransactionActsBeforeCommit,
+    /// A leader appends the batches of older transactional clients without asking the coordinator.
+    TransactionSkipsAdmission,
+    /// A committed fetch reads up to the high watermark.
+    CommittedReadPassesStableOffset,
+    /// A new group coordinator takes the offsets of open and aborted transactions as committed.
+    GroupLoadIgnoresTransactions,
 }
 
 #[cfg(feature = "canary")]

@@ -49,6 +49,12 @@ pub mod stall {
     pub use crate::store::stall::{StallCause, StallChange, StallWatch, Wait};
 }
 
+/// What a partition knows of Kafka's transactions: see [`crate::store::Store::stable_offset`].
+pub mod transactions {
+    pub use crate::formats::batch::marker::Marker;
+    pub use crate::formats::transactions::{EndedTransaction, Participant};
+}
+
 /// Truncation.
 pub mod truncate {
     pub use crate::partition::log::Reach;

@@ -37,6 +37,7 @@ pub enum Resource<'a> {
     TopicPrefix(&'a str),
     Group(&'a str),
     Cluster,
+    TransactionalId(&'a str),
 }
 
 /// Allows `User:user` the operation from any host.
@@ -46,6 +47,7 @@ pub fn allow(user: &str, operation: Operation, resource: Resource<'_>) -> AclCre
         Resource::Topic(name) => (2, name, LITERAL),
         Resource::TopicPrefix(name) => (2, name, PREFIXED),
         Resource::Group(name) => (3, name, LITERAL),
+        Resource::TransactionalId(name) => (5, name, LITERAL),
         Resource::Cluster => (4, "kafka-cluster", LITERAL),
     };
     AclCreation::default()

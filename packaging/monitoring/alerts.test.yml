@@ -311,6 +311,18 @@ tests:
         exp_samples:
           - { labels: '{alertname="RingfenceDataDamaged", job="a", instance="1"}', value: 1 }
 
+  - name: a transaction blocks readers, or times out
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_stuck_stable_offsets{job="a", instance="1"}', values: 1x20 }
+      - { series: 'ringfence_stuck_stable_offsets{job="a", instance="2"}', values: 1x13 0x6 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 10m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 16m
+        exp_samples:
+          - { labels: '{alertname="RingfenceTransactionBlocksReaders", job="a", instance="1"}', value: 1 }
+
   - name: compaction stays blocked, or resumes in time
     interval: 1m
     input_series:

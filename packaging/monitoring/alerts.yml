@@ -201,6 +201,16 @@ groups:
           summary: '{{ $value }} offset ranges on {{ $labels.instance }} are damaged'
           runbook_url: docs/reference/alerts.md#ringfencedatadamaged
 
+      # With the metric's minute, longer than the default transaction.max.timeout.ms.
+      - alert: RingfenceTransactionBlocksReaders
+        expr: ringfence_stuck_stable_offsets > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Transactions block read_committed consumers of {{ $value }} partitions on {{ $labels.instance }}'
+          runbook_url: docs/reference/alerts.md#ringfencetransactionblocksreaders
+
       - alert: RingfenceCompactionBlocked
         expr: ringfence_cleaner_blocked_partitions > 0
         for: 15m

@@ -20,7 +20,7 @@ import org.apache.kafka.streams.errors.InvalidStateStoreException;
 import org.apache.kafka.streams.processor.StateRestoreListener;
 import org.apache.kafka.streams.state.QueryableStoreTypes;
 
-/** A word count survives the loss of a broker, and restores its stores from cleaned changelogs. */
+/** An exactly-once word count survives the loss of a broker, and restores its stores from cleaned changelogs. */
 final class StreamsStage {
     private static final String TOTALS_LOG = WordCount.changelog(WordCount.TOTALS);
     private static final String WINDOWS_LOG = WordCount.changelog(WordCount.WINDOWS);
@@ -30,7 +30,7 @@ final class StreamsStage {
     private final Path state;
     private final Random random = new Random(1);
     /** What the stores should hold: totals under WORD, windows under WORD@START. */
-    private Map<String, Long> expected = new TreeMap<>();
+    private final Map<String, Long> expected = new TreeMap<>();
     private final Map<String, Long> restored = new ConcurrentHashMap<>();
     private KafkaStreams streams;
 
@@ -64,17 +64,8 @@ final class StreamsStage {
 
     private String brokerKilled() throws Exception {
         cluster.killLeaderUnder(TOTALS_LOG, () -> send("word", 20));
-        Map<String, Long> counts = settledCounts();
-        Checks.equal(counts.keySet(), expected.keySet(), "the counted words");
-        long surplus = 0;
-        for (String key : counts.keySet()) {
-            Checks.require(counts.get(key) >= expected.get(key),
-                    key + " was sent " + expected.get(key) + " times, but counted " + counts.get(key));
-            surplus += counts.get(key) - expected.get(key);
-        }
-        // At-least-once allows a surplus here. From now on counts must be exact.
-        expected = counts;
-        return "none of " + counts.size() + " counts is too low; their surplus is " + surplus;
+        Checks.equal(settledCounts(), expected, "the counts");
+        return expected.size() + " exact counts";
     }
 
     /** Other words roll the segments, so the counts so far survive in cleaned segments only. */

@@ -36,7 +36,7 @@ final class WordCount {
     static KafkaStreams create(String bootstrap, Path state) {
         Properties settings = new Properties();
         settings.putAll(Map.of("application.id", ID, "bootstrap.servers", bootstrap, "state.dir", state.toString(),
-                "processing.guarantee", "at_least_once", "replication.factor", 3, "commit.interval.ms", 200,
+                "processing.guarantee", "exactly_once_v2", "replication.factor", 3, "commit.interval.ms", 200,
                 "repartition.purge.interval.ms", 500,
                 // Without a cache every update reaches the changelog, which gives the cleaner work.
                 "statestore.cache.max.bytes", 0));

@@ -422,6 +422,25 @@ fn bugs_of_the_group_coordinator_are_caught() {
     }
 }
 
+#[test]
+fn bugs_of_transactions_are_caught() {
+    for (mutant, symptom) in [
+        (Mutant::TransactionActsBeforeCommit, ""),
+        (Mutant::TransactionSkipsAdmission, "an aborted read"),
+        (Mutant::CommittedReadPassesStableOffset, "an aborted read"),
+        (Mutant::GroupLoadIgnoresTransactions, "its group has offset"),
+    ] {
+        let mut plans = (1..100).map(|seed| Plan::new(seed, 12).with_groups(true).with_transactions(true));
+        let canary = Some(Canary::Mutant(mutant));
+        let found = plans.find(|plan| {
+            run(plan.with_canary(canary)).is_err_and(|violation| violation.to_string().contains(symptom))
+        });
+        let plan = found.unwrap_or_else(|| panic!("no seed catches {mutant:?}"));
+        println!("{mutant:?}: seed {}", plan.seed);
+        run(plan).expect("the seed passes without the bug");
+    }
+}
+
 /// Some seed of the script must fail with one of the symptoms, and pass without the bug.
 fn assert_compaction_catches(canary: Canary, script: Compaction, symptoms: &[&str]) {
     let mut others = Vec::new();

@@ -76,6 +76,9 @@ struct Rule {
     /// A consumer group, or * for all
     #[arg(long, group = "resource")]
     group: Vec<String>,
+    /// A transactional id, or * for all
+    #[arg(long, group = "resource", value_name = "ID")]
+    transactional_id: Vec<String>,
     /// The cluster
     #[arg(long, group = "resource", conflicts_with = "prefixed")]
     cluster: bool,
@@ -113,6 +116,7 @@ impl Rule {
         let groups = self.group.iter().map(|name| (ResourceType::Group, &**name));
         let resources = topics
             .chain(groups)
+            .chain((self.transactional_id.iter()).map(|name| (ResourceType::TransactionalId, &**name)))
             .chain(self.cluster.then_some((ResourceType::Cluster, CLUSTER_NAME)));
         resources
             .flat_map(|(kind, name)| {

@@ -26,6 +26,7 @@ mod serve;
 #[cfg(test)]
 mod tests;
 mod topics;
+mod transactions;
 mod users;
 
 use std::path::Path;
@@ -70,6 +71,7 @@ enum Command {
     Produce(produce::Produce),
     Consume(consume::Consume),
     Groups(groups::Groups),
+    Transactions(transactions::Transactions),
     Users(users::Users),
     Acls(acls::Acls),
     Cluster(cluster::Cluster),
@@ -176,6 +178,7 @@ fn run(command: Command) -> Result<(), CliError> {
         Command::Produce(produce) => on_runtime(produce.run()),
         Command::Consume(consume) => on_runtime(consume.run()),
         Command::Groups(groups) => on_runtime(groups.run()),
+        Command::Transactions(transactions) => on_runtime(transactions.run()),
         Command::Users(users) => on_runtime(users.run()),
         Command::Acls(acls) => on_runtime(acls.run()),
         Command::Cluster(cluster) => on_runtime(cluster.run()),

@@ -150,6 +150,7 @@ struct Event {
 pub struct Consumer {
     client: Client,
     config: ConsumerConfig,
+    isolation: Isolation,
     positions: BTreeMap<PartitionId, Position>,
     /// Partitions whose first offset is not known yet.
     starts: Lookups<Offset>,
@@ -171,6 +172,7 @@ impl Consumer {
         Consumer {
             client: client.clone(),
             config,
+            isolation: Isolation::Uncommitted,
             positions: BTreeMap::new(),
             starts: Lookups::new(),
             busy: HashSet::new(),
@@ -181,6 +183,13 @@ impl Consumer {
             events,
             event_sender,
         }
+    }
+
+    /// Skips the records of aborted transactions, and waits for open ones to end.
+    #[must_use]
+    pub fn read_committed(mut self) -> Consumer {
+        self.isolation = Isolation::Committed;
+        self
     }
 
     /// Assigns a partition and returns its start offset. Unless `start` is an offset, this waits for the partition's
@@ -341,7 +350,7 @@ impl Consumer {
             max_wait_ms: u32::try_from(self.config.max_wait.as_millis()).unwrap_or(u32::MAX),
             min_bytes: self.config.min_bytes,
             max_bytes: self.config.max_bytes,
-            isolation: Isolation::Uncommitted,
+            isolation: self.isolation,
             replica: None,
             generation: READS_SPARSE_BATCHES,
             partitions: requested.iter().map(|requested| self.range(requested)).collect(),

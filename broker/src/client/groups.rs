@@ -1,4 +1,6 @@
-//! Consumer groups for the command line and the lag metrics. Only Kafka's protocol has them.
+//! Consumer groups and transactions for the command line and the lag metrics. Only Kafka's protocol has them.
+
+mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -20,7 +22,7 @@ use crate::protocol::kafka::metadata::{
 use crate::protocol::kafka::offsets::{ListOffsetsRequest, ListOffsetsResponse, PartitionTime, TopicTimes};
 use crate::protocol::kafka::wire::Field;
 use crate::protocol::kafka::{Api, RequestHeader};
-use crate::protocol::native::TIMESTAMP_LATEST;
+use crate::protocol::native::{Isolation, TIMESTAMP_LATEST};
 use crate::settings::HostPort;
 
 /// How long to retry while a coordinator moves or loads.
@@ -47,13 +49,8 @@ impl GroupClientError {
     }
 
     fn is_retriable(&self) -> bool {
-        let transient = [
-            GroupError::LOAD_IN_PROGRESS,
-            GroupError::NOT_AVAILABLE,
-            GroupError::NOT_COORDINATOR,
-        ];
         matches!(self, GroupClientError::Connection(error) if error.retriable())
-            || transient.into_iter().any(|error| self.is(error))
+            || matches!(self, GroupClientError::Refused { code, .. } if GroupError::from_code(*code).is_some_and(GroupError::is_transient))
     }
 }
 
@@ -136,13 +133,14 @@ impl GroupClient {
 
     async fn call_coordinator<T: Field>(
         &mut self,
-        group: &str,
+        key: &str,
         (api, version): (Api, i16),
         body: &dyn Field,
         verdict: impl Fn(&T) -> Result<()>,
     ) -> Result<T> {
         let find = FindCoordinatorRequest {
-            key: group.to_owned(),
+            key: key.to_owned(),
+            kind: matches!(api, Api::DescribeTransactions | Api::InitProducerId).into(),
             ..FindCoordinatorRequest::default()
         };
         retry(async || {
@@ -211,6 +209,25 @@ impl GroupClient {
         partitions: impl Iterator<Item = &TopicPartition>,
         timestamp: i64,
     ) -> Result<Positions> {
+        self.list_offsets(partitions, timestamp, Isolation::Uncommitted)
+            .await
+    }
+
+    /// Like [`Self::offsets_at`], for the last stable offsets.
+    pub(crate) async fn stable_offsets(
+        &mut self,
+        partitions: impl Iterator<Item = &TopicPartition>,
+    ) -> Result<Positions> {
+        self.list_offsets(partitions, TIMESTAMP_LATEST, Isolation::Committed)
+            .await
+    }
+
+    async fn list_offsets(
+        &mut self,
+        partitions: impl Iterator<Item = &TopicPartition>,
+        timestamp: i64,
+        isolation: Isolation,
+    ) -> Result<Positions> {
         let names: BTreeSet<&String> = partitions.map(|(topic, _)| topic).collect();
         let topics = names.into_iter().map(|name| TopicNamed {
             name: Some(name.clone()),
@@ -238,6 +255,7 @@ impl GroupClient {
                 }
             });
             let request = ListOffsetsRequest {
+                isolation: isolation as i8,
                 topics: topics.collect(),
                 ..ListOffsetsRequest::default()
             };

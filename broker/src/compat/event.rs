@@ -49,10 +49,39 @@ impl Convert<Vec<(u32, work::ProduceResult)>> for Vec<(u32, ProducedPartition)> 
             log_start: part.log_start,
             message: part.message,
             invalid_records: Vec::new(),
+            not_admitted: None,
         };
         self.into_iter()
             .map(|(index, part)| (index, result(part)))
             .collect()
+    }
+}
+
+impl<T, X> Convert<Vec<(u32, T)>> for Vec<(u32, work::Extended<T, X>)> {
+    fn convert(self) -> Vec<(u32, T)> {
+        self.into_iter()
+            .map(|(index, part)| (index, part.native))
+            .collect()
+    }
+}
+
+impl<T, X: Default> Convert<Vec<(u32, work::Extended<T, X>)>> for Vec<(u32, T)> {
+    fn convert(self) -> Vec<(u32, work::Extended<T, X>)> {
+        self.into_iter()
+            .map(|(index, part)| (index, part.into()))
+            .collect()
+    }
+}
+
+/// Whether the released form of a result would lack something about transactions.
+fn concerns_transactions(result: &work::WorkResult) -> bool {
+    match result {
+        work::WorkResult::Produce(parts) => parts.iter().any(|(_, part)| part.not_admitted.is_some()),
+        work::WorkResult::Fetch(parts) => parts
+            .iter()
+            .any(|(_, part)| part.extra != work::Stability::default()),
+        work::WorkResult::Producers(parts) => parts.iter().any(|(_, part)| !part.extra.is_empty()),
+        _ => false,
     }
 }
 
@@ -186,6 +215,7 @@ impl Mail {
                 }
             },
             Message::CompleteNow(call) => Ok(Mail::Hurry(call)),
+            Message::WorkDone(done) if concerns_transactions(&done.result) => Err(Message::WorkDone(done)),
             Message::WorkDone(mut done) => match WorkResult::from_internal(done.result) {
                 Ok(result) => Ok(Mail::Done(Box::new(WorkDone {
                     call: done.call,

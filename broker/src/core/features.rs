@@ -14,7 +14,9 @@ impl FeatureLevel {
     pub(crate) const GROUPS: FeatureLevel = FeatureLevel(1);
     /// The broker compacts topics. An older broker would apply retention to them instead.
     pub(crate) const COMPACTION: FeatureLevel = FeatureLevel(2);
-    const CURRENT: FeatureLevel = FeatureLevel::COMPACTION;
+    /// The broker coordinates transactions. An older broker would serve aborted records as committed.
+    pub(crate) const TRANSACTIONS: FeatureLevel = FeatureLevel(3);
+    const CURRENT: FeatureLevel = FeatureLevel::TRANSACTIONS;
 
     pub(crate) fn of(incarnation: u64) -> FeatureLevel {
         FeatureLevel(incarnation >> RANDOM_BITS)

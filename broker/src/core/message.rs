@@ -9,11 +9,13 @@ use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId};
 
 use crate::core::call::{CallRef, Seq};
 use crate::core::command::{ControlCommand, ShardEvent};
-use crate::core::group::{GroupCall, GroupResult, Ticket};
+use crate::core::coordinator::Ticket;
+use crate::core::group::{GroupCall, GroupResult};
 use crate::core::security::admin::AdminRequest;
 use crate::core::security::group_settings::GroupChange;
 use crate::core::security::sasl::PasswordCheck;
 use crate::core::security::{Identity, SecurityState};
+use crate::core::transaction::{TransactionCall, TransactionResult};
 use crate::core::work::{Work, WorkDone};
 use crate::protocol::kafka::RequestHeader;
 use crate::protocol::native::HelloRequest;
@@ -46,6 +48,10 @@ pub(crate) enum Message {
     Group(Ticket, Box<GroupCall>),
     /// The group coordinator's response.
     GroupDone(u64, Box<GroupResult>),
+    /// A request to the transaction coordinator, or a marker for a partition.
+    Transaction(Ticket, Box<TransactionCall>),
+    /// The response to `Transaction`. That to a marker for the offsets topic is `GroupDone`.
+    TransactionDone(u64, Box<TransactionResult>),
     /// Asks the owning shard to send `Changed` once, when any of these partitions differs from the given state.
     Watch(Watcher, Vec<(PartitionId, Seen)>),
     /// Ends all watches of a fetch session.

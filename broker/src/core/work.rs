@@ -4,11 +4,17 @@
 //! one [`Work`] per shard that owns some of its partitions, and each *owner* responds with [`WorkDone`]. The home
 //! shard's own partitions use the same structures without a mailbox.
 
+use std::collections::BTreeMap;
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+
 use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::transactions::{EndedTransaction, Participant};
 use ringfence_engine::types::{Offset, PartitionId};
 use ringfence_engine::validation::InvalidRecord;
 
 use crate::core::call::CallRef;
+use crate::core::transaction::TransactionRef;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
     Acks, EpochEnd, EpochLookup, FetchPartition, FetchedPartition, Inspected, Inspection, OffsetFound,
@@ -35,6 +41,20 @@ pub(crate) enum WorkKind {
         acks: Acks,
         batches: Vec<(u32, ProduceBatch<BufSlice>)>,
     },
+    /// Append batches that only this writer may append.
+    ProduceAs {
+        writer: Writer,
+        acks: Acks,
+        batches: Vec<(u32, ProduceBatch<BufSlice>)>,
+    },
+    /// Like `Fetch`, up to the last stable offset.
+    CommittedFetch {
+        min_bytes: usize,
+        max_bytes: usize,
+        parts: Vec<(u32, FetchPartition)>,
+    },
+    /// Like `ListOffsets`, up to the last stable offset.
+    CommittedOffsets(Vec<(u32, OffsetLookup)>),
     /// Read ranges. `min_bytes` counts the bytes of this work's partitions.
     Fetch {
         min_bytes: usize,
@@ -62,6 +82,18 @@ pub(crate) enum WorkKind {
     Producers(Vec<(u32, PartitionId)>),
 }
 
+/// Who appends a batch.
+#[derive(Debug, Clone)]
+pub(crate) enum Writer {
+    /// A client, outside a transaction.
+    Client,
+    Transaction(Arc<TransactionRef>),
+    /// A coordinator, to its own log.
+    Coordinator,
+    /// The transaction coordinator. The result is a [`crate::core::transaction::TransactionResult`].
+    Marker,
+}
+
 /// The response to [`Work`].
 #[derive(Debug)]
 pub(crate) struct WorkDone {
@@ -77,7 +109,7 @@ pub(crate) enum WorkResult {
     /// Of [`WorkKind::Produce`].
     Produce(Vec<(u32, ProduceResult)>),
     /// Of [`WorkKind::Fetch`].
-    Fetch(Vec<(u32, FetchedPartition<BufSlice>)>),
+    Fetch(Vec<(u32, FetchResult)>),
     /// Of [`WorkKind::EpochEnd`].
     EpochEnd(Vec<(u32, EpochEnd)>),
     /// Of [`WorkKind::ListOffsets`].
@@ -89,7 +121,76 @@ pub(crate) enum WorkResult {
     /// Of [`WorkKind::DeleteRecords`].
     DeleteRecords(Vec<(u32, RecordsDeleted)>),
     /// Of [`WorkKind::Producers`].
-    Producers(Vec<(u32, PartitionProducers)>),
+    Producers(Vec<(u32, ProducersResult)>),
+}
+
+/// A result of the native protocol, and what that has no fields for.
+#[derive(Debug)]
+pub(crate) struct Extended<T, X> {
+    pub(crate) native: T,
+    pub(crate) extra: X,
+}
+
+impl<T, X: Default> From<T> for Extended<T, X> {
+    fn from(native: T) -> Self {
+        Extended {
+            native,
+            extra: X::default(),
+        }
+    }
+}
+
+impl<T, X> Deref for Extended<T, X> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.native
+    }
+}
+
+impl<T, X> DerefMut for Extended<T, X> {
+    fn deref_mut(&mut self) -> &mut T {
+        &mut self.native
+    }
+}
+
+pub(crate) type FetchResult = Extended<FetchedPartition<BufSlice>, Stability>;
+/// With the transactional producers by id.
+pub(crate) type ProducersResult = Extended<PartitionProducers, BTreeMap<i64, Participant>>;
+
+/// What transactions mean for the records of a fetch.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Stability {
+    /// The last stable offset, if it is below the high watermark.
+    pub(crate) stable: Option<Offset>,
+    /// The read ended at the last stable offset.
+    pub(crate) is_committed: bool,
+    /// For a committed read: the aborted transactions that overlap the records, in the order of their markers.
+    pub(crate) aborted: Vec<EndedTransaction>,
+    /// The reader is a replica, which needs the stored bytes.
+    pub(crate) is_for_repair: bool,
+}
+
+impl Stability {
+    pub(crate) fn add_aborted(&mut self, more: impl IntoIterator<Item = EndedTransaction>) {
+        self.aborted.extend(more);
+        self.aborted.sort_unstable_by_key(|it| it.marker);
+        self.aborted.dedup();
+    }
+}
+
+impl FetchResult {
+    pub(crate) fn stable_offset(&self) -> Option<Offset> {
+        self.extra.stable.or(self.high_watermark)
+    }
+
+    /// The end of what its reader may see.
+    pub(crate) fn visible_end(&self) -> Option<Offset> {
+        match self.extra.is_committed {
+            true => self.stable_offset(),
+            false => self.high_watermark,
+        }
+    }
 }
 
 /// The result of one produced batch.
@@ -105,6 +206,8 @@ pub(crate) struct ProduceResult {
     pub(crate) message: String,
     /// The records that caused the error, if only some did.
     pub(crate) invalid_records: Vec<InvalidRecord>,
+    /// Why its transaction was not admitted. Kafka's clients get this instead of `error`.
+    pub(crate) not_admitted: Option<i16>,
 }
 
 impl ProduceResult {
@@ -117,6 +220,7 @@ impl ProduceResult {
             log_start: None,
             message: String::new(),
             invalid_records: Vec::new(),
+            not_admitted: None,
         }
     }
 

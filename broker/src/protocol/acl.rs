@@ -17,6 +17,7 @@ pub(crate) enum ResourceType {
     Topic = 2,
     Group = 3,
     Cluster = 4,
+    TransactionalId = 5,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]

@@ -1,4 +1,6 @@
-//! The errors of consumer group requests.
+//! The errors of requests to the group and the transaction coordinator.
+
+use super::error::WireError;
 
 /// Kafka's error code, and a message for the responses that carry one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -36,6 +38,18 @@ errors! {
     TOPIC_DENIED = 29 "not authorized for a topic; see `ringfence acls`";
     GROUP_DENIED = 30 "not authorized for the group; see `ringfence acls`";
     INVALID_REQUEST = 42 "the request is not valid";
+    INVALID_PRODUCER_EPOCH = 47 "a newer epoch of this producer has taken over";
+    INVALID_TXN_STATE = 48 "the transaction is not in a state that allows this";
+    INVALID_PRODUCER_ID_MAPPING = 49 "the producer id does not belong to this transactional id, which may have expired; start a new producer";
+    INVALID_TRANSACTION_TIMEOUT = 50 "transaction.timeout.ms is not between 1 and the brokers' transaction.max.timeout.ms";
+    CONCURRENT_TRANSACTIONS = 51 "the previous transaction is still ending; retry";
+    COORDINATOR_FENCED = 52 "a newer transaction coordinator has taken over";
+    TRANSACTIONAL_ID_DENIED = 53 "not authorized for the transactional id; see `ringfence acls`";
+    NOT_ATTEMPTED = 55 "another partition of the request was refused";
+    UNSTABLE_OFFSET = 88 "an open transaction has committed this offset; retry";
+    PRODUCER_FENCED = 90 "a newer producer has this transactional id, or the transaction timed out";
+    TRANSACTIONAL_ID_NOT_FOUND = 105 "the transactional id does not exist; `ringfence transactions list` shows those that do";
+    TRANSACTION_ABORTABLE = 120 "the partition is not part of an open transaction; abort it";
     NON_EMPTY_GROUP = 68 "the group has members; stop its consumers first";
     GROUP_NOT_FOUND = 69 "the group does not exist; `ringfence groups list` shows those that do";
     MEMBER_ID_REQUIRED = 79 "join again with this member id";
@@ -50,12 +64,32 @@ errors! {
     UNSUPPORTED_VERSION = 35 "members of this group commit with OffsetCommit version 9 or later";
 }
 
+impl From<WireError> for GroupError {
+    fn from(error: WireError) -> GroupError {
+        GroupError {
+            code: error.in_kafka().code(),
+            message: error.message(),
+        }
+    }
+}
+
 impl GroupError {
     pub(crate) const fn because(self, message: &'static str) -> GroupError {
         GroupError {
             code: self.code,
             message,
         }
+    }
+
+    /// Whether the same request may succeed later, perhaps at another coordinator.
+    pub(crate) fn is_transient(self) -> bool {
+        let transient = [
+            GroupError::LOAD_IN_PROGRESS,
+            GroupError::NOT_AVAILABLE,
+            GroupError::NOT_COORDINATOR,
+            GroupError::CONCURRENT_TRANSACTIONS,
+        ];
+        transient.iter().any(|error| error.code == self.code)
     }
 
     /// Fails with this error unless `condition` holds.

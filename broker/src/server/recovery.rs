@@ -18,7 +18,7 @@ use super::control::security_copy;
 use super::datadir::io_error;
 use super::runtime::ServeError;
 use crate::core::controller::restored::LEADER_EPOCH_STEP;
-use crate::core::group;
+use crate::core::coordinator;
 use crate::core::metadata::boot::Boot;
 use crate::core::metadata::catalog::Catalog;
 use crate::core::metadata::copy::{Head, MetadataCopy};
@@ -149,8 +149,8 @@ fn found_topic(id: TopicId, dir: &Path) -> Topic {
     let meta = fs::read(dir.join("partition.meta")).ok();
     let meta = meta.and_then(|file| PartitionMeta::decode(&file).ok());
     let name = meta.map_or_else(|| format!("recovered-{id}"), |meta| meta.topic_name);
-    let (settings, partitions) = match name == group::topic::NAME {
-        true => (&group::topic::SETTINGS[..], group::topic::PARTITIONS),
+    let (settings, partitions) = match crate::settings::is_internal_topic(&name) {
+        true => (&coordinator::topic::SETTINGS[..], coordinator::topic::PARTITIONS),
         false => (&[("retention.ms", "-1"), ("retention.bytes", "-1")][..], 0),
     };
     Topic {

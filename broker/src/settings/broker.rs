@@ -20,6 +20,7 @@ pub(crate) struct BrokerSettings {
     /// 0 is three, or as many as there are brokers.
     pub(crate) replication_factor: u16,
     pub(crate) groups: GroupConfig,
+    pub(crate) transactions: TransactionConfig,
     /// 0 is off.
     pub(crate) group_lag_interval_ms: u64,
     pub(crate) journal_dir: Option<PathBuf>,
@@ -88,6 +89,12 @@ impl GroupConfig {
     pub(crate) fn max_leaving(&self) -> usize {
         self.max_members.max(DEFAULTS.groups.max_members)
     }
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct TransactionConfig {
+    pub(crate) max_timeout_ms: i32,
+    pub(crate) id_expiration_ms: u64,
 }
 
 /// An inclusive range whose ends are two settings.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{BrokerSettings, OFFSETS_TOPIC};
+use super::{BrokerSettings, is_internal_topic};
 use crate::protocol::native::CreateTopic;
 
 /// The meaning of factor 0, given enough brokers.
@@ -54,7 +54,7 @@ impl Factors {
 
     /// The goal of a topic that chooses neither its factor nor its minimum ISR.
     pub(crate) fn goal(self, topic: &str) -> ReplicaGoal {
-        let (replicas, configured) = match (topic == OFFSETS_TOPIC, self.offsets, self.default) {
+        let (replicas, configured) = match (is_internal_topic(topic), self.offsets, self.default) {
             (true, 0, default) => (default.max(DEFAULT_REPLICAS), default),
             (true, own, _) | (false, _, own @ 1..) => (own, own),
             (false, _, 0) => (DEFAULT_REPLICAS, 0),

@@ -38,7 +38,7 @@ pub(crate) mod units;
 
 pub use address::HostPort;
 pub(crate) use address::is_loopback;
-pub(crate) use broker::{BrokerSettings, GroupConfig};
+pub(crate) use broker::{BrokerSettings, GroupConfig, TransactionConfig};
 pub use config::{ClusterConfig, Config, Cores, Limits, MetadataChoice};
 pub use draft::Draft;
 pub use environment::ENV_PREFIX;
@@ -49,4 +49,4 @@ pub use key::Key;
 pub use keys::KEYS;
 pub use layer::{Layer, Source};
 pub use topic::{Durability, TopicConfig, TopicConfigError, TopicNameError, TopicSettings, check_topic_name};
-pub(crate) use topic::{OFFSETS_TOPIC, TopicOptions, TopicValues};
+pub(crate) use topic::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC, TopicOptions, TopicValues, is_internal_topic};

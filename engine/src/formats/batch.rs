@@ -18,6 +18,7 @@ mod dense;
 pub(crate) mod empty;
 mod encoder;
 pub(crate) mod filter;
+pub(crate) mod marker;
 pub(crate) mod recompress;
 mod records;
 pub(crate) mod scheduler;
@@ -78,7 +79,7 @@ pub mod attribute {
     pub const TRANSACTIONAL: u16 = 1 << 4;
     /// Holds control records.
     pub const CONTROL: u16 = 1 << 5;
-    /// Every bit a producer may set today.
+    /// Every bit that a producer may set outside a transaction.
     pub const FROM_PRODUCER: u16 = CODEC;
 }
 
@@ -239,10 +240,22 @@ impl BatchHeader {
         (self.last_offset_delta + 1).saturating_sub(self.count)
     }
 
-    /// Whether an idempotent producer sent it.
+    /// Whether an idempotent producer sent it. What a coordinator writes for a producer has no sequence.
     #[must_use]
     pub fn has_producer(&self) -> bool {
-        self.producer_id >= 0
+        self.producer_id >= 0 && self.base_sequence >= 0
+    }
+
+    /// Whether it holds records of a transaction, or is its marker.
+    #[must_use]
+    pub fn is_transactional(&self) -> bool {
+        self.attributes & attribute::TRANSACTIONAL != 0
+    }
+
+    /// Whether it ends a transaction.
+    #[must_use]
+    pub fn is_marker(&self) -> bool {
+        self.attributes & attribute::CONTROL != 0
     }
 
     /// Sequence of the last record. Sequences wrap from `i32::MAX` to 0: first 2147483646 with three records ends
@@ -317,11 +330,14 @@ fn take<const N: usize>(raw: &[u8; HEADER_BYTES], at: usize) -> [u8; N] {
 /// returned carries the true one; [`stamp`] writes it. A sequence without a producer id is ignored too, and the append time
 /// bit is cleared.
 pub fn validate(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
-    inspect(bytes).map(|(header, times)| header.corrected(times))
+    inspect(bytes, false).map(|(header, times)| header.corrected(times))
 }
 
 /// The checks of [`validate`]. Returns the header as stated, and the timestamps that are visible without decompression.
-pub(crate) fn inspect(bytes: &[u8]) -> Result<(BatchHeader, TimeRange), BatchError> {
+pub(crate) fn inspect(
+    bytes: &[u8],
+    allows_transaction: bool,
+) -> Result<(BatchHeader, TimeRange), BatchError> {
     let header = BatchHeader::parse(bytes)?;
     if header.size < bytes.len() {
         return Err(BatchError::TrailingBytes(bytes.len() - header.size));
@@ -332,7 +348,7 @@ pub(crate) fn inspect(bytes: &[u8]) -> Result<(BatchHeader, TimeRange), BatchErr
     };
     // Check the CRC first: a client retries a corrupt batch, but not one that is reported as invalid.
     compare_crc(header.crc, crc)?;
-    check_producer_rules(&header)?;
+    check_producer_rules(&header, allows_transaction)?;
     Ok((header, times?))
 }
 
@@ -354,8 +370,12 @@ pub fn validate_copy(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
 }
 
 /// The rules on header fields for a batch that comes from a client.
-fn check_producer_rules(header: &BatchHeader) -> Result<(), BatchError> {
-    if header.attributes & !(attribute::FROM_PRODUCER | attribute::LOG_APPEND_TIME) != 0 {
+fn check_producer_rules(header: &BatchHeader, allows_transaction: bool) -> Result<(), BatchError> {
+    let mut allowed = attribute::FROM_PRODUCER | attribute::LOG_APPEND_TIME;
+    if allows_transaction && header.producer_id >= 0 {
+        allowed |= attribute::TRANSACTIONAL;
+    }
+    if header.attributes & !allowed != 0 {
         return Err(BatchError::Attributes(header.attributes));
     }
     if header.codec() > CODEC_MAX {

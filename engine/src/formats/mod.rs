@@ -6,3 +6,4 @@ pub mod epochs;
 pub mod index;
 pub mod meta;
 pub mod producers;
+pub(crate) mod transactions;

@@ -32,6 +32,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::canary::Mutant;
 use crate::clock::Correction;
 use crate::formats::batch::BatchHeader;
+use crate::formats::transactions::TransactionTable;
 use crate::types::Offset;
 
 pub use codec::{ProducersError, decode_file, encode_file};
@@ -150,6 +151,8 @@ pub struct ProducerTable {
     /// The number of incomplete producers.
     incomplete: usize,
     max_producers: usize,
+    /// Only snapshots store it, at the end of their entry.
+    pub(crate) transactions: TransactionTable,
 }
 
 impl Default for ProducerTable {
@@ -167,6 +170,7 @@ impl ProducerTable {
             by_end: BTreeSet::new(),
             incomplete: 0,
             max_producers: max_producers.max(1),
+            transactions: TransactionTable::default(),
         }
     }
 
@@ -256,6 +260,7 @@ impl ProducerTable {
     /// Drops producers by the time of their last batch, and returns their number.
     pub(crate) fn expire_if(&mut self, is_expired: impl Fn(i64) -> bool) -> usize {
         let before = self.producers.len();
+        self.transactions.expire_if(&is_expired);
         self.retain(|_, producer| !is_expired(producer.last_ms));
         before - self.producers.len()
     }
@@ -281,6 +286,7 @@ impl ProducerTable {
     /// part of a full cache, becomes incomplete, and the table is stale until it is rebuilt. A producer epoch with no
     /// batch left may start again.
     pub fn truncate(&mut self, end: Offset) {
+        self.transactions.truncate(end);
         let affected: Vec<i64> = self
             .by_end
             .range((end, i64::MIN)..)
@@ -413,6 +419,7 @@ impl ProducerTable {
     pub fn clear(&mut self) {
         self.producers.clear();
         self.by_end.clear();
+        self.transactions = TransactionTable::default();
         self.incomplete = 0;
     }
 

@@ -97,6 +97,11 @@ impl Progress {
         self.deduplicated
     }
 
+    /// Markers below may be gone, and so are the aborted batches that they ended.
+    pub(crate) fn resolved(&self) -> Offset {
+        self.purged.min(self.deduplicated)
+    }
+
     /// Raises the horizon. Returns whether it changed and so has to be journaled.
     pub(crate) fn raise(&mut self, removed: Offset, purged: Offset) -> bool {
         self.set(

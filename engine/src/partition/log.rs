@@ -10,6 +10,7 @@ use std::ops::Range;
 use crate::clock::{Correction, WallTime};
 use crate::error::FenceReason;
 use crate::formats::batch::BatchHeader;
+use crate::formats::batch::marker::Marker;
 use crate::formats::epochs::EpochTable;
 use crate::formats::index::SegmentKey;
 use crate::formats::producers::ProducerTable;
@@ -584,8 +585,17 @@ impl Log {
         matches!(active.index, IndexState::Unloaded) && self.settings.retention_ms.is_some_and(may_be_past)
     }
 
+    /// The offset below which every transaction is decided; `None` until the transaction table is rebuilt.
+    pub(crate) fn stable_offset(&self, high_watermark: Offset) -> Option<Offset> {
+        let stable = self.producers.transactions.stable_offset(high_watermark)?;
+        Some(stable.max(self.log_start).min(high_watermark))
+    }
+
     /// Notes when a batch was appended, for its segment and its producer.
-    pub(crate) fn record_append(&mut self, header: &BatchHeader, wall_ms: i64) {
+    pub(crate) fn record_append(&mut self, header: &BatchHeader, batch: &[u8], wall_ms: i64) {
+        if header.is_transactional() {
+            (self.producers.transactions).record(header, Marker::parse(batch), wall_ms);
+        }
         if let Some(active) = self.segments.back_mut() {
             self.append_times.record(active, header.max_timestamp, wall_ms);
         }

@@ -1,8 +1,10 @@
 //! The state of a producer table that is being rebuilt.
 
 use crate::error::ReadError;
+use crate::formats::batch::marker::Marker;
 use crate::formats::batch::{self, BatchHeader};
 use crate::formats::producers::ProducerTable;
+use crate::formats::transactions::TransactionTable;
 use crate::io::FileId;
 use crate::partition::requests::ReadBytes;
 use crate::types::{Now, Offset};
@@ -20,6 +22,10 @@ pub(crate) enum Step {
 pub struct Rebuild {
     pub(crate) step: Step,
     pub(crate) table: ProducerTable,
+    /// The new transaction table, if one is wanted and no batch was skipped. It needs the whole log.
+    pub(crate) transactions: Option<TransactionTable>,
+    /// The high watermark when the rebuild began.
+    pub(crate) committed: Offset,
     /// The offset at which the rebuild started.
     pub(crate) first: Offset,
     /// Batches below this offset are in the table.
@@ -59,14 +65,19 @@ impl Rebuild {
             Err(ReadError::Damaged { to, .. }) => {
                 self.next = to.max(self.next.plus(1));
                 self.complete = false;
+                self.transactions = None;
                 return Ok(());
             }
             Err(error) => return Err(error),
         };
         let bytes: Vec<u8> = read.batches.iter().flat_map(|b| b.iter().copied()).collect();
-        for (header, _) in batch::batches(&bytes).map_while(Result::ok) {
+        for (header, batch) in batch::batches(&bytes).map_while(Result::ok) {
             if header.base_offset >= self.next {
                 self.table.record(&header, header.base_offset, now.wall_ms);
+                if let Some(transactions) = &mut self.transactions {
+                    transactions.record(&header, Marker::parse(batch), now.wall_ms);
+                    transactions.settle(self.committed);
+                }
             }
         }
         self.next = read.next;

@@ -11,6 +11,7 @@ use crate::error::FenceReason;
 use crate::formats::codec::{Put, Reader};
 use crate::formats::epochs::EpochTable;
 use crate::formats::producers::ProducerTable;
+use crate::formats::transactions::TransactionTable;
 use crate::io::buf::{AppendBuf, BufSlice};
 use crate::limits::{BLOCK, FORMAT_VERSION};
 pub use crate::names::SNAPSHOT_FILES;
@@ -177,6 +178,7 @@ pub fn encode_entry(log: &Log, seed: u64, applied: Lsn, carry: bool, out: &mut V
     for segment in open {
         encode_segment(segment, carry, out);
     }
+    log.producers.transactions.encode_into(out);
     let len = (out.len() - start + 4) as u32;
     out[start..start + 4].copy_from_slice(&len.to_le_bytes());
     let crc = entry_crc(seed, &out[start..]);
@@ -354,7 +356,7 @@ fn decode_entry(content: &[u8], cfg: &StoreConfig) -> Option<Entry> {
     let oldest = Offset(reader.u64()?);
     let (mut epochs, rest) = EpochTable::decode(reader.rest(), cfg.epoch_entries)?;
     epochs.set_accepted(LeaderEpoch(flags >> 1));
-    let (producers, rest) = ProducerTable::decode(rest, cfg.producers)?;
+    let (mut producers, rest) = ProducerTable::decode(rest, cfg.producers)?;
     let mut reader = Reader::new(rest);
     let trusted_producers = decode_offsets(&mut reader)?;
     let count = reader.count(52)?;
@@ -373,7 +375,8 @@ fn decode_entry(content: &[u8], cfg: &StoreConfig) -> Option<Entry> {
     for _ in 0..count {
         segments.push(decode_segment(&mut reader)?);
     }
-    (!segments.is_empty() && reader.rest().is_empty()).then_some(Entry {
+    producers.transactions = TransactionTable::decode(reader.rest())?;
+    (!segments.is_empty()).then_some(Entry {
         id,
         damaged,
         unnamed_loss,

@@ -964,7 +964,7 @@ fn append_bytes(log: &mut Log, bytes: &[u8], next: Offset, now_ms: i64) {
     segment.durable = segment.end();
     segment.next = next;
     segment.index_batch(id, &header, pos, bytes);
-    log.record_append(&header, now_ms);
+    log.record_append(&header, bytes, now_ms);
 }
 
 /// Records the active segment as lost up to offset `next` and position `end`. Zeros fill the gap, so that later batches
@@ -979,6 +979,7 @@ fn record_loss(log: &mut Log, next: Offset, end: Pos) {
     segment.next = next.max(first);
     segment.index_hole(start, end, next.max(first));
     if next > first {
+        log.producers.transactions.record_loss();
         log.damage.push(Damage {
             offsets: first.0..next.0,
             segment: base,

@@ -10,6 +10,7 @@
 use crate::canary::Canary;
 use crate::error::AppendError;
 use crate::extents::policy::Route;
+use crate::formats::batch::marker::Marker;
 use crate::formats::batch::{self, BatchHeader, TimestampType};
 use crate::formats::producers::Verdict as ProducerVerdict;
 use crate::io::buf::BufSlice;
@@ -45,6 +46,14 @@ impl Store {
     pub fn append_validated(&mut self, now: Now, validated: Validated, out: &mut Outbox) {
         let Validated { request, header } = validated;
         let checked = self.check_target(&request, false).map(|no| (no, header));
+        self.take(now, request, false, checked, out);
+    }
+
+    /// Like [`Store::append`], for a marker or a transactional batch that a coordinator has built. It is not validated.
+    pub fn append_for_coordinator(&mut self, now: Now, request: AppendRequest, out: &mut Outbox) {
+        let checked = self
+            .check_target(&request, false)
+            .and_then(|no| Ok((no, BatchHeader::parse(&request.batch)?)));
         self.take(now, request, false, checked, out);
     }
 
@@ -134,7 +143,8 @@ impl Store {
             return Err(AppendError::Fenced(reason));
         }
         let max = self.batch_limit(log, copied);
-        if request.batch.len() > max {
+        // A transaction must be able to end whatever the topic's limit.
+        if request.batch.len() > max && Marker::parse(&request.batch).is_none() {
             return Err(AppendError::TooLarge {
                 size: request.batch.len(),
                 max,
@@ -419,7 +429,7 @@ impl Store {
             false => Body::Inline(segment.tail.slices(pos, end)),
         };
         let segment_base = segment.base;
-        log.record_append(&header, clock.stamp());
+        log.record_append(&header, &request.batch, clock.stamp());
         log.is_catching_up = !request.is_awaited;
 
         let next = header.next_offset();

@@ -140,6 +140,7 @@ impl Store {
                 self.expire_producers(now, no, out);
             }
             self.apply_retention(now, no, out);
+            self.maintain_transactions(now, no, out);
         }
         self.with_cleaner(now, out, |cleaner, cx| {
             logs.clone().for_each(|no| cleaner.examine(now, no, cx));
@@ -162,6 +163,15 @@ impl Store {
         {
             // Appends may be waiting for a rebuild of the table that is no longer needed.
             self.drain_waiting(now, no, out);
+        }
+    }
+
+    fn maintain_transactions(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+        let Some(log) = self.log_mut(no) else { return };
+        let gone = log.durable_start.max(log.compaction.progress.resolved());
+        log.producers.transactions.forget_aborted(gone);
+        if log.producers.transactions.is_stale() {
+            self.rebuild_producers(now, no, out);
         }
     }
 

@@ -393,6 +393,7 @@ impl Store {
     pub fn set_high_watermark(&mut self, partition: PartitionId, offset: Offset) {
         if let Some(log) = self.find_no(partition).and_then(|no| self.log_mut(no)) {
             log.high_watermark = log.high_watermark.max(offset.min(log.log_end()));
+            log.producers.transactions.settle(log.high_watermark);
         }
     }
 

@@ -10,6 +10,9 @@
 //! batch may be damaged, the producer is rejected until it bumps its epoch. Otherwise its retry could be stored twice.
 //! A producer that the rebuild finds keeps those of its cached batches that are damaged.
 //!
+//! A stale transaction table is rebuilt along with it, on any replica and from the first segment, once the log has no
+//! damage.
+//!
 //! Invariants:
 //!
 //! - The old table is used until the new one is complete.
@@ -47,18 +50,23 @@ impl Log {
         self.trusted_producers.drain(..surplus);
     }
 
-    /// Whether appends wait for a rebuild that could begin.
+    /// Whether appends or committed reads wait for a rebuild that could begin.
     fn wants_rebuild(&self) -> bool {
+        let delays_appends =
+            || self.producers.is_stale() && self.waiting.iter().any(|w| !w.copied && w.header.has_producer());
         self.rebuild.is_none()
-            && self.producers.is_stale()
             && self.state == LogState::Open
             && self.fenced.is_none()
-            && self.waiting.iter().any(|w| !w.copied && w.header.has_producer())
+            && (self.wants_transactions() || delays_appends())
+    }
+
+    fn wants_transactions(&self) -> bool {
+        self.producers.transactions.is_stale() && self.damage.is_empty()
     }
 }
 
 impl Store {
-    /// Begins to rebuild the producer table when appends wait for it.
+    /// Begins to rebuild the producer table when appends or committed reads wait for it.
     pub(crate) fn rebuild_producers(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         let max_producers = self.cfg.producers;
         let Some(log) = self.log_mut(no).filter(|log| log.wants_rebuild()) else {
@@ -71,6 +79,8 @@ impl Store {
         log.rebuild = Some(Box::new(Rebuild {
             step: Step::Batches,
             table: ProducerTable::new(max_producers),
+            transactions: log.wants_transactions().then(Default::default),
+            committed: log.high_watermark,
             first: log.segments[0].base,
             next: log.segments[0].base,
             complete: log.segments[0].base == Offset(0),
@@ -91,7 +101,7 @@ impl Store {
         let Some(rebuild) = log.rebuild.as_mut() else {
             return;
         };
-        let Some(path) = path else {
+        let Some(path) = path.filter(|_| rebuild.transactions.is_none()) else {
             rebuild.step = Step::Batches;
             self.ops.files.release(file);
             self.continue_rebuild(now, no, out);
@@ -256,6 +266,8 @@ impl Store {
             for header in &rebuild.repaired_batches {
                 table.missed(header, stamp);
             }
+            table.transactions =
+                (rebuild.transactions).unwrap_or_else(|| std::mem::take(&mut log.producers.transactions));
             log.producers = table;
         }
         self.drain_waiting(now, no, out);

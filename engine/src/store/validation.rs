@@ -40,6 +40,8 @@ pub struct Rules {
     pub max_recompressed_bytes: usize,
     /// The log is compacted: every record needs a key, and a batch may expand to [`MAX_BATCH_BYTES`] at most.
     pub is_compacted: bool,
+    /// The batch may be a part of a transaction. The caller must have it admitted before it is appended.
+    pub allows_transaction: bool,
 }
 
 impl Default for Rules {
@@ -51,6 +53,7 @@ impl Default for Rules {
             codec: None,
             max_recompressed_bytes: MAX_BATCH_BYTES,
             is_compacted: false,
+            allows_transaction: false,
         }
     }
 }
@@ -102,6 +105,14 @@ pub struct Validated {
     pub(crate) request: AppendRequest,
     /// The header, with the maximum timestamp corrected.
     pub(crate) header: BatchHeader,
+}
+
+impl Validated {
+    /// The header that the batch will be stored with, except for what the leader assigns.
+    #[must_use]
+    pub fn header(&self) -> &BatchHeader {
+        &self.header
+    }
 }
 
 /// The result for one request.
@@ -220,7 +231,7 @@ struct Validation {
 
 impl Validation {
     fn new(request: AppendRequest, rules: Rules) -> Result<Validation, Rejection> {
-        let (header, mut times) = batch::inspect(&request.batch)?;
+        let (header, mut times) = batch::inspect(&request.batch, rules.allows_transaction)?;
         let mut invalid = InvalidRecords::default();
         if header.codec() == 0 && (rules.is_compacted || times.outside(&rules.timestamps).is_some()) {
             for record in batch::records(&request.batch)?.flatten() {

@@ -2,8 +2,10 @@
 
 use crate::error::FenceReason;
 use crate::formats::producers::Producer;
+use crate::formats::transactions::{EndedTransaction, Participant};
 use crate::journal::commit::CommitStats;
 use crate::partition::damage::Cause;
+use crate::partition::log::Log;
 use crate::partition::log::PartitionView;
 use crate::partition::old_epochs::Missing;
 use crate::stats::{StoreGauges, StoreStats};
@@ -143,6 +145,48 @@ impl Store {
     pub fn producers(&self, partition: PartitionId) -> impl Iterator<Item = (i64, &Producer)> {
         let log = self.find_no(partition).and_then(|no| self.log(no));
         log.into_iter().flat_map(|log| log.producers.iter())
+    }
+
+    /// The last stable offset: every transaction below it has a marker below `high_watermark`. `None` while the
+    /// partition's transactions are being read from its log.
+    #[must_use]
+    pub fn stable_offset(&self, partition: PartitionId, high_watermark: Offset) -> Option<Offset> {
+        self.find(partition).ok()?.stable_offset(high_watermark)
+    }
+
+    /// Where a committed read from `from` has to end: after the next range that was given up, if the partition has
+    /// aborted transactions. A marker may be lost there, without which a client would hide the producer's later commits.
+    #[must_use]
+    pub fn next_transaction_gap(&self, partition: PartitionId, from: Offset) -> Option<Offset> {
+        let log = self.find(partition).ok()?;
+        let ends = log.given_up.iter().map(|range| Offset(range.offsets.end));
+        let end = ends.filter(|end| *end > from).min()?;
+        self.aborted(partition, from..end).next().and(Some(end))
+    }
+
+    /// The aborted transactions that overlap `offsets`, in the order of their markers.
+    pub fn aborted(
+        &self,
+        partition: PartitionId,
+        offsets: std::ops::Range<Offset>,
+    ) -> impl Iterator<Item = EndedTransaction> {
+        let of = |log: &'_ Log| offsets.start.max(log.compaction.progress.resolved())..offsets.end;
+        let log = self.find(partition).ok();
+        let aborted = log.map(|log| log.producers.transactions.aborted(of(log)));
+        aborted.into_iter().flatten()
+    }
+
+    /// The transactional producers that a partition knows.
+    pub fn participants(&self, partition: PartitionId) -> impl Iterator<Item = (i64, &Participant)> {
+        let log = self.find(partition).ok();
+        log.into_iter()
+            .flat_map(|log| log.producers.transactions.participants())
+    }
+
+    /// One of [`Store::participants`].
+    #[must_use]
+    pub fn participant(&self, partition: PartitionId, producer_id: i64) -> Option<&Participant> {
+        (self.find(partition).ok()?.producers.transactions).participant(producer_id)
     }
 
     /// The largest timestamp of a partition's records; `None` if no record has one.

@@ -50,6 +50,9 @@ struct Args {
     /// Consumer groups instead of producers and consumers
     #[arg(long)]
     groups: bool,
+    /// Transactional producers and read_committed consumers instead
+    #[arg(long, conflicts_with_all = ["groups", "scenario", "compaction"])]
+    transactions: bool,
     /// A compacted topic, under random faults or in a scripted timeline
     #[arg(long, value_name = "SCRIPT", num_args = 0..=1, default_missing_value = "random")]
     #[arg(conflicts_with_all = ["groups", "scenario"])]
@@ -65,6 +68,7 @@ impl Args {
         match self.compaction {
             Some(Compaction::Random) => " --compaction",
             None if self.groups => " --groups",
+            None if self.transactions => " --transactions",
             _ => "",
         }
     }
@@ -101,7 +105,8 @@ fn main() -> ExitCode {
                 .with_rot(rots)
                 .with_scenario(args.scenario)
                 .with_plain(args.plain)
-                .with_groups(args.groups)
+                .with_groups(args.groups || args.transactions)
+                .with_transactions(args.transactions)
                 .with_compaction(args.compaction);
             let result = catch_unwind(AssertUnwindSafe(|| {
                 run(plan).map_err(|violation| violation.to_string())

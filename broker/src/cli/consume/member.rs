@@ -7,6 +7,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep_until};
 
 use super::Printer;
+use super::Scope;
 use super::position::Position;
 use super::reader::Reader;
 use crate::cli::groups;
@@ -63,12 +64,12 @@ impl<'a> Member<'a> {
         mut self,
         printer: &mut Printer<'_>,
         from: Position,
-        follow: bool,
+        scope: Scope<'_>,
     ) -> Result<(), CliError> {
         let (mut interrupt, mut terminate) =
             (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
         let result = tokio::select! {
-            result = self.consume(printer, from, follow) => result,
+            result = self.consume(printer, from, scope) => result,
             _ = interrupt.recv() => Ok(()),
             _ = terminate.recv() => Ok(()),
         };
@@ -82,20 +83,20 @@ impl<'a> Member<'a> {
         &mut self,
         printer: &mut Printer<'_>,
         from: Position,
-        follow: bool,
+        scope: Scope<'_>,
     ) -> Result<(), CliError> {
         let (mut reader, mut is_read, mut quiet_heartbeats) =
-            (Reader::open(self.client, [], follow).await?, true, 0);
+            (Reader::open(self.client, [], scope).await?, true, 0);
         loop {
             let is_settled = quiet_heartbeats >= SETTLE_HEARTBEATS
                 || self.assigned.len() >= self.topic.partitions as usize;
-            if printer.left == 0 || (is_read && is_settled && !follow) {
+            if printer.left == 0 || (is_read && is_settled && !scope.follow) {
                 return Ok(());
             }
             tokio::select! {
                 biased;
                 () = sleep_until(self.heartbeat_at) => match self.heartbeat().await? {
-                    true => (reader, is_read, quiet_heartbeats) = (self.open(from, follow).await?, false, 0),
+                    true => (reader, is_read, quiet_heartbeats) = (self.open(from, scope).await?, false, 0),
                     false => quiet_heartbeats += 1,
                 },
                 next = reader.next(), if !is_read => match next? {
@@ -114,7 +115,7 @@ impl<'a> Member<'a> {
     }
 
     /// Reads from the committed offsets, or from `from` where there are none.
-    async fn open(&mut self, from: Position, follow: bool) -> Result<Reader, CliError> {
+    async fn open(&mut self, from: Position, scope: Scope<'_>) -> Result<Reader, CliError> {
         let committed = self.groups.committed(&self.request.group).await?;
         let wanted: Vec<_> = self
             .assigned
@@ -141,7 +142,7 @@ impl<'a> Member<'a> {
                 }),
             )
         });
-        Reader::open(self.client, positions, follow).await
+        Reader::open(self.client, positions, scope).await
     }
 
     async fn commit(&mut self) -> Result<(), GroupClientError> {

@@ -54,6 +54,9 @@ pub(super) struct Consume {
     /// Wait for new records when the end is reached
     #[arg(long)]
     follow: bool,
+    /// Whether to print the records of open and aborted transactions
+    #[arg(long, value_enum, default_value = "uncommitted")]
+    isolation: Isolation,
     /// Print the key and this text before each value
     #[arg(long, value_name = "S")]
     key_separator: Option<String>,
@@ -62,6 +65,24 @@ pub(super) struct Consume {
     null_marker: Option<String>,
     #[command(flatten)]
     remote: Remote,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum Isolation {
+    /// Every record
+    #[value(alias = "read_uncommitted")]
+    Uncommitted,
+    /// No aborted record, and none from the first open transaction on
+    #[value(alias = "read_committed")]
+    Committed,
+}
+
+/// What to read of a topic.
+#[derive(Clone, Copy)]
+struct Scope<'a> {
+    topic: &'a Topic,
+    follow: bool,
+    isolation: Isolation,
 }
 
 impl Consume {
@@ -75,16 +96,21 @@ impl Consume {
             null_marker: self.null_marker.as_deref().unwrap_or_default().as_bytes(),
             left: self.max.unwrap_or(u64::MAX),
         };
+        let scope = Scope {
+            topic: &topic,
+            follow: self.follow,
+            isolation: self.isolation,
+        };
         if let Some(group) = &self.group {
             return Member::new(&client, &topic, group)
                 .await?
-                .run(&mut printer, self.from, self.follow)
+                .run(&mut printer, self.from, scope)
                 .await;
         }
         let positions = choose_partitions(&topic, &self.partition)?
             .into_iter()
             .map(|partition| (partition, self.from));
-        let mut reader = Reader::open(&client, positions, self.follow).await?;
+        let mut reader = Reader::open(&client, positions, scope).await?;
         while printer.left > 0
             && let Some((fetched, end)) = reader.next().await?
         {

@@ -7,7 +7,10 @@ use ringfence_engine::types::{Offset, PartitionId};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::position::Position;
+use super::{Isolation, Scope};
+use crate::cli::groups;
 use crate::cli::output::CliError;
+use crate::client::groups::Positions;
 use crate::client::{Client, ClientError, Consumer, ConsumerConfig, Fetched, Lookups, StartAt};
 use crate::core::text::joined;
 
@@ -25,6 +28,14 @@ struct Span {
 }
 
 impl Span {
+    /// Ends it at the last stable offset, unless it begins beyond the end of the log, which is an error.
+    fn until(self, stable: Option<Offset>) -> Span {
+        let end = self
+            .end
+            .map(|end| stable.map_or(end, |stable| stable.max(self.begin).min(end)));
+        Span { end, ..self }
+    }
+
     async fn look_up(
         client: Client,
         partition: PartitionId,
@@ -55,10 +66,23 @@ impl Reader {
     pub(super) async fn open(
         client: &Client,
         positions: impl IntoIterator<Item = (PartitionId, Position)>,
-        follow: bool,
+        scope: Scope<'_>,
     ) -> Result<Reader, CliError> {
+        let (consumer, follow) = (Consumer::new(client, ConsumerConfig::default()), scope.follow);
+        let is_committed = scope.isolation == Isolation::Committed;
+        let mut stable = Positions::new();
+        if is_committed && !follow {
+            let topic = (scope.topic.name.clone(), 0);
+            stable = groups::connect(client)
+                .stable_offsets([&topic].into_iter())
+                .await?;
+        }
         let mut reader = Reader {
-            consumer: Consumer::new(client, ConsumerConfig::default()),
+            consumer: if is_committed {
+                consumer.read_committed()
+            } else {
+                consumer
+            },
             follow,
             lookups: Lookups::new(),
             reading: BTreeMap::new(),
@@ -66,7 +90,10 @@ impl Reader {
             notice_at: Some(Instant::now() + NOTICE_AFTER),
         };
         for (partition, from) in positions {
+            let stable = stable.get(&(scope.topic.name.clone(), partition.index.cast_signed()));
+            let stable = stable.map(|offset| Offset(offset.cast_unsigned()));
             let lookup = Span::look_up(client.clone(), partition, from, follow);
+            let lookup = async move { lookup.await.map(|span| span.until(stable)) };
             reader.lookups.begin(partition, lookup);
         }
         while let Ok(Some((partition, span))) = timeout(GRACE, reader.lookups.next()).await {

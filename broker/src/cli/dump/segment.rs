@@ -8,6 +8,7 @@ use ringfence_engine::batch::{self, BatchHeader, HEADER_BYTES};
 use ringfence_engine::index::{self, IndexBuilder, Seal, SegmentKey, WalkStop};
 use ringfence_engine::limits::{BLOCK, MAX_BATCH_BYTES};
 use ringfence_engine::names::SegmentName;
+use ringfence_engine::transactions::Marker;
 use ringfence_engine::types::{Offset, PartitionId, Pos};
 use serde_json::json;
 
@@ -152,23 +153,30 @@ fn show(report: &mut Report, pos: u64, bytes: &[u8]) -> Result<(), DumpError> {
     let Ok(header) = BatchHeader::parse(bytes) else {
         return Ok(());
     };
-    report.item(
-        "batch",
-        vec![
-            ("pos", json!(pos)),
-            ("base_offset", json!(header.base_offset.0)),
-            ("last_offset", json!(header.last_offset().0)),
-            ("count", json!(header.count)),
-            ("bytes", json!(header.size)),
-            ("leader_epoch", json!(header.leader_epoch.map(|epoch| epoch.0))),
-            ("codec", json!(header.codec())),
-            ("max_timestamp", json!(header.max_timestamp)),
-            ("producer_id", json!(header.producer_id)),
-            ("producer_epoch", json!(header.producer_epoch)),
-            ("base_sequence", json!(header.base_sequence)),
-            ("crc", json!(format!("{:08x}", header.crc))),
-        ],
-    )?;
+    let mut fields = vec![
+        ("pos", json!(pos)),
+        ("base_offset", json!(header.base_offset.0)),
+        ("last_offset", json!(header.last_offset().0)),
+        ("count", json!(header.count)),
+        ("bytes", json!(header.size)),
+        ("leader_epoch", json!(header.leader_epoch.map(|epoch| epoch.0))),
+        ("codec", json!(header.codec())),
+        ("max_timestamp", json!(header.max_timestamp)),
+        ("producer_id", json!(header.producer_id)),
+        ("producer_epoch", json!(header.producer_epoch)),
+        ("base_sequence", json!(header.base_sequence)),
+        ("crc", json!(format!("{:08x}", header.crc))),
+    ];
+    fields.extend(
+        header
+            .is_transactional()
+            .then_some(("transactional", json!(true))),
+    );
+    if let Some(marker) = Marker::parse(bytes) {
+        fields.push(("marker", json!(if marker.is_commit { "commit" } else { "abort" })));
+        fields.push(("coordinator_epoch", json!(marker.coordinator_epoch)));
+    }
+    report.item("batch", fields)?;
     if !report.records {
         return Ok(());
     }

@@ -32,6 +32,7 @@ use crate::protocol::native::{
     PartitionInfo, PartitionStatus, PartitionsDropped, Refusal, Request, Response, SessionResponse,
     ShardStatus, TopicCreated, TopicDeletion, TopicDescription, TopicListed, TopicName, TopicSetting,
 };
+use crate::settings::TRANSACTIONS_TOPIC;
 use crate::settings::describe::Describer;
 use crate::settings::goal::{Factors, warn_of_shortfall};
 use crate::settings::{BrokerSettings, TopicConfig};
@@ -198,7 +199,7 @@ impl<S: MetadataStore> AdminService<S> {
 
     /// Adds the settings that a topic from an earlier release lacks.
     fn migrate(&mut self, topic: &mut Arc<Topic>) {
-        let missing = crate::core::group::topic::missing_settings(topic);
+        let missing = crate::core::coordinator::topic::missing_settings(topic);
         if missing.is_empty() {
             return;
         }
@@ -320,6 +321,11 @@ impl<S: MetadataStore> AdminService<S> {
             .save(self.catalog.store_mut(), records, &update)
         {
             tracing::warn!(%error, "cannot update the local copy of the cluster's metadata; retrying with the next change");
+        }
+        if update.topics.iter().any(|topic| topic.name == TRANSACTIONS_TOPIC)
+            && let Err(error) = self.catalog.mark_transactional()
+        {
+            tracing::warn!(%error, "cannot mark the data directory as holding transactions; do not downgrade this broker");
         }
         if !self.is_verified && records.are_replicas_verified(self.node.node.0) {
             self.catalog.mark_verified()?;
@@ -658,6 +664,9 @@ impl<S: MetadataStore> AdminService<S> {
             replication_factor,
             config,
         };
+        if request.name == TRANSACTIONS_TOPIC {
+            self.catalog.mark_transactional()?;
+        }
         let topic = self.catalog.create(new, now_ms, request.validate_only)?;
         let created = TopicCreated {
             id: if request.validate_only {

@@ -93,12 +93,15 @@ impl Controller {
 
     /// A feature in use that a broker at `level` lacks.
     fn feature_above(&self, level: FeatureLevel) -> Option<&'static str> {
-        if level < FeatureLevel::GROUPS && self.names.contains_key(crate::core::group::topic::NAME) {
+        if level < FeatureLevel::GROUPS && self.names.contains_key(crate::settings::OFFSETS_TOPIC) {
             return Some("consumer groups");
         }
         let mut policies = self.topics.values().map(|stored| stored.topic.config.cleanup());
-        (level < FeatureLevel::COMPACTION && policies.any(|policy| policy != Cleanup::DELETE))
-            .then_some("compaction")
+        if level < FeatureLevel::COMPACTION && policies.any(|policy| policy != Cleanup::DELETE) {
+            return Some("compaction");
+        }
+        (level < FeatureLevel::TRANSACTIONS && self.names.contains_key(crate::settings::TRANSACTIONS_TOPIC))
+            .then_some("transactions")
     }
 
     /// Applies a broker's defaults and limits to all topics, if they change anything.

@@ -5,11 +5,12 @@
 use ringfence_engine::types::{PartitionId, TopicId};
 
 use super::{Controller, MS, Outbox, chunk_of};
+use crate::core::coordinator::topic::missing_settings;
 use crate::core::features::FeatureLevel;
-use crate::core::group::topic::{NAME as OFFSETS_TOPIC, missing_settings};
 use crate::core::metadata::topic::Topic;
 use crate::settings::TopicConfig;
 use crate::settings::goal::ReplicaGoal;
+use crate::settings::is_internal_topic;
 
 const CHECK_INTERVAL_NS: u64 = 1_000 * MS;
 
@@ -43,7 +44,7 @@ fn settled_factor(topic: &Topic) -> u16 {
 
 /// The goal of a topic after an operator has reduced its replicas, or has cancelled a move.
 pub(super) fn overruled(topic: &Topic) -> Option<ReplicaGoal> {
-    (topic.name == OFFSETS_TOPIC).then_some(ReplicaGoal::NONE)
+    is_internal_topic(&topic.name).then_some(ReplicaGoal::NONE)
 }
 
 impl Controller {
@@ -52,7 +53,7 @@ impl Controller {
         if !self.has_taken_over || !self.shortfalls.is_due(now, live) {
             return;
         }
-        let may_be_short = |topic: &&Topic| topic.config.goal.is_some() || topic.name == OFFSETS_TOPIC;
+        let may_be_short = |topic: &&Topic| topic.config.goal.is_some() || is_internal_topic(&topic.name);
         let topics: Vec<TopicId> = self.topics().filter(may_be_short).map(|topic| topic.id).collect();
         for id in topics {
             let stored = &self.topics[&id];
@@ -76,7 +77,7 @@ impl Controller {
         let (min_isr, derived) = (topic.settings.min_insync_replicas, self.derived_min_isr(factor));
         let goal = match config.goal {
             Some(goal) if goal.replicas == 0 => return config,
-            Some(goal) if topic.name != OFFSETS_TOPIC => goal,
+            Some(goal) if !is_internal_topic(&topic.name) => goal,
             // The offsets topic's goal follows the settings, even if an earlier release created the topic.
             stored => ReplicaGoal {
                 derives_min_isr: stored.map_or(min_isr == derived, |goal| goal.derives_min_isr),

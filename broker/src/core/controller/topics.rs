@@ -20,10 +20,10 @@ use crate::protocol::error::WireError;
 use crate::protocol::native::{
     AddPartitions, AlterTopic, CreateTopic, DeleteTopic, NodeId, Refusal, Response, TopicCreated,
 };
-use crate::settings::OFFSETS_TOPIC;
 use crate::settings::TopicConfig;
 use crate::settings::compaction::Cleanup;
 use crate::settings::goal::{Factors, MIN_ISR};
+use crate::settings::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC, is_internal_topic};
 
 impl Controller {
     /// The placement of further replicas of a topic.
@@ -78,6 +78,13 @@ impl Controller {
         }
         if request.name == OFFSETS_TOPIC {
             self.require(FeatureLevel::GROUPS, "consumer groups", WireError::InvalidTopic)?;
+        }
+        if request.name == TRANSACTIONS_TOPIC {
+            self.require(
+                FeatureLevel::TRANSACTIONS,
+                "transactions",
+                WireError::InvalidTopic,
+            )?;
         }
         let chosen = of_new(request, &self.assignable()).map_err(refused)?;
         let (count, factor) = chosen.unwrap_or_else(|| self.resolve_size(request));
@@ -146,7 +153,9 @@ impl Controller {
         };
         let goal = self.factors().goal(&request.name);
         let factor = match request.replication_factor {
-            0 if goal.configured == 0 || request.name == OFFSETS_TOPIC => self.size().clamp(1, goal.replicas),
+            0 if goal.configured == 0 || is_internal_topic(&request.name) => {
+                self.size().clamp(1, goal.replicas)
+            }
             0 => goal.replicas,
             asked => asked,
         };

@@ -212,6 +212,7 @@ impl Connections {
                 vec![
                     crate::protocol::native::envelope::API,
                     crate::protocol::native::report::API,
+                    crate::protocol::native::transaction::API,
                 ],
             ]
             .concat(),

@@ -11,8 +11,8 @@ use ringfence_engine::types::{Offset, ShardId};
 use smallvec::SmallVec;
 
 use super::by_shard::ByShard;
-use crate::core::work::WorkKind;
-use crate::protocol::native::{FetchPartition, FetchedPartition};
+use crate::core::work::{FetchResult, WorkKind};
+use crate::protocol::native::FetchPartition;
 
 /// Extra rounds that pass budget which some shards left unused on to the others.
 const MAX_REFILLS: u8 = 2;
@@ -27,6 +27,8 @@ pub(super) struct FetchLimits {
     pub(super) max_bytes: usize,
     /// Monotonic nanoseconds at which the wait for `min_bytes` ends.
     pub(super) deadline: u64,
+    /// Reads end at the last stable offset.
+    pub(super) is_committed: bool,
 }
 
 #[derive(Debug)]
@@ -46,7 +48,7 @@ pub(super) struct FetchPlan {
 struct Part {
     request: FetchPartition,
     owner: ShardId,
-    result: Option<FetchedPartition<BufSlice>>,
+    result: Option<FetchResult>,
     bytes: usize,
     /// The largest budget that was set aside for it.
     granted: usize,
@@ -142,20 +144,25 @@ impl FetchPlan {
         self.awaited = (min_bytes > 0).then_some(min_bytes);
         let work = round.into_iter().map(|(owner, (budget, parts))| {
             let max_bytes = budget.max(least);
-            (
-                owner,
-                WorkKind::Fetch {
+            let kind = match self.limits.is_committed {
+                true => WorkKind::CommittedFetch {
                     min_bytes,
                     max_bytes,
                     parts,
                 },
-            )
+                false => WorkKind::Fetch {
+                    min_bytes,
+                    max_bytes,
+                    parts,
+                },
+            };
+            (owner, kind)
         });
         work.collect()
     }
 
     /// Records an owner's response. Returns whether the other owners must stop waiting.
-    pub(super) fn take(&mut self, results: Vec<(u32, FetchedPartition<BufSlice>)>) -> bool {
+    pub(super) fn take(&mut self, results: Vec<(u32, FetchResult)>) -> bool {
         let mut bytes = 0;
         for (index, result) in results {
             self.may_wait &= is_readable(&result);
@@ -173,7 +180,7 @@ impl FetchPlan {
     }
 
     /// The partitions in request order, truncated to the limits.
-    pub(super) fn finish(self) -> Vec<FetchedPartition<BufSlice>> {
+    pub(super) fn finish(self) -> Vec<FetchResult> {
         let (mut total, mut has_records) = (0, false);
         let mut results = Vec::with_capacity(self.parts.len());
         for part in self.parts {
@@ -224,7 +231,7 @@ impl Part {
     /// Whether a limit kept committed records out.
     fn has_backlog(&self) -> bool {
         let result = self.result.as_ref().filter(|result| is_readable(result));
-        result.is_some_and(|result| result.high_watermark > Some(self.next_offset()))
+        result.is_some_and(|result| result.visible_end() > Some(self.next_offset()))
     }
 
     /// The request for what follows the records read so far, in the same leader epoch.
@@ -241,20 +248,21 @@ impl Part {
         }
     }
 
-    fn extend(&mut self, mut result: FetchedPartition<BufSlice>) {
+    fn extend(&mut self, mut result: FetchResult) {
         if let Some(earlier) = self.result.as_mut().filter(|_| self.bytes > 0) {
             if !is_readable(&result) {
                 // Clients ignore records that come with an error. Their next fetch gets the error instead.
                 return;
             }
             result.records.splice(..0, earlier.records.drain(..));
+            result.extra.add_aborted(earlier.extra.aborted.drain(..));
         }
         self.bytes = length(&result.records);
         self.result = Some(result);
     }
 }
 
-fn is_readable(result: &FetchedPartition<BufSlice>) -> bool {
+fn is_readable(result: &FetchResult) -> bool {
     result.error.is_none() && result.diverging_epoch.is_none()
 }
 

@@ -22,7 +22,7 @@ macro_rules! results {
 
             pub(super) fn fail(&mut self, index: u32, partition: PartitionId, error: WireError) {
                 match self {
-                    $(WorkResult::$kind(parts) => parts.push((index, $failed(partition, error))),)*
+                    $(WorkResult::$kind(parts) => parts.push((index, $failed(partition, error).into())),)*
                 }
             }
 
@@ -52,7 +52,7 @@ macro_rules! results {
                 match self {
                     $(OperationResult::$kind(parts) => parts.iter().filter_map(|part| part.error).collect(),)*
                     OperationResult::Refused(refusal) => refusal.error.into_iter().collect(),
-                    OperationResult::InitProducer(_) | OperationResult::Admin(_) | OperationResult::Group(_) => Vec::new(),
+                    OperationResult::InitProducer(_) | OperationResult::Admin(_) | OperationResult::Group(_) | OperationResult::Transaction(_) => Vec::new(),
                 }
             }
         }

@@ -8,11 +8,11 @@ mod connections;
 mod dense;
 pub(crate) mod fetch_plan;
 mod gather;
+mod internal_topics;
 mod kafka;
 mod login;
 pub(crate) mod native;
 mod native_access;
-mod offsets_topic;
 mod operation;
 mod router;
 mod sessions;
@@ -29,8 +29,9 @@ use ringfence_engine::types::PartitionId;
 use ringfence_engine::types::{Now, ShardId};
 
 use crate::core::call::{CallRef, Seq};
+use crate::core::coordinator::{LogOperation, LogResult, Term};
 use crate::core::event::Outbox;
-use crate::core::group::{GroupResult, LogOperation, LogResult, Term};
+use crate::core::group::GroupResult;
 use crate::core::listener::{ConnectionQuota, Incoming, Removed};
 use crate::core::message::{Handover, Message, PasswordCall, SecurityEvent};
 use crate::core::metadata_cache::{MetadataCache, NodeInfo};
@@ -38,6 +39,7 @@ use crate::core::replica::leader::FollowerIdentity as Replica;
 use crate::core::security::{Access, Authorizer, LogBudget};
 use crate::core::stats::ShardStats;
 use crate::core::table::Table;
+use crate::core::transaction::{TransactionCall, TransactionResult};
 use crate::core::work::{Work, WorkDone};
 use crate::protocol::Protocol;
 use crate::protocol::acl::AclOperation;
@@ -45,7 +47,7 @@ use crate::protocol::error::WireError;
 use crate::protocol::native::{
     Ack, Acks, Api, FetchRequest, FetchedPartition, Frame, Refusal, Request, Response,
 };
-use crate::protocol::native::{FLAG_RESPONSE, Role, envelope, report};
+use crate::protocol::native::{FLAG_RESPONSE, Role, envelope, report, transaction};
 use crate::protocol::timeline::Report;
 use crate::settings::Limits;
 pub(crate) use connections::SOFTWARE;
@@ -90,6 +92,8 @@ pub(crate) enum Action {
     Send(ShardId, Message),
     /// The result of [`Frontend::submit_log`].
     LogDone(Term, LogResult),
+    /// The result of [`Frontend::submit_transaction`] or [`Frontend::request_producer_id`], with its token.
+    TransactionDone(u64, Box<TransactionResult>),
 }
 
 #[derive(Debug)]
@@ -376,6 +380,20 @@ impl Frontend {
         self.router.group_done(call, result);
     }
 
+    pub(crate) fn transaction_done(&mut self, call: u64, result: Box<TransactionResult>) {
+        self.router.transaction_done(call, result);
+    }
+
+    /// Takes a call to the shard of this broker that owns its partition.
+    pub(crate) fn submit_transaction(&mut self, cx: &mut Context<'_>, token: u64, call: TransactionCall) {
+        (self.router).submit(cx, Operation::Transaction(Box::new(call)), ReplyTo::Shard(token));
+    }
+
+    pub(crate) fn request_producer_id(&mut self, cx: &mut Context<'_>, token: u64) {
+        self.router
+            .submit(cx, Operation::InitProducer, ReplyTo::Shard(token));
+    }
+
     /// Reports changes of partitions that a connection's fetch session watches.
     pub(crate) fn partitions_changed(&mut self, cx: &Context<'_>, conn: ConnId, partitions: &[PartitionId]) {
         self.kafka
@@ -387,7 +405,7 @@ impl Frontend {
     pub(crate) fn submit_log(&mut self, cx: &mut Context<'_>, term: Term, operation: LogOperation) {
         self.router.submit(
             cx,
-            offsets_topic::operation(term, operation),
+            internal_topics::operation(term, operation),
             ReplyTo::Coordinator(term),
         );
     }
@@ -537,6 +555,9 @@ impl Frontend {
                 Err(refusal) => self.respond(cx, call, Response::Refused(refusal)),
             };
         }
+        if greeted && transaction::is_transaction(&frame.header) {
+            return self.on_peer_call(cx, call, &frame.tail());
+        }
         let request = native::open_request(frame).inspect(|request| self.stats.request(request.api()));
         let taken = request.and_then(|request| match (request, greeted) {
             (Request::Hello(hello), false)
@@ -560,6 +581,18 @@ impl Frontend {
                 self.listener.close(call.conn, false, &mut cx.out.net);
             }
         }
+    }
+
+    fn on_peer_call(&mut self, cx: &mut Context<'_>, call: NativeCall, tail: &[u8]) {
+        let request = transaction::decode(tail).and_then(TransactionCall::from_wire);
+        let refusal = match (self.listener.replica(call.conn), request) {
+            (Some(_), Some(request)) => {
+                return self.submit(cx, Operation::Transaction(Box::new(request)), ReplyTo::Peer(call));
+            }
+            (Some(_), None) => Refusal::of(WireError::InvalidRequest),
+            (None, _) => Refusal::because(DENIED, crate::core::security::UNPROVEN_BROKER),
+        };
+        self.respond(cx, call, Response::Refused(refusal));
     }
 
     /// The partition of a valid and authorized PartitionReport request.
@@ -679,7 +712,7 @@ impl Frontend {
                 return Err(Refusal::of(WireError::NotController));
             }
             _ if self.is_stopping => return Err(Refusal::of(WireError::ShuttingDown)),
-            Operation::Admin(request) => offsets_topic::admit(request)?,
+            Operation::Admin(request) => internal_topics::admit(request)?,
             Operation::Fetch(fetch) => {
                 self.limit_fetch(reply_to.conn(), &mut fetch.max_wait_ms, &mut fetch.max_bytes);
             }
@@ -719,9 +752,20 @@ impl Frontend {
                     .sessions()
                     .fetched(cx, &mut self.listener, conn, result);
             }
+            ReplyTo::Shard(token) => {
+                (self.actions).push_back(Action::TransactionDone(
+                    token,
+                    Box::new(result.into_transaction()),
+                ));
+            }
+            ReplyTo::Peer(call) => {
+                let response = transaction::PeerResponse::of(&result.into_transaction());
+                let frame = transaction::encode(FLAG_RESPONSE, call.correlation, &response);
+                (self.listener).answer(cx.now, call.conn, call.seq, frame, &mut cx.out.net);
+            }
             ReplyTo::Coordinator(term) => {
                 self.actions
-                    .extend(offsets_topic::result(result).map(|result| Action::LogDone(term, result)));
+                    .extend(internal_topics::result(result).map(|result| Action::LogDone(term, result)));
             }
         }
     }

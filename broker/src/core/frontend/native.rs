@@ -1,6 +1,7 @@
 //! Dispatch of native requests, and the responses that need only metadata.
 
 pub(super) mod response;
+mod transactions;
 
 use ringfence_engine::io::buf::BufSlice;
 
@@ -9,6 +10,7 @@ use crate::core::metadata::topic::Topic;
 use crate::core::metadata::topic_state::partition_infos;
 use crate::core::metadata_cache::{MetadataCache, broker_info};
 use crate::core::replica::leader::FollowerIdentity as Replica;
+use crate::core::work::Writer;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
     Ack, FLAG_RESPONSE, FetchPartition, FetchRequest, Frame, FrameError, Isolation, MetadataRequest,
@@ -50,12 +52,13 @@ pub(super) fn dispatch(
         }
         Request::Session(_) => return Err(Refusal::of(WireError::NotController)),
         Request::Produce(request) => Operation::Produce(Produce {
+            writer: Writer::Client,
             acks: request.acks,
             timeout_ms: request.timeout_ms,
             batches: request.batches,
         }),
         Request::EpochEnd(items) => Operation::EpochEnd(items),
-        Request::ListOffsets(items) => Operation::ListOffsets(items),
+        Request::ListOffsets(items) => Operation::ListOffsets(Isolation::Uncommitted, items),
         Request::Inspect(request) => Operation::Inspect(Inspect {
             inspection: request.inspection,
             since_ms: request.since_ms,
@@ -89,6 +92,7 @@ fn fetch(peer: Option<Replica>, mut request: FetchRequest) -> Result<Dispatch, R
             min_bytes: request.min_bytes,
             max_bytes: request.max_bytes,
             reads_sparse_batches: request.generation & READS_SPARSE_BATCHES != 0,
+            isolation: request.isolation,
             partitions: request.partitions,
         }))),
     }

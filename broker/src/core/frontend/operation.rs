@@ -5,15 +5,17 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::PartitionId;
 
 use crate::core::call::Seq;
-use crate::core::group::{GroupCall, GroupResult, Term};
+use crate::core::coordinator::{Producer, Term};
+use crate::core::group::{GroupCall, GroupResult};
 use crate::core::security::group_settings::GroupChange;
-use crate::core::work::ProduceResult;
+use crate::core::transaction::{TransactionCall, TransactionResponse, TransactionResult};
+use crate::core::work::{FetchResult, ProduceResult, ProducersResult, Writer};
 use crate::protocol::error::WireError;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::native::{
-    self, Acks, Api, EpochEnd, EpochLookup, FetchPartition, FetchedPartition, Inspected, Inspection,
-    OffsetFound, OffsetLookup, PartitionProducers, ProduceBatch, ProducerAssigned, RecordDeletion,
-    RecordsDeleted, Refusal, RepairCommand, Repaired,
+    self, Acks, Api, EpochEnd, EpochLookup, FetchPartition, Inspected, Inspection, Isolation, OffsetFound,
+    OffsetLookup, ProduceBatch, ProducerAssigned, RecordDeletion, RecordsDeleted, Refusal, RepairCommand,
+    Repaired,
 };
 
 #[derive(Debug)]
@@ -23,7 +25,7 @@ pub(crate) enum Operation {
     /// A replica's fetch of records to repair its damaged copy.
     RepairFetch(FetchPartition),
     EpochEnd(Vec<EpochLookup>),
-    ListOffsets(Vec<OffsetLookup>),
+    ListOffsets(Isolation, Vec<OffsetLookup>),
     Inspect(Inspect),
     Repair(Vec<RepairCommand>),
     /// With a timeout in milliseconds; 0 is the default.
@@ -32,9 +34,10 @@ pub(crate) enum Operation {
     InitProducer,
     /// Served by the control thread, which may forward it to the controller in the native protocol.
     Admin(Box<native::Request<BufSlice>>),
-    /// With its replication factor.
-    CreateOffsetsTopic(u16),
+    /// With its name and replication factor.
+    CreateInternalTopic(&'static str, u16),
     Group(Box<GroupCall>),
+    Transaction(Box<TransactionCall>),
     /// Served by the control thread.
     AlterGroup(Box<GroupChange>),
 }
@@ -47,6 +50,7 @@ impl From<native::Request<BufSlice>> for Operation {
 
 #[derive(Debug)]
 pub(crate) struct Produce {
+    pub(super) writer: Writer,
     pub(super) acks: Acks,
     pub(super) timeout_ms: u32,
     pub(super) batches: Vec<ProduceBatch<BufSlice>>,
@@ -60,6 +64,7 @@ pub(crate) struct Fetch {
     pub(super) max_bytes: u32,
     /// Whether the consumer accepts batches in which compaction has left gaps.
     pub(super) reads_sparse_batches: bool,
+    pub(super) isolation: Isolation,
     pub(super) partitions: Vec<FetchPartition>,
 }
 
@@ -77,22 +82,35 @@ pub(crate) enum OperationResult {
     /// Any operation may be refused as a whole.
     Refused(Refusal),
     Produce(Vec<ProduceResult>),
-    Fetch(Vec<FetchedPartition<BufSlice>>),
+    Fetch(Vec<FetchResult>),
     EpochEnd(Vec<EpochEnd>),
     ListOffsets(Vec<OffsetFound>),
     Inspect(Vec<Inspected>),
     Repair(Vec<Repaired>),
     DeleteRecords(Vec<RecordsDeleted>),
-    Producers(Vec<PartitionProducers>),
+    Producers(Vec<ProducersResult>),
     InitProducer(ProducerAssigned),
     /// The control thread's response, unless that is a refusal.
     Admin(native::Response<BufSlice>),
     Group(Box<GroupResult>),
+    Transaction(Box<TransactionResult>),
 }
 
 impl OperationResult {
     pub(super) fn refused(error: WireError) -> OperationResult {
         OperationResult::Refused(Refusal::of(error))
+    }
+
+    pub(super) fn into_transaction(self) -> TransactionResult {
+        match self {
+            OperationResult::Transaction(result) => *result,
+            OperationResult::InitProducer(assigned) => Ok(TransactionResponse::Producer(Producer {
+                id: assigned.producer_id,
+                epoch: assigned.producer_epoch,
+            })),
+            // The group coordinator writes the markers of its own log.
+            other => other.into_group().map(|_| TransactionResponse::Done),
+        }
     }
 
     pub(super) fn into_group(self) -> GroupResult {
@@ -131,15 +149,19 @@ pub(super) enum ReplyTo {
     },
     FetchSession(ConnId),
     Coordinator(Term),
+    /// A call of this shard about a transaction, with its token.
+    Shard(u64),
+    /// The same from another broker.
+    Peer(NativeCall),
 }
 
 impl ReplyTo {
     pub(super) fn conn(&self) -> Option<ConnId> {
         match *self {
-            ReplyTo::Native(call) => Some(call.conn),
+            ReplyTo::Native(call) | ReplyTo::Peer(call) => Some(call.conn),
             ReplyTo::Kafka { conn, .. } | ReplyTo::Unacknowledged { conn, .. } => Some(conn),
             ReplyTo::FetchSession(conn) => Some(conn),
-            ReplyTo::Coordinator(_) => None,
+            ReplyTo::Coordinator(_) | ReplyTo::Shard(_) => None,
         }
     }
 }

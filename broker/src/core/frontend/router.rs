@@ -11,21 +11,23 @@ use smallvec::SmallVec;
 
 use super::by_shard::ByShard;
 use super::fetch_plan::{FetchLimits, FetchPlan, length};
-use super::offsets_topic;
+use super::internal_topics;
 use super::operation::{Fetch, Inspect, Operation, OperationResult, Produce, ReplyTo};
 use super::{Action, Context};
 use crate::core::call::CallRef;
 use crate::core::command::ShardEvent;
+use crate::core::coordinator::topic;
 use crate::core::event::Outbox;
-use crate::core::group::{self, GroupCall, GroupRequest, GroupResult};
+use crate::core::group::{GroupCall, GroupRequest, GroupResult};
 use crate::core::message::{Message, SecurityCall};
 use crate::core::stats::ShardStats;
 use crate::core::table::Table;
-use crate::core::work::{Work, WorkDone, WorkKind, WorkResult};
+use crate::core::transaction::TransactionResult;
+use crate::core::work::{Work, WorkDone, WorkKind, WorkResult, Writer};
 use crate::protocol::error::WireError;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::native::{
-    Acks, FetchPartition, ProduceBatch, ProducerAssigned, RecordDeletion, Request, Response,
+    Acks, FetchPartition, Isolation, ProduceBatch, ProducerAssigned, RecordDeletion, Request, Response,
 };
 use crate::settings::Limits;
 
@@ -189,14 +191,17 @@ impl Router {
                     WorkKind::EpochEnd,
                 ),
             ),
-            Operation::ListOffsets(items) => self.scatter(
+            Operation::ListOffsets(isolation, items) => self.scatter(
                 cx,
                 key,
                 items,
                 Scatter::new(
                     WorkResult::ListOffsets,
                     |it| (it.partition, ITEM_BYTES),
-                    WorkKind::ListOffsets,
+                    match isolation {
+                        Isolation::Committed => WorkKind::CommittedOffsets,
+                        _ => WorkKind::ListOffsets,
+                    },
                 ),
             ),
             Operation::Inspect(request) => self.inspect(cx, key, request),
@@ -219,9 +224,9 @@ impl Router {
             ),
             Operation::InitProducer => self.init_producer(key, cx.out),
             Operation::Admin(request) => self.call_control(key, request, cx.out),
-            Operation::CreateOffsetsTopic(factor) => self.call_control(
+            Operation::CreateInternalTopic(name, factor) => self.call_control(
                 key,
-                Box::new(Request::CreateTopic(group::topic::creation(factor))),
+                Box::new(Request::CreateTopic(topic::creation(name, factor))),
                 cx.out,
             ),
             Operation::AlterGroup(change) => {
@@ -231,6 +236,9 @@ impl Router {
                 }
             }
             Operation::Group(call) => self.call_coordinator(key, reply_to, call),
+            Operation::Transaction(call) => {
+                self.call_owner(key, call.partition, |ticket| Message::Transaction(ticket, call));
+            }
         }
     }
 
@@ -241,6 +249,7 @@ impl Router {
 
     fn produce(&mut self, cx: &mut Context<'_>, key: u64, request: Produce) {
         let Produce {
+            writer,
             acks,
             timeout_ms,
             batches,
@@ -248,9 +257,13 @@ impl Router {
         let is_untimed = acks == Acks::None || (acks == Acks::Leader && timeout_ms == 0);
         let deadline = self.deadline(cx, if is_untimed { u32::MAX } else { timeout_ms });
         let weigh = |batch: &ProduceBatch<BufSlice>| (batch.partition, batch.records.len());
-        let scatter = Scatter::new(WorkResult::Produce, weigh, |batches| WorkKind::Produce {
-            acks,
-            batches,
+        let scatter = Scatter::new(WorkResult::Produce, weigh, |batches| match writer.clone() {
+            Writer::Client => WorkKind::Produce { acks, batches },
+            writer => WorkKind::ProduceAs {
+                writer,
+                acks,
+                batches,
+            },
         });
         self.scatter(cx, key, batches, scatter.until(deadline));
     }
@@ -303,6 +316,7 @@ impl Router {
             min_bytes: request.min_bytes.min(request.max_bytes) as usize,
             max_bytes: request.max_bytes as usize,
             deadline: cx.now.after_ms(request.max_wait_ms.into()),
+            is_committed: request.isolation == Isolation::Committed,
         };
         let rotation = match reply_to {
             ReplyTo::Native(call) => call.seq.0 as usize,
@@ -333,11 +347,10 @@ impl Router {
         let Some(reply_to) = self.calls.get(key).map(|call| call.reply_to) else {
             return;
         };
-        let protected = offsets_topic::protected_from(cx.metadata, reply_to, &results);
         let mut shares: ByShard<Vec<(u32, T)>> = ByShard::default();
         for (index, item) in (0u32..).zip(items) {
             let (partition, _) = weigh(&item);
-            if protected == Some(partition.topic) {
+            if internal_topics::is_protected(cx.metadata, partition.topic, reply_to, &results) {
                 results.fail(index, partition, WireError::InvalidTopic);
                 continue;
             }
@@ -523,17 +536,22 @@ impl Router {
         if matches!(call.request, GroupRequest::Join(_) | GroupRequest::Sync(_)) {
             self.parked.extend(reply_to.conn().map(|conn| (conn, key)));
         }
-        let owner = call.partition.shard(self.shards);
+        self.call_owner(key, call.partition, |ticket| Message::Group(ticket, call));
+    }
+
+    fn call_owner(&mut self, key: u64, partition: PartitionId, message: impl FnOnce(CallRef) -> Message) {
+        let owner = partition.shard(self.shards);
         self.route(key, owner);
-        let message = Message::Group(
-            CallRef {
-                home: self.id,
-                call: key,
-            },
-            call,
-        );
+        let message = message(CallRef {
+            home: self.id,
+            call: key,
+        });
         self.outputs
             .push_back(Output::Action(Action::Send(owner, message)));
+    }
+
+    pub(super) fn transaction_done(&mut self, key: u64, result: Box<TransactionResult>) {
+        self.complete(key, OperationResult::Transaction(result));
     }
 
     pub(super) fn group_done(&mut self, key: u64, result: Box<GroupResult>) {

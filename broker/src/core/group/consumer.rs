@@ -6,7 +6,7 @@
 mod assigning;
 mod classic_members;
 mod member;
-mod pattern;
+pub(super) mod pattern;
 pub(super) mod subscription;
 
 use std::collections::{BTreeMap, BTreeSet};

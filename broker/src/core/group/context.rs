@@ -8,6 +8,7 @@ use ringfence_engine::types::Now;
 
 use super::records::{BATCH_OVERHEAD, Key, Record, Value};
 use super::{GroupConfig, GroupResult, Term, Ticket};
+use crate::core::coordinator::Producer;
 use crate::core::metadata_cache::MetadataCache;
 use crate::settings::group::ConsumerTiming;
 
@@ -53,6 +54,8 @@ pub(super) struct Effects {
     pub(super) max_batch_bytes: usize,
     pub(super) member_ids: u64,
     pub(super) records: Vec<Record>,
+    /// They follow `records`.
+    pub(super) transactional: Option<(Producer, Vec<Record>)>,
     pub(super) responses: Vec<(Ticket, GroupResult)>,
 }
 

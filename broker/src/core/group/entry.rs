@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use ringfence_engine::clock::Correction;
+use ringfence_engine::transactions::Marker;
 use ringfence_engine::types::TopicId;
 
 use super::classic::ClassicGroup;
@@ -10,11 +11,11 @@ use super::consumer::ConsumerGroup;
 use super::context::{Context, Effects, Env, Stored, pause_after};
 use super::offsets::Offsets;
 use super::records::{Key, OffsetValue, RecordError, Value};
-use super::{Client, GroupRequest, GroupResponse, GroupResult, Ticket};
+use super::{Client, GroupRequest, GroupResponse, GroupResult, Ticket, TransactionalCommit};
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{
     ConsumerHeartbeatRequest, HeartbeatRequest, JoinGroupRequest, LeavingMember, LeftMember, ListedGroup,
-    TopicPartitions,
+    OffsetCommitRequest, OffsetFetchGroup, TopicPartitions,
 };
 
 /// From this version on OffsetCommit knows KIP-848 and its errors.
@@ -79,10 +80,22 @@ impl Group {
         )
     }
 
-    pub(super) fn replay(&mut self, key: Key, value: Option<&[u8]>) -> Result<(), RecordError> {
+    pub(super) fn end_transaction(&mut self, marker: &Marker) {
+        self.state.offsets.end_transaction(marker);
+    }
+
+    /// `producer_id` is that of the record's transaction.
+    pub(super) fn replay(
+        &mut self,
+        key: Key,
+        value: Option<&[u8]>,
+        producer_id: Option<i64>,
+    ) -> Result<(), RecordError> {
         match (key, value) {
             (Key::Offset(topic, index), Some(value)) => {
-                self.state.offsets.insert(topic, index, Value::decode(value)?);
+                self.state
+                    .offsets
+                    .insert(topic, index, Value::decode(value)?, producer_id);
             }
             (Key::Offset(topic, index), None) => _ = self.state.offsets.remove(&topic, index),
             (key, Some(value)) => _ = self.stored.insert(key, value.to_vec()),
@@ -246,10 +259,17 @@ fn admit_without_group(request: &GroupRequest, client: &Client, may_create: bool
     match request {
         GroupRequest::Join(join) if join.member.is_empty() => create,
         GroupRequest::ConsumerHeartbeat(heartbeat) if heartbeat.member_epoch == 0 => create,
-        GroupRequest::Commit(commit) if commit.generation < 0 => create,
+        GroupRequest::Commit(commit)
+        | GroupRequest::CommitInTransaction(TransactionalCommit { commit, .. })
+            if commit.generation < 0 =>
+        {
+            create
+        }
         GroupRequest::Commit(_) if client.version < MODERN_COMMIT => Err(GroupError::ILLEGAL_GENERATION),
         GroupRequest::Join(_) | GroupRequest::Sync(_) => Err(GroupError::UNKNOWN_MEMBER),
-        GroupRequest::FetchOffsets(_) | GroupRequest::Leave(_) => Ok(()),
+        GroupRequest::FetchOffsets(_) | GroupRequest::FetchStableOffsets(_) | GroupRequest::Leave(_) => {
+            Ok(())
+        }
         _ => Err(GroupError::GROUP_NOT_FOUND),
     }
 }
@@ -286,15 +306,16 @@ impl State {
                     Classic(group) => group.admit_commit(cx, &commit)?,
                     Consumer(group) => group.admit_commit(client, &commit)?,
                 }
-                self.offsets.commit(cx, commit)?;
+                self.offsets.commit(cx, commit, None)?;
                 GroupResponse::Done
             }
-            (GroupRequest::FetchOffsets(fetch), membership) => {
-                if let Consumer(group) = membership {
-                    group.admit_fetch(&fetch)?;
-                }
-                GroupResponse::Offsets(self.offsets.fetch(cx.env.metadata, fetch.topics))
+            (GroupRequest::CommitInTransaction(request), membership) => {
+                membership.admit_transactional(cx, client, &request.commit)?;
+                self.offsets.commit(cx, request.commit, Some(request.producer))?;
+                GroupResponse::Done
             }
+            (GroupRequest::FetchOffsets(fetch), _) => self.fetch_offsets(cx, fetch, false)?,
+            (GroupRequest::FetchStableOffsets(fetch), _) => self.fetch_offsets(cx, fetch, true)?,
             (GroupRequest::DeleteOffsets(topics), _) => self.delete_offsets(cx, &topics)?,
             (GroupRequest::Describe, Classic(group)) => GroupResponse::Described(group.describe()),
             (GroupRequest::Describe, Consumer(_)) => return Err(NOT_CLASSIC),
@@ -308,8 +329,21 @@ impl State {
                 GroupResponse::Done
             }
             // The partition serves these itself.
-            (GroupRequest::Heartbeat(_) | GroupRequest::List, _) => return Err(GroupError::INVALID_REQUEST),
+            (GroupRequest::Heartbeat(_) | GroupRequest::EndTransaction(_) | GroupRequest::List, _) => {
+                return Err(GroupError::INVALID_REQUEST);
+            }
         }))
+    }
+
+    fn fetch_offsets(&self, cx: &Context<'_>, fetch: OffsetFetchGroup, is_stable: bool) -> GroupResult {
+        if let Membership::Consumer(group) = &self.membership {
+            group.admit_fetch(&fetch)?;
+        }
+        let mut topics = self.offsets.fetch(cx.env.metadata, fetch.topics);
+        if is_stable {
+            self.offsets.refuse_unstable(&mut topics);
+        }
+        Ok(GroupResponse::Offsets(topics))
     }
 
     fn delete(&mut self, cx: &mut Context<'_>) {
@@ -341,6 +375,26 @@ impl Membership {
         match self {
             Membership::Classic(group) => group.is_empty(),
             Membership::Consumer(group) => group.is_empty(),
+        }
+    }
+
+    /// A producer that does not name its consumer may commit for any group (before KIP-447 none did).
+    fn admit_transactional(
+        &mut self,
+        cx: &mut Context<'_>,
+        client: &Client,
+        commit: &OffsetCommitRequest,
+    ) -> Result<(), GroupError> {
+        if commit.generation < 0 && commit.member.is_empty() && commit.instance.is_none() && !self.is_empty()
+        {
+            return Ok(());
+        }
+        match self {
+            Membership::Classic(group) => match group.admit_commit(cx, commit) {
+                Err(GroupError::REBALANCE_IN_PROGRESS) => Ok(()),
+                result => result,
+            },
+            Membership::Consumer(group) => group.admit_commit(client, commit),
         }
     }
 

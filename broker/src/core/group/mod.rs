@@ -9,7 +9,6 @@ mod classic;
 mod consumer;
 mod context;
 mod entry;
-mod log;
 mod offsets;
 mod partition;
 mod protocols;
@@ -18,27 +17,20 @@ mod request;
 mod sliced;
 #[cfg(test)]
 mod tests;
-pub(crate) mod topic;
 
 use std::collections::BTreeMap;
 
 use ringfence_engine::clock::Clock;
-use ringfence_engine::types::{LeaderEpoch, Now, PartitionId, TopicId};
+use ringfence_engine::types::{Now, TopicId};
 
+use crate::core::coordinator::{LogOperation, LogResult, Term, Ticket};
 use crate::core::metadata_cache::MetadataCache;
 use crate::protocol::group_error::GroupError;
 pub(crate) use crate::settings::GroupConfig;
+pub(crate) use consumer::pattern::compile as compile_pattern;
 pub(crate) use consumer::subscription::validate as validate_consumer_heartbeat;
-pub(crate) use log::{LogOperation, LogResult};
 use partition::OffsetsPartition;
-pub(crate) use request::{Client, GroupCall, GroupRequest, GroupResponse, GroupResult, Ticket};
-
-/// One leadership of one partition of the offsets topic.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Term {
-    pub(crate) partition: PartitionId,
-    pub(crate) epoch: LeaderEpoch,
-}
+pub(crate) use request::{Client, GroupCall, GroupRequest, GroupResponse, GroupResult, TransactionalCommit};
 
 #[derive(Debug)]
 pub(crate) struct GroupCoordinator {

@@ -1,11 +1,16 @@
-//! The committed offsets of one group.
+//! The committed offsets of one group, and those of open transactions.
+//!
+//! Of the records for one partition that are not aborted, the last in the log prevails, whenever its transaction commits.
+//! Compaction has the same rule.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::clock::Correction;
+use ringfence_engine::transactions::Marker;
 
 use super::context::Context;
 use super::records::{Key, OffsetValue, RECORD_OVERHEAD, Value};
+use crate::core::coordinator::Producer;
 use crate::core::metadata_cache::MetadataCache;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{
@@ -17,7 +22,11 @@ const FIXED_BYTES: usize = 56;
 
 /// By topic name and partition.
 #[derive(Debug, Default)]
-pub(super) struct Offsets(BTreeMap<String, BTreeMap<i32, OffsetValue>>);
+pub(super) struct Offsets {
+    committed: BTreeMap<String, BTreeMap<i32, OffsetValue>>,
+    /// Those that follow the committed one in the log, in order and with their producer ids.
+    pending: BTreeMap<(String, i32), Vec<(i64, OffsetValue)>>,
+}
 
 impl OffsetValue {
     /// What the commit chose instead of `offsets.retention.minutes`.
@@ -28,23 +37,66 @@ impl OffsetValue {
 
 impl Offsets {
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.committed.is_empty() && self.pending.is_empty()
     }
 
-    pub(super) fn insert(&mut self, topic: String, partition: i32, value: OffsetValue) {
-        self.0.entry(topic).or_default().insert(partition, value);
+    /// With a producer id, the offset waits for that producer's marker.
+    pub(super) fn insert(
+        &mut self,
+        topic: String,
+        partition: i32,
+        value: OffsetValue,
+        producer_id: Option<i64>,
+    ) {
+        let key = (topic, partition);
+        match producer_id {
+            Some(producer_id) => {
+                let pending = self.pending.entry(key).or_default();
+                pending.retain(|(other, _)| *other != producer_id);
+                pending.push((producer_id, value));
+            }
+            None => {
+                self.pending.remove(&key);
+                self.committed.entry(key.0).or_default().insert(partition, value);
+            }
+        }
+    }
+
+    pub(super) fn end_transaction(&mut self, marker: &Marker) {
+        self.pending.retain(|(topic, partition), pending| {
+            if let Some(at) = pending.iter().position(|(id, _)| *id == marker.producer_id) {
+                let (_, value) = pending.remove(at);
+                if marker.is_commit {
+                    pending.drain(..at);
+                    (self.committed.entry(topic.clone()).or_default()).insert(*partition, value);
+                }
+            }
+            !pending.is_empty()
+        });
+    }
+
+    pub(super) fn refuse_unstable(&self, topics: &mut [CommittedTopic]) {
+        for topic in topics.iter_mut().filter(|_| !self.pending.is_empty()) {
+            for part in &mut topic.partitions {
+                if self.pending.contains_key(&(topic.name.clone(), part.index)) {
+                    *part = committed(part.index, None);
+                    part.error = GroupError::UNSTABLE_OFFSET.code;
+                }
+            }
+        }
     }
 
     /// Whether there was an offset.
     pub(super) fn remove(&mut self, topic: &str, partition: i32) -> bool {
-        let Some(partitions) = self.0.get_mut(topic) else {
-            return false;
+        let was_pending = self.pending.remove(&(topic.to_owned(), partition)).is_some();
+        let Some(partitions) = self.committed.get_mut(topic) else {
+            return was_pending;
         };
         let existed = partitions.remove(&partition).is_some();
         if partitions.is_empty() {
-            self.0.remove(topic);
+            self.committed.remove(topic);
         }
-        existed
+        existed || was_pending
     }
 
     /// All offsets of a commit go into one batch.
@@ -52,6 +104,7 @@ impl Offsets {
         &mut self,
         cx: &mut Context<'_>,
         request: OffsetCommitRequest,
+        producer: Option<Producer>,
     ) -> Result<(), GroupError> {
         let sizes = request.topics.iter().flat_map(|topic| {
             let fixed = RECORD_OVERHEAD + FIXED_BYTES + cx.group.len() + topic.name.len();
@@ -66,6 +119,7 @@ impl Offsets {
             -1 => -1,
             retention => commit_ms.saturating_add(retention),
         };
+        let mut records = Vec::new();
         for topic in request.topics {
             for part in topic.partitions {
                 let value = OffsetValue {
@@ -76,9 +130,14 @@ impl Offsets {
                     expire_ms,
                     topic_id: Some(topic.id),
                 };
-                cx.append(&Key::Offset(topic.name.clone(), part.index), Some(value.encode()));
-                self.insert(topic.name.clone(), part.index, value);
+                records
+                    .push(Key::Offset(topic.name.clone(), part.index).record(cx.group, Some(value.encode())));
+                self.insert(topic.name.clone(), part.index, value, producer.map(|it| it.id));
             }
+        }
+        match producer {
+            Some(producer) => cx.effects.transactional = Some((producer, records)),
+            None => cx.effects.records.extend(records),
         }
         Ok(())
     }
@@ -91,27 +150,38 @@ impl Offsets {
         }
     }
 
+    /// A tombstone also voids the pending offsets, so `goes` must hold for them too.
     pub(super) fn delete_where(&mut self, cx: &mut Context<'_>, goes: impl Fn(&str, &OffsetValue) -> bool) {
-        self.0.retain(|topic, partitions| {
-            partitions.retain(|partition, value| {
-                let goes = goes(topic, value);
-                if goes {
-                    cx.append(&Key::Offset(topic.clone(), *partition), None);
-                }
-                !goes
-            });
-            !partitions.is_empty()
+        let committed = self.committed.iter().flat_map(|(topic, partitions)| {
+            (partitions.iter()).map(move |(partition, value)| (topic, *partition, value))
         });
+        let pending = self.pending.iter().flat_map(|((topic, partition), pending)| {
+            pending.iter().map(move |(_, value)| (topic, *partition, value))
+        });
+        let mut gone: BTreeSet<(String, i32)> = (committed.chain(pending.clone()))
+            .filter(|(topic, _, value)| goes(topic, value))
+            .map(|(topic, partition, _)| (topic.clone(), partition))
+            .collect();
+        for (topic, partition, _) in pending.filter(|(topic, _, value)| !goes(topic, value)) {
+            gone.remove(&(topic.clone(), partition));
+        }
+        for (topic, partition) in gone {
+            self.remove(&topic, partition);
+            cx.append(&Key::Offset(topic, partition), None);
+        }
     }
 
     /// Stores the offsets again whose times change.
     pub(super) fn correct_times(&mut self, cx: &mut Context<'_>, correction: &Correction) {
-        for (topic, partitions) in &mut self.0 {
+        for (topic, partitions) in &mut self.committed {
             for (index, value) in partitions {
                 let retention = value.own_retention_ms();
                 if correction.apply(&mut value.commit_ms) {
                     value.expire_ms = retention.map_or(-1, |ms| value.commit_ms.saturating_add(ms));
-                    cx.append(&Key::Offset(topic.clone(), *index), Some(value.encode()));
+                    // A new record would supersede the pending ones.
+                    if !self.pending.contains_key(&(topic.clone(), *index)) {
+                        cx.append(&Key::Offset(topic.clone(), *index), Some(value.encode()));
+                    }
                 }
             }
         }
@@ -129,7 +199,7 @@ impl Offsets {
                 .map(|topic| self.fetch_topic(metadata, topic))
                 .collect();
         }
-        let all = self.0.iter().filter_map(|(name, partitions)| {
+        let all = self.committed.iter().filter_map(|(name, partitions)| {
             let id = metadata.named(name)?.id;
             let current = partitions
                 .iter()
@@ -147,7 +217,7 @@ impl Offsets {
     }
 
     fn fetch_topic(&self, metadata: &MetadataCache, topic: TopicPartitions) -> CommittedTopic {
-        let stored = self.0.get(&topic.name);
+        let stored = self.committed.get(&topic.name);
         // An unknown topic may be one that this broker has yet to hear of: "no offset" would make its consumer skip records.
         let current = metadata.named(&topic.name).map(|known| known.id);
         let is_current = |value: &&OffsetValue| value.topic_id.zip(current).is_none_or(|(own, id)| own == id);

@@ -1,26 +1,25 @@
 //! The groups of one partition of the offsets topic: loading, timers, and responses that wait for the log.
 
-mod loader;
+mod groups;
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use ringfence_engine::clock::Clock;
 use ringfence_engine::types::{Now, TopicId};
 
 use super::context::{Effects, Env};
 use super::entry::Group;
-use super::log::{LogWriter, Position};
 use super::{
     GroupCall, GroupConfig, GroupRequest, GroupResponse, GroupResult, LogOperation, LogResult, Term, Ticket,
 };
 use crate::canary::Mutant;
+use crate::core::coordinator::{Loader, LogWriter, Position};
 use crate::core::metadata_cache::MetadataCache;
 use crate::protocol::error::WireError;
 use crate::protocol::group_error::GroupError;
-use loader::Loader;
+use groups::Groups;
 
-type Groups = BTreeMap<String, Group>;
 type Responses = Vec<(Ticket, GroupResult)>;
 
 /// A response that waits until the log is committed up to `position`.
@@ -55,12 +54,13 @@ impl OffsetsPartition {
     pub(super) fn new(term: Term, max_batch_bytes: usize) -> OffsetsPartition {
         OffsetsPartition {
             loader: Some(Loader::new(term.partition)),
-            groups: Groups::new(),
+            groups: Groups::default(),
             effects: Effects {
                 term,
                 max_batch_bytes,
                 member_ids: 0,
                 records: Vec::new(),
+                transactional: None,
                 responses: Vec::new(),
             },
             log: LogWriter::default(),
@@ -104,7 +104,7 @@ impl OffsetsPartition {
     }
 
     pub(super) fn group_count(&self) -> usize {
-        self.groups.len()
+        self.groups.by_id.len()
     }
 
     pub(super) fn set_max_batch_bytes(&mut self, bytes: usize) {
@@ -116,7 +116,7 @@ impl OffsetsPartition {
     }
 
     pub(super) fn fail_waiting(&mut self, error: GroupError, out: &mut Responses) {
-        let parked = self.groups.values_mut().flat_map(Group::take_parked);
+        let parked = self.groups.by_id.values_mut().flat_map(Group::take_parked);
         let tickets = self.held.drain(..).map(|held| held.ticket).chain(parked);
         out.extend(tickets.map(|ticket| (ticket, Err(error))));
     }
@@ -140,12 +140,20 @@ impl OffsetsPartition {
                 out.push((ticket, result));
             }
             GroupRequest::List => {
-                let listed = self.groups.values().map(Group::listed).collect();
+                let listed = self.groups.by_id.values().map(Group::listed).collect();
                 out.push((ticket, Ok(GroupResponse::Listed(listed))));
             }
             _ if self.is_stalled => out.push((ticket, Err(GroupError::NOT_AVAILABLE))),
+            GroupRequest::EndTransaction(marker) => {
+                self.log.push_marker(marker);
+                for id in self.groups.leave_transaction(marker.producer_id) {
+                    self.update(env, &id, |group, _, _| group.end_transaction(&marker));
+                }
+                self.effects.responses.push((ticket, Ok(GroupResponse::Done)));
+                self.hold_responses(env);
+            }
             request => {
-                let may_create = self.groups.len() < env.config.max_groups;
+                let may_create = self.groups.by_id.len() < env.config.max_groups;
                 self.update(env, &id, |group, env, effects| {
                     group.handle(env, effects, (ticket, &client), request, may_create);
                 });
@@ -163,6 +171,7 @@ impl OffsetsPartition {
     ) -> T {
         let group = self
             .groups
+            .by_id
             .entry(id.to_owned())
             .or_insert_with(|| Group::new(id.to_owned()));
         let (old, deadline) = (group.timer(), Cell::new(u64::MAX));
@@ -184,12 +193,21 @@ impl OffsetsPartition {
             self.timers.extend(new.map(|new| (new, id.to_owned())));
         }
         if !group.exists() {
-            self.groups.remove(id);
+            self.groups.by_id.remove(id);
         }
         self.log.push(
             std::mem::take(&mut self.effects.records),
             self.effects.max_batch_bytes,
         );
+        if let Some((producer, records)) = self.effects.transactional.take() {
+            self.groups.join_transaction(producer.id, id);
+            self.log.push_transactional(producer, records);
+        }
+        self.hold_responses(env);
+        result
+    }
+
+    fn hold_responses(&mut self, env: Env<'_>) {
         let (position, deadline) = (self.log.pushed(), env.now.after_ms(env.config.commit_timeout_ms));
         let responses = self.effects.responses.drain(..);
         self.held.extend(responses.map(|(ticket, result)| Held {
@@ -198,11 +216,10 @@ impl OffsetsPartition {
             ticket,
             result,
         }));
-        result
     }
 
     fn update_all(&mut self, env: Env<'_>, event: impl Fn(&mut Group, Env<'_>, &mut Effects)) {
-        for id in self.groups.keys().cloned().collect::<Vec<_>>() {
+        for id in self.groups.by_id.keys().cloned().collect::<Vec<_>>() {
             self.update(env, &id, &event);
         }
     }
@@ -249,7 +266,9 @@ impl OffsetsPartition {
             }
             self.release(out);
         }
-        self.log.next_batch(env, max_bytes).map(LogOperation::Append)
+        self.log
+            .next_batch(env.now, env.time.stamp(), max_bytes)
+            .map(LogOperation::Append)
     }
 
     fn fire_timers(&mut self, env: Env<'_>) {
@@ -285,7 +304,7 @@ impl OffsetsPartition {
     pub(super) fn complete(&mut self, env: Env<'_>, result: LogResult, out: &mut Responses) {
         match (&mut self.loader, result) {
             (Some(loader), result) => {
-                if loader.complete(env, result, &mut self.groups) {
+                if loader.complete(env.now, result, &mut self.groups) {
                     self.loader = None;
                     self.expire_offsets_at = env.now.after_ms(env.config.retention_check_ms);
                     self.update_all(env, |group, env, _| group.renew_sessions(env));

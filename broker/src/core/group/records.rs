@@ -3,35 +3,9 @@
 
 use ringfence_engine::types::TopicId;
 
+pub(super) use crate::core::coordinator::{BATCH_OVERHEAD, RECORD_OVERHEAD, Record, RecordError, Value};
 use crate::protocol::kafka::groups::{Assignment, JoinProtocol};
-use crate::protocol::kafka::wire::{Blob, DecodeError, Field, Nullable, Reader, Shape, Writer, messages};
-
-/// Upper bound of what a batch and a record in it add to key and value.
-pub(super) const BATCH_OVERHEAD: usize = 61;
-pub(super) const RECORD_OVERHEAD: usize = 20;
-
-/// A record without a value is a tombstone.
-#[derive(Debug)]
-pub(super) struct Record {
-    pub(super) key: Vec<u8>,
-    pub(super) value: Option<Vec<u8>>,
-}
-
-impl Record {
-    pub(super) fn size(&self) -> usize {
-        RECORD_OVERHEAD + self.key.len() + self.value.as_ref().map_or(0, Vec::len)
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
-pub(super) enum RecordError {
-    #[error("record type or version {0} is unknown; a newer release wrote it")]
-    Unknown(i16),
-    #[error(transparent)]
-    Decode(#[from] DecodeError),
-    #[error(transparent)]
-    Batch(#[from] ringfence_engine::batch::BatchError),
-}
+use crate::protocol::kafka::wire::{Blob, Field, Nullable, Reader, Shape, Writer, messages};
 
 /// What a record says about its group.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -81,40 +55,6 @@ impl Key {
             _ => return Err(RecordError::Unknown(kind)),
         };
         Ok((group, key))
-    }
-}
-
-/// A record's value: a version, then a message.
-pub(super) trait Value: Field + Sized {
-    const LATEST: i16 = 0;
-    const FIRST_FLEXIBLE: i16 = 0;
-
-    fn version(&self) -> i16 {
-        Self::LATEST
-    }
-
-    fn encode(&self) -> Vec<u8> {
-        let version = self.version();
-        let mut out = Writer::new(Shape {
-            version,
-            flexible: version >= Self::FIRST_FLEXIBLE,
-        });
-        version.put(&mut out);
-        self.put(&mut out);
-        out.into_bytes()
-    }
-
-    fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
-        let mut input = Reader::of_bytes(bytes, Shape::PLAIN);
-        let version = i16::take(&mut input)?;
-        if !(0..=Self::LATEST).contains(&version) {
-            return Err(RecordError::Unknown(version));
-        }
-        input.shape = Shape {
-            version,
-            flexible: version >= Self::FIRST_FLEXIBLE,
-        };
-        Ok(Self::take(&mut input)?)
     }
 }
 

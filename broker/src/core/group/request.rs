@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use ringfence_engine::transactions::Marker;
 use ringfence_engine::types::PartitionId;
 
-use crate::core::call::CallRef;
+use crate::core::coordinator::Producer;
+use crate::core::transaction::TransactionRef;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{
     CommittedTopic, ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, DescribedConsumerGroup,
@@ -12,8 +14,13 @@ use crate::protocol::kafka::groups::{
     ListedGroup, OffsetCommitRequest, OffsetFetchGroup, SyncGroupRequest, SyncGroupResponse, TopicPartitions,
 };
 
-/// Where a response goes.
-pub(crate) type Ticket = CallRef;
+/// Offsets that take effect when their transaction commits.
+#[derive(Debug)]
+pub(crate) struct TransactionalCommit {
+    pub(crate) transaction: Arc<TransactionRef>,
+    pub(crate) producer: Producer,
+    pub(crate) commit: OffsetCommitRequest,
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Client {
@@ -43,7 +50,13 @@ pub(crate) enum GroupRequest {
     ConsumerHeartbeat(Box<ConsumerHeartbeatRequest>),
     /// Its partitions exist, and its topics have both name and id.
     Commit(OffsetCommitRequest),
+    /// Like `Commit`. The producer must have been admitted.
+    CommitInTransaction(TransactionalCommit),
+    /// Concerns all groups of the partition.
+    EndTransaction(Marker),
     FetchOffsets(OffsetFetchGroup),
+    /// Like `FetchOffsets`, but an offset that an open transaction may replace is an error.
+    FetchStableOffsets(OffsetFetchGroup),
     DeleteOffsets(Vec<TopicPartitions>),
     Describe,
     DescribeConsumer,

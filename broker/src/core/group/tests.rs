@@ -7,9 +7,10 @@ use std::sync::Arc;
 
 use ringfence_engine::batch;
 use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{Offset, ShardId};
+use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId};
 
 use super::*;
+use crate::core::coordinator::topic;
 use crate::core::metadata_cache::NodeInfo;
 use crate::core::shard::tests::rig;
 use crate::protocol::error::WireError;

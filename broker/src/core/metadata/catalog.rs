@@ -10,9 +10,10 @@ use ringfence_engine::types::{LeaderEpoch, TopicId};
 
 use super::assignment::{Assignable, check_added};
 use super::records::{
-    BOOT, BootRecord, CHUNK, CLEAN_SHUTDOWN, CleanShutdownRecord, FOLLOWED, FollowedRecord, PRODUCER_IDS,
-    PartitionChunk, PartitionRecord, ProducerIdRecord, TOMBSTONES, TOPICS, Tombstone, TopicRecord, decode,
-    encode, fetch, partitions_key, partitions_prefix, tombstone_key, topic_id, topic_key,
+    BOOT, BootRecord, CHUNK, CLEAN_SHUTDOWN, CLUSTER, CleanShutdownRecord, FOLLOWED, FollowedRecord,
+    PRODUCER_IDS, PartitionChunk, PartitionRecord, ProducerIdRecord, TOMBSTONES, TOPICS, Tombstone,
+    TopicRecord, decode, encode, encode_transactional, fetch, partitions_key, partitions_prefix,
+    tombstone_key, topic_id, topic_key,
 };
 use super::topic::Topic;
 use super::validation::{TopicError, TopicLimits, authorize_deletion, check_replicas, check_stored_name};
@@ -326,6 +327,17 @@ impl<S: MetadataStore> Catalog<S> {
     pub(crate) fn record_clean_shutdown(&mut self) -> Result<(), MetadataError> {
         let starts = self.epoch.0;
         self.put_record(CLEAN_SHUTDOWN, encode(CleanShutdownRecord { starts }))
+    }
+
+    /// Keeps releases without transactions from opening this directory.
+    pub(crate) fn mark_transactional(&mut self) -> Result<(), MetadataError> {
+        let Some(stored) = self.store.read(CLUSTER)? else {
+            return Ok(());
+        };
+        match encode_transactional(decode(CLUSTER, &stored.value)?) {
+            value if value == stored.value => Ok(()),
+            value => self.put_record(CLUSTER, value),
+        }
     }
 
     fn put_record(&mut self, key: &str, value: Vec<u8>) -> Result<(), MetadataError> {

@@ -8,7 +8,7 @@ use super::MetadataError;
 use super::topic::Topic;
 use crate::protocol::error::WireError;
 use crate::protocol::native::Refusal;
-use crate::settings::OFFSETS_TOPIC;
+use crate::settings::is_internal_topic;
 use crate::settings::{TopicConfig, TopicConfigError, TopicNameError, TopicSettings, check_topic_name};
 
 /// The broker's limits on topics.
@@ -70,9 +70,9 @@ impl TopicLimits {
     }
 }
 
-/// The name check of the metadata stores, which hold the offsets topic too. The frontend keeps clients from creating it.
+/// The name check of the metadata stores, which hold the internal topics too. The frontend keeps clients from creating them.
 pub(crate) fn check_stored_name(name: &str) -> Result<(), TopicNameError> {
-    if name == OFFSETS_TOPIC {
+    if is_internal_topic(name) {
         Ok(())
     } else {
         check_topic_name(name)

@@ -27,6 +27,7 @@ impl ResourceType {
                 AlterConfigs,
             ],
             ResourceType::Group => &[Read, Delete, Describe, DescribeConfigs, AlterConfigs],
+            ResourceType::TransactionalId => &[Write, Describe],
             ResourceType::Cluster => &[
                 Create,
                 Alter,

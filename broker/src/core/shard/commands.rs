@@ -84,6 +84,9 @@ impl Shard {
                 self.session_expires_at = Some(until);
                 self.metadata.set_clustered();
             }
+            ControlCommand::Dialed { node, shard, socket } if self.peers.is_dialing(node, shard) => {
+                self.peers.on_dialed(now, (node, shard), socket, out);
+            }
             ControlCommand::Dialed { node, shard, socket } => self.on_dialed(now, node, shard, socket, out),
             ControlCommand::ProducerIds(ids) => self.frontend.grant_producer_ids(Some(ids), out),
             ControlCommand::NoProducerIds => self.frontend.grant_producer_ids(None, out),

@@ -11,7 +11,7 @@ use super::{Shard, StoreCall, Task};
 use crate::canary::Mutant;
 use crate::core::call::CallRef;
 use crate::core::event::Outbox;
-use crate::core::work::WorkResult;
+use crate::core::work::{ProducersResult, WorkResult};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{PartitionProducers, ProducerStatus, RecordDeletion, RecordsDeleted};
 
@@ -226,7 +226,18 @@ impl Shard {
                     producers: self.producer_states(partition),
                 },
             };
-            (index, response)
+            let participants = self
+                .store
+                .participants(partition)
+                .filter(|_| response.error.is_none());
+            let extra = participants.map(|(id, participant)| (id, *participant)).collect();
+            (
+                index,
+                ProducersResult {
+                    native: response,
+                    extra,
+                },
+            )
         });
         let responses = responses.collect();
         self.finish(now, call, WorkResult::Producers(responses), out);

@@ -15,13 +15,13 @@ use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
 use super::epochs::EpochLookupWaiter;
 use super::{Shard, StoreCall, Task};
-use crate::canary::{self, Canary};
+use crate::canary::{self, Canary, Mutant};
 use crate::core::call::CallRef;
 use crate::core::event::Outbox;
 use crate::core::frontend::fetch_plan::headers;
 use crate::core::replica::acceptance::Acceptance;
 use crate::core::replica::leader::{FollowerIdentity, divergence};
-use crate::core::work::WorkResult;
+use crate::core::work::{FetchResult, Stability, WorkResult};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{FetchPartition, FetchedPartition};
 
@@ -45,6 +45,8 @@ pub(super) struct FetchTask {
     /// Respond as soon as no read is in flight.
     completes_now: bool,
     parked: bool,
+    /// It reads up to the last stable offset.
+    is_committed: bool,
     /// The part whose first batch is served whatever the limits.
     first: Option<usize>,
     parts: Vec<FetchPart>,
@@ -74,6 +76,9 @@ pub(super) struct FetchPart {
     pub(super) records: Vec<BufSlice>,
     /// For a follower: the log's horizon when `records` were read.
     pub(super) horizon: Horizon,
+    /// The offset that was requested.
+    first: Offset,
+    stability: Stability,
 }
 
 impl FetchPart {
@@ -94,6 +99,8 @@ impl FetchPart {
             diverging: None,
             records: Vec::new(),
             horizon: Horizon::default(),
+            first: requested.offset,
+            stability: Stability::default(),
         }
     }
 
@@ -168,8 +175,16 @@ impl FetchTask {
             reading: 0,
             completes_now: false,
             parked: false,
+            is_committed: false,
             first: None,
             parts: Vec::new(),
+        }
+    }
+
+    pub(super) fn committed(self) -> FetchTask {
+        FetchTask {
+            is_committed: true,
+            ..self
         }
     }
 
@@ -249,8 +264,8 @@ impl Shard {
             return self.begin_fetch(now, task, parts, out);
         };
         let response = |(index, requested): (u32, FetchPartition)| match self.fetch_part(index, &requested) {
-            Ok(part) => (index, self.fetched(part)),
-            Err(_) => (index, FetchedPartition::failed(requested.partition, error)),
+            Ok(part) => (index, self.fetch_result(part, task.is_committed)),
+            Err(_) => (index, FetchedPartition::failed(requested.partition, error).into()),
         };
         let responses = parts.into_iter().map(response).collect();
         self.finish(now, task.call, WorkResult::Fetch(responses), out);
@@ -356,6 +371,7 @@ impl Shard {
             return;
         }
         let (id, epoch, next, is_empty) = (part.partition, part.epoch, part.next, part.got == 0);
+        let committed_from = task.is_committed.then_some(part.first);
         let Some(max_bytes) = task.allowance(part) else {
             task.completes_now |= part.got >= part.max_bytes;
             return;
@@ -376,7 +392,9 @@ impl Shard {
                 return;
             }
         };
-        let limit = leader.map_or(next, |leader| leader.high_watermark());
+        let limit = leader.map_or(next, |leader| {
+            self.read_limit(id, leader.high_watermark(), committed_from)
+        });
         let overruled = leader.is_some_and(|leader| self.may_be_deposed_uncleanly(now, id, leader));
         if limit <= next || overruled {
             // A leader that may be deposed still serves committed records, but returns an error at the end of them.
@@ -415,6 +433,15 @@ impl Shard {
             max_bytes,
         };
         self.store.read(now, request, &mut out.disk);
+    }
+
+    /// Where a consumer's reads end. `committed_from` is the first offset of a committed fetch.
+    fn read_limit(&self, id: PartitionId, high_watermark: Offset, committed_from: Option<Offset>) -> Offset {
+        let Some(from) = committed_from.filter(|_| !Mutant::CommittedReadPassesStableOffset.is_on()) else {
+            return high_watermark;
+        };
+        let stable = self.store.stable_offset(id, high_watermark).unwrap_or(from);
+        (self.store.next_transaction_gap(id, from)).map_or(stable, |gap| gap.min(stable))
     }
 
     /// The bytes to reserve for a read: twice the estimate from the segment's average record size, and at least 1 KiB.
@@ -469,7 +496,12 @@ impl Shard {
             _ if may_be_repaired => WireError::StorageError,
             error => WireError::from(&error),
         });
-        let end = self.store.view(partition).map(|view| view.high_watermark);
+        let committed_from = match self.tasks.get(key) {
+            Some(Task::Fetch(task)) if task.is_committed => Some(task.parts[at].first),
+            _ => None,
+        };
+        let view = self.store.view(partition);
+        let end = view.map(|view| self.read_limit(partition, view.high_watermark, committed_from));
         let Some(Task::Fetch(task)) = self.tasks.get_mut(key) else {
             return;
         };
@@ -479,6 +511,8 @@ impl Shard {
         self.fetch_bytes -= reserved;
         match result {
             Err(error) => self.fail_part(key, at, error),
+            // The partition was truncated or repaired during the read, so its aborted transactions may have changed.
+            Ok(read) if task.is_committed && Some(read.next) > end => task.parts[at].skip_reads = true,
             // Some clients never get past a response without records, so these bytes do not count and the next read is
             // again the first.
             Ok(read) if Some(read.next) < end && task.parts[at].skips(&read) => {}
@@ -491,6 +525,9 @@ impl Shard {
                 part.skip_reads = bytes == 0 || oversize;
                 if !part.skip_reads {
                     let batches = part.continued_by(read.batches);
+                    if task.is_committed {
+                        (part.stability).add_aborted(self.store.aborted(partition, part.next..read.next));
+                    }
                     part.got += bytes;
                     part.next = read.next;
                     // The next batch would probably be read from disk only to be found too large.
@@ -542,9 +579,26 @@ impl Shard {
         let results = task
             .parts
             .into_iter()
-            .map(|part| (part.index, self.fetched(part)))
+            .map(|part| (part.index, self.fetch_result(part, task.is_committed)))
             .collect();
         self.finish(now, task.call, WorkResult::Fetch(results), out);
+    }
+
+    fn fetch_result(&self, mut part: FetchPart, is_committed: bool) -> FetchResult {
+        let stability = std::mem::take(&mut part.stability);
+        let native = self.fetched(part);
+        let stable = native.high_watermark.and_then(|high_watermark| {
+            let stable = self.store.stable_offset(native.partition, high_watermark);
+            stable
+                .or(native.log_start)
+                .filter(|stable| *stable < high_watermark)
+        });
+        let extra = Stability {
+            stable,
+            is_committed,
+            ..stability
+        };
+        FetchResult { native, extra }
     }
 
     pub(super) fn fetched(&self, mut part: FetchPart) -> FetchedPartition<BufSlice> {

@@ -26,8 +26,10 @@ impl Shard {
                 self.with_frontend(now, out, |frontend, cx| frontend.work_done(cx, *done));
             }
             Message::Command(command) => self.on_command(now, command, out),
-            Message::Group(ticket, call) => self.on_group_call(now, ticket, *call),
+            Message::Group(ticket, call) => self.on_group_call(now, ticket, *call, out),
             Message::GroupDone(call, result) => self.frontend.group_done(call, result),
+            Message::Transaction(ticket, call) => self.on_transaction_call(now, ticket, *call, out),
+            Message::TransactionDone(call, result) => self.frontend.transaction_done(call, result),
             Message::Watch(watcher, partitions) => self.watches.watch(watcher, partitions),
             Message::Unwatch(watcher) => self.watches.unwatch(watcher),
             Message::Changed(conn, partitions) => self.with_frontend(now, out, |frontend, cx| {

@@ -34,6 +34,7 @@ mod tasks;
 #[cfg(test)]
 pub(crate) mod tests;
 mod timeline;
+mod transactions;
 mod watches;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -50,10 +51,12 @@ use crate::core::frontend::{Action, Context, Frontend};
 use crate::core::group::GroupCoordinator;
 use crate::core::listener::ConnectionQuota;
 use crate::core::metadata_cache::{MetadataCache, NodeInfo};
+use crate::core::peers::Peers;
 use crate::core::replica::resync::ResyncGuard;
 use crate::core::replica::unknown_producers::UnknownProducers;
 use crate::core::stats::{RecentLatency, ShardStats};
 use crate::core::table::{Map, Table};
+use crate::core::transaction::{Admissions, StuckOffsets, TransactionCoordinator};
 use crate::protocol::timeline::Report;
 use crate::settings::{BrokerSettings, Limits, TopicOptions};
 use commands::PendingCommands;
@@ -64,6 +67,7 @@ use replica_repair::ReplicaRepairs;
 use shutdown::RunState;
 use store_events::StoreCall;
 use tasks::Task;
+use transactions::{GatedWrite, Purpose};
 use watches::Watches;
 
 /// Nanoseconds between ISR checks.
@@ -102,8 +106,13 @@ pub(crate) struct Shard {
     woken: VecDeque<(u64, u32)>,
     frontend: Frontend,
     groups: GroupCoordinator,
+    transactions: TransactionCoordinator,
+    admissions: Admissions<GatedWrite>,
+    peers: Peers,
+    stuck_offsets: StuckOffsets,
+    transaction_calls: Table<Purpose>,
     watches: Watches,
-    /// Leadership may have changed since the group coordinator and the watches were last updated.
+    /// Leadership may have changed since the coordinators and the watches were last updated.
     roles_changed: bool,
     /// Monotonic time at which the controller session expires. `None` on a standalone node.
     session_expires_at: Option<u64>,
@@ -172,6 +181,11 @@ impl Shard {
         Shard {
             id,
             groups: GroupCoordinator::new(settings.groups),
+            transactions: TransactionCoordinator::new(settings.transactions),
+            admissions: Admissions::new(),
+            peers: Peers::default(),
+            stuck_offsets: StuckOffsets::default(),
+            transaction_calls: Table::default(),
             watches: Watches::default(),
             roles_changed: false,
             frontend: Frontend::new(id, &node, &limits, &stats),
@@ -231,6 +245,8 @@ impl Shard {
             deadline,
             self.frontend.next_wake(),
             self.groups.next_wake(),
+            self.transactions.next_wake(),
+            self.peers.next_wake(),
             self.roles_changed.then_some(0),
             self.store.next_wake(),
             (!self.validator.is_idle()).then_some(0),
@@ -263,6 +279,7 @@ impl Shard {
         self.pump(now, out);
         self.pump_follower_sessions(now, out);
         self.pump_links(now, out);
+        (self.peers).turn_end(now, |node| self.metadata.brokers().contains_key(&node), out);
         self.pump(now, out);
         self.frontend.turn_end(out);
         self.proceed_to_stop(now, out);
@@ -288,6 +305,10 @@ impl Shard {
                 self.on_action(now, action, out);
             } else if self.groups.has_responses() {
                 self.send_group_responses(now, out);
+            } else if self.transactions.has_outputs() {
+                self.serve_transaction_coordinator(now, out);
+            } else if let Some((token, result)) = self.peers.next_result() {
+                self.on_transaction_result(now, token, result, out);
             } else if self.watches.is_touched() {
                 self.fire_watches(now, out);
             } else {
@@ -330,12 +351,16 @@ impl Shard {
                 });
             }
             Action::Send(to, message) => self.send_message(now, to, message, out),
-            Action::LogDone(term, result) => self.groups.complete(now, &self.metadata, term, result),
+            Action::LogDone(term, result) => self.on_log_done(now, term, result),
+            Action::TransactionDone(token, result) => self.on_transaction_result(now, token, *result, out),
         }
     }
 
-    /// Connections to leaders belong to replication, all others to the frontend.
+    /// Connections to leaders belong to replication or to transactions, all others to the frontend.
     fn on_net(&mut self, now: Now, event: NetEvent<'_>, out: &mut Outbox) {
+        if self.peers.owns(&event) {
+            return self.peers.on_net(now, self.metadata.node(), &event, out);
+        }
         if let NetEvent::Adopted { conn, tag } = event
             && let Some(link_id) = LinkId::of_tag(tag)
         {
@@ -384,6 +409,10 @@ impl Shard {
         if self.publish_at <= now.mono {
             self.publish_at = now.mono.saturating_add(PUBLISH_INTERVAL_NS);
             self.roles_changed |= self.is_session_expired(now);
+            self.admissions.sweep(now, |key| {
+                let leader = self.partitions.get(&key.partition).and_then(Partition::leader);
+                leader.is_some_and(|leader| leader.epoch() == key.leader_epoch)
+            });
             self.retry_drops(now, out);
             self.retry_epochs(now, out);
             self.stats.publish_stalls(&self.store, now.mono);

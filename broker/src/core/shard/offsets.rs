@@ -12,7 +12,8 @@ use crate::core::event::Outbox;
 use crate::core::work::WorkResult;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
-    EpochEnd, EpochLookup, OffsetFound, OffsetLookup, TIMESTAMP_EARLIEST, TIMESTAMP_LATEST, TIMESTAMP_NEWEST,
+    EpochEnd, EpochLookup, Isolation, OffsetFound, OffsetLookup, TIMESTAMP_EARLIEST, TIMESTAMP_LATEST,
+    TIMESTAMP_NEWEST,
 };
 
 /// The offset lookups of one ListOffsets request.
@@ -76,6 +77,7 @@ impl Shard {
         &mut self,
         now: Now,
         call: CallRef,
+        isolation: Isolation,
         lookups: Vec<(u32, OffsetLookup)>,
         out: &mut Outbox,
     ) {
@@ -98,11 +100,18 @@ impl Shard {
             parts,
         }));
         for (part, (_, lookup)) in (0u32..).zip(lookups) {
-            self.begin_part_lookup(now, key, part, &lookup, out);
+            self.begin_part_lookup(now, (key, part), isolation, &lookup, out);
         }
     }
 
-    fn begin_part_lookup(&mut self, now: Now, task: u64, part: u32, lookup: &OffsetLookup, out: &mut Outbox) {
+    fn begin_part_lookup(
+        &mut self,
+        now: Now,
+        (task, part): (u64, u32),
+        isolation: Isolation,
+        lookup: &OffsetLookup,
+        out: &mut Outbox,
+    ) {
         let id = lookup.partition;
         let known = self.leading(id, lookup.current).and_then(|state| {
             let leader = state.leader().ok_or(WireError::LeaderNotAvailable)?;
@@ -110,13 +119,20 @@ impl Shard {
             if lookup.timestamp == TIMESTAMP_LATEST && !leader.is_high_watermark_current() {
                 return Err(WireError::OffsetNotAvailable);
             }
-            Ok((leader.epoch(), leader.high_watermark(), view.log_start))
+            let end = match isolation {
+                Isolation::Committed if lookup.timestamp != TIMESTAMP_EARLIEST => {
+                    (self.store.stable_offset(id, leader.high_watermark()))
+                        .ok_or(WireError::OffsetNotAvailable)?
+                }
+                _ => leader.high_watermark(),
+            };
+            Ok((leader.epoch(), end, view.log_start))
         });
         match known {
             Err(error) => self.settle_lookup(now, task, part, Err(error), None, out),
-            Ok((epoch, high_watermark, log_start)) => {
+            Ok((epoch, end, log_start)) => {
                 let at_once = match lookup.timestamp {
-                    TIMESTAMP_LATEST => Some(high_watermark),
+                    TIMESTAMP_LATEST => Some(end),
                     TIMESTAMP_EARLIEST => Some(log_start),
                     _ => None,
                 };
@@ -127,8 +143,8 @@ impl Shard {
                 let token = self.store_calls.insert(StoreCall::Time { task, part });
                 let (store, disk) = (&mut self.store, &mut out.disk);
                 match lookup.timestamp {
-                    TIMESTAMP_NEWEST => store.offset_of_max_timestamp(now, token, id, high_watermark, disk),
-                    timestamp => store.offset_for_time(now, token, id, timestamp, high_watermark, disk),
+                    TIMESTAMP_NEWEST => store.offset_of_max_timestamp(now, token, id, end, disk),
+                    timestamp => store.offset_for_time(now, token, id, timestamp, end, disk),
                 }
             }
         }

@@ -1,18 +1,23 @@
 //! Produce on the owning shard: validate, append, wait for the requested acks, respond.
 
+use std::sync::Arc;
+
 use ringfence_engine::batch;
 use ringfence_engine::error::AppendError;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::{AppendRequest, Appended};
 use ringfence_engine::types::{LeaderEpoch, Now, PartitionId};
-use ringfence_engine::validation::{Outcome, Rejection, Rules};
+use ringfence_engine::validation::{Outcome, Rejection, Rules, Validated};
 
 use super::session::SESSION_EXPIRED;
+use super::transactions::GatedWrite;
 use super::{Shard, StoreCall, Task};
 use crate::core::call::CallRef;
 use crate::core::event::Outbox;
-use crate::core::work::{ProduceResult, WorkResult};
+use crate::core::transaction::{Applicant, Participation, TransactionResponse};
+use crate::core::work::{ProduceResult, WorkResult, Writer};
 use crate::protocol::error::WireError;
+use crate::protocol::group_error::GroupError;
 use crate::protocol::native::{Acks, ProduceBatch};
 
 const AWAITS_REPAIR: &str = "the sequence cannot be checked until damaged records are repaired; try again";
@@ -21,6 +26,7 @@ const AWAITS_REPAIR: &str = "the sequence cannot be checked until damaged record
 #[derive(Debug)]
 pub(super) struct ProduceTask {
     call: CallRef,
+    writer: Writer,
     acks: Acks,
     deadline: u64,
     /// Parts without a result.
@@ -41,6 +47,17 @@ struct ProducePart {
 }
 
 impl ProduceTask {
+    pub(super) fn new(call: CallRef, deadline: u64, writer: Writer, acks: Acks) -> ProduceTask {
+        ProduceTask {
+            call,
+            writer,
+            acks,
+            deadline,
+            left: 0,
+            parts: Vec::new(),
+        }
+    }
+
     /// Sets a part's result unless it has one. Returns whether that completed the task.
     fn settle(&mut self, part: u32, result: ProduceResult) -> bool {
         let Some(part) = self
@@ -60,6 +77,10 @@ impl ProduceTask {
 fn producer_of(records: &[u8]) -> Option<(i64, i32)> {
     let header = batch::peek(records).filter(batch::BatchHeader::has_producer)?;
     Some((header.producer_id, header.base_sequence))
+}
+
+fn is_transactional(records: &[u8]) -> bool {
+    batch::peek(records).is_some_and(|header| header.is_transactional())
 }
 
 fn refused(partition: PartitionId, error: WireError, message: String) -> ProduceResult {
@@ -85,13 +106,11 @@ impl Shard {
     pub(super) fn begin_produce(
         &mut self,
         now: Now,
-        call: CallRef,
-        deadline: u64,
-        acks: Acks,
+        mut task: ProduceTask,
         batches: Vec<(u32, ProduceBatch<BufSlice>)>,
         out: &mut Outbox,
     ) {
-        let parts = batches
+        task.parts = batches
             .iter()
             .map(|(index, batch)| ProducePart {
                 index: *index,
@@ -102,24 +121,20 @@ impl Shard {
                 result: None,
             })
             .collect();
-        let key = self.tasks.insert(Task::Produce(ProduceTask {
-            call,
-            acks,
-            deadline,
-            left: batches.len(),
-            parts,
-        }));
+        task.left = batches.len();
+        let (deadline, acks, writer) = (task.deadline, task.acks, task.writer.clone());
+        let key = self.tasks.insert(Task::Produce(task));
         self.deadlines.insert((deadline, key));
         for (part, (_, batch)) in (0u32..).zip(batches) {
-            self.begin_append(now, key, part, acks, batch, out);
+            self.begin_append(now, (key, part), &writer, acks, batch, out);
         }
     }
 
     fn begin_append(
         &mut self,
         now: Now,
-        task: u64,
-        part: u32,
+        (task, part): (u64, u32),
+        writer: &Writer,
         acks: Acks,
         batch: ProduceBatch<BufSlice>,
         out: &mut Outbox,
@@ -139,7 +154,13 @@ impl Shard {
                     }),
                     is_awaited: true,
                 };
-                self.validate(now, request, out);
+                match writer {
+                    Writer::Coordinator | Writer::Marker if is_transactional(&request.batch) => {
+                        self.count_pending(partition);
+                        self.store.append_for_coordinator(now, request, &mut out.disk);
+                    }
+                    _ => self.validate(now, request, matches!(writer, Writer::Transaction(_)), out),
+                }
             }
             Err((error, why)) => {
                 let response = refused(partition, error, why.to_owned());
@@ -181,12 +202,13 @@ impl Shard {
         rules
     }
 
-    fn validate(&mut self, now: Now, request: AppendRequest, out: &mut Outbox) {
+    fn validate(&mut self, now: Now, request: AppendRequest, allows_transaction: bool, out: &mut Outbox) {
         if let Err(error) = self.store.check_append(&request) {
             let response = self.not_appended(request.partition, (&error).into(), error.to_string());
             return self.cancel_append(now, request.token, response, out);
         }
-        let rules = self.validation_rules(now, request.partition);
+        let mut rules = self.validation_rules(now, request.partition);
+        rules.allows_transaction = allows_transaction;
         if let Some(outcome) = self.validator.submit(request, rules) {
             self.on_validated(now, outcome, out);
         }
@@ -211,6 +233,9 @@ impl Shard {
 
     fn on_validated(&mut self, now: Now, outcome: Outcome, out: &mut Outbox) {
         match outcome.result {
+            Ok(validated) if validated.header().is_transactional() => {
+                self.await_admission(now, outcome.token, outcome.partition, validated, out);
+            }
             Ok(validated) => {
                 self.count_pending(outcome.partition);
                 self.store.append_validated(now, validated, &mut out.disk);
@@ -223,6 +248,62 @@ impl Shard {
                 self.cancel_append(now, outcome.token, response, out);
             }
         }
+    }
+
+    /// The gate comes last before the store, so that no marker can overtake an admitted batch.
+    fn await_admission(
+        &mut self,
+        now: Now,
+        token: u64,
+        partition: PartitionId,
+        batch: Validated,
+        out: &mut Outbox,
+    ) {
+        let Some(&StoreCall::Append { task, epoch, .. }) = self.store_calls.get(token) else {
+            return;
+        };
+        let Some(Task::Produce(ProduceTask {
+            writer: Writer::Transaction(transaction),
+            ..
+        })) = self.tasks.get(task)
+        else {
+            // The request has timed out.
+            self.store_calls.remove(token);
+            return;
+        };
+        let key = Participation {
+            partition,
+            leader_epoch: epoch,
+            producer_id: batch.header().producer_id,
+        };
+        let applicant = Applicant {
+            transaction: Arc::clone(transaction),
+            producer_epoch: batch.header().producer_epoch,
+            write: GatedWrite::Batch(token, Box::new(batch)),
+        };
+        self.seek_admission(now, key, applicant, out);
+    }
+
+    pub(super) fn on_admission(
+        &mut self,
+        now: Now,
+        key: Participation,
+        token: u64,
+        result: Result<Validated, GroupError>,
+        out: &mut Outbox,
+    ) {
+        let response = match (self.leading(key.partition, Some(key.leader_epoch)), result) {
+            (Err(_), _) => refused(key.partition, WireError::NotLeaderOrFollower, String::new()),
+            (Ok(_), Ok(batch)) => {
+                self.count_pending(key.partition);
+                return self.store.append_validated(now, batch, &mut out.disk);
+            }
+            (Ok(_), Err(error)) => ProduceResult {
+                not_admitted: Some(error.code),
+                ..refused(key.partition, WireError::InvalidRequest, error.message.to_owned())
+            },
+        };
+        self.cancel_append(now, token, response, out);
     }
 
     /// Responds for a batch that did not reach the store.
@@ -374,6 +455,7 @@ impl Shard {
             log_start: self.store.view(partition).map(|view| view.log_start),
             message: String::new(),
             invalid_records: Vec::new(),
+            not_admitted: None,
         };
         self.settle_produce(now, key, part, response, out);
     }
@@ -431,6 +513,11 @@ impl Shard {
             return;
         };
         self.deadlines.remove(&(task.deadline, key));
+        if let Writer::Marker = task.writer {
+            let error = task.parts.iter().find_map(|part| part.result.as_ref()?.error);
+            let result = error.map_or(Ok(TransactionResponse::Done), |error| Err(error.into()));
+            return self.respond_transaction(now, task.call, result, out);
+        }
         let results = task
             .parts
             .into_iter()

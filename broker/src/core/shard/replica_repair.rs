@@ -35,7 +35,7 @@ use crate::core::event::Outbox;
 use crate::core::metadata_cache::NodeInfo;
 use crate::core::replica::follower::Follower;
 use crate::core::replica::horizon;
-use crate::core::work::WorkResult;
+use crate::core::work::{FetchResult, WorkResult};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{FetchPartition, FetchRequest, FetchedPartition, Isolation, Request};
 
@@ -573,6 +573,8 @@ impl Shard {
                 part
             }
         };
+        let mut response = FetchResult::from(response);
+        response.extra.is_for_repair = true;
         self.finish(now, call, WorkResult::Fetch(vec![(index, response)]), out);
     }
 }

@@ -186,7 +186,7 @@ impl Shard {
             .create(id, &topic.name, topic.config.log(&topic.settings));
         self.store
             .set_compaction(id, topic.config.compaction(self.compaction_defaults));
-        if crate::core::group::topic::limits_itself(topic) {
+        if crate::core::coordinator::topic::limits_itself(topic) {
             self.store.lift_batch_limit(id);
         }
     }

@@ -11,7 +11,8 @@ use super::repair::RepairTask;
 use crate::core::call::CallRef;
 use crate::core::event::Outbox;
 use crate::core::message::Message;
-use crate::core::work::{Work, WorkDone, WorkKind, WorkResult};
+use crate::core::work::{Work, WorkDone, WorkKind, WorkResult, Writer};
+use crate::protocol::native::Isolation;
 
 /// The part of a request that runs on the shard that owns its partitions.
 #[derive(Debug)]
@@ -29,7 +30,26 @@ impl Shard {
         let Work { call, deadline, kind } = work;
         match kind {
             WorkKind::Produce { acks, batches } => {
-                self.begin_produce(now, call, deadline, acks, batches, out);
+                let task = ProduceTask::new(call, deadline, Writer::Client, acks);
+                self.begin_produce(now, task, batches, out);
+            }
+            WorkKind::ProduceAs {
+                writer,
+                acks,
+                batches,
+            } => {
+                self.begin_produce(now, ProduceTask::new(call, deadline, writer, acks), batches, out);
+            }
+            WorkKind::CommittedFetch {
+                min_bytes,
+                max_bytes,
+                parts,
+            } => {
+                let task = FetchTask::new(call, deadline, min_bytes, max_bytes);
+                self.begin_fetch(now, task.committed(), parts, out);
+            }
+            WorkKind::CommittedOffsets(lookups) => {
+                self.begin_lookup(now, call, Isolation::Committed, lookups, out);
             }
             WorkKind::Fetch {
                 min_bytes,
@@ -43,7 +63,9 @@ impl Shard {
             WorkKind::EpochEnd(lookups) => {
                 self.look_up_epoch_ends(now, call, lookups, Vec::new(), out);
             }
-            WorkKind::ListOffsets(lookups) => self.begin_lookup(now, call, lookups, out),
+            WorkKind::ListOffsets(lookups) => {
+                self.begin_lookup(now, call, Isolation::Uncommitted, lookups, out);
+            }
             WorkKind::Inspect {
                 inspection,
                 since_ms,

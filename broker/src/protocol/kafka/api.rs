@@ -3,7 +3,7 @@
 #[cfg(test)]
 use super::tests::{Sample, Source};
 use super::wire::{DecodeError, Field, Reader, Shape};
-use super::{groups, metadata, offsets, records, replicas, security, topic_partitions, topics};
+use super::{groups, metadata, offsets, records, replicas, security, topic_partitions, topics, transactions};
 
 macro_rules! apis {
     ($($name:ident($request:ty) = $key:literal, $first:literal..=$last:literal, flexible $flexible:literal;)*) => {
@@ -88,6 +88,11 @@ apis! {
     DeleteRecords(offsets::DeleteRecordsRequest) = 21, 0..=2, flexible 2;
     InitProducerId(offsets::InitProducerIdRequest) = 22, 0..=5, flexible 2;
     OffsetForLeaderEpoch(offsets::EpochEndsRequest) = 23, 2..=4, flexible 4;
+    AddPartitionsToTxn(transactions::AddPartitionsRequest) = 24, 0..=3, flexible 3;
+    AddOffsetsToTxn(transactions::AddOffsetsRequest) = 25, 0..=4, flexible 3;
+    EndTxn(transactions::EndTxnRequest) = 26, 0..=5, flexible 3;
+    WriteTxnMarkers(transactions::WriteMarkersRequest) = 27, 1..=2, flexible 1;
+    TxnOffsetCommit(transactions::TxnOffsetCommitRequest) = 28, 0..=6, flexible 3;
     DescribeAcls(security::AclFilter) = 29, 1..=3, flexible 2;
     CreateAcls(security::CreateAclsRequest) = 30, 1..=3, flexible 2;
     DeleteAcls(security::DeleteAclsRequest) = 31, 1..=3, flexible 2;
@@ -109,6 +114,8 @@ apis! {
     DescribeCluster(metadata::DescribeClusterRequest) = 60, 0..=2, flexible 0;
     DescribeProducers(offsets::DescribeProducersRequest) = 61, 0..=0, flexible 0;
     UnregisterBroker(replicas::UnregisterBrokerRequest) = 64, 0..=0, flexible 0;
+    DescribeTransactions(transactions::DescribeTransactionsRequest) = 65, 0..=0, flexible 0;
+    ListTransactions(transactions::ListTransactionsRequest) = 66, 0..=2, flexible 0;
     ConsumerGroupHeartbeat(groups::ConsumerHeartbeatRequest) = 68, 0..=1, flexible 0;
     ConsumerGroupDescribe(groups::ConsumerDescribeRequest) = 69, 0..=1, flexible 0;
     ListConfigResources(topics::ListConfigResourcesRequest) = 74, 0..=1, flexible 0;

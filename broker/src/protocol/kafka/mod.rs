@@ -19,6 +19,7 @@ pub(crate) mod security;
 pub(crate) mod tests;
 pub(crate) mod topic_partitions;
 pub(crate) mod topics;
+pub(crate) mod transactions;
 pub(crate) mod wire;
 
 use ringfence_engine::io::buf::BufSlice;

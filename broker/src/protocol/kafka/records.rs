@@ -171,7 +171,7 @@ messages! {
         }
     }
 
-    /// An aborted transaction; there are none.
+    /// An aborted transaction.
     struct Aborted {
         producer_id: i64 [0..],
         first_offset: i64 [0..],

@@ -15,6 +15,7 @@ use super::replicas::*;
 use super::security::*;
 use super::topic_partitions::*;
 use super::topics::*;
+use super::transactions::*;
 use super::wire::{Blob, Field, MAX_ITEMS, Nullable, Records, Writer};
 use super::*;
 
@@ -282,6 +283,27 @@ fn comparison(api: Api) -> fn(Api) {
         }
         Api::OffsetForLeaderEpoch => {
             both::<EpochEndsRequest, EpochEndsResponse, theirs::OffsetForLeaderEpochRequest>
+        }
+        Api::AddPartitionsToTxn => {
+            both::<AddPartitionsRequest, AddPartitionsResponse, theirs::AddPartitionsToTxnRequest>
+        }
+        Api::AddOffsetsToTxn => both::<AddOffsetsRequest, AddOffsetsResponse, theirs::AddOffsetsToTxnRequest>,
+        Api::EndTxn => both::<EndTxnRequest, EndTxnResponse, theirs::EndTxnRequest>,
+        Api::WriteTxnMarkers => {
+            both::<WriteMarkersRequest, WriteMarkersResponse, theirs::WriteTxnMarkersRequest>
+        }
+        Api::TxnOffsetCommit => {
+            both::<TxnOffsetCommitRequest, TxnOffsetCommitResponse, theirs::TxnOffsetCommitRequest>
+        }
+        Api::DescribeTransactions => {
+            both::<
+                DescribeTransactionsRequest,
+                DescribeTransactionsResponse,
+                theirs::DescribeTransactionsRequest,
+            >
+        }
+        Api::ListTransactions => {
+            both::<ListTransactionsRequest, ListTransactionsResponse, theirs::ListTransactionsRequest>
         }
         Api::DescribeAcls => both::<AclFilter, DescribeAclsResponse, theirs::DescribeAclsRequest>,
         Api::CreateAcls => both::<CreateAclsRequest, CreateAclsResponse, theirs::CreateAclsRequest>,

@@ -12,11 +12,11 @@ use crate::protocol::error::WireError;
 pub(crate) const READS_SPARSE_BATCHES: u64 = 1;
 
 choice! {
-    /// What a consumer may see. Without transactions both end at the high watermark.
+    /// What a consumer may see. It gets empty batches in place of transaction markers.
     pub enum Isolation as u8, "isolation" {
         /// Everything below the high watermark.
         Uncommitted = 0,
-        /// Everything below the last stable offset.
+        /// Everything below the last stable offset, which the response has as its high watermark. Aborted batches are empty.
         Committed = 1,
         /// A broker's fetch of one partition to repair damage. Any replica serves it, from the records that it knows
         /// are committed.

@@ -23,6 +23,7 @@ mod response;
 mod session;
 #[cfg(test)]
 mod tests;
+pub(crate) mod transaction;
 
 pub use admin::{
     AddPartitions, AlterTopic, CreateTopic, DeleteTopic, DescribeTopic, ElectRequest, ElectionKind,

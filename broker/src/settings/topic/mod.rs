@@ -15,7 +15,7 @@ pub use config::{TopicConfig, TopicConfigError};
 pub(super) use inert::{INERT_KEYS, InertKey};
 pub(super) use key::{Ranking, TopicKey};
 pub(super) use keys::TOPIC_KEYS;
-pub(crate) use name::OFFSETS_TOPIC;
+pub(crate) use name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC, is_internal_topic};
 pub use name::{TopicNameError, check_topic_name};
 pub use values::{Durability, TopicSettings};
 pub(crate) use values::{TopicOptions, TopicValues};

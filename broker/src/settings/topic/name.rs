@@ -8,8 +8,15 @@ const MAX_TOPIC_NAME: usize = 249;
 /// The internal topic that stores groups and their offsets.
 pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
+/// The internal topic that stores transactions.
+pub(crate) const TRANSACTIONS_TOPIC: &str = "__transaction_state";
+
 /// Kafka's internal topics, which users must not create.
-const RESERVED: [&str; 2] = [OFFSETS_TOPIC, "__transaction_state"];
+const INTERNAL_TOPICS: [&str; 2] = [OFFSETS_TOPIC, TRANSACTIONS_TOPIC];
+
+pub(crate) fn is_internal_topic(name: &str) -> bool {
+    INTERNAL_TOPICS.contains(&name)
+}
 
 /// Why a topic name is refused.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -41,7 +48,7 @@ pub fn check_topic_name(name: &str) -> Result<(), TopicNameError> {
     {
         return Err(TopicNameError::Character);
     }
-    match RESERVED.iter().find(|reserved| **reserved == name) {
+    match INTERNAL_TOPICS.iter().find(|reserved| **reserved == name) {
         Some(reserved) => Err(TopicNameError::Reserved(reserved)),
         None => Ok(()),
     }

@@ -1,16 +1,20 @@
 //! Consumer groups in a simulated cluster: acknowledged commits survive, and a partition has one owner at a time.
+//! With transactions, producers and `read_committed` consumers take the place of the members.
 
+mod ledger;
 mod members;
 mod stored;
+mod transactions;
+mod writer;
 
 use ringfence_engine::io::fault::{Fault, FaultKind, When};
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::{PartitionId, TopicId};
 
 use super::{CONVERGENCE_NS, Cluster, MS, SECOND};
+use crate::core::coordinator;
 use crate::core::frontend::KAFKA_LISTENER;
-use crate::core::group;
-use crate::protocol::native::Request;
+use crate::protocol::native::{CreateTopic, Request};
 use crate::sim::Violation;
 use members::{Member, Next, Owners};
 
@@ -34,10 +38,25 @@ pub(super) const SETTINGS: [(&str, &str); 5] = [
 struct Client {
     member: Member,
     wire: Option<u64>,
+    /// The partition to whose leader the wire leads.
+    target: PartitionId,
     is_waiting: bool,
     /// When the client sends its next request, or when the pending one times out.
     due: u64,
     succeeded_at: u64,
+}
+
+impl Client {
+    fn new(member: Member) -> Client {
+        Client {
+            target: member.target(),
+            member,
+            wire: None,
+            is_waiting: false,
+            due: 0,
+            succeeded_at: 0,
+        }
+    }
 }
 
 pub(super) struct GroupRun<'a> {
@@ -48,20 +67,16 @@ pub(super) struct GroupRun<'a> {
 
 impl GroupRun<'_> {
     pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
-        let clients = Member::all().map(|member| Client {
-            member,
-            wire: None,
-            is_waiting: false,
-            due: 0,
-            succeeded_at: 0,
-        });
         let mut run = GroupRun {
             cluster,
-            clients: clients.collect(),
+            clients: Member::all().map(Client::new).collect(),
             owners: Owners::default(),
         };
         run.create_offsets_topic()?;
         run.begin_environment()?;
+        if run.cluster.plan.transactions {
+            run.begin_transactions()?;
+        }
         for _ in 0..run.cluster.plan.faults {
             for _ in 0..run.cluster.rng.between(20, 300) {
                 run.step()?;
@@ -70,6 +85,9 @@ impl GroupRun<'_> {
             run.inject_random_fault();
         }
         run.cluster.heal();
+        if run.cluster.plan.transactions {
+            return run.finish_transactions();
+        }
         let healed = run.cluster.now;
         while let Some(stuck) = run
             .clients
@@ -88,35 +106,43 @@ impl GroupRun<'_> {
     }
 
     fn create_offsets_topic(&mut self) -> Result<(), Violation> {
-        let mut topic = group::topic::creation(3);
+        let mut topic = coordinator::topic::creation(crate::settings::OFFSETS_TOPIC, 3);
         topic.partitions = 1;
+        self.create_topic(topic, OFFSETS.topic)
+    }
+
+    /// With small segments.
+    fn create_topic(&mut self, mut topic: CreateTopic, id: TopicId) -> Result<(), Violation> {
+        let deadline = self.cluster.now + CONVERGENCE_NS;
         let sizes = topic.settings.iter_mut();
         sizes
             .filter(|setting| setting.key == "segment.bytes")
             .for_each(|setting| setting.value = "4096".to_owned());
-        while self.cluster.record(OFFSETS).is_none() {
-            if self.cluster.now > CONVERGENCE_NS {
-                return Err(Violation("the offsets topic is not created".to_owned()));
+        while self.cluster.record(PartitionId { topic: id, index: 0 }).is_none() {
+            if self.cluster.now > deadline {
+                return Err(Violation(format!("{} is not created", topic.name)));
             }
-            self.cluster.control.administer(
-                self.cluster.now_at(0),
-                Request::CreateTopic(topic.clone()),
-                OFFSETS.topic,
-            );
+            self.cluster
+                .control
+                .administer(self.cluster.now_at(0), Request::CreateTopic(topic.clone()), id);
             self.cluster.run_for(100 * MS)?;
         }
         Ok(())
     }
 
-    fn coordinator(&self) -> Option<u32> {
+    fn leader(&self, partition: PartitionId) -> Option<u32> {
         self.cluster
-            .record(OFFSETS)?
+            .record(partition)?
             .leader
             .filter(|node| self.cluster.is_up(*node))
     }
 
     fn inject_random_fault(&mut self) {
-        let (coordinator, cluster) = (self.coordinator(), &mut *self.cluster);
+        let victim = match self.cluster.plan.transactions {
+            true => self.cluster.rng.pick(&self.clients).member.target(),
+            false => OFFSETS,
+        };
+        let (coordinator, cluster) = (self.leader(victim), &mut *self.cluster);
         let nodes: Vec<u32> = cluster.hosts.keys().copied().collect();
         let other = *cluster.rng.pick(&nodes);
         match (coordinator, cluster.rng.below(10)) {
@@ -207,7 +233,11 @@ impl GroupRun<'_> {
     }
 
     fn send(&mut self, number: usize) {
-        let Some(wire) = self.clients[number].wire.or_else(|| self.connect()) else {
+        let target = self.clients[number].member.target();
+        if std::mem::replace(&mut self.clients[number].target, target) != target {
+            self.disconnect(number, 0);
+        }
+        let Some(wire) = self.clients[number].wire.or_else(|| self.connect(target)) else {
             return self.disconnect(number, 50 * MS);
         };
         let (client, now) = (&mut self.clients[number], self.cluster.now);
@@ -216,8 +246,8 @@ impl GroupRun<'_> {
         (client.wire, client.is_waiting, client.due) = (Some(wire), true, now + TIMEOUT_NS);
     }
 
-    fn connect(&mut self) -> Option<u64> {
-        let node = self.coordinator()?;
+    fn connect(&mut self, partition: PartitionId) -> Option<u64> {
+        let node = self.leader(partition)?;
         let conn = self.cluster.incoming_conn(node);
         let wire = self.cluster.network.dial((node, conn));
         self.cluster.accept(node, conn, KAFKA_LISTENER);

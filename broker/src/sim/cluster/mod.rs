@@ -345,7 +345,11 @@ impl Cluster {
             stall_ns: 0,
             scrub_bytes_per_second: if self.rotting.is_some() { 16 << 20 } else { 0 },
             scrub_interval_ms: 400,
-            retention_check_ms: self.plan.compaction.map_or(5_000, |_| 100),
+            retention_check_ms: if self.plan.compaction.is_some() || self.plan.transactions {
+                100
+            } else {
+                5_000
+            },
             #[cfg(feature = "canary")]
             canary: self.canary,
             ..StoreConfig::new(node, ShardId(0))

@@ -18,6 +18,8 @@ pub struct Plan {
     pub plain: bool,
     /// Consumer groups instead of producers and consumers.
     pub groups: bool,
+    /// With `groups`: transactional producers and `read_committed` consumers instead of members.
+    pub transactions: bool,
     /// A compacted topic, and what happens to it.
     pub compaction: Option<Compaction>,
     /// A scripted timeline instead of random faults.
@@ -37,6 +39,7 @@ impl Plan {
             rots: false,
             plain: false,
             groups: false,
+            transactions: false,
             compaction: None,
             scenario: None,
             #[cfg(feature = "canary")]
@@ -49,6 +52,7 @@ impl Plan {
         with_rot(rots: bool);
         with_plain(plain: bool);
         with_groups(groups: bool);
+        with_transactions(transactions: bool);
         with_compaction(compaction: Option<Compaction>);
         with_scenario(scenario: Option<Scenario>);
     }

@@ -26,6 +26,7 @@ pub struct BatchBuilder {
     base_timestamp: i64,
     max_timestamp: i64,
     producer: (i64, i16, i32),
+    attributes: u16,
 }
 
 impl Default for BatchBuilder {
@@ -44,12 +45,19 @@ impl BatchBuilder {
             base_timestamp: -1,
             max_timestamp: -1,
             producer: (-1, -1, -1),
+            attributes: 0,
         }
     }
 
     /// Sets producer id, its epoch, and the sequence of the first record (all at least 0).
     pub fn producer(&mut self, id: i64, epoch: i16, base_sequence: i32) -> &mut BatchBuilder {
         self.producer = (id, epoch, base_sequence);
+        self
+    }
+
+    /// Makes the batch a part of its producer's transaction.
+    pub fn transactional(&mut self) -> &mut BatchBuilder {
+        self.attributes = super::attribute::TRANSACTIONAL;
         self
     }
 
@@ -117,6 +125,7 @@ impl BatchBuilder {
         put(bytes, field::BATCH_LENGTH, length.to_be_bytes());
         put(bytes, field::LEADER_EPOCH, (-1i32).to_be_bytes());
         put(bytes, field::MAGIC, [MAGIC]);
+        put(bytes, field::ATTRIBUTES, self.attributes.to_be_bytes());
         put(bytes, field::LAST_OFFSET_DELTA, last.to_be_bytes());
         put(bytes, field::BASE_TIMESTAMP, self.base_timestamp.to_be_bytes());
         put(bytes, field::MAX_TIMESTAMP, self.max_timestamp.to_be_bytes());

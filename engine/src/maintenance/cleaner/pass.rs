@@ -1,6 +1,10 @@
 //! One pass over a log: it maps the keys of the uncleaned part, then rewrites the segments without what those supersede.
 //!
 //! Segments are swapped oldest first, so a tombstone outlives every record that it deletes wherever a crash ends the pass.
+//!
+//! A pass ends at the last stable offset. It removes aborted batches and turns committed ones into ordinary batches.
+//! Their markers then decide nothing, and are purged like tombstones.
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::task::{Poll, ready};
 
@@ -12,7 +16,7 @@ use super::{CleanerStats, Failure};
 use crate::error::ReadError;
 use crate::formats::batch::filter::{Filter, Filtered, Walker};
 use crate::formats::batch::scheduler::Budget;
-use crate::formats::batch::{BatchHeader, Record, empty};
+use crate::formats::batch::{BatchHeader, Record, empty, marker};
 use crate::io::buf::BufSlice;
 use crate::io::{DiskError, Done};
 use crate::limits::MAX_BATCH_BYTES;
@@ -41,9 +45,28 @@ struct Judge {
     segments: Vec<(Offset, u32)>,
     removed: u64,
     purged: u64,
+    /// The markers of the aborted transactions, by producer and first offset. A copy, so that both readings agree.
+    aborted: BTreeMap<(i64, Offset), Offset>,
+    /// A mapped batch is transactional.
+    has_transactions: bool,
 }
 
 impl Judge {
+    fn is_aborted(&self, header: &BatchHeader) -> bool {
+        let (producer, base) = (header.producer_id, header.base_offset);
+        let mut begun = self.aborted.range((producer, Offset(0))..=(producer, base));
+        header.is_transactional() && begun.next_back().is_some_and(|(_, marker)| base < *marker)
+    }
+
+    /// Whether the records of a batch go into the map.
+    fn maps_batch(&mut self, header: &BatchHeader) -> bool {
+        self.has_transactions |= header.is_transactional();
+        if header.is_marker() {
+            self.last_tombstone = Some(header.base_offset);
+        }
+        !header.is_marker() && !self.is_aborted(header)
+    }
+
     fn begin_mapping(&mut self, header: &BatchHeader, log: &Log) {
         let base = log.segment_at(header.base_offset).map(|at| log.segments[at].base);
         if header.count > 0 && self.segments.last().is_none_or(|(last, _)| Some(*last) < base) {
@@ -78,6 +101,13 @@ impl Judge {
 
     /// Whether all records of a batch stay or all go, where that is known without opening it.
     fn keeps_batch(&mut self, header: &BatchHeader) -> Option<bool> {
+        if header.is_marker() {
+            return Some(header.base_offset >= self.plan.purge_below);
+        }
+        if self.is_aborted(header) {
+            self.removed += u64::from(header.count);
+            return Some(false);
+        }
         let is_mapped = self.mapped_from <= header.base_offset && header.next_offset() <= self.mapped_to;
         if !is_mapped {
             let is_untouched = self.keys.is_empty() && header.base_offset >= self.plan.purge_below;
@@ -163,6 +193,10 @@ impl Pass {
                 segments: Vec::new(),
                 removed: 0,
                 purged: 0,
+                aborted: (log.producers.transactions.aborted(Offset(0)..plan.limit))
+                    .map(|it| ((it.producer_id, it.first), it.marker))
+                    .collect(),
+                has_transactions: false,
             },
             input: Input::new(no, Job::Pass, from, plan.map_to),
             phase: Phase::Mapping(None),
@@ -254,7 +288,7 @@ impl Pass {
 
     /// Segments from here on have nothing to remove.
     fn end(&self) -> Offset {
-        match self.judge.keys.is_empty() {
+        match self.judge.keys.is_empty() && !self.judge.has_transactions {
             true => self.judge.plan.purge_below,
             false => self.judge.mapped_to,
         }
@@ -272,6 +306,9 @@ impl Pass {
                 budget.spend(BATCH_COST);
                 self.judge
                     .begin_mapping(&header, cx.log(self.log).ok_or(Failure::Stale)?);
+                if !self.judge.maps_batch(&header) {
+                    continue;
+                }
                 let at = header.base_offset;
                 let walker = Walker::new(header, bytes).map_err(|error| Failure::Batch { at, error })?;
                 *current = Some((at, Box::new(walker)));
@@ -386,10 +423,17 @@ impl Rewriter<'_> {
 
     fn write(&mut self, header: &BatchHeader, filtered: Filtered) -> Result<(), Failure> {
         let writer = &mut self.swap.writer;
+        let is_committed = header.is_transactional() && !header.is_marker();
         match filtered {
+            Filtered::Unchanged(bytes) if is_committed => {
+                writer.keep_bytes(&marker::without_transaction(header, bytes.to_vec()))
+            }
             Filtered::Unchanged(bytes) => writer.keep(header, &bytes),
             Filtered::Rebuilt(bytes) if bytes.len() > MAX_BATCH_BYTES => {
                 Err(Failure::BatchGrew(header.base_offset))
+            }
+            Filtered::Rebuilt(bytes) if is_committed => {
+                writer.keep_bytes(&marker::without_transaction(header, bytes))
             }
             Filtered::Rebuilt(bytes) => writer.keep_bytes(&bytes),
             Filtered::Empty if is_cached(self.log, header) => writer.keep_bytes(&empty::emptied(header)),
@@ -400,7 +444,7 @@ impl Rewriter<'_> {
 
 /// Whether a retry of the batch is still recognised. Replicas and rebuilds learn that from its header.
 fn is_cached(log: &Log, header: &BatchHeader) -> bool {
-    let producer = log.producers.get(header.producer_id);
+    let producer = (log.producers.get(header.producer_id)).filter(|_| header.has_producer());
     producer.is_some_and(|known| {
         known
             .batches()

@@ -34,6 +34,7 @@ impl Plan {
         is_writable(log)
             && state.policy.is_some()
             && state.revision == self.revision
+            && !log.producers.transactions.is_stale()
             && (state.damage_found == self.damage_found || Mutant::CleanerSkipsDamage.is_on())
     }
 }
@@ -106,7 +107,7 @@ impl<'a> CompactedLog<'a> {
     fn limit(&self, dirty_from: Offset) -> Result<Offset, Missing> {
         let committed = match Mutant::CleansUncommitted.is_on() {
             true => self.log.log_end(),
-            false => self.log.high_watermark,
+            false => (self.log.stable_offset(self.log.high_watermark)).unwrap_or_default(),
         };
         let mut limit = Offset(0);
         for segment in &self.log.segments {

@@ -122,10 +122,20 @@ impl Log {
         in_place.chain(self.ranges_for_refill())
     }
 
+    fn invalidate_transactions(&mut self) {
+        self.producers.transactions.invalidate();
+        if let Some(rebuild) = self.rebuild.as_mut() {
+            rebuild.transactions = None;
+        }
+    }
+
     /// Marks the producer state as stale if `restored` has batches that it was built without: recovery had lost them,
     /// or a rebuild skipped them.
     pub(crate) fn invalidate_producers(&mut self, restored: &[u8], now: Now) {
         for (header, _) in batch::batches(restored).map_while(Result::ok) {
+            if header.is_transactional() {
+                self.invalidate_transactions();
+            }
             let damage = self.damage_at(header.base_offset);
             if damage.is_some_and(|damage| damage.cause == Cause::Lost || self.producers.lacks(&header)) {
                 self.trusted_producers.retain(|base| *base <= header.base_offset);

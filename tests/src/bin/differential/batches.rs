@@ -113,6 +113,7 @@ fn alter_header(bytes: &mut [u8], flaw: &str) {
         "magic 3" => bytes[at::MAGIC] = 3,
         "codec 5" => bytes[at::ATTRIBUTES + 1] = 5,
         "append time" => bytes[at::ATTRIBUTES + 1] |= 0x08,
+        "transactional" => bytes[at::ATTRIBUTES + 1] |= 0x10,
         "control" => bytes[at::ATTRIBUTES + 1] |= 0x20,
         "base offset" => put(bytes, at::BASE_OFFSET, &7i64.to_be_bytes()),
         "leader epoch" => put(bytes, at::LEADER_EPOCH, &7i32.to_be_bytes()),
@@ -184,8 +185,14 @@ pub(crate) fn describe(records: &Value) -> Value {
             "ProducerEpoch": i32_at(batch, at::PRODUCER_EPOCH) >> 16,
             "Sequence": i32_at(batch, at::BASE_SEQUENCE),
             "Count": i32_at(batch, at::COUNT),
-            "Checksum": crc_fast::checksum(CrcAlgorithm::Crc32Iscsi, &batch[at::RECORDS..]),
+            "Checksum": crc_fast::checksum(CrcAlgorithm::Crc32Iscsi, content(batch)),
         }));
     }
     json!({"Batches": batches, "PartialBytes": rest.len()})
+}
+
+/// The records of a batch. Of a marker, without the epoch of its coordinator and the header count that follows.
+fn content(batch: &[u8]) -> &[u8] {
+    let is_marker = batch[at::ATTRIBUTES + 1] & 0x20 != 0;
+    &batch[at::RECORDS..batch.len() - if is_marker { 5 } else { 0 }]
 }

@@ -9,7 +9,9 @@ use serde_json::Value;
 const PROSE: [&str; 3] = ["ErrorMessage", "BatchIndexErrorMessage", "Documentation"];
 
 /// Fields that identify an element of a list, whose order the protocol leaves open. The first one that is set counts.
-const KEYS: [&str; 21] = [
+const KEYS: [&str; 23] = [
+    "TransactionalId",
+    "FirstOffset",
     "User",
     "Mechanism",
     "GroupId",

@@ -38,14 +38,32 @@ impl Intended {
 
 pub(crate) const INTENDED: &[Intended] = &[
     Intended {
-        reason: "APIs and feature flags of share and streams groups, transactions, delegation tokens, quotas and KRaft are not served, so they are not advertised",
+        reason: "APIs and feature flags of share and streams groups, delegation tokens, quotas and KRaft are not served, so they are not advertised",
         evidence: Evidence::Matches(|e, d| e.request.api == "ApiVersions" && d.ringfence.is_null()),
+    },
+    Intended {
+        reason: "A fetch lists no aborted transaction that begins after its records; Kafka lists some, which clients ignore",
+        evidence: Evidence::Matches(|e, d| {
+            let first = d
+                .path
+                .split("/AbortedTransactions/")
+                .nth(1)
+                .and_then(|rest| rest.split('/').next()?.parse().ok());
+            let stable = find(e.kafka, "LastStableOffset");
+            d.ringfence.is_null()
+                && first.is_some_and(|first: i64| stable.iter().all(|stable| int(stable) <= first))
+        }),
+    },
+    Intended {
+        reason: "AddPartitionsToTxn 4 and 5 are for brokers, which use the native protocol",
+        evidence: Evidence::Matches(|_, d| d.path == "/ApiKeys/24/MaxVersion" && d.ringfence == 3),
     },
     Intended {
         reason: "Feature levels are fixed, so each has one supported level and their epoch stays 0",
         evidence: Evidence::Matches(|_, d| {
             d.path == "/FinalizedFeaturesEpoch" && d.ringfence == 0
                 || d.path.starts_with("/SupportedFeatures/group.version/") && d.ringfence == 1
+                || d.path.starts_with("/SupportedFeatures/transaction.version/") && d.ringfence == 2
         }),
     },
     Intended {
@@ -55,26 +73,12 @@ pub(crate) const INTENDED: &[Intended] = &[
         }),
     },
     Intended {
-        reason: "Transactions and share groups are not implemented, so they are refused rather than ignored",
+        reason: "Share groups are not implemented, so their settings are refused rather than ignored",
         evidence: Evidence::Examples(|_| {
-            vec![
-                (
-                    Request::new("FindCoordinator", 3, json!({"Key": "t", "KeyType": 1})),
-                    json!([15, 53]),
-                ),
-                (
-                    Request::new(
-                        "InitProducerId",
-                        4,
-                        json!({"TransactionalId": "t", "TransactionTimeoutMs": 1000}),
-                    ),
-                    json!([16, 42]),
-                ),
-                (
-                    validate(32, "g", "share.session.timeout.ms", "50000"),
-                    json!([0, 40]),
-                ),
-            ]
+            vec![(
+                validate(32, "g", "share.session.timeout.ms", "50000"),
+                json!([0, 40]),
+            )]
         }),
     },
     Intended {
@@ -289,15 +293,6 @@ pub(crate) const INTENDED: &[Intended] = &[
     Intended {
         reason: "The controller that is named is the real one; Kafka names a random broker",
         evidence: Evidence::Replicated(|_, d| d.path == "/ControllerId" && int(&d.ringfence) > 0),
-    },
-    Intended {
-        reason: "A transactional id is refused whatever its ACLs say",
-        evidence: Evidence::Matches(|e, d| {
-            e.request.body["TransactionalId"].is_string()
-                && e.request.sender == Sender::Restricted
-                && (d.kafka == 53 || d.kafka == 42)
-                && (d.ringfence == 42 || d.ringfence == 31)
-        }),
     },
 ];
 

@@ -120,7 +120,8 @@ impl<'a> Runner<'a> {
                 self.audit(&request, Generator::all_metadata(), generator)?;
                 self.audit(&request, generator.all_configs(), generator)?;
             }
-            if may_change_metadata(&request) || matches!(request.api, "Produce" | "DeleteRecords") {
+            if may_change_metadata(&request) || matches!(request.api, "Produce" | "DeleteRecords" | "EndTxn")
+            {
                 self.audit(&request, generator.all_offsets(-1), generator)?;
                 self.audit(&request, generator.all_offsets(-2), generator)?;
                 // Whether two batches have the same append time must not be left to chance.

@@ -18,6 +18,7 @@ const UNKNOWN_TOPIC_OR_PARTITION: i64 = 3;
 const LEADER_NOT_AVAILABLE: i64 = 5;
 const NOT_LEADER_OR_FOLLOWER: i64 = 6;
 const COORDINATOR_LOAD_IN_PROGRESS: i64 = 14;
+const CONCURRENT_TRANSACTIONS: i64 = 51;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Product {
@@ -111,6 +112,13 @@ impl<'a> Side<'a> {
             Request::new("FindCoordinator", 3, json!({"Key": "g"})),
             Request::new("OffsetFetch", 7, json!({"GroupId": "g"})),
             Request::new("ListGroups", 4, json!({})),
+            Request::new("FindCoordinator", 3, json!({"Key": "t", "KeyType": 1})),
+            Request::new(
+                "InitProducerId",
+                4,
+                json!({"TransactionalId": "t", "TransactionTimeoutMs": 1000}),
+            ),
+            Request::new("ListTransactions", 0, json!({})),
         ] {
             self.connection
                 .poll(&request, |response| response["ErrorCode"] == 0);
@@ -141,6 +149,14 @@ impl<'a> Side<'a> {
         if request.api == "InitProducerId" && response["ErrorCode"] == 0 {
             self.symbols
                 .learn("ProducerId", "producer", &response["ProducerId"]);
+        }
+        if request.api == "EndTxn" {
+            self.await_markers(&request.body["TransactionalId"]);
+        }
+        if request.api == "ListTransactions"
+            && let Some(listed) = response["TransactionStates"].as_array_mut()
+        {
+            listed.retain(|it| text(&it["TransactionalId"]).starts_with(&self.prefix));
         }
         if request.api == "JoinGroup" && request.body["MemberId"] == "" && response["MemberId"] != "" {
             self.symbols.learn("MemberId", "member", &response["MemberId"]);
@@ -190,13 +206,20 @@ impl<'a> Side<'a> {
             Product::Clustered if request.api == "ListOffsets" => {
                 &[LEADER_NOT_AVAILABLE, NOT_LEADER_OR_FOLLOWER]
             }
-            _ => &[COORDINATOR_LOAD_IN_PROGRESS],
+            _ => &[COORDINATOR_LOAD_IN_PROGRESS, CONCURRENT_TRANSACTIONS],
         };
         self.connection_for(request).poll(request, |response| {
             find(response, "ErrorCode")
                 .into_iter()
                 .all(|code| !transient.contains(&int(code)))
         })
+    }
+
+    fn await_markers(&mut self, id: &Value) {
+        let request = Request::new("DescribeTransactions", 0, json!({"TransactionalIds": [id]}));
+        self.connection.poll(&request, |response| {
+            !text(&response["TransactionStates"][0]["TransactionState"]).starts_with("Prepare")
+        });
     }
 
     fn connection_for(&mut self, request: &Request) -> &mut Connection<'a> {

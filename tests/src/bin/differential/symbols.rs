@@ -82,6 +82,8 @@ impl Symbols {
                         crate::json::items(value).iter().map(int).collect();
                     json!(sorted)
                 }
+                // A single node counts leader epochs from 1.
+                ("CoordinatorEpoch", _) if int(value) >= 0 => json!("known"),
                 ("Records", _) => batches::describe(value),
                 ("TotalBytes" | "UsableBytes" | "SessionId", _) if int(value) > 0 => json!("positive"),
                 _ if is_leader_epoch(field, value) && int(value) < self.first_epoch => {

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::io::{ErrorKind, Write};
 use std::net::SocketAddr;
 
-use kafka_protocol::messages::{ApiKey, ApiVersionsRequest};
+use kafka_protocol::messages::{ApiKey, ApiVersionsRequest, FindCoordinatorRequest, ListTransactionsRequest};
 use ringfence_broker::native::{Api, Request};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_harness::acl::{Operation, Resource, allow};
@@ -30,6 +30,7 @@ type NativeRequest = Request<BufSlice>;
 
 const TOPIC: &str = "orders";
 const GROUP: &str = "billing";
+const TRANSACTION: &str = "payments";
 const DENIED: &str = "TopicAuthorizationFailed";
 const BEFORE_LOGIN: [ApiKey; 3] = [
     ApiKey::ApiVersions,
@@ -46,6 +47,16 @@ fn kafka_table(broker: &Broker) -> Vec<Row<Call>> {
     // Succeeds once every coordinator has loaded its groups.
     wait_until("the coordinators", || {
         broker.cli(&["groups", "list"], b"").code == 0
+    });
+    let (mut admin, find) = (
+        superuser(broker),
+        FindCoordinatorRequest::default().with_key_type(1),
+    );
+    wait_until("the transaction coordinators", || {
+        admin.call(3, &find).is_ok_and(|found| found.error_code == 0)
+            && admin
+                .call(0, &ListTransactionsRequest::default())
+                .is_ok_and(|listed| listed.error_code == 0)
     });
     let rows = kafka_rows::all();
     let served = superuser(broker)
@@ -117,8 +128,8 @@ fn native_and_control_ports() {
     let advertised = native(broker, broker.setup.identity()).hello.apis;
     assert_eq!(
         advertised.len(),
-        Api::ALL.len() + 2,
-        "only the envelope and PartitionReport, which the console's tests authorize, are not in Api::ALL"
+        Api::ALL.len() + 3,
+        "only the envelope, PartitionReport and Transaction, which other tests authorize, are not in Api::ALL"
     );
     let send = |identity: &Identity, request: &NativeRequest| {
         format!("{:?}", native(broker, identity).call(request))

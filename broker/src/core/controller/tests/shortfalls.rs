@@ -1,10 +1,11 @@
 //! Topics that are created while there are too few brokers for their default factor.
 
 use super::*;
+use crate::core::coordinator::topic::creation;
 use crate::core::features::incarnation_id;
-use crate::core::group::topic::{NAME as OFFSETS, creation};
 use crate::core::metadata::records::{encode, fetch, topic_key};
 use crate::protocol::native::CreateTopic;
+use crate::settings::OFFSETS_TOPIC as OFFSETS;
 
 fn join(rig: &mut Rig, nodes: &[u32]) {
     for node in nodes {
@@ -53,7 +54,7 @@ fn only_topics_with_the_default_factor_grow_as_brokers_join() {
     rig.create("default", 200, &[]);
     rig.create("own-minimum", 1, &[("min.insync.replicas", "1")]);
     rig.create_on("chosen", &[&[1]]);
-    rig.response(Request::CreateTopic(creation(0)));
+    rig.response(Request::CreateTopic(creation(OFFSETS, 0)));
     let shapes = |rig: &Rig| ["default", "own-minimum", "chosen", OFFSETS].map(|name| shape(rig, name));
     join(&mut rig, &[2]);
     assert_eq!(shapes(&rig), [(2, 1), (2, 1), (1, 1), (2, 1)]);
@@ -67,7 +68,7 @@ fn only_topics_with_the_default_factor_grow_as_brokers_join() {
 #[test]
 fn an_offsets_topic_of_an_earlier_release_grows_to_the_configured_factor() {
     let mut rig = one_broker();
-    rig.response(Request::CreateTopic(creation(0)));
+    rig.response(Request::CreateTopic(creation(OFFSETS, 0)));
     let (mut record, _) = fetch::<TopicRecord>(&rig.store, &topic_key(OFFSETS))
         .unwrap()
         .unwrap();
@@ -88,7 +89,7 @@ fn replicas_that_an_operator_removes_do_not_return() {
     rig.create("t", 1, &[]);
     rig.response(Request::CreateTopic(CreateTopic {
         partitions: 1,
-        ..creation(0)
+        ..creation(OFFSETS, 0)
     }));
     for topic in ["t", OFFSETS] {
         let Request::Reassign(request) = reassign(0, &[1]) else {

@@ -116,6 +116,21 @@ impl<'a> BrokerView<'a> {
         self.node_of(id).cast_unsigned() == self.metadata.node().node.0
     }
 
+    /// The partitions of a topic that the broker leads to which the client has connected.
+    pub(super) fn led_partitions(self, name: &str) -> impl Iterator<Item = PartitionId> {
+        let me = Some(self.metadata.node().node.0);
+        let led = self.metadata.named(name).into_iter().flat_map(move |topic| {
+            let led = (0..)
+                .zip(&topic.partitions)
+                .filter(move |(_, record)| record.leader == me);
+            led.map(|(index, _)| PartitionId {
+                topic: topic.id,
+                index,
+            })
+        });
+        led.filter(move |at| self.hosts(*at))
+    }
+
     /// Whether this node's replica of a partition belongs to the broker that the client has connected to. Clients send
     /// ListGroups and DescribeLogDirs to every broker, and expect each item once.
     pub(super) fn hosts(self, at: PartitionId) -> bool {

@@ -1,28 +1,56 @@
-//! FindCoordinator. The first one for a group creates the offsets topic.
+//! FindCoordinator. The first one of each kind creates its internal topic.
 
 use super::handler::{Handler, outcome};
 use super::plan::{Plan, finish};
+use crate::core::coordinator::topic;
 use crate::core::frontend::operation::Operation;
-use crate::core::group::{GroupConfig, topic};
+use crate::core::group::GroupConfig;
+use crate::core::transaction;
 use crate::protocol::acl::{AclOperation, ResourceType};
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::metadata::{
     Coordinator, FindCoordinatorRequest, FindCoordinatorResponse, MetadataBroker,
 };
+use crate::settings::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 
-const GROUP: i8 = 0;
-const TRANSACTION: i8 = 1;
 /// From this version on a request has a list of keys.
 const BATCHED: i16 = 4;
 /// Java's tools retry without a pause, thousands of times a second.
 const ERROR_DELAY_MS: u64 = 20;
 const CREATION_TIMEOUT_MS: u64 = 5_000;
 
-/// TRANSACTIONAL_ID_AUTHORIZATION_FAILED is the one error on which every client gives up at once.
-const NO_TRANSACTIONS: GroupError = GroupError {
-    code: 53,
-    message: "transactions are not supported; remove transactional.id",
-};
+/// A kind of coordinator.
+#[derive(Clone, Copy)]
+struct Kind {
+    topic: &'static str,
+    resource: ResourceType,
+    denied: GroupError,
+    unavailable: GroupError,
+}
+
+/// By Kafka's key type.
+const KINDS: [Kind; 2] = [
+    Kind {
+        topic: OFFSETS_TOPIC,
+        resource: ResourceType::Group,
+        denied: GroupError::GROUP_DENIED,
+        unavailable: GroupError::NOT_AVAILABLE,
+    },
+    Kind {
+        topic: TRANSACTIONS_TOPIC,
+        resource: ResourceType::TransactionalId,
+        denied: GroupError::TRANSACTIONAL_ID_DENIED,
+        unavailable: transaction::UNAVAILABLE,
+    },
+];
+const OTHER_KIND: GroupError =
+    GroupError::INVALID_REQUEST.because("only consumer groups and transactions have coordinators");
+
+impl Kind {
+    fn of(request: &FindCoordinatorRequest) -> Option<Kind> {
+        KINDS.get(usize::try_from(request.kind).ok()?).copied()
+    }
+}
 
 impl Handler<'_> {
     pub(super) fn find_coordinator(
@@ -36,17 +64,20 @@ impl Handler<'_> {
         } else {
             &request.keys
         };
-        if request.kind == GROUP
-            && self.metadata.named(topic::NAME).is_none()
+        if let Some(kind) = Kind::of(&request)
+            && self.metadata.named(kind.topic).is_none()
             && keys
                 .iter()
-                .any(|key| self.access.allows(right, ResourceType::Group, key))
+                .any(|key| self.access.allows(right, kind.resource, key))
         {
             let respond = finish(move |handler, created| {
                 Box::new(handler.coordinators(right, request, outcome(created.first()).message))
             });
             return Plan::Admin(
-                vec![Operation::CreateOffsetsTopic(config.replication_factor)],
+                vec![Operation::CreateInternalTopic(
+                    kind.topic,
+                    config.replication_factor,
+                )],
                 CREATION_TIMEOUT_MS,
                 respond,
             );
@@ -58,56 +89,53 @@ impl Handler<'_> {
         }
     }
 
-    /// `cause` is why the offsets topic could not be created.
+    /// `cause` is why the internal topic could not be created.
     fn coordinators(
         &self,
         right: AclOperation,
         request: FindCoordinatorRequest,
         mut cause: Option<String>,
     ) -> FindCoordinatorResponse {
+        let kind = Kind::of(&request);
         let keys = if self.version < BATCHED {
             vec![request.key]
         } else {
             request.keys
         };
-        let (brokers, offsets) = (self.view().brokers(), self.metadata.named(topic::NAME));
+        let (brokers, internal) = (
+            self.view().brokers(),
+            kind.and_then(|kind| self.metadata.named(kind.topic)),
+        );
         let leader = |key: &str| -> Option<&MetadataBroker> {
-            let at = topic::partition_of(offsets?, key);
+            let at = topic::partition_of(internal?, key);
             let leader = self.view().leader(self.metadata.partition(at)?.leader, at)?;
             brokers.iter().find(|broker| broker.node == leader)
         };
-        let error = match request.kind {
-            GROUP => GroupError::NOT_AVAILABLE,
-            TRANSACTION => NO_TRANSACTIONS,
-            _ => GroupError::INVALID_REQUEST.because("only consumer groups have coordinators"),
-        };
+        let error = kind.map_or(OTHER_KIND, |kind| kind.unavailable);
+        let denial = |key: &str| kind.filter(|kind| !self.access.check(right, kind.resource, key));
         // Only the first failed key gets a message, so that a small request cannot have a huge response.
         cause.get_or_insert_with(|| error.message.to_owned());
-        let found = keys
-            .into_iter()
-            .map(|key| match leader(&key).filter(|_| request.kind == GROUP) {
-                _ if request.kind == GROUP && !self.access.check(right, ResourceType::Group, &key) => {
-                    Coordinator {
-                        key,
-                        error: GroupError::GROUP_DENIED.code,
-                        ..Coordinator::default()
-                    }
-                }
-                Some(broker) => Coordinator {
-                    key,
-                    node: broker.node,
-                    host: broker.host.clone(),
-                    port: broker.port,
-                    error: 0,
-                    message: None,
-                },
-                None => Coordinator {
-                    key,
-                    error: error.code,
-                    message: cause.take(),
-                    ..Coordinator::default()
-                },
-            });
+        let found = keys.into_iter().map(|key| match (denial(&key), leader(&key)) {
+            (Some(kind), _) => Coordinator {
+                key,
+                error: kind.denied.code,
+                ..Coordinator::default()
+            },
+            (None, Some(broker)) => Coordinator {
+                key,
+                node: broker.node,
+                host: broker.host.clone(),
+                port: broker.port,
+                error: 0,
+                message: None,
+            },
+            (None, None) => Coordinator {
+                key,
+                error: error.code,
+                message: cause.take(),
+                ..Coordinator::default()
+            },
+        });
         let coordinators: Vec<Coordinator> = found.collect();
         let Coordinator {
             node,

@@ -68,6 +68,7 @@ impl Handler<'_> {
             // A right on topics, or one on the cluster instead. The native protocol uses the same rules.
             Request::CreateTopics(body) => self.create_topics(Access::may_create, body),
             Request::DeleteTopics(body) => self.delete_topics(require_delete, body),
+            Request::InitProducerId(body) if body.transactional_id.is_some() => self.init_transactional(Write, body),
             Request::InitProducerId(body) => self.init_producer(Access::may_get_producer_id, &body),
 
             // A right on each topic, and on the cluster for a broker's settings.
@@ -90,7 +91,16 @@ impl Handler<'_> {
             Request::ConsumerGroupDescribe(body) => group(Describe).describe_consumer_groups(body),
             Request::DeleteGroups(body) => group(Delete).delete(body.groups),
 
+            // A right on the transactional id, besides those on its topics and groups.
+            Request::AddPartitionsToTxn(body) => self.add_partitions_to_transaction(Write, body),
+            Request::AddOffsetsToTxn(body) => self.add_offsets_to_transaction(Write, body),
+            Request::TxnOffsetCommit(body) => group(Read).commit_in_transaction(Write, body),
+            Request::EndTxn(body) => self.end_transaction(Write, body),
+            Request::DescribeTransactions(body) => self.describe_transactions(Describe, body),
+            Request::ListTransactions(body) => self.list_transactions(Describe, body),
+
             // A right on the cluster.
+            Request::WriteTxnMarkers(body) => self.write_markers(Alter, body),
             Request::ElectLeaders(body) => self.elect(Alter, body),
             Request::AlterPartitionReassignments(body) => self.reassign(Alter, body),
             Request::ListPartitionReassignments(body) => self.reassignments(Describe, &body),

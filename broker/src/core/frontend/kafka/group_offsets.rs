@@ -1,30 +1,44 @@
-//! OffsetCommit, OffsetFetch and OffsetDelete.
+//! OffsetCommit, TxnOffsetCommit, OffsetFetch and OffsetDelete.
+
+use std::sync::Arc;
 
 use ringfence_engine::types::TopicId;
 
-use super::groups::{GroupHandler, call_all, call_one, code};
+use super::groups::{Call, GroupHandler, call_all, call_one, code};
 use super::handler::partition;
 use super::offsets::dedup_partitions;
 use super::plan::Plan;
 use super::topics::dedup_by_name;
+use super::transactions::{authorize_transaction, older_error};
+use crate::core::coordinator::Producer;
 use crate::core::frontend::native_access::DENIED;
-use crate::core::group::{GroupRequest, GroupResponse, GroupResult};
+use crate::core::group::{GroupRequest, GroupResponse, GroupResult, TransactionalCommit};
 use crate::core::metadata::topic::Topic;
 use crate::core::security::Access;
+use crate::core::transaction::TransactionRef;
 use crate::protocol::acl::{AclOperation, ResourceType};
 use crate::protocol::error::WireError;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{
-    CommitTopic, CommittedGroup, CommittedPartition, CommittedTopic, OffsetCommitRequest,
+    CommitPartition, CommitTopic, CommittedGroup, CommittedPartition, CommittedTopic, OffsetCommitRequest,
     OffsetCommitResponse, OffsetDeleteRequest, OffsetDeleteResponse, OffsetFetchGroup, OffsetFetchRequest,
     OffsetFetchResponse, PartitionError, TopicErrors, TopicPartitions,
 };
+use crate::protocol::kafka::transactions::{
+    TxnCommitTopic, TxnOffsetCommitRequest, TxnOffsetCommitResponse, TxnTopicErrors,
+};
+use crate::protocol::kafka::wire::Field;
 
 /// From this version of OffsetCommit and OffsetFetch on topics are named by id.
 const BY_TOPIC_ID: i16 = 10;
 /// From these versions on OffsetFetch has an error for the group, and a list of groups.
 const HAS_GROUP_ERROR: i16 = 2;
 const BATCHED: i16 = 8;
+
+/// From these versions on TxnOffsetCommit knows TRANSACTION_ABORTABLE, needs no AddOffsetsToTxn, and names topics by id.
+const TXN_KNOWS_ABORTABLE: i16 = 4;
+const TXN_ADDS_PARTITION: i16 = 5;
+const TXN_BY_TOPIC_ID: i16 = 6;
 
 const TOO_LARGE: i16 = GroupError::OFFSET_METADATA_TOO_LARGE.code;
 
@@ -41,6 +55,45 @@ fn exists(part: &PartitionError) -> bool {
     matches!(part.error, 0 | TOO_LARGE)
 }
 
+fn commit_topic(topic: TxnCommitTopic) -> CommitTopic {
+    let partitions = topic.partitions.into_iter().map(|part| CommitPartition {
+        index: part.index,
+        offset: part.offset,
+        leader_epoch: part.leader_epoch,
+        metadata: part.metadata,
+    });
+    CommitTopic {
+        name: topic.name,
+        id: topic.id,
+        partitions: partitions.collect(),
+    }
+}
+
+/// Replaces the errors that this version of TxnOffsetCommit does not have.
+fn transactional_errors(version: i16, mut topic: TopicErrors) -> TxnTopicErrors {
+    let modern = [
+        GroupError::STALE_MEMBER_EPOCH.code,
+        GroupError::GROUP_NOT_FOUND.code,
+    ];
+    for part in &mut topic.partitions {
+        part.error = match part.error {
+            code if modern.contains(&code) && version < TXN_BY_TOPIC_ID => {
+                GroupError::ILLEGAL_GENERATION.code
+            }
+            code => older_error(
+                GroupError { code, message: "" },
+                false,
+                version >= TXN_KNOWS_ABORTABLE,
+            ),
+        };
+    }
+    TxnTopicErrors {
+        name: topic.name,
+        id: topic.id,
+        partitions: topic.partitions,
+    }
+}
+
 fn not_fetched(topic: TopicPartitions, error: i16) -> CommittedTopic {
     let partitions = topic.partitions.into_iter().map(|index| CommittedPartition {
         index,
@@ -55,19 +108,15 @@ fn not_fetched(topic: TopicPartitions, error: i16) -> CommittedTopic {
 }
 
 impl GroupHandler<'_> {
-    fn topic(&self, name: &str, id: TopicId) -> Result<&Topic, WireError> {
-        let topic = match self.version {
-            BY_TOPIC_ID.. => self.metadata.topic(id).ok_or(WireError::UnknownTopicId),
-            _ => self
+    fn topic(&self, name: &str, id: TopicId, is_by_id: bool) -> Result<&Topic, WireError> {
+        let topic = match is_by_id {
+            true => self.metadata.topic(id).ok_or(WireError::UnknownTopicId),
+            false => self
                 .metadata
                 .named(name)
                 .ok_or(WireError::UnknownTopicOrPartition),
         };
-        let name = if self.version >= BY_TOPIC_ID {
-            &topic?.name
-        } else {
-            name
-        };
+        let name = if is_by_id { &topic?.name } else { name };
         if self.access.topic(AclOperation::Read, name) {
             topic.map(|topic| &**topic)
         } else {
@@ -75,44 +124,88 @@ impl GroupHandler<'_> {
         }
     }
 
-    pub(super) fn commit(&self, mut request: OffsetCommitRequest) -> Plan {
-        let mut topics: Vec<TopicErrors> = request
-            .topics
-            .iter_mut()
-            .map(|topic| self.screen_commit(topic))
-            .collect();
-        if let Err(error) = self.authorize(&request.group) {
+    pub(super) fn commit(&self, request: OffsetCommitRequest) -> Plan {
+        let call =
+            |request: OffsetCommitRequest| self.call(request.group.clone(), GroupRequest::Commit(request));
+        let respond = |topics| OffsetCommitResponse {
+            throttle_ms: 0,
+            topics,
+        };
+        let allowed = self.authorize(&request.group);
+        self.commit_with(request, (allowed, self.version >= BY_TOPIC_ID), call, respond)
+    }
+
+    pub(super) fn commit_in_transaction(&self, right: AclOperation, request: TxnOffsetCommitRequest) -> Plan {
+        let version = self.version;
+        let allowed = authorize_transaction(self.access, right, &request.transactional_id);
+        let allowed = allowed.and_then(|()| self.authorize(&request.group));
+        let transaction = Arc::new(TransactionRef {
+            id: request.transactional_id,
+            adds: version >= TXN_ADDS_PARTITION,
+        });
+        let producer = Producer {
+            id: request.producer_id,
+            epoch: request.producer_epoch,
+        };
+        let commit = OffsetCommitRequest {
+            group: request.group,
+            generation: request.generation,
+            member: request.member,
+            instance: request.instance,
+            retention_ms: -1,
+            topics: request.topics.into_iter().map(commit_topic).collect(),
+        };
+        let call = |commit: OffsetCommitRequest| {
+            let group = commit.group.clone();
+            let request = TransactionalCommit {
+                transaction,
+                producer,
+                commit,
+            };
+            self.call_as(BY_TOPIC_ID, group, GroupRequest::CommitInTransaction(request))
+        };
+        let respond = move |topics: Vec<TopicErrors>| TxnOffsetCommitResponse {
+            throttle_ms: 0,
+            topics: topics
+                .into_iter()
+                .map(|topic| transactional_errors(version, topic))
+                .collect(),
+        };
+        self.commit_with(commit, (allowed, version >= TXN_BY_TOPIC_ID), call, respond)
+    }
+
+    fn commit_with<T: Field + 'static>(
+        &self,
+        mut request: OffsetCommitRequest,
+        (allowed, is_by_id): (Result<(), GroupError>, bool),
+        call: impl FnOnce(OffsetCommitRequest) -> Call,
+        respond: impl FnOnce(Vec<TopicErrors>) -> T + 'static,
+    ) -> Plan {
+        let topics = request.topics.iter_mut();
+        let mut topics: Vec<TopicErrors> = topics.map(|topic| self.screen_commit(topic, is_by_id)).collect();
+        if let Err(error) = allowed {
             topics
                 .iter_mut()
                 .flat_map(|topic| &mut topic.partitions)
                 .for_each(|part| part.error = error.code);
         }
         if !topics.iter().flat_map(|topic| &topic.partitions).any(exists) {
-            return Plan::respond(OffsetCommitResponse {
-                throttle_ms: 0,
-                topics,
-            });
+            return Plan::respond(respond(topics));
         }
-        call_one(
-            self.call(request.group.clone(), GroupRequest::Commit(request)),
-            |result| {
-                if let Err(error) = result {
-                    let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
-                    partitions
-                        .filter(|part| exists(part))
-                        .for_each(|part| part.error = error.code);
-                }
-                OffsetCommitResponse {
-                    throttle_ms: 0,
-                    topics,
-                }
-            },
-        )
+        call_one(call(request), |result| {
+            if let Err(error) = result {
+                let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+                partitions
+                    .filter(|part| exists(part))
+                    .for_each(|part| part.error = error.code);
+            }
+            respond(topics)
+        })
     }
 
     /// Removes from `topic` the partitions that cannot be committed, and returns the error codes of all its partitions.
-    fn screen_commit(&self, topic: &mut CommitTopic) -> TopicErrors {
-        let known = self.topic(&topic.name, topic.id);
+    fn screen_commit(&self, topic: &mut CommitTopic, is_by_id: bool) -> TopicErrors {
+        let known = self.topic(&topic.name, topic.id, is_by_id);
         let mut partitions = Vec::new();
         topic.partitions.retain(|part| {
             let mut checked = check(known, part.index);
@@ -158,9 +251,13 @@ impl GroupHandler<'_> {
                 )
             })
             .collect();
+        let fetch = match request.require_stable {
+            true => GroupRequest::FetchStableOffsets,
+            false => GroupRequest::FetchOffsets,
+        };
         let calls = groups
             .into_iter()
-            .map(|group| self.call(group.group.clone(), GroupRequest::FetchOffsets(group)));
+            .map(|group| self.call(group.group.clone(), fetch(group)));
         let access = self.access.clone();
         call_all(calls, move |results| {
             let groups = kept
@@ -211,7 +308,7 @@ impl GroupHandler<'_> {
 
     pub(super) fn delete_offsets(&self, mut request: OffsetDeleteRequest) -> Plan {
         let topics = request.topics.iter().map(|topic| {
-            let known = self.topic(&topic.name, topic.id);
+            let known = self.topic(&topic.name, topic.id, false);
             let partitions = topic
                 .partitions
                 .iter()

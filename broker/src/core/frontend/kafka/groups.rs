@@ -8,10 +8,9 @@ use super::broker_view::BrokerView;
 use super::handler::Handler;
 use super::plan::{Plan, Results};
 use super::topics::dedup_by_name;
+use crate::core::coordinator::topic;
 use crate::core::frontend::operation::{Operation, OperationResult};
-use crate::core::group::{
-    self, Client, GroupCall, GroupConfig, GroupRequest, GroupResponse, GroupResult, topic,
-};
+use crate::core::group::{self, Client, GroupCall, GroupConfig, GroupRequest, GroupResponse, GroupResult};
 use crate::core::metadata_cache::MetadataCache;
 use crate::core::security::Access;
 use crate::protocol::acl::{AclOperation, ResourceType};
@@ -26,6 +25,7 @@ use crate::protocol::kafka::groups::{
 };
 use crate::protocol::kafka::metadata::OPERATIONS_UNKNOWN;
 use crate::protocol::kafka::wire::Field;
+use crate::settings::OFFSETS_TOPIC;
 
 /// Groups that one request may name.
 const MAX_GROUPS: usize = 20_000;
@@ -115,9 +115,21 @@ impl<'a> GroupHandler<'a> {
         self.authorize(&group)?;
         let offsets = self
             .metadata
-            .named(topic::NAME)
+            .named(OFFSETS_TOPIC)
             .ok_or(GroupError::NOT_COORDINATOR)?;
         Ok(self.operation(topic::partition_of(offsets, &group), group, request))
+    }
+
+    /// Like `call`, for a request whose client knows the errors of this version of the group's own API.
+    pub(super) fn call_as(&self, version: i16, group: String, request: GroupRequest) -> Call {
+        let mut call = self.call(group, request);
+        if let Ok(Operation::Group(call)) = &mut call {
+            call.client = Arc::new(Client {
+                version,
+                ..Client::default()
+            });
+        }
+        call
     }
 
     /// Like `call`, but refuses the empty group id, which old clients commit under.
@@ -370,23 +382,14 @@ impl<'a> GroupHandler<'a> {
         let (access, right) = (self.access.clone(), self.right);
         let sees_all = access.allows_cluster(AclOperation::Describe);
         let sees = move |group: &str| sees_all || access.allows(right, ResourceType::Group, group);
-        let me = Some(self.metadata.node().node.0);
-        let led = self.metadata.named(topic::NAME).into_iter().flat_map(|offsets| {
-            let led = (0..)
-                .zip(&offsets.partitions)
-                .filter(move |(_, record)| record.leader == me);
-            led.map(|(index, _)| PartitionId {
-                topic: offsets.id,
-                index,
-            })
-        });
         let [states, types] = [request.states, request.types].map(|names| {
             let names: std::collections::BTreeSet<String> =
                 names.iter().map(|name| name.trim().to_lowercase()).collect();
             move |name: &str| names.is_empty() || names.contains(&name.to_lowercase())
         });
         call_all(
-            led.filter(|at| self.view.hosts(*at))
+            self.view
+                .led_partitions(OFFSETS_TOPIC)
                 .map(|partition| Ok(self.operation(partition, String::new(), GroupRequest::List))),
             move |results| {
                 let mut response = ListGroupsResponse::default();

@@ -13,7 +13,7 @@ use crate::core::metadata_cache::MetadataCache;
 use crate::core::security::Access;
 use crate::protocol::acl::AclOperation;
 use crate::protocol::error::WireError;
-use crate::protocol::native::{Refusal, Request, Response, TopicCreated};
+use crate::protocol::native::{Isolation, Refusal, Request, Response, TopicCreated};
 
 pub(super) struct Handler<'a> {
     pub(super) metadata: &'a MetadataCache,
@@ -259,6 +259,13 @@ pub(super) fn code(error: Option<WireError>) -> i16 {
 /// Followers use the native protocol, so only consumers (replica id -1) are served.
 pub(super) fn refuse_replica(replica: i32) -> Option<WireError> {
     (replica != -1).then_some(WireError::InvalidRequest)
+}
+
+pub(super) fn isolation(level: i8) -> Isolation {
+    match level {
+        0 => Isolation::Uncommitted,
+        _ => Isolation::Committed,
+    }
 }
 
 /// Clamps a negative wire value to 0.

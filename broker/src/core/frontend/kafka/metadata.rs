@@ -238,7 +238,7 @@ impl Handler<'_> {
             error: 0,
             name: Some(topic.name.clone()),
             id: topic.id,
-            internal: topic.name == crate::core::group::topic::NAME,
+            internal: crate::settings::is_internal_topic(&topic.name),
             partitions: partitions.collect(),
             operations: OPERATIONS_UNKNOWN,
         }

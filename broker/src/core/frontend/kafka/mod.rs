@@ -18,6 +18,7 @@ mod replicas;
 mod security;
 mod topic_partitions;
 mod topics;
+mod transactions;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;

@@ -5,13 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringfence_engine::types::{LeaderEpoch, Offset, TopicId};
 
 use super::handler::{
-    Handler, PartitionOutcome, at_least_0, code, epoch_or_minus_1, known, offset_or_minus_1, single_result,
+    Handler, PartitionOutcome, at_least_0, code, epoch_or_minus_1, isolation, known, offset_or_minus_1,
+    single_result,
 };
 use super::plan::{Plan, finish};
 use super::topics::check_name;
 use crate::core::frontend::native_access::DENIED;
 use crate::core::frontend::operation::{Operation, OperationResult};
 use crate::core::security::Access;
+use crate::core::work::ProducersResult;
 use crate::protocol::acl::{AclOperation, CLUSTER_AUTHORIZATION_FAILED};
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::offsets::{
@@ -21,10 +23,10 @@ use crate::protocol::kafka::offsets::{
     PartitionProducers, PartitionStart, TopicEpochEnds, TopicOffsets, TopicProducers, TopicStarts,
 };
 use crate::protocol::native::{
-    EpochEnd, EpochLookup, OffsetFound, OffsetLookup, PartitionProducers as Known, RecordDeletion,
-    RecordsDeleted, TIMESTAMP_EARLIEST, TIMESTAMP_LATEST, TIMESTAMP_NEWEST,
+    EpochEnd, EpochLookup, OffsetFound, OffsetLookup, RecordDeletion, RecordsDeleted, TIMESTAMP_EARLIEST,
+    TIMESTAMP_LATEST, TIMESTAMP_NEWEST,
 };
-use crate::settings::OFFSETS_TOPIC;
+use crate::settings::is_internal_topic;
 
 /// Kafka's code for DeleteRecords on a compact-only topic, and the internal error that stands in for it.
 const POLICY_VIOLATION: i16 = 44;
@@ -88,9 +90,34 @@ fn refused_lookups(
     topics
 }
 
+fn active_producers(result: ProducersResult) -> Vec<ActiveProducer> {
+    let mut producers: BTreeMap<i64, ActiveProducer> = BTreeMap::new();
+    for known in result.native.producers {
+        let producer = ActiveProducer {
+            id: known.producer_id,
+            epoch: known.producer_epoch.into(),
+            last_sequence: known.last_sequence,
+            last_timestamp: known.last_ms,
+            ..ActiveProducer::default()
+        };
+        producers.insert(producer.id, producer);
+    }
+    for (id, participant) in result.extra {
+        let producer = producers.entry(id).or_default();
+        if i32::from(participant.epoch) > producer.epoch {
+            (producer.epoch, producer.last_sequence) = (participant.epoch.into(), -1);
+        }
+        producer.id = id;
+        producer.last_timestamp = producer.last_timestamp.max(participant.last_ms);
+        producer.coordinator_epoch = participant.coordinator_epoch;
+        producer.transaction_start = offset_or_minus_1(participant.open_since);
+    }
+    producers.into_values().collect()
+}
+
 impl Handler<'_> {
     pub(super) fn list_offsets(&self, right: AclOperation, mut request: ListOffsetsRequest) -> Plan {
-        let version = self.version;
+        let (version, isolation) = (self.version, isolation(request.isolation));
         let refused = refused_lookups(&request, version);
         let named = request.topics.iter_mut();
         let named = named.map(|topic| ((&*topic.name, TopicId::default()), &mut topic.partitions));
@@ -152,7 +179,7 @@ impl Handler<'_> {
                 throttle_ms: 0,
             }) as _
         });
-        Plan::submit(Operation::ListOffsets(items), respond)
+        Plan::submit(Operation::ListOffsets(isolation, items), respond)
     }
 
     pub(super) fn epoch_ends(&self, right: AclOperation, mut request: EpochEndsRequest) -> Plan {
@@ -219,9 +246,9 @@ impl Handler<'_> {
             topics,
             |part| part.index,
             |partition, part| {
-                // The router refuses the offsets topic, with Kafka's code for internal topics.
+                // The router refuses internal topics, with Kafka's code for them.
                 let topic = self.metadata.topic(partition.topic);
-                let topic = topic.filter(|topic| topic.name != OFFSETS_TOPIC);
+                let topic = topic.filter(|topic| !is_internal_topic(&topic.name));
                 let cleanup = topic.map(|topic| topic.config.cleanup());
                 if cleanup.is_some_and(|cleanup| cleanup.compacts && !cleanup.deletes) {
                     return Err(ONLY_COMPACTED);
@@ -285,21 +312,11 @@ impl Handler<'_> {
                 OperationResult::Producers(known) => Some(known),
                 _ => None,
             });
-            let part = |found: PartitionOutcome<Known>| {
-                let known = found.result.into_iter().flat_map(|result| result.producers);
-                let producers = known.map(|producer| ActiveProducer {
-                    id: producer.producer_id,
-                    epoch: producer.producer_epoch.into(),
-                    last_sequence: producer.last_sequence,
-                    last_timestamp: producer.last_ms,
-                    ..ActiveProducer::default()
-                });
-                PartitionProducers {
-                    index: found.index,
-                    error: code(found.error),
-                    message: found.error.map(|error| error.message().to_owned()),
-                    producers: producers.collect(),
-                }
+            let part = |found: PartitionOutcome<ProducersResult>| PartitionProducers {
+                index: found.index,
+                error: code(found.error),
+                message: found.error.map(|error| error.message().to_owned()),
+                producers: found.result.map(active_producers).unwrap_or_default(),
             };
             let topic = |name, _, partitions| TopicProducers { name, partitions };
             Box::new(DescribeProducersResponse {
@@ -317,9 +334,7 @@ impl Handler<'_> {
                 ..InitProducerIdResponse::default()
             });
         }
-        let is_incomplete = (request.producer_id == -1) != (request.producer_epoch == -1);
-        // Transactions are not supported, so a transactional id is a fatal error too.
-        if is_incomplete || request.transactional_id.is_some() {
+        if (request.producer_id == -1) != (request.producer_epoch == -1) {
             let response = InitProducerIdResponse {
                 error: WireError::InvalidRequest.code(),
                 ..InitProducerIdResponse::default()

@@ -1,9 +1,11 @@
 //! Produce and Fetch.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use ringfence_engine::batch::{BatchError, BatchHeader};
+use ringfence_engine::batch::{self, BatchError, BatchHeader};
 use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::transactions::EndedTransaction;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 use ringfence_engine::validation::{InvalidRecord, Violation};
 
@@ -11,21 +13,26 @@ use super::dispatch::FETCH_RIGHT;
 use super::empty_batches::without_empty_batches;
 use super::fetch_session::FINAL_EPOCH;
 use super::handler::{
-    Handler, PartitionOutcome, ResolvedTopic, at_least_0, code, epoch_or_minus_1, known, offset_or_minus_1,
-    or_minus_1, refuse_replica, single_result,
+    Handler, PartitionOutcome, ResolvedTopic, at_least_0, code, epoch_or_minus_1, isolation, known,
+    offset_or_minus_1, or_minus_1, refuse_replica, single_result,
 };
 use super::offsets::dedup_partitions;
 use super::plan::{Plan, Results, finish};
+use super::transactions::{authorize_transaction, older_error};
 use crate::core::frontend::operation::{Fetch, Operation, OperationResult, Produce};
-use crate::core::work::ProduceResult;
+use crate::core::transaction::TransactionRef;
+use crate::core::work::{FetchResult, ProduceResult, Writer};
 use crate::protocol::acl::AclOperation;
 use crate::protocol::error::WireError;
+use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::records::{
-    CurrentLeader, DivergingEpoch, Endpoint, FetchRequest, FetchResponse, PartitionAppended,
-    PartitionFetched, ProduceRequest, ProduceResponse, RecordError, TopicAppended, TopicFetched,
+    Aborted, CurrentLeader, DivergingEpoch, Endpoint, FetchRequest, FetchResponse, PartitionAppended,
+    PartitionFetched, PartitionProduced, ProduceRequest, ProduceResponse, RecordError, TopicAppended,
+    TopicFetched,
 };
 use crate::protocol::kafka::wire::Records;
-use crate::protocol::native::{Acks, FetchPartition, FetchedPartition, ProduceBatch};
+use crate::protocol::native::{Acks, FetchPartition, ProduceBatch};
+use crate::settings::Durability;
 
 /// The first version whose records are batches of magic 2.
 const FIRST_WITH_BATCHES: i16 = 3;
@@ -38,6 +45,36 @@ const ZSTD: u16 = 4;
 /// NOT_LEADER_OR_FOLLOWER, on which they also refresh their metadata and retry.
 const FETCH_KNOWS_STORAGE_ERROR: i16 = 6;
 const PRODUCE_KNOWS_STORAGE_ERROR: i16 = 4;
+
+/// From these versions of Produce on, clients know TRANSACTION_ABORTABLE, and do not add their partitions themselves.
+const PRODUCE_KNOWS_ABORTABLE: i16 = 11;
+const FIRST_THAT_ADDS_PARTITIONS: i16 = 12;
+
+/// The error for a batch whose transaction was not admitted.
+fn admission_error(version: i16, code: i16) -> i16 {
+    match (GroupError { code, message: "" }) {
+        // Producers retry after this one, and do not look for another leader.
+        error if error.is_transient() => WireError::NotEnoughReplicas.code(),
+        error => older_error(error, false, version >= PRODUCE_KNOWS_ABORTABLE),
+    }
+}
+
+fn refuse_all(request: ProduceRequest, error: GroupError) -> ProduceResponse {
+    let part = |part: PartitionProduced| PartitionAppended {
+        index: part.index,
+        error: error.code,
+        ..PartitionAppended::default()
+    };
+    let topics = request.topics.into_iter().map(|topic| TopicAppended {
+        name: topic.name,
+        id: topic.id,
+        partitions: topic.partitions.into_iter().map(part).collect(),
+    });
+    ProduceResponse {
+        topics: topics.collect(),
+        ..ProduceResponse::default()
+    }
+}
 
 fn downgrade_error(knows_storage_error: bool, error: Option<WireError>) -> Option<WireError> {
     error.map(|error| match error.in_kafka() {
@@ -109,7 +146,13 @@ impl Leaders {
 }
 
 impl Handler<'_> {
-    pub(super) fn produce(&self, right: AclOperation, request: ProduceRequest) -> Plan {
+    pub(super) fn produce(&self, right: AclOperation, mut request: ProduceRequest) -> Plan {
+        let writer = match self.writer(right, &mut request) {
+            Ok(writer) => writer,
+            Err(_) if request.acks == 0 => return Plan::Close,
+            Err(error) => return Plan::respond(refuse_all(request, error)),
+        };
+        let is_transactional = matches!(writer, Writer::Transaction(_));
         let acks = match request.acks {
             -1 => Some(Acks::All),
             0 => Some(Acks::None),
@@ -118,8 +161,9 @@ impl Handler<'_> {
         };
         let refused = match acks {
             _ if self.version < FIRST_WITH_BATCHES => Some(WireError::UnsupportedForMessageFormat),
-            _ if request.transactional_id.is_some() => Some(WireError::InvalidRequest),
             None => Some(WireError::InvalidRequiredAcks),
+            // A transaction could commit without a batch that a failover has lost.
+            Some(Acks::Leader | Acks::None) if is_transactional => Some(WireError::InvalidRequiredAcks),
             Some(_) => None,
         };
         let knows_zstd = self.version >= FIRST_WITH_ZSTD;
@@ -133,6 +177,9 @@ impl Handler<'_> {
                 let records = part.records.0.into_iter().next();
                 let records = records.unwrap_or_else(|| BufSlice::copy_of(&[]));
                 check_framing(&records, knows_zstd)?;
+                if is_transactional && !self.is_synced(partition) {
+                    return Err(WireError::InvalidRequiredAcks);
+                }
                 Ok(ProduceBatch {
                     partition,
                     epoch: None,
@@ -146,6 +193,7 @@ impl Handler<'_> {
         let is_timed =
             acks == Some(Acks::All) && batches.iter().any(|batch| self.has_followers(batch.partition));
         let produce = Produce {
+            writer,
             acks: acks.unwrap_or(Acks::All),
             timeout_ms: if is_timed {
                 at_least_0(request.timeout_ms)
@@ -166,6 +214,29 @@ impl Handler<'_> {
             Some(Acks::None) => Plan::Unacknowledged(Operation::Produce(produce), refused),
             _ => Plan::submit(Operation::Produce(produce), respond),
         }
+    }
+
+    /// Authorizes the transaction of a request that has transactional batches.
+    fn writer(&self, right: AclOperation, request: &mut ProduceRequest) -> Result<Writer, GroupError> {
+        let parts = request.topics.iter().flat_map(|topic| &topic.partitions);
+        if !parts
+            .filter_map(|part| batch::peek(part.records.0.first()?))
+            .any(|it| it.is_transactional())
+        {
+            return Ok(Writer::Client);
+        }
+        let id = request
+            .transactional_id
+            .take()
+            .ok_or(GroupError::TRANSACTIONAL_ID_DENIED)?;
+        authorize_transaction(&self.access, right, &id)?;
+        let adds = self.version >= FIRST_THAT_ADDS_PARTITIONS;
+        Ok(Writer::Transaction(Arc::new(TransactionRef { id, adds })))
+    }
+
+    fn is_synced(&self, at: PartitionId) -> bool {
+        let topic = self.metadata.topic(at.topic);
+        topic.is_some_and(|topic| topic.settings.durability == Durability::Sync)
     }
 
     fn has_followers(&self, at: PartitionId) -> bool {
@@ -227,6 +298,7 @@ impl Handler<'_> {
             min_bytes: at_least_0(request.min_bytes),
             max_bytes: at_least_0(request.max_bytes),
             reads_sparse_batches: true,
+            isolation: isolation(request.isolation),
             partitions: wanted,
         };
         let committed_only = request.isolation != 0;
@@ -295,7 +367,7 @@ fn produced(
         };
         PartitionAppended {
             index: found.index,
-            error,
+            error: (result.not_admitted).map_or(error, |code| admission_error(handler.version, code)),
             base_offset: offset_or_minus_1(result.base_offset),
             log_append_time: result.log_append_time,
             log_start: offset_or_minus_1(result.log_start),
@@ -315,14 +387,21 @@ fn produced(
     }
 }
 
+fn aborted(transaction: &EndedTransaction) -> Aborted {
+    Aborted {
+        producer_id: transaction.producer_id,
+        first_offset: offset_or_minus_1(Some(transaction.first)),
+    }
+}
+
 fn fetched(
     handler: &Handler<'_>,
     resolved: Vec<ResolvedTopic>,
-    results: Result<Vec<FetchedPartition<BufSlice>>, WireError>,
+    results: Result<Vec<FetchResult>, WireError>,
     (committed_only, knows_storage_error): (bool, bool),
 ) -> FetchResponse {
     let mut leaders = Leaders::default();
-    let part = |found: PartitionOutcome<FetchedPartition<BufSlice>>| {
+    let part = |found: PartitionOutcome<FetchResult>| {
         let leader = leaders.note(handler, found.at, found.error);
         let error = code(downgrade_error(knows_storage_error, found.error));
         let Some(result) = found.result else {
@@ -340,11 +419,11 @@ fn fetched(
             index: found.index,
             error,
             high_watermark: offset_or_minus_1(result.high_watermark),
-            last_stable: offset_or_minus_1(result.high_watermark),
+            last_stable: offset_or_minus_1(result.stable_offset()),
             log_start: offset_or_minus_1(result.log_start),
-            aborted: committed_only.then(Vec::new),
+            aborted: committed_only.then(|| result.extra.aborted.iter().map(aborted).collect()),
             preferred_replica: -1,
-            records: Records(without_empty_batches(result.records)),
+            records: Records(without_empty_batches(result.native.records)),
             diverging,
             leader,
         }

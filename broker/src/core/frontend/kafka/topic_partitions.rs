@@ -8,7 +8,6 @@ use ringfence_engine::types::PartitionId;
 use super::handler::Handler;
 use super::topics::check_name;
 use crate::core::frontend::native_access::DENIED;
-use crate::core::group;
 use crate::core::metadata::topic::Topic;
 use crate::protocol::acl::{AclOperation, ResourceType};
 use crate::protocol::error::WireError;
@@ -127,7 +126,7 @@ impl Handler<'_> {
             error: 0,
             name: Some(topic.name.clone()),
             id: topic.id,
-            internal: topic.name == group::topic::NAME,
+            internal: crate::settings::is_internal_topic(&topic.name),
             partitions: partitions.collect(),
             operations: self.access.operations(ResourceType::Topic, &topic.name),
         }

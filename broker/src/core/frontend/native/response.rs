@@ -35,6 +35,7 @@ pub(in crate::core::frontend) fn from_result(
                 .iter()
                 .filter_map(|part| leader(part.partition, part.error));
             let leaders = leaders.collect();
+            let partitions = partitions.into_iter().map(super::transactions::hide).collect();
             Response::Fetch(FetchResponse { partitions, leaders })
         }
         OperationResult::EpochEnd(parts) => Response::EpochEnd(parts),
@@ -42,7 +43,9 @@ pub(in crate::core::frontend) fn from_result(
         OperationResult::Inspect(parts) => Response::Inspect(parts),
         OperationResult::Repair(parts) => Response::Repair(parts),
         OperationResult::DeleteRecords(parts) => Response::DeleteRecords(parts),
-        OperationResult::Producers(parts) => Response::DescribeProducers(parts),
+        OperationResult::Producers(parts) => {
+            Response::DescribeProducers(parts.into_iter().map(|part| part.native).collect())
+        }
         OperationResult::InitProducer(assigned) => Response::InitProducer(assigned),
         OperationResult::Admin(response) => response,
         other => {

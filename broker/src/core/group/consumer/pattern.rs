@@ -21,7 +21,7 @@ const FOREIGN_CLASSES: &str = "C Cc Cf Co Cs Lm Lo Lt M Mc Me Mn Nl No Pe Pf Pi 
     Sundanese Syloti_Nagri Syriac Tagalog Tagbanwa Tai_Le Tamil Telugu Thaana Thai Tibetan Tifinagh Ugaritic Vai Yi";
 
 /// The expression has to match a whole name.
-pub(super) fn compile(pattern: &str) -> Result<Regex, GroupError> {
+pub(crate) fn compile(pattern: &str) -> Result<Regex, GroupError> {
     let pattern = Translator::new(pattern).run().ok_or(GroupError::INVALID_REGEX)?;
     let build = |pattern: &str| RegexBuilder::new(pattern).size_limit(MAX_REGEX_BYTES).build();
     // Alone first: `a)|(b` is valid only once it is wrapped.

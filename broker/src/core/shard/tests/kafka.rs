@@ -383,7 +383,7 @@ fn a_client_that_looks_for_a_coordinator_is_slowed_down() {
     let mut rig = Rig::new(1);
     // Its leader has no Kafka listener.
     let mut offsets = topic(9, 1, &[]);
-    Arc::make_mut(&mut offsets).name = crate::core::group::topic::NAME.into();
+    Arc::make_mut(&mut offsets).name = crate::settings::OFFSETS_TOPIC.into();
     rig.shard_mut(0).metadata.put_topic(offsets);
     let request = FindCoordinatorRequest {
         keys: vec!["group".into()],

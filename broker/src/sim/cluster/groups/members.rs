@@ -15,7 +15,10 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::{Request, StrBytes};
 use ringfence_engine::io::rng::Rng;
+use ringfence_engine::types::PartitionId;
 
+use super::ledger::{Ledger, Reader};
+use super::writer::Writer;
 use crate::sim::Violation;
 use crate::sim::kafka::{self, text, topic_name};
 
@@ -43,6 +46,7 @@ pub(super) struct Owners {
     /// The highest epoch at which each partition of the KIP-848 group was assigned, and its owner in that epoch.
     latest: BTreeMap<i32, (i32, StrBytes)>,
     member_ids: u64,
+    pub(super) ledger: Ledger,
 }
 
 #[derive(Debug)]
@@ -50,6 +54,8 @@ pub(super) enum Member {
     Committer(Committer),
     Classic(Box<Classic>),
     Consumer(Consumer),
+    Writer(Writer),
+    Reader(Reader),
 }
 
 impl Member {
@@ -71,11 +77,22 @@ impl Member {
         committers.into_iter().chain(members)
     }
 
+    /// The partition whose leader gets its next request.
+    pub(super) fn target(&self) -> PartitionId {
+        match self {
+            Member::Writer(own) => own.target(),
+            Member::Reader(own) => own.target(),
+            _ => super::OFFSETS,
+        }
+    }
+
     pub(super) fn request(&mut self, rng: &mut Rng, owners: &mut Owners) -> Vec<u8> {
         match self {
             Member::Committer(own) => own.request(rng),
             Member::Classic(own) => own.request(rng),
             Member::Consumer(own) => own.request(rng, owners),
+            Member::Writer(own) => own.request(rng, &mut owners.ledger),
+            Member::Reader(own) => own.request(),
         }
     }
 
@@ -84,6 +101,8 @@ impl Member {
             Member::Committer(own) => own.receive(frame),
             Member::Classic(own) => own.receive(frame, owners),
             Member::Consumer(own) => own.receive(frame, owners),
+            Member::Writer(own) => own.receive(frame, &mut owners.ledger),
+            Member::Reader(own) => own.receive(frame, &mut owners.ledger),
         }
     }
 
@@ -101,11 +120,11 @@ impl Member {
     }
 }
 
-fn encode<R: Request>(version: i16, request: &R) -> Vec<u8> {
+pub(super) fn encode<R: Request>(version: i16, request: &R) -> Vec<u8> {
     kafka::encode(0, version, request).expect("the version has these fields")
 }
 
-fn decode<R: Request>(version: i16, frame: &[u8]) -> Result<R::Response, Violation> {
+pub(super) fn decode<R: Request>(version: i16, frame: &[u8]) -> Result<R::Response, Violation> {
     kafka::decode::<R>(version, frame)
         .map(|(_, response)| response)
         .map_err(|error| Violation(format!("a malformed group response: {error}")))

@@ -112,7 +112,7 @@ impl GroupRun<'_> {
 
     /// Sends one request to the coordinator on a new connection, and waits for the response.
     fn exchange(&mut self, frame: Vec<u8>) -> Result<Option<Vec<u8>>, Violation> {
-        let Some(wire) = self.connect() else {
+        let Some(wire) = self.connect(OFFSETS) else {
             return Ok(None);
         };
         self.cluster

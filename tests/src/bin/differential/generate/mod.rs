@@ -7,6 +7,7 @@ mod groups;
 mod records;
 mod security;
 mod topics;
+mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Range, RangeInclusive};
@@ -20,11 +21,16 @@ use crate::symbols::UNKNOWN_TOPIC_ID;
 
 pub(crate) use security::any_acl;
 
-/// Seeds repeat their subjects with this period: 32 are about topics and 8 about groups; then, under ACLs, 8 and 4.
-pub(crate) const SEED_CYCLE: u64 = 52;
+/// Seeds repeat their subjects with this period: 32 are about topics and 8 about groups; then, under ACLs, 8 and 4; then 10
+/// are about transactions.
+pub(crate) const SEED_CYCLE: u64 = 62;
 
 pub(crate) fn has_acls(seed: u64) -> bool {
-    seed % SEED_CYCLE >= 40
+    (40..52).contains(&(seed % SEED_CYCLE))
+}
+
+fn has_transactions(seed: u64) -> bool {
+    seed % SEED_CYCLE >= 52
 }
 
 /// The served versions of each API.
@@ -104,6 +110,8 @@ pub(crate) struct Generator {
     generators: Vec<(&'static str, usize, Generate)>,
     has_acls: bool,
     groups: groups::Groups,
+    transactional: transactions::Producers,
+    has_transactions: bool,
 }
 
 impl Generator {
@@ -122,11 +130,19 @@ impl Generator {
             planned: planned.into(),
             generators: match seed % SEED_CYCLE {
                 0..32 | 40..48 => GENERATORS.to_vec(),
+                _ if has_transactions(seed) => transactions::GENERATORS.to_vec(),
                 _ => groups::GENERATORS.to_vec(),
             },
             has_acls: has_acls(seed),
             groups: groups::Groups::default(),
+            transactional: transactions::Producers::default(),
+            has_transactions: has_transactions(seed),
         };
+        if generator.has_transactions {
+            generator
+                .planned
+                .extend(transactions::first_requests(&generator.prefix));
+        }
         if COMPACTION_SEEDS.contains(&seed) {
             let requests = compaction::requests(text(&topic["Name"]), generator.producers.base_ms);
             generator.planned.extend(requests);
@@ -183,7 +199,11 @@ impl Generator {
             .flat_map(|row| std::iter::repeat_n(*row, row.1))
             .collect();
         let (api, _, generate) = self.pick(&weighted);
-        let version = self.pick(&versions[api].clone().collect::<Vec<_>>());
+        let version = match api {
+            // Half of the batches join their transaction implicitly.
+            "Produce" if self.has_transactions => self.pick(&[3, 9, 10, 11, 12, 12, 13, 13]),
+            _ => self.pick(&versions[api].clone().collect::<Vec<_>>()),
+        };
         let mut request = Request::new(api, version, generate(self, version));
         if self.has_acls {
             request.sender = security::sender(self, api);
@@ -194,6 +214,7 @@ impl Generator {
     /// Learns from Kafka's response to a generated request.
     pub(crate) fn observe(&mut self, request: &Request, response: &Value) {
         match request.api {
+            _ if self.has_transactions => self.transactional.observe(request, response),
             "InitProducerId" | "Produce" => self.producers.observe(request, response),
             "Fetch" if self.one_in(4) => self
                 .planned

@@ -5,12 +5,12 @@ use std::{fmt, io};
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::Request;
 use ringfence_harness::acl::Operation::*;
-use ringfence_harness::acl::Resource::{Cluster, Group, Topic};
+use ringfence_harness::acl::Resource::{Cluster, Group, Topic, TransactionalId};
 use ringfence_harness::acl::{allow, delete_request};
 use ringfence_harness::kafka::{LATEST, decode, encode, fetch_request, produce_request, text, topic_name};
 
 use super::row::Row;
-use super::{GROUP, TOPIC};
+use super::{GROUP, TOPIC, TRANSACTION};
 use crate::plain;
 
 const TIMEOUT_MS: i32 = 60_000;
@@ -56,6 +56,7 @@ pub(super) fn all() -> Vec<Row<Call>> {
         replicas(),
         members(),
         offsets(),
+        transactions(),
         groups(),
         topics(),
         security(),
@@ -283,6 +284,69 @@ fn offsets() -> Vec<Row<Call>> {
             .needs(Delete, Group(GROUP))
             .needs(Read, Topic(TOPIC)),
         row(8, commit).needs(Read, Group(GROUP)).needs(Read, Topic(TOPIC)),
+    ]
+}
+
+/// No request names the id's producer, so none begins a transaction.
+fn transactions() -> Vec<Row<Call>> {
+    let (id, own) = (|| text(TRANSACTION).into(), TransactionalId(TRANSACTION));
+    let unknown = "InvalidProducerIdMapping";
+    let init = InitProducerIdRequest::default()
+        .with_transactional_id(Some(id()))
+        .with_transaction_timeout_ms(TIMEOUT_MS);
+    let added = add_partitions_to_txn_request::AddPartitionsToTxnTopic::default()
+        .with_name(topic())
+        .with_partitions(vec![0]);
+    let add = AddPartitionsToTxnRequest::default()
+        .with_v3_and_below_transactional_id(id())
+        .with_v3_and_below_topics(vec![added]);
+    let committed = txn_offset_commit_request::TxnOffsetCommitRequestTopic::default()
+        .with_name(topic())
+        .with_partitions(vec![Default::default()]);
+    let commit = TxnOffsetCommitRequest::default()
+        .with_transactional_id(id())
+        .with_group_id(group())
+        .with_topics(vec![committed]);
+    let marked = write_txn_markers_request::WritableTxnMarkerTopic::default()
+        .with_name(topic())
+        .with_partition_indexes(vec![0]);
+    let marker = write_txn_markers_request::WritableTxnMarker::default().with_topics(vec![marked]);
+    let find = FindCoordinatorRequest::default()
+        .with_key(text(TRANSACTION))
+        .with_key_type(1);
+    vec![
+        row(3, find).needs(Describe, own),
+        row(4, init).needs(Write, own),
+        row(3, add)
+            .needs(Write, own)
+            .needs(Write, Topic(TOPIC))
+            .then(unknown),
+        row(
+            3,
+            AddOffsetsToTxnRequest::default()
+                .with_transactional_id(id())
+                .with_group_id(group()),
+        )
+        .needs(Write, own)
+        .needs(Read, Group(GROUP))
+        .then(unknown),
+        row(3, commit)
+            .needs(Write, own)
+            .needs(Read, Group(GROUP))
+            .needs(Read, Topic(TOPIC))
+            .then(unknown),
+        row(3, EndTxnRequest::default().with_transactional_id(id()))
+            .needs(Write, own)
+            .then(unknown),
+        row(
+            0,
+            DescribeTransactionsRequest::default().with_transactional_ids(vec![id()]),
+        )
+        .needs(Describe, own),
+        row(0, ListTransactionsRequest::default())
+            .needs(Describe, own)
+            .hides(TRANSACTION),
+        row(1, WriteTxnMarkersRequest::default().with_markers(vec![marker])).needs(Alter, Cluster),
     ]
 }
 

@@ -114,8 +114,12 @@ pub(super) fn check<R: Debug>(
 fn all_but(operation: Operation, resource: Resource<'_>) -> Vec<AclCreation> {
     let (topics, cluster) = (Resource::Topic("*"), Resource::Cluster);
     let denied = match operation {
+        _ if matches!(resource, Resource::TransactionalId(_)) => vec![(operation, resource)],
         // For some APIs a right on the cluster stands in for that on the topic or group.
         Operation::Create => vec![(operation, topics), (operation, cluster)],
+        Operation::Alter if resource == cluster => {
+            vec![(operation, cluster), (Operation::ClusterAction, cluster)]
+        }
         Operation::Delete => vec![(operation, resource), (operation, cluster)],
         Operation::Write | Operation::IdempotentWrite => {
             vec![(Operation::Write, topics), (Operation::IdempotentWrite, cluster)]
@@ -130,7 +134,13 @@ fn all_but(operation: Operation, resource: Resource<'_>) -> Vec<AclCreation> {
         }
         _ => vec![(operation, resource)],
     };
-    let allowed = [topics, Resource::Group("*"), cluster].map(|all| allow(ALICE, Operation::All, all));
+    let allowed = [
+        topics,
+        Resource::Group("*"),
+        Resource::TransactionalId("*"),
+        cluster,
+    ]
+    .map(|all| allow(ALICE, Operation::All, all));
     denied
         .into_iter()
         .map(|(operation, resource)| deny(ALICE, operation, resource))
@@ -142,6 +152,7 @@ fn error_of(resource: Resource<'_>) -> &'static str {
     match resource {
         Resource::Cluster => "ClusterAuthorizationFailed",
         Resource::Group(_) => "GroupAuthorizationFailed",
+        Resource::TransactionalId(_) => "TransactionalIdAuthorizationFailed",
         _ => "TopicAuthorizationFailed",
     }
 }

@@ -1,15 +1,15 @@
-//! `__consumer_offsets` at the frontend: the coordinator reads and writes it, clients only read it.
+//! The internal topics at the frontend: coordinators read and write them, clients only read them.
 
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::TopicId;
 
 use super::operation::{Fetch, Operation, OperationResult, Produce, ReplyTo};
-use crate::core::group::topic::NAME;
-use crate::core::group::{LogOperation, LogResult, Term};
+use crate::core::coordinator::{LogOperation, LogResult, Term};
 use crate::core::metadata_cache::MetadataCache;
-use crate::core::work::WorkResult;
+use crate::core::work::{WorkResult, Writer};
 use crate::protocol::error::WireError;
-use crate::protocol::native::{Acks, FetchPartition, ProduceBatch, Refusal, Request};
+use crate::protocol::native::{Acks, FetchPartition, Isolation, ProduceBatch, Refusal, Request};
+use crate::settings::is_internal_topic;
 
 /// The size of each read while the coordinator loads a partition.
 const READ_BYTES: u32 = 256 << 10;
@@ -22,19 +22,18 @@ const ADJUSTABLE: [&str; 4] = [
     "follower.replication.throttled.replicas",
 ];
 
-/// The topic that an operation of this kind and origin may not touch.
-pub(super) fn protected_from(
+/// Whether an operation of this kind and origin may not touch a topic.
+pub(super) fn is_protected(
     metadata: &MetadataCache,
+    topic: TopicId,
     origin: ReplyTo,
     kind: &WorkResult,
-) -> Option<TopicId> {
-    match (origin, kind) {
-        (ReplyTo::Coordinator(_), _) => None,
-        (_, WorkResult::Produce(_) | WorkResult::DeleteRecords(_)) => {
-            metadata.named(NAME).map(|topic| topic.id)
-        }
-        _ => None,
-    }
+) -> bool {
+    !matches!(origin, ReplyTo::Coordinator(_))
+        && matches!(kind, WorkResult::Produce(_) | WorkResult::DeleteRecords(_))
+        && metadata
+            .topic(topic)
+            .is_some_and(|topic| is_internal_topic(&topic.name))
 }
 
 pub(super) fn admit(request: &Request<BufSlice>) -> Result<(), Refusal> {
@@ -51,11 +50,11 @@ pub(super) fn admit(request: &Request<BufSlice>) -> Result<(), Refusal> {
         }
         _ => return Ok(()),
     };
-    if name != NAME {
+    if !is_internal_topic(name) {
         return Ok(());
     }
     let message = format!(
-        "the brokers manage {NAME}; only its replicas and these settings can be changed: {}",
+        "the brokers manage {name}; only its replicas and these settings can be changed: {}",
         ADJUSTABLE.join(", ")
     );
     Err(Refusal::because(WireError::InvalidTopic, message))
@@ -69,6 +68,7 @@ pub(super) fn operation(term: Term, operation: LogOperation) -> Operation {
             min_bytes: 1,
             max_bytes: READ_BYTES,
             reads_sparse_batches: true,
+            isolation: Isolation::Uncommitted,
             partitions: vec![FetchPartition {
                 partition,
                 epoch,
@@ -79,6 +79,7 @@ pub(super) fn operation(term: Term, operation: LogOperation) -> Operation {
             }],
         }),
         LogOperation::Append(records) => Operation::Produce(Produce {
+            writer: Writer::Coordinator,
             acks: Acks::All,
             timeout_ms: APPEND_TIMEOUT_MS,
             batches: vec![ProduceBatch {
@@ -101,7 +102,7 @@ pub(super) fn result(result: OperationResult) -> Option<LogResult> {
                 .pop()
                 .map(|part| match (part.error, part.log_start, part.log_end) {
                     (None | Some(WireError::OffsetOutOfRange), Some(start), Some(end)) => LogResult::Read {
-                        records: part.records,
+                        records: part.native.records,
                         start,
                         end,
                     },

@@ -1,25 +1,34 @@
-//! Reads a partition of the offsets topic into its groups, one fetch per loop turn.
+//! Reads a partition of an internal topic into its coordinator, one fetch per loop turn.
 //!
 //! It reads up to the log end, not the high watermark: a new leader's uncommitted tail may hold acknowledged commits.
 //! It never skips what it cannot read.
 
-use ringfence_engine::batch;
+use ringfence_engine::batch::{self, BatchHeader};
 use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::{Offset, PartitionId};
+use ringfence_engine::types::{Now, Offset, PartitionId};
 
-use super::Groups;
+use super::log::RETRY_MS;
+use super::{LogOperation, LogResult, RecordError};
 use crate::canary::Mutant;
-use crate::core::group::context::Env;
-use crate::core::group::entry::Group;
-use crate::core::group::log::RETRY_MS;
-use crate::core::group::records::{Key, RecordError};
-use crate::core::group::{LogOperation, LogResult};
+
+/// The state that a log is read into.
+pub(crate) trait Replay {
+    const TOPIC: &str;
+
+    fn clear(&mut self);
+
+    /// A batch may be replayed again after an error.
+    fn replay(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), RecordError>;
+
+    /// Called after the last batch.
+    fn finish(&mut self) -> Result<(), RecordError>;
+}
 
 /// How long a read waits for the high watermark.
 const WAIT_MS: u32 = 500;
 
 #[derive(Debug)]
-pub(super) struct Loader {
+pub(crate) struct Loader {
     partition: PartitionId,
     next: Offset,
     /// 0 until the first read has returned.
@@ -30,7 +39,7 @@ pub(super) struct Loader {
 }
 
 impl Loader {
-    pub(super) fn new(partition: PartitionId) -> Loader {
+    pub(crate) fn new(partition: PartitionId) -> Loader {
         Loader {
             partition,
             next: Offset(0),
@@ -40,11 +49,11 @@ impl Loader {
         }
     }
 
-    pub(super) fn next_wake(&self) -> Option<u64> {
+    pub(crate) fn next_wake(&self) -> Option<u64> {
         self.read_at
     }
 
-    pub(super) fn next_read(&mut self) -> LogOperation {
+    pub(crate) fn next_read(&mut self) -> LogOperation {
         self.read_at = None;
         LogOperation::Read {
             from: self.next,
@@ -53,10 +62,10 @@ impl Loader {
     }
 
     /// Returns whether everything is loaded.
-    pub(super) fn complete(&mut self, env: Env<'_>, result: LogResult, groups: &mut Groups) -> bool {
+    pub(crate) fn complete<R: Replay>(&mut self, now: Now, result: LogResult, state: &mut R) -> bool {
         self.read_at = Some(0);
         let cause = match result {
-            LogResult::Read { records, start, end } => match self.replay(&records, start, end, groups) {
+            LogResult::Read { records, start, end } => match self.replay(&records, start, end, state) {
                 Ok(is_done) => return is_done,
                 Err(error) => error.to_string(),
             },
@@ -69,10 +78,11 @@ impl Loader {
                 partition,
                 offset,
                 cause,
-                "cannot load __consumer_offsets; its groups wait until it can be read"
+                "cannot load {}; its clients wait until it can be read",
+                R::TOPIC
             );
         }
-        self.read_at = Some(env.now.after_ms(RETRY_MS));
+        self.read_at = Some(now.after_ms(RETRY_MS));
         false
     }
 
@@ -81,35 +91,28 @@ impl Loader {
         pieces: &[BufSlice],
         start: Offset,
         end: Offset,
-        groups: &mut Groups,
+        state: &mut impl Replay,
     ) -> Result<bool, RecordError> {
         self.end = end;
         if self.next < start {
             // An earlier release trims the log, and with it the tombstones of what was read so far.
-            groups.clear();
+            state.clear();
             self.next = start;
         }
         let bytes = pieces.iter().map(|piece| &piece[..]).collect::<Vec<_>>().concat();
         for found in batch::batches(&bytes) {
             let (header, batch) = found?;
             if header.count == 0 && Mutant::GroupTrimsSnapshot.is_on() {
-                groups.clear();
+                state.clear();
             }
-            for record in batch::records(batch)? {
-                let record = record?;
-                let (id, key) = Key::decode(record.key.unwrap_or_default())?;
-                groups
-                    .entry(id)
-                    .or_insert_with_key(|id| Group::new(id.clone()))
-                    .replay(key, record.value)?;
-            }
+            state.replay(&header, batch)?;
             self.next = header.next_offset();
         }
         let stops_early = Mutant::GroupLoadStopsAtWatermark.is_on() && !bytes.is_empty();
         if self.next < end && !stops_early {
             return Ok(false);
         }
-        groups.values_mut().try_for_each(Group::restore)?;
+        state.finish()?;
         Ok(true)
     }
 }

@@ -1,11 +1,11 @@
-//! The internal topic that stores groups and their offsets.
+//! The internal topics: one stores groups and their offsets, the other transactions.
 
 use ringfence_engine::types::PartitionId;
 
 use crate::canary::Mutant;
 use crate::core::metadata::topic::Topic;
 use crate::protocol::native::{CreateTopic, Setting};
-pub(crate) use crate::settings::OFFSETS_TOPIC as NAME;
+use crate::settings::{OFFSETS_TOPIC, is_internal_topic};
 
 pub(crate) const PARTITIONS: u32 = 50;
 
@@ -26,13 +26,13 @@ pub(crate) const SETTINGS: [(&str, &str); 12] = [
     ("message.timestamp.after.max.ms", "9223372036854775807"),
 ];
 
-pub(crate) fn creation(replication_factor: u16) -> CreateTopic {
+pub(crate) fn creation(name: &str, replication_factor: u16) -> CreateTopic {
     let settings = SETTINGS.map(|(key, value)| Setting {
         key: key.to_owned(),
         value: value.to_owned(),
     });
     CreateTopic {
-        name: NAME.to_owned(),
+        name: name.to_owned(),
         partitions: PARTITIONS,
         replication_factor,
         assignment: Vec::new(),
@@ -44,7 +44,7 @@ pub(crate) fn creation(replication_factor: u16) -> CreateTopic {
 /// The settings that an offsets topic from an earlier release lacks, because that trimmed it instead of compacting it.
 pub(crate) fn missing_settings(topic: &Topic) -> Vec<(&'static str, &'static str)> {
     let is_missing = |(key, _): &(&str, &str)| topic.config.overrides().all(|(own, _)| own != *key);
-    match topic.name == NAME && !topic.config.cleanup().compacts {
+    match topic.name == OFFSETS_TOPIC && !topic.config.cleanup().compacts {
         true => SETTINGS.into_iter().filter(is_missing).collect(),
         false => Vec::new(),
     }
@@ -52,17 +52,20 @@ pub(crate) fn missing_settings(topic: &Topic) -> Vec<(&'static str, &'static str
 
 /// The coordinator applies `max.message.bytes` to new records. Those that replace or delete a stored one may be larger.
 pub(crate) fn limits_itself(topic: &Topic) -> bool {
-    topic.name == NAME && !Mutant::LimitAppliesToStoredGroups.is_on()
+    is_internal_topic(&topic.name) && !Mutant::LimitAppliesToStoredGroups.is_on()
 }
 
-/// Kafka's mapping: Java's string hash, without its sign.
-pub(crate) fn partition_of(topic: &Topic, group: &str) -> PartitionId {
-    let hash = group
+/// Kafka's mapping of a group or a transactional id: Java's string hash, without its sign.
+pub(crate) fn index_of(key: &str, partitions: u32) -> u32 {
+    let hash = key
         .encode_utf16()
         .fold(0i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(unit.into()));
-    let hash = hash.checked_abs().unwrap_or(0).cast_unsigned();
+    hash.checked_abs().unwrap_or(0).cast_unsigned() % partitions.max(1)
+}
+
+pub(crate) fn partition_of(topic: &Topic, key: &str) -> PartitionId {
     PartitionId {
         topic: topic.id,
-        index: hash % topic.partitions.len().max(1) as u32,
+        index: index_of(key, topic.partitions.len() as u32),
     }
 }

@@ -1,0 +1,156 @@
+//! `ringfence transactions`: transactional ids and their open transactions.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use super::Remote;
+use super::groups::{connect, printable};
+use super::output::{self, CliError, Table, or_dash};
+use crate::client::groups::GroupClient;
+use crate::core::text::joined;
+use crate::protocol::group_error::GroupError;
+use crate::protocol::kafka::transactions::DescribedTransaction;
+
+const ONGOING: &str = "Ongoing";
+
+/// List, describe and abort transactions
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  ringfence transactions list --open
+  ringfence transactions describe payments-1
+  ringfence transactions abort payments-1")]
+pub(super) struct Transactions {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// List the transactional ids with their state
+    #[command(after_help = "Examples:\n  ringfence transactions list --open")]
+    List {
+        /// Only those whose transaction has not ended in all its partitions
+        #[arg(long)]
+        open: bool,
+        #[command(flatten)]
+        remote: Remote,
+    },
+    /// Show the producer and the partitions of a transaction
+    #[command(after_help = "Examples:\n  ringfence transactions describe payments-1")]
+    Describe(Named),
+    /// Abort an open transaction, and fence its producer
+    #[command(after_help = "Examples:\n  ringfence transactions abort payments-1")]
+    Abort(Named),
+}
+
+#[derive(Debug, Args)]
+struct Named {
+    /// The transactional id
+    #[arg(value_parser = transactional_id)]
+    id: String,
+    #[command(flatten)]
+    remote: Remote,
+}
+
+fn transactional_id(text: &str) -> Result<String, &'static str> {
+    super::groups::group_id(text).map_err(|_| "a transactional id has 1 to 32767 bytes")
+}
+
+impl Transactions {
+    pub(super) async fn run(self) -> Result<(), CliError> {
+        let (Action::List { remote, .. }
+        | Action::Describe(Named { remote, .. })
+        | Action::Abort(Named { remote, .. })) = &self.action;
+        let client = remote.connect().await?;
+        let coordinators = &mut connect(&client);
+        match &self.action {
+            Action::List { open, .. } => list(coordinators, *open, remote.json).await,
+            Action::Describe(named) => show(&find(coordinators, &named.id).await?, remote.json),
+            Action::Abort(named) => abort(coordinators, &named.id, remote.json).await,
+        }
+    }
+}
+
+async fn list(coordinators: &mut GroupClient, only_open: bool, json: bool) -> Result<(), CliError> {
+    let mut listed = coordinators.transactions().await?;
+    listed.retain(|it| !only_open || it.state == ONGOING || it.state.starts_with("Prepare"));
+    if json {
+        let objects = listed.iter().map(|it| {
+            json!({"transactional_id": it.transactional_id, "producer_id": it.producer_id, "state": it.state})
+        });
+        return output::json(&Vec::from_iter(objects));
+    }
+    let mut table = Table::new(&["TRANSACTIONAL ID", "PRODUCER ID", "STATE"]);
+    for it in listed {
+        table.row(vec![
+            printable(&it.transactional_id),
+            it.producer_id.to_string(),
+            it.state,
+        ]);
+    }
+    table.print()
+}
+
+/// Lists first: looking for a coordinator would create the transactions topic, after which there is no downgrade.
+async fn find(coordinators: &mut GroupClient, id: &str) -> Result<DescribedTransaction, CliError> {
+    match coordinators
+        .transactions()
+        .await?
+        .iter()
+        .any(|it| it.transactional_id == id)
+    {
+        true => Ok(coordinators.describe_transaction(id).await?),
+        false => Err(CliError::failed(GroupError::TRANSACTIONAL_ID_NOT_FOUND.message)),
+    }
+}
+
+fn show(described: &DescribedTransaction, json: bool) -> Result<(), CliError> {
+    let started_ms = u64::try_from(described.started_ms).ok();
+    if json {
+        let topics = (described.topics.iter())
+            .map(|topic| json!({"topic": topic.name, "partitions": topic.partitions}));
+        return output::json(&json!({
+            "transactional_id": described.transactional_id,
+            "state": described.state,
+            "producer_id": described.producer_id,
+            "producer_epoch": described.producer_epoch,
+            "timeout_ms": described.timeout_ms,
+            "started_ms": started_ms,
+            "topics": Vec::from_iter(topics),
+        }));
+    }
+    let started =
+        started_ms.map(|ms| humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ms)));
+    let mut table = Table::new(&["STATE", "PRODUCER ID", "EPOCH", "TIMEOUT MS", "STARTED"]);
+    table.row(vec![
+        described.state.clone(),
+        described.producer_id.to_string(),
+        described.producer_epoch.to_string(),
+        described.timeout_ms.to_string(),
+        or_dash(started),
+    ]);
+    table.print()?;
+    (described.topics.iter())
+        .try_for_each(|topic| output::line(&format!("{}: {}", topic.name, joined(&topic.partitions))))
+}
+
+async fn abort(coordinators: &mut GroupClient, id: &str, json: bool) -> Result<(), CliError> {
+    let described = find(coordinators, id).await?;
+    if described.state != ONGOING {
+        return Err(CliError::failed(format!(
+            "'{}' has no transaction to abort: its state is {}",
+            printable(id),
+            described.state
+        )));
+    }
+    coordinators.fence_producer(id, described.timeout_ms).await?;
+    match json {
+        true => output::json(&json!({"transactional_id": id, "fenced": true})),
+        false => output::line(&format!(
+            "fenced the producer of '{}'; what it had not committed is aborted",
+            printable(id)
+        )),
+    }
+}

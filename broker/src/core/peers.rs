@@ -1,0 +1,283 @@
+//! Connections to other brokers, for admissions and markers.
+//!
+//! Responses on a connection are ordered, so the two kinds have their own: an admission may wait for a marker. Nothing
+//! is repeated here. A call whose connection fails or is too slow ends with [`UNAVAILABLE`].
+
+use std::collections::{BTreeMap, VecDeque};
+
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::io::{ConnId, NetEvent, NetOp, Socket};
+use ringfence_engine::types::{Now, ShardId};
+
+use crate::core::command::ShardEvent;
+use crate::core::event::Outbox;
+use crate::core::frontend::SOFTWARE;
+use crate::core::listener::assembler::{Assembler, Step};
+use crate::core::metadata_cache::NodeInfo;
+use crate::core::transaction::{TransactionCall, TransactionRequest, TransactionResult, UNAVAILABLE};
+use crate::protocol::Protocol;
+use crate::protocol::native::transaction::{self, PeerResponse};
+use crate::protocol::native::{BrokerInfo, Frame, HelloRequest, Request, Role};
+
+/// Longer than a peer takes to give up on a call.
+const TIMEOUT_MS: u64 = 8_000;
+const RECONNECT_BACKOFF_MS: u64 = 100;
+const MAX_RESPONSE_BYTES: usize = 4 << 10;
+/// Marks the tag of an adopted connection. Replication uses the bit above.
+const TAG: u64 = 1 << 62;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Route {
+    node: u32,
+    shard: ShardId,
+    is_for_markers: bool,
+}
+
+impl Route {
+    fn tag(self) -> u64 {
+        TAG | u64::from(self.is_for_markers) << 48 | u64::from(self.node) << 16 | u64::from(self.shard.0)
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    /// Until this time, calls fail at once.
+    Down(u64),
+    Dialing,
+    Adopting,
+    Open(ConnId),
+}
+
+#[derive(Debug)]
+struct Call {
+    token: u64,
+    correlation: u64,
+    deadline: u64,
+}
+
+#[derive(Debug)]
+struct Link {
+    state: State,
+    assembler: Assembler,
+    /// The frames that wait for the connection.
+    unsent: Vec<BufSlice>,
+    calls: VecDeque<Call>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Peers {
+    links: BTreeMap<Route, Link>,
+    conns: BTreeMap<ConnId, Route>,
+    correlation: u64,
+    results: VecDeque<(u64, TransactionResult)>,
+}
+
+impl Peers {
+    /// Sends a call to the broker that leads its partition. The result comes from [`Self::next_result`].
+    pub(crate) fn call(
+        &mut self,
+        now: Now,
+        to: &BrokerInfo,
+        token: u64,
+        call: TransactionCall,
+        out: &mut Outbox,
+    ) {
+        let route = Route {
+            node: to.node.0,
+            shard: call.partition.shard(to.shards.max(1)),
+            is_for_markers: matches!(call.request, TransactionRequest::Marker(_)),
+        };
+        let link = self.links.entry(route).or_insert_with(|| Link {
+            state: State::Down(0),
+            assembler: Assembler::trusting(Protocol::Native),
+            unsent: Vec::new(),
+            calls: VecDeque::new(),
+        });
+        let is_backing_off = matches!(link.state, State::Down(until) if now.mono < until);
+        let Some(request) = call.into_wire().filter(|_| !is_backing_off) else {
+            return self.results.push_back((token, Err(UNAVAILABLE)));
+        };
+        self.correlation += 1;
+        link.unsent
+            .extend(transaction::encode(0, self.correlation, &request));
+        link.calls.push_back(Call {
+            token,
+            correlation: self.correlation,
+            deadline: now.after_ms(TIMEOUT_MS),
+        });
+        if let State::Down(_) = link.state {
+            link.state = State::Dialing;
+            let Route { node, shard, .. } = route;
+            out.send_event(ShardEvent::Dial { node, shard });
+        }
+    }
+
+    pub(crate) fn next_result(&mut self) -> Option<(u64, TransactionResult)> {
+        self.results.pop_front()
+    }
+
+    /// Whether [`Self::on_dialed`] wants a connection to this shard.
+    pub(crate) fn is_dialing(&self, node: u32, shard: ShardId) -> bool {
+        self.dialing(node, shard).is_some()
+    }
+
+    fn dialing(&self, node: u32, shard: ShardId) -> Option<Route> {
+        let routes = [false, true].map(|is_for_markers| Route {
+            node,
+            shard,
+            is_for_markers,
+        });
+        (routes.into_iter()).find(|route| {
+            self.links
+                .get(route)
+                .is_some_and(|link| link.state == State::Dialing)
+        })
+    }
+
+    pub(crate) fn on_dialed(
+        &mut self,
+        now: Now,
+        (node, shard): (u32, ShardId),
+        socket: Option<Socket>,
+        out: &mut Outbox,
+    ) {
+        let Some(route) = self.dialing(node, shard) else {
+            return;
+        };
+        match socket.zip(self.links.get_mut(&route)) {
+            Some((socket, link)) => {
+                link.state = State::Adopting;
+                out.net.push(NetOp::Adopt {
+                    socket,
+                    tag: route.tag(),
+                });
+            }
+            None => self.fail(route, Some(now), out),
+        }
+    }
+
+    /// Whether an event is for [`Self::on_net`].
+    pub(crate) fn owns(&self, event: &NetEvent<'_>) -> bool {
+        match event {
+            NetEvent::Adopted { tag, .. } => tag >> 62 == 1,
+            NetEvent::Received { conn, .. } | NetEvent::Sent { conn, .. } | NetEvent::Closed { conn } => {
+                self.conns.contains_key(conn)
+            }
+            _ => false,
+        }
+    }
+
+    pub(crate) fn on_net(&mut self, now: Now, node: &NodeInfo, event: &NetEvent<'_>, out: &mut Outbox) {
+        match *event {
+            NetEvent::Adopted { conn, tag } => self.greet(node, conn, tag, out),
+            NetEvent::Received { conn, data } => {
+                if let Some(route) = self.route_of(conn)
+                    && (data.is_empty() || self.receive(route, data).is_none())
+                {
+                    self.fail(route, Some(now), out);
+                }
+            }
+            NetEvent::Closed { conn } => {
+                let route = self.route_of(conn);
+                self.conns.remove(&conn);
+                route
+                    .into_iter()
+                    .for_each(|route| self.fail(route, Some(now), out));
+            }
+            _ => {}
+        }
+    }
+
+    /// `None` for a connection that has been given up.
+    fn route_of(&self, conn: ConnId) -> Option<Route> {
+        let route = self.conns.get(&conn)?;
+        (self.links.get(route)?.state == State::Open(conn)).then_some(*route)
+    }
+
+    fn greet(&mut self, node: &NodeInfo, conn: ConnId, tag: u64, out: &mut Outbox) {
+        let Some((route, link)) = self.links.iter_mut().find(|(route, _)| route.tag() == tag) else {
+            return;
+        };
+        self.conns.insert(conn, *route);
+        (link.state, link.assembler) = (State::Open(conn), Assembler::trusting(Protocol::Native));
+        let hello = Request::<BufSlice>::Hello(HelloRequest {
+            role: Role::Broker,
+            cluster: node.cluster,
+            node: Some(node.node),
+            generation: node.generation,
+            shard: Some(route.shard),
+            software: SOFTWARE.to_owned(),
+        });
+        out.net.push(NetOp::Send {
+            conn,
+            bufs: hello.encode(0).into_pieces(),
+        });
+    }
+
+    /// `None` if the bytes are not valid.
+    fn receive(&mut self, route: Route, mut data: &[u8]) -> Option<()> {
+        let link = self.links.get_mut(&route)?;
+        loop {
+            let frame = match link.assembler.feed(&mut data, MAX_RESPONSE_BYTES, |_| true) {
+                Step::More | Step::Announced { .. } => return Some(()),
+                Step::Started { .. } => continue,
+                Step::Whole(bytes) => Frame::open(bytes, MAX_RESPONSE_BYTES).ok()?,
+                Step::Blocked | Step::Garbage(_) => return None,
+            };
+            // The other responses are to Hello, and to calls that have timed out.
+            if link
+                .calls
+                .front()
+                .is_some_and(|call| call.correlation == frame.header.correlation)
+            {
+                let response =
+                    transaction::is_transaction(&frame.header).then(|| transaction::decode(&frame.tail()));
+                let result = response
+                    .flatten()
+                    .map_or(Err(UNAVAILABLE), PeerResponse::into_result);
+                self.results.push_back((link.calls.pop_front()?.token, result));
+            }
+        }
+    }
+
+    /// Fails the calls of a link, and closes its connection. With the time, the link is down; otherwise an attempt to
+    /// connect goes on.
+    fn fail(&mut self, route: Route, now: Option<Now>, out: &mut Outbox) {
+        let Some(link) = self.links.get_mut(&route) else {
+            return;
+        };
+        link.unsent.clear();
+        (self.results).extend(link.calls.drain(..).map(|call| (call.token, Err(UNAVAILABLE))));
+        if let State::Open(conn) = link.state {
+            link.state = State::Down(0);
+            if self.conns.contains_key(&conn) {
+                out.net.push(NetOp::Close { conn, abort: true });
+            }
+        }
+        if let Some(now) = now {
+            link.state = State::Down(now.after_ms(RECONNECT_BACKOFF_MS));
+        }
+    }
+
+    pub(crate) fn next_wake(&self) -> Option<u64> {
+        let wake = |link: &Link| match link.state {
+            State::Open(_) if !link.unsent.is_empty() => Some(0),
+            _ => link.calls.front().map(|call| call.deadline),
+        };
+        self.links.values().filter_map(wake).min()
+    }
+
+    /// Sends the calls of this loop turn, and fails those that are overdue or whose broker has left the cluster.
+    pub(crate) fn turn_end(&mut self, now: Now, is_live: impl Fn(u32) -> bool, out: &mut Outbox) {
+        let mut overdue = Vec::new();
+        for (route, link) in &mut self.links {
+            if (link.calls.front()).is_some_and(|call| call.deadline <= now.mono || !is_live(route.node)) {
+                overdue.push(*route);
+            } else if let (State::Open(conn), false) = (link.state, link.unsent.is_empty()) {
+                let bufs = std::mem::take(&mut link.unsent);
+                out.net.push(NetOp::Send { conn, bufs });
+            }
+        }
+        overdue.into_iter().for_each(|route| self.fail(route, None, out));
+    }
+}

@@ -1,0 +1,129 @@
+//! What the transaction coordinator and a partition's leader take and return.
+
+use ringfence_engine::transactions::Marker;
+use ringfence_engine::types::PartitionId;
+
+use crate::core::coordinator::Producer;
+use crate::protocol::group_error::GroupError;
+use crate::protocol::kafka::transactions::{DescribedTransaction, ListedTransaction};
+use crate::protocol::kafka::wire::Nullable;
+use crate::protocol::native::transaction::{
+    AdmissionRequest, MarkerRequest, PeerRequest, PeerResponse, Stamp,
+};
+
+/// How a client's request names its transaction.
+#[derive(Debug)]
+pub(crate) struct TransactionRef {
+    pub(crate) id: String,
+    /// The request adds its partitions to the transaction (KIP-890). Otherwise the client must have done that.
+    pub(crate) adds: bool,
+}
+
+/// A partition by the name of its topic, as the log stores it.
+pub(crate) type NamedPartition = (String, i32);
+
+#[derive(Debug)]
+pub(crate) struct TransactionCall {
+    /// The partition whose leader serves it: one of the transactions topic, unless the request is a marker.
+    pub(crate) partition: PartitionId,
+    pub(crate) request: TransactionRequest,
+}
+
+#[derive(Debug)]
+pub(crate) enum TransactionRequest {
+    Init {
+        id: String,
+        timeout_ms: i32,
+        /// A producer that recovers from an error names itself, so that it cannot fence its successor.
+        current: Option<Producer>,
+    },
+    Add {
+        id: String,
+        producer: Producer,
+        partitions: Vec<NamedPartition>,
+    },
+    Admit(AdmissionRequest),
+    End {
+        id: String,
+        producer: Producer,
+        is_commit: bool,
+        /// Each transaction has its own epoch (KIP-890).
+        bumps_epoch: bool,
+    },
+    Describe(String),
+    List,
+    Marker(MarkerRequest),
+}
+
+#[derive(Debug)]
+pub(crate) enum TransactionResponse {
+    Done,
+    Producer(Producer),
+    Admitted(Stamp),
+    Described(DescribedTransaction),
+    /// Each with the milliseconds since its last transaction began.
+    Listed(Vec<(ListedTransaction, i64)>),
+}
+
+pub(crate) type TransactionResult = Result<TransactionResponse, GroupError>;
+
+impl MarkerRequest {
+    pub(crate) fn marker(&self) -> Marker {
+        let mut marker = Marker::default();
+        marker.producer_id = self.producer_id;
+        marker.producer_epoch = self.producer_epoch;
+        marker.is_commit = self.is_commit;
+        marker.coordinator_epoch = self.stamp.coordinator_epoch;
+        marker
+    }
+}
+
+impl TransactionCall {
+    /// `None` for a request that brokers do not send each other.
+    pub(crate) fn into_wire(self) -> Option<PeerRequest> {
+        let (admission, marker) = match self.request {
+            TransactionRequest::Admit(admission) => (Some(admission), None),
+            TransactionRequest::Marker(marker) => (None, Some(marker)),
+            _ => return None,
+        };
+        Some(PeerRequest {
+            topic: self.partition.topic,
+            index: self.partition.index.cast_signed(),
+            admission: Nullable(admission),
+            marker: Nullable(marker),
+        })
+    }
+
+    pub(crate) fn from_wire(wire: PeerRequest) -> Option<TransactionCall> {
+        let admission = wire.admission.0.map(TransactionRequest::Admit);
+        Some(TransactionCall {
+            partition: PartitionId {
+                topic: wire.topic,
+                index: wire.index.cast_unsigned(),
+            },
+            request: admission.or(wire.marker.0.map(TransactionRequest::Marker))?,
+        })
+    }
+}
+
+impl PeerResponse {
+    pub(crate) fn of(result: &TransactionResult) -> PeerResponse {
+        let (error, stamp) = match result {
+            Ok(TransactionResponse::Admitted(stamp)) => (0, Some(*stamp)),
+            Ok(_) => (0, None),
+            Err(error) => (error.code, None),
+        };
+        PeerResponse {
+            error,
+            stamp: Nullable(stamp),
+        }
+    }
+
+    pub(crate) fn into_result(self) -> TransactionResult {
+        match (self.error, self.stamp.0) {
+            (0, None) => Ok(TransactionResponse::Done),
+            (0, Some(stamp)) => Ok(TransactionResponse::Admitted(stamp)),
+            (code, _) => Err(GroupError::from_code(code).unwrap_or(super::UNAVAILABLE)),
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! The orders of events that the simulator rarely reaches: late messages, and epochs that run out.
+
+use std::sync::Arc;
+
+use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
+
+use super::entry::{Entry, NEEDS_ID, State};
+use super::*;
+use crate::core::coordinator::{Producer, Value};
+
+const NOW: Now = Now { mono: 0, wall_ms: 0 };
+
+fn key() -> Participation {
+    Participation {
+        partition: PartitionId::default(),
+        leader_epoch: LeaderEpoch(1),
+        producer_id: 7,
+    }
+}
+
+fn stamp(coordinator_epoch: i32, count: i64) -> Stamp {
+    Stamp {
+        coordinator_epoch,
+        count,
+    }
+}
+
+fn shown(verdicts: Vec<Verdict<char>>) -> String {
+    let show = |verdict| match verdict {
+        Verdict::Proceed(write) => format!("{write}"),
+        Verdict::Refuse(write, error) => format!("{write}:{}", error.code),
+        Verdict::Ask(request) => format!("ask {}", request.producer_epoch),
+    };
+    verdicts.into_iter().map(show).collect::<Vec<_>>().join(", ")
+}
+
+fn submit(gates: &mut Admissions<char>, write: char, producer_epoch: i16) -> String {
+    let transaction = Arc::new(TransactionRef {
+        id: "t".into(),
+        adds: true,
+    });
+    shown(gates.submit(
+        key(),
+        Applicant {
+            transaction,
+            producer_epoch,
+            write,
+        },
+    ))
+}
+
+#[test]
+fn writes_wait_for_one_admission_and_keep_their_order() {
+    let gates = &mut Admissions::new();
+    assert_eq!(submit(gates, 'a', 1), "ask 1");
+    assert_eq!(submit(gates, 'b', 1) + &submit(gates, 'c', 2), "");
+    assert_eq!(
+        shown(gates.on_response(key(), Ok(stamp(1, 0)), -1)),
+        "a, b, ask 2"
+    );
+    assert_eq!(shown(gates.on_response(key(), Ok(stamp(1, 2)), -1)), "c");
+    assert_eq!(submit(gates, 'd', 2), "d");
+    assert_eq!(submit(gates, 'e', 1), "e:90");
+}
+
+#[test]
+fn an_admission_that_a_marker_has_overtaken_is_requested_again() {
+    let gates = &mut Admissions::new();
+    assert_eq!(submit(gates, 'a', 1), "ask 1");
+    assert!(gates.close(NOW, key(), Some(stamp(1, 1))));
+    assert_eq!(shown(gates.on_response(key(), Ok(stamp(1, 0)), -1)), "ask 1");
+    assert_eq!(
+        shown(gates.on_response(key(), Err(GroupError::TRANSACTION_ABORTABLE), -1)),
+        "a:120"
+    );
+}
+
+#[test]
+fn a_late_marker_does_not_end_the_next_transaction() {
+    let gates = &mut Admissions::new();
+    assert!(gates.close(NOW, key(), Some(stamp(1, 1))));
+    assert!(
+        gates.close(NOW, key(), Some(stamp(1, 1))),
+        "its first copy may have failed"
+    );
+    assert_eq!(submit(gates, 'a', 1), "ask 1");
+    assert_eq!(shown(gates.on_response(key(), Ok(stamp(1, 2)), 1)), "a");
+    assert!(!gates.close(NOW, key(), Some(stamp(1, 1))));
+    assert_eq!(submit(gates, 'b', 1), "b");
+}
+
+#[test]
+fn a_deposed_coordinator_admits_nobody() {
+    let gates = &mut Admissions::new();
+    assert_eq!(submit(gates, 'a', 1), "ask 1");
+    assert_eq!(shown(gates.on_response(key(), Ok(stamp(1, 9)), 2)), "a:16");
+}
+
+fn partitions(count: i32) -> Vec<(String, i32)> {
+    (0..count).map(|index| ("t".to_owned(), index)).collect()
+}
+
+/// The entry as the next coordinator loads it.
+fn reloaded(entry: &mut Entry) -> Entry {
+    let stored = entry.take_change(0).unwrap().encode();
+    Entry::restore(Value::decode(&stored).unwrap()).unwrap()
+}
+
+#[test]
+fn a_commit_in_the_last_epoch_moves_to_a_new_id_and_may_be_repeated() {
+    let mut entry = Entry::new(7, 1_000);
+    entry.producer.epoch = i16::MAX - 1;
+    let (old, new) = (entry.producer, Producer { id: 8, epoch: 0 });
+    entry.add(old, &partitions(1), 0).unwrap();
+    assert_eq!(entry.end_epoch(old, true, &mut Vec::new()), Err(NEEDS_ID));
+    assert_eq!(entry.end_epoch(old, true, &mut vec![8]), Ok(new));
+    let mut entry = reloaded(&mut entry);
+    assert_eq!(
+        entry.producer,
+        Producer {
+            id: 7,
+            epoch: i16::MAX
+        },
+        "the markers fence the old id"
+    );
+    assert_eq!(entry.end_epoch(old, true, &mut Vec::new()), Ok(new));
+    assert_eq!(
+        entry.add(new, &partitions(1), 0),
+        Err(GroupError::CONCURRENT_TRANSACTIONS)
+    );
+    entry.complete();
+    let mut entry = reloaded(&mut entry);
+    assert_eq!(entry.end_epoch(old, true, &mut Vec::new()), Ok(new));
+    entry.add(new, &partitions(1), 0).unwrap();
+    assert!(entry.end_epoch(old, true, &mut Vec::new()).is_err());
+    assert_eq!(entry.state, State::Ongoing);
+}
+
+#[test]
+fn a_producer_recovers_from_a_timeout_but_not_from_a_successor() {
+    for has_successor in [false, true] {
+        let mut entry = Entry::new(7, 1_000);
+        let own = entry.producer;
+        entry.add(own, &partitions(1), 0).unwrap();
+        entry.time_out();
+        assert_eq!(
+            entry.end_epoch(own, true, &mut Vec::new()),
+            Err(GroupError::PRODUCER_FENCED)
+        );
+        entry.complete();
+        if has_successor {
+            entry.init(1_000, None, &mut Vec::new()).unwrap();
+        }
+        assert_eq!(
+            entry.init(1_000, Some(own), &mut Vec::new()).is_ok(),
+            !has_successor
+        );
+    }
+}
+
+#[test]
+fn a_transaction_beyond_its_limit_is_refused_and_stays_open() {
+    let mut entry = Entry::new(7, 1_000);
+    entry.add(entry.producer, &partitions(10_000), 0).unwrap();
+    let error = entry.add(entry.producer, &partitions(10_001), 0).unwrap_err();
+    assert_eq!(
+        (error.code, entry.state, entry.partitions.len()),
+        (42, State::Ongoing, 10_000)
+    );
+}
+
+#[test]
+fn a_stable_offset_is_stuck_only_while_it_does_not_move() {
+    let mut stuck = StuckOffsets::default();
+    let mut update = |seconds: u64, stable| {
+        let now = Now {
+            mono: seconds * 1_000_000_000,
+            ..NOW
+        };
+        stuck.update(now, [(PartitionId::default(), Offset(stable))].into_iter())
+    };
+    assert_eq!(
+        [update(0, 5), update(59, 5), update(61, 5), update(62, 6)],
+        [0, 0, 1, 0]
+    );
+}

@@ -1,0 +1,192 @@
+//! What became of each transaction, and the `read_committed` consumers that check it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kafka_protocol::messages::FetchRequest;
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::fetch_response::PartitionData;
+use ringfence_engine::batch;
+use ringfence_engine::transactions::Marker;
+use ringfence_engine::types::{PartitionId, TopicId};
+
+use super::members::{Next, decode, encode};
+use super::writer::is_retriable;
+use crate::sim::Violation;
+use crate::sim::kafka::topic_name;
+
+pub(super) const TOPIC: &str = "ledger";
+pub(super) const TOPIC_ID: TopicId = TopicId([97; 16]);
+pub(super) const PARTITIONS: u32 = 2;
+
+/// A writer, and the number of one of its transactions.
+pub(super) type TransactionId = (u8, i64);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outcome {
+    /// Its writer has asked for a commit, and does not know the result.
+    Unknown,
+    Committed,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Ledger {
+    /// Any other transaction is open or aborted.
+    outcomes: BTreeMap<TransactionId, Outcome>,
+    read: BTreeSet<TransactionId>,
+    /// Writers begin no further transaction.
+    pub(super) is_closing: bool,
+}
+
+impl Ledger {
+    pub(super) fn record(&mut self, id: TransactionId, outcome: Outcome) {
+        self.outcomes.insert(id, outcome);
+    }
+
+    /// The number of a writer's last transaction that is known to be committed, or -1.
+    fn last_committed(&self, writer: u8) -> i64 {
+        let mut own = self.outcomes.range((writer, 0)..=(writer, i64::MAX));
+        own.rfind(|(_, outcome)| **outcome == Outcome::Committed)
+            .map_or(-1, |((_, number), _)| *number)
+    }
+
+    /// Each transaction commits its number as an offset. So the group's offset tells what became of an unknown one.
+    pub(super) fn settle(&mut self, (writer, last): TransactionId, offset: i64) -> Result<(), Violation> {
+        if self.outcomes.get(&(writer, last)) == Some(&Outcome::Unknown) {
+            match offset == last {
+                true => self.record((writer, last), Outcome::Committed),
+                false if self.read.contains(&(writer, last)) => {
+                    return Err(Violation(format!(
+                        "a torn transaction: {writer}-{last} was read, but has no offset"
+                    )));
+                }
+                false => _ = self.outcomes.remove(&(writer, last)),
+            }
+        }
+        match self.last_committed(writer) {
+            expected if expected == offset => Ok(()),
+            expected => Err(Violation(format!(
+                "writer {writer} has committed transaction {expected}, but its group has offset {offset}"
+            ))),
+        }
+    }
+}
+
+/// The records of a transaction in each partition: one with a key of its own, and one that compaction may remove.
+pub(super) fn keys((writer, number): TransactionId) -> [Vec<u8>; 2] {
+    [[&[writer][..], &number.to_be_bytes()].concat(), vec![writer]]
+}
+
+/// Reads one partition from its start.
+#[derive(Debug, Default)]
+pub(super) struct Reader {
+    index: u32,
+    offset: u64,
+    seen: BTreeSet<TransactionId>,
+    /// The value of each writer's shared key.
+    latest: BTreeMap<u8, i64>,
+    pub(super) is_at_end: bool,
+}
+
+impl Reader {
+    pub(super) fn all() -> impl Iterator<Item = Reader> {
+        (0..PARTITIONS).map(|index| Reader {
+            index,
+            ..Reader::default()
+        })
+    }
+
+    pub(super) fn target(&self) -> PartitionId {
+        PartitionId {
+            topic: TOPIC_ID,
+            index: self.index,
+        }
+    }
+
+    pub(super) fn request(&self) -> Vec<u8> {
+        let partition = FetchPartition::default()
+            .with_partition(self.index.cast_signed())
+            .with_fetch_offset(self.offset.cast_signed())
+            .with_partition_max_bytes(1_500);
+        let topic = FetchTopic::default()
+            .with_topic(topic_name(TOPIC))
+            .with_partitions(vec![partition]);
+        let request = FetchRequest::default()
+            .with_isolation_level(1)
+            .with_max_wait_ms(100)
+            .with_min_bytes(1);
+        encode(11, &request.with_topics(vec![topic]))
+    }
+
+    pub(super) fn receive(&mut self, frame: &[u8], ledger: &mut Ledger) -> Result<Next, Violation> {
+        let response = decode::<FetchRequest>(11, frame)?;
+        let part = &response.responses[0].partitions[0];
+        match part.error_code {
+            0 => self.read(part, ledger)?,
+            error if is_retriable(error) => return Ok(Next::FindCoordinator),
+            error => return Err(Violation(format!("a committed fetch fails with error {error}"))),
+        }
+        self.is_at_end = self.offset.cast_signed() == part.high_watermark;
+        Ok(Next::Served)
+    }
+
+    /// Skips aborted batches as Kafka's consumers do.
+    fn read(&mut self, part: &PartitionData, ledger: &mut Ledger) -> Result<(), Violation> {
+        let malformed = |error| Violation(format!("a malformed batch: {error}"));
+        let listed = part.aborted_transactions.iter().flatten();
+        let mut listed: Vec<(i64, i64)> = listed.map(|it| (it.first_offset, it.producer_id.0)).collect();
+        let mut aborting = BTreeSet::new();
+        for found in batch::batches(part.records.as_deref().unwrap_or_default()) {
+            let (header, bytes) = found.map_err(malformed)?;
+            let begun = listed.extract_if(.., |(first, _)| *first <= header.last_offset().0.cast_signed());
+            aborting.extend(begun.map(|(_, producer)| producer));
+            if let Some(marker) = Marker::parse(bytes) {
+                aborting.retain(|producer| marker.is_commit || *producer != marker.producer_id);
+            } else if !(header.is_transactional() && aborting.contains(&header.producer_id)) {
+                for record in batch::records(bytes).map_err(malformed)? {
+                    let record = record.map_err(malformed)?;
+                    self.observe(
+                        record.key.unwrap_or_default(),
+                        record.value.unwrap_or_default(),
+                        ledger,
+                    )?;
+                }
+            }
+            self.offset = header.next_offset().0;
+        }
+        Ok(())
+    }
+
+    fn observe(&mut self, key: &[u8], value: &[u8], ledger: &mut Ledger) -> Result<(), Violation> {
+        let number = value
+            .first_chunk()
+            .map_or(-1, |number| i64::from_be_bytes(*number));
+        let id = (key[0], number);
+        if !ledger.outcomes.contains_key(&id) {
+            return Err(Violation(format!(
+                "an aborted read: transaction {id:?} is not committed"
+            )));
+        }
+        ledger.read.insert(id);
+        match key.len() {
+            1 => _ = self.latest.insert(id.0, number),
+            _ if !self.seen.insert(id) => {
+                return Err(Violation(format!("a duplicate of transaction {id:?}")));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Called at the end of the log, once every outcome is known.
+    pub(super) fn check_complete(&self, ledger: &Ledger) -> Result<(), Violation> {
+        let is_missing = |id: &&TransactionId| {
+            !self.seen.contains(id) || self.latest.get(&id.0) != Some(&ledger.last_committed(id.0))
+        };
+        ledger.outcomes.keys().find(is_missing).map_or(Ok(()), |id| {
+            Err(Violation(format!(
+                "a lost write: partition {} lacks a record of transaction {id:?} or of its writer's last",
+                self.index
+            )))
+        })
+    }
+}
