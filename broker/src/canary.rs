@@ -167,6 +167,22 @@ pub enum Mutant {
     CommittedReadPassesStableOffset,
     /// A new group coordinator takes the offsets of open and aborted transactions as committed.
     GroupLoadIgnoresTransactions,
+    /// A write is acknowledged although the coordinator has not stored that its partition is part of the transaction.
+    AckBeforeRegistration,
+    /// A leader never asks the coordinator about an open transaction.
+    LeadersNeverInquire,
+    /// A transaction coordinator refuses requests and resolves inquiries without a write that proves it is not deposed.
+    DeposedCoordinatorResponds,
+    /// A late copy of a marker ends the producer's next transaction.
+    LateMarkerEndsNext,
+    /// EndTxn of an earlier epoch ends the open transaction.
+    EndIgnoresEpoch,
+    /// A new transaction coordinator writes no markers for the decisions that it loads.
+    LoadSkipsMarkers,
+    /// The coordinator forgets a decision once its markers are appended.
+    MarkerAckedBeforeCommit,
+    /// ListOffsets passes a marker that is not committed.
+    LookupPassesUncommittedMarker,
 }
 
 #[cfg(feature = "canary")]

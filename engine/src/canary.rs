@@ -131,6 +131,12 @@ pub enum Mutant {
     ExtentWithoutFlush,
     /// A completed run also releases the records of batches that came after it was issued.
     RunCoversLaterBatches,
+    /// A transaction stays ended when its marker is truncated.
+    TruncationKeepsMarker,
+    /// The cleaner takes aborted batches for committed ones.
+    CleanerKeepsAborted,
+    /// The key of a marker supersedes records.
+    CleanerMapsMarkers,
 }
 
 #[cfg(any(test, feature = "canary"))]

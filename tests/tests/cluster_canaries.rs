@@ -20,7 +20,7 @@ use ringfence_broker::replica::strangers::Strangers;
 use ringfence_engine::canary::{Canary as Store, Mutant as Engine};
 use ringfence_engine::store::PartitionView;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
-use ringfence_tests::cluster::{Canary, Compaction, Plan, Scenario, run};
+use ringfence_tests::cluster::{Canary, Compaction, Plan, Scenario, Transactions, run};
 
 /// Faults of a simulated run, and runs among which one has to find the bug.
 const FAULTS: u64 = 25;
@@ -423,22 +423,65 @@ fn bugs_of_the_group_coordinator_are_caught() {
 }
 
 #[test]
-fn bugs_of_transactions_are_caught() {
-    for (mutant, symptom) in [
-        (Mutant::TransactionActsBeforeCommit, ""),
-        (Mutant::TransactionSkipsAdmission, "an aborted read"),
-        (Mutant::CommittedReadPassesStableOffset, "an aborted read"),
-        (Mutant::GroupLoadIgnoresTransactions, "its group has offset"),
+fn each_scenario_of_transactions_catches_its_bugs() {
+    use Transactions::*;
+    let (broker, engine) = (Canary::Mutant, Canary::Engine);
+    let mut missed = Vec::new();
+    for (scenario, canary, symptom) in [
+        (LateWrite, broker(Mutant::TransactionSkipsAdmission), ""),
+        (LostRegistration, broker(Mutant::AckBeforeRegistration), ""),
+        (
+            LostRegistration,
+            broker(Mutant::LeadersNeverInquire),
+            "in the healed cluster",
+        ),
+        (LostRegistration, broker(Mutant::DeposedCoordinatorResponds), ""),
+        (LateMarker, broker(Mutant::LateMarkerEndsNext), ""),
+        (LateEnd, broker(Mutant::EndIgnoresEpoch), "an aborted read"),
+        (InterruptedMarkers, broker(Mutant::LoadSkipsMarkers), ""),
+        (Failovers, broker(Mutant::TransactionActsBeforeCommit), ""),
+        (
+            Failovers,
+            broker(Mutant::CommittedReadPassesStableOffset),
+            "an aborted read",
+        ),
+        (TruncatedMarker, broker(Mutant::MarkerAckedBeforeCommit), ""),
+        (
+            TruncatedMarker,
+            broker(Mutant::LookupPassesUncommittedMarker),
+            "regresses",
+        ),
+        (
+            TruncatedMarker,
+            engine(Engine::TruncationKeepsMarker),
+            "an aborted read",
+        ),
+        (PurgedMarker, broker(Mutant::FollowerMissesTombstones), ""),
+        (Cleaning, engine(Engine::CleanerKeepsAborted), "an aborted read"),
+        (Cleaning, engine(Engine::CleanerMapsMarkers), "a lost write"),
+        (
+            PendingOffsets,
+            broker(Mutant::GroupLoadIgnoresTransactions),
+            "its group has offset",
+        ),
     ] {
-        let mut plans = (1..100).map(|seed| Plan::new(seed, 12).with_groups(true).with_transactions(true));
-        let canary = Some(Canary::Mutant(mutant));
-        let found = plans.find(|plan| {
-            run(plan.with_canary(canary)).is_err_and(|violation| violation.to_string().contains(symptom))
+        let mut plans = (1..100).map(|seed| {
+            Plan::new(seed, 12)
+                .with_groups(true)
+                .with_transactions(Some(scenario))
         });
-        let plan = found.unwrap_or_else(|| panic!("no seed catches {mutant:?}"));
-        println!("{mutant:?}: seed {}", plan.seed);
+        let found = plans.find_map(|plan| {
+            let violation = run(plan.with_canary(Some(canary))).err()?.to_string();
+            violation.contains(symptom).then_some((plan, violation))
+        });
+        let Some((plan, violation)) = found else {
+            missed.push(canary);
+            continue;
+        };
+        println!("{canary:?}: seed {}: {violation}", plan.seed);
         run(plan).expect("the seed passes without the bug");
     }
+    assert!(missed.is_empty(), "no seed catches {missed:?}");
 }
 
 /// Some seed of the script must fail with one of the symptoms, and pass without the bug.

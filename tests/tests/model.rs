@@ -5,6 +5,8 @@
 
 #[path = "model/election.rs"]
 mod election;
+#[path = "model/transactions.rs"]
+mod transactions;
 
 use ringfence_tests::model::rules::{ISR_EXPANDED, NOTHING_LOST, STRONG_ISR, TRUNCATED, TWO_EPOCHS};
 use ringfence_tests::model::{Action, Bounds, Flaw, Pace, Replication, format_path};

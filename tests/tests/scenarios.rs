@@ -1,7 +1,8 @@
 //! What is told to simulated clusters (`ringfence_tests::cluster::Scenario`), with a few seeds each.
 //! `cluster --scenario NAME --count N` tells them to more.
 
-use ringfence_tests::cluster::{Compaction, Plan, Scenario, run};
+use clap::ValueEnum;
+use ringfence_tests::cluster::{Compaction, Plan, Scenario, Transactions, run};
 
 fn told(scenario: Scenario, seeds: u64) {
     for seed in 1..=seeds {
@@ -190,6 +191,23 @@ fn seeds_that_once_failed_pass() {
         let plan = Plan::new(seed, 12).with_scenario(scenario).with_plain(true);
         if let Err(violation) = run(plan) {
             panic!("seed {seed}: {violation}; once it was: {was}");
+        }
+    }
+}
+
+#[test]
+fn transactions_stay_whole_in_each_scenario() {
+    for scenario in Transactions::value_variants() {
+        for seed in 1..=4 {
+            let plan = Plan::new(seed, 8)
+                .with_groups(true)
+                .with_transactions(Some(*scenario));
+            let summary =
+                run(plan).unwrap_or_else(|violation| panic!("{scenario:?} with seed {seed}: {violation}"));
+            assert!(
+                summary.acknowledged > 0,
+                "{scenario:?} with seed {seed} commits nothing"
+            );
         }
     }
 }

@@ -11,6 +11,13 @@ pub struct CallRef {
     pub call: u64,
 }
 
+impl CallRef {
+    /// For work whose result no request waits for.
+    pub(crate) fn unclaimed(home: ShardId) -> CallRef {
+        CallRef { home, call: u64::MAX }
+    }
+}
+
 /// The sequence number of a request on its connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Seq(pub u64);

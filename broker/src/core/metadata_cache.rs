@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ringfence_engine::types::{PartitionId, TopicId};
+use ringfence_engine::types::{Now, PartitionId, TopicId};
 
+use crate::core::metadata::fenced::FencedBrokers;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata::topic::Topic;
 use crate::core::security::SecurityState;
@@ -76,7 +77,7 @@ pub(crate) struct MetadataCache {
     by_name: std::collections::HashMap<String, TopicId>,
     topics_version: u64,
     brokers: BTreeMap<u32, BrokerInfo>,
-    fenced_brokers: Vec<BrokerInfo>,
+    fenced_brokers: FencedBrokers,
     controller: NodeId,
     is_clustered: bool,
     /// Total bytes of the names looked up. Tests use it to check that a request cannot amplify this work.
@@ -98,7 +99,7 @@ impl MetadataCache {
             by_name: Default::default(),
             topics_version: 0,
             brokers: BTreeMap::new(),
-            fenced_brokers: Vec::new(),
+            fenced_brokers: FencedBrokers::default(),
             is_clustered: false,
             #[cfg(test)]
             looked_up: std::cell::Cell::default(),
@@ -226,12 +227,12 @@ impl MetadataCache {
     }
 
     /// The brokers that are registered but down.
-    pub(crate) fn fenced_brokers(&self) -> &[BrokerInfo] {
+    pub(crate) fn fenced_brokers(&self) -> &FencedBrokers {
         &self.fenced_brokers
     }
 
-    pub(crate) fn set_fenced_brokers(&mut self, brokers: Vec<BrokerInfo>) {
-        self.fenced_brokers = brokers;
+    pub(crate) fn set_fenced_brokers(&mut self, now: Now, brokers: Vec<BrokerInfo>) {
+        self.fenced_brokers.set(now, brokers);
     }
 
     /// The number of shards of a partition's leader; this node's when that is unknown.

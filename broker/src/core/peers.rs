@@ -1,7 +1,6 @@
-//! Connections to other brokers, for admissions and markers.
+//! Connections to other brokers, for the calls between transaction coordinators and leaders.
 //!
-//! Responses on a connection are ordered, so the two kinds have their own: an admission may wait for a marker. Nothing
-//! is repeated here. A call whose connection fails or is too slow ends with [`UNAVAILABLE`].
+//! Nothing is repeated here. A call whose connection fails or is too slow ends with [`UNAVAILABLE`].
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -26,16 +25,36 @@ const MAX_RESPONSE_BYTES: usize = 4 << 10;
 /// Marks the tag of an adopted connection. Replication uses the bit above.
 const TAG: u64 = 1 << 62;
 
+/// Responses on a connection are ordered, so calls have separate ones by what they wait for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Lane {
+    CoordinatorMemory,
+    CoordinatorLog,
+    PartitionLog,
+}
+
+impl Lane {
+    const ALL: [Lane; 3] = [Lane::CoordinatorMemory, Lane::CoordinatorLog, Lane::PartitionLog];
+
+    fn of(request: &TransactionRequest) -> Lane {
+        match request {
+            TransactionRequest::Admit(admission) if !admission.awaits_registration => Lane::CoordinatorMemory,
+            TransactionRequest::Marker(_) => Lane::PartitionLog,
+            _ => Lane::CoordinatorLog,
+        }
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Route {
     node: u32,
     shard: ShardId,
-    is_for_markers: bool,
+    lane: Lane,
 }
 
 impl Route {
     fn tag(self) -> u64 {
-        TAG | u64::from(self.is_for_markers) << 48 | u64::from(self.node) << 16 | u64::from(self.shard.0)
+        TAG | (self.lane as u64) << 48 | u64::from(self.node) << 16 | u64::from(self.shard.0)
     }
 }
 
@@ -85,7 +104,7 @@ impl Peers {
         let route = Route {
             node: to.node.0,
             shard: call.partition.shard(to.shards.max(1)),
-            is_for_markers: matches!(call.request, TransactionRequest::Marker(_)),
+            lane: Lane::of(&call.request),
         };
         let link = self.links.entry(route).or_insert_with(|| Link {
             state: State::Down(0),
@@ -122,11 +141,7 @@ impl Peers {
     }
 
     fn dialing(&self, node: u32, shard: ShardId) -> Option<Route> {
-        let routes = [false, true].map(|is_for_markers| Route {
-            node,
-            shard,
-            is_for_markers,
-        });
+        let routes = Lane::ALL.map(|lane| Route { node, shard, lane });
         (routes.into_iter()).find(|route| {
             self.links
                 .get(route)

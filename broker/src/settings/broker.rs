@@ -95,6 +95,8 @@ impl GroupConfig {
 pub(crate) struct TransactionConfig {
     pub(crate) max_timeout_ms: i32,
     pub(crate) id_expiration_ms: u64,
+    /// The epoch of a new transactional id: 0, unless a simulation wants the epochs to run out.
+    pub(crate) first_epoch: i16,
 }
 
 /// An inclusive range whose ends are two settings.

@@ -26,7 +26,7 @@ pub mod shared_disk;
 
 #[cfg(feature = "canary")]
 pub use cluster::Canary;
-pub use cluster::{Compaction, EXERCISED, Plan, Scenario, Summary, run};
+pub use cluster::{Compaction, EXERCISED, Plan, Scenario, Summary, Transactions, run};
 
 /// A broken invariant.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -11,6 +11,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
+use crate::canary::Mutant;
 use crate::formats::batch::BatchHeader;
 use crate::formats::batch::marker::Marker;
 use crate::types::Offset;
@@ -25,6 +26,8 @@ pub struct Participant {
     pub coordinator_epoch: i32,
     /// The first offset of its open transaction.
     pub open_since: Option<Offset>,
+    /// The producer epoch of that transaction.
+    pub open_epoch: i16,
     /// Wall time of its last batch or marker.
     pub last_ms: i64,
 }
@@ -38,6 +41,7 @@ pub struct EndedTransaction {
     pub marker: Offset,
     /// No transaction with a later marker begins below this.
     floor: Offset,
+    epoch: i16,
 }
 
 impl EndedTransaction {
@@ -61,6 +65,8 @@ pub(crate) struct TransactionTable {
     settled_to: Offset,
     /// By marker.
     aborted: VecDeque<EndedTransaction>,
+    /// The first offsets of transactions that are sure to get a commit marker. Not stored.
+    decided: BTreeSet<Offset>,
     is_stale: bool,
 }
 
@@ -75,11 +81,13 @@ impl TransactionTable {
             epoch: header.producer_epoch,
             coordinator_epoch: -1,
             open_since: None,
+            open_epoch: header.producer_epoch,
             last_ms: now_ms,
         });
         participant.epoch = participant.epoch.max(header.producer_epoch);
         participant.last_ms = now_ms;
         if !header.is_marker() {
+            participant.open_epoch = header.producer_epoch;
             let first = *participant.open_since.get_or_insert(offset);
             self.open.insert((first, producer_id));
             return;
@@ -95,6 +103,7 @@ impl TransactionTable {
             producer_id,
             first,
             marker: offset,
+            epoch: participant.open_epoch,
             floor: self
                 .open
                 .first()
@@ -110,15 +119,41 @@ impl TransactionTable {
     pub(crate) fn settle(&mut self, high_watermark: Offset) {
         while let Some(ended) = self.unsettled.front().filter(|it| it.marker < high_watermark) {
             self.settled_to = ended.marker.plus(1);
+            self.decided.remove(&ended.first);
             self.unsettled.pop_front();
         }
     }
 
     /// The offset below which every transaction has a committed marker; `None` while the table is stale.
     pub(crate) fn stable_offset(&self, high_watermark: Offset) -> Option<Offset> {
-        let open = self.open.first().map(|(first, _)| *first);
+        self.first_undecided(high_watermark, |_| false)
+    }
+
+    /// Like [`Self::stable_offset`], but also past decided transactions.
+    pub(crate) fn readable_offset(&self, high_watermark: Offset) -> Option<Offset> {
+        self.first_undecided(high_watermark, |first| self.decided.contains(first))
+    }
+
+    pub(crate) fn set_decided(&mut self, producer_id: i64) {
+        let first = self.participant(producer_id).and_then(|it| it.open_since);
+        self.decided.extend(first);
+    }
+
+    fn first_undecided(
+        &self,
+        high_watermark: Offset,
+        is_decided: impl Fn(&Offset) -> bool,
+    ) -> Option<Offset> {
+        let open = self
+            .open
+            .iter()
+            .map(|(first, _)| *first)
+            .find(|first| !is_decided(first));
         let uncommitted = self.unsettled.iter().filter(|it| it.marker >= high_watermark);
-        let firsts = uncommitted.map(|it| it.first).chain(open);
+        let firsts = uncommitted
+            .map(|it| it.first)
+            .filter(|first| !is_decided(first))
+            .chain(open);
         (!self.is_stale).then(|| firsts.fold(high_watermark, Offset::min))
     }
 
@@ -134,14 +169,15 @@ impl TransactionTable {
 
     /// Drops everything from `end` on, to which the log was truncated.
     pub(crate) fn truncate(&mut self, end: Offset) {
+        self.decided.clear();
         for (_, producer_id) in self.open.split_off(&(end, i64::MIN)) {
             self.set_open(producer_id, None);
         }
         let kept = self.unsettled.partition_point(|it| it.marker < end);
         for ended in self.unsettled.split_off(kept) {
-            if ended.first < end {
+            if ended.first < end && !Mutant::TruncationKeepsMarker.is_on() {
                 self.open.insert((ended.first, ended.producer_id));
-                self.set_open(ended.producer_id, Some(ended.first));
+                self.set_open(ended.producer_id, Some(&ended));
             }
         }
         self.aborted
@@ -149,9 +185,10 @@ impl TransactionTable {
         self.is_stale |= self.settled_to > end;
     }
 
-    fn set_open(&mut self, producer_id: i64, first: Option<Offset>) {
+    fn set_open(&mut self, producer_id: i64, reopened: Option<&EndedTransaction>) {
         if let Some(participant) = self.participants.get_mut(&producer_id) {
-            participant.open_since = first;
+            participant.open_since = reopened.map(|it| it.first);
+            participant.open_epoch = reopened.map_or(participant.epoch, |it| it.epoch);
         }
     }
 

@@ -397,6 +397,13 @@ impl Store {
         }
     }
 
+    /// Notes that the producer's open transaction is sure to get a commit marker, so that reads need not wait for that.
+    pub fn set_decided(&mut self, partition: PartitionId, producer_id: i64) {
+        if let Some(log) = self.find_no(partition).and_then(|no| self.log_mut(no)) {
+            log.producers.transactions.set_decided(producer_id);
+        }
+    }
+
     /// Moves the log start up to `offset` (at most the high watermark); `Done` when durable.
     pub fn set_log_start(
         &mut self,

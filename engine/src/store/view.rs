@@ -154,6 +154,23 @@ impl Store {
         self.find(partition).ok()?.stable_offset(high_watermark)
     }
 
+    /// How far committed reads go: like [`Store::stable_offset`], but also past [decided](Store::set_decided) transactions.
+    #[must_use]
+    pub fn readable_offset(&self, partition: PartitionId, high_watermark: Offset) -> Option<Offset> {
+        let log = self.find(partition).ok()?;
+        let readable = log.producers.transactions.readable_offset(high_watermark)?;
+        Some(readable.max(log.log_start).min(high_watermark))
+    }
+
+    /// Whether [`Store::participant`] reflects every batch of the producer that the store was given.
+    #[must_use]
+    pub fn is_participant_current(&self, partition: PartitionId, producer_id: i64) -> bool {
+        self.find(partition).is_ok_and(|log| {
+            !log.producers.transactions.is_stale()
+                && log.waiting.iter().all(|it| it.header.producer_id != producer_id)
+        })
+    }
+
     /// Where a committed read from `from` has to end: after the next range that was given up, if the partition has
     /// aborted transactions. A marker may be lost there, without which a client would hide the producer's later commits.
     #[must_use]

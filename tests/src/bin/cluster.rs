@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use ringfence_tests::cluster::{Compaction, EXERCISED, Plan, Scenario, run};
+use ringfence_tests::cluster::{Compaction, EXERCISED, Plan, Scenario, Transactions, run};
 
 /// A sample of at least this many random `--compaction` runs must exercise everything in `EXERCISED`.
 const SAMPLE: u64 = 30;
@@ -51,8 +51,9 @@ struct Args {
     #[arg(long)]
     groups: bool,
     /// Transactional producers and read_committed consumers instead
-    #[arg(long, conflicts_with_all = ["groups", "scenario", "compaction"])]
-    transactions: bool,
+    #[arg(long, value_name = "SCENARIO", num_args = 0..=1, default_missing_value = "random")]
+    #[arg(conflicts_with_all = ["groups", "scenario", "compaction"])]
+    transactions: Option<Transactions>,
     /// A compacted topic, under random faults or in a scripted timeline
     #[arg(long, value_name = "SCRIPT", num_args = 0..=1, default_missing_value = "random")]
     #[arg(conflicts_with_all = ["groups", "scenario"])]
@@ -68,7 +69,7 @@ impl Args {
         match self.compaction {
             Some(Compaction::Random) => " --compaction",
             None if self.groups => " --groups",
-            None if self.transactions => " --transactions",
+            None if self.transactions == Some(Transactions::Random) => " --transactions",
             _ => "",
         }
     }
@@ -105,7 +106,7 @@ fn main() -> ExitCode {
                 .with_rot(rots)
                 .with_scenario(args.scenario)
                 .with_plain(args.plain)
-                .with_groups(args.groups || args.transactions)
+                .with_groups(args.groups || args.transactions.is_some())
                 .with_transactions(args.transactions)
                 .with_compaction(args.compaction);
             let result = catch_unwind(AssertUnwindSafe(|| {

@@ -37,7 +37,7 @@ pub(crate) enum LogResult {
 }
 
 /// The number of changes that a writer has been given.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Position(u64);
 
 /// What goes into a single batch.
@@ -82,6 +82,19 @@ impl LogWriter {
 
     pub(crate) fn push_marker(&mut self, marker: Marker) {
         self.queue.push_back(Change::Marker(marker));
+    }
+
+    /// Whether a change has yet to be submitted.
+    pub(crate) fn has_unsent(&self) -> bool {
+        self.queue.len() > self.in_flight
+    }
+
+    /// Whether a batch or marker of this producer is not committed yet.
+    pub(crate) fn is_writing_for(&self, producer_id: i64) -> bool {
+        self.queue.iter().any(|change| match change {
+            Change::Records(owner, _) => owner.is_some_and(|owner| owner.id == producer_id),
+            Change::Marker(marker) => marker.producer_id == producer_id,
+        })
     }
 
     pub(crate) fn pushed(&self) -> Position {

@@ -69,3 +69,11 @@ pub(crate) fn partition_of(topic: &Topic, key: &str) -> PartitionId {
         index: index_of(key, topic.partitions.len() as u32),
     }
 }
+
+/// A transactional producer's id is chosen so that it names the partition of its coordinator.
+pub(crate) fn partition_of_producer(topic: &Topic, producer_id: i64) -> PartitionId {
+    PartitionId {
+        topic: topic.id,
+        index: producer_id.rem_euclid(topic.partitions.len().max(1) as i64) as u32,
+    }
+}

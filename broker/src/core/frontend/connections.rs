@@ -9,7 +9,7 @@ use std::sync::Arc;
 use ringfence_engine::io::{ConnId, NetOp, Socket};
 use ringfence_engine::types::ShardId;
 
-use super::kafka::FetchSession;
+use super::kafka::KafkaConnection;
 use super::operation::NativeCall;
 use super::sessions::{Policies, Session};
 use super::{Context, NATIVE_LISTENER};
@@ -35,7 +35,7 @@ pub(super) struct ConnectionState {
     pub(super) session: Session,
     /// Set if the peer is another broker. The connection is then a follower's fetch session.
     pub(super) replica: Option<Replica>,
-    pub(super) fetch_session: Option<Box<FetchSession>>,
+    pub(super) kafka: KafkaConnection,
     departure: Option<Box<Departure>>,
 }
 
@@ -117,7 +117,7 @@ impl Connections {
         ConnectionState {
             session,
             replica: None,
-            fetch_session: None,
+            kafka: KafkaConnection::default(),
             departure: None,
         }
     }

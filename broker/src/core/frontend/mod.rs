@@ -244,7 +244,7 @@ impl Frontend {
             .extend(removed.state.replica.map(Action::FollowerGone));
         self.kafka
             .sessions()
-            .close(conn, &mut removed.state.fetch_session);
+            .close(conn, &mut removed.state.kafka.fetch_session);
         Some(removed)
     }
 
@@ -522,9 +522,7 @@ impl Frontend {
             self.close_expired(cx, conn, seq);
         } else if let Some(caller) = state.session.caller() {
             let access = Access::new(self.authorizer.as_ref(), caller, cx.now.mono);
-            let memory = self
-                .kafka
-                .on_frame(cx, incoming, access, &mut state.fetch_session)?;
+            let memory = self.kafka.on_frame(cx, incoming, access, &mut state.kafka)?;
             self.listener.charge(conn, seq, memory);
         } else if let Some(security) = cx.metadata.security() {
             let policies = self.connections.policies();

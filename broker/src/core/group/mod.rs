@@ -21,7 +21,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use ringfence_engine::clock::Clock;
-use ringfence_engine::types::{Now, TopicId};
+use ringfence_engine::types::{Now, PartitionId, TopicId};
 
 use crate::core::coordinator::{LogOperation, LogResult, Term, Ticket};
 use crate::core::metadata_cache::MetadataCache;
@@ -148,6 +148,12 @@ impl GroupCoordinator {
             partition.complete(env, result, &mut self.responses);
             self.wake_at = self.wake_at.into_iter().chain(partition.next_wake()).min();
         }
+    }
+
+    /// Whether offsets or a marker of this producer are on their way into the partition.
+    pub(crate) fn is_writing_for(&self, at: PartitionId, producer_id: i64) -> bool {
+        let partition = self.partitions.get(&at.index);
+        partition.is_some_and(|it| it.term().partition == at && it.is_writing_for(producer_id))
     }
 
     pub(crate) fn group_count(&self) -> usize {

@@ -103,6 +103,10 @@ impl OffsetsPartition {
         }
     }
 
+    pub(super) fn is_writing_for(&self, producer_id: i64) -> bool {
+        self.log.is_writing_for(producer_id)
+    }
+
     pub(super) fn group_count(&self) -> usize {
         self.groups.by_id.len()
     }

@@ -76,7 +76,7 @@ impl Shard {
             ControlCommand::Brokers { brokers, controller } => {
                 self.metadata.set_controller(controller);
                 let (live, fenced) = crate::core::metadata::fenced::split(brokers);
-                self.metadata.set_fenced_brokers(fenced);
+                self.metadata.set_fenced_brokers(now, fenced);
                 self.on_brokers(live);
             }
             ControlCommand::Throttle(granted) => self.throttle(granted),

@@ -8,7 +8,7 @@ use super::Shard;
 use super::transactions::GatedWrite;
 use crate::core::coordinator::{LogResult, Term, Ticket};
 use crate::core::event::Outbox;
-use crate::core::group::{GroupCall, GroupRequest};
+use crate::core::group::{GroupCall, GroupRequest, GroupResult};
 use crate::core::message::Message;
 use crate::core::transaction::{Applicant, Participation};
 use crate::settings::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
@@ -46,9 +46,19 @@ impl Shard {
 
     pub(super) fn send_group_responses(&mut self, now: Now, out: &mut Outbox) {
         for (ticket, result) in self.groups.take_responses() {
-            let message = Message::GroupDone(ticket.call, Box::new(result));
-            self.send_message(now, ticket.home, message, out);
+            if let Some(result) = self.held_commits.on_response(ticket, result) {
+                self.respond_group(now, ticket, result, out);
+            }
         }
+    }
+
+    pub(super) fn respond_group(&mut self, now: Now, ticket: Ticket, result: GroupResult, out: &mut Outbox) {
+        self.send_message(
+            now,
+            ticket.home,
+            Message::GroupDone(ticket.call, Box::new(result)),
+            out,
+        );
     }
 
     /// Polls the coordinators. Their appends join this turn's journal frame.

@@ -440,7 +440,7 @@ impl Shard {
         let Some(from) = committed_from.filter(|_| !Mutant::CommittedReadPassesStableOffset.is_on()) else {
             return high_watermark;
         };
-        let stable = self.store.stable_offset(id, high_watermark).unwrap_or(from);
+        let stable = self.store.readable_offset(id, high_watermark).unwrap_or(from);
         (self.store.next_transaction_gap(id, from)).map_or(stable, |gap| gap.min(stable))
     }
 
@@ -588,7 +588,7 @@ impl Shard {
         let stability = std::mem::take(&mut part.stability);
         let native = self.fetched(part);
         let stable = native.high_watermark.and_then(|high_watermark| {
-            let stable = self.store.stable_offset(native.partition, high_watermark);
+            let stable = self.store.readable_offset(native.partition, high_watermark);
             stable
                 .or(native.log_start)
                 .filter(|stable| *stable < high_watermark)

@@ -48,7 +48,7 @@ use ringfence_engine::validation::Validator;
 use crate::core::call::CallRef;
 use crate::core::event::{Event, Outbox};
 use crate::core::frontend::{Action, Context, Frontend};
-use crate::core::group::GroupCoordinator;
+use crate::core::group::{GroupCoordinator, GroupResponse};
 use crate::core::listener::ConnectionQuota;
 use crate::core::metadata_cache::{MetadataCache, NodeInfo};
 use crate::core::peers::Peers;
@@ -56,7 +56,7 @@ use crate::core::replica::resync::ResyncGuard;
 use crate::core::replica::unknown_producers::UnknownProducers;
 use crate::core::stats::{RecentLatency, ShardStats};
 use crate::core::table::{Map, Table};
-use crate::core::transaction::{Admissions, StuckOffsets, TransactionCoordinator};
+use crate::core::transaction::{Admissions, HeldResponses, Inquiries, StuckOffsets, TransactionCoordinator};
 use crate::protocol::timeline::Report;
 use crate::settings::{BrokerSettings, Limits, TopicOptions};
 use commands::PendingCommands;
@@ -108,6 +108,8 @@ pub(crate) struct Shard {
     groups: GroupCoordinator,
     transactions: TransactionCoordinator,
     admissions: Admissions<GatedWrite>,
+    held_commits: HeldResponses<CallRef, GroupResponse>,
+    inquiries: Inquiries,
     peers: Peers,
     stuck_offsets: StuckOffsets,
     transaction_calls: Table<Purpose>,
@@ -183,6 +185,8 @@ impl Shard {
             groups: GroupCoordinator::new(settings.groups),
             transactions: TransactionCoordinator::new(settings.transactions),
             admissions: Admissions::new(),
+            held_commits: HeldResponses::new(),
+            inquiries: Inquiries::default(),
             peers: Peers::default(),
             stuck_offsets: StuckOffsets::default(),
             transaction_calls: Table::default(),
@@ -420,6 +424,7 @@ impl Shard {
                 let many = self.partitions.len() as u64 / PARTITIONS_PER_INTERVAL;
                 self.metrics_at = now.mono.saturating_add(many * PUBLISH_INTERVAL_NS);
                 self.publish(now);
+                self.check_open_transactions(now, out);
             }
         }
     }

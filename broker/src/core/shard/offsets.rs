@@ -7,6 +7,7 @@ use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
 use super::epochs::EpochLookupWaiter;
 use super::{Shard, StoreCall, Task};
+use crate::canary::Mutant;
 use crate::core::call::CallRef;
 use crate::core::event::Outbox;
 use crate::core::work::WorkResult;
@@ -16,6 +17,10 @@ use crate::protocol::native::{
     TIMESTAMP_NEWEST,
 };
 
+/// How often, and for how long, a committed lookup checks on the markers that it waits for.
+const MARKER_POLL_MS: u64 = 1;
+const MARKER_WAIT_MS: u64 = 1_000;
+
 /// The offset lookups of one ListOffsets request.
 #[derive(Debug)]
 pub(super) struct LookupTask {
@@ -24,6 +29,10 @@ pub(super) struct LookupTask {
     left: usize,
     /// (index in the request, result).
     parts: Vec<(u32, OffsetFound)>,
+    /// Committed lookups wait until the last stable offset has reached what readers could see when they arrived. So a
+    /// result is neither behind a reader, nor lost in a failover.
+    deferred: Vec<(u32, OffsetLookup, Option<Offset>)>,
+    deadline: u64,
 }
 
 impl Shard {
@@ -94,13 +103,61 @@ impl Shard {
                 (*index, blank)
             })
             .collect();
-        let key = self.tasks.insert(Task::Lookup(LookupTask {
+        let left = lookups.len();
+        let (deferred, ready): (Vec<_>, Vec<_>) = (0u32..).zip(lookups).partition(|(_, (_, lookup))| {
+            isolation == Isolation::Committed && lookup.timestamp != TIMESTAMP_EARLIEST
+        });
+        let deferred = deferred.into_iter().map(|(part, (_, lookup))| {
+            let at = lookup.partition;
+            (
+                part,
+                lookup,
+                self.led_high_watermark(at)
+                    .and_then(|end| self.store.readable_offset(at, end)),
+            )
+        });
+        let task = LookupTask {
             call,
-            left: lookups.len(),
+            left,
             parts,
-        }));
-        for (part, (_, lookup)) in (0u32..).zip(lookups) {
-            self.begin_part_lookup(now, (key, part), isolation, &lookup, out);
+            deferred: deferred.collect(),
+            deadline: now.after_ms(MARKER_WAIT_MS),
+        };
+        let key = self.tasks.insert(Task::Lookup(task));
+        for (part, (_, lookup)) in ready {
+            self.begin_part_lookup(now, (key, part), Isolation::Uncommitted, &lookup, out);
+        }
+        self.resume_lookups(now, key, out);
+    }
+
+    fn led_high_watermark(&self, at: PartitionId) -> Option<Offset> {
+        Some(self.partitions.get(&at)?.leader()?.high_watermark())
+    }
+
+    fn committed_end(&self, at: PartitionId) -> Option<Offset> {
+        match Mutant::LookupPassesUncommittedMarker.is_on() {
+            true => self.store.readable_offset(at, self.led_high_watermark(at)?),
+            false => self.store.stable_offset(at, self.led_high_watermark(at)?),
+        }
+    }
+
+    pub(super) fn resume_lookups(&mut self, now: Now, key: u64, out: &mut Outbox) {
+        let Some(Task::Lookup(task)) = self.tasks.get_mut(key) else {
+            return;
+        };
+        let deadline = task.deadline;
+        for (part, lookup, readable) in std::mem::take(&mut task.deferred) {
+            if self
+                .committed_end(lookup.partition)
+                .is_none_or(|end| Some(end) >= readable)
+            {
+                self.begin_part_lookup(now, (key, part), Isolation::Committed, &lookup, out);
+            } else if deadline <= now.mono {
+                self.settle_lookup(now, key, part, Err(WireError::OffsetNotAvailable), None, out);
+            } else if let Some(Task::Lookup(task)) = self.tasks.get_mut(key) {
+                task.deferred.push((part, lookup, readable));
+                self.deadlines.insert((now.after_ms(MARKER_POLL_MS), key));
+            }
         }
     }
 
@@ -120,10 +177,7 @@ impl Shard {
                 return Err(WireError::OffsetNotAvailable);
             }
             let end = match isolation {
-                Isolation::Committed if lookup.timestamp != TIMESTAMP_EARLIEST => {
-                    (self.store.stable_offset(id, leader.high_watermark()))
-                        .ok_or(WireError::OffsetNotAvailable)?
-                }
+                Isolation::Committed => self.committed_end(id).ok_or(WireError::OffsetNotAvailable)?,
                 _ => leader.high_watermark(),
             };
             Ok((leader.epoch(), end, view.log_start))

@@ -10,7 +10,7 @@ use ringfence_engine::types::{LeaderEpoch, Now, PartitionId};
 use ringfence_engine::validation::{Outcome, Rejection, Rules, Validated};
 
 use super::session::SESSION_EXPIRED;
-use super::transactions::GatedWrite;
+use super::transactions::{GatedWrite, HeldWrite};
 use super::{Shard, StoreCall, Task};
 use crate::core::call::CallRef;
 use crate::core::event::Outbox;
@@ -29,7 +29,7 @@ pub(super) struct ProduceTask {
     writer: Writer,
     acks: Acks,
     deadline: u64,
-    /// Parts without a result.
+    /// Parts without a result, and registrations that parts wait for.
     left: usize,
     parts: Vec<ProducePart>,
 }
@@ -44,6 +44,7 @@ struct ProducePart {
     bytes: usize,
     appended: Option<Appended>,
     result: Option<ProduceResult>,
+    awaits_registration: bool,
 }
 
 impl ProduceTask {
@@ -90,6 +91,13 @@ fn refused(partition: PartitionId, error: WireError, message: String) -> Produce
     }
 }
 
+fn not_admitted(partition: PartitionId, error: GroupError) -> ProduceResult {
+    ProduceResult {
+        not_admitted: Some(error.code),
+        ..refused(partition, WireError::InvalidRequest, error.message.to_owned())
+    }
+}
+
 fn rejection_code(rejection: &Rejection) -> WireError {
     match rejection {
         Rejection::Invalid(error) => error.into(),
@@ -119,6 +127,7 @@ impl Shard {
                 bytes: batch.records.len(),
                 appended: None,
                 result: None,
+                awaits_registration: false,
             })
             .collect();
         task.left = batches.len();
@@ -298,12 +307,45 @@ impl Shard {
                 self.count_pending(key.partition);
                 return self.store.append_validated(now, batch, &mut out.disk);
             }
-            (Ok(_), Err(error)) => ProduceResult {
-                not_admitted: Some(error.code),
-                ..refused(key.partition, WireError::InvalidRequest, error.message.to_owned())
-            },
+            (Ok(_), Err(error)) => not_admitted(key.partition, error),
         };
         self.cancel_append(now, token, response, out);
+    }
+
+    /// Makes the response for an append wait for [`Self::release_acknowledgement`]; `None` if it has timed out.
+    pub(super) fn hold_acknowledgement(&mut self, token: u64) -> Option<HeldWrite> {
+        let &StoreCall::Append { task, part, .. } = self.store_calls.get(token)? else {
+            return None;
+        };
+        let Task::Produce(produce) = self.tasks.get_mut(task)? else {
+            return None;
+        };
+        produce.parts[part as usize].awaits_registration = true;
+        produce.left += 1;
+        Some(HeldWrite::Batch { task, part })
+    }
+
+    pub(super) fn release_acknowledgement(
+        &mut self,
+        now: Now,
+        (key, part): (u64, u32),
+        registration: Result<(), GroupError>,
+        out: &mut Outbox,
+    ) {
+        let Some(Task::Produce(task)) = self.tasks.get_mut(key) else {
+            return;
+        };
+        let part = &mut task.parts[part as usize];
+        part.awaits_registration = false;
+        task.left -= 1;
+        if let Err(error) = registration
+            && part.result.replace(not_admitted(part.partition, error)).is_none()
+        {
+            task.left -= 1;
+        }
+        if task.left == 0 {
+            self.finish_produce(now, key, out);
+        }
     }
 
     /// Responds for a batch that did not reach the store.
@@ -487,7 +529,11 @@ impl Shard {
         let Some(Task::Produce(task)) = self.tasks.get_mut(key) else {
             return;
         };
-        for part in task.parts.iter_mut().filter(|part| part.result.is_none()) {
+        for part in task
+            .parts
+            .iter_mut()
+            .filter(|part| part.result.is_none() || part.awaits_registration)
+        {
             self.stats.timed_out_produces.add(1);
             part.result = Some(refused(part.partition, WireError::RequestTimedOut, String::new()));
         }

@@ -87,8 +87,9 @@ impl Shard {
                 self.pump_fetch(now, key, None, out);
             }
             Some(Task::DeleteRecords(_)) => self.finish_delete_records(now, key, out),
-            // These tasks wait only for the disk, which always completes.
-            Some(Task::Lookup(_) | Task::Repair(_)) | None => {}
+            Some(Task::Lookup(_)) => self.resume_lookups(now, key, out),
+            // It waits only for the disk, which always completes.
+            Some(Task::Repair(_)) | None => {}
         }
     }
 

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use super::records::TransactionValue;
+use super::records::{PreviousValue, TransactionValue};
 use super::request::NamedPartition;
-use crate::core::coordinator::{Producer, RecordError};
+use crate::canary::Mutant;
+use crate::core::coordinator::{Position, Producer, RecordError};
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::transactions::TxnTopic;
+use crate::protocol::native::transaction::MarkerRequest;
 
 /// Partitions of one transaction, and the bytes of their topics' names. Every change stores all of them.
 const MAX_PARTITIONS: usize = 10_000;
@@ -59,6 +61,88 @@ impl State {
     }
 }
 
+/// What a decision did to the producer's epoch. The numbers are Kafka's transaction versions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Ending {
+    KeepsEpoch = 1,
+    BumpsEpoch = 2,
+}
+
+/// Whether the next transaction may begin while the markers of this one are being written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Overlap {
+    Never,
+    OnceDecisionIsCommitted,
+    Now,
+}
+
+/// A decided transaction whose markers are not all committed.
+#[derive(Debug, Clone)]
+pub(super) struct Decision {
+    /// Without leader epoch and stamp.
+    pub(super) marker: MarkerRequest,
+    pub(super) partitions: BTreeSet<NamedPartition>,
+}
+
+impl Decision {
+    fn restore(producer_id: i64, value: PreviousValue) -> Decision {
+        let marker = MarkerRequest {
+            producer_id,
+            producer_epoch: value.batch_epoch.saturating_add(1),
+            is_commit: value.is_commit,
+            batch_epoch: value.batch_epoch,
+            ..MarkerRequest::default()
+        };
+        Decision {
+            marker,
+            partitions: flatten(value.topics),
+        }
+    }
+
+    fn value(&self) -> PreviousValue {
+        PreviousValue {
+            batch_epoch: self.marker.batch_epoch,
+            is_commit: self.marker.is_commit,
+            topics: by_topic(&self.partitions),
+        }
+    }
+}
+
+/// What becomes of a transaction that is open in a partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fate {
+    Ongoing,
+    /// Its registration was lost, but its producer may still repeat the write and commit.
+    Unregistered,
+    MarkerOwed {
+        is_commit: bool,
+    },
+    /// No marker will come.
+    Orphaned {
+        is_commit: bool,
+    },
+}
+
+fn flatten(topics: Vec<TxnTopic>) -> BTreeSet<NamedPartition> {
+    let named =
+        |topic: TxnTopic| (topic.partitions.into_iter()).map(move |index| (topic.name.clone(), index));
+    topics.into_iter().flat_map(named).collect()
+}
+
+fn by_topic(partitions: &BTreeSet<NamedPartition>) -> Vec<TxnTopic> {
+    let mut topics: Vec<TxnTopic> = Vec::new();
+    for (name, index) in partitions {
+        match topics.last_mut() {
+            Some(topic) if topic.name == *name => topic.partitions.push(*index),
+            _ => topics.push(TxnTopic {
+                name: name.clone(),
+                partitions: vec![*index],
+            }),
+        }
+    }
+    topics
+}
+
 #[derive(Debug, Clone)]
 pub(super) struct Entry {
     pub(super) producer: Producer,
@@ -73,18 +157,21 @@ pub(super) struct Entry {
     next_id: Option<i64>,
     /// The epoch that may still obtain the current one, because no other instance has started since. Not stored.
     last_epoch: Option<i16>,
-    bumps_epoch: bool,
+    /// Of the last decision since InitProducerId.
+    ending: Option<Ending>,
+    /// Not stored.
+    overlap: Overlap,
+    previous: Option<Decision>,
+    /// Where its last record is in the log.
+    pub(super) stored_at: Position,
     /// It differs from the last record.
     is_changed: bool,
 }
 
 impl Entry {
-    pub(super) fn new(producer_id: i64, timeout_ms: i32) -> Entry {
+    pub(super) fn new(producer: Producer, timeout_ms: i32) -> Entry {
         Entry {
-            producer: Producer {
-                id: producer_id,
-                epoch: 0,
-            },
+            producer,
             state: State::Empty,
             timeout_ms,
             partitions: BTreeSet::new(),
@@ -93,17 +180,17 @@ impl Entry {
             previous_id: None,
             next_id: None,
             last_epoch: None,
-            bumps_epoch: false,
+            ending: None,
+            overlap: Overlap::Never,
+            previous: None,
+            stored_at: Position::default(),
             is_changed: true,
         }
     }
 
     pub(super) fn restore(value: TransactionValue) -> Result<Entry, RecordError> {
         let state = State::ALL.into_iter().find(|state| *state as i8 == value.state);
-        let partitions =
-            value.topics.into_iter().flatten().flat_map(|topic| {
-                (topic.partitions.into_iter()).map(move |index| (topic.name.clone(), index))
-            });
+        let mut endings = [Ending::KeepsEpoch, Ending::BumpsEpoch].into_iter();
         Ok(Entry {
             producer: Producer {
                 id: value.producer_id,
@@ -111,13 +198,16 @@ impl Entry {
             },
             state: state.ok_or(RecordError::Unknown(value.state.into()))?,
             timeout_ms: value.timeout_ms,
-            partitions: partitions.collect(),
+            partitions: flatten(value.topics.unwrap_or_default()),
             started_ms: value.started_ms,
             updated_ms: value.updated_ms,
             previous_id: value.previous_producer_id,
             next_id: value.next_producer_id,
             last_epoch: None,
-            bumps_epoch: value.transaction_version == Some(2),
+            ending: endings.find(|it| value.transaction_version == Some(*it as i16)),
+            overlap: Overlap::Never,
+            previous: value.previous.map(|it| Decision::restore(value.producer_id, it)),
+            stored_at: Position::default(),
             is_changed: false,
         })
     }
@@ -136,23 +226,85 @@ impl Entry {
                 started_ms: self.started_ms,
                 previous_producer_id: self.previous_id,
                 next_producer_id: self.next_id,
-                transaction_version: self.bumps_epoch.then_some(2),
+                transaction_version: self.ending.map(|ending| ending as i16),
+                previous: self.previous.as_ref().map(Decision::value),
             }
         })
     }
 
     pub(super) fn topics(&self) -> Vec<TxnTopic> {
-        let mut topics: Vec<TxnTopic> = Vec::new();
-        for (name, index) in &self.partitions {
-            match topics.last_mut() {
-                Some(topic) if topic.name == *name => topic.partitions.push(*index),
-                _ => topics.push(TxnTopic {
-                    name: name.clone(),
-                    partitions: vec![*index],
-                }),
-            }
+        by_topic(&self.partitions)
+    }
+
+    pub(super) fn is_changed(&self) -> bool {
+        self.is_changed
+    }
+
+    /// The ids under which its producer may write.
+    pub(super) fn producer_ids(&self) -> [i64; 2] {
+        [self.producer.id, self.successor().id]
+    }
+
+    /// Whether an earlier transaction had the current epoch, so that a leader cannot tell the two apart.
+    pub(super) fn reuses_epoch(&self) -> bool {
+        self.ending == Some(Ending::KeepsEpoch)
+    }
+
+    pub(super) fn previous(&self) -> Option<&Decision> {
+        self.previous.as_ref()
+    }
+
+    /// The epoch of the batches of the open transaction, or else of the last one.
+    fn batch_epoch(&self) -> i16 {
+        let is_bumped = self.state.outcome().is_some() && self.ending == Some(Ending::BumpsEpoch);
+        self.producer.epoch - i16::from(is_bumped)
+    }
+
+    pub(super) fn decision(&self) -> Decision {
+        let marker = MarkerRequest {
+            producer_id: self.producer.id,
+            producer_epoch: self.producer.epoch,
+            is_commit: self.state == State::PrepareCommit,
+            batch_epoch: self.batch_epoch(),
+            is_epoch_unique: self.overlap != Overlap::Never,
+            ..MarkerRequest::default()
+        };
+        Decision {
+            marker,
+            partitions: self.partitions.clone(),
         }
-        topics
+    }
+
+    /// Called when the decision is committed.
+    pub(super) fn begin_markers(&mut self) -> Decision {
+        if self.overlap == Overlap::OnceDecisionIsCommitted {
+            self.overlap = Overlap::Now;
+        }
+        self.decision()
+    }
+
+    /// `owner` is the producer as the transaction's batches name it.
+    pub(super) fn fate(&self, owner: Producer, partition: &NamedPartition) -> Fate {
+        let is_of = |epoch| {
+            owner
+                == Producer {
+                    epoch,
+                    ..self.producer
+                }
+        };
+        let decided = |is_commit, partitions: &BTreeSet<_>| match partitions.contains(partition) {
+            true => Fate::MarkerOwed { is_commit },
+            false => Fate::Orphaned {
+                is_commit: is_commit && !self.reuses_epoch(),
+            },
+        };
+        match (&self.previous, self.state.outcome()) {
+            (Some(it), _) if is_of(it.marker.batch_epoch) => decided(it.marker.is_commit, &it.partitions),
+            (_, Some(is_commit)) if is_of(self.batch_epoch()) => decided(is_commit, &self.partitions),
+            (_, None) if owner == self.producer && self.partitions.contains(partition) => Fate::Ongoing,
+            _ if owner == self.successor() && !self.reuses_epoch() => Fate::Unregistered,
+            _ => Fate::Orphaned { is_commit: false },
+        }
     }
 
     fn enter(&mut self, state: State) {
@@ -164,26 +316,28 @@ impl Entry {
         &mut self,
         timeout_ms: i32,
         current: Option<Producer>,
-        spare_ids: &mut Vec<i64>,
+        spare_id: &mut Option<i64>,
     ) -> Result<Producer, GroupError> {
         let is_retry = current.is_some_and(|own| {
             (own.id == self.producer.id && Some(own.epoch) == self.last_epoch) || self.has_replaced(own)
         });
         GroupError::PRODUCER_FENCED.unless(is_retry || current.is_none_or(|own| own == self.producer))?;
+        // A busy producer must not keep its successor waiting.
+        self.overlap = Overlap::Never;
         if self.state == State::Ongoing {
             self.fence();
             self.last_epoch = current.map(|own| own.epoch);
         }
         GroupError::CONCURRENT_TRANSACTIONS.unless(!self.state.is_ending())?;
         if self.producer.epoch >= LAST_EPOCH {
-            self.replace_id(spare_ids.pop().ok_or(NEEDS_ID)?);
+            self.replace_id(spare_id.take().ok_or(NEEDS_ID)?);
         } else if !is_retry {
             self.producer.epoch += 1;
         }
         self.last_epoch = current
             .filter(|own| own.id == self.producer.id)
             .map(|own| own.epoch);
-        (self.timeout_ms, self.started_ms) = (timeout_ms, -1);
+        (self.timeout_ms, self.started_ms, self.ending) = (timeout_ms, -1, None);
         self.enter(State::Empty);
         Ok(self.producer)
     }
@@ -204,9 +358,10 @@ impl Entry {
         self.fence();
     }
 
-    fn fence(&mut self) {
+    /// Aborts the open transaction, and ends its epoch.
+    pub(super) fn fence(&mut self) {
         self.producer.epoch = self.producer.epoch.saturating_add(1);
-        self.enter(State::PrepareAbort);
+        self.decide(false, Ending::BumpsEpoch);
     }
 
     fn check(&self, producer: Producer) -> Result<(), GroupError> {
@@ -247,12 +402,28 @@ impl Entry {
         Ok(())
     }
 
+    /// Like [`Self::add`], but where possible it does not wait for the markers of the last transaction.
+    pub(super) fn add_early(
+        &mut self,
+        producer: Producer,
+        partition: NamedPartition,
+        now_ms: i64,
+    ) -> Result<(), GroupError> {
+        let may_begin = self.overlap == Overlap::Now && self.previous.is_none() && self.next_id.is_none();
+        if may_begin && self.state.is_ending() && producer == self.producer {
+            self.previous = Some(self.decision());
+            self.partitions.clear();
+            self.state = State::Empty;
+        }
+        self.add(producer, &[partition], now_ms)
+    }
+
     /// Decides the transaction. Its producer keeps its epoch.
     pub(super) fn end(&mut self, producer: Producer, is_commit: bool) -> Result<Producer, GroupError> {
         GroupError::INVALID_PRODUCER_ID_MAPPING.unless(producer.id == self.producer.id)?;
         GroupError::PRODUCER_FENCED.unless(producer.epoch == self.producer.epoch)?;
         match self.state {
-            State::Ongoing => self.decide(is_commit, false),
+            State::Ongoing => self.decide(is_commit, Ending::KeepsEpoch),
             state => GroupError::INVALID_TXN_STATE.unless(state.outcome() == Some(is_commit))?,
         }
         Ok(self.producer)
@@ -263,7 +434,7 @@ impl Entry {
         &mut self,
         producer: Producer,
         is_commit: bool,
-        spare_ids: &mut Vec<i64>,
+        spare_id: &mut Option<i64>,
     ) -> Result<Producer, GroupError> {
         let is_previous =
             producer.id == self.producer.id && producer.epoch.checked_add(1) == Some(self.producer.epoch);
@@ -274,16 +445,21 @@ impl Entry {
                 GroupError::INVALID_TXN_STATE.unless(outcome == is_commit)?;
                 return Ok(self.successor());
             }
+            None if Mutant::EndIgnoresEpoch.is_on() => {}
             _ => self.check(producer)?,
         }
         // A producer that does not know whether its first batch arrived aborts a transaction that never began.
         GroupError::INVALID_TXN_STATE.unless(self.state == State::Ongoing || !is_commit)?;
         if producer.epoch == LAST_EPOCH {
-            self.next_id = Some(spare_ids.pop().ok_or(NEEDS_ID)?);
+            self.next_id = Some(spare_id.take().ok_or(NEEDS_ID)?);
         }
         self.producer.epoch += 1;
         self.last_epoch = Some(producer.epoch);
-        self.decide(is_commit, true);
+        let is_epoch_unique = !self.reuses_epoch();
+        self.decide(is_commit, Ending::BumpsEpoch);
+        if is_epoch_unique {
+            self.overlap = Overlap::OnceDecisionIsCommitted;
+        }
         Ok(self.successor())
     }
 
@@ -291,16 +467,19 @@ impl Entry {
         self.next_id.map_or(self.producer, |id| Producer { id, epoch: 0 })
     }
 
-    fn decide(&mut self, is_commit: bool, bumps_epoch: bool) {
-        self.bumps_epoch = bumps_epoch;
+    fn decide(&mut self, is_commit: bool, ending: Ending) {
+        (self.ending, self.overlap) = (Some(ending), Overlap::Never);
         self.enter(match is_commit {
             true => State::PrepareCommit,
             false => State::PrepareAbort,
         });
     }
 
-    /// Called when all markers are committed.
+    /// Called when all markers of its oldest decision are committed.
     pub(super) fn complete(&mut self) {
+        if self.previous.take().is_some() {
+            return;
+        }
         self.partitions.clear();
         if let Some(id) = self.next_id.take() {
             self.replace_id(id);

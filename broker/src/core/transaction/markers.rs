@@ -1,25 +1,30 @@
 //! Delivers the markers of decided transactions, and repeats each until its partition has committed it.
+//!
+//! A producer has at most two decisions here. A partition gets the second marker once it has committed the first.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ringfence_engine::types::{Now, PartitionId};
 
-use super::entry::Entry;
+use super::entry::Decision;
 use super::request::{NamedPartition, TransactionCall, TransactionRequest};
 use crate::core::metadata_cache::MetadataCache;
 use crate::protocol::native::transaction::{MarkerRequest, Stamp};
 
 const RETRY_MS: u64 = 50;
 
+/// A decision, by its producer id and stamp.
+type Key = (i64, Stamp);
+
 /// One marker of one decision.
 #[derive(Debug, Clone)]
 pub(crate) struct Delivery {
-    stamp: Stamp,
+    key: Key,
     partition: NamedPartition,
 }
 
 #[derive(Debug)]
-struct Decision {
+struct Pending {
     id: String,
     request: MarkerRequest,
     missing: BTreeSet<NamedPartition>,
@@ -27,7 +32,7 @@ struct Decision {
 
 #[derive(Debug, Default)]
 pub(super) struct Markers {
-    decisions: BTreeMap<Stamp, Decision>,
+    decisions: BTreeMap<Key, Pending>,
     ready: Vec<Delivery>,
     /// With the time of the next attempt, in that order.
     retries: VecDeque<(u64, Delivery)>,
@@ -37,22 +42,40 @@ pub(super) struct Markers {
 
 impl Markers {
     /// The decision must be committed.
-    pub(super) fn begin(&mut self, id: String, entry: &Entry, stamp: Stamp) {
-        if entry.partitions.is_empty() {
-            return self.completed.push(id);
+    pub(super) fn begin(&mut self, id: String, decision: Decision, stamp: Stamp) {
+        let Decision {
+            marker,
+            partitions: missing,
+        } = decision;
+        let key = (marker.producer_id, stamp);
+        let earlier = self.oldest(key.0).map(|(_, earlier)| &earlier.missing);
+        let free = missing
+            .iter()
+            .filter(|at| earlier.is_none_or(|earlier| !earlier.contains(at)));
+        let free: Vec<Delivery> = free
+            .cloned()
+            .map(|partition| Delivery { key, partition })
+            .collect();
+        self.ready.extend(free);
+        let request = MarkerRequest { stamp, ..marker };
+        self.decisions.insert(key, Pending { id, request, missing });
+        self.complete(key.0);
+    }
+
+    fn of_producer(&self, producer_id: i64) -> impl Iterator<Item = (&Key, &Pending)> {
+        let later = self.decisions.range((producer_id, Stamp::default())..);
+        later.take_while(move |(key, _)| key.0 == producer_id)
+    }
+
+    fn oldest(&self, producer_id: i64) -> Option<(&Key, &Pending)> {
+        self.of_producer(producer_id).next()
+    }
+
+    /// A producer's decisions complete in order.
+    fn complete(&mut self, producer_id: i64) {
+        while let Some((&key, _)) = self.oldest(producer_id).filter(|(_, it)| it.missing.is_empty()) {
+            self.completed.extend(self.decisions.remove(&key).map(|it| it.id));
         }
-        let deliveries = entry.partitions.iter().cloned();
-        self.ready
-            .extend(deliveries.map(|partition| Delivery { stamp, partition }));
-        let request = MarkerRequest {
-            producer_id: entry.producer.id,
-            producer_epoch: entry.producer.epoch,
-            is_commit: entry.state.outcome() == Some(true),
-            leader_epoch: 0,
-            stamp,
-        };
-        let missing = entry.partitions.clone();
-        self.decisions.insert(stamp, Decision { id, request, missing });
     }
 
     pub(super) fn next_wake(&self) -> Option<u64> {
@@ -90,7 +113,7 @@ impl Markers {
         };
         let request = MarkerRequest {
             leader_epoch: metadata.partition(partition)?.leader_epoch.cast_signed(),
-            ..self.decisions.get(&delivery.stamp)?.request.clone()
+            ..self.decisions.get(&delivery.key)?.request.clone()
         };
         Some(TransactionCall {
             partition,
@@ -99,17 +122,20 @@ impl Markers {
     }
 
     pub(super) fn settle(&mut self, now: Now, delivery: Delivery, is_written: bool) {
-        let Some(decision) = self.decisions.get_mut(&delivery.stamp) else {
+        let Some(decision) = self.decisions.get_mut(&delivery.key) else {
             return;
         };
         if !is_written {
             return self.retries.push_back((now.after_ms(RETRY_MS), delivery));
         }
         decision.missing.remove(&delivery.partition);
-        if decision.missing.is_empty() {
-            self.completed
-                .extend(self.decisions.remove(&delivery.stamp).map(|it| it.id));
-        }
+        let (producer_id, _) = delivery.key;
+        let next = self
+            .of_producer(producer_id)
+            .find(|(_, it)| it.missing.contains(&delivery.partition));
+        let next = next.map(|(&key, _)| Delivery { key, ..delivery });
+        self.ready.extend(next);
+        self.complete(producer_id);
     }
 
     pub(super) fn take_completed(&mut self) -> Vec<String> {

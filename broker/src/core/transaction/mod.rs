@@ -5,27 +5,35 @@
 //! leader of a partition appends a transactional batch only when the coordinator has [admitted](Admissions) its producer.
 
 mod admissions;
+mod entries;
 mod entry;
+mod inquiries;
 mod markers;
 mod partition;
 mod records;
+mod registration;
 mod request;
 mod stuck;
 #[cfg(test)]
 mod tests;
+mod timers;
 
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::Now;
 
-use crate::core::coordinator::{LogOperation, LogResult, Term, Ticket};
+use crate::core::coordinator::{LogOperation, LogResult, Term, Ticket, topic};
 use crate::core::metadata_cache::MetadataCache;
 use crate::protocol::group_error::GroupError;
 pub(crate) use crate::protocol::native::transaction::Stamp;
-use crate::settings::TransactionConfig;
-pub(crate) use admissions::{Admissions, Applicant, Participation, Verdict};
+use crate::settings::{TRANSACTIONS_TOPIC, TransactionConfig};
+pub(crate) use admissions::{
+    Admissions, Applicant, MarkerVerdict, OpenTransaction, Participation, ProducerLog, Verdict,
+};
+pub(crate) use inquiries::Inquiries;
 pub(crate) use markers::Delivery;
-use partition::{Context, StatePartition};
+use partition::StatePartition;
+pub(crate) use registration::HeldResponses;
 pub(crate) use request::{
     TransactionCall, TransactionRef, TransactionRequest, TransactionResponse, TransactionResult,
 };
@@ -54,11 +62,18 @@ pub(crate) enum Output {
     WantProducerId,
 }
 
+/// What an event may use and cause.
+struct Context<'a> {
+    now: Now,
+    metadata: &'a MetadataCache,
+    config: TransactionConfig,
+    out: &'a mut Vec<Output>,
+}
+
 #[derive(Debug)]
 pub(crate) struct TransactionCoordinator {
     config: TransactionConfig,
     partitions: BTreeMap<u32, StatePartition>,
-    spare_ids: Vec<i64>,
     outputs: Vec<Output>,
     /// No partition has anything to do before this.
     wake_at: Option<u64>,
@@ -69,7 +84,6 @@ impl TransactionCoordinator {
         TransactionCoordinator {
             config,
             partitions: BTreeMap::new(),
-            spare_ids: Vec::new(),
             outputs: Vec::new(),
             wake_at: None,
         }
@@ -103,7 +117,6 @@ impl TransactionCoordinator {
             now,
             metadata,
             config: self.config,
-            spare_ids: &mut self.spare_ids,
             out: &mut self.outputs,
         };
         let result = event(partition, &mut cx);
@@ -154,13 +167,23 @@ impl TransactionCoordinator {
         });
     }
 
+    /// An id serves only the partition that it names, so ids are drawn until one fits.
     pub(crate) fn on_producer_id(&mut self, now: Now, metadata: &MetadataCache, id: i64) {
-        self.spare_ids.push(id);
-        for index in self.partitions.keys().copied().collect::<Vec<_>>() {
-            if self.update(now, metadata, index, StatePartition::on_producer_id) == Some(true) {
-                return;
-            }
+        let Some(transactions) = metadata.named(TRANSACTIONS_TOPIC) else {
+            return;
+        };
+        let index = topic::partition_of_producer(transactions, id).index;
+        let is_used = self.update(now, metadata, index, |partition, cx| {
+            partition.on_producer_id(cx, id)
+        });
+        if is_used != Some(true) && self.partitions.values().any(StatePartition::needs_producer_id) {
+            self.outputs.push(Output::WantProducerId);
         }
+    }
+
+    #[cfg(feature = "sim")]
+    pub(crate) fn set_first_epoch(&mut self, epoch: i16) {
+        self.config.first_epoch = epoch;
     }
 
     /// When [`Self::poll`] has work, in monotonic nanoseconds.

@@ -1,49 +1,32 @@
 //! The transactional ids of one partition of the transactions topic: loading, timers, and what waits for the log.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
-use ringfence_engine::batch::{self, BatchHeader};
-use ringfence_engine::types::{Now, PartitionId};
+use ringfence_engine::types::Now;
 
-use super::entry::{Entry, NEEDS_ID, State};
+use super::entries::Entries;
+use super::entry::{Decision, Entry, NEEDS_ID, State};
 use super::markers::{Delivery, Markers};
-use super::records::{decode_key, record};
-use super::{Output, Stamp, TransactionRequest, TransactionResponse, TransactionResult, UNAVAILABLE};
+use super::records::record;
+use super::timers::Timers;
+use super::{Context, Output, TransactionRequest, TransactionResponse, TransactionResult, UNAVAILABLE};
 use crate::canary::Mutant;
-use crate::core::coordinator::{
-    Loader, LogOperation, LogResult, LogWriter, Position, Producer, RecordError, Replay, Term, Ticket, Value,
-};
-use crate::core::metadata_cache::MetadataCache;
+use crate::core::coordinator::{Loader, LogOperation, LogResult, LogWriter, Position, Term, Ticket};
 use crate::protocol::error::WireError;
 use crate::protocol::group_error::GroupError;
-use crate::protocol::kafka::transactions::{DescribedTransaction, ListedTransaction};
-use crate::protocol::native::transaction::AdmissionRequest;
-use crate::settings::{TRANSACTIONS_TOPIC, TransactionConfig};
 
-/// Transactional ids of one partition.
-const MAX_IDS: usize = 100_000;
-const TOO_MANY_IDS: GroupError = GroupError::INVALID_REQUEST.because(
-    "the coordinator has too many transactional ids; reuse them, or lower transactional.id.expiration.ms",
-);
 /// Records share a batch up to this size, which the smallest journal takes.
 const BATCH_BYTES: usize = 32 << 10;
 /// How long a request waits for the markers of the previous transaction, before its client has to repeat it.
 const PARK_MS: u64 = 200;
+/// The record of a completion waits so long for the producer's next change, which it would otherwise delay.
+const COMPLETION_DELAY_MS: u64 = 100;
 /// How long a response waits for the log.
 const COMMIT_TIMEOUT_MS: u64 = 5_000;
 /// A new coordinator may not have heard of a topic for this long.
 const METADATA_LAG_MS: u64 = 5_000;
 /// No id expires sooner after a failover, because the stored times are from another clock.
 const MIN_EXPIRY_AFTER_LOAD_MS: u64 = 3_600_000;
-
-/// What an event may use and cause.
-pub(super) struct Context<'a> {
-    pub(super) now: Now,
-    pub(super) metadata: &'a MetadataCache,
-    pub(super) config: TransactionConfig,
-    pub(super) spare_ids: &'a mut Vec<i64>,
-    pub(super) out: &'a mut Vec<Output>,
-}
 
 /// What happens once the log is committed up to a position.
 #[derive(Debug)]
@@ -67,59 +50,6 @@ struct Parked {
     cause: GroupError,
 }
 
-#[derive(Debug, Default)]
-struct Entries(BTreeMap<String, Entry>);
-
-impl Replay for Entries {
-    const TOPIC: &str = TRANSACTIONS_TOPIC;
-
-    fn clear(&mut self) {
-        self.0.clear();
-    }
-
-    fn replay(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), RecordError> {
-        // A client may add any partition to its transaction, even one that it cannot write to.
-        for found in batch::records(batch)?.filter(|_| !header.is_marker()) {
-            let found = found?;
-            let id = decode_key(found.key.unwrap_or_default())?;
-            match found.value {
-                Some(value) => self.0.insert(id, Entry::restore(Value::decode(value)?)?),
-                None => self.0.remove(&id),
-            };
-        }
-        Ok(())
-    }
-
-    fn finish(&mut self) -> Result<(), RecordError> {
-        Ok(())
-    }
-}
-
-/// One deadline per transactional id: the timeout of its transaction, or its expiry.
-#[derive(Debug, Default)]
-struct Timers {
-    by_id: BTreeMap<String, u64>,
-    by_time: BTreeSet<(u64, String)>,
-}
-
-impl Timers {
-    fn set(&mut self, id: &str, deadline: Option<u64>) {
-        if let Some((id, old)) = self.by_id.remove_entry(id) {
-            self.by_time.remove(&(old, id));
-        }
-        if let Some(deadline) = deadline {
-            self.by_id.insert(id.to_owned(), deadline);
-            self.by_time.insert((deadline, id.to_owned()));
-        }
-    }
-
-    fn pop_due(&mut self, now: Now) -> Option<String> {
-        let (_, id) = self.by_time.first().filter(|(at, _)| *at <= now.mono)?.clone();
-        self.set(&id, None);
-        Some(id)
-    }
-}
-
 #[derive(Debug)]
 pub(super) struct StatePartition {
     term: Term,
@@ -133,7 +63,6 @@ pub(super) struct StatePartition {
     is_stalled: bool,
     timers: Timers,
     markers: Markers,
-    stamp: Stamp,
     trusts_metadata_at: u64,
 }
 
@@ -141,35 +70,18 @@ fn millis(value: i64) -> u64 {
     u64::try_from(value).unwrap_or(0)
 }
 
-impl TransactionRequest {
-    fn transactional_id(&self) -> &str {
-        match self {
-            TransactionRequest::Init { id, .. }
-            | TransactionRequest::Add { id, .. }
-            | TransactionRequest::End { id, .. }
-            | TransactionRequest::Describe(id) => id,
-            TransactionRequest::Admit(admission) => &admission.transactional_id,
-            TransactionRequest::List | TransactionRequest::Marker(_) => "",
-        }
-    }
-}
-
 impl StatePartition {
     pub(super) fn new(term: Term) -> StatePartition {
         StatePartition {
             term,
             loader: Some(Loader::new(term.partition)),
-            entries: Entries::default(),
+            entries: Entries::new(term.epoch),
             log: LogWriter::default(),
             held: VecDeque::new(),
             parked: VecDeque::new(),
             is_stalled: false,
             timers: Timers::default(),
             markers: Markers::default(),
-            stamp: Stamp {
-                coordinator_epoch: term.epoch.0.cast_signed(),
-                count: 0,
-            },
             trusts_metadata_at: u64::MAX,
         }
     }
@@ -179,7 +91,7 @@ impl StatePartition {
     }
 
     pub(super) fn open_transactions(&self) -> usize {
-        self.entries.0.values().filter(|it| !it.state.is_idle()).count()
+        self.entries.iter().filter(|(_, it)| !it.state.is_idle()).count()
     }
 
     /// Fails every request that waits. Decisions stay, and take effect once the log has them.
@@ -208,9 +120,9 @@ impl StatePartition {
             };
             return cx.out.push(Output::Respond(ticket, Err(error)));
         }
-        let id = request.transactional_id();
-        let before = self.entries.0.get(id).map(|entry| entry.state);
-        let result = self.apply(cx, &request);
+        let id = &self.entries.subject(&request).to_owned();
+        let before = self.entries.get(id).map(|entry| entry.state);
+        let result = self.entries.apply(cx, &request);
         self.store(cx, id, before);
         match result {
             Err(cause @ (GroupError::CONCURRENT_TRANSACTIONS | NEEDS_ID)) => {
@@ -225,111 +137,38 @@ impl StatePartition {
                 };
                 self.parked.insert(at, parked);
             }
-            result => self.hold(cx.now, Effect::Respond(ticket, result)),
-        }
-    }
-
-    fn apply(&mut self, cx: &mut Context<'_>, request: &TransactionRequest) -> TransactionResult {
-        use TransactionResponse::{Done, Producer};
-        match *request {
-            TransactionRequest::Init {
-                ref id,
-                timeout_ms,
-                current,
-            } => self.init(cx, id, timeout_ms, current).map(Producer),
-            TransactionRequest::Add {
-                ref id,
-                producer,
-                ref partitions,
-            } => self
-                .entry(id)?
-                .add(producer, partitions, cx.now.wall_ms)
-                .map(|()| Done),
-            TransactionRequest::Admit(ref admission) => self.admit(cx, admission),
-            TransactionRequest::End {
-                ref id,
-                producer,
-                is_commit,
-                bumps_epoch,
-            } => match bumps_epoch {
-                true => self.entry(id)?.end_epoch(producer, is_commit, cx.spare_ids),
-                false => self.entry(id)?.end(producer, is_commit),
+            result => {
+                let position = self.awaited(id, &request, &result);
+                self.hold(cx.now, position, Effect::Respond(ticket, result));
             }
-            .map(Producer),
-            TransactionRequest::Describe(ref id) => self.describe(id),
-            TransactionRequest::List => Ok(self.list(cx.now)),
-            TransactionRequest::Marker(_) => Err(GroupError::INVALID_REQUEST),
         }
     }
 
-    fn entry(&mut self, id: &str) -> Result<&mut Entry, GroupError> {
-        (self.entries.0.get_mut(id)).ok_or(GroupError::INVALID_PRODUCER_ID_MAPPING)
-    }
-
-    fn init(
-        &mut self,
-        cx: &mut Context<'_>,
-        id: &str,
-        timeout_ms: i32,
-        current: Option<Producer>,
-    ) -> Result<Producer, GroupError> {
-        if let Some(entry) = self.entries.0.get_mut(id) {
-            return entry.init(timeout_ms, current, cx.spare_ids);
+    /// How far the log must be committed before a result is revealed.
+    fn awaited(&mut self, id: &str, request: &TransactionRequest, result: &TransactionResult) -> Position {
+        match (request, result, self.entries.get(id)) {
+            (TransactionRequest::Admit(admission), Ok(_), Some(entry)) => {
+                match admission.awaits_registration || entry.reuses_epoch() {
+                    true => entry.stored_at,
+                    false => Position::default(),
+                }
+            }
+            (TransactionRequest::Inquire(_), Ok(TransactionResponse::Done), _) => Position::default(),
+            (_, Err(error), _) if error.is_transient() => Position::default(),
+            (TransactionRequest::Describe(_) | TransactionRequest::List, ..) => self.log.pushed(),
+            // A deposed coordinator would respond from old state, but it cannot commit a new record. No id is empty.
+            _ => {
+                if !self.log.has_unsent() && !Mutant::DeposedCoordinatorResponds.is_on() {
+                    self.log.push(vec![record(&String::new(), None)], BATCH_BYTES);
+                }
+                self.log.pushed()
+            }
         }
-        TOO_MANY_IDS.unless(self.entries.0.len() < MAX_IDS)?;
-        let entry = Entry::new(cx.spare_ids.pop().ok_or(NEEDS_ID)?, timeout_ms);
-        Ok(self.entries.0.entry(id.to_owned()).or_insert(entry).producer)
-    }
-
-    fn admit(&mut self, cx: &Context<'_>, admission: &AdmissionRequest) -> TransactionResult {
-        let at = PartitionId {
-            topic: admission.topic,
-            index: admission.index.cast_unsigned(),
-        };
-        // If this broker did not know the partition, it would skip the marker as for a deleted one.
-        let topic = cx.metadata.partition(at).and(cx.metadata.topic(at.topic));
-        let partition = (topic.ok_or(UNAVAILABLE)?.name.clone(), admission.index);
-        let producer = Producer {
-            id: admission.producer_id,
-            epoch: admission.producer_epoch,
-        };
-        let entry = self.entry(&admission.transactional_id)?;
-        match admission.adds {
-            true => entry.add(producer, &[partition], cx.now.wall_ms)?,
-            false => entry.verify(producer, &partition)?,
-        }
-        Ok(TransactionResponse::Admitted(self.stamp))
-    }
-
-    fn describe(&self, id: &str) -> TransactionResult {
-        let entry = (self.entries.0.get(id)).ok_or(GroupError::TRANSACTIONAL_ID_NOT_FOUND)?;
-        Ok(TransactionResponse::Described(DescribedTransaction {
-            error: 0,
-            transactional_id: id.to_owned(),
-            state: format!("{:?}", entry.state),
-            timeout_ms: entry.timeout_ms,
-            started_ms: entry.started_ms,
-            producer_id: entry.producer.id,
-            producer_epoch: entry.producer.epoch,
-            topics: entry.topics(),
-        }))
-    }
-
-    fn list(&self, now: Now) -> TransactionResponse {
-        let listed = self.entries.0.iter().map(|(id, entry)| {
-            let listed = ListedTransaction {
-                transactional_id: id.clone(),
-                producer_id: entry.producer.id,
-                state: format!("{:?}", entry.state),
-            };
-            (listed, now.wall_ms.saturating_sub(entry.started_ms))
-        });
-        TransactionResponse::Listed(listed.collect())
     }
 
     /// Writes an entry if it has changed, and starts what its new state calls for.
     fn store(&mut self, cx: &Context<'_>, id: &str, before: Option<State>) {
-        let Some(entry) = self.entries.0.get_mut(id) else {
+        let Some(entry) = self.entries.get_mut(id) else {
             return;
         };
         let Some(value) = entry.take_change(cx.now.wall_ms) else {
@@ -337,6 +176,7 @@ impl StatePartition {
         };
         self.log
             .push(vec![record(&id.to_owned(), Some(&value))], BATCH_BYTES);
+        entry.stored_at = self.log.pushed();
         match entry.state {
             State::Ongoing if before == Some(State::Ongoing) => {}
             State::Ongoing => {
@@ -344,18 +184,22 @@ impl StatePartition {
             }
             State::PrepareCommit | State::PrepareAbort => {
                 self.timers.set(id, None);
-                self.hold(cx.now, Effect::WriteMarkers(id.to_owned()));
+                self.hold(cx.now, self.log.pushed(), Effect::WriteMarkers(id.to_owned()));
             }
             _ => (self.timers).set(id, Some(cx.now.after_ms(cx.config.id_expiration_ms))),
         }
     }
 
-    fn hold(&mut self, now: Now, effect: Effect) {
-        self.held.push_back(Held {
-            position: self.log.pushed(),
-            deadline: now.after_ms(COMMIT_TIMEOUT_MS),
-            effect,
-        });
+    fn hold(&mut self, now: Now, position: Position, effect: Effect) {
+        let at = self.held.partition_point(|other| other.position <= position);
+        self.held.insert(
+            at,
+            Held {
+                position,
+                deadline: now.after_ms(COMMIT_TIMEOUT_MS),
+                effect,
+            },
+        );
     }
 
     fn release(&mut self, cx: &mut Context<'_>) {
@@ -366,21 +210,17 @@ impl StatePartition {
         for held in self.held.drain(..ready).collect::<Vec<_>>() {
             match held.effect {
                 Effect::Respond(ticket, result) => cx.out.push(Output::Respond(ticket, result)),
-                Effect::WriteMarkers(id) => self.write_markers(id),
+                Effect::WriteMarkers(id) => {
+                    if let Some(decision) = self.entries.get_mut(&id).map(Entry::begin_markers) {
+                        self.write_markers(id, decision);
+                    }
+                }
             }
         }
     }
 
-    /// The decision gets a stamp above all earlier admissions, and below all later ones.
-    fn write_markers(&mut self, id: String) {
-        let decided = Stamp {
-            count: self.stamp.count + 1,
-            ..self.stamp
-        };
-        self.stamp.count += 2;
-        if let Some(entry) = self.entries.0.get(&id) {
-            self.markers.begin(id, entry, decided);
-        }
+    fn write_markers(&mut self, id: String, decision: Decision) {
+        self.markers.begin(id, decision, self.entries.stamp_decision());
     }
 
     /// Repeats the parked requests that `is_ready` selects.
@@ -393,8 +233,13 @@ impl StatePartition {
         self.release(cx);
     }
 
+    pub(super) fn needs_producer_id(&self) -> bool {
+        self.parked.iter().any(|parked| parked.cause == NEEDS_ID)
+    }
+
     /// Repeats one request that waits for a producer id, and returns whether there was one.
-    pub(super) fn on_producer_id(&mut self, cx: &mut Context<'_>) -> bool {
+    pub(super) fn on_producer_id(&mut self, cx: &mut Context<'_>, id: i64) -> bool {
+        self.entries.offer_id(id);
         let first = self.parked.iter().find(|parked| parked.cause == NEEDS_ID);
         let Some(ticket) = first.map(|parked| parked.ticket) else {
             return false;
@@ -414,7 +259,7 @@ impl StatePartition {
         let wakes = [
             self.log.next_wake(),
             self.markers.next_wake(),
-            self.timers.by_time.first().map(|(at, _)| *at),
+            self.timers.next_wake(),
             self.parked.front().map(|parked| parked.deadline),
             self.held
                 .front()
@@ -446,11 +291,13 @@ impl StatePartition {
     }
 
     fn complete_transactions(&mut self, cx: &mut Context<'_>) {
-        let completed: BTreeSet<String> = self.markers.take_completed().into_iter().collect();
+        let completed = self.markers.take_completed();
         for id in &completed {
-            self.entries.0.get_mut(id).into_iter().for_each(Entry::complete);
-            self.store(cx, id, None);
+            if self.entries.complete(id) {
+                self.timers.set(id, Some(cx.now.after_ms(COMPLETION_DELAY_MS)));
+            }
         }
+        let completed = BTreeSet::from_iter(completed);
         if !completed.is_empty() {
             self.resume(cx, |parked| completed.contains(parked.request.transactional_id()));
         }
@@ -463,14 +310,15 @@ impl StatePartition {
         cx.out
             .extend((self.parked.drain(..late)).map(|it| Output::Respond(it.ticket, Err(it.cause))));
         while let Some(id) = self.timers.pop_due(cx.now) {
-            match self.entries.0.get_mut(&id) {
+            match self.entries.get_mut(&id) {
                 Some(entry) if entry.state == State::Ongoing => {
                     tracing::info!(transactional_id = ?id, timeout_ms = entry.timeout_ms, "aborting a transaction that timed out");
                     entry.time_out();
                     self.store(cx, &id, None);
                 }
+                Some(entry) if entry.is_changed() => self.store(cx, &id, None),
                 _ => {
-                    self.entries.0.remove(&id);
+                    self.entries.remove(&id);
                     self.log.push(vec![record(&id, None)], BATCH_BYTES);
                 }
             }
@@ -501,7 +349,7 @@ impl StatePartition {
             (None, LogResult::Failed(error @ WireError::MessageTooLarge)) => {
                 self.stall(error, cx.out);
                 *self = StatePartition {
-                    stamp: self.stamp,
+                    entries: self.entries.emptied(),
                     ..StatePartition::new(self.term)
                 };
             }
@@ -519,19 +367,25 @@ impl StatePartition {
         let left =
             |total: u64, since: i64| total.saturating_sub(millis(cx.now.wall_ms.saturating_sub(since)));
         let (expiry, mut decided) = (cx.config.id_expiration_ms, Vec::new());
-        for (id, entry) in &self.entries.0 {
+        for (id, entry) in self.entries.iter() {
+            decided.extend(entry.previous().map(|decision| (id.clone(), decision.clone())));
             let wait_ms = match entry.state {
                 State::Ongoing => left(millis(entry.timeout_ms.into()), entry.started_ms),
                 state if state.is_idle() => {
                     left(expiry, entry.updated_ms).max(expiry.min(MIN_EXPIRY_AFTER_LOAD_MS))
                 }
                 _ => {
-                    decided.push(id.clone());
+                    decided.push((id.clone(), entry.decision()));
                     continue;
                 }
             };
             self.timers.set(id, Some(cx.now.after_ms(wait_ms)));
         }
-        decided.into_iter().for_each(|id| self.write_markers(id));
+        for (id, mut decision) in decided {
+            if Mutant::LoadSkipsMarkers.is_on() {
+                decision.partitions.clear();
+            }
+            self.write_markers(id, decision);
+        }
     }
 }

@@ -20,7 +20,15 @@ messages! {
             0 => previous_producer_id: i64 [1..],
             1 => next_producer_id: i64 [1..],
             2 => transaction_version: i16 [1..],
+            1000 => previous: PreviousValue [1..],
         }
+    }
+
+    /// The transaction before, while its markers are being written. Kafka has no such field.
+    struct PreviousValue {
+        batch_epoch: i16 [0..],
+        is_commit: bool [0..],
+        topics: Vec<TxnTopic> [0..],
     }
 }
 

@@ -6,9 +6,8 @@ use ringfence_engine::types::PartitionId;
 use crate::core::coordinator::Producer;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::transactions::{DescribedTransaction, ListedTransaction};
-use crate::protocol::kafka::wire::Nullable;
 use crate::protocol::native::transaction::{
-    AdmissionRequest, MarkerRequest, PeerRequest, PeerResponse, Stamp,
+    AdmissionRequest, InquiryRequest, MarkerRequest, PeerRequest, PeerResponse, Stamp,
 };
 
 /// How a client's request names its transaction.
@@ -43,6 +42,7 @@ pub(crate) enum TransactionRequest {
         partitions: Vec<NamedPartition>,
     },
     Admit(AdmissionRequest),
+    Inquire(InquiryRequest),
     End {
         id: String,
         producer: Producer,
@@ -55,11 +55,27 @@ pub(crate) enum TransactionRequest {
     Marker(MarkerRequest),
 }
 
+impl TransactionRequest {
+    /// Empty if it names none.
+    pub(crate) fn transactional_id(&self) -> &str {
+        match self {
+            TransactionRequest::Init { id, .. }
+            | TransactionRequest::Add { id, .. }
+            | TransactionRequest::End { id, .. }
+            | TransactionRequest::Describe(id) => id,
+            TransactionRequest::Admit(admission) => &admission.transactional_id,
+            TransactionRequest::Inquire(_) | TransactionRequest::List | TransactionRequest::Marker(_) => "",
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) enum TransactionResponse {
     Done,
     Producer(Producer),
     Admitted(Stamp),
+    /// The leader has to end the transaction that it inquired about.
+    Resolved(MarkerRequest),
     Described(DescribedTransaction),
     /// Each with the milliseconds since its last transaction began.
     Listed(Vec<(ListedTransaction, i64)>),
@@ -81,49 +97,53 @@ impl MarkerRequest {
 impl TransactionCall {
     /// `None` for a request that brokers do not send each other.
     pub(crate) fn into_wire(self) -> Option<PeerRequest> {
-        let (admission, marker) = match self.request {
-            TransactionRequest::Admit(admission) => (Some(admission), None),
-            TransactionRequest::Marker(marker) => (None, Some(marker)),
-            _ => return None,
-        };
-        Some(PeerRequest {
+        let mut wire = PeerRequest {
             topic: self.partition.topic,
             index: self.partition.index.cast_signed(),
-            admission: Nullable(admission),
-            marker: Nullable(marker),
-        })
+            ..PeerRequest::default()
+        };
+        match self.request {
+            TransactionRequest::Admit(admission) => wire.admission.0 = Some(admission),
+            TransactionRequest::Marker(marker) => wire.marker.0 = Some(marker),
+            TransactionRequest::Inquire(inquiry) => wire.inquiry.0 = Some(inquiry),
+            _ => return None,
+        }
+        Some(wire)
     }
 
     pub(crate) fn from_wire(wire: PeerRequest) -> Option<TransactionCall> {
         let admission = wire.admission.0.map(TransactionRequest::Admit);
+        let inquiry = wire.inquiry.0.map(TransactionRequest::Inquire);
         Some(TransactionCall {
             partition: PartitionId {
                 topic: wire.topic,
                 index: wire.index.cast_unsigned(),
             },
-            request: admission.or(wire.marker.0.map(TransactionRequest::Marker))?,
+            request: admission
+                .or(inquiry)
+                .or(wire.marker.0.map(TransactionRequest::Marker))?,
         })
     }
 }
 
 impl PeerResponse {
     pub(crate) fn of(result: &TransactionResult) -> PeerResponse {
-        let (error, stamp) = match result {
-            Ok(TransactionResponse::Admitted(stamp)) => (0, Some(*stamp)),
-            Ok(_) => (0, None),
-            Err(error) => (error.code, None),
-        };
-        PeerResponse {
-            error,
-            stamp: Nullable(stamp),
+        let mut response = PeerResponse::default();
+        match result {
+            Ok(TransactionResponse::Admitted(stamp)) => response.stamp.0 = Some(*stamp),
+            Ok(TransactionResponse::Resolved(marker)) => response.marker.0 = Some(marker.clone()),
+            Ok(_) => {}
+            Err(error) => response.error = error.code,
         }
+        response
     }
 
     pub(crate) fn into_result(self) -> TransactionResult {
-        match (self.error, self.stamp.0) {
-            (0, None) => Ok(TransactionResponse::Done),
-            (0, Some(stamp)) => Ok(TransactionResponse::Admitted(stamp)),
-            (code, _) => Err(GroupError::from_code(code).unwrap_or(super::UNAVAILABLE)),
+        match (self.error, self.stamp.0, self.marker.0) {
+            (0, Some(stamp), _) => Ok(TransactionResponse::Admitted(stamp)),
+            (0, _, Some(marker)) => Ok(TransactionResponse::Resolved(marker)),
+            (0, ..) => Ok(TransactionResponse::Done),
+            (code, ..) => Err(GroupError::from_code(code).unwrap_or(super::UNAVAILABLE)),
         }
     }
 }

@@ -13,6 +13,10 @@ pub(crate) struct StuckOffsets {
 }
 
 impl StuckOffsets {
+    pub(crate) fn lagging(&self) -> impl Iterator<Item = PartitionId> {
+        self.lagging.keys().copied()
+    }
+
     /// Takes the last stable offsets that lag now, and returns how many have not moved for a minute.
     pub(crate) fn update(&mut self, now: Now, lagging: impl Iterator<Item = (PartitionId, Offset)>) -> usize {
         let aged = lagging.map(|(at, stable)| match self.lagging.get(&at) {

@@ -141,12 +141,16 @@ impl Cluster {
     }
 
     fn move_partition(&mut self) {
+        self.move_partition_of(self.wanted.name.clone(), self.wanted.replication_factor);
+    }
+
+    pub(super) fn move_partition_of(&mut self, topic: String, replication_factor: u16) {
         let mut nodes: Vec<NodeId> = self.hosts.keys().map(|node| NodeId(*node)).collect();
         let first = self.rng.below(nodes.len() as u64) as usize;
         nodes.rotate_left(first);
-        nodes.truncate(usize::from(self.wanted.replication_factor));
+        nodes.truncate(usize::from(replication_factor));
         let request = Request::Reassign(ReassignRequest {
-            topic: self.wanted.name.clone(),
+            topic,
             moves: vec![Move {
                 partition: self.rng.below(2) as u32,
                 // An empty list cancels a reassignment in progress.

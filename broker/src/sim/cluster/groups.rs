@@ -3,6 +3,7 @@
 
 mod ledger;
 mod members;
+mod scenarios;
 mod stored;
 mod transactions;
 mod writer;
@@ -17,6 +18,8 @@ use crate::core::frontend::KAFKA_LISTENER;
 use crate::protocol::native::{CreateTopic, Request};
 use crate::sim::Violation;
 use members::{Member, Next, Owners};
+pub use scenarios::Transactions;
+pub(super) use transactions::{SMALL_CLEANER_BYTES, first_producer_epoch};
 
 /// The offsets topic has one partition here, so that every fault of its replicas hits every group.
 const OFFSETS: PartitionId = PartitionId {
@@ -74,20 +77,17 @@ impl GroupRun<'_> {
         };
         run.create_offsets_topic()?;
         run.begin_environment()?;
-        if run.cluster.plan.transactions {
-            run.begin_transactions()?;
+        if let Some(scenario) = run.cluster.plan.transactions {
+            return run.run_transactions(scenario);
         }
         for _ in 0..run.cluster.plan.faults {
             for _ in 0..run.cluster.rng.between(20, 300) {
                 run.step()?;
             }
             super::store::act(&mut run)?;
-            run.inject_random_fault();
+            run.inject_random_fault(OFFSETS);
         }
         run.cluster.heal();
-        if run.cluster.plan.transactions {
-            return run.finish_transactions();
-        }
         let healed = run.cluster.now;
         while let Some(stuck) = run
             .clients
@@ -137,11 +137,7 @@ impl GroupRun<'_> {
             .filter(|node| self.cluster.is_up(*node))
     }
 
-    fn inject_random_fault(&mut self) {
-        let victim = match self.cluster.plan.transactions {
-            true => self.cluster.rng.pick(&self.clients).member.target(),
-            false => OFFSETS,
-        };
+    fn inject_random_fault(&mut self, victim: PartitionId) {
         let (coordinator, cluster) = (self.leader(victim), &mut *self.cluster);
         let nodes: Vec<u32> = cluster.hosts.keys().copied().collect();
         let other = *cluster.rng.pick(&nodes);
@@ -185,7 +181,11 @@ impl GroupRun<'_> {
     }
 
     fn step(&mut self) -> Result<(), Violation> {
-        self.cluster.run_for(STEP_NS)?;
+        self.step_for(STEP_NS)
+    }
+
+    fn step_for(&mut self, nanos: u64) -> Result<(), Violation> {
+        self.cluster.run_for(nanos)?;
         for (wire, frame) in std::mem::take(&mut self.cluster.group_arrivals) {
             let Some(number) = self.clients.iter().position(|client| client.wire == Some(wire)) else {
                 continue;
@@ -197,8 +197,10 @@ impl GroupRun<'_> {
             {
                 None | Some(Next::FindCoordinator) => self.disconnect(number, 20 * MS),
                 Some(next) => {
-                    (client.is_waiting, client.due) =
-                        (false, self.cluster.now + self.cluster.rng.between(0, 40 * MS));
+                    (client.is_waiting, client.due) = (
+                        false,
+                        self.cluster.now + self.cluster.rng.between(0, client.member.longest_pause()),
+                    );
                     client.succeeded_at = if next == Next::Served {
                         self.cluster.now
                     } else {
@@ -247,7 +249,7 @@ impl GroupRun<'_> {
     }
 
     fn connect(&mut self, partition: PartitionId) -> Option<u64> {
-        let node = self.leader(partition)?;
+        let node = self.misrouted(partition).or_else(|| self.leader(partition))?;
         let conn = self.cluster.incoming_conn(node);
         let wire = self.cluster.network.dial((node, conn));
         self.cluster.accept(node, conn, KAFKA_LISTENER);

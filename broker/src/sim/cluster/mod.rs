@@ -41,6 +41,7 @@ use ringfence_engine::store::Store;
 use ringfence_engine::types::{Now, PartitionId, ShardId, TopicId};
 
 pub use compaction::{Compaction, EXERCISED};
+pub use groups::Transactions;
 #[cfg(feature = "canary")]
 pub use plan::Canary;
 pub use plan::{Plan, Summary};
@@ -345,7 +346,7 @@ impl Cluster {
             stall_ns: 0,
             scrub_bytes_per_second: if self.rotting.is_some() { 16 << 20 } else { 0 },
             scrub_interval_ms: 400,
-            retention_check_ms: if self.plan.compaction.is_some() || self.plan.transactions {
+            retention_check_ms: if self.plan.compaction.is_some() || self.plan.transactions.is_some() {
                 100
             } else {
                 5_000
@@ -372,6 +373,11 @@ impl Cluster {
                 .iter_mut()
                 .for_each(|store| store.set_cleaner_memory(keyed.profile.map_bytes));
         }
+        if self.plan.transactions.is_some() && self.plan.seed % 8 >= 4 {
+            stores
+                .iter_mut()
+                .for_each(|store| store.set_cleaner_memory(groups::SMALL_CLEANER_BYTES));
+        }
         let info = NodeInfo {
             cluster: ClusterId([3; 16]),
             node: NodeId(node),
@@ -388,7 +394,10 @@ impl Cluster {
         };
         let ready = disk.now().saturating_sub(self.now);
         let (config, generation) = (&host.settings.config, host.generation);
-        host.process = Some(Process::new(disk, stores, &info, config, &host.persisted));
+        let process = host
+            .process
+            .insert(Process::new(disk, stores, &info, config, &host.persisted));
+        process.set_first_producer_epoch(groups::first_producer_epoch(self.plan.seed));
         self.schedule(ready, SimEvent::Up { node, generation });
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Compaction, Scenario};
+use super::{Compaction, Scenario, Transactions};
 
 /// What to simulate.
 #[derive(Debug, Clone, Copy)]
@@ -19,7 +19,7 @@ pub struct Plan {
     /// Consumer groups instead of producers and consumers.
     pub groups: bool,
     /// With `groups`: transactional producers and `read_committed` consumers instead of members.
-    pub transactions: bool,
+    pub transactions: Option<Transactions>,
     /// A compacted topic, and what happens to it.
     pub compaction: Option<Compaction>,
     /// A scripted timeline instead of random faults.
@@ -39,7 +39,7 @@ impl Plan {
             rots: false,
             plain: false,
             groups: false,
-            transactions: false,
+            transactions: None,
             compaction: None,
             scenario: None,
             #[cfg(feature = "canary")]
@@ -52,7 +52,7 @@ impl Plan {
         with_rot(rots: bool);
         with_plain(plain: bool);
         with_groups(groups: bool);
-        with_transactions(transactions: bool);
+        with_transactions(transactions: Option<Transactions>);
         with_compaction(compaction: Option<Compaction>);
         with_scenario(scenario: Option<Scenario>);
     }
@@ -71,6 +71,9 @@ impl Plan {
     }
 
     pub(super) fn has_rot(&self) -> bool {
+        if let Some(scenario) = self.transactions.filter(|it| *it != Transactions::Random) {
+            return scenario == Transactions::Repair;
+        }
         match self.compaction {
             None | Some(Compaction::Random) => self.rots,
             Some(script) => matches!(script, Compaction::Damage | Compaction::Splice),

@@ -178,6 +178,19 @@ impl Process {
         self.cores.iter().find_map(|core| core.shard.view(at))
     }
 
+    /// The store of the shard that owns a partition.
+    pub(super) fn store(&self, at: PartitionId) -> &Store {
+        self.cores[usize::from(at.shard(self.cores.len() as u16).0)]
+            .shard
+            .store()
+    }
+
+    pub(super) fn set_first_producer_epoch(&mut self, epoch: i16) {
+        self.cores
+            .iter_mut()
+            .for_each(|core| core.shard.set_first_producer_epoch(epoch));
+    }
+
     pub(super) fn suspects(&self) -> Vec<PartitionId> {
         self.cores
             .iter()

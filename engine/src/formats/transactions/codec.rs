@@ -6,8 +6,8 @@ use super::{EndedTransaction, Participant, TransactionTable};
 use crate::formats::codec::{Put, Reader};
 use crate::types::Offset;
 
-const PARTICIPANT_BYTES: usize = 30;
-const ENDED_BYTES: usize = 32;
+const PARTICIPANT_BYTES: usize = 32;
+const ENDED_BYTES: usize = 34;
 const NOT_OPEN: u64 = u64::MAX;
 
 impl TransactionTable {
@@ -23,6 +23,7 @@ impl TransactionTable {
             out.put(participant.epoch.to_le_bytes());
             out.put(participant.coordinator_epoch.to_le_bytes());
             out.put_u64(participant.open_since.map_or(NOT_OPEN, |first| first.0));
+            out.put(participant.open_epoch.to_le_bytes());
             out.put_i64(participant.last_ms);
         }
         for list in [&self.unsettled, &self.aborted] {
@@ -32,6 +33,7 @@ impl TransactionTable {
                 [ended.first, ended.marker, ended.floor]
                     .iter()
                     .for_each(|offset| out.put_u64(offset.0));
+                out.put(ended.epoch.to_le_bytes());
             }
         }
     }
@@ -51,6 +53,7 @@ impl TransactionTable {
                 epoch: reader.i16()?,
                 coordinator_epoch: reader.i32()?,
                 open_since: Some(Offset(reader.u64()?)).filter(|first| first.0 != NOT_OPEN),
+                open_epoch: reader.i16()?,
                 last_ms: reader.i64()?,
             };
             table.open.extend(participant.open_since.map(|first| (first, id)));
@@ -70,6 +73,7 @@ fn decode_list(reader: &mut Reader<'_>) -> Option<VecDeque<EndedTransaction>> {
             first: Offset(reader.u64()?),
             marker: Offset(reader.u64()?),
             floor: Offset(reader.u64()?),
+            epoch: reader.i16()?,
         })
     };
     (0..count).map(decode).collect()

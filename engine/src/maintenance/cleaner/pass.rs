@@ -13,6 +13,7 @@ use super::keys::{KeyMap, Secret};
 use super::plan::{self, Plan};
 use super::swap::Swap;
 use super::{CleanerStats, Failure};
+use crate::canary::Mutant;
 use crate::error::ReadError;
 use crate::formats::batch::filter::{Filter, Filtered, Walker};
 use crate::formats::batch::scheduler::Budget;
@@ -55,7 +56,9 @@ impl Judge {
     fn is_aborted(&self, header: &BatchHeader) -> bool {
         let (producer, base) = (header.producer_id, header.base_offset);
         let mut begun = self.aborted.range((producer, Offset(0))..=(producer, base));
-        header.is_transactional() && begun.next_back().is_some_and(|(_, marker)| base < *marker)
+        header.is_transactional()
+            && !Mutant::CleanerKeepsAborted.is_on()
+            && begun.next_back().is_some_and(|(_, marker)| base < *marker)
     }
 
     /// Whether the records of a batch go into the map.
@@ -64,7 +67,7 @@ impl Judge {
         if header.is_marker() {
             self.last_tombstone = Some(header.base_offset);
         }
-        !header.is_marker() && !self.is_aborted(header)
+        (!header.is_marker() || Mutant::CleanerMapsMarkers.is_on()) && !self.is_aborted(header)
     }
 
     fn begin_mapping(&mut self, header: &BatchHeader, log: &Log) {

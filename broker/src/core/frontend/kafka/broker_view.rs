@@ -49,7 +49,7 @@ impl<'a> BrokerView<'a> {
         fenced.flat_map(|broker| self.present(broker)).collect()
     }
 
-    fn present(self, broker: &BrokerInfo) -> Vec<MetadataBroker> {
+    pub(super) fn present(self, broker: &BrokerInfo) -> Vec<MetadataBroker> {
         let Some((host, port)) = self.metadata.endpoint(broker, self.listener) else {
             return Vec::new();
         };

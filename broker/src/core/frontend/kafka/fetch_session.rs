@@ -80,7 +80,7 @@ pub(in crate::core::frontend) struct FetchSessions {
 }
 
 fn session_of(listener: &mut Listener, conn: ConnId) -> Option<&mut FetchSession> {
-    listener.state_mut(conn)?.fetch_session.as_deref_mut()
+    listener.state_mut(conn)?.kafka.fetch_session.as_deref_mut()
 }
 
 fn successor(number: i32) -> i32 {
@@ -323,7 +323,7 @@ impl FetchSessions {
             Some(conn) => self.expire(conn, session_of(listener, conn)),
             None => {
                 for (conn, state) in listener.states_mut() {
-                    self.expire(conn, state.fetch_session.as_deref_mut());
+                    self.expire(conn, state.kafka.fetch_session.as_deref_mut());
                 }
             }
         }

@@ -22,6 +22,9 @@ pub(super) struct Handler<'a> {
     pub(super) version: i16,
     /// The shard that has the connection.
     pub(super) shard: ShardId,
+    pub(super) is_librdkafka: bool,
+    /// Monotonic nanoseconds.
+    pub(super) now: u64,
 }
 
 impl<'a> Handler<'a> {

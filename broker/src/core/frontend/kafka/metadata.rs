@@ -14,8 +14,9 @@ use crate::core::metadata::topic::Topic;
 use crate::protocol::acl::{AclOperation, ResourceType};
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::metadata::{
-    ApiVersionsResponse, BrokerDescribed, DescribeClusterRequest, DescribeClusterResponse, MetadataPartition,
-    MetadataRequest, MetadataResponse, MetadataTopic, OPERATIONS_UNKNOWN, TopicNamed,
+    ApiVersionsRequest, ApiVersionsResponse, BrokerDescribed, DescribeClusterRequest,
+    DescribeClusterResponse, MetadataBroker, MetadataPartition, MetadataRequest, MetadataResponse,
+    MetadataTopic, OPERATIONS_UNKNOWN, TopicNamed,
 };
 use crate::protocol::kafka::{self, Addressee};
 use crate::protocol::native::{CreateTopic, Request};
@@ -42,6 +43,14 @@ fn without_offline_replicas(mut partition: MetadataPartition) -> MetadataPartiti
         partition.error = REPLICA_NOT_AVAILABLE;
     }
     partition
+}
+
+/// Its wrappers name it in their version, or are Confluent's.
+pub(super) fn is_librdkafka(request: &ApiVersionsRequest) -> bool {
+    request.software.starts_with("confluent-kafka")
+        || [&request.software, &request.software_version]
+            .iter()
+            .any(|text| text.contains("rdkafka"))
 }
 
 impl Handler<'_> {
@@ -119,6 +128,17 @@ impl Handler<'_> {
         Plan::admin(requests, respond)
     }
 
+    /// librdkafka since 2.10 never sends its TxnOffsetCommit if Metadata drops the group coordinator that it has cached.
+    /// While that broker is listed, the failed connections make it look for the new one.
+    fn listed_brokers(&self) -> Vec<MetadataBroker> {
+        let mut brokers = self.view().brokers();
+        if self.is_librdkafka {
+            let recent = self.metadata.fenced_brokers().recent(self.now);
+            brokers.extend(recent.flat_map(|broker| self.view().present(broker)));
+        }
+        brokers
+    }
+
     /// The requested names that no topic has.
     fn missing(&self, topics: &[TopicNamed]) -> Vec<String> {
         let names = topics.iter().filter(|topic| topic.id == TopicId::default());
@@ -165,7 +185,7 @@ impl Handler<'_> {
         }
         MetadataResponse {
             throttle_ms: 0,
-            brokers: self.view().brokers(),
+            brokers: self.listed_brokers(),
             cluster: Some(self.metadata.node().cluster.to_string()),
             controller: self.view().controller(),
             topics,

@@ -39,11 +39,10 @@ use crate::core::metadata_cache::NodeInfo;
 use crate::core::security::Access;
 use crate::core::table::Table;
 use crate::protocol::error::WireError;
-use crate::protocol::kafka::{self, DecodedRequest, RequestError, RequestHeader};
+use crate::protocol::kafka::{self, DecodedRequest, Request, RequestError, RequestHeader};
 use crate::protocol::native::Refusal;
 use crate::settings::{BrokerSettings, Limits};
-pub(super) use fetch_session::FetchSession;
-use fetch_session::FetchSessions;
+use fetch_session::{FetchSession, FetchSessions};
 use handler::Handler;
 use plan::{Finish, Plan, Results};
 
@@ -64,6 +63,13 @@ pub(super) enum Output {
     Send(ShardId, Message),
 }
 
+/// What a connection keeps between its requests.
+#[derive(Debug, Default)]
+pub(super) struct KafkaConnection {
+    pub(super) fetch_session: Option<Box<FetchSession>>,
+    is_librdkafka: bool,
+}
+
 /// Where a request came from.
 #[derive(Debug)]
 struct Origin {
@@ -72,6 +78,7 @@ struct Origin {
     header: RequestHeader,
     access: Access,
     shard: ShardId,
+    is_librdkafka: bool,
 }
 
 impl Origin {
@@ -80,6 +87,8 @@ impl Origin {
             metadata: cx.metadata,
             access: self.access.clone(),
             version: self.header.shape.version,
+            is_librdkafka: self.is_librdkafka,
+            now: cx.now.mono,
             shard: self.shard,
         }
     }
@@ -143,7 +152,7 @@ impl KafkaApis {
         cx: &Context<'_>,
         incoming: &Incoming,
         access: Access,
-        session: &mut Option<Box<FetchSession>>,
+        connection: &mut KafkaConnection,
     ) -> Result<usize, RequestError> {
         let Incoming {
             conn, seq, ref frame, ..
@@ -156,17 +165,21 @@ impl KafkaApis {
                 return Ok(0);
             }
         };
+        if let Request::ApiVersions(request) = &body {
+            connection.is_librdkafka = metadata::is_librdkafka(request);
+        }
         let origin = Origin {
             conn,
             seq,
             header,
             access,
             shard: self.shard,
+            is_librdkafka: connection.is_librdkafka,
         };
         let plan = origin
             .handler(cx)
             .dispatch(frame, &origin.header, body, &self.groups);
-        self.run(cx, origin, plan, session);
+        self.run(cx, origin, plan, &mut connection.fetch_session);
         Ok(items * ITEM_BYTES)
     }
 

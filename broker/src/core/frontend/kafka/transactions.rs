@@ -366,7 +366,7 @@ impl Handler<'_> {
         )
     }
 
-    /// An operator's abort of a transaction that its coordinator has lost. Coordinators use the native protocol.
+    /// An operator's abort, which the leader passes on to the coordinator. Coordinators use the native protocol.
     pub(super) fn write_markers(&self, right: AclOperation, request: WriteMarkersRequest) -> Plan {
         let is_allowed =
             self.access.allows_cluster(AclOperation::ClusterAction) || self.access.cluster(right);
@@ -411,6 +411,8 @@ fn abort(marker: &WritableMarker, at: PartitionId, reached: Option<i32>) -> Call
         producer_id: marker.producer_id,
         producer_epoch: marker.producer_epoch,
         is_commit: false,
+        batch_epoch: marker.producer_epoch,
+        is_epoch_unique: false,
         leader_epoch: -1,
         stamp: Stamp {
             coordinator_epoch: marker.coordinator_epoch,

@@ -11,7 +11,8 @@ use crate::core::metadata::topic::Topic;
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::Api;
 use crate::protocol::kafka::metadata::{
-    FindCoordinatorRequest, FindCoordinatorResponse, MetadataRequest, MetadataResponse,
+    ApiVersionsRequest, ApiVersionsResponse, FindCoordinatorRequest, FindCoordinatorResponse,
+    MetadataRequest, MetadataResponse,
 };
 use crate::protocol::kafka::offsets::{
     EpochEndsRequest, EpochEndsResponse, ListOffsetsRequest, ListOffsetsResponse, PartitionEpoch,
@@ -495,4 +496,36 @@ fn the_error_for_an_unknown_group_setting_names_the_known_ones() {
             .unwrap()
             .contains("consumer.session.timeout.ms")
     );
+}
+
+#[test]
+fn librdkafka_sees_a_fenced_broker_for_a_while() {
+    let mut rig = Rig::new(1);
+    rig.topic(1, 1, &[]);
+    let mut listed = |software: &str, after_ms| {
+        let brokers = vec![
+            broker(1, 9092),
+            crate::core::metadata::fenced::mark(&broker(2, 9092)),
+        ];
+        rig.post(ControlCommand::Brokers {
+            brokers,
+            controller: NodeId(1),
+        });
+        rig.run(after_ms * MS);
+        let hello = ApiVersionsRequest {
+            software: software.into(),
+            software_version: "1".into(),
+        };
+        let client = rig.dial_kafka();
+        let sent = rig.send_kafka_on(client, Api::ApiVersions, 3, &hello);
+        rig.run(MS);
+        rig.receive_kafka::<ApiVersionsResponse>(&sent);
+        let sent = rig.send_kafka_on(client, Api::Metadata, 12, &MetadataRequest::default());
+        rig.run(MS);
+        rig.receive_kafka::<MetadataResponse>(&sent).brokers.len()
+    };
+    assert_eq!(listed("apache-kafka-java", 1), 1);
+    assert_eq!(listed("confluent-kafka-python", 1), 2);
+    assert_eq!(listed("librdkafka", 29_000), 2);
+    assert_eq!(listed("librdkafka", 2_000), 1);
 }

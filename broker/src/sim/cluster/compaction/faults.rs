@@ -117,11 +117,16 @@ impl Cluster {
     fn rot_sealed(&mut self, node: u32) {
         let partitions = self.partitions();
         let id = *self.rng.pick(&partitions);
+        let committed = self.keyed().history(id).committed();
+        self.rot_sealed_below(node, id, committed);
+    }
+
+    pub(in crate::sim::cluster) fn rot_sealed_below(&mut self, node: u32, id: PartitionId, committed: u64) {
         let has_copy = self.record(id).is_some_and(|record| {
             let stays = |other: &u32| *other != node && !record.removing.contains(other);
             record.isr.iter().any(stays)
         });
-        let candidates = self.committed_segments(node, id);
+        let candidates = self.sealed_below(node, id, committed);
         if has_copy && !candidates.is_empty() {
             let segment = self.rng.pick(&candidates).clone();
             self.damage(node, &segment);
@@ -130,6 +135,10 @@ impl Cluster {
 
     pub(super) fn committed_segments(&mut self, node: u32, id: PartitionId) -> Vec<Sealed> {
         let committed = self.keyed().history(id).committed();
+        self.sealed_below(node, id, committed)
+    }
+
+    fn sealed_below(&mut self, node: u32, id: PartitionId, committed: u64) -> Vec<Sealed> {
         let mut sealed = self
             .disk_of(node)
             .map_or_else(Vec::new, |disk| files::sealed(disk, id));

@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kafka_protocol::messages::FetchRequest;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka_protocol::messages::{FetchRequest, ListOffsetsRequest};
 use ringfence_engine::batch;
+use ringfence_engine::io::rng::Rng;
 use ringfence_engine::transactions::Marker;
 use ringfence_engine::types::{PartitionId, TopicId};
 
@@ -17,6 +19,8 @@ use crate::sim::kafka::topic_name;
 pub(super) const TOPIC: &str = "ledger";
 pub(super) const TOPIC_ID: TopicId = TopicId([97; 16]);
 pub(super) const PARTITIONS: u32 = 2;
+/// Some transactions have a partition of this topic, which is deleted and created again.
+pub(super) const SCRATCH: &str = "scratch";
 
 /// A writer, and the number of one of its transactions.
 pub(super) type TransactionId = (u8, i64);
@@ -33,6 +37,8 @@ pub(super) struct Ledger {
     /// Any other transaction is open or aborted.
     outcomes: BTreeMap<TransactionId, Outcome>,
     read: BTreeSet<TransactionId>,
+    /// Where each transaction's batch was acknowledged, by partition.
+    offsets: BTreeMap<(TransactionId, u32), i64>,
     /// Writers begin no further transaction.
     pub(super) is_closing: bool,
 }
@@ -40,6 +46,21 @@ pub(super) struct Ledger {
 impl Ledger {
     pub(super) fn record(&mut self, id: TransactionId, outcome: Outcome) {
         self.outcomes.insert(id, outcome);
+    }
+
+    pub(super) fn acknowledge(&mut self, id: TransactionId, index: u32, offset: i64) {
+        self.offsets.insert((id, index), offset);
+    }
+
+    /// The coordinator has told the writer that its commit failed.
+    pub(super) fn refuse(&mut self, id: TransactionId) -> Result<(), Violation> {
+        self.outcomes.remove(&id);
+        match self.read.contains(&id) {
+            true => Err(Violation(format!(
+                "an aborted read: the commit of {id:?} was refused"
+            ))),
+            false => Ok(()),
+        }
     }
 
     /// The number of a writer's last transaction that is known to be committed, or -1.
@@ -72,8 +93,12 @@ impl Ledger {
 }
 
 /// The records of a transaction in each partition: one with a key of its own, and one that compaction may remove.
+/// For the first two writers, that is the key of a marker.
 pub(super) fn keys((writer, number): TransactionId) -> [Vec<u8>; 2] {
-    [[&[writer][..], &number.to_be_bytes()].concat(), vec![writer]]
+    [
+        [&[writer][..], &number.to_be_bytes()].concat(),
+        vec![0, 0, 0, writer],
+    ]
 }
 
 /// Reads one partition from its start.
@@ -84,6 +109,10 @@ pub(super) struct Reader {
     seen: BTreeSet<TransactionId>,
     /// The value of each writer's shared key.
     latest: BTreeMap<u8, i64>,
+    /// The request in flight is a ListOffsets.
+    looks_up: bool,
+    /// The highest offset that such a request has returned.
+    listed: i64,
     pub(super) is_at_end: bool,
 }
 
@@ -102,7 +131,45 @@ impl Reader {
         }
     }
 
-    pub(super) fn request(&self) -> Vec<u8> {
+    pub(super) fn offset(&self) -> u64 {
+        self.offset
+    }
+
+    fn lookup(&self) -> ListOffsetsRequest {
+        let partition = ListOffsetsPartition::default()
+            .with_partition_index(self.index.cast_signed())
+            .with_timestamp(-1);
+        let topic = ListOffsetsTopic::default()
+            .with_name(topic_name(TOPIC))
+            .with_partitions(vec![partition]);
+        ListOffsetsRequest::default()
+            .with_replica_id((-1).into())
+            .with_isolation_level(1)
+            .with_topics(vec![topic])
+    }
+
+    fn check_lookup(&mut self, frame: &[u8]) -> Result<Next, Violation> {
+        let response = decode::<ListOffsetsRequest>(5, frame)?;
+        let part = &response.topics[0].partitions[0];
+        match part.error_code {
+            0 if part.offset < self.listed => {
+                return Err(Violation(format!(
+                    "the last stable offset regresses from {} to {}",
+                    self.listed, part.offset
+                )));
+            }
+            0 => self.listed = part.offset,
+            error if is_retriable(error) => return Ok(Next::FindCoordinator),
+            error => return Err(Violation(format!("a committed lookup fails with error {error}"))),
+        }
+        Ok(Next::Continue)
+    }
+
+    pub(super) fn request(&mut self, rng: &mut Rng) -> Vec<u8> {
+        self.looks_up = rng.odds(1, 4);
+        if self.looks_up {
+            return encode(5, &self.lookup());
+        }
         let partition = FetchPartition::default()
             .with_partition(self.index.cast_signed())
             .with_fetch_offset(self.offset.cast_signed())
@@ -118,6 +185,9 @@ impl Reader {
     }
 
     pub(super) fn receive(&mut self, frame: &[u8], ledger: &mut Ledger) -> Result<Next, Violation> {
+        if self.looks_up {
+            return self.check_lookup(frame);
+        }
         let response = decode::<FetchRequest>(11, frame)?;
         let part = &response.responses[0].partitions[0];
         match part.error_code {
@@ -145,6 +215,7 @@ impl Reader {
                 for record in batch::records(bytes).map_err(malformed)? {
                     let record = record.map_err(malformed)?;
                     self.observe(
+                        header.base_offset.0.cast_signed(),
                         record.key.unwrap_or_default(),
                         record.value.unwrap_or_default(),
                         ledger,
@@ -156,11 +227,11 @@ impl Reader {
         Ok(())
     }
 
-    fn observe(&mut self, key: &[u8], value: &[u8], ledger: &mut Ledger) -> Result<(), Violation> {
+    fn observe(&mut self, base: i64, key: &[u8], value: &[u8], ledger: &mut Ledger) -> Result<(), Violation> {
         let number = value
             .first_chunk()
             .map_or(-1, |number| i64::from_be_bytes(*number));
-        let id = (key[0], number);
+        let id = (if key.len() == 4 { key[3] } else { key[0] }, number);
         if !ledger.outcomes.contains_key(&id) {
             return Err(Violation(format!(
                 "an aborted read: transaction {id:?} is not committed"
@@ -168,9 +239,14 @@ impl Reader {
         }
         ledger.read.insert(id);
         match key.len() {
-            1 => _ = self.latest.insert(id.0, number),
+            4 => _ = self.latest.insert(id.0, number),
             _ if !self.seen.insert(id) => {
                 return Err(Violation(format!("a duplicate of transaction {id:?}")));
+            }
+            _ if ledger.offsets.get(&(id, self.index)) != Some(&base) => {
+                return Err(Violation(format!(
+                    "transaction {id:?} was not acknowledged at offset {base}"
+                )));
             }
             _ => {}
         }

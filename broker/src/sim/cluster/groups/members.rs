@@ -20,6 +20,7 @@ use ringfence_engine::types::PartitionId;
 use super::ledger::{Ledger, Reader};
 use super::writer::Writer;
 use crate::sim::Violation;
+use crate::sim::cluster::MS;
 use crate::sim::kafka::{self, text, topic_name};
 
 const TOPIC: &str = "simulated";
@@ -86,13 +87,21 @@ impl Member {
         }
     }
 
+    /// Between a response and the next request.
+    pub(super) fn longest_pause(&self) -> u64 {
+        match self {
+            Member::Writer(own) if own.is_hurried() => 0,
+            _ => 40 * MS,
+        }
+    }
+
     pub(super) fn request(&mut self, rng: &mut Rng, owners: &mut Owners) -> Vec<u8> {
         match self {
             Member::Committer(own) => own.request(rng),
             Member::Classic(own) => own.request(rng),
             Member::Consumer(own) => own.request(rng, owners),
             Member::Writer(own) => own.request(rng, &mut owners.ledger),
-            Member::Reader(own) => own.request(),
+            Member::Reader(own) => own.request(rng),
         }
     }
 

@@ -1,30 +1,54 @@
-//! The beginning and the end of a run with transactions.
+//! The course of a run with transactions.
 
 use super::ledger::{self, Reader};
 use super::members::Member;
 use super::writer::{STATE_ID, STATE_PARTITIONS, Writer};
-use super::{Client, GroupRun};
+use super::{Client, GroupRun, Transactions};
 use crate::core::coordinator::topic::creation;
 use crate::protocol::native::{CreateTopic, Setting};
 use crate::settings::TRANSACTIONS_TOPIC;
 use crate::sim::Violation;
-use crate::sim::cluster::CONVERGENCE_NS;
+use crate::sim::cluster::{CONVERGENCE_NS, store};
 
-/// Every other seed compacts the ledger, and purges its markers at once.
+/// A pass of the cleaner then ends after a few transactions, and inside some.
+pub(in crate::sim::cluster) const SMALL_CLEANER_BYTES: usize = 2_048;
+
+/// Markers are purged at once.
 const COMPACTED: [(&str, &str); 3] = [
     ("cleanup.policy", "compact"),
     ("delete.retention.ms", "100"),
     ("min.cleanable.dirty.ratio", "0.01"),
 ];
 
+/// With every other seed, the epochs run out during the run.
+pub(in crate::sim::cluster) fn first_producer_epoch(seed: u64) -> i16 {
+    match seed % 2 {
+        0 => 0,
+        _ => i16::MAX - 2 - (seed % 31) as i16,
+    }
+}
+
 impl GroupRun<'_> {
-    pub(super) fn begin_transactions(&mut self) -> Result<(), Violation> {
+    pub(super) fn run_transactions(&mut self, scenario: Transactions) -> Result<(), Violation> {
+        self.begin_transactions(scenario)?;
+        for _ in 0..self.cluster.plan.faults {
+            self.run_between(50, 600)?;
+            store::act(self)?;
+            self.inject(scenario)?;
+        }
+        self.cluster.heal();
+        self.finish_transactions()
+    }
+
+    fn begin_transactions(&mut self, scenario: Transactions) -> Result<(), Violation> {
         let state = CreateTopic {
             partitions: STATE_PARTITIONS,
             ..creation(TRANSACTIONS_TOPIC, 3)
         };
         self.create_topic(state, STATE_ID)?;
-        let compacted = COMPACTED.into_iter().filter(|_| self.cluster.plan.seed % 4 >= 2);
+        let compacts = self.cluster.plan.seed % 4 >= 2
+            || matches!(scenario, Transactions::PurgedMarker | Transactions::Cleaning);
+        let compacted = COMPACTED.into_iter().filter(|_| compacts);
         let settings = compacted.chain([("retention.ms", "-1"), ("segment.bytes", "4096")]);
         let settings = settings.map(|(key, value)| Setting {
             key: key.to_owned(),
@@ -37,7 +61,7 @@ impl GroupRun<'_> {
             ..creation(ledger::TOPIC, 3)
         };
         self.create_topic(topic, ledger::TOPIC_ID)?;
-        let members = Writer::all()
+        let members = Writer::all(scenario)
             .map(Member::Writer)
             .chain(Reader::all().map(Member::Reader));
         self.clients = members.map(Client::new).collect();
@@ -45,7 +69,7 @@ impl GroupRun<'_> {
     }
 
     /// Lets the writers finish. The readers, and new ones, must then reach the high watermark with every commit.
-    pub(super) fn finish_transactions(&mut self) -> Result<(), Violation> {
+    fn finish_transactions(&mut self) -> Result<(), Violation> {
         self.owners.ledger.is_closing = true;
         self.run_until(
             "finish",

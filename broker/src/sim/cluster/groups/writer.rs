@@ -16,9 +16,9 @@ use ringfence_engine::batch::{BatchBuilder, NewRecord};
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::types::{PartitionId, TopicId};
 
-use super::OFFSETS;
-use super::ledger::{self, Ledger, Outcome, TOPIC};
+use super::ledger::{self, Ledger, Outcome, SCRATCH, TOPIC};
 use super::members::{Next, decode, encode};
+use super::{OFFSETS, Transactions};
 use crate::core::coordinator::topic::index_of;
 use crate::sim::Violation;
 use crate::sim::cluster::EPOCH_MS;
@@ -30,7 +30,7 @@ pub(super) const STATE_PARTITIONS: u32 = 2;
 const TIMEOUT_MS: i32 = 3_000;
 
 pub(super) fn is_retriable(error: i16) -> bool {
-    matches!(error, 3 | 5..=7 | 14..=16 | 19 | 20 | 51 | 56 | 88)
+    matches!(error, 3 | 5..=7 | 14..=16 | 19 | 20 | 51 | 56 | 78 | 88)
 }
 
 /// The transaction has timed out, or a delayed request has started another epoch.
@@ -43,6 +43,7 @@ enum Stage {
     Init,
     ReadOffset,
     AddPartitions,
+    AddScratch,
     Produce(u32),
     AddOffsets,
     CommitOffset,
@@ -51,6 +52,13 @@ enum Stage {
     },
     /// A batch of the aborted transaction that the network has delayed.
     LateBatch,
+    /// The same for its offset.
+    LateOffset,
+    /// A copy of the last transaction's EndTxn, during the next one.
+    LateEnd {
+        producer: (i64, i16),
+        is_commit: bool,
+    },
 }
 
 #[derive(Debug)]
@@ -65,12 +73,17 @@ pub(super) struct Writer {
     number: i64,
     /// Decides how the current transaction ends.
     fate: u64,
+    /// The last EndTxn, if this writer sends it again.
+    late_end: Option<Stage>,
+    /// A write has had no success, and the writer aborts rather than repeating it.
+    gives_up: bool,
+    scenario: Transactions,
     pub(super) is_done: bool,
 }
 
 impl Writer {
-    pub(super) fn all() -> impl Iterator<Item = Writer> {
-        (0..4).map(|writer| Writer {
+    pub(super) fn all(scenario: Transactions) -> impl Iterator<Item = Writer> {
+        (0..4).map(move |writer| Writer {
             writer,
             is_modern: writer >= 2,
             stage: Stage::Init,
@@ -78,8 +91,32 @@ impl Writer {
             sequences: Default::default(),
             number: -1,
             fate: 0,
+            late_end: None,
+            gives_up: false,
+            scenario,
             is_done: false,
         })
+    }
+
+    /// It sends its next request at once, so that it meets the markers of its last transaction.
+    pub(super) fn is_hurried(&self) -> bool {
+        self.fate % 2 == 1 && matches!(self.stage, Stage::Produce(_) | Stage::AddPartitions)
+    }
+
+    pub(super) fn coordinator(&self) -> PartitionId {
+        PartitionId {
+            topic: STATE_ID,
+            index: index_of(&self.name(), STATE_PARTITIONS),
+        }
+    }
+
+    /// Its next request is a write that adds its partition to the transaction.
+    pub(super) fn is_registering(&self) -> bool {
+        self.is_modern && matches!(self.stage, Stage::Produce(_) | Stage::CommitOffset)
+    }
+
+    pub(super) fn is_ending(&self) -> bool {
+        matches!(self.stage, Stage::End { .. })
     }
 
     /// Its transactional id and its group.
@@ -91,8 +128,8 @@ impl Writer {
         let (topic, index) = match self.stage {
             Stage::Produce(index) => (ledger::TOPIC_ID, index),
             Stage::LateBatch => (ledger::TOPIC_ID, 0),
-            Stage::ReadOffset | Stage::CommitOffset => return OFFSETS,
-            _ => (STATE_ID, index_of(&self.name(), STATE_PARTITIONS)),
+            Stage::ReadOffset | Stage::CommitOffset | Stage::LateOffset => return OFFSETS,
+            _ => return self.coordinator(),
         };
         PartitionId { topic, index }
     }
@@ -109,6 +146,9 @@ impl Writer {
     }
 
     pub(super) fn request(&mut self, rng: &mut Rng, ledger: &mut Ledger) -> Vec<u8> {
+        if self.is_registering() && std::mem::replace(&mut self.gives_up, rng.odds(1, 8)) {
+            self.stage = Stage::End { is_commit: false };
+        }
         let (name, (id, epoch), version) = (self.name(), self.producer, self.version());
         match self.stage {
             Stage::Init => {
@@ -124,16 +164,8 @@ impl Writer {
                     .with_require_stable(true);
                 encode(version, &request.with_topics(Some(vec![topic])))
             }
-            Stage::AddPartitions => {
-                let topic = AddPartitionsToTxnTopic::default()
-                    .with_name(topic_name(TOPIC))
-                    .with_partitions(vec![0, 1]);
-                let request = AddPartitionsToTxnRequest::default()
-                    .with_v3_and_below_transactional_id(name.into())
-                    .with_v3_and_below_producer_id(id.into())
-                    .with_v3_and_below_producer_epoch(epoch);
-                encode(version, &request.with_v3_and_below_topics(vec![topic]))
-            }
+            Stage::AddPartitions => encode(version, &self.add(TOPIC, vec![0, 1])),
+            Stage::AddScratch => encode(version, &self.add(SCRATCH, vec![0])),
             Stage::Produce(_) | Stage::LateBatch => encode(version, &self.produce()),
             Stage::AddOffsets => {
                 let request = AddOffsetsToTxnRequest::default().with_transactional_id(name.clone().into());
@@ -153,15 +185,30 @@ impl Writer {
                 if is_commit {
                     ledger.record((self.writer, self.number), Outcome::Unknown);
                 }
-                let request = EndTxnRequest::default()
-                    .with_transactional_id(name.into())
-                    .with_committed(is_commit);
-                encode(
-                    version,
-                    &request.with_producer_id(id.into()).with_producer_epoch(epoch),
-                )
+                encode(version, &self.end(self.producer, is_commit))
             }
+            Stage::LateOffset => encode(version, &self.commit_offset()),
+            Stage::LateEnd { producer, is_commit } => encode(version, &self.end(producer, is_commit)),
         }
+    }
+
+    fn add(&self, topic: &str, partitions: Vec<i32>) -> AddPartitionsToTxnRequest {
+        let topic = AddPartitionsToTxnTopic::default()
+            .with_name(topic_name(topic))
+            .with_partitions(partitions);
+        AddPartitionsToTxnRequest::default()
+            .with_v3_and_below_transactional_id(self.name().into())
+            .with_v3_and_below_producer_id(self.producer.0.into())
+            .with_v3_and_below_producer_epoch(self.producer.1)
+            .with_v3_and_below_topics(vec![topic])
+    }
+
+    fn end(&self, (id, epoch): (i64, i16), is_commit: bool) -> EndTxnRequest {
+        EndTxnRequest::default()
+            .with_transactional_id(self.name().into())
+            .with_committed(is_commit)
+            .with_producer_id(id.into())
+            .with_producer_epoch(epoch)
     }
 
     fn produce(&self) -> ProduceRequest {
@@ -217,7 +264,7 @@ impl Writer {
                     -1,
                 ));
             }
-            Stage::End { .. } => {
+            Stage::End { .. } | Stage::LateEnd { .. } => {
                 let response = decode::<EndTxnRequest>(version, frame)?;
                 return Ok((
                     response.error_code,
@@ -232,15 +279,17 @@ impl Writer {
                     return Ok((part.error_code, self.producer, part.committed_offset));
                 }
             },
-            Stage::AddPartitions => {
+            Stage::AddPartitions | Stage::AddScratch => {
                 let response = decode::<AddPartitionsToTxnRequest>(version, frame)?;
                 response.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
             }
             Stage::Produce(_) | Stage::LateBatch => {
-                decode::<ProduceRequest>(version, frame)?.responses[0].partition_responses[0].error_code
+                let response = decode::<ProduceRequest>(version, frame)?;
+                let part = &response.responses[0].partition_responses[0];
+                return Ok((part.error_code, self.producer, part.base_offset));
             }
             Stage::AddOffsets => decode::<AddOffsetsToTxnRequest>(version, frame)?.error_code,
-            Stage::CommitOffset => {
+            Stage::CommitOffset | Stage::LateOffset => {
                 decode::<TxnOffsetCommitRequest>(version, frame)?.topics[0].partitions[0].error_code
             }
         };
@@ -250,10 +299,16 @@ impl Writer {
     pub(super) fn receive(&mut self, frame: &[u8], ledger: &mut Ledger) -> Result<Next, Violation> {
         let (error, producer, offset) = self.decode(frame)?;
         match (self.stage, error) {
-            (Stage::LateBatch, _) => self.stage = Stage::Init,
-            (_, 0) => return self.advance(producer, offset, ledger),
+            (Stage::LateBatch | Stage::LateOffset | Stage::LateEnd { .. }, _)
+            | (Stage::AddScratch, 3)
+            | (_, 0) => return self.advance(producer, offset, ledger),
             (_, error) if is_retriable(error) => return Ok(Next::FindCoordinator),
-            (_, error) if is_fenced(error) => self.stage = Stage::Init,
+            (stage, error) if is_fenced(error) => {
+                if stage == (Stage::End { is_commit: true }) {
+                    ledger.refuse((self.writer, self.number))?;
+                }
+                self.stage = Stage::Init;
+            }
             (_, error) => return Err(Violation(format!("{self:?} gets error {error}"))),
         }
         Ok(Next::Continue)
@@ -261,6 +316,7 @@ impl Writer {
 
     fn advance(&mut self, producer: (i64, i16), offset: i64, ledger: &mut Ledger) -> Result<Next, Violation> {
         let done = self.stage;
+        self.gives_up = false;
         self.stage = match done {
             Stage::Init => {
                 (self.producer, self.sequences) = (producer, Default::default());
@@ -270,11 +326,14 @@ impl Writer {
                 ledger.settle((self.writer, self.number), offset)?;
                 self.begin(ledger)
             }
-            Stage::AddPartitions => Stage::Produce(0),
+            Stage::AddPartitions if self.number % 3 == 0 => Stage::AddScratch,
+            Stage::AddPartitions | Stage::AddScratch => Stage::Produce(0),
+            Stage::LateEnd { .. } => Stage::Produce(1),
             Stage::Produce(index) => {
                 self.sequences[index as usize] += 2;
+                ledger.acknowledge((self.writer, self.number), index, offset);
                 match (index, self.is_modern) {
-                    (0, _) => Stage::Produce(1),
+                    (0, _) => self.late_end.take().unwrap_or(Stage::Produce(1)),
                     (_, true) => Stage::CommitOffset,
                     (_, false) => Stage::AddOffsets,
                 }
@@ -282,11 +341,17 @@ impl Writer {
             Stage::AddOffsets => Stage::CommitOffset,
             Stage::CommitOffset if self.fate == 0 => Stage::Init,
             Stage::CommitOffset => Stage::End {
-                is_commit: self.fate > 3,
+                // Segments then have only aborted records.
+                is_commit: self.fate > 3
+                    && !(self.scenario == Transactions::Cleaning && self.number % 20 >= 10),
             },
-            Stage::End { is_commit: false } if self.fate == 1 => Stage::LateBatch,
+            Stage::End { is_commit: false }
+                if self.fate == 1 && self.scenario.includes(Transactions::LateWrite) =>
+            {
+                [Stage::LateBatch, Stage::LateOffset][self.number as usize % 2]
+            }
             Stage::End { is_commit } => self.ended(producer, is_commit, ledger),
-            Stage::LateBatch => Stage::Init,
+            Stage::LateBatch | Stage::LateOffset => Stage::Init,
         };
         Ok(match done {
             Stage::End { is_commit: true } => Next::Committed,
@@ -300,6 +365,11 @@ impl Writer {
             ledger.record((self.writer, self.number), Outcome::Committed);
         }
         if self.is_modern {
+            let repeats = self.fate.is_multiple_of(2) && self.scenario.includes(Transactions::LateEnd);
+            self.late_end = repeats.then_some(Stage::LateEnd {
+                producer: self.producer,
+                is_commit,
+            });
             (self.producer, self.sequences) = (producer, Default::default());
         }
         // Most transactions begin while the markers of the last one are on their way.

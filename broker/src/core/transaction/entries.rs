@@ -1,0 +1,300 @@
+//! The transactional ids of one partition in memory, and what each request does to them.
+
+use std::collections::BTreeMap;
+
+use ringfence_engine::batch::{self, BatchHeader};
+use ringfence_engine::types::{LeaderEpoch, Now, PartitionId, TopicId};
+
+use super::entry::{Entry, Fate, NEEDS_ID};
+use super::records::decode_key;
+use super::request::NamedPartition;
+use super::{Context, Stamp, TransactionRequest, TransactionResponse, TransactionResult, UNAVAILABLE};
+use crate::core::coordinator::{Producer, RecordError, Replay, Value};
+use crate::protocol::group_error::GroupError;
+use crate::protocol::kafka::transactions::{DescribedTransaction, ListedTransaction};
+use crate::protocol::native::transaction::{AdmissionRequest, InquiryRequest, MarkerRequest};
+use crate::settings::TRANSACTIONS_TOPIC;
+
+/// Transactional ids of one partition.
+const MAX_IDS: usize = 100_000;
+const TOO_MANY_IDS: GroupError = GroupError::INVALID_REQUEST.because(
+    "the coordinator has too many transactional ids; reuse them, or lower transactional.id.expiration.ms",
+);
+
+#[derive(Debug, Default)]
+pub(super) struct Entries {
+    by_id: BTreeMap<String, Entry>,
+    by_producer: BTreeMap<i64, String>,
+    /// An unused producer id that names this partition.
+    spare_id: Option<i64>,
+    /// Of the next admissions.
+    stamp: Stamp,
+}
+
+impl Replay for Entries {
+    const TOPIC: &str = TRANSACTIONS_TOPIC;
+
+    fn clear(&mut self) {
+        self.by_id.clear();
+    }
+
+    fn replay(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), RecordError> {
+        // A client may add any partition to its transaction, even one that it cannot write to.
+        for found in batch::records(batch)?.filter(|_| !header.is_marker()) {
+            let found = found?;
+            let id = decode_key(found.key.unwrap_or_default())?;
+            match found.value {
+                Some(value) => self.by_id.insert(id, Entry::restore(Value::decode(value)?)?),
+                None => self.by_id.remove(&id),
+            };
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self) -> Result<(), RecordError> {
+        for (id, entry) in &self.by_id {
+            self.by_producer
+                .extend(entry.producer_ids().map(|own| (own, id.clone())));
+        }
+        Ok(())
+    }
+}
+
+/// If this broker did not know the partition, it would skip its marker as for a deleted one.
+fn known_partition(cx: &Context<'_>, topic: TopicId, index: i32) -> Result<NamedPartition, GroupError> {
+    let at = PartitionId {
+        topic,
+        index: index.cast_unsigned(),
+    };
+    let topic = cx.metadata.partition(at).and(cx.metadata.topic(topic));
+    Ok((topic.ok_or(UNAVAILABLE)?.name.clone(), index))
+}
+
+impl Entries {
+    pub(super) fn new(epoch: LeaderEpoch) -> Entries {
+        let stamp = Stamp {
+            coordinator_epoch: epoch.0.cast_signed(),
+            count: 0,
+        };
+        Entries {
+            stamp,
+            ..Entries::default()
+        }
+    }
+
+    /// For loading the log again in the same epoch.
+    pub(super) fn emptied(&self) -> Entries {
+        Entries {
+            stamp: self.stamp,
+            ..Entries::default()
+        }
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&String, &Entry)> {
+        self.by_id.iter()
+    }
+
+    pub(super) fn get(&self, id: &str) -> Option<&Entry> {
+        self.by_id.get(id)
+    }
+
+    pub(super) fn get_mut(&mut self, id: &str) -> Option<&mut Entry> {
+        self.by_id.get_mut(id)
+    }
+
+    pub(super) fn offer_id(&mut self, id: i64) {
+        self.spare_id = Some(id);
+    }
+
+    /// A stamp above all earlier admissions, and below all later ones.
+    pub(super) fn stamp_decision(&mut self) -> Stamp {
+        self.stamp.count += 2;
+        Stamp {
+            count: self.stamp.count - 1,
+            ..self.stamp
+        }
+    }
+
+    /// The transactional id that a request is about; empty if there is none.
+    pub(super) fn subject<'a>(&'a self, request: &'a TransactionRequest) -> &'a str {
+        match request {
+            TransactionRequest::Inquire(inquiry) => {
+                self.by_producer.get(&inquiry.producer_id).map_or("", |id| id)
+            }
+            _ => request.transactional_id(),
+        }
+    }
+
+    /// Makes a change that may affect an entry's producer ids.
+    fn reindexed<T>(&mut self, id: &str, change: impl FnOnce(&mut Entries) -> T) -> T {
+        let before = self.get(id).map(Entry::producer_ids);
+        let result = change(self);
+        let after = self.get(id).map(Entry::producer_ids);
+        if before != after {
+            before
+                .iter()
+                .flatten()
+                .for_each(|old| _ = self.by_producer.remove(old));
+            self.by_producer
+                .extend(after.iter().flatten().map(|new| (*new, id.to_owned())));
+        }
+        result
+    }
+
+    pub(super) fn remove(&mut self, id: &str) {
+        self.reindexed(id, |entries| entries.by_id.remove(id));
+    }
+
+    /// Completes the entry's oldest decision, and returns whether that leaves it idle.
+    pub(super) fn complete(&mut self, id: &str) -> bool {
+        self.reindexed(id, |entries| entries.get_mut(id).map(Entry::complete));
+        self.get(id).is_some_and(|entry| entry.state.is_idle())
+    }
+
+    pub(super) fn apply(&mut self, cx: &Context<'_>, request: &TransactionRequest) -> TransactionResult {
+        self.reindexed(request.transactional_id(), |entries| {
+            entries.dispatch(cx, request)
+        })
+    }
+
+    fn dispatch(&mut self, cx: &Context<'_>, request: &TransactionRequest) -> TransactionResult {
+        use TransactionResponse::{Done, Producer};
+        match *request {
+            TransactionRequest::Init {
+                ref id,
+                timeout_ms,
+                current,
+            } => self.init(cx, id, timeout_ms, current).map(Producer),
+            TransactionRequest::Add {
+                ref id,
+                producer,
+                ref partitions,
+            } => self
+                .entry(id)?
+                .add(producer, partitions, cx.now.wall_ms)
+                .map(|()| Done),
+            TransactionRequest::Admit(ref admission) => self.admit(cx, admission),
+            TransactionRequest::Inquire(ref inquiry) => self.inquire(cx, inquiry),
+            TransactionRequest::End {
+                ref id,
+                producer,
+                is_commit,
+                bumps_epoch,
+            } => match self.by_id.get_mut(id) {
+                Some(entry) if bumps_epoch => entry.end_epoch(producer, is_commit, &mut self.spare_id),
+                Some(entry) => entry.end(producer, is_commit),
+                None => Err(GroupError::INVALID_PRODUCER_ID_MAPPING),
+            }
+            .map(Producer),
+            TransactionRequest::Describe(ref id) => self.describe(id),
+            TransactionRequest::List => Ok(self.list(cx.now)),
+            TransactionRequest::Marker(_) => Err(GroupError::INVALID_REQUEST),
+        }
+    }
+
+    fn entry(&mut self, id: &str) -> Result<&mut Entry, GroupError> {
+        (self.by_id.get_mut(id)).ok_or(GroupError::INVALID_PRODUCER_ID_MAPPING)
+    }
+
+    fn init(
+        &mut self,
+        cx: &Context<'_>,
+        id: &str,
+        timeout_ms: i32,
+        current: Option<Producer>,
+    ) -> Result<Producer, GroupError> {
+        if let Some(entry) = self.by_id.get_mut(id) {
+            return entry.init(timeout_ms, current, &mut self.spare_id);
+        }
+        TOO_MANY_IDS.unless(self.by_id.len() < MAX_IDS)?;
+        let producer = Producer {
+            id: self.spare_id.take().ok_or(NEEDS_ID)?,
+            epoch: cx.config.first_epoch,
+        };
+        let entry = Entry::new(producer, timeout_ms);
+        Ok(self.by_id.entry(id.to_owned()).or_insert(entry).producer)
+    }
+
+    fn admit(&mut self, cx: &Context<'_>, admission: &AdmissionRequest) -> TransactionResult {
+        let partition = known_partition(cx, admission.topic, admission.index)?;
+        let producer = Producer {
+            id: admission.producer_id,
+            epoch: admission.producer_epoch,
+        };
+        let entry = self.entry(&admission.transactional_id)?;
+        let owes_marker = entry
+            .previous()
+            .is_some_and(|it| it.partitions.contains(&partition));
+        match admission.adds {
+            _ if admission.awaits_markers && owes_marker => return Err(GroupError::CONCURRENT_TRANSACTIONS),
+            true if admission.awaits_markers => entry.add(producer, &[partition], cx.now.wall_ms)?,
+            true => entry.add_early(producer, partition, cx.now.wall_ms)?,
+            false => entry.verify(producer, &partition)?,
+        }
+        Ok(TransactionResponse::Admitted(self.stamp))
+    }
+
+    fn inquire(&mut self, cx: &Context<'_>, inquiry: &InquiryRequest) -> TransactionResult {
+        let partition = known_partition(cx, inquiry.topic, inquiry.index)?;
+        let owner = Producer {
+            id: inquiry.producer_id,
+            epoch: inquiry.producer_epoch,
+        };
+        let mut fate = Fate::Orphaned { is_commit: false };
+        if let Some(entry) = self
+            .by_producer
+            .get(&owner.id)
+            .and_then(|id| self.by_id.get_mut(id))
+        {
+            if entry.fate(owner, &partition) == Fate::Unregistered {
+                entry
+                    .add_early(owner, partition.clone(), cx.now.wall_ms)
+                    .or(Err(UNAVAILABLE))?;
+            }
+            if inquiry.aborts && entry.fate(owner, &partition) == Fate::Ongoing {
+                entry.fence();
+            }
+            fate = entry.fate(owner, &partition);
+        }
+        let is_commit = match fate {
+            Fate::Orphaned { is_commit } => is_commit,
+            Fate::MarkerOwed { is_commit } if inquiry.aborts => is_commit,
+            _ => return Ok(TransactionResponse::Done),
+        };
+        GroupError::INVALID_TXN_STATE.unless(!(inquiry.aborts && is_commit))?;
+        Ok(TransactionResponse::Resolved(MarkerRequest {
+            producer_id: owner.id,
+            producer_epoch: owner.epoch,
+            is_commit,
+            batch_epoch: owner.epoch,
+            stamp: self.stamp_decision(),
+            ..MarkerRequest::default()
+        }))
+    }
+
+    fn describe(&self, id: &str) -> TransactionResult {
+        let entry = (self.by_id.get(id)).ok_or(GroupError::TRANSACTIONAL_ID_NOT_FOUND)?;
+        Ok(TransactionResponse::Described(DescribedTransaction {
+            error: 0,
+            transactional_id: id.to_owned(),
+            state: format!("{:?}", entry.state),
+            timeout_ms: entry.timeout_ms,
+            started_ms: entry.started_ms,
+            producer_id: entry.producer.id,
+            producer_epoch: entry.producer.epoch,
+            topics: entry.topics(),
+        }))
+    }
+
+    fn list(&self, now: Now) -> TransactionResponse {
+        let listed = self.by_id.iter().map(|(id, entry)| {
+            let listed = ListedTransaction {
+                transactional_id: id.clone(),
+                producer_id: entry.producer.id,
+                state: format!("{:?}", entry.state),
+            };
+            (listed, now.wall_ms.saturating_sub(entry.started_ms))
+        });
+        TransactionResponse::Listed(listed.collect())
+    }
+}
