@@ -17,7 +17,16 @@ final class Cluster {
 
     /** Repeats `load` before, while and after the leader of the topic's first partition gets SIGKILL. */
     void killLeaderUnder(String topic, Checks.Assertion load) throws Exception {
-        killed = firstPartition(topic).leader().id();
+        killUnder(partitions(topic).get(0).leader().id(), topic, load);
+    }
+
+    /** The same for another broker than last time: one that fails three times stays out of the ISR for 30 s. */
+    void killNextUnder(String topic, Checks.Assertion load) throws Exception {
+        killUnder(killed % 3 + 1, topic, load);
+    }
+
+    private void killUnder(int broker, String topic, Checks.Assertion load) throws Exception {
+        killed = broker;
         load.run();
         Process kill = control("kill");
         do {
@@ -27,8 +36,9 @@ final class Cluster {
         finish(kill);
         Checks.eventually(() -> {
             load.run();
-            TopicPartitionInfo partition = firstPartition(topic);
-            Checks.require(partition.leader() != null && partition.leader().id() != killed, topic + " has no new leader");
+            for (TopicPartitionInfo partition : partitions(topic)) {
+                Checks.require(partition.leader() != null && partition.leader().id() != killed, topic + " has no new leader");
+            }
         });
         load.run();
     }
@@ -49,8 +59,8 @@ final class Cluster {
         return "broker " + killed + " is in sync and leads again";
     }
 
-    private TopicPartitionInfo firstPartition(String topic) throws Exception {
-        return Topics.result(topics.admin.describeTopics(List.of(topic)).allTopicNames()).get(topic).partitions().get(0);
+    private List<TopicPartitionInfo> partitions(String topic) throws Exception {
+        return Topics.result(topics.admin.describeTopics(List.of(topic)).allTopicNames()).get(topic).partitions();
     }
 
     private Process control(String command) throws Exception {

@@ -3,15 +3,20 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.StandardOpenOption;
 import java.util.ArrayList;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.TreeSet;
 import java.util.stream.IntStream;
+import org.apache.kafka.clients.consumer.ConsumerRecord;
+import org.apache.kafka.common.TopicPartition;
 
 /** Connect copies a file through a topic, survives the loss of a broker, and resumes from its cleaned internal topics. */
 final class ConnectStage {
     private static final String TOPIC = "lines";
+    private static final Map<String, String> EXACTLY_ONCE =
+            Map.of("exactly.once.source.support", "enabled", "consumer.isolation.level", "read_committed");
 
     private final Cluster cluster;
     private final Topics topics;
@@ -40,12 +45,13 @@ final class ConnectStage {
         checks.check("topics-cleaned", this::topicsCleaned);
         checks.check("broker-returns", cluster::restartKilled);
         checks.check("restart", this::restart);
+        checks.check("exactly-once-source", this::exactlyOnceSource);
     }
 
     private String workers() throws Exception {
         topics.create(TOPIC, 3, Map.of());
-        worker = new Worker(0, topics.bootstrap, work);
-        peer = new Worker(1, topics.bootstrap, work);
+        worker = new Worker(0, topics.bootstrap, work, Map.of());
+        peer = new Worker(1, topics.bootstrap, work, Map.of());
         Checks.eventually(() -> worker.get("/health"));
         Checks.eventually(() -> peer.get("/health"));
         for (String topic : List.of(Worker.CONFIGS, Worker.OFFSETS, Worker.STATUSES)) {
@@ -100,7 +106,7 @@ final class ConnectStage {
         worker.jvm.kill();
         List<String> expected = new ArrayList<>(Files.readAllLines(output));
         expected.addAll(append(500));
-        worker = new Worker(2, topics.bootstrap, work);
+        worker = new Worker(2, topics.bootstrap, work, EXACTLY_ONCE);
         awaitCopy();
         // A lost offset of either connector would repeat lines.
         Checks.equal(Files.readAllLines(output).stream().sorted().toList(), expected.stream().sorted().toList(), "the output");
@@ -113,8 +119,22 @@ final class ConnectStage {
                     states.add(connector.at("/status/name").asText() + " " + connector.at("/status/tasks/0/state").asText()));
             Checks.equal(states, Set.of("source RUNNING", "sink RUNNING", "paused PAUSED"), "the connectors");
         });
-        worker.jvm.kill();
         return "after both were killed, a new worker has the latest settings and states, and copied exactly the 500 new lines";
+    }
+
+    /** The last worker's source writes in transactions. */
+    private String exactlyOnceSource() throws Exception {
+        List<String> expected = new ArrayList<>(committedLines());
+        Checks.require(topics.written(TOPIC) > topics.read(TOPIC).size(), TOPIC + " has no transaction markers");
+        cluster.killNextUnder(TOPIC, () -> expected.addAll(append(50)));
+        awaitCopy();
+        Checks.equal(committedLines(), expected.stream().sorted().toList(), "the committed lines");
+        worker.jvm.kill();
+        return "exactly " + expected.size() + " committed lines; " + cluster.restartKilled();
+    }
+
+    private List<String> committedLines() throws Exception {
+        return topics.readCommitted(TOPIC).stream().map(ConsumerRecord::value).sorted().toList();
     }
 
     /** The source's settings, different each time. */
@@ -141,7 +161,10 @@ final class ConnectStage {
             Checks.equal(new TreeSet<>(Files.readAllLines(output)), new TreeSet<>(lines), "the output");
             Checks.equal(worker.get("/connectors/source/offsets").at("/offsets/0/offset/position").asLong(), Files.size(input),
                     "the source's stored position");
-            topics.requireCaughtUp("connect-sink", TOPIC);
+            // A sink does not commit past the last marker.
+            Map<TopicPartition, Long> ends = new HashMap<>();
+            topics.readCommitted(TOPIC).forEach(record -> ends.put(new TopicPartition(TOPIC, record.partition()), record.offset() + 1));
+            topics.requireOffsets("connect-sink", ends);
         });
     }
 }

@@ -30,6 +30,11 @@ final class Jvm {
         }
     }
 
+    boolean hasLogged(String text) throws Exception {
+        requireAlive();
+        return Files.readString(log).contains(text);
+    }
+
     /** Sends SIGKILL and waits for the end. */
     void kill() throws InterruptedException {
         requireAlive();

@@ -3,6 +3,7 @@ import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
+import java.util.Properties;
 import java.util.Random;
 import java.util.Set;
 import java.util.TreeMap;
@@ -20,13 +21,14 @@ import org.apache.kafka.streams.errors.InvalidStateStoreException;
 import org.apache.kafka.streams.processor.StateRestoreListener;
 import org.apache.kafka.streams.state.QueryableStoreTypes;
 
-/** An exactly-once word count survives the loss of a broker, and restores its stores from cleaned changelogs. */
+/** An exactly-once word count survives the loss of a broker and of an instance, and restores its stores from cleaned changelogs. */
 final class StreamsStage {
     private static final String TOTALS_LOG = WordCount.changelog(WordCount.TOTALS);
     private static final String WINDOWS_LOG = WordCount.changelog(WordCount.WINDOWS);
 
     private final Cluster cluster;
     private final Topics topics;
+    private final Path work;
     private final Path state;
     private final Random random = new Random(1);
     /** What the stores should hold: totals under WORD, windows under WORD@START. */
@@ -37,12 +39,14 @@ final class StreamsStage {
     StreamsStage(Cluster cluster, Path work) {
         this.cluster = cluster;
         this.topics = cluster.topics;
+        this.work = work;
         this.state = work.resolve("streams");
     }
 
     void run(Checks checks) throws Exception {
         checks.check("count", this::count);
         checks.check("broker-killed", this::brokerKilled);
+        checks.check("instance-killed", this::instanceKilled);
         checks.check("changelogs-cleaned", this::changelogsCleaned);
         checks.check("broker-returns", () -> cluster.restartKilled() + "; " + changelogsCleaned());
         checks.check("repartition-purged", this::repartitionPurged);
@@ -66,6 +70,30 @@ final class StreamsStage {
         cluster.killLeaderUnder(TOTALS_LOG, () -> send("word", 20));
         Checks.equal(settledCounts(), expected, "the counts");
         return expected.size() + " exact counts";
+    }
+
+    /** A second instance takes over tasks, and gets SIGKILL with an uncommitted count in the changelog. */
+    private String instanceKilled() throws Exception {
+        Properties settings = WordCount.settings(topics.bootstrap, work.resolve("peer"));
+        settings.put("session.timeout.ms", "6000");
+        Jvm peer = new Jvm("streams-peer", "WordCount", settings, work);
+        Checks.eventually(() -> {
+            send("word", 3);
+            send(WordCount.POISON, 1);
+            Checks.require(peer.hasLogged(WordCount.HANGS), "the second instance counts nothing");
+        });
+        Checks.eventually(this::requireHangingTransaction);
+        peer.kill();
+        Checks.equal(settledCounts(), expected, "the counts");
+        return expected.size() + " exact counts";
+    }
+
+    private void requireHangingTransaction() throws Exception {
+        long old = System.currentTimeMillis() - 1000;
+        var partitions = Topics.result(topics.admin.describeProducers(topics.partitions(TOTALS_LOG)).all()).values();
+        Checks.require(partitions.stream().flatMap(partition -> partition.activeProducers().stream())
+                .anyMatch(producer -> producer.currentTransactionStartOffset().isPresent() && producer.lastTimestamp() < old),
+                "no transaction hangs in " + TOTALS_LOG);
     }
 
     /** Other words roll the segments, so the counts so far survive in cleaned segments only. */
@@ -110,10 +138,11 @@ final class StreamsStage {
         Checks.equal(settledCounts(), expected, "the counts");
         stop();
         Map<String, Long> output = new TreeMap<>();
-        topics.read(WordCount.OUTPUT).forEach(record -> output.put(record.key(), Long.valueOf(record.value())));
+        topics.readCommitted(WordCount.OUTPUT).forEach(record ->
+                Checks.equal(Long.valueOf(record.value()), output.merge(record.key(), 1L, Long::sum), "the next count of " + record.key()));
         expected.keySet().removeIf(key -> key.contains("@"));
         Checks.equal(output, expected, "the last counts in " + WordCount.OUTPUT);
-        return output.size() + " exact totals in the output topic";
+        return output.size() + " exact totals in the output topic, with every count once";
     }
 
     /** Sends sentences of ten words out of a hundred. */

@@ -110,6 +110,14 @@ final class Topics {
         return records;
     }
 
+    /** The same without aborted records. Waits for open transactions. */
+    List<ConsumerRecord<String, String>> readCommitted(String topic) throws Exception {
+        try (Consumer<String, String> consumer = consumer(Map.of("isolation.level", "read_committed", "auto.offset.reset", "earliest"))) {
+            consumer.assign(partitions(topic));
+            return pollUntil(consumer, ends(topic));
+        }
+    }
+
     /** Joins a group, reads a topic to its end, and commits. With `reset` none, a missing committed offset is an error. */
     List<ConsumerRecord<String, String>> consume(String group, String topic, String reset) throws Exception {
         try (Consumer<String, String> member = consumer(Map.of("group.id", group, "auto.offset.reset", reset))) {
@@ -133,7 +141,10 @@ final class Topics {
 
     /** Asserts that a group has committed the end offset of every partition that has records. */
     void requireCaughtUp(String group, String topic) throws Exception {
-        Map<TopicPartition, Long> ends = ends(topic);
+        requireOffsets(group, ends(topic));
+    }
+
+    void requireOffsets(String group, Map<TopicPartition, Long> ends) throws Exception {
         var committed = result(admin.listConsumerGroupOffsets(group).partitionsToOffsetAndMetadata());
         ends.forEach((partition, end) -> Checks.equal(committed.get(partition) == null ? 0 : committed.get(partition).offset(),
                 end, "the offset of " + group + " in " + partition));

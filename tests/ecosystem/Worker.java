@@ -22,7 +22,7 @@ final class Worker {
     final Jvm jvm;
 
     /** Starts worker 0, 1 or 2. */
-    Worker(int number, String bootstrap, Path work) throws Exception {
+    Worker(int number, String bootstrap, Path work, Map<String, String> more) throws Exception {
         address = "127.0.0.1:" + (Integer.parseInt(Ecosystem.property("port")) + number);
         Properties settings = new Properties();
         String strings = "org.apache.kafka.connect.storage.StringConverter";
@@ -36,6 +36,7 @@ final class Worker {
             settings.put(store + ".storage.topic", "connect-" + store);
             Ecosystem.eagerCleaning().forEach((name, value) -> settings.put(store + ".storage." + name, value));
         }
+        settings.putAll(more);
         jvm = new Jvm("worker-" + number, "org.apache.kafka.connect.cli.ConnectDistributed", settings, work);
     }
 
