@@ -156,9 +156,10 @@ impl StatePartition {
             (TransactionRequest::Inquire(_), Ok(TransactionResponse::Done), _) => Position::default(),
             (_, Err(error), _) if error.is_transient() => Position::default(),
             (TransactionRequest::Describe(_) | TransactionRequest::List, ..) => self.log.pushed(),
+            (_, _, Some(entry)) if Mutant::DeposedCoordinatorResponds.is_on() => entry.stored_at,
             // A deposed coordinator would respond from old state, but it cannot commit a new record. No id is empty.
             _ => {
-                if !self.log.has_unsent() && !Mutant::DeposedCoordinatorResponds.is_on() {
+                if !self.log.has_unsent() {
                     self.log.push(vec![record(&String::new(), None)], BATCH_BYTES);
                 }
                 self.log.pushed()

@@ -142,6 +142,8 @@ impl Cluster {
             0..3 => self.step_clock(node, until),
             3 => self.step_clock(0, until),
             _ if !self.data_lost.is_empty() => {}
+            // A transaction needs four partitions at once, so with full disks few would reach the other faults.
+            _ if self.plan.transactions.is_some() && self.plan.seed % 5 < 3 => {}
             4 => nodes.into_iter().for_each(|node| self.exhaust(node, until)),
             _ => self.exhaust(node, until),
         }

@@ -7,6 +7,7 @@ use crate::core::frontend::operation::Operation;
 use crate::core::group::GroupConfig;
 use crate::core::transaction;
 use crate::protocol::acl::{AclOperation, ResourceType};
+use crate::protocol::error::WireError;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::metadata::{
     Coordinator, FindCoordinatorRequest, FindCoordinatorResponse, MetadataBroker,
@@ -71,7 +72,16 @@ impl Handler<'_> {
                 .any(|key| self.access.allows(right, kind.resource, key))
         {
             let respond = finish(move |handler, created| {
-                Box::new(handler.coordinators(right, request, outcome(created.first()).message))
+                let created = outcome(created.first());
+                // A controller of an earlier release only says that the name is reserved.
+                let cause =
+                    created
+                        .message
+                        .map(|cause| match created.error == WireError::InvalidTopic.code() {
+                            true => format!("upgrade all brokers first: {cause}"),
+                            false => cause,
+                        });
+                Box::new(handler.coordinators(right, request, cause))
             });
             return Plan::Admin(
                 vec![Operation::CreateInternalTopic(

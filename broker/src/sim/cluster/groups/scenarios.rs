@@ -1,13 +1,14 @@
 //! The faults of a run with transactions. Most wait for the moment at which they can do harm.
 
 use clap::ValueEnum;
+use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::fault::{Fault, FaultKind, When};
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::{PartitionId, TopicId};
 
 use super::ledger::{self, Reader, SCRATCH};
 use super::members::Member;
-use super::writer::{STATE_ID, Writer};
+use super::writer::{STATE_ID, STATE_PARTITIONS, Writer};
 use super::{Client, GroupRun, OFFSETS};
 use crate::core::coordinator::topic::creation;
 use crate::protocol::native::{CreateTopic, DeleteTopic, ElectRequest, ElectionKind, Request};
@@ -96,7 +97,8 @@ impl GroupRun<'_> {
             return None;
         }
         let replicas = self.cluster.record(at)?.replicas;
-        Some(*self.cluster.rng.pick(&replicas)).filter(|node| self.cluster.is_up(*node))
+        let unaware = replicas.iter().find(|node| self.cluster.isolated.contains(node));
+        Some(*unaware.unwrap_or(self.cluster.rng.pick(&replicas))).filter(|node| self.cluster.is_up(*node))
     }
 
     pub(super) fn run_between(&mut self, least_ms: u64, most_ms: u64) -> Result<(), Violation> {
@@ -137,7 +139,7 @@ impl GroupRun<'_> {
         self.cluster.isolated.clear();
     }
 
-    fn administer(&mut self, request: Request<ringfence_engine::io::buf::BufSlice>, fresh: TopicId) {
+    fn administer(&mut self, request: Request<BufSlice>, fresh: TopicId) {
         self.cluster
             .control
             .administer(self.cluster.now_at(0), request, fresh);
@@ -179,7 +181,15 @@ impl GroupRun<'_> {
         let Some(node) = self.await_writer(Writer::is_registering)? else {
             return Ok(());
         };
-        if self.cluster.rng.odds(1, 3) {
+        let mut records = (0..STATE_PARTITIONS).filter_map(|index| {
+            self.cluster.record(PartitionId {
+                topic: STATE_ID,
+                index,
+            })
+        });
+        if records
+            .any(|it| it.leader == Some(node) && it.replicas[0] != node && it.isr.contains(&it.replicas[0]))
+        {
             self.cluster.count("coordinator deposed");
             self.cluster.isolated.insert(node);
             self.elect_preferred(TRANSACTIONS_TOPIC);
@@ -267,7 +277,7 @@ impl GroupRun<'_> {
         };
         self.cluster.count("long absence");
         self.cluster.crash(record.replicas[0], Crash::Kill);
-        self.run_between(2_000, 6_000)?;
+        self.run_between(1_500, 4_000)?;
         self.cluster.start(record.replicas[0]);
         self.run_between(500, 1_000)?;
         self.read_again()
