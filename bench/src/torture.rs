@@ -15,6 +15,7 @@ mod reading;
 pub mod record;
 pub mod report;
 pub mod summary;
+mod transactions;
 pub mod violation;
 
 use std::io::IsTerminal;
@@ -54,6 +55,9 @@ use marks::Marks;
   A disk that stalls occasionally, on a broker under --enable-fault-injection:
     ringfence-bench torture --break-every 5 --break-command \\
       'ringfence fault add stall --class journal --operation write --stall-ms 800 --times 1'
+
+  Transactions and read_committed consumers, over the Kafka protocol:
+    ringfence-bench torture --transactions --minutes 10
 
   Check a saved history again, without a broker:
     ringfence-bench torture check torture-1764600000.history
@@ -104,6 +108,12 @@ struct RunArgs {
         env = "RINGFENCE_BOOTSTRAP"
     )]
     bootstrap: Vec<String>,
+    /// Write in transactions and read only committed records, through the brokers' Kafka listeners
+    #[arg(long, conflicts_with = "window")]
+    transactions: bool,
+    /// When the broker aborts an open transaction, in seconds
+    #[arg(long, default_value_t = 10.0, requires = "transactions", value_parser = flags::positive_seconds)]
+    transaction_timeout: f64,
     /// Duration of the load
     #[arg(long, default_value_t = 1.0, value_parser = flags::positive_minutes)]
     minutes: f64,
@@ -227,12 +237,12 @@ pub fn run(args: &TortureArgs) -> Outcome<ExitCode> {
 }
 
 fn print(path: &Path, json: bool) -> Outcome<ExitCode> {
-    let report = report::of(path)?;
+    let report = report::check(path)?;
     match json {
         true => println!("{}", report.json()),
         false => print!("{}", report.text()),
     }
-    Ok(report.outcome.into())
+    Ok(report.common.outcome.into())
 }
 
 /// Makes a history; its file.
@@ -245,6 +255,10 @@ fn record(args: &RunArgs) -> Outcome<PathBuf> {
         .unwrap_or_else(|| format!("{name}.history").into());
     let done = executor::run(async {
         let client = Client::connect(client_config(args)).await?;
+        let router = match args.transactions {
+            true => Some(transactions::router(&client).await?),
+            false => None,
+        };
         let topic = create_topic(args, &client, args.topic.clone().unwrap_or(name)).await?;
         let header = header(args, &topic, started_us);
         let history = History::create(&path, &header)?;
@@ -258,7 +272,10 @@ fn record(args: &RunArgs) -> Outcome<PathBuf> {
             topic,
             header,
         };
-        run.run(marks).await?;
+        match router {
+            Some(router) => run.run_transactions(router, marks).await?,
+            None => run.run(marks).await?,
+        }
         Ok(path.clone())
     });
     done?

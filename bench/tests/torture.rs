@@ -3,6 +3,8 @@
 //! Commands that torture runs meet the test half-way: they say that they have come ([`Meeting`]) and wait until the test
 //! has done to the broker what the case is about.
 
+mod transactions;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};

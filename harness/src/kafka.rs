@@ -4,7 +4,8 @@
 //! response for one partition, error code included, and panic when the connection fails.
 
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::time::Duration;
 
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
@@ -21,6 +22,7 @@ use kafka_protocol::messages::{
     ListOffsetsRequest, ProduceRequest, RequestHeader, ResponseHeader, TopicName,
 };
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes};
+use ringfence_broker::client::Credentials;
 
 use crate::process::PATIENCE;
 use crate::security::Identity;
@@ -69,7 +71,25 @@ impl Client {
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(PATIENCE))?;
         let credentials = identity.credentials();
-        let mut stream = Transport::new(socket, &credentials)?;
+        Client::log_in(Transport::new(socket, &credentials)?, &credentials)
+    }
+
+    /// Prefers IPv4, since a broker that advertises `localhost` seldom listens on both.
+    pub(crate) fn connect_to(
+        host: &str,
+        port: u16,
+        credentials: &Credentials,
+        timeout: Duration,
+    ) -> io::Result<Client> {
+        let address = (host, port).to_socket_addrs()?.min_by_key(SocketAddr::is_ipv6);
+        let socket = TcpStream::connect_timeout(&address.ok_or(io::ErrorKind::NotFound)?, timeout)?;
+        socket.set_nodelay(true)?;
+        socket.set_read_timeout(Some(timeout))?;
+        socket.set_write_timeout(Some(timeout))?;
+        Client::log_in(Transport::to_host(socket, host, credentials)?, credentials)
+    }
+
+    fn log_in(mut stream: Transport, credentials: &Credentials) -> io::Result<Client> {
         credentials.log_in(&mut stream)?;
         Ok(Client {
             stream,
@@ -178,15 +198,7 @@ impl Client {
         partition: i32,
         timestamp: i64,
     ) -> ListOffsetsPartitionResponse {
-        let partition = ListOffsetsPartition::default()
-            .with_partition_index(partition)
-            .with_timestamp(timestamp);
-        let topic = ListOffsetsTopic::default()
-            .with_name(topic_name(topic))
-            .with_partitions(vec![partition]);
-        let request = ListOffsetsRequest::default()
-            .with_replica_id((-1).into())
-            .with_topics(vec![topic]);
+        let request = list_offsets_request(topic, partition, timestamp);
         only(only(self.call(9, &request).expect("ListOffsets").topics).partitions)
     }
 
@@ -244,6 +256,18 @@ pub fn fetch_request(topic: &str, positions: &[(i32, i64)]) -> FetchRequest {
         .with_topic(topic_name(topic))
         .with_partitions(partitions.collect());
     FetchRequest::default().with_topics(vec![topic])
+}
+
+pub(crate) fn list_offsets_request(topic: &str, partition: i32, timestamp: i64) -> ListOffsetsRequest {
+    let partition = ListOffsetsPartition::default()
+        .with_partition_index(partition)
+        .with_timestamp(timestamp);
+    let topic = ListOffsetsTopic::default()
+        .with_name(topic_name(topic))
+        .with_partitions(vec![partition]);
+    ListOffsetsRequest::default()
+        .with_replica_id((-1).into())
+        .with_topics(vec![topic])
 }
 
 /// The frame of a request, with its length prefix.

@@ -17,5 +17,6 @@ pub mod native;
 pub mod process;
 pub mod relay;
 pub mod security;
+pub mod transactions;
 pub mod transport;
 pub mod volume;

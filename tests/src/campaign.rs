@@ -14,10 +14,12 @@ use std::time::{Duration, Instant};
 use ringfence_broker::error::WireError;
 use ringfence_engine::io::sim::Rng;
 use ringfence_engine::types::{LeaderEpoch, PartitionId};
+use ringfence_harness::transactions::Router;
 
 use crate::native::Native;
 use crate::process::{Broker, Setup, http_get, wait_until};
 use crate::stream::{Stop, Stream, Trigger};
+use crate::transaction_load::TransactionLoad;
 use crate::volume::Volume;
 use crate::writer::{TOPIC, Writer, new_producer};
 
@@ -44,6 +46,8 @@ enum Ground {
 struct Generation {
     name: String,
     streams: Vec<Stream>,
+    /// On a second topic.
+    transactions: Option<TransactionLoad>,
 }
 
 /// What a campaign saw.
@@ -84,6 +88,9 @@ pub struct Campaign {
     /// Leader epoch of the last start that was checked.
     epoch: LeaderEpoch,
     tally: Tally,
+    has_transactions: bool,
+    /// Transactions committed to topics that are deleted.
+    retired_commits: u64,
 }
 
 impl Campaign {
@@ -108,6 +115,24 @@ impl Campaign {
         self
     }
 
+    /// With transactional producers too, which retry across each crash.
+    #[must_use]
+    pub fn with_transactions(mut self) -> Campaign {
+        self.has_transactions = true;
+        self
+    }
+
+    /// How many transactions were committed so far.
+    #[must_use]
+    pub fn commits(&self) -> u64 {
+        let loads = self.generations.iter().flat_map(|it| &it.transactions);
+        self.retired_commits + loads.map(|load| load.counts().committed).sum::<u64>()
+    }
+
+    fn transactions(&mut self) -> Option<&mut TransactionLoad> {
+        self.generations.last_mut()?.transactions.as_mut()
+    }
+
     fn of(ground: Ground, setup: Setup, seed: u64) -> Campaign {
         Campaign {
             broker: None,
@@ -121,6 +146,8 @@ impl Campaign {
             deleted: Vec::new(),
             epoch: LeaderEpoch(0),
             tally: Tally::default(),
+            has_transactions: false,
+            retired_commits: 0,
         }
     }
 
@@ -138,7 +165,13 @@ impl Campaign {
         if self.tally.crashes.is_multiple_of(ROTATION) {
             self.rotate();
         }
+        if let Some(load) = self.transactions() {
+            load.start();
+        }
         self.load_and_crash();
+        if let Some(load) = self.transactions() {
+            load.stop();
+        }
         self.tally.crashes += 1;
         if self.rng.odds(1, 4) {
             self.crash_a_start();
@@ -203,6 +236,9 @@ impl Campaign {
                     .expect("what was in flight finds its place");
             }
             self.tally.acknowledged += acknowledged(&generation.streams) - before;
+            if let Some(load) = &mut generation.transactions {
+                load.check();
+            }
         }
         for name in self.deleted.iter().rev().take(3) {
             let error = native.topic(name).error;
@@ -220,6 +256,12 @@ impl Campaign {
         if self.generations.len() >= 2 {
             let oldest = self.generations.remove(0);
             native.delete_topic(&oldest.name).expect("it is deleted");
+            if let Some(load) = oldest.transactions {
+                self.retired_commits += load.counts().committed;
+                native
+                    .delete_topic(&transactional_topic(&oldest.name))
+                    .expect("it is deleted");
+            }
             self.deleted.push(oldest.name);
         }
         let name = format!("generation-{}", self.made);
@@ -241,7 +283,18 @@ impl Campaign {
             .into_iter()
             .map(|writers| Stream::new(writers, self.rng.bits()))
             .collect();
-        self.generations.push(Generation { name, streams });
+        let transactions = self.has_transactions.then(|| {
+            let name = transactional_topic(&name);
+            native
+                .create_topic(&name, PARTITIONS, &TOPIC)
+                .expect("a good topic");
+            TransactionLoad::new(Router::to(&self.broker), &name, PARTITIONS, self.rng.bits())
+        });
+        self.generations.push(Generation {
+            name,
+            streams,
+            transactions,
+        });
     }
 
     /// Full load on the newest topic until a seeded number of acknowledgements, then the crash under it.
@@ -335,6 +388,10 @@ impl Drop for Campaign {
             eprintln!("the broker said:\n{output}");
         }
     }
+}
+
+fn transactional_topic(generation: &str) -> String {
+    format!("{generation}-transactions")
 }
 
 fn acknowledged(streams: &[Stream]) -> u64 {

@@ -8,6 +8,7 @@ pub mod load;
 pub mod node_files;
 pub mod sim;
 pub mod stream;
+pub mod transaction_load;
 pub mod writer;
 
 use ringfence_broker::sim::shared_disk;

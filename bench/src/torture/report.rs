@@ -13,6 +13,7 @@ use super::event::Event;
 use super::history::{self, Header, HistoryError};
 use super::judge::{BYTES_PER_RECORD, Judge, Verdict};
 use super::summary::{Adder, Mark, Summary, Survey};
+use super::transactions::report::{self as transactional, Totals};
 use crate::latency::Percentiles;
 
 /// Bytes that judging may take at once, about; a single partition may take more.
@@ -119,15 +120,39 @@ pub struct Report {
     pub problems: Vec<String>,
 }
 
+/// The report on either workload.
+#[derive(Debug, Serialize)]
+pub(super) struct FullReport {
+    #[serde(flatten)]
+    pub(super) common: Report,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    transactions: Option<Totals>,
+}
+
+impl FullReport {
+    pub(super) fn json(&self) -> String {
+        serde_json::to_string_pretty(self).expect("numbers and strings can always be written as JSON")
+    }
+
+    pub(super) fn text(&self) -> String {
+        self.common.text_with(self.transactions.as_ref())
+    }
+}
+
 /// Judges the history in a file.
 ///
 /// # Errors
 /// When it cannot be read or is no history.
 pub fn of(path: &Path) -> Result<Report, HistoryError> {
-    let mut survey = None;
+    check(path).map(|report| report.common)
+}
+
+pub(super) fn check(path: &Path) -> Result<FullReport, HistoryError> {
+    let (mut survey, mut is_transactional) = (None, false);
     let scanned = history::scan(path, |header, line, event| {
         let survey = survey.get_or_insert_with(|| Survey::new(header.partitions));
         survey.take(line, &event);
+        is_transactional |= transactional::announces_workload(&event);
         Ok(())
     })?;
     let header = scanned.header;
@@ -136,9 +161,20 @@ pub fn of(path: &Path) -> Result<Report, HistoryError> {
         let cut = "the history has no end: torture was killed, or the file was truncated";
         survey.problems.push(cut.into());
     }
+    if is_transactional {
+        let (common, totals) = transactional::check(path, header, survey)?;
+        return Ok(FullReport {
+            common,
+            transactions: Some(totals),
+        });
+    }
     let (verdict, summary, marks) = judge(path, &header, &survey)?;
-    let quotes = quotes(path, &verdict, &marks)?;
-    Ok(report(path, header, survey, verdict, summary, marks, &quotes))
+    let proofs = verdict.violations.iter().map(|(_, found)| &found.lines);
+    let quotes = quotes(path, proofs, &marks)?;
+    Ok(FullReport {
+        common: report(path, header, survey, verdict, summary, marks, &quotes),
+        transactions: None,
+    })
 }
 
 fn judge(
@@ -170,8 +206,11 @@ fn judge(
 }
 
 /// The lines that are quoted: proofs, and marks between the first and the last line of one.
-fn quotes(path: &Path, verdict: &Verdict, marks: &[Mark]) -> Result<BTreeMap<u64, Quote>, HistoryError> {
-    let proofs = verdict.violations.iter().map(|(_, found)| &found.lines);
+pub(super) fn quotes<'a>(
+    path: &Path,
+    proofs: impl Iterator<Item = &'a Vec<u64>>,
+    marks: &[Mark],
+) -> Result<BTreeMap<u64, Quote>, HistoryError> {
     let mut wanted: BTreeMap<u64, Option<Quote>> = proofs.flatten().map(|line| (*line, None)).collect();
     if wanted.is_empty() {
         return Ok(BTreeMap::new());
@@ -191,7 +230,7 @@ fn quotes(path: &Path, verdict: &Verdict, marks: &[Mark]) -> Result<BTreeMap<u64
     Ok(wanted.into_iter().filter_map(found).collect())
 }
 
-fn excerpt(lines: &[u64], marks: &[Mark], quotes: &BTreeMap<u64, Quote>) -> Vec<Quote> {
+pub(super) fn excerpt(lines: &[u64], marks: &[Mark], quotes: &BTreeMap<u64, Quote>) -> Vec<Quote> {
     let (Some(first), Some(last)) = (lines.first(), lines.last()) else {
         return Vec::new();
     };
@@ -202,7 +241,7 @@ fn excerpt(lines: &[u64], marks: &[Mark], quotes: &BTreeMap<u64, Quote>) -> Vec<
     all.iter().filter_map(|line| quotes.get(line).cloned()).collect()
 }
 
-fn report(
+pub(super) fn report(
     path: &Path,
     run: Header,
     survey: Survey,
@@ -279,6 +318,10 @@ impl Report {
     /// For people.
     #[must_use]
     pub fn text(&self) -> String {
+        self.text_with(None)
+    }
+
+    fn text_with(&self, transactions: Option<&Totals>) -> String {
         let run = &self.run;
         let verdict = match self.outcome {
             Ending::Passed => "passed: everything acknowledged was read back, in order, once",
@@ -300,6 +343,7 @@ impl Report {
         for (reason, count) in &self.reasons {
             text += &format!("         {count} unknown: {reason}\n");
         }
+        text.extend(transactions.map(Totals::text));
         text += &format!(
             "reads    {} by consumers, {} at the end\n",
             self.live_reads, self.final_reads

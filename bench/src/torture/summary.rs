@@ -146,11 +146,7 @@ impl Adder {
             Event::Sent { .. } => self.summary.sent += 1,
             Event::Acked {
                 at, label, latency, ..
-            } => {
-                self.summary.acknowledged += 1;
-                self.summary.latencies.record(Duration::from_micros(*latency));
-                self.acked(*at, label.partition);
-            }
+            } => self.acknowledge(*at, label.partition, *latency),
             Event::Unknown { why, .. } => {
                 let reasons = &mut self.summary.unknown;
                 let known = reasons.len() < REASONS || reasons.contains_key(why);
@@ -165,7 +161,9 @@ impl Adder {
         }
     }
 
-    fn acked(&mut self, at: u64, partition: u32) {
+    pub(super) fn acknowledge(&mut self, at: u64, partition: u32, latency: u64) {
+        self.summary.acknowledged += 1;
+        self.summary.latencies.record(Duration::from_micros(latency));
         let last = std::mem::replace(&mut self.last, at);
         self.silent(last, at, None);
         if let Some(last) = self.last_in.get_mut(partition as usize) {

@@ -24,6 +24,9 @@ struct Args {
     /// Fixes workload and plan.
     #[arg(long, default_value_t = 1)]
     seed: u64,
+    /// Adds transactional producers, and checks that every transaction stays whole.
+    #[arg(long)]
+    transactions: bool,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -54,12 +57,18 @@ fn main() -> ExitCode {
             Some(kind) => Campaign::power_cuts(Volume::new(kind, dir.path(), 1024), dir.path(), args.seed),
             None => Campaign::kills(dir.path(), args.seed),
         };
+        if args.transactions {
+            campaign = campaign.with_transactions();
+        }
         let mut tally = Tally::default();
         for number in 1..=args.count {
             tally.clone_from(campaign.crash());
             if number.is_multiple_of(10) || number == args.count {
                 eprintln!("{number} of {}: {}", args.count, line(&tally));
             }
+        }
+        if args.transactions {
+            println!("{} transactions committed, all whole", campaign.commits());
         }
         tally
     }));

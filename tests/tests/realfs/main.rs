@@ -9,6 +9,7 @@ mod layout;
 mod metadata_file;
 mod power_cuts;
 mod read_only;
+mod transactions;
 
 use std::path::PathBuf;
 use std::thread;

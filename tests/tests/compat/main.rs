@@ -1,5 +1,7 @@
 //! What the released brokers stored opens whole, and programs written against them keep working.
 
+mod transactions;
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -75,6 +77,8 @@ for_each_release! {
     a_cluster_upgrades_one_broker_at_a_time_under_load: upgrade_under_load;
     the_current_consumer_reads_from_a_released_broker: consume_from;
     no_command_flag_setting_or_metric_is_gone: keeps_names;
+    transactions_begin_after_the_last_upgrade: transactions::upgrade_cluster;
+    a_release_never_misreads_transactions: transactions::upgrade_node;
 }
 
 fn partitions(topic: TopicId) -> impl Iterator<Item = PartitionId> {

@@ -1,0 +1,140 @@
+//! No space for a transaction's records, its decision or its marker.
+
+use kafka_protocol::ResponseError::KafkaStorageError;
+use ringfence_harness::transactions::Error;
+
+use super::*;
+use crate::plain;
+
+/// With each protocol, space returns while the broker runs, or with a restart.
+fn for_each_case(test: impl Fn(&mut Broker, Protocol, fn(&mut Broker))) {
+    let clear: fn(&mut Broker) = |broker| _ = broker.run("fault clear", "");
+    for protocol in PROTOCOLS {
+        for free_space in [clear, Broker::kill_and_restart] {
+            let mut f = start(|setup| setup.args(&["--enable-fault-injection"]));
+            test(&mut f.broker, protocol, free_space);
+        }
+    }
+}
+
+/// Uses up the space of partition 1 with records of zeros, until not even the smallest fits.
+fn fill(broker: &Broker) {
+    broker.run(
+        "fault add enospc --operation allocate --topic orders --partition 1",
+        "",
+    );
+    let mut client = kafka(broker);
+    for size in [16_000, 1_000, 1] {
+        let batch = plain(&[&vec![0; size]]);
+        let refusal = (0..1_000)
+            .map(|_| client.produce(TOPIC, 1, &batch).error_code)
+            .find(|code| *code != 0);
+        assert_eq!(refusal, Some(KafkaStorageError.code()));
+    }
+}
+
+fn without_filling(mut values: Vec<String>) -> Vec<String> {
+    values.retain(|value| !value.starts_with('\0'));
+    values
+}
+
+#[test]
+fn a_transaction_with_a_refused_record_is_aborted_whole() {
+    for_each_case(|broker, protocol, free_space| {
+        let mut producer = begin(broker, "aborted", protocol);
+        fill(broker);
+        let refused = without_retries(&mut producer, |it| it.send(TOPIC, 1, "refused"));
+        assert_eq!(refused, Err(Error::Broker(KafkaStorageError)));
+        producer.abort().unwrap();
+        assert_eq!(
+            [0, 1].map(|at| without_filling(visible(broker, at))),
+            [NOTHING; 2]
+        );
+        free_space(broker);
+        send_to_both(&mut producer, "next");
+        producer.commit().unwrap();
+        assert_eq!(
+            [0, 1].map(|at| without_filling(settled(broker, at))),
+            [["next"]; 2]
+        );
+    });
+}
+
+#[test]
+fn a_commit_that_meets_a_full_partition_is_never_skipped_there() {
+    for_each_case(|broker, protocol, free_space| {
+        let mut producer = begin(broker, "whole", protocol);
+        fill(broker);
+        producer.commit().unwrap();
+        assert_eq!(settled(broker, 0), ["whole"]);
+        assert!(visible(broker, 1).first().is_none_or(|value| value == "whole"));
+        free_space(broker);
+        assert_eq!(
+            [0, 1].map(|at| without_filling(settled(broker, at))),
+            [["whole"]; 2]
+        );
+    });
+}
+
+#[test]
+fn a_commit_becomes_visible_in_a_partition_that_stays_full() {
+    let f = start(|setup| setup.args(&["--enable-fault-injection"]));
+    let mut producer = begin(&f.broker, "whole", Protocol::V2);
+    fill(&f.broker);
+    producer.commit().unwrap();
+    assert_eq!(settled(&f.broker, 0), ["whole"]);
+    let refusals = || f.broker.output().matches("injected fault").count();
+    let before = refusals();
+    wait_until("the marker, or its repeated refusal", || {
+        !visible(&f.broker, 1).is_empty() || refusals() > before + 50
+    });
+    assert_eq!(without_filling(visible(&f.broker, 1)), ["whole"]);
+}
+
+/// Commits without free space until that fails; returns how many succeeded, and the error.
+fn commit_until_refused(broker: &Broker, producer: &mut Producer) -> (usize, Error) {
+    for commits in 0..200 {
+        send_to_both(producer, "whole");
+        broker.run("fault add enospc --operation allocate --class segment", "");
+        if let Err(error) = without_retries(producer, Producer::commit) {
+            return (commits, error);
+        }
+        broker.run("fault clear", "");
+    }
+    panic!("no decision needed new space");
+}
+
+#[test]
+fn a_decision_without_space_is_neither_visible_nor_reported_as_an_abort() {
+    for_each_case(|broker, protocol, free_space| {
+        // Each of the coordinator's records holds the id, so a long one soon exhausts the preallocated space.
+        let mut producer = producer(broker, &"x".repeat(20_000), protocol);
+        let (commits, error) = commit_until_refused(broker, &mut producer);
+        assert!(error.is_retriable(), "{error}");
+        // The commit may still happen, so an abort must not be confirmed either.
+        for end in [Producer::commit, Producer::abort] {
+            let error = without_retries(&mut producer, end).unwrap_err();
+            assert!(error.is_retriable(), "{error}");
+        }
+        assert_eq!([0, 1].map(|at| visible(broker, at).len()), [commits; 2]);
+        free_space(broker);
+        producer.commit().unwrap();
+        assert_eq!([0, 1].map(|at| settled(broker, at).len()), [commits + 1; 2]);
+    });
+}
+
+#[test]
+fn a_failed_journal_write_is_not_reported_as_an_abort() {
+    for protocol in PROTOCOLS {
+        let mut f = start(|setup| setup.args(&["--enable-fault-injection"]));
+        let mut producer = begin(&f.broker, "whole", protocol);
+        f.broker
+            .run("fault add enospc --class journal --operation write", "");
+        let error = without_retries(&mut producer, Producer::commit).unwrap_err();
+        assert!(error.is_retriable(), "{error}");
+        f.broker.kill_and_restart();
+        assert_eq!([0, 1].map(|at| visible(&f.broker, at)), [NOTHING; 2]);
+        producer.commit().unwrap();
+        assert_eq!([0, 1].map(|at| settled(&f.broker, at)), [["whole"]; 2]);
+    }
+}

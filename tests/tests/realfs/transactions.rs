@@ -1,0 +1,59 @@
+//! Transactions under power cuts and on a full volume. The long runs are `crashes --transactions`.
+
+use std::fs::File;
+
+use ringfence_harness::transactions::Router;
+use ringfence_tests::campaign::Campaign;
+use ringfence_tests::process::{scratch, wait_until};
+use ringfence_tests::transaction_load::TransactionLoad;
+use ringfence_tests::volume::{FileSystem, Volume};
+use ringfence_tests::writer::TOPIC;
+
+use super::full_volume::fill;
+use super::{Fixture, PARTITIONS, can_have};
+
+fn cut_power(kind: FileSystem) {
+    if !can_have(kind, "power cuts of transactions") {
+        return;
+    }
+    let dir = scratch();
+    let volume = Volume::new(kind, dir.path(), 1024);
+    let mut campaign = Campaign::power_cuts(volume, dir.path(), 3).with_transactions();
+    for _ in 0..3 {
+        campaign.crash();
+    }
+    assert!(campaign.commits() >= 30);
+}
+
+#[test]
+fn power_cuts_of_ext4_keep_every_transaction_whole() {
+    cut_power(FileSystem::Ext4);
+}
+
+#[test]
+fn power_cuts_of_xfs_keep_every_transaction_whole() {
+    cut_power(FileSystem::Xfs);
+}
+
+#[test]
+fn a_full_volume_keeps_every_transaction_whole() {
+    if !can_have(FileSystem::Ext4, "a_full_volume_keeps_every_transaction_whole") {
+        return;
+    }
+    let mut f = Fixture::new(FileSystem::Ext4);
+    f.connect().create_topic("orders", PARTITIONS, &TOPIC).unwrap();
+    let mut load = TransactionLoad::new(Router::to([&f.broker]), "orders", PARTITIONS, 1);
+    let ballast = f.ground.path().join("ballast");
+    for restarts in [true, false] {
+        load.start();
+        let refusals = || f.broker.metric("ringfence_refused_no_space_total");
+        let before = refusals();
+        fill(&ballast);
+        wait_until("refused batches", || refusals() > before + 20.0);
+        if restarts {
+            f.broker.kill_and_restart();
+        }
+        File::create(&ballast).expect("the ballast is truncated");
+        load.check();
+    }
+}
