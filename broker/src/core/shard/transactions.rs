@@ -365,7 +365,7 @@ impl Shard {
                 self.on_admission(now, key, token, result.map(|()| *batch), out);
             }
             (GatedWrite::Offsets(ticket, _), Err(error)) => {
-                self.respond_group(now, ticket, Err(for_group(error)), out)
+                self.respond_group(now, ticket, Err(for_group(error)), out);
             }
             (GatedWrite::Offsets(ticket, call), Ok(())) => {
                 self.publish_roles();
@@ -477,7 +477,7 @@ impl Shard {
                 self.release_write(now, &write, result.map(drop), out);
             }
             (Some(Purpose::Inquiry(key, operator)), result) => {
-                self.on_inquiry_result(now, key, operator, result, out)
+                self.on_inquiry_result(now, key, operator, result, out);
             }
             (Some(Purpose::Marker(term, delivery)), result) => {
                 (self.transactions).on_marker(now, &self.metadata, (term, delivery), result.is_ok());

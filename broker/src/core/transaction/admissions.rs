@@ -202,11 +202,11 @@ impl<W> Admissions<W> {
         match result {
             Err(error) => gate.refuse(epoch, error, &mut verdicts),
             Ok(stamp) if stamp.coordinator_epoch < newest => {
-                gate.refuse(epoch, GroupError::NOT_COORDINATOR, &mut verdicts)
+                gate.refuse(epoch, GroupError::NOT_COORDINATOR, &mut verdicts);
             }
             Ok(stamp) if stamp < gate.closed => {}
             Ok(_) if epoch < log.producer_epoch => {
-                gate.refuse(epoch, GroupError::PRODUCER_FENCED, &mut verdicts)
+                gate.refuse(epoch, GroupError::PRODUCER_FENCED, &mut verdicts);
             }
             Ok(stamp) if !has_other && !log.is_changing => {
                 (gate.open_for, gate.admitted) = (Some(epoch), stamp.max(gate.admitted));

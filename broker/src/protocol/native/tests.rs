@@ -222,7 +222,26 @@ fn api() -> impl Strategy<Value = Api> {
     prop::sample::select(Api::ALL)
 }
 
+fn assert_transaction_call_round_trips<T: crate::protocol::kafka::wire::Field + std::fmt::Debug>(
+    bytes: &[u8],
+) {
+    let Some(message) = super::transaction::decode::<T>(bytes) else {
+        return;
+    };
+    let pieces = super::transaction::encode(0, 1, &message);
+    let again = super::transaction::decode::<T>(pieces.last().unwrap());
+    assert_eq!(format!("{again:?}"), format!("{:?}", Some(message)));
+}
+
 proptest! {
+    #[test]
+    fn arbitrary_transaction_calls_decode_to_what_encodes_again(
+        bytes in prop::collection::vec(prop_oneof![3 => Just(0), 1 => any::<u8>()], 0..200),
+    ) {
+        assert_transaction_call_round_trips::<super::transaction::PeerRequest>(&bytes);
+        assert_transaction_call_round_trips::<super::transaction::PeerResponse>(&bytes);
+    }
+
     #[test]
     fn requests_round_trip(api in api(), seed in prop::collection::vec(any::<u8>(), 0..600), correlation: u64) {
         let request = sample_request(api, &mut Entropy { left: &seed });
