@@ -16,6 +16,7 @@ mod soak;
 mod targets;
 #[cfg(test)]
 mod tests;
+mod transactions;
 mod usage;
 mod workload;
 
@@ -59,11 +60,13 @@ pub struct CompareArgs {
     /// Laps of the journal, at 1 GiB per shard, that are written before the measurement.
     #[arg(long, default_value_t = 2.0, value_parser = flags::seconds)]
     laps: f64,
-    /// Length of a measurement; with --compaction, of the undisturbed producer, and 2 by default.
+    /// Length of a measurement; with --compaction, of the undisturbed producer, and 2 by default; 3 with --transactions.
+    #[arg(default_value_if("transactions", ArgPredicate::IsPresent, "3"))]
     #[arg(default_value_if("compaction", ArgPredicate::IsPresent, "2"))]
     #[arg(long, default_value_t = 10.0, value_parser = flags::positive_seconds)]
     seconds: f64,
-    /// Time under load per Kafka broker before the first measurement; Ringfence gets a fifth.
+    /// Time under load per Kafka broker before the first measurement; Ringfence gets a fifth. 15 with --transactions.
+    #[arg(default_value_if("transactions", ArgPredicate::IsPresent, "15"))]
     #[arg(long, default_value_t = 20.0, value_parser = flags::positive_seconds)]
     jvm_warm_up: f64,
     /// The broker to measure; default: the one beside this program.
@@ -100,6 +103,10 @@ pub struct CompareArgs {
     #[arg(long, value_name = "MINUTES", value_parser = flags::positive_minutes)]
     #[arg(conflicts_with_all = ["render", "security", "compaction", "only", "before"])]
     soak: Option<f64>,
+    /// Measure transactions instead, and write transactions.json; default: all rows.
+    #[arg(long, value_enum, value_name = "ROW", num_args = 0.., value_delimiter = ',')]
+    #[arg(conflicts_with_all = ["render", "security", "compaction", "only", "soak", "repeats", "laps"])]
+    transactions: Option<Vec<transactions::Row>>,
     #[command(flatten)]
     compaction: compaction::CompactionArgs,
 }
@@ -136,6 +143,9 @@ pub fn run(args: &CompareArgs) -> Outcome<()> {
     }
     if let Some(rows) = &args.compaction.rows {
         return compaction::run(args, rows);
+    }
+    if let Some(rows) = &args.transactions {
+        return transactions::run(args, rows);
     }
     if let Some(minutes) = args.soak {
         return soak::run(args, minutes);

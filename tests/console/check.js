@@ -6,6 +6,7 @@ import { api, eventually } from './cluster.js';
 import { constructed } from './constructed.js';
 import { failover } from './failover.js';
 import { pages } from './pages.js';
+import { transactions } from './transactions.js';
 
 /**
  * The tab shows the controller's console. That broker is never killed.
@@ -42,7 +43,7 @@ async function check(name, body) {
 
 try {
   // The failover is first, while its partition is among the few that the health page names.
-  for (const suite of [failover, pages, constructed]) await suite({ tab, controller, check });
+  for (const suite of [failover, pages, transactions, constructed]) await suite({ tab, controller, check });
 } finally {
   await browser.close();
 }

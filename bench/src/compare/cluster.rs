@@ -12,7 +12,7 @@ use ringfence_harness::security::{ADMIN, Identity};
 use tempfile::TempDir;
 
 use super::kafka::Kafka;
-use super::{CompareArgs, files, usage};
+use super::{CompareArgs, files, transactions, usage};
 use crate::kafka_load::admin::{Admin, Topic, retry, temporary_name};
 use crate::kafka_load::endpoint::Endpoint;
 use crate::subject::{Outcome, program};
@@ -83,7 +83,10 @@ impl Cluster {
     }
 
     fn start_kafka(&mut self, args: &CompareArgs, setups: &[Setup], ca: Option<&Authority>) -> Outcome<()> {
-        let settings = args.compaction.settings(true);
+        let mut settings = args.compaction.settings(true);
+        if args.transactions.is_some() {
+            settings.extend(transactions::kafka_settings(self.size));
+        }
         for (node, setup) in (1..).zip(setups) {
             self.kafka.push(Kafka::spawn(
                 &args.kafka_lib,
@@ -123,6 +126,11 @@ impl Cluster {
                 .config("broker.session.timeout.ms", "60000")
                 // Deletion may not use the device during another system's run.
                 .config("file.delete.delay.ms", "100");
+            // A failover is measured with the default timeout.
+            let setup = match args.transactions {
+                Some(_) => setup.without("broker.session.timeout.ms"),
+                None => setup,
+            };
             let settings = args.compaction.settings(false);
             let setup = settings
                 .iter()

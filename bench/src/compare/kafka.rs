@@ -19,7 +19,7 @@ const LOGGING: &str = include_str!("../../kafka/log4j2.properties");
 const BROKER_JVM: &str =
     "-Xms1G -Xmx1G -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -XX:InitiatingHeapOccupancyPercent=35";
 /// The optimizing compiler would take a core from the broker for most of a tool's short life.
-const TOOL_JVM: &str = "-Xmx512M -XX:+UseSerialGC -XX:TieredStopAtLevel=1";
+pub(super) const TOOL_JVM: &str = "-Xmx512M -XX:+UseSerialGC -XX:TieredStopAtLevel=1";
 const RECORD_BYTES: u32 = 1000;
 
 /// A broker that is killed when dropped.
@@ -165,7 +165,7 @@ pub(super) fn parse_summary(printed: &str, count: u64) -> Option<Produced> {
     })
 }
 
-fn java(lib: &Path, options: &str) -> Command {
+pub(super) fn java(lib: &Path, options: &str) -> Command {
     // The kernel ends the JVM with this process.
     let mut command = Command::new("setpriv");
     command
@@ -179,7 +179,7 @@ fn java(lib: &Path, options: &str) -> Command {
     command
 }
 
-fn output(command: &mut Command) -> Outcome<String> {
+pub(super) fn output(command: &mut Command) -> Outcome<String> {
     let output = command.output()?;
     let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     match output.status.success() {

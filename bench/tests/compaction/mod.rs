@@ -54,6 +54,8 @@ fn contradictory_options_are_refused() {
         ("--compaction --systems kafka", "--systems"),
         ("--compaction --security", "--security"),
         ("--compaction --keys 0", "--keys"),
+        ("--transactions --systems kafka", "--systems"),
+        ("--transactions --compaction", "--compaction"),
         ("--keys 5", "--compaction"),
     ] {
         let output = compare(dir.path(), options);

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use ringfence_harness::etcd::Etcd;
 use ringfence_harness::process::{program, scratch};
 use serde_json::Value;
 
@@ -42,4 +43,24 @@ fn a_soak_is_plotted() {
     assert!(soak["samples"][0]["peak_rss_mib"].as_f64() > Some(0.0), "{soak}");
     let chart = fs::read_to_string(dir.path().join("soak.svg")).expect("a chart");
     assert!(chart.contains("p99 ms") && !chart.contains("NaN"));
+}
+
+/// The command fails unless every transaction commits, and its record is read once.
+#[test]
+fn open_transactions_commit_after_their_coordinator_is_killed() {
+    if Etcd::start("transaction_failover").is_none() {
+        return;
+    }
+    let dir = scratch();
+    let output = compare(
+        dir.path(),
+        "--transactions failover --rounds 1 --memory-bytes 128MiB --ringfence-cores 1",
+    );
+    assert_eq!(output.code, 0, "{}", output.stderr);
+    let json = fs::read(dir.path().join("transactions.json")).expect("a report");
+    let figure = &serde_json::from_slice::<Value>(&json).expect("JSON")["figures"][0];
+    assert!(
+        figure["value"].as_f64() > Some(0.0) && figure["target"]["at_most"] == 1.0,
+        "{figure}"
+    );
 }

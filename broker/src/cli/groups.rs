@@ -111,7 +111,7 @@ pub(super) fn connect(client: &Client) -> GroupClient {
 pub(super) fn printable(text: &str) -> String {
     text.chars()
         .map(|c| {
-            if c.is_control() {
+            if output::controls_terminal(c) {
                 c.escape_default().to_string()
             } else {
                 c.to_string()

@@ -7,6 +7,9 @@ use serde::Serialize;
 
 use crate::client::ClientError;
 
+/// One long name, which a client may choose, does not widen all rows.
+const MAX_COLUMN_WIDTH: usize = 255;
+
 /// How a command ends when it does not succeed.
 #[derive(Debug)]
 pub(super) enum CliError {
@@ -69,7 +72,19 @@ pub(super) fn line(text: &str) -> Result<(), CliError> {
 pub(super) fn json(value: &impl Serialize) -> Result<(), CliError> {
     let text = serde_json::to_string(value)
         .map_err(|error| CliError::failed(format!("cannot write JSON: {error}")))?;
-    line(&text)
+    let mut escaped = String::with_capacity(text.len());
+    for c in text.chars() {
+        match controls_terminal(c) {
+            true => escaped += &format!("\\u{:04x}", u32::from(c)),
+            false => escaped.push(c),
+        }
+    }
+    line(&escaped)
+}
+
+/// Control characters, and those that change the direction of text.
+pub(super) fn controls_terminal(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Columns of text, aligned; numbers to the right.
@@ -97,6 +112,7 @@ impl Table {
         let column = |at: usize| self.rows.iter().filter_map(move |row| row.get(at));
         let widths: Vec<usize> = (0..columns)
             .map(|at| column(at).map(|cell| cell.chars().count()).max().unwrap_or(0))
+            .map(|width| width.min(MAX_COLUMN_WIDTH))
             .collect();
         let right: Vec<bool> = (0..columns)
             .map(|at| {

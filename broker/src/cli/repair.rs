@@ -1,5 +1,10 @@
 //! `ringfence repair`: reports a partition's lost records, and gives them up on confirmation.
 
+mod crossing;
+mod scan;
+mod survey;
+mod transactions;
+
 use clap::{ArgGroup, Args};
 use ringfence_engine::types::Offset;
 use serde_json::{Value, json};
@@ -7,8 +12,9 @@ use serde_json::{Value, json};
 use super::Remote;
 use super::damage::{loss_object, time};
 use super::output::{self, CliError, line};
-use crate::client::ClientError;
+use crate::client::{Client, ClientError};
 use crate::protocol::native::{LossReport, Neighbour, RepairCommand, RepairKind, Repaired};
+use survey::Survey;
 
 /// Report lost records of a partition, and give them up so that clients can continue
 #[derive(Debug, Args)]
@@ -20,8 +26,8 @@ use crate::protocol::native::{LossReport, Neighbour, RepairCommand, RepairKind, 
   ringfence repair orders --partition 3 --skip-damaged --dry-run --json
   ringfence repair orders --partition 3 --accept-loss --confirm
 
-Without --confirm this only reports what would be lost. `ringfence cluster` shows damaged ranges. Run `ringfence scrub`
-first: it clears ranges that read correctly again."
+Without --confirm this only reports what would be lost, and the transactions that cross it. `ringfence cluster` shows
+damaged ranges. Run `ringfence scrub` first: it clears ranges that read correctly again."
 )]
 pub(super) struct Repair {
     /// The topic
@@ -71,7 +77,7 @@ impl Repair {
             .into());
         }
         let (first, next) = self.skip_range.unwrap_or_default();
-        let order = RepairCommand {
+        let command = |confirmed| RepairCommand {
             partition: topic.partition(self.partition),
             kind: match (self.skip_damaged, self.accept_loss) {
                 (true, _) => RepairKind::Damaged,
@@ -80,19 +86,27 @@ impl Repair {
             },
             first: Offset(first),
             next: Offset(next),
-            confirmed: self.confirm,
+            confirmed,
         };
-        let response = client.repair(order).await?;
-        if let Some(error) = response.error {
-            return Err(ClientError::refused(error, &response.message).into());
+        let mut response = send(&client, command(false)).await?;
+        let end = response.log_end.0;
+        let ranges = response
+            .losses
+            .iter()
+            .map(|report| report.loss.first.0..report.loss.next.0);
+        let lost = Vec::from_iter(ranges.chain(self.accept_loss.then_some(end..end)));
+        // A repair may change what the leader knows of its transactions.
+        let survey = Survey::take(&client, &topic, self.partition, &lost, end).await;
+        if self.confirm {
+            response = send(&client, command(true)).await?;
         }
         match self.remote.json {
-            true => output::json(&self.object(&response)),
-            false => self.print(&response),
+            true => output::json(&self.object(&response, &survey)),
+            false => self.print(&response, &survey),
         }
     }
 
-    fn object(&self, response: &Repaired) -> Value {
+    fn object(&self, response: &Repaired, survey: &Survey) -> Value {
         json!({
             "topic": self.topic,
             "partition": self.partition,
@@ -100,10 +114,11 @@ impl Repair {
             "log_end": response.log_end.0,
             "unnamed_bytes": response.unnamed_bytes,
             "losses": response.losses.iter().map(report_object).collect::<Vec<_>>(),
+            "transactions": transactions::object(survey),
         })
     }
 
-    fn print(&self, response: &Repaired) -> Result<(), CliError> {
+    fn print(&self, response: &Repaired, survey: &Survey) -> Result<(), CliError> {
         let (topic, partition) = (&self.topic, self.partition);
         if self.accept_loss {
             line(&format!(
@@ -118,10 +133,19 @@ impl Repair {
             response.losses.iter().try_for_each(print_report)?;
             line("Consumers skip these offsets and see a gap.")?;
         }
+        transactions::print(survey)?;
         line(match response.done {
             true => "Done: this is given up permanently.",
             false => "Nothing was changed; --confirm gives it up permanently.",
         })
+    }
+}
+
+async fn send(client: &Client, command: RepairCommand) -> Result<Repaired, ClientError> {
+    let response = client.repair(command).await?;
+    match response.error {
+        Some(error) => Err(ClientError::refused(error, &response.message)),
+        None => Ok(response),
     }
 }
 

@@ -1,19 +1,18 @@
 //! `ringfence transactions`: transactional ids and their open transactions.
 
-use std::time::{Duration, UNIX_EPOCH};
-
 use clap::{Args, Subcommand};
 use serde_json::json;
 
 use super::Remote;
+use super::damage::time;
 use super::groups::{connect, printable};
-use super::output::{self, CliError, Table, or_dash};
-use crate::client::groups::GroupClient;
+use super::output::{self, CliError, Table};
+use crate::client::groups::{GroupClient, ONGOING, only_open};
 use crate::core::text::joined;
 use crate::protocol::group_error::GroupError;
-use crate::protocol::kafka::transactions::DescribedTransaction;
-
-const ONGOING: &str = "Ongoing";
+use crate::protocol::kafka::transactions::{
+    DescribedTransaction, ListTransactionsRequest, ListedTransaction,
+};
 
 /// List, describe and abort transactions
 #[derive(Debug, Args)]
@@ -67,15 +66,35 @@ impl Transactions {
         let coordinators = &mut connect(&client);
         match &self.action {
             Action::List { open, .. } => list(coordinators, *open, remote.json).await,
-            Action::Describe(named) => show(&find(coordinators, &named.id).await?, remote.json),
+            Action::Describe(named) => {
+                show(&coordinators.describe_transaction(&named.id).await?, remote.json)
+            }
             Action::Abort(named) => abort(coordinators, &named.id, remote.json).await,
         }
     }
 }
 
-async fn list(coordinators: &mut GroupClient, only_open: bool, json: bool) -> Result<(), CliError> {
-    let mut listed = coordinators.transactions().await?;
-    listed.retain(|it| !only_open || it.state == ONGOING || it.state.starts_with("Prepare"));
+async fn list(coordinators: &mut GroupClient, open: bool, json: bool) -> Result<(), CliError> {
+    let (filter, none) = match open {
+        true => (only_open(), "no open transactions"),
+        false => (ListTransactionsRequest::default(), "no transactional ids"),
+    };
+    let listing = coordinators.transactions(&filter).await?;
+    if listing.transactions.is_empty() && listing.errors.is_empty() && !json {
+        eprintln!("{none}");
+        return Ok(());
+    }
+    print_list(listing.transactions, json)?;
+    match listing.errors.is_empty() {
+        true => Ok(()),
+        false => Err(CliError::failed(format!(
+            "the list may be incomplete: {}",
+            listing.errors.join("; ")
+        ))),
+    }
+}
+
+fn print_list(listed: Vec<ListedTransaction>, json: bool) -> Result<(), CliError> {
     if json {
         let objects = listed.iter().map(|it| {
             json!({"transactional_id": it.transactional_id, "producer_id": it.producer_id, "state": it.state})
@@ -93,19 +112,6 @@ async fn list(coordinators: &mut GroupClient, only_open: bool, json: bool) -> Re
     table.print()
 }
 
-/// Lists first: looking for a coordinator would create the transactions topic, after which there is no downgrade.
-async fn find(coordinators: &mut GroupClient, id: &str) -> Result<DescribedTransaction, CliError> {
-    match coordinators
-        .transactions()
-        .await?
-        .iter()
-        .any(|it| it.transactional_id == id)
-    {
-        true => Ok(coordinators.describe_transaction(id).await?),
-        false => Err(CliError::failed(GroupError::TRANSACTIONAL_ID_NOT_FOUND.message)),
-    }
-}
-
 fn show(described: &DescribedTransaction, json: bool) -> Result<(), CliError> {
     let started_ms = u64::try_from(described.started_ms).ok();
     if json {
@@ -121,23 +127,27 @@ fn show(described: &DescribedTransaction, json: bool) -> Result<(), CliError> {
             "topics": Vec::from_iter(topics),
         }));
     }
-    let started =
-        started_ms.map(|ms| humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ms)));
     let mut table = Table::new(&["STATE", "PRODUCER ID", "EPOCH", "TIMEOUT MS", "STARTED"]);
     table.row(vec![
         described.state.clone(),
         described.producer_id.to_string(),
         described.producer_epoch.to_string(),
         described.timeout_ms.to_string(),
-        or_dash(started),
+        time(described.started_ms),
     ]);
     table.print()?;
-    (described.topics.iter())
-        .try_for_each(|topic| output::line(&format!("{}: {}", topic.name, joined(&topic.partitions))))
+    let mut topics = Table::new(&["TOPIC", "PARTITIONS"]);
+    for topic in &described.topics {
+        topics.row(vec![topic.name.clone(), joined(&topic.partitions)]);
+    }
+    match topics.is_empty() {
+        true => Ok(()),
+        false => output::print(&format!("\n{}", topics.text())),
+    }
 }
 
 async fn abort(coordinators: &mut GroupClient, id: &str, json: bool) -> Result<(), CliError> {
-    let described = find(coordinators, id).await?;
+    let described = coordinators.describe_transaction(id).await?;
     if described.state != ONGOING {
         return Err(CliError::failed(format!(
             "'{}' has no transaction to abort: its state is {}",
@@ -145,7 +155,15 @@ async fn abort(coordinators: &mut GroupClient, id: &str, json: bool) -> Result<(
             described.state
         )));
     }
-    coordinators.fence_producer(id, described.timeout_ms).await?;
+    match coordinators.fence_producer(id, described.timeout_ms).await {
+        Err(error) if error.is(GroupError::CONCURRENT_TRANSACTIONS) => {
+            return Err(CliError::failed(
+                "the transaction is decided, but has not ended in all its partitions; `ringfence transactions \
+                 describe` shows the decision, and `ringfence cluster` which partition is unavailable",
+            ));
+        }
+        result => result?,
+    }
     match json {
         true => output::json(&json!({"transactional_id": id, "fenced": true})),
         false => output::line(&format!(

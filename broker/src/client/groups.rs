@@ -1,5 +1,6 @@
 //! Consumer groups and transactions for the command line and the lag metrics. Only Kafka's protocol has them.
 
+mod stored;
 mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +25,8 @@ use crate::protocol::kafka::wire::Field;
 use crate::protocol::kafka::{Api, RequestHeader};
 use crate::protocol::native::{Isolation, TIMESTAMP_LATEST};
 use crate::settings::HostPort;
+pub(crate) use stored::StoredPartition;
+pub(crate) use transactions::{Listing, ONGOING, only_open};
 
 /// How long to retry while a coordinator moves or loads.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -68,8 +71,12 @@ fn check(code: i16, message: Option<&str>) -> Result<()> {
     })
 }
 
-async fn retry<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
-    let deadline = Instant::now() + RETRY_TIMEOUT;
+async fn retry<T>(attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+    retry_for(RETRY_TIMEOUT, attempt).await
+}
+
+async fn retry_for<T>(timeout: Duration, mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+    let deadline = Instant::now() + timeout;
     loop {
         match attempt().await {
             Err(error) if error.is_retriable() && Instant::now() < deadline => {
@@ -140,7 +147,7 @@ impl GroupClient {
     ) -> Result<T> {
         let find = FindCoordinatorRequest {
             key: key.to_owned(),
-            kind: matches!(api, Api::DescribeTransactions | Api::InitProducerId).into(),
+            kind: matches!(api, Api::InitProducerId).into(),
             ..FindCoordinatorRequest::default()
         };
         retry(async || {
@@ -222,15 +229,10 @@ impl GroupClient {
             .await
     }
 
-    async fn list_offsets(
-        &mut self,
-        partitions: impl Iterator<Item = &TopicPartition>,
-        timestamp: i64,
-        isolation: Isolation,
-    ) -> Result<Positions> {
-        let names: BTreeSet<&String> = partitions.map(|(topic, _)| topic).collect();
-        let topics = names.into_iter().map(|name| TopicNamed {
-            name: Some(name.clone()),
+    /// Creates no topic.
+    async fn metadata(&mut self, names: impl IntoIterator<Item = &str>) -> Result<MetadataResponse> {
+        let topics = BTreeSet::from_iter(names).into_iter().map(|name| TopicNamed {
+            name: Some(name.to_owned()),
             ..TopicNamed::default()
         });
         let request = MetadataRequest {
@@ -238,8 +240,16 @@ impl GroupClient {
             create_missing: false,
             ..MetadataRequest::default()
         };
-        let metadata: MetadataResponse =
-            retry(async || self.call_any(Api::Metadata.header(9), &request).await).await?;
+        retry(async || self.call_any(Api::Metadata.header(9), &request).await).await
+    }
+
+    async fn list_offsets(
+        &mut self,
+        partitions: impl Iterator<Item = &TopicPartition>,
+        timestamp: i64,
+        isolation: Isolation,
+    ) -> Result<Positions> {
+        let metadata = self.metadata(partitions.map(|(topic, _)| topic.as_str())).await?;
         let mut found = Positions::new();
         for broker in &metadata.brokers {
             let topics = metadata.topics.iter().map(|topic| {

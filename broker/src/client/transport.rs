@@ -14,6 +14,7 @@ pub(crate) const CLIENT_ID: &str = "ringfence";
 
 pub(crate) struct Transport {
     credentials: Credentials,
+    timeout: Duration,
     idle: HashMap<String, Channel>,
 }
 
@@ -21,8 +22,13 @@ impl Transport {
     pub(crate) fn new(credentials: Credentials) -> Transport {
         Transport {
             credentials,
+            timeout: TIMEOUT,
             idle: HashMap::new(),
         }
+    }
+
+    pub(crate) fn with_timeout(self, timeout: Duration) -> Transport {
+        Transport { timeout, ..self }
     }
 
     pub(crate) async fn call<T: Field>(
@@ -35,11 +41,11 @@ impl Transport {
             client: Some(CLIENT_ID.to_owned()),
             ..header
         };
-        let result = tokio::time::timeout(TIMEOUT, self.exchange(address, &header, body)).await;
+        let result = tokio::time::timeout(self.timeout, self.exchange(address, &header, body)).await;
         result.unwrap_or_else(|_| {
             Err(ClientError::Disconnected {
                 address: address.to_owned(),
-                cause: format!("no response within {TIMEOUT:?}"),
+                cause: format!("no response within {:?}", self.timeout),
             })
         })
     }

@@ -221,7 +221,11 @@ impl Router {
         Ok((leader.host.to_string(), leader.port as u16))
     }
 
-    fn find_coordinator(&mut self, id: &str) -> Result<Address, Error> {
+    /// The host and port of a transactional id's coordinator, without retries.
+    ///
+    /// # Errors
+    /// When FindCoordinator fails.
+    pub fn find_coordinator(&mut self, id: &str) -> Result<(String, u16), Error> {
         let request = FindCoordinatorRequest::default()
             .with_key(text(id))
             .with_key_type(1);

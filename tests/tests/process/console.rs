@@ -275,3 +275,50 @@ fn an_unclean_election_is_shown_with_what_it_lost() {
         assert!(text.contains(words), "{words} in {text}");
     }
 }
+
+#[test]
+fn users_see_the_transactions_and_partitions_that_they_may_describe() {
+    let ca = Authority::new("tests");
+    let f = Fixture::with(|setup| setup.secure(&ca));
+    let broker = &f.broker;
+    broker.add_user("alice");
+    let mut admin = Client::connect_as(broker.setup.kafka, broker.setup.identity()).expect("a connection");
+    admin.create_acls(&[
+        allow("alice", Operation::Describe, Resource::Topic("open")),
+        allow("alice", Operation::Describe, Resource::TransactionalId("first")),
+        allow("alice", Operation::Describe, Resource::TransactionalId("second")),
+    ]);
+    for topic in ["open", "secret"] {
+        run(broker, &format!("topics create {topic} --partitions 1"), b"");
+    }
+    for (id, topic) in [("first", "open"), ("second", "secret"), ("third", "open")] {
+        crate::transaction_commands::begin(broker, id, topic, "value");
+    }
+    wait_for(broker, "transactions?offset=2", |page| {
+        page["transactions"][0]["id"] == "third"
+    });
+    let alice = Identity::user(&ca, "alice");
+    let (_, page) = get_as(broker, &alice, "transactions");
+    assert_eq!(page["total"], 2, "{page}");
+    let shown =
+        [0, 1].map(|at| ["id", "partition_count", "partitions"].map(|key| &page["transactions"][at][key]));
+    assert_eq!(
+        json!(shown),
+        json!([["first", 1, [{"topic": "open", "partition": 0}]], ["second", 0, []]])
+    );
+    assert_eq!(get_as(broker, &Identity::anonymous(&ca), "transactions").0, 401);
+    let lagging = &get_as(broker, &alice, "topic?name=open").1["partitions"][0];
+    assert_eq!(
+        [&lagging["last_stable_offset"], &lagging["high_watermark"]],
+        [0, 2]
+    );
+    assert_eq!(
+        get(broker, "records?topic=open&partition=0")["records"][0]["visibility"],
+        "pending"
+    );
+
+    let describe = |id| broker.cli_as(&alice, &["transactions", "describe", id], b"");
+    assert_eq!(describe("first").code, 0);
+    let denied = describe("third");
+    assert!(denied.stderr.contains("authorized"), "{denied:?}");
+}

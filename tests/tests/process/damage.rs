@@ -1,10 +1,14 @@
 //! Damage on the disk of a running broker: found by the scrub, shown, given up by the operator, passed by consumers.
 
-use serde_json::Value;
+use std::os::unix::fs::FileExt;
 
+use serde_json::{Value, json};
+
+use ringfence_harness::kafka::{Client, LATEST};
 use ringfence_tests::process::{Broker, CliOutput, cli, wait_until};
 
 use super::faults::{READS, append, create, enabled, fault, forget, forgetful, on_disk, read_each};
+use super::transaction_commands::begin;
 use super::{Fixture, values};
 
 /// Runs a command that must end with this exit status.
@@ -103,6 +107,7 @@ fn a_flipped_bit_is_found_shown_given_up_and_passed() {
     verify(&f.broker, 1);
     let told = String::from_utf8(repair(&range, &["--confirm"], 0).stdout).expect("text");
     assert!(told.contains("given up permanently"), "{told}");
+    assert!(!text(&f.broker, &["topics", "list", "--json"], 0).contains("__transaction_state"));
     let log = f.broker.output();
     assert!(log.contains("offsets given up by the operator"), "{log}");
 
@@ -214,4 +219,98 @@ fn damage_that_was_none_is_forgotten() {
     fault(&f.broker, &["clear"]);
     assert_eq!(object(&f.broker, &["scrub", "read"], 0)["damaged_ranges"], 0);
     assert_eq!(read_each(&mut f.connect(), p, &written), (400, 0));
+}
+
+/// Flips a bit in the first segment of `orders` wherever one of these values is stored.
+fn damage_values(f: &Fixture, values: &[&[u8]]) {
+    let p = super::partition(f.connect().topic("orders").id, 0);
+    let segment = f
+        .broker
+        .setup
+        .data
+        .join(format!("logs/{}/{:020}.log", p.dir_name(), 0));
+    let bytes = std::fs::read(&segment).expect("the first segment");
+    let file = std::fs::File::options()
+        .write(true)
+        .open(segment)
+        .expect("the file is ours");
+    for value in values {
+        let at = bytes.windows(value.len()).position(|window| window == *value);
+        let at = at.expect("the value is stored");
+        file.write_all_at(&[bytes[at] ^ 1], at as u64).expect("a write");
+    }
+    file.sync_all().expect("a sync");
+}
+
+/// Transactions of every kind around the record `doomed` and the only abort marker, which follows it.
+fn write_transactions(f: &Fixture) {
+    let kafka = &mut Client::connect(f.broker.setup.kafka).expect("a connection");
+    let pad = |kafka: &mut Client| {
+        for _ in 0..40 {
+            assert_eq!(
+                kafka
+                    .produce("orders", 0, &super::plain(&[&[b'x'; 20_000]]))
+                    .error_code,
+                0
+            );
+        }
+    };
+    let wait_for_end = |kafka: &mut Client, end| {
+        wait_until("a marker", || {
+            kafka.list_offsets("orders", 0, LATEST).offset == end
+        })
+    };
+    let [mut torn, mut unmarked, _open, mut earlier] =
+        ["torn", "unmarked", "open\u{1b}", "earlier"].map(|id| begin(&f.broker, id, "orders", "first"));
+    earlier.commit().expect("a commit");
+    wait_for_end(kafka, 5);
+    pad(kafka);
+    torn.send("orders", 0, "doomed").expect("offset 45");
+    unmarked.abort().expect("an abort");
+    wait_for_end(kafka, 47);
+    pad(kafka);
+    torn.send("orders", 0, "last").expect("offset 87");
+    torn.commit().expect("a commit");
+    wait_for_end(kafka, 89);
+    begin(&f.broker, "later", "orders", "value");
+}
+
+#[test]
+fn repair_lists_the_transactions_that_cross_the_range() {
+    /// A marker's key and the length of its value.
+    const ABORT_MARKER: &[u8] = &[8, 0, 0, 0, 0, 12];
+    let f = forgetful();
+    create(&f, "orders");
+    write_transactions(&f);
+    forget(&f, "filler");
+    damage_values(&f, &[b"doomed", ABORT_MARKER]);
+    assert_eq!(object(&f.broker, &["scrub", "orders"], 1)["damaged_ranges"], 1);
+
+    let repair = ["repair", "orders", "--partition", "0", "--skip-damaged"];
+    let report = object(&f.broker, &repair, 0)["transactions"].take();
+    let keys = ["transactional_id", "outcome", "before", "after", "next_marker"];
+    let crossing = report["crossing"].as_array().expect("a list").iter();
+    let mut found = Vec::from_iter(crossing.map(|transaction| keys.map(|key| &transaction[key])));
+    found.sort_by_key(|[id, ..]| id.to_string());
+    let expected = json!([
+        ["open\u{1b}", "open", {"from": 2, "to": 3}, null, null],
+        ["torn", "committed", {"from": 0, "to": 1}, {"from": 87, "to": 88}, {"offset": 88, "commit": true}],
+        ["unmarked", "unknown", {"from": 1, "to": 2}, null, null],
+    ]);
+    assert_eq!(json!(found), expected, "{report}");
+    let told = text(&f.broker, &repair, 0);
+    for words in [
+        "open\\u{1b}",
+        "committed at 88\n",
+        "its marker is lost",
+        "Not known: transactions that began",
+        "Nothing was changed",
+    ] {
+        assert!(told.contains(words), "{words} in {told}");
+    }
+    let confirmed = object(&f.broker, &[&repair[..], &["--confirm"]].concat(), 0);
+    assert_eq!(
+        [&confirmed["done"], &confirmed["transactions"]],
+        [&json!(true), &report]
+    );
 }

@@ -31,6 +31,7 @@ mod shortfall;
 mod stale;
 mod tools;
 mod topics;
+mod transaction_commands;
 mod transactions;
 mod typed_input;
 mod unequal;

@@ -35,7 +35,7 @@ fn consumer(broker: &Broker) -> Consumer {
     Consumer::new(Router::to([broker]), TOPIC)
 }
 
-fn producer(broker: &Broker, id: &str, protocol: Protocol) -> Producer {
+pub(super) fn producer(broker: &Broker, id: &str, protocol: Protocol) -> Producer {
     let mut producer = Producer::new(Router::to([broker]), id, protocol);
     producer.init(TIMEOUT).expect("an epoch");
     producer

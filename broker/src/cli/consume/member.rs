@@ -7,9 +7,9 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep_until};
 
 use super::Printer;
-use super::Scope;
 use super::position::Position;
 use super::reader::Reader;
+use super::{Isolation, Scope};
 use crate::cli::groups;
 use crate::cli::output::CliError;
 use crate::client::groups::{GroupClient, GroupClientError, Positions};
@@ -125,7 +125,10 @@ impl<'a> Member<'a> {
         let starts = self.groups.offsets_at(wanted.iter(), TIMESTAMP_EARLIEST).await?;
         if from == Position::At(StartAt::End) {
             // Otherwise the next run would skip what is produced until then.
-            let mut ends = self.groups.offsets_at(wanted.iter(), TIMESTAMP_LATEST).await?;
+            let mut ends = match scope.isolation {
+                Isolation::Committed => self.groups.stable_offsets(wanted.iter()).await?,
+                Isolation::Uncommitted => self.groups.offsets_at(wanted.iter(), TIMESTAMP_LATEST).await?,
+            };
             let new = wanted.iter().filter(|at| !committed.contains_key(at));
             self.uncommitted
                 .extend(new.filter_map(|at| ends.remove_entry(at)));

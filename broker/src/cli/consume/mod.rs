@@ -3,6 +3,7 @@
 mod member;
 mod position;
 mod reader;
+mod stable;
 
 use std::io::{BufWriter, StdoutLock, Write};
 
@@ -27,6 +28,7 @@ use reader::Reader;
   ringfence consume events --from 2026-12-01T00:00:00Z
   ringfence consume events --from end --follow
   ringfence consume events --group billing --follow
+  ringfence consume payments --isolation committed
   ringfence consume profiles --key-separator ':' --null-marker NULL
 
 Stops at the end offsets that it found at startup, unless --follow is given. Records of one partition come in order.

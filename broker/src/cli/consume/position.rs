@@ -31,21 +31,25 @@ impl FromStr for Position {
 }
 
 impl Position {
+    /// `stable` takes the place of the high watermark as the end.
     pub(super) async fn resolve(
         self,
         client: &Client,
         partition: PartitionId,
+        stable: Option<Offset>,
     ) -> Result<Offset, ClientError> {
+        let end = stable.map_or(StartAt::End, StartAt::Offset);
         match self {
+            Position::At(StartAt::End) => end.resolve(client, partition).await,
             Position::At(start) => start.resolve(client, partition).await,
             Position::Last(count) => {
-                let end = StartAt::End.resolve(client, partition).await?;
+                let end = end.resolve(client, partition).await?;
                 Ok(Offset(end.0.saturating_sub(count))
                     .max(StartAt::Beginning.resolve(client, partition).await?))
             }
             Position::Time(ms) => {
                 // The end first, so that a record that arrives in between is not skipped.
-                let end = StartAt::End.resolve(client, partition).await?;
+                let end = end.resolve(client, partition).await?;
                 Ok(client.offset_for(partition, ms).await?.unwrap_or(end))
             }
         }

@@ -1,16 +1,16 @@
 //! Reads several partitions, each as soon as its start and end offsets are known.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::time::Duration;
 
 use ringfence_engine::types::{Offset, PartitionId};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::position::Position;
+use super::stable::StableOffsets;
 use super::{Isolation, Scope};
-use crate::cli::groups;
 use crate::cli::output::CliError;
-use crate::client::groups::Positions;
 use crate::client::{Client, ClientError, Consumer, ConsumerConfig, Fetched, Lookups, StartAt};
 use crate::core::text::joined;
 
@@ -28,26 +28,39 @@ struct Span {
 }
 
 impl Span {
-    /// Ends it at the last stable offset, unless it begins beyond the end of the log, which is an error.
-    fn until(self, stable: Option<Offset>) -> Span {
-        let end = self
-            .end
-            .map(|end| stable.map_or(end, |stable| stable.max(self.begin).min(end)));
-        Span { end, ..self }
-    }
-
+    /// `stable_offsets` is given for a committed read.
     async fn look_up(
         client: Client,
         partition: PartitionId,
         from: Position,
         follow: bool,
+        stable_offsets: Option<Rc<StableOffsets>>,
     ) -> Result<Span, ClientError> {
-        let begin = from.resolve(&client, partition).await?;
-        let end = match follow {
-            true => None,
-            false => Some(StartAt::End.resolve(&client, partition).await?),
+        let stable = match stable_offsets {
+            Some(offsets) => Some(offsets.get(partition.index).await?),
+            None => None,
         };
-        Ok(Span { begin, end })
+        let begin = from
+            .resolve(&client, partition, stable.map(|stable| stable.offset))
+            .await?;
+        if follow {
+            return Ok(Span { begin, end: None });
+        }
+        let mut end = StartAt::End.resolve(&client, partition).await?;
+        if let Some(stable) = stable {
+            // A start beyond the end of the log remains an error.
+            end = end.min(stable.offset.max(begin));
+            if stable.lags {
+                eprintln!(
+                    "partition {}: stopping at a transaction that is open since offset {}; --follow waits for it",
+                    partition.index, stable.offset
+                );
+            }
+        }
+        Ok(Span {
+            begin,
+            end: Some(end),
+        })
     }
 }
 
@@ -70,13 +83,7 @@ impl Reader {
     ) -> Result<Reader, CliError> {
         let (consumer, follow) = (Consumer::new(client, ConsumerConfig::default()), scope.follow);
         let is_committed = scope.isolation == Isolation::Committed;
-        let mut stable = Positions::new();
-        if is_committed && !follow {
-            let topic = (scope.topic.name.clone(), 0);
-            stable = groups::connect(client)
-                .stable_offsets([&topic].into_iter())
-                .await?;
-        }
+        let stable = is_committed.then(|| Rc::new(StableOffsets::new(client, &scope.topic.name)));
         let mut reader = Reader {
             consumer: if is_committed {
                 consumer.read_committed()
@@ -90,10 +97,7 @@ impl Reader {
             notice_at: Some(Instant::now() + NOTICE_AFTER),
         };
         for (partition, from) in positions {
-            let stable = stable.get(&(scope.topic.name.clone(), partition.index.cast_signed()));
-            let stable = stable.map(|offset| Offset(offset.cast_unsigned()));
-            let lookup = Span::look_up(client.clone(), partition, from, follow);
-            let lookup = async move { lookup.await.map(|span| span.until(stable)) };
+            let lookup = Span::look_up(client.clone(), partition, from, follow, stable.clone());
             reader.lookups.begin(partition, lookup);
         }
         while let Ok(Some((partition, span))) = timeout(GRACE, reader.lookups.next()).await {

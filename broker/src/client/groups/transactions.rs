@@ -1,38 +1,185 @@
 //! Lists, describes and aborts transactions.
+//!
+//! Only an abort sends FindCoordinator. That request creates the transactions topic, after which there is no downgrade.
 
-use super::{GroupClient, Result, check, retry};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use super::{CHUNK, GroupClient, RETRY_PAUSE, Result, address, check, retry_for};
+use crate::protocol::error::WireError;
+use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::Api;
 use crate::protocol::kafka::offsets::{InitProducerIdRequest, InitProducerIdResponse};
 use crate::protocol::kafka::transactions::{
     DescribeTransactionsRequest, DescribeTransactionsResponse, DescribedTransaction, ListTransactionsRequest,
     ListTransactionsResponse, ListedTransaction,
 };
+use crate::settings::TRANSACTIONS_TOPIC;
+
+pub(crate) const ONGOING: &str = "Ongoing";
+/// The states of a transaction that has not ended in all its partitions.
+const OPEN_STATES: [&str; 3] = [ONGOING, "PrepareCommit", "PrepareAbort"];
+/// Outlasts a failover.
+const PATIENCE: Duration = Duration::from_secs(5);
+const NO_COORDINATOR: GroupError = GroupError::NOT_AVAILABLE.because(
+    "no broker coordinates this transactional id now; `ringfence cluster` shows whether one is down",
+);
+
+/// What the available coordinators know.
+#[derive(Debug)]
+pub(crate) struct Listing<T> {
+    pub(crate) transactions: Vec<T>,
+    /// Why others may be missing.
+    pub(crate) errors: Vec<String>,
+}
+
+struct Coordinators {
+    addresses: Vec<String>,
+    /// Partitions of the transactions topic without a leader.
+    offline: usize,
+}
+
+pub(crate) fn only_open() -> ListTransactionsRequest {
+    ListTransactionsRequest {
+        states: OPEN_STATES.map(str::to_owned).into(),
+        ..ListTransactionsRequest::default()
+    }
+}
+
+fn refusal<T>(error: GroupError) -> Result<T> {
+    Err(super::GroupClientError::Refused {
+        code: error.code,
+        message: error.message.to_owned(),
+    })
+}
 
 impl GroupClient {
-    /// The transactional ids that this client's brokers coordinate, sorted.
-    pub(crate) async fn transactions(&mut self) -> Result<Vec<ListedTransaction>> {
-        let (request, mut all) = (ListTransactionsRequest::default(), Vec::new());
-        for broker in self.brokers.clone() {
-            let listed = retry(async || {
-                let header = Api::ListTransactions.header(0);
-                let listed: ListTransactionsResponse = self.transport.call(&broker, header, &request).await?;
-                check(listed.error, None).map(|()| listed.transactions)
-            });
-            all.extend(listed.await?);
+    /// `None` before the first transactional producer. For a user who may not describe the topic, any broker may be one.
+    async fn coordinators(&mut self) -> Result<Option<Coordinators>> {
+        let mut metadata = self.metadata([TRANSACTIONS_TOPIC]).await?;
+        let topic = metadata.topics.pop().unwrap_or_default();
+        if topic.error == WireError::UnknownTopicOrPartition.code() {
+            return Ok(None);
         }
-        all.sort_by(|a, b| a.transactional_id.cmp(&b.transactional_id));
-        Ok(all)
+        let leaders = || topic.partitions.iter().map(|partition| partition.leader);
+        let mut brokers = metadata.brokers;
+        brokers.retain(|broker| topic.error != 0 || leaders().any(|node| node == broker.node));
+        Ok(Some(Coordinators {
+            addresses: brokers
+                .iter()
+                .map(|broker| address(&broker.host, broker.port))
+                .collect(),
+            offline: leaders()
+                .filter(|node| brokers.iter().all(|broker| broker.node != *node))
+                .count(),
+        }))
+    }
+
+    /// Whether it is certain that the cluster has never had a transactional producer.
+    pub(crate) async fn has_no_transactions(&mut self) -> bool {
+        matches!(self.coordinators().await, Ok(None))
+    }
+
+    /// The transactional ids that match, sorted. Waits a little for coordinators that are unavailable.
+    pub(crate) async fn transactions(
+        &mut self,
+        filter: &ListTransactionsRequest,
+    ) -> Result<Listing<ListedTransaction>> {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            let listing = self.ask_coordinators(async |client, broker| client.list_at(broker, filter).await);
+            let mut listing = listing.await?;
+            if listing.errors.is_empty() || Instant::now() >= deadline {
+                listing.transactions = by_id(listing.transactions, |listed| &listed.transactional_id);
+                return Ok(listing);
+            }
+            tokio::time::sleep(10 * RETRY_PAUSE).await;
+        }
+    }
+
+    /// Up to `limit` open transactions of each coordinator, oldest first.
+    pub(crate) async fn open_transactions(&mut self, limit: usize) -> Result<Listing<DescribedTransaction>> {
+        let mut has_more = false;
+        let listing = self.ask_coordinators(async |client, broker| {
+            let (listed, mut all) = (client.list_at(broker, &only_open()).await?, Vec::new());
+            has_more |= listed.len() > limit;
+            for chunk in listed[..listed.len().min(limit)].chunks(CHUNK) {
+                let ids = chunk.iter().map(|listed| listed.transactional_id.clone());
+                all.extend(client.describe_at(broker, ids.collect()).await?);
+            }
+            // Some have ended since they were listed.
+            all.retain(|described| OPEN_STATES.contains(&&*described.state));
+            Ok(all)
+        });
+        let mut listing = listing.await?;
+        listing.transactions = by_id(listing.transactions, |described| &described.transactional_id);
+        listing.transactions.sort_by_key(|described| described.started_ms);
+        listing.errors.extend(has_more.then(|| {
+            format!(
+                "a broker has over {limit} open transactions; `ringfence transactions list --open` shows all"
+            )
+        }));
+        Ok(listing)
+    }
+
+    async fn ask_coordinators<T>(
+        &mut self,
+        mut ask: impl AsyncFnMut(&mut GroupClient, &str) -> Result<Vec<T>>,
+    ) -> Result<Listing<T>> {
+        let (mut transactions, mut errors) = (Vec::new(), Vec::new());
+        if let Some(Coordinators { addresses, offline }) = self.coordinators().await? {
+            errors.extend((offline > 0).then(|| {
+                format!("{offline} partition(s) of {TRANSACTIONS_TOPIC} have no leader; `ringfence cluster` shows why")
+            }));
+            for broker in addresses {
+                match ask(self, &broker).await {
+                    Ok(found) => transactions.extend(found),
+                    Err(error) => errors.push(error.to_string()),
+                }
+            }
+        }
+        Ok(Listing { transactions, errors })
+    }
+
+    async fn list_at(
+        &mut self,
+        broker: &str,
+        filter: &ListTransactionsRequest,
+    ) -> Result<Vec<ListedTransaction>> {
+        let header = Api::ListTransactions.header(0);
+        let listed: ListTransactionsResponse = self.transport.call(broker, header, filter).await?;
+        check(listed.error, None).map(|()| listed.transactions)
+    }
+
+    async fn describe_at(
+        &mut self,
+        broker: &str,
+        transactional_ids: Vec<String>,
+    ) -> Result<Vec<DescribedTransaction>> {
+        let header = Api::DescribeTransactions.header(0);
+        let request = DescribeTransactionsRequest { transactional_ids };
+        let response: DescribeTransactionsResponse = self.transport.call(broker, header, &request).await?;
+        response
+            .transactions
+            .iter()
+            .try_for_each(|described| check(described.error, None))?;
+        Ok(response.transactions)
     }
 
     pub(crate) async fn describe_transaction(&mut self, id: &str) -> Result<DescribedTransaction> {
-        let request = DescribeTransactionsRequest {
-            transactional_ids: vec![id.to_owned()],
+        let attempt = async || {
+            let Some(coordinators) = self.coordinators().await? else {
+                return refusal(GroupError::TRANSACTIONAL_ID_NOT_FOUND);
+            };
+            for broker in coordinators.addresses {
+                match self.describe_at(&broker, vec![id.to_owned()]).await {
+                    Err(error) if error.is_retriable() => {}
+                    result => return Ok(result?.pop().unwrap_or_default()),
+                }
+            }
+            refusal(NO_COORDINATOR)
         };
-        let verdict = |response: &DescribeTransactionsResponse| {
-            (response.transactions.iter()).try_for_each(|described| check(described.error, None))
-        };
-        let response = self.call_coordinator(id, (Api::DescribeTransactions, 0), &request, verdict);
-        Ok(response.await?.transactions.pop().unwrap_or_default())
+        retry_for(PATIENCE, attempt).await
     }
 
     /// Starts a new epoch, which aborts the open transaction and fences its producer.
@@ -47,4 +194,10 @@ impl GroupClient {
             .await
             .map(drop)
     }
+}
+
+/// Sorts, and keeps one item per id: during a failover two brokers may report the same.
+fn by_id<T>(items: Vec<T>, id: impl Fn(&T) -> &String) -> Vec<T> {
+    let unique = BTreeMap::from_iter(items.into_iter().map(|item| (id(&item).clone(), item)));
+    unique.into_values().collect()
 }

@@ -5,7 +5,7 @@ use serde_json::Value;
 use thiserror::Error;
 
 use super::cluster::Cluster;
-use super::{API_PREFIX, brokers, groups, health, operations, records, topics};
+use super::{API_PREFIX, brokers, groups, health, operations, records, topics, transactions};
 use crate::client::ClientError;
 use crate::client::groups::GroupClientError;
 use crate::core::security::Access;
@@ -13,7 +13,8 @@ use crate::protocol::acl::{AclOperation, ResourceType};
 use crate::protocol::error::WireError;
 use crate::settings::check_topic_name;
 
-const ROUTES: &str = "health, brokers, topics, topic, epochs, records, groups, group, operations";
+const ROUTES: &str =
+    "health, brokers, topics, topic, epochs, records, groups, group, transactions, operations";
 
 pub(crate) struct ApiRequest {
     /// The path after [`API_PREFIX`].
@@ -160,6 +161,7 @@ pub(super) async fn respond(cluster: &Cluster, request: &ApiRequest) -> Result<V
                 .to_owned(),
         )),
         "records" => records::get(cluster, partition(AclOperation::Read)?, &query).await,
+        "transactions" => transactions::list(cluster, access, &query).await,
         "groups" => groups::list(cluster, access, &query).await,
         "group" => match required(query.id.as_ref(), "id")? {
             id if access.check(AclOperation::Describe, ResourceType::Group, id) => {

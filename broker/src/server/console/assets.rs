@@ -28,6 +28,7 @@ pub(crate) fn asset(path: &str) -> Option<(&'static str, &'static str)> {
         "theme.js" => (JAVASCRIPT, include_str!("assets/theme.js")),
         "timeline.js" => (JAVASCRIPT, include_str!("assets/timeline.js")),
         "topics.js" => (JAVASCRIPT, include_str!("assets/topics.js")),
+        "transactions.js" => (JAVASCRIPT, include_str!("assets/transactions.js")),
         "widgets.js" => (JAVASCRIPT, include_str!("assets/widgets.js")),
         _ => return None,
     })

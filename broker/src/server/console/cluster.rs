@@ -11,9 +11,11 @@ use tokio::sync::Mutex;
 
 use super::OwnBroker;
 use super::api::ApiError;
-use crate::client::groups::{GroupClient, GroupLag, address};
+use crate::client::groups::{GroupClient, GroupLag, Listing, Positions, address};
 use crate::client::{Client, ClientConfig, ClusterView};
+use crate::protocol::kafka::transactions::DescribedTransaction;
 use crate::protocol::native::{NodeId, PartitionStatus, ShardStatus, TopicSetting};
+use crate::settings::TRANSACTIONS_TOPIC;
 
 /// How long a broker may take to respond.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -22,6 +24,10 @@ const MIN_AGE: Duration = Duration::from_secs(1);
 const AGE_PER_PARTITION: Duration = Duration::from_micros(1000);
 /// The same for consumer groups.
 const AGE_PER_GROUP: Duration = Duration::from_millis(10);
+const AGE_PER_TRANSACTION: Duration = Duration::from_millis(1);
+const MAX_TRANSACTIONS_PER_BROKER: usize = 5000;
+/// How long a page waits for a broker without which it can still be shown.
+const OPTIONAL_TIMEOUT: Duration = Duration::from_millis(750);
 /// No rate is computed from counters older than this.
 const MAX_RATE_INTERVAL: Duration = Duration::from_secs(120);
 
@@ -34,6 +40,7 @@ pub(super) struct Snapshot {
     taken: Instant,
     names: HashMap<TopicId, String>,
     settings: RefCell<HashMap<String, Rc<[TopicSetting]>>>,
+    stable_offsets: RefCell<HashMap<String, Rc<Positions>>>,
     /// The shards of the previous snapshot, and its age in seconds.
     earlier: Option<(Shards, f64)>,
 }
@@ -67,6 +74,7 @@ impl Snapshot {
                 .map(|topic| (topic.id, topic.name.clone()))
                 .collect(),
             settings: RefCell::default(),
+            stable_offsets: RefCell::default(),
             client,
             look,
             time_ms: now().wall_ms,
@@ -121,7 +129,33 @@ impl Snapshot {
         Ok(settings)
     }
 
+    /// The last stable offsets that a topic's leaders report in time; `None` in a cluster without transactions.
+    pub(super) async fn stable_offsets(&self, topic: &str) -> Option<Rc<Positions>> {
+        self.names.values().find(|name| *name == TRANSACTIONS_TOPIC)?;
+        if let Some(offsets) = self.stable_offsets.borrow().get(topic) {
+            return Some(Rc::clone(offsets));
+        }
+        let (mut client, any) = (self.impatient_client(), (topic.to_owned(), 0));
+        let found = tokio::time::timeout(REQUEST_TIMEOUT, client.stable_offsets([&any].into_iter())).await;
+        let offsets = Rc::new(found.ok().and_then(Result::ok).unwrap_or_default());
+        self.stable_offsets
+            .borrow_mut()
+            .insert(topic.to_owned(), Rc::clone(&offsets));
+        Some(offsets)
+    }
+
     pub(super) fn group_client(&self) -> GroupClient {
+        GroupClient::new(self.addresses(), self.client.transport())
+    }
+
+    fn impatient_client(&self) -> GroupClient {
+        GroupClient::new(
+            self.addresses(),
+            self.client.transport().with_timeout(OPTIONAL_TIMEOUT),
+        )
+    }
+
+    fn addresses(&self) -> Vec<String> {
         let responsive = self
             .look
             .info
@@ -129,7 +163,7 @@ impl Snapshot {
             .iter()
             .filter(|broker| !self.look.silent.contains(&broker.node));
         let addresses = responsive.map(|broker| address(&broker.host, broker.port.into()));
-        GroupClient::new(addresses.collect(), self.client.transport())
+        addresses.collect()
     }
 }
 
@@ -158,6 +192,7 @@ pub(super) struct Cluster {
     broker: OwnBroker,
     snapshot: Cached<Snapshot>,
     groups: Cached<Vec<GroupLag>>,
+    transactions: Cached<Listing<DescribedTransaction>>,
 }
 
 impl Cluster {
@@ -166,6 +201,7 @@ impl Cluster {
             broker,
             snapshot: Cached(Mutex::default()),
             groups: Cached(Mutex::default()),
+            transactions: Cached(Mutex::default()),
         }
     }
 
@@ -200,5 +236,15 @@ impl Cluster {
             Ok((groups, age))
         };
         self.groups.get(load).await
+    }
+
+    pub(super) async fn transactions(&self) -> Result<Rc<Listing<DescribedTransaction>>, ApiError> {
+        let load = async |_: Option<&Listing<DescribedTransaction>>| {
+            let mut client = self.snapshot().await?.impatient_client();
+            let open = client.open_transactions(MAX_TRANSACTIONS_PER_BROKER).await?;
+            let age = AGE_PER_TRANSACTION.mul_f64(open.transactions.len() as f64);
+            Ok((open, age))
+        };
+        self.transactions.get(load).await
     }
 }

@@ -12,6 +12,7 @@ mod health;
 mod operations;
 mod records;
 mod topics;
+mod transactions;
 
 use std::cell::OnceCell;
 use std::rc::Rc;

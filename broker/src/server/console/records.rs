@@ -1,4 +1,4 @@
-//! The record viewer: committed records of one partition, shortened.
+//! The record viewer: the records of one partition below its high watermark, shortened.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::api::{ApiError, Query};
 use super::cluster::Cluster;
+use crate::client::groups::StoredPartition;
 use crate::client::{Client, ClientError, Consumer, ConsumerConfig, StartAt};
 
 const MAX_PAYLOAD: usize = 16 << 10;
@@ -39,14 +40,29 @@ pub(super) async fn get(
     let log = Log {
         client: &client,
         partition,
+        is_committed: false,
     };
     let within = |offset: u64| offset.max(start).min(end);
-    let Page { records, next } = match (query.offset, query.before) {
+    let Page { mut records, next } = match (query.offset, query.before) {
         (Some(_), Some(_)) => return Err(ApiError::Invalid("give offset or before, not both".to_owned())),
         (Some(offset), None) => log.first(within(offset)..end, limit).await?,
         (None, before) => log.last(start..before.map_or(end, within), limit).await?,
     };
-    Ok(json!({"log_start": start, "high_watermark": end, "next": next, "records": records}))
+    let fetched = StoredPartition::new(&client, &topic, index)?.fetch(end, 1).await;
+    let stable = fetched
+        .ok()
+        .and_then(|fetched| u64::try_from(fetched.last_stable).ok())
+        .map(within);
+    if let Some(stable) = stable {
+        log.label(&mut records, stable).await?;
+    }
+    Ok(json!({
+        "log_start": start,
+        "last_stable_offset": stable,
+        "high_watermark": end,
+        "next": next,
+        "records": records,
+    }))
 }
 
 struct Page {
@@ -58,9 +74,35 @@ struct Page {
 struct Log<'a> {
     client: &'a Client,
     partition: PartitionId,
+    /// Aborted records are left out.
+    is_committed: bool,
 }
 
 impl Log<'_> {
+    /// Notes on each record what a `read_committed` consumer makes of it.
+    async fn label(&self, records: &mut [Value], stable: u64) -> Result<(), ApiError> {
+        let offset = |record: &Value| record["offset"].as_u64().unwrap_or_default();
+        let Some((first, last)) = records.first().zip(records.last()) else {
+            return Ok(());
+        };
+        let committed = Log {
+            is_committed: true,
+            ..*self
+        };
+        let visible = committed
+            .first(offset(first)..stable.min(offset(last) + 1), records.len())
+            .await?;
+        for record in records {
+            record["visibility"] = match offset(record) {
+                at if at >= stable => json!("pending"),
+                at if at >= visible.next => Value::Null,
+                at if visible.records.iter().any(|other| offset(other) == at) => json!("visible"),
+                _ => json!("aborted"),
+            };
+        }
+        Ok(())
+    }
+
     /// The first `limit` records among `offsets`.
     async fn first(&self, offsets: Range<u64>, limit: usize) -> Result<Page, ApiError> {
         let config = ConsumerConfig {
@@ -69,6 +111,9 @@ impl Log<'_> {
             ..ConsumerConfig::default()
         };
         let (mut consumer, mut records) = (Consumer::new(self.client, config), Vec::new());
+        if self.is_committed {
+            consumer = consumer.read_committed();
+        }
         let mut next = offsets.start;
         consumer
             .assign(self.partition, StartAt::Offset(Offset(next)))
@@ -126,6 +171,7 @@ fn view(record: Record<'_>) -> Value {
     let header = |(key, value): (&[u8], Option<&[u8]>)| json!({"key": payload(key, MAX_HEADER_PAYLOAD), "value": value.map(|value| payload(value, MAX_HEADER_PAYLOAD))});
     json!({
         "offset": record.offset.0,
+        "visibility": null,
         "timestamp_ms": record.timestamp,
         "key": record.key.map(|key| payload(key, MAX_PAYLOAD)),
         "value": record.value.map(|value| payload(value, MAX_PAYLOAD)),

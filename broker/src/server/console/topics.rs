@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::api::{ApiError, Query};
 use super::cluster::{Cluster, REQUEST_TIMEOUT, Snapshot};
 use super::health::Severity;
+use crate::client::groups::Positions;
 use crate::core::security::Access;
 use crate::protocol::acl::{AclOperation, ResourceType};
 use crate::protocol::native::{NodeId, PartitionStatus};
@@ -69,9 +70,17 @@ pub(super) async fn get(
         .map(|(_, standing)| (observed_state(standing, &snapshot.look.silent), standing))
         .collect();
     partitions.sort_by_key(|(state, standing)| (state.rank(), standing.partition.index));
+    let stable = snapshot.stable_offsets(name).await;
     let page: Vec<Value> = query
         .page(&partitions)?
-        .map(|(state, standing)| partition(snapshot, state, standing))
+        .map(|(state, standing)| {
+            partition(
+                snapshot,
+                state,
+                standing,
+                stable_offset(stable.as_deref(), name, standing),
+            )
+        })
         .collect();
     let settings = snapshot.settings(name).await?;
     let may_see_settings = access.allows(AclOperation::DescribeConfigs, ResourceType::Topic, name);
@@ -82,7 +91,17 @@ pub(super) async fn get(
     Ok(json!({"name": name, "total": partitions.len(), "settings": settings, "partitions": page}))
 }
 
-fn partition(snapshot: &Snapshot, state: &State, standing: &PartitionStatus) -> Value {
+fn stable_offset(offsets: Option<&Positions>, topic: &str, standing: &PartitionStatus) -> Option<u64> {
+    let high_watermark = standing.high_watermark?.0;
+    let Some(offsets) = offsets else {
+        return Some(high_watermark);
+    };
+    let stable = offsets.get(&(topic.to_owned(), standing.partition.index.cast_signed()))?;
+    // It is newer than the snapshot.
+    Some(stable.cast_unsigned().min(high_watermark))
+}
+
+fn partition(snapshot: &Snapshot, state: &State, standing: &PartitionStatus, stable: Option<u64>) -> Value {
     json!({
         "partition": standing.partition.index,
         "leader": standing.leader.map(|node| node.0),
@@ -90,6 +109,7 @@ fn partition(snapshot: &Snapshot, state: &State, standing: &PartitionStatus) -> 
         "replicas": ids(&standing.replicas),
         "isr": ids(&standing.isr),
         "log_start": standing.log_start.map(|offset| offset.0),
+        "last_stable_offset": stable,
         "high_watermark": standing.high_watermark.map(|offset| offset.0),
         "log_end": standing.log_end.map(|offset| offset.0),
         "bytes": bytes(snapshot, standing),

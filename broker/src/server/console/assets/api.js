@@ -13,7 +13,7 @@
  *   kafka_address: string | null, rack: string | null, shards: Shard[]}} Broker
  * @typedef {{name: string, partitions: number, replicas: number, records: Maybe, bytes: Maybe, unhealthy: number}} Topic
  * @typedef {{partition: number, leader: Maybe, leader_epoch: number, replicas: number[], isr: number[], log_start: Maybe,
- *   high_watermark: Maybe, log_end: Maybe, bytes: Maybe, severity: Severity, state: string}} Partition
+ *   last_stable_offset: Maybe, high_watermark: Maybe, log_end: Maybe, bytes: Maybe, severity: Severity, state: string}} Partition
  * @typedef {{epoch: number, start: number, end: number}} Epoch
  * @typedef {{log_start: number, high_watermark: number, durable_end: number, log_end: number, fenced: string | null,
  *   epochs: Epoch[]}} Log
@@ -26,8 +26,10 @@
  *   replicas: Replica[], events: (Change | Truncation)[]}} Epochs
  * @typedef {{encoding: 'utf-8' | 'base64', data: string, bytes: number, truncated: boolean}} Payload
  * @typedef {{offset: number, timestamp_ms: Maybe, key: Payload | null, value: Payload | null,
- *   headers: {key: Payload, value: Payload | null}[]}} LogRecord
+ *   headers: {key: Payload, value: Payload | null}[], visibility: 'visible' | 'aborted' | 'pending' | null}} LogRecord
  * @typedef {{id: string, state: string, type: string, lag: Maybe, topics: {topic: string, lag: Maybe}[]}} Group
+ * @typedef {{id: string, state: string, producer_id: string, producer_epoch: number, age_ms: Maybe, timeout_ms: number,
+ *   partition_count: number, partitions: PartitionId[]}} Transaction
  */
 
 /**
@@ -43,6 +45,7 @@
  * @property {{state: string, protocol: string, total: number,
  *   members: {id: string, client: string, host: string, partitions: number}[],
  *   partitions: (PartitionId & {committed: Maybe, end: Maybe, lag: Maybe, member: string | null})[]}} group
+ * @property {{total: number, transactions: Transaction[], errors: string[]}} transactions
  * @property {{damage: (PartitionId & {broker: number, from: number, to: number, since_ms: Maybe, given_up: boolean,
  *     cause: string})[],
  *   faults: {broker: number, id: number, rule: string, fired: number}[],

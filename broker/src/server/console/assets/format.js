@@ -35,6 +35,12 @@ export function latency(value) {
   return value === null ? UNKNOWN : scaled(value, ['µs', 'ms', 's']);
 }
 
+/** @param {number | null} ms */
+export function duration(ms) {
+  if (ms === null) return UNKNOWN;
+  return ms < 120_000 ? scaled(ms, ['ms', 's']) : `${count(Math.floor(ms / 60_000))} min`;
+}
+
 /** UTC, like the brokers' logs. @param {number | null} ms since 1970 */
 export function time(ms) {
   if (ms === null || ms < 0) return UNKNOWN;

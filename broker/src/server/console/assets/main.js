@@ -11,6 +11,7 @@ import { partitionPage, recordsPage } from './partition.js';
 import { changed, current, href } from './route.js';
 import { startTheme } from './theme.js';
 import { topicPage, topicsPage } from './topics.js';
+import { transactionsPage } from './transactions.js';
 import { empty, notice, prose } from './widgets.js';
 
 const REFRESH_MS = 2000;
@@ -26,6 +27,7 @@ const PAGES = new Map([
   ['records', [recordsPage, 'topics']],
   ['groups', [groupsPage, 'groups']],
   ['group', [groupPage, 'groups']],
+  ['transactions', [transactionsPage, 'transactions']],
   ['operations', [operationsPage, 'operations']],
 ]);
 
@@ -42,7 +44,7 @@ function showError(error) {
   if (known && known.status >= 400 && known.status < 500) loadedAt = null;
   if (loadedAt === null) main.replaceChildren();
   const note = loadedAt !== null ? `The data below is stale: it is from ${time(loadedAt).slice(0, 19)} UTC.`
-    : known?.status === 403 && !current().page ? 'Topics and Groups show what you are permitted to see.' : null;
+    : known?.status === 403 && !current().page ? 'Topics, Groups and Transactions show what you are permitted to see.' : null;
   morph(find('#error'), h('div', {}, notice('critical', known?.title ?? 'The page cannot be shown',
     prose(known?.message ?? String(error)), note && h('p', {}, note))));
   setState(loadedAt === null ? 'failed' : 'stale');

@@ -10,6 +10,9 @@ import { badge, card, step, table } from './widgets.js';
 
 const LIMIT = 20;
 const PREVIEW = 120;
+const TONES = /** @type {const} */ ({ visible: 'plain', aborted: 'critical', pending: 'warning' });
+/** @type {import('./widgets.js').Column<import('./api.js').LogRecord>} */
+const VISIBILITY = ['Read committed', ({ visibility }) => visibility && badge(TONES[visibility], visibility), 'tight'];
 
 /** Indents JSON without parsing its numbers, which could round them. @param {string} text */
 function indented(text) {
@@ -48,7 +51,7 @@ function toolbar(route, { log_start: start, high_watermark: end, next, records }
   // Compaction may have removed the records at the start of the log.
   const hasOlder = first > start && (route.query.offset === undefined ? records.length === LIMIT : Number(route.query.offset) > start);
   return h('form', { class: 'toolbar' },
-    h('span', {}, end > start ? `Committed offsets ${range(start, end)}` : `The next offset is ${count(end)}`,
+    h('span', {}, end > start ? `Offsets ${range(start, end)}` : `The next offset is ${count(end)}`,
       following && badge('info', 'following the newest')),
     h('input', { name: 'offset', type: 'number', min: 0, required: '', placeholder: 'Offset', 'aria-label': 'Go to offset' }),
     h('button', {}, 'Go'),
@@ -70,5 +73,6 @@ export async function recordViewer(route, id, signal) {
     ['Key', (record) => show(record.key), 'name'],
     ['Value', (record) => show(record.value), 'name'],
     ...(page.records.some((record) => record.headers.length > 0) ? [headers] : []),
+    ...(page.records.some(({ visibility }) => visibility && visibility !== 'visible') ? [VISIBILITY] : []),
   ]));
 }

@@ -25,6 +25,14 @@ export async function topicsPage(route, signal) {
   ];
 }
 
+/** @param {import('./api.js').Partition} row */
+function lags(row) {
+  return row.last_stable_offset !== row.high_watermark;
+}
+
+/** @type {import('./widgets.js').Column<import('./api.js').Partition>} */
+const LAST_STABLE = ['Last stable', (row) => lags(row) && h('a', { href: href('transactions') }, count(row.last_stable_offset)), 'number'];
+
 /** @type {import('./route.js').Page} */
 export async function topicPage(route, signal) {
   const topic = route.query.name ?? '';
@@ -40,6 +48,7 @@ export async function topicPage(route, signal) {
         ['Replicas', (row) => ids(row.replicas), 'number'],
         ['ISR', (row) => ids(row.isr), 'number'],
         ['Log start', (row) => count(row.log_start), 'number'],
+        ...(partitions.some(lags) ? [LAST_STABLE] : []),
         ['High watermark', (row) => count(row.high_watermark), 'number'],
         ['Log end', (row) => count(row.log_end), 'number'],
         ['Size', (row) => bytes(row.bytes), 'number'],
