@@ -92,7 +92,8 @@ perform() {
     case $1 in
     scripts)
         need shellcheck shellcheck || { skipped scripts "shellcheck is not installed" && return; }
-        shellcheck -x scripts/* .ci/run packaging/debian/postinst tests/clients/groups/member.sh tests/clients/cleaned/read.sh
+        shellcheck -x scripts/* .ci/run packaging/debian/postinst tests/clients/groups/member.sh tests/clients/cleaned/read.sh \
+            tests/clients/transactions/copier.sh
         ;;
     fmt) need_component rustfmt rustfmt && cargo fmt --all --check ;;
     clippy) need_component cargo-clippy clippy && cargo clippy --workspace --all-targets --test compat --locked -- -D warnings ;;

@@ -258,7 +258,7 @@ fn write_transactions(f: &Fixture) {
     let wait_for_end = |kafka: &mut Client, end| {
         wait_until("a marker", || {
             kafka.list_offsets("orders", 0, LATEST).offset == end
-        })
+        });
     };
     let [mut torn, mut unmarked, _open, mut earlier] =
         ["torn", "unmarked", "open\u{1b}", "earlier"].map(|id| begin(&f.broker, id, "orders", "first"));

@@ -71,9 +71,13 @@ pub(crate) fn partition_of(topic: &Topic, key: &str) -> PartitionId {
 }
 
 /// A transactional producer's id is chosen so that it names the partition of its coordinator.
+pub(crate) fn index_of_producer(producer_id: i64, partitions: u32) -> u32 {
+    producer_id.rem_euclid(partitions.max(1).into()) as u32
+}
+
 pub(crate) fn partition_of_producer(topic: &Topic, producer_id: i64) -> PartitionId {
     PartitionId {
         topic: topic.id,
-        index: producer_id.rem_euclid(topic.partitions.len().max(1) as i64) as u32,
+        index: index_of_producer(producer_id, topic.partitions.len() as u32),
     }
 }

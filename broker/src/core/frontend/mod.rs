@@ -389,9 +389,17 @@ impl Frontend {
         (self.router).submit(cx, Operation::Transaction(Box::new(call)), ReplyTo::Shard(token));
     }
 
-    pub(crate) fn request_producer_id(&mut self, cx: &mut Context<'_>, token: u64) {
-        self.router
-            .submit(cx, Operation::InitProducer, ReplyTo::Shard(token));
+    pub(crate) fn request_producer_id(&mut self, cx: &mut Context<'_>, token: u64, at: PartitionId) {
+        let known = cx
+            .metadata
+            .topic(at.topic)
+            .map_or(0, |topic| topic.partitions.len() as u32);
+        let (index, partitions) = (at.index, known.max(at.index + 1));
+        self.router.submit(
+            cx,
+            Operation::TransactionalProducerId { index, partitions },
+            ReplyTo::Shard(token),
+        );
     }
 
     /// Reports changes of partitions that a connection's fetch session watches.

@@ -32,6 +32,11 @@ pub(crate) enum Operation {
     DeleteRecords(Vec<RecordDeletion>, u32),
     DescribeProducers(Vec<PartitionId>),
     InitProducer,
+    /// A producer id that names this partition of the transactions topic.
+    TransactionalProducerId {
+        index: u32,
+        partitions: u32,
+    },
     /// Served by the control thread, which may forward it to the controller in the native protocol.
     Admin(Box<native::Request<BufSlice>>),
     /// With its name and replication factor.

@@ -31,6 +31,9 @@ use crate::protocol::native::{
 };
 use crate::settings::Limits;
 
+/// A call that wants a producer id, the partition that the id must name, and the number of partitions.
+type ProducerCall = (u64, u32, u32);
+
 /// Requests of one shard that the control thread may have at once.
 const MAX_ADMIN_CALLS: usize = 256;
 /// Requests of one shard that wait for producer ids at once.
@@ -119,7 +122,7 @@ pub(super) struct Router {
     /// By owner.
     forwarded: Vec<Forwarded>,
     admin_calls: usize,
-    producer_calls: VecDeque<u64>,
+    producer_calls: VecDeque<ProducerCall>,
     producer_ids: Range<i64>,
     outputs: VecDeque<Output>,
     stats: Arc<ShardStats>,
@@ -222,7 +225,10 @@ impl Router {
                 items,
                 Scatter::new(WorkResult::Producers, |it| (*it, ITEM_BYTES), WorkKind::Producers),
             ),
-            Operation::InitProducer => self.init_producer(key, cx.out),
+            Operation::InitProducer => self.init_producer((key, 0, 1), cx.out),
+            Operation::TransactionalProducerId { index, partitions } => {
+                self.init_producer((key, index, partitions), cx.out);
+            }
             Operation::Admin(request) => self.call_control(key, request, cx.out),
             Operation::CreateInternalTopic(name, factor) => self.call_control(
                 key,
@@ -598,11 +604,11 @@ impl Router {
         self.complete(key, result);
     }
 
-    fn init_producer(&mut self, key: u64, out: &mut Outbox) {
+    fn init_producer(&mut self, call @ (key, ..): ProducerCall, out: &mut Outbox) {
         if self.producer_calls.len() >= MAX_PRODUCER_CALLS {
             return self.complete(key, OperationResult::refused(WireError::Overloaded));
         }
-        self.producer_calls.push_back(key);
+        self.producer_calls.push_back(call);
         if self.producer_calls.len() == 1 {
             self.assign_producer_ids(out);
         }
@@ -614,14 +620,17 @@ impl Router {
             self.producer_ids = ids;
             return self.assign_producer_ids(out);
         }
-        while let Some(key) = self.producer_calls.pop_front() {
+        while let Some((key, ..)) = self.producer_calls.pop_front() {
             self.complete(key, OperationResult::refused(WireError::StorageError));
         }
     }
 
     fn assign_producer_ids(&mut self, out: &mut Outbox) {
-        while let Some(&key) = self.producer_calls.front() {
-            let Some(producer_id) = self.producer_ids.next() else {
+        while let Some(&(key, index, partitions)) = self.producer_calls.front() {
+            let Some(producer_id) = self
+                .producer_ids
+                .find(|id| topic::index_of_producer(*id, partitions) == index)
+            else {
                 return out.send_event(ShardEvent::ProducerIdsWanted);
             };
             self.producer_calls.pop_front();

@@ -500,10 +500,12 @@ impl Shard {
                     let token = self.transaction_calls.insert(Purpose::Marker(term, delivery));
                     self.call_leader(now, token, call, out);
                 }
-                Output::WantProducerId if self.is_stopping() => {}
-                Output::WantProducerId => {
+                Output::WantProducerId(_) if self.is_stopping() => {}
+                Output::WantProducerId(at) => {
                     let token = self.transaction_calls.insert(Purpose::ProducerId);
-                    self.with_frontend(now, out, |frontend, cx| frontend.request_producer_id(cx, token));
+                    self.with_frontend(now, out, |frontend, cx| {
+                        frontend.request_producer_id(cx, token, at)
+                    });
                 }
             }
         }

@@ -20,7 +20,7 @@ mod timers;
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::Now;
+use ringfence_engine::types::{Now, PartitionId};
 
 use crate::core::coordinator::{LogOperation, LogResult, Term, Ticket, topic};
 use crate::core::metadata_cache::MetadataCache;
@@ -59,7 +59,7 @@ pub(crate) enum Output {
     /// The result goes to [`TransactionCoordinator::on_marker`].
     Marker(Term, Delivery, TransactionCall),
     /// The id goes to [`TransactionCoordinator::on_producer_id`].
-    WantProducerId,
+    WantProducerId(PartitionId),
 }
 
 /// What an event may use and cause.
@@ -167,18 +167,15 @@ impl TransactionCoordinator {
         });
     }
 
-    /// An id serves only the partition that it names, so ids are drawn until one fits.
+    /// An id serves only the partition that it names.
     pub(crate) fn on_producer_id(&mut self, now: Now, metadata: &MetadataCache, id: i64) {
         let Some(transactions) = metadata.named(TRANSACTIONS_TOPIC) else {
             return;
         };
         let index = topic::partition_of_producer(transactions, id).index;
-        let is_used = self.update(now, metadata, index, |partition, cx| {
-            partition.on_producer_id(cx, id)
+        self.update(now, metadata, index, |partition, cx| {
+            partition.on_producer_id(cx, id);
         });
-        if is_used != Some(true) && self.partitions.values().any(StatePartition::needs_producer_id) {
-            self.outputs.push(Output::WantProducerId);
-        }
     }
 
     #[cfg(feature = "sim")]

@@ -127,7 +127,7 @@ impl StatePartition {
         match result {
             Err(cause @ (GroupError::CONCURRENT_TRANSACTIONS | NEEDS_ID)) => {
                 cx.out
-                    .extend((cause == NEEDS_ID).then_some(Output::WantProducerId));
+                    .extend((cause == NEEDS_ID).then_some(Output::WantProducerId(self.term.partition)));
                 let at = self.parked.partition_point(|other| other.deadline <= deadline);
                 let parked = Parked {
                     deadline,
@@ -234,19 +234,13 @@ impl StatePartition {
         self.release(cx);
     }
 
-    pub(super) fn needs_producer_id(&self) -> bool {
-        self.parked.iter().any(|parked| parked.cause == NEEDS_ID)
-    }
-
-    /// Repeats one request that waits for a producer id, and returns whether there was one.
-    pub(super) fn on_producer_id(&mut self, cx: &mut Context<'_>, id: i64) -> bool {
+    /// Repeats one request that waits for a producer id.
+    pub(super) fn on_producer_id(&mut self, cx: &mut Context<'_>, id: i64) {
         self.entries.offer_id(id);
         let first = self.parked.iter().find(|parked| parked.cause == NEEDS_ID);
-        let Some(ticket) = first.map(|parked| parked.ticket) else {
-            return false;
-        };
-        self.resume(cx, |parked| parked.ticket == ticket);
-        true
+        if let Some(ticket) = first.map(|parked| parked.ticket) {
+            self.resume(cx, |parked| parked.ticket == ticket);
+        }
     }
 
     pub(super) fn on_marker(&mut self, now: Now, delivery: Delivery, is_written: bool) {
