@@ -1,6 +1,8 @@
 //! Transactions under power cuts and on a full volume. The long runs are `crashes --transactions`.
 
 use std::fs::File;
+use std::thread;
+use std::time::Duration;
 
 use ringfence_harness::transactions::Router;
 use ringfence_tests::campaign::Campaign;
@@ -46,10 +48,10 @@ fn a_full_volume_keeps_every_transaction_whole() {
     let ballast = f.ground.path().join("ballast");
     for restarts in [true, false] {
         load.start();
-        let refusals = || f.broker.metric("ringfence_refused_no_space_total");
-        let before = refusals();
         fill(&ballast);
-        wait_until("refused batches", || refusals() > before + 20.0);
+        wait_until("a full disk", || f.broker.metric("ringfence_disk_full") > 0.0);
+        // More logs use up their preallocated space meanwhile; nothing depends on the length.
+        thread::sleep(Duration::from_millis(500));
         if restarts {
             f.broker.kill_and_restart();
         }

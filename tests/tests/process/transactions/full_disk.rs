@@ -91,35 +91,28 @@ fn a_commit_becomes_visible_in_a_partition_that_stays_full() {
     assert_eq!(without_filling(visible(&f.broker, 1)), ["whole"]);
 }
 
-/// Commits without free space until that fails; returns how many succeeded, and the error.
-fn commit_until_refused(broker: &Broker, producer: &mut Producer) -> (usize, Error) {
-    for commits in 0..200 {
-        send_to_both(producer, "whole");
-        broker.run("fault add enospc --operation allocate --class segment", "");
-        if let Err(error) = without_retries(producer, Producer::commit) {
-            return (commits, error);
-        }
-        broker.run("fault clear", "");
+/// The commit may still happen, so neither it nor an abort gets a final response.
+fn assert_outcome_is_unknown(producer: &mut Producer) {
+    for end in [Producer::commit, Producer::commit, Producer::abort] {
+        let error = without_retries(producer, end).expect_err("there is no space");
+        assert!(error.is_retriable(), "{error}");
     }
-    panic!("no decision needed new space");
 }
 
 #[test]
 fn a_decision_without_space_is_neither_visible_nor_reported_as_an_abort() {
     for_each_case(|broker, protocol, free_space| {
-        // Each of the coordinator's records holds the id, so a long one soon exhausts the preallocated space.
-        let mut producer = producer(broker, &"x".repeat(20_000), protocol);
-        let (commits, error) = commit_until_refused(broker, &mut producer);
-        assert!(error.is_retriable(), "{error}");
-        // The commit may still happen, so an abort must not be confirmed either.
-        for end in [Producer::commit, Producer::abort] {
-            let error = without_retries(&mut producer, end).unwrap_err();
-            assert!(error.is_retriable(), "{error}");
-        }
-        assert_eq!([0, 1].map(|at| visible(broker, at).len()), [commits; 2]);
+        // The ids have the same hash, and are long, so one soon uses up the space of the other's coordinator.
+        let [mut producer, mut filler] =
+            ["Aa", "BB"].map(|id| producer(broker, &id.repeat(10_000), protocol));
+        send_to_both(&mut producer, "whole");
+        broker.run("fault add enospc --operation allocate --class segment", "");
+        assert!((0..1_000).any(|_| without_retries(&mut filler, |it| it.init(TIMEOUT)).is_err()));
+        assert_outcome_is_unknown(&mut producer);
+        assert_eq!([0, 1].map(|at| visible(broker, at)), [NOTHING; 2]);
         free_space(broker);
         producer.commit().unwrap();
-        assert_eq!([0, 1].map(|at| settled(broker, at).len()), [commits + 1; 2]);
+        assert_eq!([0, 1].map(|at| settled(broker, at)), [["whole"]; 2]);
     });
 }
 
@@ -130,8 +123,7 @@ fn a_failed_journal_write_is_not_reported_as_an_abort() {
         let mut producer = begin(&f.broker, "whole", protocol);
         f.broker
             .run("fault add enospc --class journal --operation write", "");
-        let error = without_retries(&mut producer, Producer::commit).unwrap_err();
-        assert!(error.is_retriable(), "{error}");
+        assert_outcome_is_unknown(&mut producer);
         f.broker.kill_and_restart();
         assert_eq!([0, 1].map(|at| visible(&f.broker, at)), [NOTHING; 2]);
         producer.commit().unwrap();
