@@ -504,7 +504,7 @@ impl Shard {
                 Output::WantProducerId(at) => {
                     let token = self.transaction_calls.insert(Purpose::ProducerId);
                     self.with_frontend(now, out, |frontend, cx| {
-                        frontend.request_producer_id(cx, token, at)
+                        frontend.request_producer_id(cx, token, at);
                     });
                 }
             }
