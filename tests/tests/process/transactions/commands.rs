@@ -71,7 +71,7 @@ fn list_describe_and_abort() {
     });
     assert_eq!(described, expected);
     let text = broker.run("transactions describe open", "");
-    assert!(text.contains("Ongoing") && text.contains("orders: 0"), "{text}");
+    assert!(text.contains("Ongoing") && text.contains("orders  0"), "{text}");
 
     assert_fails(
         broker,
