@@ -211,3 +211,10 @@ fn transactions_stay_whole_in_each_scenario() {
         }
     }
 }
+
+/// A replica restarts with a stale transaction table, which it cannot rebuild before its partition is opened.
+#[test]
+fn a_restart_after_a_repair_leaves_no_transaction_hanging() {
+    let plan = Plan::new(1_454_397, 40).with_rot(true).with_groups(true);
+    run(plan.with_transactions(Some(Transactions::Random))).expect("no violation");
+}

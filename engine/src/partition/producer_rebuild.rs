@@ -65,7 +65,6 @@ impl Rebuild {
             Err(ReadError::Damaged { to, .. }) => {
                 self.next = to.max(self.next.plus(1));
                 self.complete = false;
-                self.transactions = None;
                 return Ok(());
             }
             Err(error) => return Err(error),

@@ -11,7 +11,7 @@
 //! A producer that the rebuild finds keeps those of its cached batches that are damaged.
 //!
 //! A stale transaction table is rebuilt along with it, on any replica and from the first segment, once the log has no
-//! damage.
+//! damage that could be repaired.
 //!
 //! Invariants:
 //!
@@ -61,7 +61,18 @@ impl Log {
     }
 
     fn wants_transactions(&self) -> bool {
-        self.producers.transactions.is_stale() && self.damage.is_empty()
+        self.producers.transactions.is_stale() && self.unresolved_damage().is_empty()
+    }
+
+    /// The transaction table may skip only batches that no repair brings back.
+    fn note_rebuild_read(&mut self, result: &Result<ReadBytes, ReadError>) {
+        if let Err(ReadError::Damaged { from, to }) = *result
+            && to > self.log_start
+            && self.given_up_at(from).is_none()
+            && let Some(rebuild) = self.rebuild.as_mut()
+        {
+            rebuild.transactions = None;
+        }
     }
 }
 
@@ -69,7 +80,11 @@ impl Store {
     /// Begins to rebuild the producer table when appends or committed reads wait for it.
     pub(crate) fn rebuild_producers(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         let max_producers = self.cfg.producers;
-        let Some(log) = self.log_mut(no).filter(|log| log.wants_rebuild()) else {
+        // A log that is recovered, but not opened yet, cannot be read.
+        let begins = self
+            .log(no)
+            .is_some_and(|log| log.wants_rebuild() && self.find_no(log.id) == Some(no));
+        let Some(log) = self.log_mut(no).filter(|_| begins) else {
             return;
         };
         if log.listing != Listing::Known && log.oldest < log.segments[0].base {
@@ -237,7 +252,9 @@ impl Store {
         result: Result<ReadBytes, ReadError>,
         out: &mut Outbox,
     ) {
-        let Some(rebuild) = self.log_mut(no).and_then(|log| log.rebuild.as_mut()) else {
+        let Some(log) = self.log_mut(no) else { return };
+        log.note_rebuild_read(&result);
+        let Some(rebuild) = log.rebuild.as_mut() else {
             return;
         };
         if rebuild.is_processing {

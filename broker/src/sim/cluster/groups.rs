@@ -8,6 +8,8 @@ mod stored;
 mod transactions;
 mod writer;
 
+use std::collections::BTreeMap;
+
 use ringfence_engine::io::fault::{Fault, FaultKind, When};
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::{PartitionId, TopicId};
@@ -66,6 +68,8 @@ pub(super) struct GroupRun<'a> {
     cluster: &'a mut Cluster,
     clients: Vec<Client>,
     owners: Owners,
+    /// The highest leader epochs that transactional clients have seen.
+    leader_epochs: BTreeMap<PartitionId, u32>,
 }
 
 impl GroupRun<'_> {
@@ -74,6 +78,7 @@ impl GroupRun<'_> {
             cluster,
             clients: Member::all().map(Client::new).collect(),
             owners: Owners::default(),
+            leader_epochs: BTreeMap::new(),
         };
         run.create_offsets_topic()?;
         run.begin_environment()?;
@@ -249,6 +254,12 @@ impl GroupRun<'_> {
     }
 
     fn connect(&mut self, partition: PartitionId) -> Option<u64> {
+        // Like Kafka's clients, they ignore older metadata, which a restored store has for a moment.
+        if partition.topic == ledger::TOPIC_ID {
+            let epoch = self.cluster.record(partition)?.leader_epoch;
+            let highest = self.leader_epochs.entry(partition).or_default();
+            *highest = (epoch >= *highest).then_some(epoch)?;
+        }
         let node = self.misrouted(partition).or_else(|| self.leader(partition))?;
         let conn = self.cluster.incoming_conn(node);
         let wire = self.cluster.network.dial((node, conn));

@@ -220,3 +220,15 @@ fn a_loss_that_nobody_can_name_is_accepted_by_an_order() {
         assert_eq!(rig.done(79), Err(CommandError::NotFenced));
     }
 }
+
+#[test]
+fn a_stale_transaction_table_is_rebuilt_once_the_damage_is_given_up() {
+    let mut rig = with_losses();
+    let no = rig.store.find_no(P).unwrap();
+    rig.store.log_mut(no).unwrap().producers.transactions.invalidate();
+    for (range, stable) in [(2..5, None), (7..8, Some(Offset(10)))] {
+        assert_eq!(rig.give_up(range), Ok(()));
+        rig.pass(10_000);
+        assert_eq!(rig.store.stable_offset(P, Offset(10)), stable);
+    }
+}
