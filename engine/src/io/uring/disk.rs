@@ -15,13 +15,15 @@ use std::hash::{BuildHasherDefault, Hasher};
 use std::os::fd::{AsRawFd, FromRawFd, IntoRawFd, OwnedFd, RawFd};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
-use io_uring::{opcode, squeue, types};
+use io_uring::types;
 use rustix::fs::fstat;
 
 use super::RingConfig;
 use super::helper::{Helper, Work, duplicate};
 use super::inject::{self, Injection, Injector};
+use super::request::{FileCall, Request};
 use super::ring::{Kind, Ring, Tag};
 use super::slab::{Key, Slab};
 use super::syncs::SharedSyncs;
@@ -159,7 +161,8 @@ enum Step {
     Helper,
     /// An injected stall delays the operation.
     Stalled {
-        time: Box<types::Timespec>,
+        rule: u32,
+        time: Box<(Duration, types::Timespec)>,
         then: DiskOp,
     },
     /// The first step of an injected torn write, which reads the old contents.
@@ -220,6 +223,16 @@ impl DiskDriver {
 
     pub(super) fn faults(&mut self) -> Option<&mut Injector> {
         self.faults.as_deref_mut()
+    }
+
+    /// Cancels the timers of a rule's stalls, whose operations then begin.
+    pub(super) fn end_stalls(&self, ring: &mut Ring, id: u32) {
+        for key in self.flights.keys() {
+            let step = self.flights.get(key).map(|flight| &flight.step);
+            if matches!(step, Some(Step::Stalled { rule, .. }) if *rule == id) {
+                ring.cancel(Tag::new(Kind::Disk, key));
+            }
+        }
     }
 
     /// The eventfd that becomes readable when the helper thread has results.
@@ -292,7 +305,7 @@ impl DiskDriver {
     }
 
     fn begin_with_fault(&mut self, ring: &mut Ring, op: OpId, disk_op: DiskOp, injection: Injection) {
-        let Injection { what, bits } = injection;
+        let Injection { rule, what, bits } = injection;
         match (what, disk_op) {
             (FaultKind::Error(error), disk_op) => {
                 if matches!(
@@ -305,11 +318,9 @@ impl DiskDriver {
             }
             (FaultKind::Lose, _) => self.complete_early(op, Ok(Done::Ok)),
             (FaultKind::Stall(nanos), then) => {
-                let time = types::Timespec::new()
-                    .sec(nanos / 1_000_000_000)
-                    .nsec((nanos % 1_000_000_000) as u32);
-                let time = Box::new(time);
-                self.submit_step(ring, op, Step::Stalled { time, then });
+                let time = Duration::from_nanos(nanos);
+                let time = Box::new((time, time.into()));
+                self.submit_step(ring, op, Step::Stalled { rule, time, then });
             }
             (
                 FaultKind::TornWrite | FaultKind::ShortWrite,
@@ -522,7 +533,7 @@ impl DiskDriver {
 
     /// Submits the operation's current step to the ring.
     fn push(&mut self, ring: &mut Ring, key: Key) {
-        let root = types::Fd(self.root.as_raw_fd());
+        let root = self.root.as_raw_fd();
         let flight = self.flights.get_mut(key).expect("only living flights are pushed");
         let entry = entry_of(root, &mut flight.step);
         // SAFETY: the entry's paths, vectors, buffers, times and descriptors are owned by the operation, on the heap,
@@ -747,20 +758,11 @@ impl InFlightWrite {
         }
     }
 
-    fn entry(&mut self) -> squeue::Entry {
+    fn entry(&mut self) -> Request {
         self.fill_iovecs();
-        let (target, pos) = (types::Fd(self.fd.as_raw_fd()), self.pos + self.done as u64);
+        let (iovecs, pos) = (&raw const *self.iovecs, self.pos + self.done as u64);
         let flags = if self.sync { libc::RWF_DSYNC } else { 0 };
-        match self.iovecs.as_slice() {
-            [one] => opcode::Write::new(target, one.iov_base.cast(), one.iov_len as u32)
-                .offset(pos)
-                .rw_flags(flags)
-                .build(),
-            many => opcode::Writev::new(target, many.as_ptr(), many.len() as u32)
-                .offset(pos)
-                .rw_flags(flags)
-                .build(),
-        }
+        Request::File(self.fd.as_raw_fd(), FileCall::Write { iovecs, pos, flags })
     }
 
     /// Points the vector at the bytes not yet written.
@@ -808,13 +810,18 @@ impl InFlightRead {
         Next::End(Ok(Done::Read(self.buf.slice(self.skip.min(end)..end))))
     }
 
-    fn entry(&mut self) -> squeue::Entry {
+    fn entry(&mut self) -> Request {
         let pos = self.pos + self.got as u64;
         let rest = &mut self.buf.spare()[self.got..self.span];
         let len = rest.len().min(MAX_TRANSFER) as u32;
-        opcode::Read::new(types::Fd(self.fd.as_raw_fd()), rest.as_mut_ptr(), len)
-            .offset(pos)
-            .build()
+        Request::File(
+            self.fd.as_raw_fd(),
+            FileCall::Read {
+                into: rest.as_mut_ptr(),
+                len,
+                pos,
+            },
+        )
     }
 
     /// Whether the read has reached the end of the file, which saves an extra read after the last block. Returns false
@@ -881,9 +888,18 @@ fn class_and_path<'a>(
     }
 }
 
-/// Builds the submission entry for a step. The memory that it points to is owned by the step, on the heap.
-fn entry_of(root: types::Fd, step: &mut Step) -> squeue::Entry {
-    let fd = |fd: &OwnedFd| types::Fd(fd.as_raw_fd());
+/// Builds the request for a step. The memory that it points to is owned by the step, on the heap.
+fn entry_of(root: RawFd, step: &mut Step) -> Request {
+    let open = |path: &CString, flags| {
+        Request::File(
+            root,
+            FileCall::Open {
+                path: path.as_ptr(),
+                flags,
+                mode: FILE_MODE,
+            },
+        )
+    };
     match step {
         Step::Open {
             path,
@@ -891,30 +907,22 @@ fn entry_of(root: types::Fd, step: &mut Step) -> squeue::Entry {
             direct,
             is_link,
             ..
-        } => opcode::OpenAt::new(root, path.as_ptr())
-            .flags(open_flags(*how, *direct, *is_link))
-            .mode(FILE_MODE)
-            .build(),
-        // Use a kernel worker, because the last close of an unlinked file frees its blocks.
-        Step::Close(fd) => opcode::Close::new(types::Fd(*fd))
-            .build()
-            .flags(squeue::Flags::ASYNC),
+        } => open(path, open_flags(*how, *direct, *is_link)),
+        Step::Close(fd) => Request::File(*fd, FileCall::Close),
         Step::Write(write) | Step::Torn(write) => write.entry(),
         Step::Read(read) => read.entry(),
         Step::Tear(tear) => tear.old.entry(),
-        Step::Stalled { time, .. } => opcode::Timeout::new(std::ptr::from_ref(&**time)).build(),
-        Step::Sync(file) => opcode::Fsync::new(fd(file))
-            .flags(types::FsyncFlags::DATASYNC)
-            .build(),
-        Step::Resize(file, len) => opcode::Ftruncate::new(fd(file), *len).build(),
-        Step::Allocate { fd: file, pos, len } => opcode::Fallocate::new(fd(file), *len).offset(*pos).build(),
-        Step::Rename(from, to) => opcode::RenameAt::new(root, from.as_ptr(), root, to.as_ptr()).build(),
-        Step::Unlink { path, flags } => opcode::UnlinkAt::new(root, path.as_ptr()).flags(*flags).build(),
-        Step::MakeDir(path) => opcode::MkDirAt::new(root, path.as_ptr()).mode(DIR_MODE).build(),
-        Step::OpenDir(path) => opcode::OpenAt::new(root, path.as_ptr())
-            .flags(libc::O_RDONLY | libc::O_DIRECTORY | libc::O_CLOEXEC)
-            .build(),
-        Step::SyncDir(dir) => opcode::Fsync::new(fd(dir)).build(),
+        Step::Stalled { time, .. } => Request::Timeout(time.0, &raw const time.1),
+        Step::Sync(file) => Request::File(file.as_raw_fd(), FileCall::SyncData),
+        Step::Resize(file, len) => Request::File(file.as_raw_fd(), FileCall::Truncate(*len)),
+        Step::Allocate { fd, pos, len } => {
+            Request::File(fd.as_raw_fd(), FileCall::Allocate { pos: *pos, len: *len })
+        }
+        Step::Rename(from, to) => Request::File(root, FileCall::Rename(from.as_ptr(), to.as_ptr())),
+        Step::Unlink { path, flags } => Request::File(root, FileCall::Unlink(path.as_ptr(), *flags)),
+        Step::MakeDir(path) => Request::File(root, FileCall::MakeDir(path.as_ptr(), DIR_MODE)),
+        Step::OpenDir(path) => open(path, libc::O_RDONLY | libc::O_DIRECTORY | libc::O_CLOEXEC),
+        Step::SyncDir(dir) => Request::File(dir.as_raw_fd(), FileCall::Sync),
         Step::Helper => unreachable!("the helper thread has this flight, it is never pushed"),
     }
 }

@@ -30,6 +30,7 @@ pub type FiredCounts = [[u64; Effect::ALL.len()]; CLASS_ROWS];
 /// A fault to apply to one operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Injection {
+    pub(super) rule: u32,
     pub(super) what: FaultKind,
     /// Random bits that decide the details, such as which sectors are written.
     pub(super) bits: u64,
@@ -131,6 +132,7 @@ impl Injector {
         let kind = OpKind::of(op);
         let hit = self.plan.draw(kind, class, path, &mut self.rng)?;
         let injection = Injection {
+            rule: hit.rule,
             what: hit.what,
             bits: self.rng.bits(),
         };

@@ -16,8 +16,11 @@ mod directory;
 mod disk;
 mod helper;
 mod inject;
+mod kernel;
 mod net;
+mod portable;
 mod recv_buffers;
+mod request;
 mod ring;
 mod slab;
 mod socket;
@@ -32,7 +35,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use io_uring::{opcode, types};
 use thiserror::Error;
 
 pub use clock::now;
@@ -41,6 +43,7 @@ pub use inject::{CLASS_ROWS, FiredCounts, Injector};
 pub use ring::{RingFeatures, RingStats};
 pub use syncs::SharedSyncs;
 
+use self::request::{ReadyCall, Request};
 use super::mailbox::{self, Endpoint};
 use super::probe;
 use super::{Completion, Disk, DiskError, DiskGone, DiskOp, Done, NetEvent, NetOp, OpId};
@@ -54,6 +57,16 @@ use slab::{Key, Slab};
 
 /// How many times a dropped reactor waits up to 50 ms for the kernel to finish its operations.
 const DRAIN_ROUNDS: u32 = 100;
+
+/// How a reactor makes its system calls.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Driver {
+    #[default]
+    IoUring,
+    /// `ppoll` and threads, for hosts that forbid io_uring. It is as durable, but slower.
+    Portable,
+}
 
 /// Settings of a reactor.
 #[derive(Debug, Clone)]
@@ -181,8 +194,7 @@ impl Event {
     }
 
     fn arm(&mut self, ring: &mut Ring) {
-        let into = std::ptr::from_mut::<u64>(&mut self.counter).cast();
-        let entry = opcode::Read::new(types::Fd(self.fd), into, 8).build();
+        let entry = Request::Ready(self.fd, ReadyCall::ReadEvent(&raw mut *self.counter));
         // SAFETY: the counter is on the heap, and is either freed after the ring is drained or leaked.
         unsafe { ring.push(Tag::single(self.kind), entry) };
     }
@@ -225,6 +237,22 @@ impl Reactor {
     /// # Errors
     /// When the kernel or its limits refuse ([`RingError`] says what to change), or the data directory is missing.
     pub fn new(cfg: &RingConfig) -> Result<Reactor, RingError> {
+        let is_portable = cfg!(test) && std::env::var_os("RINGFENCE_PORTABLE_RING").is_some();
+        Reactor::with_driver(
+            cfg,
+            if is_portable {
+                Driver::Portable
+            } else {
+                Driver::IoUring
+            },
+        )
+    }
+
+    /// The same with a choice of driver.
+    ///
+    /// # Errors
+    /// As [`Reactor::new`].
+    pub fn with_driver(cfg: &RingConfig, driver: Driver) -> Result<Reactor, RingError> {
         let data_dir = |source| RingError::DataDir {
             path: cfg.data_dir.clone(),
             source,
@@ -237,12 +265,12 @@ impl Reactor {
         cfg.syncs
             .add_directory(&root, ".")
             .map_err(|errno| data_dir(errno.into()))?;
-        let mut ring = Ring::new(cfg)?;
+        let mut ring = Ring::new(cfg, driver)?;
         let disk = DiskDriver::new(root, grain, cfg).map_err(|errno| RingError::Resource {
             what: "eventfd",
             errno,
         })?;
-        let buffers = RecvBuffers::new(&ring, cfg.recv_buffers, cfg.recv_buffer_bytes)?;
+        let buffers = RecvBuffers::new(&mut ring, cfg.recv_buffers, cfg.recv_buffer_bytes)?;
         let mut helper = Event::new(Kind::Helper, disk.helper_event_fd());
         helper.arm(&mut ring);
         Ok(Reactor {
@@ -269,9 +297,7 @@ impl Reactor {
     pub fn attach<M>(&mut self, endpoint: &Endpoint<M>) {
         assert!(self.mailbox.is_none(), "a reactor serves one endpoint");
         let bell = Arc::clone(endpoint.bell());
-        if self.ring.features.msg_ring {
-            bell.set_ring(Some(self.ring.fd()));
-        }
+        bell.set_ring(self.ring.wake_fd());
         let mut event = Event::new(Kind::Doorbell, bell.event_fd());
         event.arm(&mut self.ring);
         self.mailbox = Some(Mailbox { bell, event });
@@ -343,6 +369,11 @@ impl Reactor {
     /// The injector, when there is one.
     pub fn injector(&mut self) -> Option<&mut Injector> {
         self.disk.faults()
+    }
+
+    /// Lets the operations proceed that this rule of the injector has stalled.
+    pub fn end_stalls(&mut self, rule: u32) {
+        self.disk.end_stalls(&mut self.ring, rule);
     }
 
     /// Disk operations that have not completed.
@@ -419,8 +450,7 @@ impl Reactor {
                 continue;
             };
             let key = self.wakes.insert(bell);
-            let mail = Tag::single(Kind::Mail).bits();
-            let entry = opcode::MsgRingData::new(types::Fd(fd), 0, mail, None).build();
+            let entry = Request::Wake(fd, Tag::single(Kind::Mail));
             // SAFETY: the request points to nothing.
             unsafe { self.ring.push(Tag::new(Kind::WakeSent, key), entry) };
         }

@@ -17,9 +17,8 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
-use io_uring::{opcode, squeue, types};
-
-use super::recv_buffers::{GROUP, RecvBuffers};
+use super::recv_buffers::RecvBuffers;
+use super::request::{ReadyCall, Request};
 use super::ring::{Cqe, Kind, Ring, Tag};
 use super::slab::{Key, Slab};
 use super::{clock, socket};
@@ -403,9 +402,7 @@ impl NetDriver {
     fn arm_accept(&mut self, ring: &mut Ring, index: u16) {
         let listener = &mut self.listeners[usize::from(index)];
         listener.armed = true;
-        let entry = opcode::AcceptMulti::new(types::Fd(listener.fd.as_raw_fd()))
-            .flags(libc::SOCK_CLOEXEC)
-            .build();
+        let entry = Request::Ready(listener.fd.as_raw_fd(), ReadyCall::Accept);
         // SAFETY: the request points to nothing; the kernel holds the socket itself.
         unsafe { ring.push(accept_tag(index), entry) };
     }
@@ -533,7 +530,7 @@ impl NetDriver {
             ring.stats.stale += 1;
             return;
         };
-        listener.armed = cqe.more();
+        listener.armed = cqe.more;
         if socket.is_none() && cqe.result != -libc::ECANCELED {
             ring.stats.accept_errors += 1;
         }
@@ -564,17 +561,15 @@ impl NetDriver {
             self.give_back(cqe);
             return;
         };
-        let filling = cqe.buffer().is_none() && conn.fill.is_some();
-        if !cqe.more() {
+        let filling = cqe.buffer.is_none() && conn.fill.is_some();
+        if !cqe.more {
             conn.receive = Receive::Off;
         }
         let phase = conn.phase;
         match cqe.result {
             count if count > 0 && filling => take_fill(key, conn, count as usize, handler),
             count if count > 0 => {
-                let data = cqe
-                    .buffer()
-                    .and_then(|id| self.buffers.filled(id, count as usize));
+                let data = cqe.buffer.and_then(|id| self.buffers.filled(id, count as usize));
                 if let Some(data) = data
                     && matches!(phase, Phase::Open | Phase::Releasing)
                 {
@@ -605,7 +600,7 @@ impl NetDriver {
     }
 
     fn give_back(&mut self, cqe: Cqe) {
-        if let Some(id) = cqe.buffer() {
+        if let Some(id) = cqe.buffer {
             self.buffers.give_back(id);
         }
     }
@@ -663,16 +658,14 @@ fn accept_tag(index: u16) -> Tag {
 /// Arms the multishot receive, or after a fill the short one.
 fn arm_receive(ring: &mut Ring, key: Key, conn: &mut Conn) {
     conn.receive = Receive::Armed;
-    let fd = types::Fd(conn.fd.as_raw_fd());
-    let entry = if conn.receive_mode == ReceiveMode::Short {
+    let is_short = conn.receive_mode == ReceiveMode::Short;
+    if is_short {
         conn.receive_mode = ReceiveMode::Peeking;
-        opcode::Recv::new(fd, std::ptr::null_mut(), PEEK_BYTES)
-            .buf_group(GROUP)
-            .build()
-            .flags(squeue::Flags::BUFFER_SELECT)
-    } else {
-        opcode::RecvMulti::new(fd, GROUP).build()
-    };
+    }
+    let entry = Request::Ready(
+        conn.fd.as_raw_fd(),
+        ReadyCall::Receive(is_short.then_some(PEEK_BYTES)),
+    );
     // SAFETY: the request points to nothing; the buffers it picks live until the ring is drained.
     unsafe { ring.push(Tag::new(Kind::Receive, key), entry) };
 }
@@ -680,13 +673,10 @@ fn arm_receive(ring: &mut Ring, key: Key, conn: &mut Conn) {
 fn arm_fill(ring: &mut Ring, key: Key, conn: &mut Conn) {
     let Some(fill) = &mut conn.fill else { return };
     conn.receive = Receive::Filling;
-    let fd = types::Fd(conn.fd.as_raw_fd());
+    let fd = conn.fd.as_raw_fd();
     let len = u32::try_from(fill.left).unwrap_or(1 << 30);
     let target = fill.buf.spare().as_mut_ptr();
-    // With MSG_WAITALL the kernel continues until all bytes have arrived.
-    let entry = opcode::Recv::new(fd, target, len)
-        .flags(libc::MSG_WAITALL)
-        .build();
+    let entry = Request::Ready(fd, ReadyCall::Fill(target, len));
     // SAFETY: the buffer has room for `left` bytes and is neither written nor dropped while `Filling` or, after
     // that, `Stopping`: only the completion touches it, and the slot is freed after the completion.
     unsafe { ring.push(Tag::new(Kind::Receive, key), entry) };
@@ -732,16 +722,10 @@ fn arm_send(ring: &mut Ring, key: Key, conn: &mut Conn) {
         return;
     }
     conn.send.in_flight = true;
-    let fd = types::Fd(conn.fd.as_raw_fd());
-    // With MSG_WAITALL the kernel continues after a short send.
-    let flags = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
+    let fd = conn.fd.as_raw_fd();
     let entry = match conn.send.iovecs.as_slice() {
-        [one] => opcode::Send::new(fd, one.iov_base.cast(), one.iov_len as u32)
-            .flags(flags)
-            .build(),
-        _ => opcode::SendMsg::new(fd, &raw const conn.send.message)
-            .flags(flags as u32)
-            .build(),
+        [one] => Request::Ready(fd, ReadyCall::Send(*one)),
+        _ => Request::Ready(fd, ReadyCall::SendMessage(&raw const conn.send.message)),
     };
     // SAFETY: slices, vector and message header are on the heap, owned by the connection, and neither changed nor
     // dropped while `in_flight`: new slices are only added behind (`VecDeque` moves the handles, not the bytes), and

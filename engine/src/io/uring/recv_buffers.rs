@@ -53,7 +53,7 @@ pub(super) struct RecvBuffers {
 
 impl RecvBuffers {
     /// Makes `count` buffers (a power of two) of `size` bytes and registers them with the ring.
-    pub(super) fn new(ring: &Ring, count: u16, size: u32) -> Result<RecvBuffers, RingError> {
+    pub(super) fn new(ring: &mut Ring, count: u16, size: u32) -> Result<RecvBuffers, RingError> {
         let count = count.clamp(1, 1 << 15).next_power_of_two();
         let size = (size as usize).max(1);
         let mut buffers = RecvBuffers {
@@ -63,12 +63,9 @@ impl RecvBuffers {
             size,
             tail: 0,
         };
-        let address = buffers.entries.start.as_ptr() as u64;
+
         // SAFETY: the entries do not move, and are either freed after the ring is drained or leaked.
-        let registered = unsafe {
-            ring.submitter()
-                .register_buf_ring_with_flags(address, count, GROUP, 0)
-        };
+        let registered = unsafe { ring.provide_buffers(buffers.entries.start.as_ptr().cast(), count) };
         registered.map_err(|error| RingError::Resource {
             what: "registering receive buffers (Linux 5.19)",
             errno: error.raw_os_error().unwrap_or(libc::EIO),
