@@ -217,6 +217,12 @@ impl Tail {
         freed
     }
 
+    /// Frees everything, and returns the bytes of memory freed. No append may follow.
+    pub(crate) fn release(&mut self) -> u64 {
+        self.chunks.clear();
+        std::mem::take(&mut self.memory)
+    }
+
     /// Replaces a large last chunk, of which only bytes from `pos` on are still needed, by a small one.
     /// Returns the bytes of memory freed.
     pub fn shrink(&mut self, pos: Pos) -> u64 {

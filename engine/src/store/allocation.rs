@@ -477,6 +477,16 @@ impl Store {
         }
     }
 
+    /// Makes the partition's next append allocate its space first, so that it meets a fault injected into the
+    /// segment's file. The space itself is kept.
+    pub fn forget_preallocation(&mut self, partition: crate::types::PartitionId) {
+        if let Some(log) = self.find_no(partition).and_then(|no| self.log_mut(no)) {
+            log.place_step = 1;
+            let active = log.active_mut();
+            active.allocated = active.allocated.min(active.end());
+        }
+    }
+
     /// Allocates the next step of a busy segment before it is needed.
     pub(crate) fn allocate_ahead(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         let Some(log) = self.log(no) else { return };

@@ -141,6 +141,13 @@ impl Store {
         self.shortages.current
     }
 
+    /// Ends a shortage at once, for an owner that has removed its cause. The next failure begins a new one.
+    pub fn forget_shortage(&mut self) {
+        if self.watches_shortages() {
+            self.shortages = ShortageWatch::default();
+        }
+    }
+
     fn watches_shortages(&self) -> bool {
         self.fenced.is_none() && !self.is_stopping()
     }

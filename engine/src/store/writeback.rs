@@ -15,13 +15,14 @@ use crate::formats::producers::encode_file;
 use crate::io::scheduler::{IoClass, Pace};
 use crate::io::{DiskError, DiskOp, Done, FileClass, FileId};
 use crate::limits::BLOCK;
+use crate::partition::log::LogState;
 use crate::partition::log::{Listing, Log};
 use crate::partition::segment::{FileState, SegmentState};
 use crate::store::shutdown::ShutdownPhase;
 use crate::store::small_files::SmallKind;
 use crate::store::{Outbox, Pending, Store};
 use crate::types::LogNo;
-use crate::types::{Now, Offset, Pos};
+use crate::types::{Now, Offset, PartitionId, Pos};
 
 /// Write-back bytes per journal byte, at the lowest and the highest urgency. Write-back keeps up with appends somewhere
 /// in between.
@@ -448,6 +449,39 @@ impl Store {
             self.evict_run(no, base, pos);
         }
         self.bound_cache();
+    }
+
+    /// Makes the partition's next batch the first of a segment, and returns that segment's base.
+    pub fn begin_segment(&mut self, partition: PartitionId, out: &mut Outbox) -> Option<Offset> {
+        let no = self
+            .find_no(partition)
+            .filter(|_| self.fenced.is_none() && !self.is_stopping())?;
+        self.log(no)
+            .filter(|log| log.served && log.fenced.is_none() && log.state == LogState::Open)?;
+        self.roll(no, out);
+        Some(self.log(no)?.active().base)
+    }
+
+    /// Seals a segment that has a committed batch, and evicts it, so that reads meet a fault injected into its file.
+    /// Repeat the call until it returns true.
+    pub fn evict_segment(&mut self, partition: PartitionId, base: Offset, out: &mut Outbox) -> bool {
+        let Some(log) = self.find_no(partition).and_then(|no| self.log_mut(no)) else {
+            return true;
+        };
+        let committed = log.high_watermark;
+        let Some(segment) = log.segment_mut(base) else {
+            return true;
+        };
+        match segment.state() {
+            SegmentState::Active if committed > base => _ = self.begin_segment(partition, out),
+            SegmentState::Sealed if committed >= segment.next => {
+                let freed = segment.tail.release();
+                self.write_back.memory = self.write_back.memory.saturating_sub(freed);
+                return true;
+            }
+            _ => {}
+        }
+        false
     }
 
     fn evict_run(&mut self, no: LogNo, base: Offset, pos: Pos) {
