@@ -183,6 +183,14 @@ pub enum Mutant {
     MarkerAckedBeforeCommit,
     /// ListOffsets passes a marker that is not committed.
     LookupPassesUncommittedMarker,
+    /// A repeated deletion of a replica is retried after the partition was assigned to the broker again.
+    LateDeletionHitsSuccessor,
+    /// The balancer removes a replica without adding its successor.
+    BalancerRemovesFirst,
+    /// A decommissioned broker is unregistered as soon as its moves have started.
+    DecommissionEndsEarly,
+    /// A follower serves consumers up to its log end.
+    FollowerServesUncommitted,
 }
 
 #[cfg(feature = "canary")]

@@ -14,15 +14,36 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// # Errors
 /// When the connection fails or the response is not HTTP.
 pub fn get(address: SocketAddr, path: &str, identity: &Identity) -> io::Result<(u16, String)> {
+    send(address, &format!("GET {path}"), &[], "", identity)
+}
+
+/// One request, such as `POST /path`, with further header lines: status and body.
+///
+/// # Errors
+/// When the connection fails or the response is not HTTP.
+pub fn send(
+    address: SocketAddr,
+    target: &str,
+    headers: &[&str],
+    body: &str,
+    identity: &Identity,
+) -> io::Result<(u16, String)> {
     let socket = TcpStream::connect_timeout(&address, TIMEOUT)?;
     socket.set_read_timeout(Some(TIMEOUT))?;
     socket.set_nodelay(true)?;
     let mut stream = Transport::new(socket, &identity.credentials())?;
-    let mut request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n");
+    let mut request = format!("{target} HTTP/1.1\r\nConnection: close\r\n");
+    request.extend(headers.iter().flat_map(|line| [line, "\r\n"]));
+    if !request.contains("\nHost:") {
+        request += &format!("Host: {address}\r\n");
+    }
+    if !body.is_empty() {
+        request += &format!("Content-Length: {}\r\n", body.len());
+    }
     if let Some(basic) = &identity.basic {
         request += &format!("Authorization: Basic {}\r\n", base64(basic.as_bytes()));
     }
-    stream.write_all((request + "\r\n").as_bytes())?;
+    stream.write_all((request + "\r\n" + body).as_bytes())?;
     let mut response = String::new();
     stream.read_to_string(&mut response)?;
     let (head, body) = response

@@ -6,6 +6,7 @@ pub mod acl;
 pub mod batch;
 pub mod certificates;
 pub mod cleaned;
+pub mod dev;
 mod envelope;
 pub mod etcd;
 pub mod faulty_dir;

@@ -163,6 +163,15 @@ impl Native {
         crate::envelope::exchange_tails(&mut self.stream, 65, &request)
     }
 
+    /// Calls an API whose request and response are JSON.
+    ///
+    /// # Errors
+    /// When the connection ends or the request is refused.
+    pub fn exchange_json(&mut self, api: u8, request: &str) -> io::Result<String> {
+        let response = crate::envelope::exchange_tails(&mut self.stream, api, request.as_bytes())?;
+        String::from_utf8(response).map_err(io::Error::other)
+    }
+
     /// The socket.
     pub fn stream(&mut self) -> &mut TcpStream {
         &mut self.stream.socket

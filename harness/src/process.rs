@@ -402,13 +402,7 @@ impl Broker {
     /// # Errors
     /// When the process or the line is gone.
     pub fn memory(&self, key: &str) -> io::Result<u64> {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.pid()))?;
-        let line = status
-            .lines()
-            .find_map(|line| line.strip_prefix(key)?.strip_prefix(':'));
-        let kib = line.and_then(|rest| rest.trim().strip_suffix(" kB")?.parse::<u64>().ok());
-        kib.map(|kib| kib * 1024)
-            .ok_or_else(|| io::ErrorKind::NotFound.into())
+        memory(self.pid(), key)
     }
 
     /// Runs a `ringfence` command against this broker with `input` on its standard input.
@@ -491,6 +485,16 @@ pub fn cli(program: &Path, args: &[&str], input: &[u8]) -> CliOutput {
         stdout: output.stdout,
         stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
     }
+}
+
+pub(crate) fn memory(pid: u32, key: &str) -> io::Result<u64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix(key)?.strip_prefix(':'));
+    let kib = line.and_then(|rest| rest.trim().strip_suffix(" kB")?.parse::<u64>().ok());
+    kib.map(|kib| kib * 1024)
+        .ok_or_else(|| io::ErrorKind::NotFound.into())
 }
 
 /// User and system time of a process so far.

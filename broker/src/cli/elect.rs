@@ -13,6 +13,7 @@ use crate::protocol::native::{ElectionKind, ElectionResult, NodeId, PartitionSta
 /// Elect leaders of partitions
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
+  ringfence elect --type preferred
   ringfence elect --type preferred --topic orders
   ringfence elect --type unclean --topic orders --partition 3
   ringfence elect --type unclean --topic orders --partition 3 --confirm
@@ -24,11 +25,11 @@ pub(super) struct Elect {
     /// Election type
     #[arg(long = "type", value_name = "TYPE")]
     kind: Kind,
-    /// The topic
-    #[arg(long, value_name = "T")]
-    topic: String,
+    /// The topic [default: all, for preferred elections]
+    #[arg(long, value_name = "T", required_if_eq("kind", "unclean"))]
+    topic: Option<String>,
     /// Only this partition; may be given more than once
-    #[arg(long, value_name = "P")]
+    #[arg(long, value_name = "P", requires = "topic")]
     partition: Vec<u32>,
     /// Perform the unclean election; this cannot be undone
     #[arg(long)]
@@ -48,7 +49,10 @@ enum Kind {
 impl Elect {
     pub(super) async fn run(self) -> Result<(), CliError> {
         let client = self.remote.connect().await?;
-        let topic = client.topic(&self.topic).await?;
+        if self.topic.is_none() {
+            return self.elect_all(&client).await;
+        }
+        let topic = client.topic(self.topic()).await?;
         if let Some(wrong) = self.partition.iter().find(|index| **index >= topic.partitions) {
             return Err(ClientError::UnknownPartition {
                 topic: topic.name.clone(),
@@ -63,6 +67,58 @@ impl Elect {
             return self.report_unclean_cost(&look, &before);
         }
         self.elect(&client, &before).await
+    }
+
+    fn topic(&self) -> &str {
+        self.topic.as_deref().unwrap_or_default()
+    }
+
+    /// Holds a preferred election wherever another replica leads.
+    async fn elect_all(&self, client: &Client) -> Result<(), CliError> {
+        let info = cluster::look(client).await?.info;
+        let mut displaced: std::collections::BTreeMap<_, Vec<u32>> = Default::default();
+        for status in info
+            .partitions
+            .iter()
+            .filter(|it| it.leader != it.replicas.first().copied())
+        {
+            displaced
+                .entry(status.partition.topic)
+                .or_default()
+                .push(status.partition.index);
+        }
+        let mut table = Table::new(&["TOPIC", "PARTITION", "LEADER", "RESULT"]);
+        let (mut objects, mut failed) = (Vec::new(), 0);
+        for (topic, partitions) in info
+            .topics
+            .iter()
+            .filter_map(|it| Some((&it.name, displaced.remove(&it.id)?)))
+        {
+            for result in client.elect(ElectionKind::Preferred, topic, partitions).await? {
+                let outcome = Outcome::of(&result, None);
+                failed += usize::from(matches!(outcome, Outcome::Failed(_)));
+                table.row(vec![
+                    topic.clone(),
+                    result.partition.to_string(),
+                    or_dash(result.leader),
+                    outcome.description(),
+                ]);
+                let mut object = result_object(&result, outcome);
+                object["topic"] = json!(topic);
+                objects.push(object);
+            }
+        }
+        match (self.remote.json, table.is_empty()) {
+            (true, _) => output::json(&json!({"done": true, "results": objects}))?,
+            (false, true) => line("Not needed: every partition has its preferred leader.")?,
+            (false, false) => table.print()?,
+        }
+        match failed {
+            0 => Ok(()),
+            _ => Err(CliError::failed(format!(
+                "the election failed for {failed} partition(s); `ringfence cluster` shows which replicas are missing"
+            ))),
+        }
     }
 
     /// The current state of the selected partitions.
@@ -83,7 +139,7 @@ impl Elect {
             Kind::Preferred => ElectionKind::Preferred,
             Kind::Unclean => ElectionKind::Unclean,
         };
-        let results = client.elect(kind, &self.topic, self.partition.clone()).await?;
+        let results = client.elect(kind, self.topic(), self.partition.clone()).await?;
         let outcomes: Vec<(&ElectionResult, Outcome)> = results
             .iter()
             .map(|result| {
@@ -100,7 +156,7 @@ impl Elect {
                 .iter()
                 .map(|(result, outcome)| result_object(result, *outcome));
             output::json(
-                &json!({"topic": self.topic, "done": true, "results": results.collect::<Vec<_>>()}),
+                &json!({"topic": self.topic(), "done": true, "results": results.collect::<Vec<_>>()}),
             )?;
         } else {
             let mut table = Table::new(&["PARTITION", "LEADER", "RESULT"]);
@@ -122,7 +178,7 @@ impl Elect {
             failed => Err(CliError::failed(format!(
                 "the election failed for {failed} of {} partition(s); `ringfence cluster --topic {}` shows which replicas are missing",
                 outcomes.len(),
-                self.topic
+                self.topic()
             ))),
         }
     }
@@ -132,7 +188,7 @@ impl Elect {
         let offline = || chosen.iter().filter(|standing| standing.leader.is_none());
         if self.remote.json {
             let partitions: Vec<Value> = offline().map(|standing| cost_object(look, standing)).collect();
-            return output::json(&json!({"topic": self.topic, "done": false, "partitions": partitions}));
+            return output::json(&json!({"topic": self.topic(), "done": false, "partitions": partitions}));
         }
         if offline().next().is_none() {
             return line("Not needed: every partition asked for has a leader. Nothing was changed.");

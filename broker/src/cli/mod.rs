@@ -6,9 +6,11 @@
 mod acls;
 mod cluster;
 mod completions;
+mod config;
 mod consume;
 mod damage;
 mod deletions;
+mod dev;
 mod doctor;
 mod dump;
 mod elect;
@@ -19,12 +21,14 @@ mod groups;
 mod man;
 mod output;
 mod produce;
+mod quotas;
 mod reassign;
 mod repair;
 mod scrub;
 mod serve;
 #[cfg(test)]
 mod tests;
+mod top;
 mod topics;
 mod transactions;
 mod users;
@@ -67,6 +71,7 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     Serve(Box<serve::Serve>),
+    Dev(dev::Dev),
     Topics(topics::Topics),
     Produce(produce::Produce),
     Consume(consume::Consume),
@@ -75,6 +80,9 @@ enum Command {
     Users(users::Users),
     Acls(acls::Acls),
     Cluster(cluster::Cluster),
+    Config(config::Config),
+    Top(top::Top),
+    Quotas(quotas::Quotas),
     Epochs(epochs::Epochs),
     Elect(elect::Elect),
     Reassign(reassign::Reassign),
@@ -174,6 +182,7 @@ fn wrong_usage(error: &clap::Error) -> ExitCode {
 fn run(command: Command) -> Result<(), CliError> {
     match command {
         Command::Serve(serve) => serve.run(),
+        Command::Dev(dev) => on_runtime(dev.run()),
         Command::Topics(topics) => on_runtime(topics.run()),
         Command::Produce(produce) => on_runtime(produce.run()),
         Command::Consume(consume) => on_runtime(consume.run()),
@@ -182,6 +191,9 @@ fn run(command: Command) -> Result<(), CliError> {
         Command::Users(users) => on_runtime(users.run()),
         Command::Acls(acls) => on_runtime(acls.run()),
         Command::Cluster(cluster) => on_runtime(cluster.run()),
+        Command::Config(config) => on_runtime(config.run()),
+        Command::Top(top) => on_runtime(top.run()),
+        Command::Quotas(quotas) => on_runtime(quotas.run()),
         Command::Epochs(epochs) => on_runtime(epochs.run()),
         Command::Elect(elect) => on_runtime(elect.run()),
         Command::Reassign(reassign) => on_runtime(reassign.run()),

@@ -8,10 +8,12 @@ use tracing_subscriber::EnvFilter;
 use super::output::CliError;
 use super::read_plan;
 use crate::core::fault::Plan;
+use crate::server::control::settings::Host;
 use crate::server::runtime;
+use crate::settings::log_levels::LogLevels;
 use crate::settings::{Config, ConfigError, KEYS, Layer, MetadataChoice, Source};
 
-/// Run a broker until SIGTERM or SIGINT
+/// Run a broker until SIGTERM or SIGINT; SIGHUP rereads its configuration file
 #[derive(Debug, Args)]
 #[command(after_long_help = long_help())]
 pub(super) struct Serve {
@@ -54,6 +56,9 @@ pub(super) struct Serve {
     /// Bytes of memory per shard for records not yet in segments and for recent ones [default: 1 GiB, a quarter more in bursts; less on a small machine]
     #[arg(long, value_name = "BYTES")]
     memory_bytes: Option<String>,
+    /// io_uring, or portable for hosts that forbid it, such as containers [default: io_uring]
+    #[arg(long, value_name = "DRIVER")]
+    io_driver: Option<String>,
     /// Metadata store: embedded, or etcd://HOST:PORT for a cluster; more endpoints after commas, a key prefix after /
     #[arg(long, value_name = "STORE")]
     metadata: Option<String>,
@@ -69,6 +74,9 @@ pub(super) struct Serve {
     /// Fault plan (TOML) to apply from startup
     #[arg(long, value_name = "FILE")]
     fault_plan: Option<PathBuf>,
+    /// Process id of the `ringfence dev` that this broker belongs to, and ends with
+    #[arg(long, hide = true, requires = "enable_fault_injection")]
+    dev_parent: Option<i32>,
     /// Override a setting; may be repeated
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = super::key_value)]
     settings: Vec<(String, String)>,
@@ -95,9 +103,15 @@ fn long_help() -> String {
 
 impl Serve {
     pub(super) fn run(self) -> Result<(), CliError> {
-        start_log();
+        let log = Log::start();
+        let is_disposable = self.dev_parent.map(super::dev::end_with).transpose()?.is_some();
         let (faults, recovers) = (self.faults()?, self.recover_metadata);
-        let config = self.settings().map_err(|error| match error {
+        let host = Program {
+            file: self.config.clone(),
+            flags: self.flags(),
+            log,
+        };
+        let config = host.read_settings().map_err(|error| match error {
             ConfigError::BadValue {
                 from: Source::Flag, ..
             }
@@ -112,7 +126,18 @@ impl Serve {
                 "--recover-metadata needs the etcd to recover into; add --metadata etcd://HOST:PORT";
             return Err(CliError::Usage(message.to_owned()));
         }
-        runtime::serve_with(&config, faults, recovers).map_err(|error| CliError::Broke {
+        host.set_log_levels(config.settings().log_levels.as_ref());
+        let host: Option<Box<dyn Host>> = Some(Box::new(host));
+        runtime::serve_with(
+            &config,
+            runtime::Options {
+                faults,
+                recovers,
+                host,
+                is_disposable,
+            },
+        )
+        .map_err(|error| CliError::Broke {
             status: error.exit_status(),
             message: error.to_string(),
         })
@@ -131,12 +156,6 @@ impl Serve {
                     .to_owned(),
             )),
         }
-    }
-
-    fn settings(self) -> Result<Config, ConfigError> {
-        let mut layers = file_and_environment(self.config.as_deref())?;
-        layers.push(self.flags());
-        Config::from_layers(&layers)
     }
 
     fn flags(self) -> Layer {
@@ -161,6 +180,7 @@ impl Serve {
             ("listeners", listeners),
             ("advertised.listeners", advertised),
             ("metadata.store", self.metadata),
+            ("io.driver", self.io_driver),
             ("log.journal.bytes", self.journal_bytes),
             ("log.memory.bytes", self.memory_bytes),
         ];
@@ -194,13 +214,43 @@ fn read_file(path: &Path) -> Result<Layer, ConfigError> {
     Layer::from_file(path, bytes).inspect(|layer| crate::server::secrets::check_configuration(path, layer))
 }
 
-/// Log lines on standard error; set by RINGFENCE_LOG.
-fn start_log() {
-    let filter = EnvFilter::try_from_env("RINGFENCE_LOG").unwrap_or_else(|_| EnvFilter::new("info"));
-    // Fails only when a log is set up already, by a test.
-    let _ = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(std::io::stderr)
-        .with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()))
-        .try_init();
+struct Program {
+    file: Option<PathBuf>,
+    flags: Layer,
+    log: Log,
+}
+
+impl Host for Program {
+    fn read_settings(&self) -> Result<Config, ConfigError> {
+        let mut layers = file_and_environment(self.file.as_deref())?;
+        layers.push(self.flags.clone());
+        Config::from_layers(&layers)
+    }
+
+    fn set_log_levels(&self, levels: Option<&LogLevels>) {
+        (self.log.0)(levels.map_or_else(Log::default_filter, |levels| EnvFilter::new(levels.to_string())));
+    }
+}
+
+/// Log lines on standard error, and a way to replace their filter.
+struct Log(Box<dyn Fn(EnvFilter) + Send>);
+
+impl Log {
+    fn default_filter() -> EnvFilter {
+        EnvFilter::try_from_env("RINGFENCE_LOG").unwrap_or_else(|_| EnvFilter::new("info"))
+    }
+
+    fn start() -> Log {
+        let builder = tracing_subscriber::fmt()
+            .with_writer(std::io::stderr)
+            .with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()))
+            // The broker outlives its terminal, and reporting a failed write there would panic.
+            .log_internal_errors(false)
+            .with_env_filter(Log::default_filter())
+            .with_filter_reloading();
+        let handle = builder.reload_handle();
+        // Both fail only when a log is set up already, by a test.
+        let _ = builder.try_init();
+        Log(Box::new(move |filter| _ = handle.reload(filter)))
+    }
 }

@@ -15,6 +15,7 @@ use super::login::{LoginExchange, rejected};
 use super::{Bytes, ClientError, Credentials};
 use crate::protocol::error::WireError;
 use crate::protocol::kafka;
+use crate::protocol::native::json::JsonRequest;
 use crate::protocol::native::{
     Api, Frame, Header, HelloRequest, HelloResponse, Request, Response, envelope, report,
 };
@@ -181,8 +182,27 @@ impl Channel {
 
     /// Requests a partition's epoch report. The channel must be connected to the partition's shard.
     pub(super) async fn report(&mut self, partition: PartitionId) -> Result<Report, ClientError> {
-        let frame = self.exchange(&concat(&report::request(partition))).await?;
-        if report::is_report(&frame.header) {
+        self.exchange_json(
+            &report::request(partition),
+            report::is_report,
+            "to report its epochs",
+        )
+        .await
+    }
+
+    pub(super) async fn call<R: JsonRequest>(&mut self, request: &R) -> Result<R::Response, ClientError> {
+        self.exchange_json(&request.encode(), R::is_in, "for this command")
+            .await
+    }
+
+    async fn exchange_json<T: serde::de::DeserializeOwned>(
+        &mut self,
+        request: &[BufSlice],
+        is_response: fn(&Header) -> bool,
+        purpose: &str,
+    ) -> Result<T, ClientError> {
+        let frame = self.exchange(&concat(request)).await?;
+        if is_response(&frame.header) {
             return serde_json::from_slice(&frame.tail())
                 .map_err(|error| self.unexpected(&error.to_string()));
         }
@@ -192,7 +212,7 @@ impl Channel {
             }
             _ => ClientError::refused(
                 WireError::UnsupportedVersion,
-                "the broker is too old to report its epochs; upgrade it",
+                &format!("the broker is too old {purpose}; upgrade it"),
             ),
         })
     }

@@ -28,6 +28,14 @@ pub struct ClusterView {
 }
 
 impl ClusterView {
+    /// The size of a partition's largest replica among those on `nodes`.
+    pub(crate) fn bytes(&self, partition: PartitionId, nodes: &[u32]) -> u64 {
+        let replicas = nodes
+            .iter()
+            .filter_map(|node| self.replica(partition, NodeId(*node)));
+        replicas.map(|replica| replica.bytes).max().unwrap_or(0)
+    }
+
     /// Merges the brokers' responses; `None` if there are none.
     #[must_use]
     pub fn of(responses: BTreeMap<NodeId, ClusterInfo>) -> Option<ClusterView> {

@@ -19,10 +19,12 @@ mod credentials;
 mod error;
 pub(crate) mod executor;
 pub(crate) mod groups;
+pub(crate) mod json;
 mod login;
 mod lookups;
 mod partitioner;
 mod producer;
+pub(crate) mod scenarios;
 #[cfg(test)]
 mod tests;
 mod timeline;

@@ -93,7 +93,7 @@ struct PlanFile {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
-struct RuleFile {
+pub(crate) struct RuleFile {
     effect: String,
     #[serde(default)]
     class: String,
@@ -106,12 +106,12 @@ struct RuleFile {
     after: u64,
     probability: Option<f64>,
     times: Option<u64>,
-    #[serde(default, deserialize_with = "milliseconds")]
+    #[serde(default, alias = "stall_ms", deserialize_with = "milliseconds")]
     stall_ms: Option<u32>,
 }
 
 impl RuleFile {
-    fn into_rule(self) -> Result<FaultRule, RuleError> {
+    pub(crate) fn into_rule(self) -> Result<FaultRule, RuleError> {
         Ok(FaultRule {
             effect: self.effect,
             class: self.class,

@@ -16,11 +16,20 @@ impl FeatureLevel {
     pub(crate) const COMPACTION: FeatureLevel = FeatureLevel(2);
     /// The broker coordinates transactions. An older broker would serve aborted records as committed.
     pub(crate) const TRANSACTIONS: FeatureLevel = FeatureLevel(3);
+    /// The broker applies stored topic defaults. An older broker would delete records by the retention in its file.
+    pub(crate) const STORED_DEFAULTS: FeatureLevel = FeatureLevel(3);
     const CURRENT: FeatureLevel = FeatureLevel::TRANSACTIONS;
 
     pub(crate) fn of(incarnation: u64) -> FeatureLevel {
         FeatureLevel(incarnation >> RANDOM_BITS)
     }
+}
+
+/// Why a feature cannot be used yet.
+pub(crate) fn lacking(node: u32, feature: &str) -> String {
+    format!(
+        "broker {node} runs a release without {feature}; upgrade it, or remove it with `ringfence cluster forget`"
+    )
 }
 
 /// An incarnation id that announces this build's feature level, from the low 48 bits of `random`.

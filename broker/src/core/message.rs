@@ -12,13 +12,16 @@ use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::coordinator::Ticket;
 use crate::core::group::{GroupCall, GroupResult};
 use crate::core::security::admin::AdminRequest;
-use crate::core::security::group_settings::GroupChange;
+use crate::core::security::broker_settings::SettingsChange;
 use crate::core::security::sasl::PasswordCheck;
 use crate::core::security::{Identity, SecurityState};
 use crate::core::transaction::{TransactionCall, TransactionResult};
 use crate::core::work::{Work, WorkDone};
 use crate::protocol::kafka::RequestHeader;
-use crate::protocol::native::HelloRequest;
+use crate::protocol::native::balance::{BalanceRequest, BalanceStatus};
+use crate::protocol::native::scenario::{ScenarioReport, ScenarioRequest};
+use crate::protocol::native::{HelloRequest, Refusal};
+use crate::settings::live::LiveSettings;
 
 /// The sender or receiver of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -65,6 +68,25 @@ pub(crate) enum Message {
     SecurityAdmin(Box<SecurityCall>),
     /// Control thread or driver to shard.
     Security(Box<SecurityEvent>),
+    /// Control thread to shard.
+    Settings(Arc<LiveSettings>),
+    /// Shard to control thread, with the number of its call.
+    JsonCall(u64, Box<JsonCall>),
+    /// The response to `JsonCall`.
+    JsonDone(u64, Box<JsonResult>),
+}
+
+/// A request of a JSON API that the control thread serves.
+#[derive(Debug)]
+pub(crate) enum JsonCall {
+    Balance(BalanceRequest),
+    Scenario(ScenarioRequest),
+}
+
+#[derive(Debug)]
+pub(crate) enum JsonResult {
+    Balance(Result<BalanceStatus, Refusal>),
+    Scenario(Result<ScenarioReport, Refusal>),
 }
 
 /// A connection that is moving to the shard named in its Hello request.
@@ -125,7 +147,7 @@ pub(crate) enum SecurityCall {
     /// The response is [`SecurityEvent::AdminDone`].
     Admin(AdminCall),
     /// With the number of its call. The response is [`ControlCommand::AdminResponse`].
-    AlterGroup(u64, GroupChange),
+    AlterSettings(u64, SettingsChange),
 }
 
 /// An authorized request about users or ACLs.

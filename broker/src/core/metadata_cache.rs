@@ -8,12 +8,14 @@ use ringfence_engine::types::{Now, PartitionId, TopicId};
 use crate::core::metadata::fenced::FencedBrokers;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata::topic::Topic;
+use crate::core::scenario::ArmedScenarios;
 use crate::core::security::SecurityState;
 use crate::core::space::DiskSpace;
 use crate::core::table::Map;
 use crate::protocol::native::{BrokerInfo, ClusterId, NodeId};
 use crate::settings::group::GroupOverrides;
 use crate::settings::listeners::shard_listener_names;
+use crate::settings::live::LiveSettings;
 use crate::settings::security::needs_state;
 use crate::settings::{BrokerSettings, GroupConfig, HostPort};
 
@@ -66,7 +68,8 @@ pub(crate) fn broker_info(node: &NodeInfo) -> BrokerInfo {
 #[derive(Debug)]
 pub(crate) struct MetadataCache {
     node: NodeInfo,
-    settings: BrokerSettings,
+    live: Arc<LiveSettings>,
+    scenarios: Option<Arc<ArmedScenarios>>,
     /// Names of the shard's listeners, by index.
     listener_names: Vec<String>,
     /// `None` while a node that needs users and ACLs has not loaded them yet.
@@ -90,7 +93,8 @@ impl MetadataCache {
     pub(crate) fn new(node: NodeInfo) -> MetadataCache {
         MetadataCache {
             controller: node.node,
-            settings: BrokerSettings::of(&node.settings),
+            scenarios: None,
+            live: Arc::new(LiveSettings::of_given(node.node.0, &node.settings)),
             listener_names: shard_listener_names(&node.settings),
             security: (!needs_state(&node.settings)).then(Arc::default),
             security_version: 0,
@@ -121,7 +125,7 @@ impl MetadataCache {
     }
 
     pub(crate) fn group_config(&self) -> &GroupConfig {
-        &self.settings.groups
+        &self.settings().groups
     }
 
     /// Changes with the users and ACLs.
@@ -165,7 +169,24 @@ impl MetadataCache {
     }
 
     pub(crate) fn settings(&self) -> &BrokerSettings {
-        &self.settings
+        self.live.values()
+    }
+
+    pub(crate) fn scenarios(&self) -> Option<&ArmedScenarios> {
+        self.scenarios.as_deref()
+    }
+
+    pub(crate) fn set_scenarios(&mut self, scenarios: Arc<ArmedScenarios>) {
+        self.scenarios = Some(scenarios);
+    }
+
+    pub(crate) fn live_settings(&self) -> &Arc<LiveSettings> {
+        &self.live
+    }
+
+    pub(crate) fn set_live_settings(&mut self, live: Arc<LiveSettings>) {
+        self.node.creates_topics = live.config().creates_topics;
+        self.live = live;
     }
 
     pub(crate) fn topic(&self, id: TopicId) -> Option<&Arc<Topic>> {

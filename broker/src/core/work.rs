@@ -47,8 +47,9 @@ pub(crate) enum WorkKind {
         acks: Acks,
         batches: Vec<(u32, ProduceBatch<BufSlice>)>,
     },
-    /// Like `Fetch`, up to the last stable offset.
-    CommittedFetch {
+    /// Like `Fetch`, for a consumer with an isolation level or a rack.
+    FetchAs {
+        reader: Reader,
         min_bytes: usize,
         max_bytes: usize,
         parts: Vec<(u32, FetchPartition)>,
@@ -92,6 +93,15 @@ pub(crate) enum Writer {
     Coordinator,
     /// The transaction coordinator. The result is a [`crate::core::transaction::TransactionResult`].
     Marker,
+}
+
+/// How a consumer reads.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Reader {
+    /// Up to the last stable offset.
+    pub(crate) is_committed: bool,
+    /// The brokers in its rack, which serve it even as followers (KIP-392).
+    pub(crate) nearby: Option<Arc<[u32]>>,
 }
 
 /// The response to [`Work`].
@@ -169,6 +179,8 @@ pub(crate) struct Stability {
     pub(crate) aborted: Vec<EndedTransaction>,
     /// The reader is a replica, which needs the stored bytes.
     pub(crate) is_for_repair: bool,
+    /// The follower that the consumer shall fetch from instead.
+    pub(crate) preferred_replica: Option<u32>,
 }
 
 impl Stability {

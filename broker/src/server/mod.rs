@@ -7,6 +7,7 @@ pub(crate) mod http;
 pub(crate) mod partition_state;
 mod recovery;
 pub(crate) mod runtime;
+pub(crate) mod scenarios;
 pub(crate) mod secrets;
 pub(crate) mod sizing;
 pub(crate) mod store;

@@ -21,10 +21,14 @@ pub(crate) struct BrokerSettings {
     pub(crate) replication_factor: u16,
     pub(crate) groups: GroupConfig,
     pub(crate) transactions: TransactionConfig,
+    pub(crate) balance: BalanceConfig,
+    pub(crate) selects_by_rack: bool,
+    pub(crate) log_levels: Option<super::log_levels::LogLevels>,
     /// 0 is off.
     pub(crate) group_lag_interval_ms: u64,
     pub(crate) journal_dir: Option<PathBuf>,
     pub(crate) io_queue_bytes: u64,
+    pub(crate) io_driver: ringfence_engine::io::uring::Driver,
     pub(crate) retention_check_ms: u64,
     /// Over all shards; `None` lets the engine choose.
     pub(super) cleaner_bytes: Option<u64>,
@@ -97,6 +101,16 @@ pub(crate) struct TransactionConfig {
     pub(crate) id_expiration_ms: u64,
     /// The epoch of a new transactional id: 0, unless a simulation wants the epochs to run out.
     pub(crate) first_epoch: i16,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct BalanceConfig {
+    pub(crate) is_continuous: bool,
+    pub(crate) interval_ms: u64,
+    pub(crate) dead_ms: u64,
+    /// Bytes per second and broker; 0 is unlimited.
+    pub(crate) throttle: u64,
+    pub(crate) max_moves: usize,
 }
 
 /// An inclusive range whose ends are two settings.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::group::{GROUP_KEYS, GroupOverrides};
 pub(crate) use super::key::ValueType;
+use super::live::{LiveSettings, Overrides};
 use super::topic::{INERT_KEYS, InertKey, TOPIC_KEYS, TopicKey};
 use super::{KEYS, Key, TopicConfig, TopicSettings};
 
@@ -12,8 +13,10 @@ use super::{KEYS, Key, TopicConfig, TopicSettings};
 pub(crate) enum Origin {
     Topic = 1,
     DynamicBroker = 2,
+    DynamicCluster = 3,
     Broker = 4,
     Default = 5,
+    Logger = 6,
     Group = 8,
 }
 
@@ -39,6 +42,22 @@ pub(crate) struct Described {
 }
 
 impl Described {
+    /// A setting of a broker without any fallback.
+    pub(crate) fn only(name: &str, value: String, origin: Origin) -> Described {
+        let (key, name, value) = (Key::find(name), name.to_owned(), Some(value));
+        Described {
+            candidates: vec![Candidate {
+                name: name.clone(),
+                value: value.clone(),
+                origin,
+            }],
+            name,
+            value,
+            value_type: key.map_or(ValueType::Text, |key| key.value_type),
+            doc: key.map(|key| key.doc),
+        }
+    }
+
     /// Puts a value that was set at run time above the others.
     pub(crate) fn set_dynamic(&mut self, value: String) {
         self.value = Some(value);
@@ -106,12 +125,30 @@ impl BrokerEntry {
 /// Describes settings, given those that were set for the broker.
 #[derive(Clone, Copy)]
 pub(crate) struct Describer<'a> {
-    given: &'a BTreeMap<String, String>,
+    /// See [`LiveSettings::layers`].
+    layers: [&'a Overrides; 3],
 }
 
 impl<'a> Describer<'a> {
     pub(crate) fn new(given: &'a BTreeMap<String, String>) -> Describer<'a> {
-        Describer { given }
+        static NONE: Overrides = Overrides::new();
+        Describer {
+            layers: [&NONE, &NONE, given],
+        }
+    }
+
+    pub(crate) fn live(settings: &'a LiveSettings) -> Describer<'a> {
+        Describer {
+            layers: settings.layers(),
+        }
+    }
+
+    /// The settings that are stored for all brokers.
+    pub(crate) fn cluster(self) -> Vec<Described> {
+        let stored = self.layers[1].iter();
+        stored
+            .map(|(name, value)| Described::only(name, value.clone(), Origin::DynamicCluster))
+            .collect()
     }
 
     /// Every setting of the broker.
@@ -127,7 +164,12 @@ impl<'a> Describer<'a> {
                 doc: entry.doc,
             }
         });
-        described.collect()
+        let inert = self.layers[0]
+            .iter()
+            .filter(|(name, _)| Key::find(name).is_none());
+        described
+            .chain(inert.map(|(name, value)| Described::only(name, value.clone(), Origin::DynamicBroker)))
+            .collect()
     }
 
     /// [`TopicConfig::describe`] with this broker's defaults for the options, which `settings` cannot hold.
@@ -139,7 +181,10 @@ impl<'a> Describer<'a> {
         let mut values = config.describe(settings);
         for key in TOPIC_KEYS.iter().filter(|key| key.field.is_option) {
             if config.overrides().all(|(name, _)| name != key.name) {
-                let given = Key::defaults_of(key.name).find_map(|default| self.given.get(default.name));
+                let given = self
+                    .layers
+                    .iter()
+                    .find_map(|layer| Key::defaults_of(key.name).find_map(|it| layer.get(it.name)));
                 values.extend(given.map(|value| (key.name, value.clone())));
             }
         }
@@ -194,9 +239,15 @@ impl<'a> Describer<'a> {
     }
 
     fn candidates(self, entries: &[BrokerEntry]) -> Vec<Candidate> {
-        let given = entries
-            .iter()
-            .filter_map(|entry| Some((entry, self.given.get(entry.name)?.as_str(), Origin::Broker)));
+        let layers =
+            self.layers
+                .into_iter()
+                .zip([Origin::DynamicBroker, Origin::DynamicCluster, Origin::Broker]);
+        let given = layers.flat_map(|(layer, origin)| {
+            entries
+                .iter()
+                .filter_map(move |entry| Some((entry, layer.get(entry.name)?.as_str(), origin)))
+        });
         let defaults = entries
             .iter()
             .filter_map(|entry| Some((entry, entry.default?, Origin::Default)));

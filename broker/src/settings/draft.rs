@@ -175,7 +175,7 @@ impl Draft {
     }
 }
 
-fn check_limits(config: &Config) -> Result<(), ConfigError> {
+pub(super) fn check_limits(config: &Config) -> Result<(), ConfigError> {
     let limits = &config.limits;
     if limits.max_connection_bytes < limits.max_request_bytes {
         return Err(ConfigError::Contradiction(format!(

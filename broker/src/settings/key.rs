@@ -43,6 +43,7 @@ pub struct Key {
     /// `None` unless the default is a constant.
     pub(super) default: Option<&'static str>,
     pub(super) agreement: Option<Agreement>,
+    is_live: bool,
     parser: Parser,
 }
 
@@ -59,6 +60,7 @@ pub(super) const fn key(
         value_type,
         default,
         agreement: None,
+        is_live: matches!(parser, Parser::TopicDefault(..)),
         parser,
     }
 }
@@ -103,6 +105,18 @@ impl Key {
     pub(super) const fn agreed(mut self, position: u32, value: fn(&BrokerSettings) -> u64) -> Key {
         self.agreement = Some((position, value));
         self
+    }
+
+    /// Lets it change at run time, as every [`topic_default`] does. Its readers must follow [`super::live::LiveSettings`].
+    pub(super) const fn live(mut self) -> Key {
+        self.is_live = true;
+        self
+    }
+
+    /// Whether it can change without a restart.
+    #[must_use]
+    pub fn is_live(&self) -> bool {
+        self.is_live
     }
 
     pub(super) fn find(name: &str) -> Option<&'static Key> {

@@ -25,6 +25,8 @@ mod keys;
 mod layer;
 mod layering;
 pub(crate) mod listeners;
+pub(crate) mod live;
+pub(crate) mod log_levels;
 mod parse;
 pub(crate) mod security;
 #[cfg(test)]
@@ -38,7 +40,7 @@ pub(crate) mod units;
 
 pub use address::HostPort;
 pub(crate) use address::is_loopback;
-pub(crate) use broker::{BrokerSettings, GroupConfig, TransactionConfig};
+pub(crate) use broker::{BalanceConfig, BrokerSettings, GroupConfig, TransactionConfig};
 pub use config::{ClusterConfig, Config, Cores, Limits, MetadataChoice};
 pub use draft::Draft;
 pub use environment::ENV_PREFIX;

@@ -1,5 +1,6 @@
 //! Parsers of values. An error states the allowed values.
 
+use ringfence_engine::io::uring::Driver;
 use std::path::PathBuf;
 use std::str::FromStr;
 
@@ -98,5 +99,24 @@ pub(super) fn cores(text: &str) -> Result<Cores, String> {
         0 => Err("expected at least 1 core".to_owned()),
         n if n != sorted.len() => Err("a core is named twice".to_owned()),
         _ => Ok(Cores::List(list)),
+    }
+}
+
+pub(super) fn io_driver(text: &str) -> Result<Driver, String> {
+    match text {
+        "io_uring" | "io-uring" => Ok(Driver::IoUring),
+        "portable" => Ok(Driver::Portable),
+        _ => Err("expected io_uring or portable".to_owned()),
+    }
+}
+
+/// Kafka's class names, with or without their package.
+pub(super) fn selects_by_rack(text: &str) -> Result<bool, String> {
+    match text.rsplit('.').next() {
+        Some("LeaderSelector" | "") => Ok(false),
+        Some("RackAwareReplicaSelector") => Ok(true),
+        // A plugin in a file from Kafka, which earlier releases ignored.
+        _ if text.contains('.') => Ok(false),
+        _ => Err("expected RackAwareReplicaSelector or LeaderSelector".to_owned()),
     }
 }

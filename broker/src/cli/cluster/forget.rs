@@ -10,15 +10,14 @@ use crate::protocol::native::NodeId;
 /// Remove a permanently stopped broker from the cluster
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  ringfence reassign --generate --topics orders --brokers 1,2 --replication-factor 2 > plan.json
-  ringfence reassign --execute --wait --plan plan.json
   ringfence cluster forget 3
 
-The broker must be offline and have no replicas. Deletions stop waiting for it, and new topics avoid it. If it returns,
+The broker must be offline and have no replicas; `ringfence cluster decommission` empties it first.
+Deletions stop waiting for it, and new topics avoid it. If it returns,
 it registers as a new broker; its files of deleted topics are neither served nor removed.")]
 pub(super) struct Forget {
     /// Broker id
-    #[arg(value_name = "ID", value_parser = clap::value_parser!(u32).range(..=i64::from(i32::MAX)))]
+    #[arg(value_name = "ID", value_parser = super::node_id())]
     node: u32,
     #[command(flatten)]
     remote: Remote,

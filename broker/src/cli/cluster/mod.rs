@@ -1,6 +1,8 @@
 //! `ringfence cluster`: the state of brokers and partitions, once or continuously.
 
+mod balance;
 mod forget;
+mod rebalance;
 mod text;
 mod value;
 
@@ -29,7 +31,8 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
   ringfence cluster --topic events --watch
   ringfence cluster --figures
   ringfence cluster --json | jq '.partitions[] | select(.leader == null)'
-  ringfence cluster forget 3
+  ringfence cluster rebalance
+  ringfence cluster decommission 3 --wait
 
 Unhealthy partitions are listed first. Offsets are those of the leader."
 )]
@@ -54,14 +57,30 @@ pub(super) struct Cluster {
 
 #[derive(Debug, Subcommand)]
 enum Action {
+    Status(balance::Status),
+    Rebalance(rebalance::Rebalance),
+    Drain(balance::Drain),
+    Decommission(balance::Decommission),
     Forget(forget::Forget),
+}
+
+pub(super) fn node_id() -> clap::builder::RangedI64ValueParser<u32> {
+    clap::value_parser!(u32).range(..=i64::from(i32::MAX))
 }
 
 impl Cluster {
     pub(super) async fn run(self) -> Result<(), CliError> {
-        if let Some(Action::Forget(forget)) = self.action {
-            return forget.run().await;
+        match self.action {
+            Some(Action::Status(status)) => status.run().await,
+            Some(Action::Rebalance(rebalance)) => rebalance.run().await,
+            Some(Action::Drain(drain)) => drain.run().await,
+            Some(Action::Decommission(decommission)) => decommission.run().await,
+            Some(Action::Forget(forget)) => forget.run().await,
+            None => self.show().await,
         }
+    }
+
+    async fn show(&self) -> Result<(), CliError> {
         let client = self.remote.connect().await?;
         let mut shown = self.look(&client).await?;
         if !self.watch {
@@ -87,11 +106,15 @@ impl Cluster {
         let mut look = client.look(REQUEST_TIMEOUT).await?;
         self.keep_topic(&mut look.info)?;
         let found = find_damage(client, &look.info).await?;
+        let balancer = client.balance_status(&look).await;
         if self.remote.json {
-            return Ok(format!("{}\n", value::cluster(&look, &found)));
+            let mut value = value::cluster(&look, &found);
+            value["balancer"] = serde_json::json!(balancer);
+            return Ok(format!("{value}\n"));
         }
         let mut shown = text::cluster(&look, self.figures);
         shown += &damage::text(&found);
+        shown.extend(balancer.iter().map(balance::notes));
         Ok(shown)
     }
 
@@ -111,7 +134,7 @@ impl Cluster {
 }
 
 /// Redraws the screen without flicker, clipped to the terminal's size.
-fn redraw(text: &str) -> Result<(), CliError> {
+pub(super) fn redraw(text: &str) -> Result<(), CliError> {
     let (rows, columns) = match rustix::termios::tcgetwinsize(std::io::stdout()) {
         Ok(size) if size.ws_row > 1 && size.ws_col > 0 => (size.ws_row as usize, size.ws_col as usize),
         _ => (24, 80),

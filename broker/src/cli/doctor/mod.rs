@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 
 use super::output::{self, CliError, line};
 use crate::server::datadir::layout;
+use crate::server::runtime::examine_host;
 use crate::server::sizing::{Machine, default_shards};
 use crate::server::tls::Certificates;
 use crate::settings::{Config, Exposure, Layer};
@@ -76,7 +77,7 @@ impl Doctor {
             descriptors: DESCRIPTORS,
         };
         let machine = Machine::detect();
-        let mut findings = probe::examine_for_shards(&self.data_dir, needs, default_shards(machine));
+        let mut findings = examine_host(&self.data_dir, needs, default_shards(machine), self.io_driver());
         findings.push(resources(machine));
         findings.extend(self.examine_layout());
         findings.extend(tuning::examine(&host, &self.directories()));
@@ -97,10 +98,21 @@ impl Doctor {
         }
     }
 
-    fn examine_security(&self) -> Result<Vec<Finding>, Box<dyn std::error::Error>> {
+    fn load_config(&self) -> Result<Config, Box<dyn std::error::Error>> {
         let mut layers = super::serve::file_and_environment(self.config.as_deref())?;
         layers.push(Layer::flags(vec![("log.dirs".to_owned(), ".".to_owned())]));
-        let config = Config::from_layers(&layers)?;
+        Ok(Config::from_layers(&layers)?)
+    }
+
+    /// Errors in the settings are a finding of their own.
+    fn io_driver(&self) -> ringfence_engine::io::uring::Driver {
+        self.load_config()
+            .map(|config| config.settings().io_driver)
+            .unwrap_or_default()
+    }
+
+    fn examine_security(&self) -> Result<Vec<Finding>, Box<dyn std::error::Error>> {
+        let config = self.load_config()?;
         let certificates = Certificates::load(&config)?;
         let (verdict, found, fix) = match config.plaintext_warning() {
             _ if certificates.has_expired() => (

@@ -37,7 +37,7 @@ const KNOWN_AFTER: Duration = Duration::from_secs(10);
     group = ArgGroup::new("wish").required(true).multiple(true).args(["generate", "execute", "verify", "cancel", "throttle"]),
     after_help = "Examples:
   ringfence reassign --generate --topics orders,events --brokers 1,2,4 > plan.json
-  ringfence reassign --execute --plan plan.json --wait
+  ringfence reassign --execute --plan plan.json --wait > rollback.json
   ringfence reassign --execute --plan plan.json --throttle 50000000
   ringfence reassign --throttle 100000000
   ringfence reassign --verify --plan plan.json
@@ -48,9 +48,9 @@ joined the ISR. Replicas of a partition go to different racks, as with new topic
 )]
 pub(super) struct Reassign {
     /// Print a plan that spreads topics evenly over brokers and shards, with little copying; changes nothing
-    #[arg(long, group = "action", requires = "topics")]
+    #[arg(long, group = "action")]
     generate: bool,
-    /// Start the moves of a plan
+    /// Start the moves of a plan, and print the plan that undoes them
     #[arg(long, group = "action", requires = "plan")]
     execute: bool,
     /// Show the progress of the moves; when all are complete, remove the throttle and exit with 0
@@ -59,7 +59,7 @@ pub(super) struct Reassign {
     /// Cancel moves that are not complete
     #[arg(long, group = "action", requires = "plan")]
     cancel: bool,
-    /// The topics to spread
+    /// The topics to spread [default: all]
     #[arg(
         long,
         value_name = "A,B",
@@ -120,7 +120,13 @@ impl Reassign {
         let look = cluster::look(client).await?;
         let brokers = self.chosen_brokers(&look)?;
         let (mut names, mut partitions, mut current) = (Vec::new(), Vec::new(), Vec::new());
-        for topic in self.topics.iter().collect::<BTreeSet<_>>() {
+        let all = look
+            .info
+            .topics
+            .iter()
+            .map(|topic| &topic.name)
+            .filter(|_| self.topics.is_empty());
+        for topic in self.topics.iter().chain(all).collect::<BTreeSet<_>>() {
             let standings = of_topic(&look, topic)?;
             let usual = standings
                 .iter()
@@ -212,27 +218,29 @@ impl Reassign {
             end_throttle(client, &cluster::look(client).await?).await?;
         }
         match (self.remote.json, self.wait) {
-            (true, _) => output::json(&json!({
-                "begun": begun,
-                "complete": self.wait,
-                "before": before,
-            })),
-            (false, true) => line("All moves are complete."),
-            (false, false) if begun == 0 => Ok(()),
-            (false, false) => line("`ringfence reassign --verify` with the same plan shows their progress."),
+            (true, _) => {
+                return output::json(&json!({"begun": begun, "complete": self.wait, "before": before}));
+            }
+            (false, true) => eprintln!("All moves are complete."),
+            (false, false) if begun == 0 => {}
+            (false, false) => {
+                eprintln!("`ringfence reassign --verify` with the same plan shows their progress.");
+            }
         }
+        Ok(())
     }
 
+    /// Standard output gets only the rollback plan, so that it can be saved.
     fn report_started(&self, look: &ClusterView, begun: usize, before: &Plan) -> Result<(), CliError> {
-        if begun == 0 {
-            return line("Nothing to move: every partition already matches the plan.");
+        match begun {
+            0 => eprintln!("Nothing to move: every partition already matches the plan."),
+            _ => eprintln!("{begun} move(s) started. Rollback plan:"),
         }
-        let rollback = serde_json::to_string(before).unwrap_or_default();
-        line(&format!("{begun} move(s) started. Rollback plan:\n{rollback}"))?;
-        match self.throttle.unwrap_or(look.info.throttle) {
-            0 => Ok(()),
-            throttle => line(&throttled(throttle)),
+        output::json(before)?;
+        if let (1.., throttle @ 1..) = (begun, self.throttle.unwrap_or(look.info.throttle)) {
+            eprintln!("{}", throttled(throttle));
         }
+        Ok(())
     }
 
     async fn verify(&self, client: &Client, plan: &Plan) -> Result<(), CliError> {
@@ -390,7 +398,7 @@ fn of_topic<'a>(look: &'a ClusterView, name: &str) -> Result<Vec<&'a PartitionSt
 }
 
 /// A partition's replicas once any reassignment in progress completes.
-fn target(standing: &PartitionStatus) -> Vec<u32> {
+pub(super) fn target(standing: &PartitionStatus) -> Vec<u32> {
     let stays = standing
         .replicas
         .iter()

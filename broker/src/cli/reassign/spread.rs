@@ -1,16 +1,13 @@
-//! Balances replicas and leaders over brokers, with few moves.
-//!
-//! As with new topics, spreading a partition's replicas over racks has priority. Replicas on the chosen brokers stay
-//! there as far as racks and balance allow, because only copying costs anything. Preferred leaders are balanced last,
-//! by reordering replicas, which is free.
+//! The planner's assignments for `reassign --generate`.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
+
+use ringfence_engine::types::{PartitionId, TopicId};
+
+use crate::core::planner::{self, Availability, Broker, Layout, Partition, Scope};
 
 /// Brokers with their racks.
 pub(super) type Racks = BTreeMap<u32, String>;
-
-/// Replicas or leaders per broker.
-type Load = BTreeMap<u32, usize>;
 
 /// A partition to reassign.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,178 +21,31 @@ pub(super) struct CurrentAssignment {
 /// Returns each partition's new replicas on these brokers, preferred leader first. No factor may exceed the number of
 /// brokers.
 pub(super) fn spread(current: &[CurrentAssignment], racks: &Racks) -> Vec<Vec<u32>> {
-    let stays = |partition: &CurrentAssignment| {
-        let replicas = partition.replicas.iter().copied();
-        replicas.filter(|node| racks.contains_key(node)).collect()
+    let broker = |(node, rack): (&u32, &String)| Broker {
+        node: *node,
+        rack: rack.clone(),
+        availability: Availability::Open,
     };
-    let mut assignments: Vec<Vec<u32>> = current.iter().map(stays).collect();
-    let mut load = zero(racks);
-    assignments
-        .iter()
-        .flatten()
-        .for_each(|node| change(&mut load, *node, 1));
-    for (assignment, partition) in assignments.iter_mut().zip(current) {
-        resize(assignment, partition.factor, &mut load, racks);
-        use_all_racks(assignment, &mut load, racks);
-    }
-    even_out(&mut assignments, &mut load, racks);
-    let mut leads = zero(racks);
-    let leaders = assignments.iter().filter_map(|assignment| assignment.first());
-    leaders.for_each(|node| change(&mut leads, *node, 1));
-    while let Some(path) = leader_shift_path(&assignments, &leads) {
-        for (partition, next) in path {
-            let assignment = &mut assignments[partition];
-            change(&mut leads, assignment[0], -1);
-            change(&mut leads, next, 1);
-            if let Some(position) = assignment.iter().position(|node| *node == next) {
-                assignment.swap(0, position);
-            }
-        }
+    let partition = |(index, assignment): (u32, &CurrentAssignment)| Partition {
+        id: PartitionId {
+            topic: TopicId::default(),
+            index,
+        },
+        replicas: assignment.replicas.clone(),
+        factor: assignment.factor,
+        bytes: 0,
+        is_movable: true,
+    };
+    let layout = Layout {
+        brokers: racks.iter().map(broker).collect(),
+        partitions: (0..).zip(current).map(partition).collect(),
+        scope: Scope::Rebalance,
+    };
+    let mut assignments: Vec<Vec<u32>> = current.iter().map(|it| it.replicas.clone()).collect();
+    for planned in planner::plan(&layout) {
+        assignments[planned.partition.index as usize] = planned.to;
     }
     assignments
-}
-
-fn zero(racks: &Racks) -> Load {
-    racks.keys().map(|node| (*node, 0)).collect()
-}
-
-fn change(load: &mut Load, node: u32, by: isize) {
-    let count = load.entry(node).or_default();
-    *count = count.saturating_add_signed(by);
-}
-
-/// How many of these replicas are on the rack of a broker.
-fn on_rack<'a>(replicas: impl Iterator<Item = &'a u32>, node: u32, racks: &Racks) -> usize {
-    replicas
-        .filter(|other| racks.get(other) == racks.get(&node))
-        .count()
-}
-
-/// The replicas of a partition without one of them.
-fn without(assignment: &[u32], position: usize) -> impl Iterator<Item = &u32> {
-    assignment[..position].iter().chain(&assignment[position + 1..])
-}
-
-/// Reaches `factor` by removing replicas from the most crowded rack and broker, or adding them to the least crowded.
-fn resize(assignment: &mut Vec<u32>, factor: usize, load: &mut Load, racks: &Racks) {
-    while assignment.len() > factor {
-        let weight = |position: &usize| {
-            let node = assignment[*position];
-            (on_rack(without(assignment, *position), node, racks), load[&node])
-        };
-        let heaviest = (0..assignment.len()).max_by_key(weight);
-        let node = assignment.remove(heaviest.unwrap_or(0));
-        change(load, node, -1);
-    }
-    while assignment.len() < factor {
-        let free = load.iter().filter(|(node, _)| !assignment.contains(node));
-        let best = free.min_by_key(|(node, count)| (on_rack(assignment.iter(), **node, racks), **count));
-        let Some(node) = best.map(|(node, _)| *node) else {
-            return;
-        };
-        assignment.push(node);
-        change(load, node, 1);
-    }
-}
-
-/// Moves replicas to racks where the partition has fewer; the preferred leader last.
-fn use_all_racks(assignment: &mut [u32], load: &mut Load, racks: &Racks) {
-    for position in (0..assignment.len()).rev() {
-        let from = assignment[position];
-        let crowd = |node: u32| on_rack(without(assignment, position), node, racks);
-        let free = load
-            .iter()
-            .filter(|(node, _)| !assignment.contains(node) && crowd(**node) < crowd(from));
-        let Some(to) = free
-            .min_by_key(|(node, count)| (crowd(**node), **count))
-            .map(|(node, _)| *node)
-        else {
-            continue;
-        };
-        assignment[position] = to;
-        change(load, from, -1);
-        change(load, to, 1);
-    }
-}
-
-/// The least loaded broker that can take over the replica at `position` without a more crowded rack.
-fn lightest_instead(load: &Load, assignment: &[u32], position: usize, racks: &Racks) -> Option<u32> {
-    let crowd = |node: u32| on_rack(without(assignment, position), node, racks);
-    let free = load
-        .iter()
-        .filter(|(node, _)| !assignment.contains(node) && crowd(**node) <= crowd(assignment[position]));
-    free.min_by_key(|(_, count)| **count).map(|(node, _)| *node)
-}
-
-/// Moves replicas from brokers above their share to those below. The first rounds make only moves that help both
-/// brokers, so that none is wasted; the last round handles the rest.
-fn even_out(assignments: &mut [Vec<u32>], load: &mut Load, racks: &Racks) {
-    let (total, brokers) = (load.values().sum::<usize>(), load.len().max(1));
-    let (least, most) = (total / brokers, total.div_ceil(brokers));
-    let rounds: [&dyn Fn(usize, usize) -> bool; 3] = [
-        &|from, to| from > most && to < most,
-        &|from, to| from > least && to < least,
-        &|from, to| from > to + 1,
-    ];
-    for helps in rounds {
-        loop {
-            let mut moved = false;
-            for assignment in assignments.iter_mut() {
-                for position in 0..assignment.len() {
-                    let Some(to) = lightest_instead(load, assignment, position, racks) else {
-                        continue;
-                    };
-                    let from = assignment[position];
-                    if helps(load[&from], load[&to]) {
-                        assignment[position] = to;
-                        change(load, from, -1);
-                        change(load, to, 1);
-                        moved = true;
-                    }
-                }
-            }
-            if !moved {
-                break;
-            }
-        }
-    }
-}
-
-/// Finds a chain of (partition, new leader) changes that shifts one leadership from a broker with the most to one with
-/// at least two fewer, and leaves the other counts unchanged. `None` if there is no such chain.
-fn leader_shift_path(assignments: &[Vec<u32>], leads: &Load) -> Option<Vec<(usize, u32)>> {
-    let most = leads.values().max()?;
-    let first = leads
-        .iter()
-        .filter(|(_, count)| *count == most)
-        .map(|(node, _)| *node);
-    let mut led: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
-    for (partition, assignment) in assignments.iter().enumerate() {
-        led.entry(*assignment.first()?).or_default().push(partition);
-    }
-    // Breadth-first search: each reached broker maps to its predecessor and the partition that links them.
-    let mut reached: BTreeMap<u32, Option<(u32, usize)>> = first.map(|node| (node, None)).collect();
-    let mut open: VecDeque<u32> = reached.keys().copied().collect();
-    while let Some(node) = open.pop_front() {
-        if leads[&node] + 1 < *most {
-            let mut path = Vec::new();
-            let mut at = node;
-            while let Some(Some((from, partition))) = reached.get(&at) {
-                path.push((*partition, at));
-                at = *from;
-            }
-            return Some(path);
-        }
-        for partition in led.get(&node).into_iter().flatten() {
-            for next in &assignments[*partition][1..] {
-                if !reached.contains_key(next) {
-                    reached.insert(*next, Some((node, *partition)));
-                    open.push_back(*next);
-                }
-            }
-        }
-    }
-    None
 }
 
 #[cfg(test)]
@@ -205,6 +55,18 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    /// Replicas or leaders per broker.
+    type Load = BTreeMap<u32, usize>;
+
+    fn zero(racks: &Racks) -> Load {
+        racks.keys().map(|node| (*node, 0)).collect()
+    }
+
+    fn change(load: &mut Load, node: u32, by: isize) {
+        let count = load.entry(node).or_default();
+        *count = count.saturating_add_signed(by);
+    }
 
     fn all(replicas: &[Vec<u32>], factor: usize) -> Vec<CurrentAssignment> {
         let current = |replicas: &Vec<u32>| CurrentAssignment {

@@ -35,7 +35,8 @@ use crate::protocol::native::{
 use crate::settings::TRANSACTIONS_TOPIC;
 use crate::settings::describe::Describer;
 use crate::settings::goal::{Factors, warn_of_shortfall};
-use crate::settings::{BrokerSettings, TopicConfig};
+use crate::settings::live::LiveSettings;
+use crate::settings::{BrokerSettings, TopicConfig, TopicSettings};
 
 /// Identifies an admin request that waits for its response at a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,7 +48,7 @@ pub(crate) struct RequestOrigin {
 /// What to do when every shard has completed a command.
 #[derive(Debug)]
 enum Job {
-    /// Startup: the stored topics are served.
+    /// All stored topics are served.
     Start,
     /// The shards have applied a metadata update from the controller.
     Records,
@@ -61,14 +62,23 @@ enum Job {
         topic: TopicId,
         origin: Option<RequestOrigin>,
     },
-    /// Report these deleted replicas to the controller.
-    Clear(PartitionsDropped),
+    /// These replicas are no longer served.
+    Clear(PartitionsDropped, Initiator),
     /// Assemble the cluster report.
     Report {
         origin: RequestOrigin,
         shards: Vec<ShardStatus>,
         partitions: Vec<PartitionStatus>,
     },
+}
+
+/// Who wanted replicas dropped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Initiator {
+    /// It waits for a report that the files are gone.
+    Controller,
+    /// For a resync, or because the topic left the metadata. Files remain or return, so a report would be false.
+    Broker,
 }
 
 #[derive(Debug)]
@@ -197,6 +207,31 @@ impl<S: MetadataStore> AdminService<S> {
         Ok(())
     }
 
+    /// Adopts the settings that can change at run time, except for the topic defaults.
+    pub(crate) fn configure(&mut self, live: &LiveSettings) {
+        self.default_partitions = live.config().num_partitions;
+        self.node.settings = Arc::new(live.config().given.clone());
+        // An earlier release would apply the retention of its file instead.
+        if live.stored().has_topic_defaults()
+            && let Err(error) = self.catalog.bar_downgrade()
+        {
+            tracing::warn!(%error, "cannot mark the data directory as using stored topic defaults; do not downgrade this broker");
+        }
+    }
+
+    /// On a single node that is serving, applies them to its topics. In a cluster the controller sends those again.
+    pub(crate) fn set_defaults(&mut self, defaults: TopicSettings, commands: &mut Commands) {
+        self.catalog.set_defaults(defaults);
+        if self.records.is_none() && self.next_token > 0 {
+            match self.catalog.topics() {
+                Ok(topics) => self.send_topics(Job::Start, topics, commands),
+                Err(error) => {
+                    tracing::error!(%error, "cannot apply the new defaults to topics; restart the broker");
+                }
+            }
+        }
+    }
+
     /// Adds the settings that a topic from an earlier release lacks.
     fn migrate(&mut self, topic: &mut Arc<Topic>) {
         let missing = crate::core::coordinator::topic::missing_settings(topic);
@@ -221,7 +256,7 @@ impl<S: MetadataStore> AdminService<S> {
     }
 
     fn send_drop(&mut self, job: Job, topic: TopicId, partitions: Vec<u32>, commands: &mut Commands) {
-        let forget = !matches!(&job, Job::Clear(dropped) if !dropped.partitions.is_empty());
+        let forget = !matches!(&job, Job::Clear(dropped, _) if !dropped.partitions.is_empty());
         let token = self.open(job);
         commands.extend(self.shards().map(|shard| {
             let command = ControlCommand::Drop {
@@ -323,7 +358,7 @@ impl<S: MetadataStore> AdminService<S> {
             tracing::warn!(%error, "cannot update the local copy of the cluster's metadata; retrying with the next change");
         }
         if update.topics.iter().any(|topic| topic.name == TRANSACTIONS_TOPIC)
-            && let Err(error) = self.catalog.mark_transactional()
+            && let Err(error) = self.catalog.bar_downgrade()
         {
             tracing::warn!(%error, "cannot mark the data directory as holding transactions; do not downgrade this broker");
         }
@@ -359,18 +394,22 @@ impl<S: MetadataStore> AdminService<S> {
         for PartitionsDropped { topic, partitions } in &resyncs {
             tracing::warn!(%topic, ?partitions, "resyncing failed replicas from their leaders");
         }
-        let moved = update.reassigned_away(me).into_iter().chain(resyncs);
+        let moved = update
+            .reassigned_away(me)
+            .into_iter()
+            .map(|it| (it, Initiator::Controller));
+        let resyncs = resyncs.into_iter().map(|it| (it, Initiator::Broker));
         // Deletions go first: a replica that is resynced must not report its old offset in the new epoch.
-        for dropped in moved {
+        for (dropped, initiator) in moved.chain(resyncs) {
             let (topic, partitions) = (dropped.topic, dropped.partitions.clone());
-            self.send_drop(Job::Clear(dropped), topic, partitions, commands);
+            self.send_drop(Job::Clear(dropped, initiator), topic, partitions, commands);
         }
         self.send_metadata(update.topics, commands);
         for topic in update.forgotten {
             tracing::warn!(%topic, "topic is no longer in the cluster metadata; keeping its files");
             let partitions = Vec::new();
             self.send_drop(
-                Job::Clear(PartitionsDropped { topic, partitions }),
+                Job::Clear(PartitionsDropped { topic, partitions }, Initiator::Broker),
                 topic,
                 Vec::new(),
                 commands,
@@ -380,7 +419,7 @@ impl<S: MetadataStore> AdminService<S> {
             let (topic, partitions) = (gone.id, Vec::new());
             let all = (0..gone.partitions).collect();
             self.send_drop(
-                Job::Clear(PartitionsDropped { topic, partitions }),
+                Job::Clear(PartitionsDropped { topic, partitions }, Initiator::Controller),
                 topic,
                 all,
                 commands,
@@ -415,17 +454,24 @@ impl<S: MetadataStore> AdminService<S> {
     }
 
     /// Handles replicas whose files have been deleted.
-    fn on_cleared(&mut self, dropped: PartitionsDropped, commands: &mut Commands) {
+    fn on_cleared(&mut self, mut dropped: PartitionsDropped, initiator: Initiator, commands: &mut Commands) {
         // A partition may have been assigned again during the deletion, so the shards get the topic again.
         let topic = self
             .records
             .as_ref()
             .and_then(|records| records.topic(dropped.topic));
+        self.suspects.dropped(&dropped);
+        let is_whole = dropped.partitions.is_empty();
         if let Some(topic) = topic.cloned() {
+            // Its files return, and the controller could take this report for that of a later deletion.
+            let is_assigned = |record: &PartitionRecord| record.replicas.contains(&self.node.node.0);
+            (dropped.partitions)
+                .retain(|index| !topic.partitions.get(*index as usize).is_some_and(is_assigned));
             self.send_metadata(vec![topic], commands);
         }
-        self.suspects.dropped(&dropped);
-        self.dropped.push(dropped);
+        if initiator == Initiator::Controller && (is_whole || !dropped.partitions.is_empty()) {
+            self.dropped.push(dropped);
+        }
     }
 
     /// A partition's leader epoch in the latest metadata; 0 if it is unknown.
@@ -665,7 +711,7 @@ impl<S: MetadataStore> AdminService<S> {
             config,
         };
         if request.name == TRANSACTIONS_TOPIC {
-            self.catalog.mark_transactional()?;
+            self.catalog.bar_downgrade()?;
         }
         let topic = self.catalog.create(new, now_ms, request.validate_only)?;
         let created = TopicCreated {
@@ -842,9 +888,11 @@ impl<S: MetadataStore> AdminService<S> {
                 self.respond_to_creations(commands);
             }
             Job::Respond { origin, response } => respond(origin, *response, commands),
-            Job::Clear(dropped) if open.failed.is_empty() => self.on_cleared(dropped, commands),
+            Job::Clear(dropped, initiator) if open.failed.is_empty() => {
+                self.on_cleared(dropped, initiator, commands);
+            }
             // The deletion stays in the controller's records, and is sent again when this node restarts.
-            Job::Clear(dropped) => tracing::error!(topic = %dropped.topic, "files could not be deleted"),
+            Job::Clear(dropped, _) => tracing::error!(topic = %dropped.topic, "files could not be deleted"),
             Job::Drop { topic, origin } => {
                 if open.failed.is_empty() {
                     // If this fails, the next start repeats the deletion, which is harmless.

@@ -84,12 +84,15 @@ impl Controller {
         id.and_then(|id| self.topics.get(id)).ok_or_else(unknown)
     }
 
+    fn stays(&self, node: u32) -> bool {
+        !self.balancer.goals().decommissioning.contains(&node)
+    }
+
     /// Brokers that can get replicas, with their racks.
     pub(super) fn usable_brokers(&self) -> Vec<(u32, &str)> {
-        let live = self
-            .brokers
-            .live()
-            .filter(|broker| !self.brokers.is_shutting_down(broker.info.node.0));
+        let live = self.brokers.live().filter(|broker| {
+            !self.brokers.is_shutting_down(broker.info.node.0) && self.stays(broker.info.node.0)
+        });
         live.map(|broker| (broker.info.node.0, broker.info.rack.as_str()))
             .collect()
     }
@@ -97,7 +100,11 @@ impl Controller {
     /// The brokers that an explicit assignment may name.
     pub(super) fn assignable(&self) -> Assignable {
         let live = nodes(&self.usable_brokers());
-        let absent = self.brokers.nodes().filter(|node| !live.contains(node)).collect();
+        let absent = self
+            .brokers
+            .nodes()
+            .filter(|node| !live.contains(node) && self.stays(*node))
+            .collect();
         Assignable { live, absent }
     }
 
@@ -108,7 +115,7 @@ impl Controller {
         let mut absent_brokers: Vec<u32> = self
             .brokers
             .nodes()
-            .filter(|node| !usable_brokers.contains(node))
+            .filter(|node| !usable_brokers.contains(node) && self.stays(*node))
             .collect();
         if !absent_brokers.is_empty() {
             let records = self.topics.values().flat_map(|stored| &stored.topic.partitions);

@@ -150,6 +150,8 @@ pub(super) struct Brokers {
     all: BTreeMap<u32, Broker>,
     /// A process was refused in this term because its node id was taken.
     contested: bool,
+    /// Brokers that lead only what no other can.
+    drained: BTreeSet<u32>,
 }
 
 impl Brokers {
@@ -404,7 +406,7 @@ impl Brokers {
         self.all.contains_key(&node)
     }
 
-    /// Marks a dead broker as being removed, or undoes that with `false`.
+    /// Marks a broker as being removed. After `false` it counts as dead until its next heartbeat.
     pub(super) fn set_removing(&mut self, node: u32, forget: bool) {
         if let Some(broker) = self.all.get_mut(&node) {
             broker.enter(if forget {
@@ -506,6 +508,25 @@ impl Brokers {
                 .fenced
                 .contains(&super::exhaustion::marked(at.shard(broker.info.shards)))
         })
+    }
+
+    /// Whether any of a broker's shards accepts no writes.
+    pub(super) fn is_impaired(&self, node: u32) -> bool {
+        self.get(node).is_some_and(|broker| !broker.fenced.is_empty())
+    }
+
+    pub(super) fn set_drained(&mut self, nodes: BTreeSet<u32>) {
+        self.drained = nodes;
+    }
+
+    pub(super) fn is_drained(&self, node: u32) -> bool {
+        self.drained.contains(&node)
+    }
+
+    /// Whether an ISR member can take over from a drained leader.
+    pub(super) fn may_relieve(&self, node: u32, at: PartitionId) -> bool {
+        self.may_lead(node, at)
+            && !(self.is_drained(node) || self.is_exhausted(node, at) || self.is_unverified(node, at))
     }
 
     /// Whether a replica can at least serve reads.

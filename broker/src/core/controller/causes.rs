@@ -47,6 +47,8 @@ fn trouble(node: u32, after: &PartitionRecord, at: PartitionId, brokers: &Broker
         "was reassigned away"
     } else if brokers.is_shutting_down(node) {
         "began a controlled shutdown"
+    } else if brokers.is_drained(node) && after.isr.contains(&node) && after.leader != Some(node) {
+        "was drained"
     } else if !brokers.is_alive(node) {
         "was down or unreachable"
     } else if brokers.has_lost_records(node, at) {

@@ -19,6 +19,7 @@ use crate::core::metadata::topic_state::GOAL;
 use crate::protocol::native::{ReplicaEnd, Setting};
 use crate::settings::agreement::{EXTRAS, Extra, RULES, Rule};
 use crate::settings::goal::{DEFAULT_FACTOR, Factors, OFFSETS_FACTOR};
+use crate::settings::live::{LiveSettings, Scope};
 use crate::settings::{BrokerSettings, TopicSettings, TopicValues};
 
 const CARRIER: TopicId = TopicId(*b"broker-defaults.");
@@ -105,6 +106,8 @@ pub(super) struct ClusterDefaults {
     own: TopicValues,
     agreed: TopicValues,
     profiles: BTreeMap<u32, Profile>,
+    /// Defaults that were set at run time. They replace what a broker reported, which is outdated while it is down.
+    stored: BTreeMap<(Scope, &'static str), u64>,
 }
 
 impl ClusterDefaults {
@@ -114,11 +117,28 @@ impl ClusterDefaults {
             agreed: own.clone(),
             own,
             profiles: BTreeMap::new(),
+            stored: BTreeMap::new(),
         }
     }
 
     pub(super) fn agreed(&self) -> &TopicSettings {
         &self.agreed.settings
+    }
+
+    pub(super) fn has_stored(&self) -> bool {
+        !self.stored.is_empty()
+    }
+
+    /// Returns whether the settings of topics may have changed.
+    pub(super) fn configure(&mut self, live: &LiveSettings) -> bool {
+        let (own, stored) = (
+            TopicValues::new(live.config().topic_defaults.clone()),
+            live.stored().ranks(),
+        );
+        let has_changed = (&own, &stored) != (&self.own, &self.stored);
+        (self.own, self.stored) = (own, stored);
+        self.agreed = self.agree();
+        has_changed
     }
 
     /// Sets a broker's profile. Returns whether the settings of topics may have changed.
@@ -147,11 +167,14 @@ impl ClusterDefaults {
         agreed
     }
 
-    fn largest(&self, key: &str) -> Option<u64> {
-        self.profiles
-            .values()
-            .filter_map(|profile| profile.get(key))
-            .max()
+    fn largest(&self, key: &'static str) -> Option<u64> {
+        let stored = |scope| self.stored.get(&(scope, key)).copied();
+        let rank = |(node, profile): (&u32, &Profile)| {
+            stored(Scope::Broker(*node))
+                .or(stored(Scope::Cluster))
+                .or(profile.get(key))
+        };
+        self.profiles.iter().filter_map(rank).max()
     }
 
     /// The agreed value of one of the [`EXTRAS`], if this profile has another.

@@ -148,7 +148,9 @@ impl Controller {
 
     /// Handles a broker's report that it has deleted a topic, or replicas that were reassigned away.
     pub(super) fn on_dropped(&mut self, node: u32, dropped: &PartitionsDropped) {
-        if let Some(deletion) = self.deletions.get_mut(&dropped.topic) {
+        // A report on single replicas can cross the topic's deletion, and says nothing of the others.
+        let is_whole = dropped.partitions.is_empty();
+        if let Some(deletion) = self.deletions.get_mut(&dropped.topic).filter(|_| is_whole) {
             deletion.dropped(node);
         }
         if !self.topics.contains_key(&dropped.topic) {

@@ -131,6 +131,7 @@ pub(super) fn next_record(
     let finished = finish_reassignment(&mut next);
     let needs_new_epoch = finished || needs_epoch_bump(&next, at, brokers);
     choose_leader(&mut next, at, brokers, inputs.requested, min_isr, needs_new_epoch);
+    relieve_drained_leader(&mut next, at, brokers, min_isr);
     let withdrawal = inputs
         .isr_request
         .filter(|isr_request| isr_request.is_withdrawal(record));
@@ -218,6 +219,24 @@ fn remove_unavailable_replicas(
     }
     record.eligible.retain(|node| !lost_unsynced(*node));
     record.eligible.retain(|node| !lost(*node));
+}
+
+fn relieve_drained_leader(record: &mut PartitionRecord, at: PartitionId, brokers: &Brokers, min_isr: u32) {
+    if !record.leader.is_some_and(|leader| brokers.is_drained(leader)) {
+        return;
+    }
+    let able: Vec<u32> = record
+        .isr
+        .iter()
+        .copied()
+        .filter(|node| brokers.may_relieve(*node, at))
+        .collect();
+    if !able.is_empty() {
+        // Not the first, which is often the same broker for all of a leader's partitions.
+        let successor =
+            able[(at.index as usize / record.replicas.len() + usize::from(at.topic.0[0])) % able.len()];
+        elect(record, |node| node == successor, min_isr);
+    }
 }
 
 /// Removes followers in controlled shutdown from the ISR, down to the minimum. Otherwise acknowledgements would wait
@@ -347,7 +366,7 @@ fn choose_leader(
     });
     match (
         retained,
-        preferred.filter(|node| !brokers.is_exhausted(*node, at)),
+        preferred.filter(|node| !brokers.is_exhausted(*node, at) && !brokers.is_drained(*node)),
     ) {
         (Some(leader), Some(node)) if leader != node => start_epoch(record, Some(node)),
         (Some(leader), _)

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use ringfence_engine::types::{PartitionId, TopicId};
 
+use super::balancer::Goals;
 use super::changes::Item;
 use super::deletion::Deletion;
 use super::writes::{MetadataBatch, Write, chunk_bytes};
@@ -58,6 +59,8 @@ pub(super) enum Finish {
     Forget(u32),
     /// Sets the cluster's replication throttle.
     Throttle(u64),
+    /// Sets the balancer's goals, and removes the broker whose decommission is complete.
+    Goals(Goals, Option<u32>),
 }
 
 impl Finish {
@@ -67,7 +70,7 @@ impl Finish {
             Finish::Create(stored) => Some(stored.topic.id),
             Finish::Alter(topic) | Finish::Grow(topic) => Some(topic.id),
             Finish::Delete { id, .. } => Some(*id),
-            Finish::Forget(_) | Finish::Throttle(_) => None,
+            Finish::Forget(_) | Finish::Throttle(_) | Finish::Goals(..) => None,
         }
     }
 }
@@ -157,6 +160,7 @@ impl Controller {
                 self.on_forgotten(node, out);
                 Response::ForgetBroker
             }
+            Finish::Goals(goals, removed) => return self.on_goals_stored(call, goals, removed, out),
             Finish::Throttle(bytes_per_second) => {
                 self.on_throttled(bytes_per_second);
                 Response::Throttle
@@ -180,6 +184,12 @@ impl Controller {
             }
             Finish::Delete { id, .. } => self.writes.release_topic(*id),
             Finish::Forget(node) => self.brokers.set_removing(*node, false),
+            Finish::Goals(_, removed) => {
+                self.is_storing_goals = false;
+                removed
+                    .iter()
+                    .for_each(|node| self.brokers.set_removing(*node, false));
+            }
             Finish::Alter(_) | Finish::Throttle(_) => {}
         }
         if let Some(stored) = finish.topic().and_then(|id| self.topics.get_mut(&id)) {
@@ -264,7 +274,7 @@ impl Controller {
         self.log_comparisons.retain(|at, _| at.topic != id);
         self.verdicts.retain(|at, _| at.topic != id);
         self.leaderless.retain(|at, _| at.topic != id);
-        self.balance.forget(id);
+        self.preferred.forget(id);
     }
 }
 

@@ -15,6 +15,7 @@ use crate::canary::{self, Canary};
 use crate::core::features::FeatureLevel;
 use crate::core::metadata::records::{CHUNK, PartitionRecord};
 use crate::protocol::error::WireError;
+use crate::protocol::native::balance::DECOMMISSIONED;
 use crate::protocol::native::{Refusal, Response, SessionRequest};
 use crate::settings::compaction::Cleanup;
 
@@ -28,6 +29,14 @@ impl Controller {
     ) {
         let node = request.broker.node.0;
         if let Err(refusal) = self.check_history(now, &request) {
+            return respond(call, Response::Refused(refusal), out);
+        }
+        if self.balancer.is_removed(node, request.disk) {
+            let message = format!(
+                "{DECOMMISSIONED}; to use node {node} again, give it an empty data directory, or run `ringfence cluster \
+                 decommission {node} --cancel`"
+            );
+            let refusal = Refusal::because(WireError::DuplicateBrokerRegistration, message);
             return respond(call, Response::Refused(refusal), out);
         }
         let level = FeatureLevel::of(request.lives.last().copied().unwrap_or(0));
@@ -100,15 +109,21 @@ impl Controller {
         if level < FeatureLevel::COMPACTION && policies.any(|policy| policy != Cleanup::DELETE) {
             return Some("compaction");
         }
+        if level < FeatureLevel::STORED_DEFAULTS && self.defaults.has_stored() {
+            return Some("stored topic defaults");
+        }
         (level < FeatureLevel::TRANSACTIONS && self.names.contains_key(crate::settings::TRANSACTIONS_TOPIC))
             .then_some("transactions")
     }
 
     /// Applies a broker's defaults and limits to all topics, if they change anything.
     pub(super) fn apply_profile(&mut self, node: u32, profile: Profile) {
-        if !self.defaults.set(node, profile) {
-            return;
+        if self.defaults.set(node, profile) {
+            self.refresh_topic_settings();
         }
+    }
+
+    pub(super) fn refresh_topic_settings(&mut self) {
         for (id, stored) in &mut self.topics {
             stored.topic.settings = stored.topic.config.over(self.defaults.agreed());
             self.changes.note(Item::Topic(*id));

@@ -11,7 +11,8 @@
 //! - A commit with an unknown outcome ends the term. The next controller starts from the store.
 
 mod admin;
-mod balance;
+mod balancer;
+mod balancing;
 mod brokers;
 mod causes;
 mod changes;
@@ -31,6 +32,7 @@ mod metrics;
 mod partition_admin;
 pub(crate) mod partition_machine;
 mod placement;
+mod preferred;
 pub(crate) mod replica_machine;
 pub(crate) mod restored;
 mod shortfall;
@@ -41,7 +43,7 @@ mod topics;
 mod unclean;
 mod writes;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{Now, PartitionId, TopicId};
@@ -51,10 +53,12 @@ use crate::core::metadata::records::{CHUNK, PartitionRecord, RestoredRecord};
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::validation::TopicLimits;
 use crate::core::metadata::{Commit, MetadataError, Transaction, Version, Versioned};
+use crate::protocol::native::balance::BalanceRequest;
 use crate::protocol::native::{BrokerInfo, ControllerEpoch, Request, Response};
 use crate::protocol::timeline::Change;
 use crate::settings::TopicSettings;
-use balance::Balance;
+use crate::settings::live::LiveSettings;
+use balancer::Balancer;
 use brokers::Brokers;
 use changes::{Changes, Item};
 use comparison::Verdict;
@@ -64,6 +68,7 @@ use election::{IsrChangeRequest, RequestedElection};
 use heartbeats::Sessions;
 use lineage::Lineage;
 pub use metrics::{ControllerMetrics, ElectionCause};
+use preferred::PreferredLeaders;
 use restored::{Recovery, Restore};
 use unclean::LogComparison;
 use writes::{Waiter, Writes};
@@ -216,7 +221,13 @@ pub struct Controller {
     has_unverified_survivor: bool,
     /// Brokers that were a leader, an ISR member or an eligible replica when the term began.
     candidate_brokers: BTreeSet<u32>,
-    balance: Balance,
+    preferred: PreferredLeaders,
+    balancer: Balancer,
+    /// They wait for the takeover, and while `is_storing_goals`.
+    balance_requests: VecDeque<(u64, BalanceRequest)>,
+    is_storing_goals: bool,
+    /// The balancer's throttle as brokers know it.
+    balancer_throttle: u64,
     shortfalls: shortfall::Shortfalls,
     /// The store is full; writes pause until this time.
     paused_until: u64,
@@ -283,7 +294,11 @@ impl Controller {
             has_survivor: false,
             has_unverified_survivor: false,
             candidate_brokers: BTreeSet::new(),
-            balance: Balance::default(),
+            preferred: PreferredLeaders::default(),
+            balancer: Balancer::default(),
+            balance_requests: VecDeque::new(),
+            is_storing_goals: false,
+            balancer_throttle: 0,
             shortfalls: shortfall::Shortfalls::default(),
             paused_until: 0,
             throttle: 0,
@@ -316,10 +331,23 @@ impl Controller {
         for (index, record) in (0u32..).zip(&stored.topic.partitions) {
             let at = PartitionId { topic: id, index };
             self.changes.note(Item::Partition(at));
-            self.balance.track(self.stepped_at, at, record);
+            self.preferred.track(self.stepped_at, at, record);
         }
         self.names.insert(stored.topic.name.clone(), id);
         self.topics.insert(id, stored);
+    }
+
+    /// Adopts the settings of this node that can change at run time.
+    pub(crate) fn configure(&mut self, live: &LiveSettings) {
+        self.configure_balancer(live.values().balance);
+        self.settings.partitions = live.config().num_partitions;
+        if self.defaults.configure(live) {
+            self.refresh_topic_settings();
+        }
+    }
+
+    pub(crate) fn configure_balancer(&mut self, config: crate::settings::BalanceConfig) {
+        self.balancer.configure(config);
     }
 
     /// The controller epoch.
@@ -417,6 +445,7 @@ impl Controller {
         }
         self.rebalance(now.mono);
         self.make_up_shortfalls(now.mono, out);
+        self.drive_balancer(now.mono, out);
         self.survey_leaderless(now.mono);
         self.end_surveys(now.mono);
         self.write_records(out);

@@ -286,6 +286,8 @@ impl Controller {
         let epoch = forgotten.max(self.epoch.0).max(followed.0);
         let mut transaction = Transaction::default();
         transaction.put(RESTORED, encode(RestoredRecord { floor, forgotten }));
+        // They may have been cancelled since the backup.
+        transaction.remove(super::balancer::GOALS);
         transaction.put(CONTROLLER_EPOCH, encode(ControllerEpochRecord { epoch }));
         transaction.put(RECOVERY, encode(&self.recovery));
         transaction

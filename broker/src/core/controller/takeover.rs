@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use ringfence_engine::types::{Now, TopicId};
 
+use super::balancer::{GOALS, Goals};
 use super::changes::Item;
 use super::deletion::Deletion;
 use super::restored::RECOVERY;
@@ -24,6 +25,7 @@ impl Controller {
     ) -> Result<(), MetadataError> {
         let mut chunks: BTreeMap<ChunkId, (Version, Vec<PartitionRecord>)> = BTreeMap::new();
         let mut first = self.lineage.transaction();
+        let mut goals = Goals::default();
         for (key, found) in &records {
             let value = &found.value;
             if let Some(node) = key.strip_prefix(BROKERS) {
@@ -50,10 +52,14 @@ impl Controller {
                 {
                     first.put(RECOVERY, encode(&self.recovery));
                 }
+            } else if key == GOALS {
+                goals = decode(key, value)?;
             } else if key == THROTTLE {
                 self.throttle = decode::<ThrottleRecord>(key, value)?.bytes_per_second;
             }
         }
+        self.balancer.load(goals);
+        self.brokers.set_drained(self.balancer.goals().drained.clone());
         self.exempt_former_members();
         for (key, found) in &records {
             if let Some(name) = key.strip_prefix(TOPICS) {

@@ -9,7 +9,7 @@ use super::election::{PartitionInputs, next_record};
 use super::jobs::{Finish, put_topic, steps_of};
 use super::placement::{Candidate, Placement};
 use super::{ChunkId, Controller, Outbox, StoredTopic};
-use crate::core::features::FeatureLevel;
+use crate::core::features::{self, FeatureLevel};
 use crate::core::metadata::assignment::{check_added, of_new};
 use crate::core::metadata::records::{CHUNK, PartitionRecord, Tombstone, encode, tombstone_key, topic_key};
 use crate::core::metadata::shard_load::ShardLoad;
@@ -132,8 +132,7 @@ impl Controller {
     /// Refuses a feature that a registered broker lacks.
     fn require(&self, level: FeatureLevel, feature: &str, error: WireError) -> Result<()> {
         self.brokers.first_below(level).map_or(Ok(()), |node| {
-            let message = format!("broker {node} runs a release without {feature}; upgrade it, or remove it with `ringfence cluster forget`");
-            Err(Refusal::because(error, message))
+            Err(Refusal::because(error, features::lacking(node, feature)))
         })
     }
 

@@ -303,6 +303,14 @@ impl Waiter {
         }
     }
 
+    /// Responds like [`Waiter::moves`], once these chunks are committed.
+    pub(super) fn chunks(call: u64, chunks: BTreeSet<ChunkId>) -> Waiter {
+        Waiter {
+            chunks: chunks.into_iter().collect(),
+            ..Waiter::moves(call, Vec::new())
+        }
+    }
+
     pub(super) fn admits(&self, node: u32) -> bool {
         matches!(self.then, WaiterAction::Admit { node: other } if other == node)
     }
@@ -638,7 +646,7 @@ impl Controller {
                 self.brokers.on_new_epoch(at);
                 log_election(&stored.topic.name, index, &record);
             }
-            self.balance.track(self.stepped_at, at, &record);
+            self.preferred.track(self.stepped_at, at, &record);
             *old = record;
             self.changes.note(Item::Partition(at));
         }

@@ -19,7 +19,11 @@ use crate::core::replica::leader::FollowerIdentity as Replica;
 use crate::core::security::{Caller, Identity};
 use crate::core::stats::ShardStats;
 use crate::core::table::Table;
+use crate::core::traffic::Account;
 use crate::protocol::error::WireError;
+use crate::protocol::native::balance::BalanceRequest;
+use crate::protocol::native::json::JsonRequest;
+use crate::protocol::native::traffic::TrafficRequest;
 use crate::protocol::native::{Api, ApiVersions, HelloRequest, HelloResponse, Refusal, Response, Role};
 use crate::settings::Limits;
 use crate::settings::security::Settings;
@@ -36,6 +40,9 @@ pub(super) struct ConnectionState {
     /// Set if the peer is another broker. The connection is then a follower's fetch session.
     pub(super) replica: Option<Replica>,
     pub(super) kafka: KafkaConnection,
+    pub(super) account: Option<Arc<Account>>,
+    /// From Hello. It is the client id of native requests.
+    pub(super) software: String,
     departure: Option<Box<Departure>>,
 }
 
@@ -118,6 +125,8 @@ impl Connections {
             session,
             replica: None,
             kafka: KafkaConnection::default(),
+            account: None,
+            software: String::new(),
             departure: None,
         }
     }
@@ -186,6 +195,9 @@ impl Connections {
         call: NativeCall,
         hello: &HelloRequest,
     ) {
+        if let Some(state) = listener.state_mut(call.conn) {
+            state.software.clone_from(&hello.software);
+        }
         if let (Role::Broker, Some(node)) = (hello.role, hello.node)
             && let Some(state) = listener.state_mut(call.conn)
         {
@@ -213,6 +225,9 @@ impl Connections {
                     crate::protocol::native::envelope::API,
                     crate::protocol::native::report::API,
                     crate::protocol::native::transaction::API,
+                    BalanceRequest::API,
+                    TrafficRequest::API,
+                    crate::protocol::native::scenario::ScenarioRequest::API,
                 ],
             ]
             .concat(),

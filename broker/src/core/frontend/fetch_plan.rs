@@ -34,6 +34,7 @@ pub(super) struct FetchLimits {
 #[derive(Debug)]
 pub(super) struct FetchPlan {
     limits: FetchLimits,
+    nearby: Option<std::sync::Arc<[u32]>>,
     /// In the order in which they may spend `max_bytes`.
     parts: Vec<Part>,
     /// Position in the request of the first part.
@@ -77,12 +78,18 @@ impl FetchPlan {
         let is_spread = parts.iter().any(|part| part.owner != parts[0].owner);
         FetchPlan {
             limits,
+            nearby: None,
             parts,
             rotation,
             awaited: None,
             may_wait: true,
             refills: if is_spread { MAX_REFILLS } else { 0 },
         }
+    }
+
+    /// Names the brokers in the consumer's rack.
+    pub(super) fn near(self, nearby: Option<std::sync::Arc<[u32]>>) -> FetchPlan {
+        FetchPlan { nearby, ..self }
     }
 
     pub(super) fn deadline(&self) -> u64 {
@@ -144,8 +151,12 @@ impl FetchPlan {
         self.awaited = (min_bytes > 0).then_some(min_bytes);
         let work = round.into_iter().map(|(owner, (budget, parts))| {
             let max_bytes = budget.max(least);
-            let kind = match self.limits.is_committed {
-                true => WorkKind::CommittedFetch {
+            let kind = match self.limits.is_committed || self.nearby.is_some() {
+                true => WorkKind::FetchAs {
+                    reader: crate::core::work::Reader {
+                        is_committed: self.limits.is_committed,
+                        nearby: self.nearby.clone(),
+                    },
                     min_bytes,
                     max_bytes,
                     parts,
@@ -263,7 +274,7 @@ impl Part {
 }
 
 fn is_readable(result: &FetchResult) -> bool {
-    result.error.is_none() && result.diverging_epoch.is_none()
+    result.error.is_none() && result.diverging_epoch.is_none() && result.extra.preferred_replica.is_none()
 }
 
 pub(crate) fn length(pieces: &[BufSlice]) -> usize {

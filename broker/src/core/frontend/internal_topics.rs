@@ -67,6 +67,7 @@ pub(super) fn operation(term: Term, operation: LogOperation) -> Operation {
             max_wait_ms: wait_ms,
             min_bytes: 1,
             max_bytes: READ_BYTES,
+            nearby: None,
             reads_sparse_batches: true,
             isolation: Isolation::Uncommitted,
             partitions: vec![FetchPartition {

@@ -9,10 +9,13 @@ mod dense;
 pub(crate) mod fetch_plan;
 mod gather;
 mod internal_topics;
+mod json_calls;
 mod kafka;
 mod login;
+mod metering;
 pub(crate) mod native;
 mod native_access;
+mod native_scenarios;
 mod operation;
 mod router;
 mod sessions;
@@ -33,7 +36,7 @@ use crate::core::coordinator::{LogOperation, LogResult, Term};
 use crate::core::event::Outbox;
 use crate::core::group::GroupResult;
 use crate::core::listener::{ConnectionQuota, Incoming, Removed};
-use crate::core::message::{Handover, Message, PasswordCall, SecurityEvent};
+use crate::core::message::{Handover, JsonCall, JsonResult, Message, PasswordCall, SecurityEvent};
 use crate::core::metadata_cache::{MetadataCache, NodeInfo};
 use crate::core::replica::leader::FollowerIdentity as Replica;
 use crate::core::security::{Access, Authorizer, LogBudget};
@@ -44,6 +47,9 @@ use crate::core::work::{Work, WorkDone};
 use crate::protocol::Protocol;
 use crate::protocol::acl::AclOperation;
 use crate::protocol::error::WireError;
+use crate::protocol::native::json::JsonRequest;
+use crate::protocol::native::scenario::Kind;
+use crate::protocol::native::traffic::TrafficRequest;
 use crate::protocol::native::{
     Ack, Acks, Api, FetchRequest, FetchedPartition, Frame, Refusal, Request, Response,
 };
@@ -53,9 +59,12 @@ use crate::settings::Limits;
 pub(crate) use connections::SOFTWARE;
 use connections::{ConnectionState, Connections, Listener};
 use dense::DenseFetches;
+use json_calls::JsonCalls;
 use kafka::KafkaApis;
+use metering::Metering;
 use native::Dispatch;
 use native_access::{DENIED, Screen};
+use native_scenarios::{Interception, NativeScenarios};
 use operation::{NativeCall, Operation, OperationResult, ReplyTo};
 use router::Router;
 use sessions::Session;
@@ -64,6 +73,7 @@ use std::collections::BTreeMap;
 /// The index of the Kafka listener in a shard's reactor. The native listener comes first.
 pub const KAFKA_LISTENER: u16 = 1;
 pub(crate) const NATIVE_LISTENER: u16 = 0;
+const DOWN: &str = "a fault scenario has taken this broker down; `ringfence fault clear` brings it back";
 
 pub(crate) struct Context<'a> {
     pub(crate) now: Now,
@@ -108,6 +118,9 @@ pub(crate) struct Frontend {
     router: Router,
     kafka: KafkaApis,
     follower_fetches: Table<NativeCall>,
+    json_calls: JsonCalls,
+    scenarios: NativeScenarios,
+    metering: Metering,
     dense: DenseFetches,
     actions: VecDeque<Action>,
     is_stopping: bool,
@@ -126,6 +139,9 @@ impl Frontend {
             router: Router::new(id, node.shards, limits.clone(), Arc::clone(stats)),
             kafka: KafkaApis::new(id, node, limits),
             follower_fetches: Table::default(),
+            json_calls: JsonCalls::default(),
+            scenarios: NativeScenarios::default(),
+            metering: Metering::new(stats),
             dense: DenseFetches::default(),
             actions: VecDeque::new(),
             is_stopping: false,
@@ -135,6 +151,21 @@ impl Frontend {
 
     pub(crate) fn share_connection_quota(&mut self, quota: ConnectionQuota) {
         self.listener.share_quota(quota);
+    }
+
+    pub(crate) fn set_limits(&mut self, limits: &Limits) {
+        self.listener.set_limits(limits);
+        self.limits = limits.clone();
+    }
+
+    pub(crate) fn topic_deleted(&mut self, topic: ringfence_engine::types::TopicId) {
+        self.metering.topic_deleted(topic);
+    }
+
+    /// Ends the measurement of the previous step's request time.
+    #[inline]
+    pub(crate) fn begin_step(&mut self, now: Now) {
+        self.metering.begin_step(now.mono, &mut self.listener);
     }
 
     /// Whether no request is in progress.
@@ -170,6 +201,7 @@ impl Frontend {
 
     pub(crate) fn turn_end(&mut self, out: &mut Outbox) {
         self.listener.lend_buffers(&mut out.net);
+        self.metering.turn_end();
     }
 
     /// Refuses new connections and requests, and ends all waits.
@@ -255,10 +287,12 @@ impl Frontend {
 
     pub(crate) fn on_security(&mut self, cx: &mut Context<'_>, event: SecurityEvent) {
         match event {
-            SecurityEvent::State(state) => self
-                .authorizer
-                .iter_mut()
-                .for_each(|authorizer| authorizer.update(&state)),
+            SecurityEvent::State(state) => {
+                self.authorizer
+                    .iter_mut()
+                    .for_each(|authorizer| authorizer.update(&state));
+                self.metering.on_new_quotas(cx, &mut self.listener);
+            }
             SecurityEvent::Identified {
                 conn,
                 listener,
@@ -340,6 +374,7 @@ impl Frontend {
             let id = id.fold(0, |id, byte| id << 8 | u64::from(*byte));
             frame = envelope::wrap(FLAG_RESPONSE, id, frame);
         }
+        self.metering.enforce(cx, &mut self.listener, conn);
         self.listener.answer(cx.now, conn, seq, frame, &mut cx.out.net);
     }
 
@@ -365,7 +400,11 @@ impl Frontend {
         call: u64,
         partitions: Vec<FetchedPartition<BufSlice>>,
     ) {
-        if let Some(call) = self.follower_fetches.remove(call) {
+        let is_cut_off = cx
+            .metadata
+            .scenarios()
+            .is_some_and(|it| it.has_fired(Kind::KillLeader));
+        if let Some(call) = self.follower_fetches.remove(call).filter(|_| !is_cut_off) {
             self.respond(cx, call, native::response::follower_fetch(partitions));
         }
     }
@@ -466,6 +505,7 @@ impl Frontend {
             // another broker.
             return self.listener.close(conn, true, &mut cx.out.net);
         }
+        let bytes = incoming.frame.len();
         let error = match protocol {
             Protocol::Kafka => match self.on_kafka_frame(cx, &incoming) {
                 Ok(()) => return,
@@ -495,6 +535,10 @@ impl Frontend {
                         api,
                         correlation: frame.header.correlation,
                     };
+                    if incoming.greeted {
+                        self.metering
+                            .on_native_request(cx, &mut self.listener, call, bytes);
+                    }
                     return self.on_native_frame(cx, call, &frame, incoming.greeted);
                 }
                 Err(error) => error.to_string(),
@@ -530,8 +574,14 @@ impl Frontend {
             self.close_expired(cx, conn, seq);
         } else if let Some(caller) = state.session.caller() {
             let access = Access::new(self.authorizer.as_ref(), caller, cx.now.mono);
-            let memory = self.kafka.on_frame(cx, incoming, access, &mut state.kafka)?;
+            let account = self
+                .metering
+                .on_kafka_request(cx, &mut state.account, caller, &incoming.frame);
+            let memory = self
+                .kafka
+                .on_frame(cx, incoming, (access, account), &mut state.kafka)?;
             self.listener.charge(conn, seq, memory);
+            self.metering.enforce(cx, &mut self.listener, conn);
         } else if let Some(security) = cx.metadata.security() {
             let policies = self.connections.policies();
             let step = login::on_frame(cx.now, &mut state.session, policies, security, &incoming.frame);
@@ -555,6 +605,17 @@ impl Frontend {
         {
             return self.close_expired(cx, call.conn, call.seq);
         }
+        if greeted && let Some(request) = json_calls::decode(frame) {
+            return self.on_json_request(cx, call, request);
+        }
+        if greeted && cx.metadata.scenarios().is_some_and(|it| it.is_down) {
+            self.respond(
+                cx,
+                call,
+                Response::Refused(Refusal::because(WireError::ShuttingDown, DOWN)),
+            );
+            return self.listener.close(call.conn, false, &mut cx.out.net);
+        }
         if greeted && report::is_report(&frame.header) {
             return match self.reported_partition(cx, call.conn, &frame.tail()) {
                 Ok(partition) => self.actions.push_back(Action::Report(call, partition)),
@@ -564,6 +625,10 @@ impl Frontend {
         if greeted && transaction::is_transaction(&frame.header) {
             return self.on_peer_call(cx, call, &frame.tail());
         }
+        if greeted && TrafficRequest::is_in(&frame.header) {
+            return self.on_traffic_request(cx, call, &frame.tail());
+        }
+
         let request = native::open_request(frame).inspect(|request| self.stats.request(request.api()));
         let taken = request.and_then(|request| match (request, greeted) {
             (Request::Hello(hello), false)
@@ -586,6 +651,55 @@ impl Frontend {
             if !greeted {
                 self.listener.close(call.conn, false, &mut cx.out.net);
             }
+        }
+    }
+
+    fn cluster_access(&self, cx: &Context<'_>, conn: ConnId, right: AclOperation) -> Result<Access, Refusal> {
+        let access = self
+            .access(cx.now, conn)
+            .ok_or_else(|| Refusal::because(DENIED, login::LOGIN_REQUIRED))?;
+        if !access.caller().is_broker {
+            native_access::require_cluster(&access, right)?;
+        }
+        Ok(access)
+    }
+
+    fn on_traffic_request(&mut self, cx: &mut Context<'_>, call: NativeCall, tail: &[u8]) {
+        let report = self
+            .cluster_access(cx, call.conn, AclOperation::Describe)
+            .and_then(|access| {
+                Ok(self.metering.report(
+                    cx,
+                    &self.listener,
+                    call.conn,
+                    (&TrafficRequest::decode(tail)?, &access),
+                ))
+            });
+        let frame = TrafficRequest::encode_result(call.correlation, report);
+        self.listener
+            .answer(cx.now, call.conn, call.seq, frame, &mut cx.out.net);
+    }
+
+    fn on_json_request(
+        &mut self,
+        cx: &mut Context<'_>,
+        call: NativeCall,
+        request: Result<JsonCall, Refusal>,
+    ) {
+        let message = request.and_then(|request| {
+            self.cluster_access(cx, call.conn, json_calls::right(&request))?;
+            self.json_calls.begin(call, request)
+        });
+        match message {
+            Ok(message) => cx.out.send_to_control(message),
+            Err(refusal) => self.respond(cx, call, Response::Refused(refusal)),
+        }
+    }
+
+    pub(crate) fn json_done(&mut self, cx: &mut Context<'_>, key: u64, result: JsonResult) {
+        if let Some((call, frame)) = self.json_calls.finish(key, result) {
+            self.listener
+                .answer(cx.now, call.conn, call.seq, frame, &mut cx.out.net);
         }
     }
 
@@ -646,7 +760,18 @@ impl Frontend {
             self.screens
                 .insert((conn, seq), Screen::request(access, cx.metadata, &mut request)?);
         }
-        match native::dispatch(cx.metadata, self.listener.replica(conn), request)? {
+        let dispatch = native::dispatch(cx.metadata, self.listener.replica(conn), request)?;
+        if let (Some(scenarios), Dispatch::Submit(operation)) = (cx.metadata.scenarios(), &dispatch)
+            && let Some(interception) = self.scenarios.intercept(scenarios, call, operation)
+        {
+            if let Interception::Refuse(refusal) = interception {
+                return Err(refusal);
+            }
+            self.screens.remove(&(conn, seq));
+            self.listener.close(conn, false, &mut cx.out.net);
+            return Ok(());
+        }
+        match dispatch {
             Dispatch::Respond(response) => self.respond(cx, call, response),
             Dispatch::Submit(Operation::Produce(request)) if request.acks == Acks::None => {
                 let refused = self
@@ -688,7 +813,9 @@ impl Frontend {
             self.limits.max_fetch_wait_ms
         };
         *wait_ms = u64::from(*wait_ms).min(max_wait_ms) as u32;
-        *max_bytes = self.limit_bytes(conn, *max_bytes);
+        *max_bytes = self
+            .limit_bytes(conn, *max_bytes)
+            .min(self.metering.fetch_limit(&self.listener, conn));
     }
 
     /// Every client operation passes through here.
@@ -705,6 +832,7 @@ impl Frontend {
                 if let (Operation::Fetch(request), ReplyTo::Native(call)) = (&operation, reply_to) {
                     self.dense.expect(call, request);
                 }
+                self.metering.on_operation(cx, &operation);
                 self.router.submit(cx, operation, reply_to);
             }
             Err(refusal) => self.complete(cx, reply_to, OperationResult::Refused(refusal)),
@@ -714,7 +842,7 @@ impl Frontend {
     fn admit(&self, operation: &mut Operation, reply_to: ReplyTo) -> Result<(), Refusal> {
         match operation {
             // On these errors clients look for another broker.
-            Operation::Admin(_) | Operation::AlterGroup(_) if self.is_stopping => {
+            Operation::Admin(_) | Operation::AlterSettings(_) if self.is_stopping => {
                 return Err(Refusal::of(WireError::NotController));
             }
             _ if self.is_stopping => return Err(Refusal::of(WireError::ShuttingDown)),
@@ -729,6 +857,10 @@ impl Frontend {
     }
 
     fn complete(&mut self, cx: &mut Context<'_>, reply_to: ReplyTo, result: OperationResult) {
+        if reply_to.conn().is_some() {
+            self.metering.on_result(cx, &result);
+        }
+
         match reply_to {
             ReplyTo::Native(call) => {
                 let response = native::response::from_result(cx.metadata, result);
@@ -749,6 +881,7 @@ impl Frontend {
                 self.listener.skip(cx.now, conn, seq, &mut cx.out.net);
                 if let Some(error) = result.errors().first().copied().or(refused) {
                     self.stats.error(error);
+                    Metering::on_silent_error(cx, &self.listener, conn);
                     self.listener.close(conn, false, &mut cx.out.net);
                 }
             }
@@ -780,8 +913,14 @@ impl Frontend {
         if let Some(screen) = self.screens.remove(&(call.conn, call.seq)) {
             screen.response(&mut response);
         }
-        self.count_errors(native::response::errors(&response));
+        let errors = native::response::errors(&response);
+        if self.scenarios.loses_response(call, !errors.is_empty()) {
+            return self.listener.close(call.conn, false, &mut cx.out.net);
+        }
         let frame = response.encode(call.api, call.correlation).into_pieces();
+        self.metering
+            .on_native_response(cx, &mut self.listener, call, (&frame, !errors.is_empty()));
+        self.count_errors(errors);
         self.listener
             .answer(cx.now, call.conn, call.seq, frame, &mut cx.out.net);
     }

@@ -91,6 +91,7 @@ fn fetch(peer: Option<Replica>, mut request: FetchRequest) -> Result<Dispatch, R
             max_wait_ms: request.max_wait_ms,
             min_bytes: request.min_bytes,
             max_bytes: request.max_bytes,
+            nearby: None,
             reads_sparse_batches: request.generation & READS_SPARSE_BATCHES != 0,
             isolation: request.isolation,
             partitions: request.partitions,

@@ -7,7 +7,7 @@ use ringfence_engine::types::PartitionId;
 use crate::core::call::Seq;
 use crate::core::coordinator::{Producer, Term};
 use crate::core::group::{GroupCall, GroupResult};
-use crate::core::security::group_settings::GroupChange;
+use crate::core::security::broker_settings::SettingsChange;
 use crate::core::transaction::{TransactionCall, TransactionResponse, TransactionResult};
 use crate::core::work::{FetchResult, ProduceResult, ProducersResult, Writer};
 use crate::protocol::error::WireError;
@@ -44,7 +44,7 @@ pub(crate) enum Operation {
     Group(Box<GroupCall>),
     Transaction(Box<TransactionCall>),
     /// Served by the control thread.
-    AlterGroup(Box<GroupChange>),
+    AlterSettings(Box<SettingsChange>),
 }
 
 impl From<native::Request<BufSlice>> for Operation {
@@ -69,6 +69,8 @@ pub(crate) struct Fetch {
     pub(super) max_bytes: u32,
     /// Whether the consumer accepts batches in which compaction has left gaps.
     pub(super) reads_sparse_batches: bool,
+    /// The brokers in the consumer's rack.
+    pub(super) nearby: Option<std::sync::Arc<[u32]>>,
     pub(super) isolation: Isolation,
     pub(super) partitions: Vec<FetchPartition>,
 }

@@ -235,8 +235,8 @@ impl Router {
                 Box::new(Request::CreateTopic(topic::creation(name, factor))),
                 cx.out,
             ),
-            Operation::AlterGroup(change) => {
-                let call = Box::new(SecurityCall::AlterGroup(key, *change));
+            Operation::AlterSettings(change) => {
+                let call = Box::new(SecurityCall::AlterSettings(key, *change));
                 if self.begin_admin_call(key) {
                     cx.out.send_to_control(Message::SecurityAdmin(call));
                 }
@@ -330,7 +330,9 @@ impl Router {
             _ => 0,
         };
         if let Some(call) = self.calls.get_mut(key) {
-            call.state = CallState::Fetch(FetchPlan::new(limits, request.partitions, rotation, self.shards));
+            call.state = CallState::Fetch(
+                FetchPlan::new(limits, request.partitions, rotation, self.shards).near(request.nearby),
+            );
         }
         self.parked.extend(reply_to.conn().map(|conn| (conn, key)));
         self.advance(cx, key);

@@ -113,6 +113,7 @@ impl<S> Listener<S> {
         if !conn.paused
             || !matches!(conn.stage, Stage::Open)
             || conn.in_flight >= conn.max_in_flight(&self.limits)
+            || conn.waits_for_quota()
         {
             return;
         }

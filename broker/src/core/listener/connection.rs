@@ -73,8 +73,9 @@ pub(super) struct Connection<S> {
     pub(super) is_broker: bool,
     /// The part of `held` used by requests in progress and by unsent responses.
     pub(super) busy: usize,
-    /// Dispatch is suspended because `busy` exceeds the connection's budget.
+    /// Dispatch is suspended because `busy` exceeds the connection's budget, or because it is muted.
     pub(super) dispatch_paused: bool,
+    pub(super) muted_until: Option<u64>,
     /// No more bytes will be read.
     pub(super) eof: bool,
     /// Counts towards `max.connections`; `None` if the connection was refused.
@@ -112,6 +113,7 @@ impl<S> Connection<S> {
             is_broker: false,
             busy: 0,
             dispatch_paused: false,
+            muted_until: None,
             eof: false,
             permit: None,
             last_activity: now.mono,
@@ -137,6 +139,11 @@ impl<S> Connection<S> {
             Stage::Greeting { deadline } => deadline,
             _ => self.frame_deadline.unwrap_or(idle).min(self.hard_deadline()),
         }
+    }
+
+    /// A frame that has begun is read to its end, because it has a deadline.
+    pub(super) fn waits_for_quota(&self) -> bool {
+        self.muted_until.is_some() && self.assembler.is_between_frames()
     }
 
     /// The deadline that applies even while requests are in progress.

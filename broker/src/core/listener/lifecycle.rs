@@ -176,6 +176,9 @@ impl<S> Listener<S> {
     pub(crate) fn remove(&mut self, now: Now, id: ConnId, net: &mut Vec<NetOp>) -> Option<Removed<S>> {
         let removed = self.conns.remove(&id).map(|mut conn| {
             self.timers.remove(&(conn.armed, id));
+            if let Some(until) = conn.muted_until {
+                self.muted.remove(&(until, id));
+            }
             if conn.paused {
                 self.stats.paused_connections.sub(1);
             }
@@ -210,14 +213,17 @@ impl<S> Listener<S> {
         }
     }
 
-    /// Closes connections whose deadline passed.
+    /// Closes connections whose deadline passed, and resumes throttled ones.
     pub fn tick(&mut self, now: Now, net: &mut Vec<NetOp>) {
+        self.unmute(now, now.mono, net);
         while let Some((due, id)) = self.timers.first().copied().filter(|(due, _)| *due <= now.mono) {
             self.timers.remove(&(due, id));
             let Some(conn) = self.conns.get_mut(&id) else {
                 continue;
             };
-            let busy = conn.in_flight > 0 && conn.frame_deadline.is_none() && conn.stage == Stage::Open;
+            let busy = (conn.in_flight > 0 || conn.muted_until.is_some())
+                && conn.frame_deadline.is_none()
+                && conn.stage == Stage::Open;
             let deadline = conn.deadline(&self.limits);
             let expired = deadline <= now.mono && (!busy || conn.hard_deadline() <= now.mono);
             let idle = self.limits.idle_ms.max(1);

@@ -16,6 +16,7 @@ pub(crate) mod assembler;
 mod backpressure;
 mod connection;
 mod lifecycle;
+mod muting;
 mod quota;
 mod requests;
 mod responses;
@@ -74,6 +75,8 @@ pub struct Listener<S = ()> {
     /// Warnings about `max.connections` are suppressed until this time.
     refusals_muted_until: u64,
     timers: BTreeSet<(u64, ConnId)>,
+    /// Connections over their quota, by the end of their wait.
+    muted: BTreeSet<(u64, ConnId)>,
     /// Bytes held by all connections, and how many of those are in backlogs.
     held: usize,
     backlog_bytes: usize,
@@ -99,6 +102,7 @@ impl<S> Listener<S> {
             malformed_muted_until: 0,
             refusals_muted_until: 0,
             timers: BTreeSet::new(),
+            muted: BTreeSet::new(),
             held: 0,
             backlog_bytes: 0,
             in_flight: 0,
@@ -111,6 +115,17 @@ impl<S> Listener<S> {
     /// Counts connections together with the other shards, instead of taking an equal share.
     pub(crate) fn share_quota(&mut self, quota: ConnectionQuota) {
         self.quota = quota;
+    }
+
+    /// Open connections stay, even beyond a lower `max.connections`.
+    pub(crate) fn set_limits(&mut self, limits: &Limits) {
+        self.quota.set_max(limits.max_connections);
+        self.limits = limits.clone();
+    }
+
+    /// The peer and state of every connection, in random order.
+    pub(crate) fn peers(&self) -> impl Iterator<Item = (SocketAddr, &S)> {
+        self.conns.values().map(|conn| (conn.peer, &conn.state))
     }
 
     /// Number of connections.
@@ -160,6 +175,7 @@ impl<S> Listener<S> {
     /// The next deadline, in monotonic nanoseconds.
     #[must_use]
     pub fn next_deadline(&self) -> Option<u64> {
-        self.timers.first().map(|(deadline, _)| *deadline)
+        let (timer, _) = self.timers.first()?;
+        Some(*self.muted.first().map_or(timer, |(until, _)| timer.min(until)))
     }
 }

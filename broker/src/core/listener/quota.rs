@@ -9,6 +9,8 @@ use crate::protocol::Protocol;
 #[derive(Debug, Clone)]
 pub(crate) struct ConnectionQuota {
     max: usize,
+    /// Stays in force for the native listener, so that a lower limit locks out neither brokers nor the operator.
+    at_start: usize,
     open: Arc<AtomicUsize>,
 }
 
@@ -20,15 +22,20 @@ impl ConnectionQuota {
     pub(crate) fn new(max: usize) -> ConnectionQuota {
         ConnectionQuota {
             max,
+            at_start: max,
             open: Arc::default(),
         }
+    }
+
+    pub(super) fn set_max(&mut self, max: usize) {
+        self.max = max;
     }
 
     pub(super) fn limit(&self, protocol: Protocol) -> usize {
         match protocol {
             // Applications that leak connections must leave some to other brokers.
             Protocol::Kafka => self.max - self.max / 8,
-            Protocol::Native => self.max,
+            Protocol::Native => self.max.max(self.at_start),
         }
     }
 

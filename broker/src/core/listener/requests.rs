@@ -111,7 +111,7 @@ impl<S> Listener<S> {
             } else {
                 conn.address_room(&limits)
             };
-            let step = if conn.in_flight >= max_in_flight {
+            let step = if conn.in_flight >= max_in_flight || conn.waits_for_quota() {
                 Step::Blocked
             } else {
                 conn.assembler.feed(&mut data, max_frame, |len| {
@@ -198,7 +198,7 @@ impl<S> Listener<S> {
             let Some(conn) = self.conns.get_mut(&id) else {
                 continue;
             };
-            if conn.busy > self.limits.max_connection_bytes {
+            if conn.busy > self.limits.max_connection_bytes || conn.muted_until.is_some() {
                 // Stop serving a peer that does not read its responses, or it would exhaust the shard's budget.
                 conn.dispatch_paused = true;
                 continue;

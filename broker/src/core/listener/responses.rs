@@ -86,7 +86,7 @@ impl<S> Listener<S> {
     }
 
     /// Resumes dispatch on a connection that is back within its budget.
-    fn resume_dispatch(&mut self, id: ConnId) {
+    pub(super) fn resume_dispatch(&mut self, id: ConnId) {
         if let Some(conn) = self.conns.get_mut(&id)
             && conn.dispatch_paused
             && conn.busy <= self.limits.max_connection_bytes

@@ -41,7 +41,9 @@ pub(crate) fn check_brokers(replicas: &[NodeId], available: &[u32]) -> Result<()
         return refuse(format!("a broker is named twice in {}", named()));
     }
     match distinct.iter().find(|node| !available.contains(node)) {
-        Some(node) => refuse(format!("broker {node} is not in the cluster, or is offline")),
+        Some(node) => refuse(format!(
+            "broker {node} is not in the cluster, or is offline or being decommissioned"
+        )),
         None => Ok(()),
     }
 }

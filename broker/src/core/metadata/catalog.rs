@@ -12,8 +12,8 @@ use super::assignment::{Assignable, check_added};
 use super::records::{
     BOOT, BootRecord, CHUNK, CLEAN_SHUTDOWN, CLUSTER, CleanShutdownRecord, FOLLOWED, FollowedRecord,
     PRODUCER_IDS, PartitionChunk, PartitionRecord, ProducerIdRecord, TOMBSTONES, TOPICS, Tombstone,
-    TopicRecord, decode, encode, encode_transactional, fetch, partitions_key, partitions_prefix,
-    tombstone_key, topic_id, topic_key,
+    TopicRecord, decode, encode, encode_upgraded, fetch, partitions_key, partitions_prefix, tombstone_key,
+    topic_id, topic_key,
 };
 use super::topic::Topic;
 use super::validation::{TopicError, TopicLimits, authorize_deletion, check_replicas, check_stored_name};
@@ -329,12 +329,16 @@ impl<S: MetadataStore> Catalog<S> {
         self.put_record(CLEAN_SHUTDOWN, encode(CleanShutdownRecord { starts }))
     }
 
-    /// Keeps releases without transactions from opening this directory.
-    pub(crate) fn mark_transactional(&mut self) -> Result<(), MetadataError> {
+    pub(crate) fn set_defaults(&mut self, defaults: TopicSettings) {
+        self.defaults = defaults;
+    }
+
+    /// Keeps releases without transactions and stored topic defaults from opening this directory.
+    pub(crate) fn bar_downgrade(&mut self) -> Result<(), MetadataError> {
         let Some(stored) = self.store.read(CLUSTER)? else {
             return Ok(());
         };
-        match encode_transactional(decode(CLUSTER, &stored.value)?) {
+        match encode_upgraded(decode(CLUSTER, &stored.value)?) {
             value if value == stored.value => Ok(()),
             value => self.put_record(CLUSTER, value),
         }

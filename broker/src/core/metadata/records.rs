@@ -338,9 +338,9 @@ struct Label {
 
 /// Version of the encoding.
 const FORMAT: u32 = 1;
-/// The format of a broker's own [`ClusterRecord`] once its logs may hold transactions. Releases without them refuse to
-/// start on it.
-const TRANSACTIONAL_FORMAT: u32 = 2;
+/// The format of a broker's own [`ClusterRecord`] once its logs may hold transactions, or follow stored topic
+/// defaults. Releases without those refuse to start on it.
+const UPGRADED_FORMAT: u32 = 2;
 
 /// The bytes of a record.
 #[must_use]
@@ -348,8 +348,8 @@ pub fn encode<T: Serialize>(record: T) -> Vec<u8> {
     encode_as(FORMAT, record)
 }
 
-pub(super) fn encode_transactional(record: ClusterRecord) -> Vec<u8> {
-    encode_as(TRANSACTIONAL_FORMAT, record)
+pub(super) fn encode_upgraded(record: ClusterRecord) -> Vec<u8> {
+    encode_as(UPGRADED_FORMAT, record)
 }
 
 fn encode_as<T: Serialize>(format: u32, record: T) -> Vec<u8> {
@@ -372,7 +372,7 @@ pub fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, Metadat
     }
     // Two passes, because a flattened field is first buffered as a tree, which doubles a new controller's load time.
     let label: Label = serde_json::from_slice(bytes).map_err(|error| damaged(error.to_string()))?;
-    if label.format != FORMAT && (key, label.format) != (CLUSTER, TRANSACTIONAL_FORMAT) {
+    if label.format != FORMAT && (key, label.format) != (CLUSTER, UPGRADED_FORMAT) {
         return Err(damaged(format!(
             "format {} is not known to this version, which writes {FORMAT}",
             label.format

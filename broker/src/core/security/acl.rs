@@ -10,7 +10,7 @@ use crate::protocol::kafka::security::{AclBinding, AclFilter};
 /// ACLs for Kafka's other resources and operations are stored too, for tools that copy them.
 const LAST_RESOURCE_TYPE: i8 = 7;
 const LAST_OPERATION: i8 = 15;
-pub(super) const MAX_TEXT_BYTES: usize = 1024;
+pub(crate) const MAX_TEXT_BYTES: usize = 1024;
 
 impl ResourceType {
     pub(super) fn operations(self) -> &'static [AclOperation] {

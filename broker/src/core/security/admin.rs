@@ -35,8 +35,9 @@ const DISABLED: Failure = Failure(
 );
 const FULL: Failure = Failure(
     44,
-    "there can be at most 100000 users, ACLs and groups with settings; remove some, or use prefixed patterns",
+    "there can be at most 100000 users, ACLs, quotas and groups with settings; remove some, or use prefixed patterns",
 );
+pub(super) const UNKNOWN_ENTITY_TYPE: Failure = Failure(35, "the entity types are user, client-id and ip");
 const NOT_FOUND: Failure = Failure(91, "the user has no such credential");
 const DUPLICATE: Failure = Failure(92, "the user is named twice in this request");
 const UNKNOWN_MECHANISM: Failure = Failure(33, "the SCRAM mechanism is unknown");
@@ -46,14 +47,14 @@ const BAD_CREDENTIAL: Failure = Failure(
     "a credential needs 4096 to 16384 iterations, a salt of at most 1024 bytes, and a salted password of the hash's length",
 );
 
-fn status<T>(result: &Result<T, Failure>) -> (i16, Option<String>) {
+pub(super) fn status<T>(result: &Result<T, Failure>) -> (i16, Option<String>) {
     result
         .as_ref()
         .err()
         .map_or((0, None), |failure| (failure.0, Some(failure.1.to_owned())))
 }
 
-fn invalid(message: &'static str) -> Failure {
+pub(super) fn invalid(message: &'static str) -> Failure {
     Failure(INVALID_REQUEST, message)
 }
 
@@ -63,6 +64,7 @@ fn require_cluster(access: &Access, right: AclOperation) -> Result<(), Failure> 
         AclOperation::Alter => "not authorized: this needs ALTER on the cluster",
         AclOperation::Describe => "not authorized: this needs DESCRIBE on the cluster",
         AclOperation::DescribeConfigs => "not authorized: this needs DESCRIBE_CONFIGS on the cluster",
+        AclOperation::AlterConfigs => "not authorized: this needs ALTER_CONFIGS on the cluster",
         _ => "not authorized on the cluster",
     };
     Err(Failure(CLUSTER_AUTHORIZATION_FAILED, message))
@@ -75,16 +77,21 @@ pub(crate) enum AdminRequest {
     DeleteAcls(DeleteAclsRequest),
     DescribeUsers(DescribeUsersRequest),
     AlterUsers(AlterUsersRequest),
+    DescribeQuotas(DescribeQuotasRequest),
+    AlterQuotas(AlterQuotasRequest),
 }
 
 /// The current state, or why the whole request fails.
-type Given<'a> = Result<&'a SecurityState, Failure>;
+pub(super) type Given<'a> = Result<&'a SecurityState, Failure>;
 
 impl AdminRequest {
     pub(crate) fn authorize(&self, access: &Access, right: AclOperation) -> Result<(), Failure> {
         require_cluster(access, right)?;
         match self {
-            AdminRequest::DescribeUsers(_) | AdminRequest::AlterUsers(_) => Ok(()),
+            AdminRequest::DescribeUsers(_)
+            | AdminRequest::AlterUsers(_)
+            | AdminRequest::DescribeQuotas(_)
+            | AdminRequest::AlterQuotas(_) => Ok(()),
             _ if !access.is_enforced() => Err(DISABLED),
             AdminRequest::DeleteAcls(request) if request.filters.len() > MAX_FILTERS => {
                 Err(invalid("send at most 10000 filters at once"))
@@ -100,6 +107,8 @@ impl AdminRequest {
             AdminRequest::DeleteAcls(request) => Box::new(delete_acls(state, request, writes)),
             AdminRequest::DescribeUsers(request) => Box::new(describe_users(state, request)),
             AdminRequest::AlterUsers(request) => Box::new(alter_users(state, request, writes)),
+            AdminRequest::DescribeQuotas(filter) => Box::new(super::quotas::describe(state, filter)),
+            AdminRequest::AlterQuotas(request) => Box::new(super::quotas::alter(state, request, writes)),
         }
     }
 
@@ -156,7 +165,12 @@ fn describe_acls(state: Given<'_>, filter: &AclFilter) -> DescribeAclsResponse {
     }
 }
 
-fn push(state: &SecurityState, writes: &mut Vec<Write>, write: Write, is_new: bool) -> Result<(), Failure> {
+pub(super) fn push(
+    state: &SecurityState,
+    writes: &mut Vec<Write>,
+    write: Write,
+    is_new: bool,
+) -> Result<(), Failure> {
     (!is_new || writes.len() < state.room())
         .then(|| writes.push(write))
         .ok_or(FULL)
@@ -331,25 +345,4 @@ fn alter_user(
             &new.salted_password.0,
         )),
     ))
-}
-
-/// There are no quotas, but `kafka-configs` asks for them when it describes users.
-pub(crate) fn describe_quotas(
-    access: &Access,
-    right: AclOperation,
-    request: &DescribeQuotasRequest,
-) -> DescribeQuotasResponse {
-    let is_known = |component: &QuotaComponent| (0..=2).contains(&component.match_type);
-    let entries =
-        require_cluster(access, right).and_then(|()| match request.components.iter().all(is_known) {
-            true => Ok(Vec::new()),
-            false => Err(invalid("the match type is unknown")),
-        });
-    let (error, message) = status(&entries);
-    DescribeQuotasResponse {
-        throttle_ms: 0,
-        error,
-        message,
-        entries: entries.ok(),
-    }
 }

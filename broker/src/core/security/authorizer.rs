@@ -104,8 +104,18 @@ impl Patterns {
     }
 }
 
+/// A denial that stands for an injected error.
 #[derive(Debug, Clone)]
+struct InjectedDenial {
+    /// `None` denies everything.
+    topic: Option<String>,
+    /// Decides the rest.
+    real: Option<Arc<Authorizer>>,
+}
+
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Authorizer {
+    injected: Option<InjectedDenial>,
     super_users: BTreeSet<String>,
     allows_unlisted: bool,
     state: Option<Arc<SecurityState>>,
@@ -122,6 +132,7 @@ impl Authorizer {
         has_authorizer(settings).then(|| {
             let settings = BrokerSettings::of(settings);
             Arc::new(Authorizer {
+                injected: None,
                 super_users: settings.super_users,
                 allows_unlisted: settings.allows_unlisted,
                 state: None,
@@ -144,6 +155,14 @@ impl Authorizer {
         kind: ResourceType,
         (pattern, name): (i8, &str),
     ) -> bool {
+        if let Some(InjectedDenial { topic, real }) = &self.injected {
+            return topic
+                .as_ref()
+                .is_some_and(|topic| kind != ResourceType::Topic || topic != name)
+                && real
+                    .as_ref()
+                    .is_none_or(|real| real.decide(caller, operation, kind, (pattern, name)));
+        }
         if caller.is_broker || caller.principals().any(|name| self.super_users.contains(name)) {
             return true;
         }
@@ -194,6 +213,22 @@ impl Access {
         Access::new(authorizer, &self.caller, self.now)
     }
 
+    /// Also denies a topic, or everything.
+    pub(crate) fn denying(&self, topic: Option<String>) -> Access {
+        let injected = Some(InjectedDenial {
+            topic,
+            real: self.authorizer.clone(),
+        });
+        Access::new(
+            Some(&Arc::new(Authorizer {
+                injected,
+                ..Authorizer::default()
+            })),
+            &self.caller,
+            self.now,
+        )
+    }
+
     pub(crate) fn caller(&self) -> &Caller {
         &self.caller
     }
@@ -219,7 +254,11 @@ impl Access {
 
     pub(crate) fn check(&self, operation: AclOperation, kind: ResourceType, name: &str) -> bool {
         let is_allowed = self.allows(operation, kind, name);
-        if let Some(authorizer) = self.authorizer.as_ref().filter(|_| !is_allowed) {
+        if let Some(authorizer) = self
+            .authorizer
+            .as_ref()
+            .filter(|it| !is_allowed && it.injected.is_none())
+        {
             authorizer.stats.authorization_denials.add(1);
             if authorizer.log.take(self.now) {
                 let (

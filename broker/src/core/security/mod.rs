@@ -3,7 +3,9 @@
 pub(crate) mod acl;
 pub(crate) mod admin;
 pub(crate) mod authorizer;
+pub(crate) mod broker_settings;
 pub(crate) mod group_settings;
+mod quotas;
 pub(crate) mod sasl;
 pub(crate) mod scram;
 pub(crate) mod state;

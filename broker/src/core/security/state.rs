@@ -1,4 +1,4 @@
-//! Users, ACLs, group settings and the addresses of further listeners: their records, and an immutable index of them.
+//! Users, ACLs, quotas, stored settings and the addresses of further listeners: their records, and an immutable index of them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,12 +10,16 @@ use serde::{Deserialize, Serialize};
 
 use super::acl::Acl;
 use super::authorizer::Patterns;
+use super::broker_settings::SettingsRecord;
 use super::group_settings::GroupRecord;
+use super::quotas::QuotaRecord;
 use super::scram::{Hash, Verifier};
 use crate::core::metadata::records::{decode, encode};
 use crate::core::metadata::{MetadataError, Version, Versioned};
+use crate::core::quota::Quotas;
 use crate::protocol::acl::ResourceType;
 use crate::settings::group::GroupOverrides;
+use crate::settings::live::{Scope, StoredSettings};
 use crate::settings::security::{Settings, bootstrap_user, has_authorizer};
 
 /// Keys below are relative to this.
@@ -23,6 +27,8 @@ pub(crate) const PREFIX: &str = "security/";
 const ACLS: &str = "acls/";
 const USERS: &str = "users/";
 pub(super) const GROUPS: &str = "groups/";
+pub(super) const SETTINGS: &str = "settings/";
+pub(super) const QUOTAS: &str = "quotas/";
 pub(crate) const LISTENERS: &str = "listeners/";
 pub(super) const MAX_RECORDS: usize = 100_000;
 
@@ -111,6 +117,8 @@ pub(crate) struct SecurityState {
     latest: BTreeMap<String, Age>,
     listeners: BTreeMap<u32, ListenersRecord>,
     groups: BTreeMap<String, GroupOverrides>,
+    settings: StoredSettings,
+    quotas: Quotas,
 }
 
 impl SecurityState {
@@ -147,6 +155,14 @@ impl SecurityState {
             } else if name.starts_with(GROUPS) {
                 let record: GroupRecord = decode(key, value)?;
                 state.groups.insert(record.group, record.settings);
+            } else if name.starts_with(SETTINGS) {
+                let record: SettingsRecord = decode(key, value)?;
+                state
+                    .settings
+                    .set(record.node.map_or(Scope::Cluster, Scope::Broker), record.settings);
+            } else if name.starts_with(QUOTAS) {
+                let record: QuotaRecord = decode(key, value)?;
+                state.quotas.insert(record.entity, record.limits);
             }
         }
         Ok(state)
@@ -220,7 +236,17 @@ impl SecurityState {
         self.groups.keys()
     }
 
+    pub(crate) fn settings(&self) -> &StoredSettings {
+        &self.settings
+    }
+
+    pub(crate) fn quotas(&self) -> &Quotas {
+        &self.quotas
+    }
+
     pub(super) fn room(&self) -> usize {
-        MAX_RECORDS.saturating_sub(self.acls.len() + self.users.len() + self.groups.len())
+        MAX_RECORDS.saturating_sub(
+            self.acls.len() + self.users.len() + self.groups.len() + self.quotas.entries().len(),
+        )
     }
 }

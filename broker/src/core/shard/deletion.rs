@@ -7,14 +7,24 @@ use super::partition::Role;
 use super::replica_fetcher::LinkId;
 use super::replica_repair::Piece;
 use super::{Shard, StoreCall};
+use crate::canary::Mutant;
 use crate::core::event::Outbox;
 use crate::core::replica::resync::ResyncStep;
 use crate::protocol::error::WireError;
+
+/// One control command's deletion of one replica.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ReplicaDeletion {
+    command: u64,
+    /// Tells the replica from a later one of the same partition.
+    slot: u32,
+}
 
 impl Shard {
     pub(super) fn forget_topic(&mut self, now: Now, topic: TopicId, out: &mut Outbox) {
         self.metadata.remove_topic(topic);
         self.groups.topic_deleted(topic);
+        self.frontend.topic_deleted(topic);
         self.stats.events.topic_deleted(topic);
         self.resync_guard.on_metadata(topic);
         self.review_resyncs(now, out);
@@ -94,36 +104,48 @@ impl Shard {
             state.enter(Role::Deleting);
         }
         self.wake(slot);
-        self.drop_partition(now, command, id, out);
+        self.drop_partition(now, ReplicaDeletion { command, slot }, id, out);
     }
 
-    fn drop_partition(&mut self, now: Now, command: u64, id: PartitionId, out: &mut Outbox) {
-        let call = self.store_calls.insert(StoreCall::Drop { command });
+    fn drop_partition(&mut self, now: Now, deletion: ReplicaDeletion, id: PartitionId, out: &mut Outbox) {
+        let call = self.store_calls.insert(StoreCall::Drop(deletion));
         self.store.drop_partition(now, call, id, &mut out.disk);
     }
 
-    /// Retries the deletions that conflicted with a truncation.
+    /// False once another command has deleted the replica. The partition may have been assigned again since.
+    fn still_exists(&self, deletion: ReplicaDeletion, id: PartitionId) -> bool {
+        self.partitions
+            .get(&id)
+            .is_some_and(|state| state.slot() == deletion.slot)
+            || Mutant::LateDeletionHitsSuccessor.is_on()
+    }
+
+    /// Retries the deletions that conflicted with a truncation or with another deletion.
     pub(super) fn retry_drops(&mut self, now: Now, out: &mut Outbox) {
-        for (command, id) in std::mem::take(&mut self.drops_to_retry) {
-            self.drop_partition(now, command, id, out);
+        for (deletion, id) in std::mem::take(&mut self.drops_to_retry) {
+            match self.still_exists(deletion, id) {
+                true => self.drop_partition(now, deletion, id, out),
+                false => self.on_dropped(deletion, id, Ok(()), out),
+            }
         }
     }
 
     pub(super) fn on_dropped(
         &mut self,
-        command: u64,
+        deletion: ReplicaDeletion,
         id: PartitionId,
         result: Result<(), CommandError>,
         out: &mut Outbox,
     ) {
+        let command = deletion.command;
         if !self.commands.contains(command) {
             return;
         }
         if result == Err(CommandError::Busy) {
-            self.drops_to_retry.push((command, id));
+            self.drops_to_retry.push((deletion, id));
             return;
         }
-        if result.is_ok() {
+        if result.is_ok() && self.still_exists(deletion, id) {
             self.partitions.remove(&id);
         }
         self.commands.finish_effect(command, id, result);

@@ -21,7 +21,7 @@ use crate::core::event::Outbox;
 use crate::core::frontend::fetch_plan::headers;
 use crate::core::replica::acceptance::Acceptance;
 use crate::core::replica::leader::{FollowerIdentity, divergence};
-use crate::core::work::{FetchResult, Stability, WorkResult};
+use crate::core::work::{FetchResult, Reader, Stability, WorkResult};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{FetchPartition, FetchedPartition};
 
@@ -45,8 +45,7 @@ pub(super) struct FetchTask {
     /// Respond as soon as no read is in flight.
     completes_now: bool,
     parked: bool,
-    /// It reads up to the last stable offset.
-    is_committed: bool,
+    reader: Reader,
     /// The part whose first batch is served whatever the limits.
     first: Option<usize>,
     parts: Vec<FetchPart>,
@@ -79,6 +78,8 @@ pub(super) struct FetchPart {
     /// The offset that was requested.
     first: Offset,
     stability: Stability,
+    /// This broker serves the consumer as a follower.
+    is_from_follower: bool,
 }
 
 impl FetchPart {
@@ -101,6 +102,7 @@ impl FetchPart {
             horizon: Horizon::default(),
             first: requested.offset,
             stability: Stability::default(),
+            is_from_follower: false,
         }
     }
 
@@ -175,17 +177,14 @@ impl FetchTask {
             reading: 0,
             completes_now: false,
             parked: false,
-            is_committed: false,
+            reader: Reader::default(),
             first: None,
             parts: Vec::new(),
         }
     }
 
-    pub(super) fn committed(self) -> FetchTask {
-        FetchTask {
-            is_committed: true,
-            ..self
-        }
+    pub(super) fn with_reader(self, reader: Reader) -> FetchTask {
+        FetchTask { reader, ..self }
     }
 
     /// Ends the wait for more bytes.
@@ -220,7 +219,12 @@ impl Shard {
     ) {
         for (index, requested) in &parts {
             match self.fetch_part(*index, requested) {
-                Ok(part) => task.parts.push(part),
+                Ok(mut part) => {
+                    if let Some(nearby) = &task.reader.nearby {
+                        self.select_replica(now, nearby, requested, &mut part);
+                    }
+                    task.parts.push(part);
+                }
                 Err(of) => {
                     let (id, task) = (requested.partition, Box::new(task));
                     self.read_epochs(now, id, of, EpochLookupWaiter::Consumer { task, parts }, out);
@@ -237,6 +241,46 @@ impl Shard {
         if self.fetches.len() > self.limits.max_fetches {
             self.complete_earliest_fetch(now, out);
         }
+    }
+
+    /// Lets a follower in the consumer's rack serve a part, or sends the consumer to one.
+    fn select_replica(&self, now: Now, nearby: &[u32], requested: &FetchPartition, part: &mut FetchPart) {
+        let (id, offset) = (requested.partition, requested.offset);
+        if !nearby.contains(&self.metadata.node().node.0) {
+            part.stability.preferred_replica = part
+                .slot
+                .and_then(|_| self.preferred_replica(now, nearby, id, offset));
+            part.slot.take_if(|_| part.stability.preferred_replica.is_some());
+        } else if part.error == Some(WireError::NotLeaderOrFollower) {
+            // Only the leader tells a consumer that its position is wrong, which makes it skip or repeat records.
+            let is_in_range = self
+                .store
+                .view(id)
+                .is_some_and(|view| (view.log_start..=view.log_end).contains(&offset));
+            if is_in_range && !matches!(self.compare(requested), Ok(Some(_))) {
+                part.error = self.follower_watermark(now, id, requested.epoch).err();
+                part.is_from_follower = part.error.is_none();
+                part.slot = self
+                    .partitions
+                    .get(&id)
+                    .map(|state| state.slot())
+                    .filter(|_| part.is_from_follower);
+            }
+        }
+    }
+
+    /// An ISR member among `nearby` that has the offset. Without a controller there is none: followers then refuse.
+    fn preferred_replica(&self, now: Now, nearby: &[u32], id: PartitionId, offset: Offset) -> Option<u32> {
+        let leader = self.partitions.get(&id)?.leader();
+        let leader =
+            leader.filter(|leader| offset <= leader.high_watermark() && !self.is_session_expired(now))?;
+        let mut isr = self.metadata.partition(id)?.isr.iter().copied();
+        let serves = |node| {
+            leader
+                .follower_id(node)
+                .is_some_and(|it| self.follower_sessions.serves_consumers(it))
+        };
+        isr.find(|node| nearby.contains(node) && serves(*node) && leader.log_starts.of(*node) <= offset)
     }
 
     /// Completes the parked fetch with the earliest deadline. This bounds memory without rejecting the newest request.
@@ -264,7 +308,7 @@ impl Shard {
             return self.begin_fetch(now, task, parts, out);
         };
         let response = |(index, requested): (u32, FetchPartition)| match self.fetch_part(index, &requested) {
-            Ok(part) => (index, self.fetch_result(part, task.is_committed)),
+            Ok(part) => (index, self.fetch_result(now, part, task.reader.is_committed)),
             Err(_) => (index, FetchedPartition::failed(requested.partition, error).into()),
         };
         let responses = parts.into_iter().map(response).collect();
@@ -371,7 +415,7 @@ impl Shard {
             return;
         }
         let (id, epoch, next, is_empty) = (part.partition, part.epoch, part.next, part.got == 0);
-        let committed_from = task.is_committed.then_some(part.first);
+        let committed_from = task.reader.is_committed.then_some(part.first);
         let Some(max_bytes) = task.allowance(part) else {
             task.completes_now |= part.got >= part.max_bytes;
             return;
@@ -385,16 +429,23 @@ impl Shard {
         let hard_limit = max_bytes.min(room).max(1);
         // Reads in flight may return less than they reserved.
         let may_get_more = task.reserved > 0 && hard_limit < part.max_bytes.saturating_sub(part.got);
-        let leader = match self.leading(id, epoch) {
-            Ok(state) => state.leader(),
-            Err(error) => {
-                self.fail_part(key, at, error);
-                return;
-            }
+        let served = match part.is_from_follower {
+            true => self
+                .follower_watermark(now, id, epoch)
+                .map(|high_watermark| (None, high_watermark)),
+            false => self.leading(id, epoch).map(|it| {
+                (
+                    it.leader(),
+                    it.leader().map_or(next, |leader| leader.high_watermark()),
+                )
+            }),
         };
-        let limit = leader.map_or(next, |leader| {
-            self.read_limit(id, leader.high_watermark(), committed_from)
-        });
+        let (leader, high_watermark) = match served {
+            Ok(served) => served,
+            Err(error) => return self.fail_part(key, at, error),
+        };
+        let limit = self.read_limit(id, high_watermark, committed_from);
+        let limit = self.held_reads.get(&id).map_or(limit, |held| limit.min(*held));
         let overruled = leader.is_some_and(|leader| self.may_be_deposed_uncleanly(now, id, leader));
         if limit <= next || overruled {
             // A leader that may be deposed still serves committed records, but returns an error at the end of them.
@@ -435,13 +486,31 @@ impl Shard {
         self.store.read(now, request, &mut out.disk);
     }
 
+    pub(crate) fn hold_reads(&mut self, id: PartitionId, from: Offset) {
+        self.held_reads.insert(id, from);
+    }
+
+    pub(crate) fn release_reads(&mut self, id: PartitionId) {
+        if let Some(state) = self.held_reads.remove(&id).and(self.partitions.get(&id)) {
+            self.wake(state.slot());
+        }
+    }
+
     /// Where a consumer's reads end. `committed_from` is the first offset of a committed fetch.
     fn read_limit(&self, id: PartitionId, high_watermark: Offset, committed_from: Option<Offset>) -> Offset {
         let Some(from) = committed_from.filter(|_| !Mutant::CommittedReadPassesStableOffset.is_on()) else {
             return high_watermark;
         };
-        let stable = self.store.readable_offset(id, high_watermark).unwrap_or(from);
+        let stable = self.stable_offset(id, high_watermark).unwrap_or(from);
         (self.store.next_transaction_gap(id, from)).map_or(stable, |gap| gap.min(stable))
+    }
+
+    /// Only a leader lets consumers pass a marker that is not committed yet.
+    fn stable_offset(&self, id: PartitionId, high_watermark: Offset) -> Option<Offset> {
+        match self.partitions.get(&id).and_then(|state| state.leader()) {
+            Some(_) => self.store.readable_offset(id, high_watermark),
+            None => self.store.stable_offset(id, high_watermark),
+        }
     }
 
     /// The bytes to reserve for a read: twice the estimate from the segment's average record size, and at least 1 KiB.
@@ -497,7 +566,7 @@ impl Shard {
             error => WireError::from(&error),
         });
         let committed_from = match self.tasks.get(key) {
-            Some(Task::Fetch(task)) if task.is_committed => Some(task.parts[at].first),
+            Some(Task::Fetch(task)) if task.reader.is_committed => Some(task.parts[at].first),
             _ => None,
         };
         let view = self.store.view(partition);
@@ -512,7 +581,7 @@ impl Shard {
         match result {
             Err(error) => self.fail_part(key, at, error),
             // The partition was truncated or repaired during the read, so its aborted transactions may have changed.
-            Ok(read) if task.is_committed && Some(read.next) > end => task.parts[at].skip_reads = true,
+            Ok(read) if task.reader.is_committed && Some(read.next) > end => task.parts[at].skip_reads = true,
             // Some clients never get past a response without records, so these bytes do not count and the next read is
             // again the first.
             Ok(read) if Some(read.next) < end && task.parts[at].skips(&read) => {}
@@ -525,7 +594,7 @@ impl Shard {
                 part.skip_reads = bytes == 0 || oversize;
                 if !part.skip_reads {
                     let batches = part.continued_by(read.batches);
-                    if task.is_committed {
+                    if task.reader.is_committed {
                         (part.stability).add_aborted(self.store.aborted(partition, part.next..read.next));
                     }
                     part.got += bytes;
@@ -579,16 +648,24 @@ impl Shard {
         let results = task
             .parts
             .into_iter()
-            .map(|part| (part.index, self.fetch_result(part, task.is_committed)))
+            .map(|part| (part.index, self.fetch_result(now, part, task.reader.is_committed)))
             .collect();
         self.finish(now, task.call, WorkResult::Fetch(results), out);
     }
 
-    fn fetch_result(&self, mut part: FetchPart, is_committed: bool) -> FetchResult {
+    fn fetch_result(&self, now: Now, mut part: FetchPart, is_committed: bool) -> FetchResult {
         let stability = std::mem::take(&mut part.stability);
-        let native = self.fetched(part);
+        let is_from_follower = part.is_from_follower;
+        let native = if is_from_follower {
+            self.fetched_from_follower(now, part)
+        } else {
+            self.fetched(part)
+        };
         let stable = native.high_watermark.and_then(|high_watermark| {
-            let stable = self.store.readable_offset(native.partition, high_watermark);
+            let stable = match is_from_follower {
+                true => self.store.stable_offset(native.partition, high_watermark),
+                false => self.store.readable_offset(native.partition, high_watermark),
+            };
             stable
                 .or(native.log_start)
                 .filter(|stable| *stable < high_watermark)
@@ -599,6 +676,26 @@ impl Shard {
             ..stability
         };
         FetchResult { native, extra }
+    }
+
+    fn fetched_from_follower(&self, now: Now, mut part: FetchPart) -> FetchedPartition<BufSlice> {
+        let served = self.follower_watermark(now, part.partition, part.epoch);
+        let high_watermark = match (served, part.error) {
+            (Err(error), _) => return FetchedPartition::failed(part.partition, error),
+            (_, Some(WireError::OffsetOutOfRange)) => {
+                return FetchedPartition::failed(part.partition, WireError::NotLeaderOrFollower);
+            }
+            (Ok(high_watermark), _) => Some(high_watermark),
+        };
+        self.stats.follower_read_bytes.add(part.got as u64);
+        let (error, epoch, records) = (part.error, part.epoch, std::mem::take(&mut part.records));
+        FetchedPartition {
+            error,
+            epoch,
+            high_watermark,
+            records,
+            ..self.fetched(part)
+        }
     }
 
     pub(super) fn fetched(&self, mut part: FetchPart) -> FetchedPartition<BufSlice> {

@@ -323,6 +323,13 @@ impl FollowerSessions {
         }
     }
 
+    /// Whether the follower is connected and serves consumers. That came in the same release as accepted epochs.
+    pub(super) fn serves_consumers(&self, follower_id: FollowerIdentity) -> bool {
+        self.by_session
+            .get(&follower_id.session)
+            .is_some_and(|it| it.accepts_epochs && !it.closed)
+    }
+
     /// The time of the follower's last request, if its session still exists.
     pub(super) fn heard_at(&self, follower_id: FollowerIdentity) -> Option<u64> {
         self.by_session

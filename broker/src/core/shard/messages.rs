@@ -41,12 +41,23 @@ impl Shard {
                 }
                 self.with_frontend(now, out, |frontend, cx| frontend.on_security(cx, *event));
             }
+            Message::Settings(settings) => {
+                self.limits = settings.config().limits.clone();
+                self.frontend.set_limits(&self.limits);
+                self.metadata.set_live_settings(settings);
+            }
+            Message::JsonDone(call, result) => self.with_frontend(now, out, |frontend, cx| {
+                frontend.json_done(cx, call, *result);
+            }),
             // Shards only send the following, so their arrival is a wiring bug.
             Message::ShardEvent(event) => {
                 tracing::error!(?from, news = ?event, "a shard received an event meant for the control thread");
             }
-            Message::CheckPassword(_) | Message::SecurityAdmin(_) => {
-                debug_assert!(false, "a shard received a security call from {from:?}");
+            Message::CheckPassword(_) | Message::SecurityAdmin(_) | Message::JsonCall(..) => {
+                debug_assert!(
+                    false,
+                    "a shard received a call for the control thread from {from:?}"
+                );
             }
         }
     }

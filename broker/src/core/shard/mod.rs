@@ -100,6 +100,8 @@ pub(crate) struct Shard {
     validator: Validator,
     validates_compressed: bool,
     compaction_defaults: TopicOptions,
+    /// Consumers wait at these offsets while a fault scenario takes the batches there out of memory.
+    held_reads: std::collections::BTreeMap<PartitionId, ringfence_engine::types::Offset>,
     /// (partition slot, fetch task), of parked fetches.
     waiters: BTreeSet<(u32, u64)>,
     /// (fetch task, partition slot) to check again in this step.
@@ -132,8 +134,8 @@ pub(crate) struct Shard {
     /// Bytes that fetches hold or have reserved for reads in flight.
     fetch_bytes: usize,
     commands: PendingCommands,
-    /// Deletions to retry, with their command, because a truncation of the partition was in progress.
-    drops_to_retry: Vec<(u64, PartitionId)>,
+    /// Deletions to retry, because a truncation or another deletion of the partition was in progress.
+    drops_to_retry: Vec<(deletion::ReplicaDeletion, PartitionId)>,
     /// Epoch starts to retry, with their command, because the former follower was still truncating or the journal was
     /// full.
     epochs_to_retry: Vec<(u64, LeaderEpoch, PartitionId)>,
@@ -201,6 +203,7 @@ impl Shard {
             ),
             validates_compressed: settings.validates_compressed,
             compaction_defaults: settings.topic.options,
+            held_reads: Default::default(),
             session_expires_at: None,
             in_controlled_shutdown: false,
             metadata: MetadataCache::new(node),
@@ -264,8 +267,27 @@ impl Shard {
         .min()
     }
 
+    pub(crate) fn set_scenarios(&mut self, scenarios: Arc<crate::core::scenario::ArmedScenarios>) {
+        self.metadata.set_scenarios(scenarios);
+    }
+
+    /// Its partitions, each with whether its topic is internal.
+    pub(crate) fn hosted(&self) -> impl Iterator<Item = (PartitionId, bool)> {
+        self.partitions.keys().filter_map(|id| {
+            Some((
+                *id,
+                crate::settings::is_internal_topic(&self.metadata.topic(id.topic)?.name),
+            ))
+        })
+    }
+
+    pub(crate) fn store_mut(&mut self) -> &mut Store {
+        &mut self.store
+    }
+
     /// Handles one event.
     pub(crate) fn step(&mut self, now: Now, event: Event<'_>, out: &mut Outbox) {
+        self.frontend.begin_step(now);
         match event {
             Event::Net(event) => self.on_net(now, event, out),
             Event::Disk(completion) => self.store.handle(now, completion, &mut out.disk),
@@ -277,6 +299,7 @@ impl Shard {
 
     /// Issues the I/O collected during a loop turn. Call it once per turn, after all events.
     pub(crate) fn turn_end(&mut self, now: Now, out: &mut Outbox) {
+        self.frontend.begin_step(now);
         self.drive_coordinator(now, out);
         self.pump_validation(now, out);
         self.store.turn_end(now, &mut out.disk);

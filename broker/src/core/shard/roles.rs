@@ -84,6 +84,7 @@ impl Shard {
                 }
             }
         }
+        self.adopt_compaction_defaults();
         self.review_resyncs(now, out);
         // One line per update: a lost broker changes thousands of partitions at once.
         let shrunk = self.stats.isr_shrinks.get() - before.0;
@@ -97,6 +98,19 @@ impl Shard {
             );
         }
         self.commands.report_if_done(token, out);
+    }
+
+    /// Changed defaults take effect with an update of the topics, which says where the cluster overrules them.
+    fn adopt_compaction_defaults(&mut self) {
+        let defaults = self.metadata.settings().topic.options;
+        if std::mem::replace(&mut self.compaction_defaults, defaults) == defaults {
+            return;
+        }
+        for id in self.partitions.keys() {
+            if let Some(topic) = self.metadata.topic(id.topic) {
+                self.store.set_compaction(*id, topic.config.compaction(defaults));
+            }
+        }
     }
 
     /// Whether a partition already has the role and epoch of its record, so that an update can skip it. Most updates

@@ -1,11 +1,14 @@
 //! Fences a leader whose controller session has expired, because another broker may have been elected.
 
-use ringfence_engine::types::{LeaderEpoch, Now, PartitionId};
+use std::cmp::Ordering;
+
+use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
 use super::Shard;
 use super::partition::Partition;
 use crate::canary::{self, Canary};
 use crate::core::replica::leader::Leader;
+use crate::protocol::error::WireError;
 use crate::protocol::native::Acks;
 
 /// An active follower sends a request within this many nanoseconds.
@@ -25,6 +28,28 @@ impl Shard {
     ) -> Option<&Leader> {
         let leader = self.leading(at, epoch).ok()?.leader();
         leader.filter(|leader| !self.may_be_deposed(now, at, leader))
+    }
+
+    /// The high watermark of a follower that may serve consumers. One outside the ISR, or without a session that would
+    /// tell it so, could keep them waiting for ever.
+    pub(super) fn follower_watermark(
+        &self,
+        now: Now,
+        at: PartitionId,
+        epoch: Option<LeaderEpoch>,
+    ) -> Result<Offset, WireError> {
+        let follower = self.partitions.get(&at).and_then(Partition::follower);
+        let follower =
+            follower.filter(|it| it.is_in_sync() && it.leader().is_some() && !self.is_session_expired(now));
+        let (follower, view) = follower
+            .zip(self.store.view(at))
+            .ok_or(WireError::NotLeaderOrFollower)?;
+        match epoch.map(|epoch| epoch.cmp(&follower.epoch())) {
+            Some(Ordering::Less) => Err(WireError::FencedLeaderEpoch),
+            Some(Ordering::Greater) => Err(WireError::UnknownLeaderEpoch),
+            _ if canary::Mutant::FollowerServesUncommitted.is_on() => Ok(view.log_end),
+            _ => Ok(follower.high_watermark().min(view.high_watermark)),
+        }
     }
 
     /// Whether the controller has not responded for a session timeout, and so may have elected other leaders.

@@ -31,6 +31,12 @@ impl Shard {
         self.store.fenced_partitions().collect()
     }
 
+    /// Ends a shortage whose cause was injected, so that the next heartbeat no longer reports it.
+    pub(crate) fn forget_shortage(&mut self, now: Now) {
+        self.store.forget_shortage();
+        self.stats.publish_stalls(&self.store, now.mono);
+    }
+
     pub(super) fn publish(&mut self, now: Now) {
         let gauges = self.store.gauges();
         self.publish_partitions(now);

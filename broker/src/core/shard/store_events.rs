@@ -31,7 +31,7 @@ pub(super) enum StoreCall {
     /// The start of a leader epoch, for a control command.
     Epoch { command: u64, epoch: LeaderEpoch },
     /// A replica deletion, for a control command.
-    Drop { command: u64 },
+    Drop(super::deletion::ReplicaDeletion),
     /// A read of a batch next to a damaged range, for a repair report.
     Neighbour(repair::NeighbourPosition),
     /// Giving up damaged records, for a part of a repair task.
@@ -130,7 +130,7 @@ impl Shard {
             Some(StoreCall::Epoch { command, epoch }) => {
                 self.complete_become_leader(now, command, epoch, id, result, out);
             }
-            Some(StoreCall::Drop { command }) => self.on_dropped(command, id, result, out),
+            Some(StoreCall::Drop(deletion)) => self.on_dropped(deletion, id, result, out),
             Some(StoreCall::Repair { task, part }) => self.on_repaired(now, task, part, result, out),
             Some(StoreCall::AdoptStart) if result.is_ok() => self.report_log_ends(now, &[id], out),
             Some(StoreCall::Restore) => self.on_restored(now, id, &result, out),

@@ -40,13 +40,14 @@ impl Shard {
             } => {
                 self.begin_produce(now, ProduceTask::new(call, deadline, writer, acks), batches, out);
             }
-            WorkKind::CommittedFetch {
+            WorkKind::FetchAs {
+                reader,
                 min_bytes,
                 max_bytes,
                 parts,
             } => {
                 let task = FetchTask::new(call, deadline, min_bytes, max_bytes);
-                self.begin_fetch(now, task.committed(), parts, out);
+                self.begin_fetch(now, task.with_reader(reader), parts, out);
             }
             WorkKind::CommittedOffsets(lookups) => {
                 self.begin_lookup(now, call, Isolation::Committed, lookups, out);

@@ -85,13 +85,17 @@ impl Shard {
     pub(super) fn fire_watches(&mut self, now: Now, out: &mut Outbox) {
         let mut watches = std::mem::take(&mut self.watches);
         let fired = watches.fire(|at, seen: &Seen| {
-            let state = self
+            let led = self
                 .undisputed_leader(now, at, seen.epoch)
-                .zip(self.store.view(at));
-            state.is_some_and(|(leader, view)| {
-                [leader.high_watermark(), view.log_start].map(|offset| offset.0.cast_signed())
-                    == [seen.high_watermark, seen.log_start]
-            })
+                .map(|leader| leader.high_watermark());
+            // The epoch shows that it was a follower already when the consumer saw it.
+            let served = led.or_else(|| self.follower_watermark(now, at, Some(seen.epoch?)).ok());
+            served
+                .zip(self.store.view(at))
+                .is_some_and(|(high_watermark, view)| {
+                    [high_watermark, view.log_start].map(|offset| offset.0.cast_signed())
+                        == [seen.high_watermark, seen.log_start]
+                })
         });
         self.watches = watches;
         for (watcher, partitions) in fired {

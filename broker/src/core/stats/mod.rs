@@ -6,6 +6,7 @@
 
 mod followers;
 pub(crate) mod latency;
+pub(crate) mod meter;
 mod publish;
 mod recent;
 mod table;

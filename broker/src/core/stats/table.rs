@@ -1,12 +1,15 @@
 //! The table of a shard's metrics, in the order in which they are exported.
 
+use std::collections::BTreeMap;
 use std::ops::Deref;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use ringfence_engine::io::fault::Effect;
 use ringfence_engine::io::uring::CLASS_ROWS;
 use ringfence_engine::store::Shortage;
+use ringfence_engine::types::TopicId;
 
+use super::meter::Meter;
 use super::{Followers, Group, Histogram, Kind, Metric, MetricCell, TruncationKind};
 use crate::core::stats::latency::RequestLatencies;
 use crate::core::timeline::EventLog;
@@ -23,6 +26,8 @@ macro_rules! define_metrics {
             $($(#[doc = $help] pub(crate) $internal: MetricCell,)?)*
             pub(crate) request_latencies: RequestLatencies,
             pub(crate) events: EventLog,
+            /// The topics that clients have used through this shard, with their names.
+            pub(crate) topics: Mutex<BTreeMap<TopicId, (String, Arc<Meter>)>>,
             pub(super) shortage: Mutex<Option<Shortage>>,
         }
 
@@ -169,6 +174,8 @@ define_metrics! {
     Gauge pub(crate) stuck_stable_offsets "Led partitions whose last stable offset lags, and has not moved for a minute.";
     Gauge pub(crate) groups "Consumer groups that this broker coordinates.";
     Counter pub(crate) group_errors "Group requests that the coordinator refused, rebalances in progress included.";
+    Counter pub(crate) quota_throttles "Times that a connection had to wait for its client's quota.";
+    Counter pub(crate) follower_read_bytes "Bytes that consumers fetched from partitions that this broker follows.";
     Counter pub(crate) authorization_denials "Items of requests that the authorizer denied.";
     Counter pub(crate) authentication_failures "Failed SASL logins.";
     Counter pub(crate) tls_handshakes "Completed TLS handshakes on the Kafka and native ports.";

@@ -109,6 +109,7 @@ apis! {
     ListPartitionReassignments(replicas::ListReassignmentsRequest) = 46, 0..=0, flexible 0;
     OffsetDelete(groups::OffsetDeleteRequest) = 47, 0..=0, flexible 1;
     DescribeClientQuotas(security::DescribeQuotasRequest) = 48, 0..=1, flexible 1;
+    AlterClientQuotas(security::AlterQuotasRequest) = 49, 0..=1, flexible 1;
     DescribeUserScramCredentials(security::DescribeUsersRequest) = 50, 0..=0, flexible 0;
     AlterUserScramCredentials(security::AlterUsersRequest) = 51, 0..=0, flexible 0;
     DescribeCluster(metadata::DescribeClusterRequest) = 60, 0..=2, flexible 0;

@@ -26,6 +26,13 @@ impl Api {
 }
 
 impl RequestHeader {
+    /// The client id in a frame that includes its length; empty if it has none.
+    pub(crate) fn peek_client(frame: &[u8]) -> &[u8] {
+        let text = frame.get(LENGTH + 8..).and_then(|rest| rest.split_first_chunk());
+        let text = text.and_then(|(len, rest)| rest.get(..usize::try_from(i16::from_be_bytes(*len)).ok()?));
+        text.unwrap_or_default()
+    }
+
     pub(super) fn take(input: &mut Reader<'_>) -> Result<RequestHeader, RequestError> {
         let (key, version, correlation) = (i16::take(input)?, i16::take(input)?, i32::take(input)?);
         let api = Api::from_key(key).ok_or(RequestError::UnknownApi(key))?;
@@ -73,13 +80,42 @@ impl RequestHeader {
 
     /// Encodes a response frame in pieces, without copying records.
     pub(crate) fn encode_response(&self, body: &dyn Field) -> Vec<BufSlice> {
+        self.encode_throttled(body, None).0
+    }
+
+    /// The same with a throttle time. Also returns whether the response has an error.
+    pub(crate) fn encode_throttled(
+        &self,
+        body: &dyn Field,
+        throttle_ms: Option<i32>,
+    ) -> (Vec<BufSlice>, bool) {
         let mut out = Writer::for_response(self.shape);
+        out.throttle_ms = throttle_ms;
+        self.encode_into(out, body)
+    }
+
+    /// Encodes the response to a request that was denied, with `code` instead. An API that reports no denials gets it everywhere.
+    pub(crate) fn encode_failed(&self, body: &dyn Field, code: i16) -> Vec<BufSlice> {
+        const DENIALS: &[i16] = &[29, 30, 31, 53];
+        let mut out = Writer::for_response(self.shape);
+        let replaces = if self.encode_throttled(body, None).1 {
+            DENIALS
+        } else {
+            &[0]
+        };
+        out.injected = Some(super::wire::InjectedError { code, replaces });
+        self.encode_into(out, body).0
+    }
+
+    #[inline]
+    fn encode_into(&self, mut out: Writer, body: &dyn Field) -> (Vec<BufSlice>, bool) {
         self.correlation.put(&mut out);
         if self.response_has_tags() {
             out.varint(0);
         }
         body.put(&mut out);
-        out.finish()
+        let has_error = out.has_error;
+        (out.finish(), has_error)
     }
 
     /// Decodes the correlation id and body of a frame that includes its length.

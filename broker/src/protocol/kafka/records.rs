@@ -155,7 +155,6 @@ messages! {
         index: i32 [0..],
         error: i16 [0..],
         high_watermark: i64 [0..] = -1,
-        /// Equals the high watermark, because there are no transactions.
         last_stable: i64 [4..] = -1,
         log_start: i64 [5..] = -1,
         aborted: Option<Vec<Aborted>> [4..],

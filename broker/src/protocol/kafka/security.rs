@@ -201,7 +201,49 @@ messages! {
         throttle_ms: i32 [0..],
         error: i16 [0..],
         message: Option<String> [0..],
-        /// Always empty or null, so the entries' layout is not defined.
-        entries: Option<Vec<Blob>> [0..],
+        entries: Option<Vec<QuotaEntry>> [0..],
+    }
+
+    struct QuotaEntry {
+        entity: Vec<EntityPart> [0..],
+        values: Vec<QuotaValue> [0..],
+    }
+
+    struct EntityPart {
+        entity_type: String [0..],
+        /// Null is the default.
+        name: Option<String> [0..],
+    }
+
+    struct QuotaValue {
+        key: String [0..],
+        value: f64 [0..],
+    }
+
+    struct AlterQuotasRequest {
+        entries: Vec<QuotaChange> [0..],
+        validate_only: bool [0..],
+    }
+
+    struct QuotaChange {
+        entity: Vec<EntityPart> [0..],
+        operations: Vec<QuotaOperation> [0..],
+    }
+
+    struct QuotaOperation {
+        key: String [0..],
+        value: f64 [0..],
+        remove: bool [0..],
+    }
+
+    struct AlterQuotasResponse {
+        throttle_ms: i32 [0..],
+        entries: Vec<QuotaAltered> [0..],
+    }
+
+    struct QuotaAltered {
+        error: i16 [0..],
+        message: Option<String> [0..],
+        entity: Vec<EntityPart> [0..],
     }
 }

@@ -171,6 +171,7 @@ samples! {
     i16: from => from.value(10_000, 2) as i16;
     i32: from => from.value(1_000_000, 4) as i32;
     i64: from => from.value(1 << 31, 8);
+    f64: from => from.value(1_000_000, 4) as f64;
     TopicId: from => from.topic();
     String: from => from.text();
     Records: from => from.records();
@@ -342,8 +343,12 @@ fn comparison(api: Api) -> fn(Api) {
             >
         }
         Api::OffsetDelete => both::<OffsetDeleteRequest, OffsetDeleteResponse, theirs::OffsetDeleteRequest>,
-        // The response never has entries, so their layout is not defined.
-        Api::DescribeClientQuotas => compare::<DescribeQuotasRequest, theirs::DescribeClientQuotasRequest>,
+        Api::DescribeClientQuotas => {
+            both::<DescribeQuotasRequest, DescribeQuotasResponse, theirs::DescribeClientQuotasRequest>
+        }
+        Api::AlterClientQuotas => {
+            both::<AlterQuotasRequest, AlterQuotasResponse, theirs::AlterClientQuotasRequest>
+        }
         Api::DescribeUserScramCredentials => {
             both::<DescribeUsersRequest, DescribeUsersResponse, theirs::DescribeUserScramCredentialsRequest>
         }

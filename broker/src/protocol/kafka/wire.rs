@@ -195,12 +195,24 @@ impl<'a> Reader<'a> {
     }
 }
 
+/// A code that replaces others in the fields named `error`.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct InjectedError {
+    pub(super) code: i16,
+    pub(super) replaces: &'static [i16],
+}
+
 /// Encodes a message as pieces: written bytes, with references to records between them.
 #[derive(Debug)]
 pub struct Writer {
     bytes: Vec<u8>,
     /// Each piece of records, and the position in `bytes` at which it belongs.
     records: SmallVec<[(usize, BufSlice); 2]>,
+    /// Replaces the field `throttle_ms`, wherever a message has it.
+    pub(crate) throttle_ms: Option<i32>,
+    /// Whether any field named `error` was not 0.
+    pub(crate) has_error: bool,
+    pub(super) injected: Option<InjectedError>,
     /// See [`Shape`].
     pub shape: Shape,
 }
@@ -212,6 +224,9 @@ impl Writer {
         Writer {
             bytes: Vec::new(),
             records: SmallVec::new(),
+            throttle_ms: None,
+            has_error: false,
+            injected: None,
             shape,
         }
     }
@@ -227,6 +242,22 @@ impl Writer {
 
     pub(super) fn put(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
+    }
+
+    #[inline]
+    pub(crate) fn error(&mut self, code: i16) {
+        let code = self
+            .injected
+            .filter(|it| it.replaces.contains(&code))
+            .map_or(code, |it| it.code);
+        self.has_error |= code != 0;
+        code.put(self);
+    }
+
+    /// The message of a replaced code would mislead.
+    #[inline]
+    pub(crate) fn message(&mut self, message: &Option<String>) {
+        if self.injected.is_some() { &None } else { message }.put(self);
     }
 
     pub(super) fn varint(&mut self, mut value: u32) {
@@ -311,7 +342,7 @@ macro_rules! numbers {
     };
 }
 
-numbers!(i8, i16, i32, i64);
+numbers!(i8, i16, i32, i64, f64);
 
 impl Field for bool {
     fn take(input: &mut Reader<'_>) -> Result<bool> {
@@ -559,7 +590,7 @@ macro_rules! messages {
 
                 fn put(&self, out: &mut $crate::protocol::kafka::wire::Writer) {
                     $(if ($($versions)*).contains(&out.shape.version) {
-                        $crate::protocol::kafka::wire::Field::put(&self.$field, out);
+                        messages!(@put $field, self.$field, out);
                     })*
                     $($(if ($($unstored_versions)*).contains(&out.shape.version) {
                         <$unstored_type as $crate::protocol::kafka::wire::Field>::put(&$constant, out);
@@ -587,6 +618,12 @@ macro_rules! messages {
             }
         )*
     };
+    (@put throttle_ms, $value:expr, $out:ident) => {
+        $crate::protocol::kafka::wire::Field::put(&$out.throttle_ms.unwrap_or($value), $out)
+    };
+    (@put error, $value:expr, $out:ident) => { $out.error($value) };
+    (@put message, $value:expr, $out:ident) => { $out.message(&$value) };
+    (@put $field:ident, $value:expr, $out:ident) => { $crate::protocol::kafka::wire::Field::put(&$value, $out) };
     (@default) => { Default::default() };
     (@default $default:expr) => { $default };
 }

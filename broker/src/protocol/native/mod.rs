@@ -8,21 +8,25 @@ mod frame;
 pub(crate) mod wire;
 
 mod admin;
+pub(crate) mod balance;
 mod cluster;
 mod damage;
 pub(crate) mod envelope;
 mod fault;
 mod fetch;
 mod hello;
+pub(crate) mod json;
 mod metadata;
 mod offsets;
 mod produce;
 pub(crate) mod report;
 mod request;
 mod response;
+pub(crate) mod scenario;
 mod session;
 #[cfg(test)]
 mod tests;
+pub(crate) mod traffic;
 pub(crate) mod transaction;
 
 pub use admin::{

@@ -233,7 +233,33 @@ fn assert_transaction_call_round_trips<T: crate::protocol::kafka::wire::Field + 
     assert_eq!(format!("{again:?}"), format!("{:?}", Some(message)));
 }
 
+fn assert_json_request_round_trips<R: super::json::JsonRequest + std::fmt::Debug>(bytes: &[u8]) {
+    match R::decode(bytes) {
+        Ok(request) => {
+            let again = R::decode(request.encode().last().unwrap()).unwrap();
+            assert_eq!(format!("{again:?}"), format!("{request:?}"));
+        }
+        Err(refusal) => assert_eq!(refusal.error, Some(WireError::InvalidRequest)),
+    }
+}
+
 proptest! {
+    #[test]
+    fn mutated_json_requests_are_refused_or_encode_again(
+        sample in prop::sample::select(vec![
+            r#"{"command":"decommission","node":4294967295,"force":true,"throttle":1000}"#,
+            r#"{"limit":18446744073709551615,"sort":"errors","topic":"a\u00df"}"#,
+        ]),
+        edits in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..3),
+    ) {
+        let mut bytes = sample.as_bytes().to_vec();
+        for (at, value) in edits {
+            *at.get_mut(&mut bytes) = value;
+        }
+        assert_json_request_round_trips::<super::balance::BalanceRequest>(&bytes);
+        assert_json_request_round_trips::<super::traffic::TrafficRequest>(&bytes);
+    }
+
     #[test]
     fn arbitrary_transaction_calls_decode_to_what_encodes_again(
         bytes in prop::collection::vec(prop_oneof![3 => Just(0), 1 => any::<u8>()], 0..200),

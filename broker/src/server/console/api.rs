@@ -5,16 +5,20 @@ use serde_json::Value;
 use thiserror::Error;
 
 use super::cluster::Cluster;
-use super::{API_PREFIX, brokers, groups, health, operations, records, topics, transactions};
+use super::topic_records::Order;
+use super::{
+    API_PREFIX, brokers, groups, health, operations, records, topic_records, topics, traffic, transactions,
+};
 use crate::client::ClientError;
 use crate::client::groups::GroupClientError;
 use crate::core::security::Access;
 use crate::protocol::acl::{AclOperation, ResourceType};
 use crate::protocol::error::WireError;
+use crate::protocol::native::traffic::Sort;
 use crate::settings::check_topic_name;
 
-const ROUTES: &str =
-    "health, brokers, topics, topic, epochs, records, groups, group, transactions, operations";
+const ROUTES: &str = "health, brokers, traffic, topics, topic, throughput, epochs, records, topic-records, \
+                      groups, group, transactions, operations";
 
 pub(crate) struct ApiRequest {
     /// The path after [`API_PREFIX`].
@@ -81,6 +85,12 @@ pub(super) struct Query {
     pub(super) partition: Option<u32>,
     pub(super) offset: Option<u64>,
     pub(super) before: Option<u64>,
+    pub(super) first_partition: u32,
+    pub(super) time_ms: Option<u64>,
+    pub(super) order: Order,
+    pub(super) cursor: Option<String>,
+    pub(super) search: String,
+    pub(super) sort: Sort,
     limit: Option<usize>,
     filter: String,
 }
@@ -89,14 +99,16 @@ impl Query {
     fn parse(text: &str) -> Result<Query, ApiError> {
         serde_urlencoded::from_str(text).map_err(|error| {
             ApiError::Invalid(format!(
-                "bad query: {error}; partition, offset, before and limit take whole numbers from 0"
+                "bad query: {error}; partitions, offsets, time_ms and limit take whole numbers from 0"
             ))
         })
     }
 
     pub(super) fn limit(&self, default: usize, max: usize) -> Result<usize, ApiError> {
         let limit = Some(self.limit.unwrap_or(default)).filter(|limit| (1..=max).contains(limit));
-        limit.ok_or_else(|| ApiError::Invalid(format!("limit must be from 1 to {max}; use offset for more")))
+        limit.ok_or_else(|| {
+            ApiError::Invalid(format!("limit must be from 1 to {max}; ask for fewer at a time"))
+        })
     }
 
     pub(super) fn page<'a, T>(
@@ -134,16 +146,21 @@ fn allowed_topic<'a>(access: &Access, operation: AclOperation, name: &'a str) ->
 
 pub(super) async fn respond(cluster: &Cluster, request: &ApiRequest) -> Result<Value, ApiError> {
     let (query, access) = (Query::parse(&request.query)?, &request.access);
+    let topic = |operation| allowed_topic(access, operation, required(query.topic.as_ref(), "topic")?);
     let partition = |operation| {
-        let topic = allowed_topic(access, operation, required(query.topic.as_ref(), "topic")?)?;
-        Ok::<_, ApiError>((topic, *required(query.partition.as_ref(), "partition")?))
+        Ok::<_, ApiError>((
+            topic(operation)?,
+            *required(query.partition.as_ref(), "partition")?,
+        ))
     };
     match request.route.as_str() {
-        "health" | "brokers" | "operations" if !access.cluster(AclOperation::Describe) => {
+        "health" | "brokers" | "traffic" | "operations" if !access.cluster(AclOperation::Describe) => {
             Err(forbidden(access, "Describe on the cluster"))
         }
         "health" => Ok(health::get(cluster, request).await),
-        "brokers" => Ok(brokers::list(&*cluster.snapshot().await?)),
+        "brokers" => brokers::list(cluster, access).await,
+        "traffic" => traffic::get(cluster, access, &query).await,
+        "throughput" => traffic::of_topic(cluster, topic(AclOperation::Describe)?).await,
         "operations" => Ok(operations::get(&*cluster.snapshot().await?, access).await),
         "topics" => topics::list(&*cluster.snapshot().await?, access, &query),
         "topic" => {
@@ -155,12 +172,13 @@ pub(super) async fn respond(cluster: &Cluster, request: &ApiRequest) -> Result<V
             topics::get(&*cluster.snapshot().await?, access, name, &query).await
         }
         "epochs" => topics::epochs(cluster, partition(AclOperation::Describe)?).await,
-        "records" if !request.may_view_records => Err(ApiError::Forbidden(
+        "records" | "topic-records" if !request.may_view_records => Err(ApiError::Forbidden(
             "without authentication, records are shown on loopback only, and only while no data listener \
              authenticates its clients; open the console as localhost, or require a login on the admin listener"
                 .to_owned(),
         )),
         "records" => records::get(cluster, partition(AclOperation::Read)?, &query).await,
+        "topic-records" => topic_records::get(cluster, topic(AclOperation::Read)?, &query).await,
         "transactions" => transactions::list(cluster, access, &query).await,
         "groups" => groups::list(cluster, access, &query).await,
         "group" => match required(query.id.as_ref(), "id")? {

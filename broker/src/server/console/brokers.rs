@@ -1,19 +1,89 @@
-//! Brokers and their shards.
+//! Brokers with their disks and shards, and the progress of the balancer.
 
 use serde_json::{Value, json};
 
-use super::cluster::{Snapshot, metric};
+use super::api::ApiError;
+use super::cluster::{Cluster, Snapshot, metric};
 use crate::client::groups::address;
+use crate::core::security::Access;
+use crate::protocol::native::balance::{BalanceStatus, BrokerStatus};
+use crate::protocol::native::traffic::{Disk, Sort};
 use crate::protocol::native::{NodeId, ShardStatus};
 
-pub(super) fn list(snapshot: &Snapshot) -> Value {
+pub(super) async fn list(cluster: &Cluster, access: &Access) -> Result<Value, ApiError> {
+    let snapshot = cluster.snapshot().await?;
+    let (balance, traffic) = tokio::join!(cluster.balance(&snapshot), cluster.traffic(Sort::Bytes));
+    let balance = balance.as_deref().ok().and_then(Option::as_ref);
     let mut nodes = snapshot.down();
     nodes.extend(snapshot.look.info.brokers.iter().map(|broker| broker.node));
-    let brokers: Vec<Value> = nodes.into_iter().map(|node| broker(snapshot, node)).collect();
-    json!({"time_ms": snapshot.time_ms, "brokers": brokers})
+    // Only the controller knows of a stopped broker without replicas.
+    nodes.extend(
+        balance
+            .iter()
+            .flat_map(|status| &status.brokers)
+            .map(|broker| NodeId(broker.node)),
+    );
+    let brokers = nodes.into_iter().map(|node| {
+        let disk = traffic
+            .as_deref()
+            .ok()
+            .and_then(|(traffic, _)| traffic.disks.get(&node.0));
+        broker(
+            &snapshot,
+            node,
+            balance.and_then(|status| status.broker(node.0)),
+            disk,
+        )
+    });
+    let brokers: Vec<Value> = brokers.collect();
+    let balancer = balance.map(|status| balancer(&snapshot, access, status));
+    Ok(json!({"time_ms": snapshot.time_ms, "brokers": brokers, "balancer": balancer}))
 }
 
-fn broker(snapshot: &Snapshot, node: NodeId) -> Value {
+fn balancer(snapshot: &Snapshot, access: &Access, status: &BalanceStatus) -> Value {
+    // The reason may name any topic.
+    let sees_all = || {
+        snapshot
+            .look
+            .info
+            .topics
+            .iter()
+            .all(|topic| access.sees(&topic.name))
+    };
+    let hidden = "the reason is shown to users with Describe on all topics";
+    let blocked = status
+        .blocked
+        .as_deref()
+        .map(|reason| if sees_all() { reason } else { hidden });
+    json!({
+        "rebalancing": status.rebalancing,
+        "moves_running": status.moves_running,
+        "moves_waiting": status.moves_waiting,
+        "bytes_left": status.bytes_left,
+        "throttle": status.throttle,
+        "blocked": blocked,
+    })
+}
+
+fn replica_bytes(snapshot: &Snapshot, node: NodeId) -> u64 {
+    let hosted = snapshot
+        .look
+        .info
+        .partitions
+        .iter()
+        .filter(|status| status.replicas.contains(&node));
+    hosted
+        .filter_map(|status| snapshot.look.replica(status.partition, node))
+        .map(|replica| replica.bytes)
+        .sum()
+}
+
+fn broker(
+    snapshot: &Snapshot,
+    node: NodeId,
+    registered: Option<&BrokerStatus>,
+    disk: Option<&Disk>,
+) -> Value {
     let info = &snapshot.look.info;
     let live = info.brokers.iter().find(|broker| broker.node == node);
     let shards = info.shards.iter().filter(|shard| shard.node == node);
@@ -27,7 +97,11 @@ fn broker(snapshot: &Snapshot, node: NodeId) -> Value {
         "controller": info.controller == Some(node),
         "address": live.map(|broker| address(&broker.host, broker.port.into())),
         "kafka_address": live.filter(|broker| broker.kafka_port > 0).map(|broker| address(&broker.kafka_host, broker.kafka_port.into())),
-        "rack": live.map(|broker| &broker.rack),
+        "rack": live.map(|broker| &broker.rack).or(registered.map(|broker| &broker.rack)),
+        "mode": registered.and_then(BrokerStatus::mode),
+        "replicas": registered.map(|broker| broker.replicas),
+        "replica_bytes": live.filter(|_| !snapshot.look.silent.contains(&node)).map(|_| replica_bytes(snapshot, node)),
+        "disk": disk,
         "shards": shards.map(|standing| shard(snapshot, standing)).collect::<Vec<_>>(),
     })
 }

@@ -7,14 +7,16 @@ use std::time::{Duration, Instant};
 
 use ringfence_engine::io::uring::now;
 use ringfence_engine::types::{ShardId, TopicId};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 
 use super::OwnBroker;
 use super::api::ApiError;
 use crate::client::groups::{GroupClient, GroupLag, Listing, Positions, address};
 use crate::client::{Client, ClientConfig, ClusterView};
 use crate::protocol::kafka::transactions::DescribedTransaction;
-use crate::protocol::native::{NodeId, PartitionStatus, ShardStatus, TopicSetting};
+use crate::protocol::native::balance::BalanceStatus;
+use crate::protocol::native::traffic::{Sort, Traffic, TrafficRequest};
+use crate::protocol::native::{BrokerInfo, NodeId, PartitionStatus, ShardStatus, TopicSetting};
 use crate::settings::TRANSACTIONS_TOPIC;
 
 /// How long a broker may take to respond.
@@ -27,10 +29,16 @@ const AGE_PER_GROUP: Duration = Duration::from_millis(10);
 const AGE_PER_TRANSACTION: Duration = Duration::from_millis(1);
 const MAX_TRANSACTIONS_PER_BROKER: usize = 5000;
 /// How long a page waits for a broker without which it can still be shown.
-const OPTIONAL_TIMEOUT: Duration = Duration::from_millis(750);
+pub(super) const OPTIONAL_TIMEOUT: Duration = Duration::from_millis(750);
 /// No rate is computed from counters older than this.
 const MAX_RATE_INTERVAL: Duration = Duration::from_secs(120);
+/// Rows of each kind per shard: more than a page, because a source may lead overall without leading on any shard.
+pub(super) const TRAFFIC_ROWS: usize = 200;
+/// Reads of whole topics at a time. They share the console's thread with all other pages.
+const MAX_SCANS: usize = 4;
 
+/// With the reasons why shards are missing from it.
+type TrafficReport = (Traffic, Vec<String>);
 type Shards = BTreeMap<(NodeId, ShardId), ShardStatus>;
 
 pub(super) struct Snapshot {
@@ -155,15 +163,27 @@ impl Snapshot {
         )
     }
 
+    fn responsive(&self) -> impl Iterator<Item = &BrokerInfo> {
+        let brokers = self.look.info.brokers.iter();
+        brokers.filter(|broker| !self.look.silent.contains(&broker.node))
+    }
+
     fn addresses(&self) -> Vec<String> {
-        let responsive = self
-            .look
-            .info
-            .brokers
-            .iter()
-            .filter(|broker| !self.look.silent.contains(&broker.node));
-        let addresses = responsive.map(|broker| address(&broker.host, broker.port.into()));
-        addresses.collect()
+        self.responsive()
+            .map(|broker| address(&broker.host, broker.port.into()))
+            .collect()
+    }
+
+    pub(super) async fn traffic(&self, request: &TrafficRequest) -> Result<TrafficReport, ApiError> {
+        let brokers: Vec<_> = self.responsive().cloned().collect();
+        let (traffic, mut errors) = self.client.traffic(&brokers, request, OPTIONAL_TIMEOUT).await?;
+        errors.extend(
+            self.look
+                .silent
+                .iter()
+                .map(|node| format!("broker {node} does not respond")),
+        );
+        Ok((traffic, errors))
     }
 }
 
@@ -193,6 +213,10 @@ pub(super) struct Cluster {
     snapshot: Cached<Snapshot>,
     groups: Cached<Vec<GroupLag>>,
     transactions: Cached<Listing<DescribedTransaction>>,
+    /// One for each [`Sort`].
+    traffic: [Cached<TrafficReport>; 3],
+    balance: Cached<Option<BalanceStatus>>,
+    scans: Semaphore,
 }
 
 impl Cluster {
@@ -202,6 +226,9 @@ impl Cluster {
             snapshot: Cached(Mutex::default()),
             groups: Cached(Mutex::default()),
             transactions: Cached(Mutex::default()),
+            traffic: std::array::from_fn(|_| Cached(Mutex::default())),
+            balance: Cached(Mutex::default()),
+            scans: Semaphore::new(MAX_SCANS),
         }
     }
 
@@ -227,6 +254,32 @@ impl Cluster {
             Ok((Snapshot::new(client, look, earlier), age))
         };
         self.snapshot.get(load).await
+    }
+
+    pub(super) fn begin_scan(&self) -> Result<SemaphorePermit<'_>, ApiError> {
+        self.scans.try_acquire().map_err(|_| {
+            ApiError::Unavailable(format!(
+                "the console reads at most {MAX_SCANS} topics at a time; retry in a moment"
+            ))
+        })
+    }
+
+    pub(super) async fn traffic(&self, sort: Sort) -> Result<Rc<TrafficReport>, ApiError> {
+        let request = TrafficRequest {
+            limit: TRAFFIC_ROWS,
+            sort,
+            topic: None,
+        };
+        let load =
+            async |_: Option<&TrafficReport>| Ok((self.snapshot().await?.traffic(&request).await?, MIN_AGE));
+        self.traffic[sort as usize].get(load).await
+    }
+
+    pub(super) async fn balance(&self, snapshot: &Snapshot) -> Result<Rc<Option<BalanceStatus>>, ApiError> {
+        let load = async |_: Option<&Option<BalanceStatus>>| {
+            Ok((snapshot.client.balance_status(&snapshot.look).await, MIN_AGE))
+        };
+        self.balance.get(load).await
     }
 
     pub(super) async fn groups(&self) -> Result<Rc<Vec<GroupLag>>, ApiError> {

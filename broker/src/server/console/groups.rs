@@ -15,9 +15,15 @@ pub(super) async fn list(cluster: &Cluster, access: &Access, query: &Query) -> R
     let all = cluster.groups().await?;
     let is_listed =
         |id: &str| query.matches(id) && access.allows(AclOperation::Describe, ResourceType::Group, id);
+    let reads_topic = |listed: &GroupLag| {
+        query
+            .topic
+            .as_ref()
+            .is_none_or(|wanted| access.sees(wanted) && listed.topics.contains_key(wanted))
+    };
     let groups: Vec<&GroupLag> = all
         .iter()
-        .filter(|listed| is_listed(&listed.group.group))
+        .filter(|listed| is_listed(&listed.group.group) && reads_topic(listed))
         .collect();
     let page: Vec<Value> = query
         .page(&groups)?

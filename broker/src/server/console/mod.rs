@@ -11,7 +11,9 @@ mod groups;
 mod health;
 mod operations;
 mod records;
+mod topic_records;
 mod topics;
+mod traffic;
 mod transactions;
 
 use std::cell::OnceCell;

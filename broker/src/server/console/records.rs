@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::api::{ApiError, Query};
 use super::cluster::Cluster;
 use crate::client::groups::StoredPartition;
-use crate::client::{Client, ClientError, Consumer, ConsumerConfig, StartAt};
+use crate::client::{Client, ClientError, Consumer, ConsumerConfig, StartAt, Topic};
 
 const MAX_PAYLOAD: usize = 16 << 10;
 const MAX_HEADER_PAYLOAD: usize = 1 << 10;
@@ -24,24 +24,11 @@ pub(super) async fn get(
     query: &Query,
 ) -> Result<Value, ApiError> {
     let (limit, client) = (query.limit(20, 100)?, cluster.connect().await?);
-    let topic = client.topic(name).await?;
-    if index >= topic.partitions {
-        let (count, topic) = (topic.partitions, topic.name);
-        return Err(ClientError::UnknownPartition {
-            topic,
-            partition: index,
-            count,
-        }
-        .into());
-    }
+    let topic = find_topic(&client, name, index).await?;
     let partition = topic.partition(index);
     let start = StartAt::Beginning.resolve(&client, partition).await?.0;
     let end = StartAt::End.resolve(&client, partition).await?.0;
-    let log = Log {
-        client: &client,
-        partition,
-        is_committed: false,
-    };
+    let log = Log::new(&client, partition);
     let within = |offset: u64| offset.max(start).min(end);
     let Page { mut records, next } = match (query.offset, query.before) {
         (Some(_), Some(_)) => return Err(ApiError::Invalid("give offset or before, not both".to_owned())),
@@ -65,22 +52,45 @@ pub(super) async fn get(
     }))
 }
 
+/// The topic, if it has this partition.
+pub(super) async fn find_topic(client: &Client, name: &str, index: u32) -> Result<Topic, ApiError> {
+    let topic = client.topic(name).await?;
+    if index >= topic.partitions {
+        let (count, topic) = (topic.partitions, topic.name);
+        return Err(ClientError::UnknownPartition {
+            topic,
+            partition: index,
+            count,
+        }
+        .into());
+    }
+    Ok(topic)
+}
+
 struct Page {
     records: Vec<Value>,
     /// Where the following page starts.
     next: u64,
 }
 
-struct Log<'a> {
+pub(super) struct Log<'a> {
     client: &'a Client,
     partition: PartitionId,
     /// Aborted records are left out.
     is_committed: bool,
 }
 
-impl Log<'_> {
+impl<'a> Log<'a> {
+    pub(super) fn new(client: &'a Client, partition: PartitionId) -> Log<'a> {
+        Log {
+            client,
+            partition,
+            is_committed: false,
+        }
+    }
+
     /// Notes on each record what a `read_committed` consumer makes of it.
-    async fn label(&self, records: &mut [Value], stable: u64) -> Result<(), ApiError> {
+    pub(super) async fn label(&self, records: &mut [Value], stable: u64) -> Result<(), ApiError> {
         let offset = |record: &Value| record["offset"].as_u64().unwrap_or_default();
         let Some((first, last)) = records.first().zip(records.last()) else {
             return Ok(());
@@ -167,7 +177,7 @@ impl Log<'_> {
     }
 }
 
-fn view(record: Record<'_>) -> Value {
+pub(super) fn view(record: Record<'_>) -> Value {
     let header = |(key, value): (&[u8], Option<&[u8]>)| json!({"key": payload(key, MAX_HEADER_PAYLOAD), "value": value.map(|value| payload(value, MAX_HEADER_PAYLOAD))});
     json!({
         "offset": record.offset.0,

@@ -34,7 +34,8 @@ use crate::protocol::native::{
 };
 use crate::server::store::etcd::Etcd;
 use crate::server::tls::{Gateway, TlsState};
-use crate::settings::HostPort;
+use crate::settings::live::LiveSettings;
+use crate::settings::{HostPort, TopicSettings};
 use forward::is_for_controller;
 use heartbeat::HeartbeatTask;
 
@@ -50,6 +51,9 @@ pub(super) enum SessionEvent {
         controller: NodeId,
         response: SessionResponse,
     },
+    /// The controller knows these topic defaults, and the updates that follow are relative to them.
+    Defaults(TopicSettings),
+    ForShard(ShardId, crate::core::message::Message),
     /// The session ended.
     SessionEnded,
     /// The broker has no session, for this reason.
@@ -57,7 +61,9 @@ pub(super) enum SessionEvent {
     /// The cluster has rejected this process for good.
     Expelled(String),
     /// The controller considers this broker alive until this time, in monotonic nanoseconds.
-    InSession { until: u64 },
+    InSession {
+        until: u64,
+    },
     /// Another broker was dialed for a shard.
     Dialed {
         origin: ShardId,
@@ -104,8 +110,8 @@ pub(super) struct SessionSetup {
     /// See [`Boot`](crate::core::metadata::boot::Boot).
     pub(super) rebooted: bool,
     pub(super) lives: Vec<u64>,
-    /// See [`crate::core::controller::defaults`].
-    pub(super) profile: Vec<ReplicaEnd>,
+    /// The source of its [profile](crate::core::controller::defaults).
+    pub(super) live_settings: tokio::sync::watch::Receiver<Arc<LiveSettings>>,
     /// The session timeout.
     pub(super) session_ns: u64,
     /// See [`ControllerCandidate`](super::candidate::ControllerCandidate::last_response_at).

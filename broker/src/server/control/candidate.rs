@@ -13,19 +13,21 @@ use std::time::{Duration, Instant};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::uring::now;
 use ringfence_engine::types::TopicId;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use super::controller_watch::{ControllerIdentity, ControllerWatch, has_ended};
 use super::entry::cluster;
-use super::port::{ControllerInbox, PortEvent};
+use super::port::{BalanceReply, ControllerInbox, PortEvent};
 use super::random_id;
 use super::reachability::{Reporter, outnumbered};
 use crate::core::controller::{Controller, Effect, Event, Outbox, Settings};
 use crate::core::metadata::records::{CLUSTER, LAST_WRITE};
 use crate::core::metadata::{Commit, MetadataError, Transaction, Version};
 use crate::protocol::native::{ClusterId, ControllerEpoch, Request, Response};
+use crate::server::console::OwnBroker;
 use crate::server::http::ControllerStatus;
 use crate::server::store::etcd::{Campaign, Etcd, Leadership, Renewal};
+use crate::settings::live::LiveSettings;
 
 /// The interval of [`Event::Tick`].
 const TICK: Duration = Duration::from_millis(50);
@@ -51,6 +53,8 @@ pub(super) struct ControllerCandidate {
     pub(super) identity: ControllerIdentity,
     pub(super) cluster: ClusterId,
     pub(super) settings: Settings,
+    pub(super) live_settings: watch::Receiver<Arc<LiveSettings>>,
+    pub(super) own_broker: OwnBroker,
     /// For /metrics.
     pub(super) metrics: Arc<ControllerStatus>,
     /// Whether the controller runs here and has decisions that other brokers have not acknowledged.
@@ -212,6 +216,8 @@ impl ControllerCandidate {
             Err(error) => return error.to_string(),
         };
         controller.start_timeouts(now());
+        let mut live_settings = self.live_settings.clone();
+        controller.configure(&live_settings.borrow_and_update());
         controller.set_start_revision(leadership.create_revision);
         let restore_detector = RestoreDetector::default();
         if let Some(node) = former.filter(|node| *node != self.identity.node) {
@@ -226,6 +232,9 @@ impl ControllerCandidate {
             leadership: leadership.clone(),
             lease: lease.clone(),
             calls: HashMap::new(),
+            balance_calls: HashMap::new(),
+            live_settings,
+            own_broker: self.own_broker.clone(),
             next_call: 0,
             commit_slots: Rc::new(Semaphore::new(CONCURRENT_COMMITS)),
             events,
@@ -356,6 +365,9 @@ struct Term {
     leadership: Leadership,
     lease: Lease,
     calls: HashMap<u64, oneshot::Sender<Response<BufSlice>>>,
+    balance_calls: HashMap<u64, BalanceReply>,
+    live_settings: watch::Receiver<Arc<LiveSettings>>,
+    own_broker: OwnBroker,
     next_call: u64,
     commit_slots: Rc<Semaphore>,
     events: mpsc::UnboundedSender<Event>,
@@ -381,17 +393,31 @@ impl Term {
         clock.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut metrics_at = None;
         let mut last_step = 0;
+        let (planned, mut plans) = mpsc::unbounded_channel();
         loop {
             for effect in std::mem::take(&mut out) {
                 if let Some(why) = self.execute(effect) {
                     return why;
                 }
             }
+            if let Some(layout) = self.controller.take_layout()
+                && let Err(error) = super::planning::start(layout, self.own_broker.clone(), planned.clone())
+            {
+                return format!("cannot start the planner: {error}");
+            }
             if Duration::from_nanos(last_step) > TICK {
                 self.lease.await_due_renewal(self.leadership.ttl).await;
             }
             let event = tokio::select! {
                 Some(event) = completions.recv() => event,
+                Some(moves) = plans.recv() => {
+                    self.controller.on_plan(moves);
+                    Event::Tick
+                }
+                Ok(()) = self.live_settings.changed() => {
+                    self.controller.configure(&self.live_settings.borrow_and_update());
+                    Event::Tick
+                }
                 Some(port_event) = port_events.recv() => match self.event(port_event) {
                     Ok(event) => event,
                     Err(error) => return error.to_string(),
@@ -434,6 +460,12 @@ impl Term {
     fn event(&mut self, port_event: PortEvent) -> std::io::Result<Event> {
         Ok(match port_event {
             PortEvent::Disconnected { node, generation } => Event::Hung { node, generation },
+            PortEvent::Balance { request, reply } => {
+                self.next_call += 1;
+                self.balance_calls.insert(self.next_call, reply);
+                self.controller.submit_balance(self.next_call, request);
+                Event::Tick
+            }
             PortEvent::Request { request, reply } => {
                 self.next_call += 1;
                 self.calls.insert(self.next_call, reply);
@@ -457,6 +489,11 @@ impl Term {
                 if let Some(reply) = self.calls.remove(&call) {
                     // The requester may have disconnected.
                     let _ = reply.send(*response);
+                } else if let Some(reply) = self.balance_calls.remove(&call) {
+                    let _ = reply.send(match *response {
+                        Response::Refused(refusal) => Err(refusal),
+                        _ => Ok(self.controller.balance_status()),
+                    });
                 }
             }
             Effect::Commit { write, transaction } => {

@@ -9,10 +9,13 @@ mod controller_watch;
 pub(crate) mod entry;
 pub(crate) mod faults;
 mod monitor;
+mod planning;
 mod port;
 mod reachability;
+mod scenarios;
 mod security;
 pub(crate) mod security_copy;
+pub(crate) mod settings;
 
 use std::cell::Cell;
 use std::fs::File;
@@ -47,17 +50,20 @@ use crate::core::admin::{AdminService, Commands, RequestOrigin};
 use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::controller;
 use crate::core::fault::Plan;
-use crate::core::message::{Message, SecurityCall, SecurityEvent};
+use crate::core::message::{JsonCall, JsonResult, Message, SecurityCall, SecurityEvent};
 use crate::core::metadata::catalog::Catalog;
 use crate::core::metadata_cache::{NodeInfo, broker_info};
 use crate::core::security::state::ListenersRecord;
 use crate::core::stats::ShardStats;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{DiskId, InSync, IsrProposal, NodeId, Refusal, Response};
+use crate::server::scenarios::ScenarioSetup;
 use crate::server::store::embedded::Embedded;
 use crate::server::store::etcd::Etcd;
 use crate::settings::etcd::EtcdConfig;
-use crate::settings::security::needs_state;
+use scenarios::Scenarios;
+
+use crate::protocol::native::balance::BalanceRequest;
 use crate::settings::{BrokerSettings, HostPort};
 use broker_session::{BrokerSession, SessionEvent, SessionSetup};
 use candidate::ControllerCandidate;
@@ -66,6 +72,7 @@ use faults::{FaultEffect, FaultService};
 use monitor::Monitor;
 use port::Port;
 use security::{SecurityService, Task};
+use settings::SettingsService;
 use tokio::sync::mpsc;
 
 /// The retry interval for messages to a full mailbox.
@@ -79,12 +86,14 @@ const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 /// Between attempts to replace a failed metadata file.
 const RECOVER_EVERY: Duration = Duration::from_secs(1);
 
+const NO_ETCD: &str = "etcd does not respond yet; retry";
+
 /// What the control thread starts with.
 pub(crate) struct Setup {
     pub(crate) catalog: Catalog<Embedded>,
     pub(crate) node: NodeInfo,
     pub(crate) epoch: LeaderEpoch,
-    pub(crate) default_partitions: u32,
+    pub(crate) settings: SettingsService,
     pub(crate) endpoint: Endpoint<Post>,
     pub(crate) stats: Vec<Arc<ShardStats>>,
     /// Each shard's listen addresses: the native one, then Kafka's.
@@ -97,6 +106,7 @@ pub(crate) struct Setup {
     pub(crate) membership: Option<Membership>,
     /// The fault plan that the shards started with; `None` without fault injection.
     pub(crate) faults: Option<Plan>,
+    pub(crate) scenarios: Option<ScenarioSetup>,
     /// Completes when every shard has recovered.
     pub(crate) recovered: oneshot::Receiver<()>,
 }
@@ -109,8 +119,8 @@ pub(crate) struct Membership {
     /// See [`Boot`](crate::core::metadata::boot::Boot).
     pub(crate) rebooted: bool,
     pub(crate) lives: Vec<u64>,
-    /// The control port, already bound, and its advertised address.
-    pub(crate) port: std::net::TcpListener,
+    /// The control port, already bound, and its advertised address. A broker that is down has closed it.
+    pub(crate) port: Option<std::net::TcpListener>,
     pub(crate) address: HostPort,
     /// Used if this node becomes the controller.
     pub(crate) settings: controller::Settings,
@@ -193,10 +203,16 @@ struct Control {
     /// Held until the metadata store is available.
     security: Option<(SecurityService, mpsc::Receiver<(ShardId, SecurityCall)>)>,
     security_calls: mpsc::Sender<(ShardId, SecurityCall)>,
-    /// Clients cannot be served before users and ACLs are loaded.
-    awaits_security: bool,
+
+    settings: SettingsService,
+    /// No topic is opened before the stored settings are loaded: they may keep records that the file's retention deletes.
+    has_settings: bool,
+    /// Held from the connection until then.
+    etcd: Option<Etcd>,
+    own_broker: OwnBroker,
     admin_service: AdminService<Embedded>,
     faults: FaultService,
+    scenarios: Scenarios,
     membership: Option<Membership>,
     member: Option<BrokerSession>,
     session_events: (UnboundedSender<SessionEvent>, UnboundedReceiver<SessionEvent>),
@@ -222,10 +238,12 @@ impl Control {
         let io = |what: &'static str| move |source| ServeError::Io { what, source };
         let mut terminate = signal(SignalKind::terminate()).map_err(io("waiting for SIGTERM"))?;
         let mut interrupt = signal(SignalKind::interrupt()).map_err(io("waiting for SIGINT"))?;
+        let mut hangup = signal(SignalKind::hangup()).map_err(io("waiting for SIGHUP"))?;
         let certificates = &setup.gateway.certificates;
         tokio::task::spawn_local(Arc::clone(certificates).keep_fresh());
         let health = Rc::new(
-            Health::new(setup.stats, Arc::clone(&setup.node.space)).with_collector(Arc::clone(certificates)),
+            Health::new(setup.stats.clone(), Arc::clone(&setup.node.space))
+                .with_collector(Arc::clone(certificates)),
         );
         let guard = Rc::new(http::Guard::new(&setup.node.settings, Arc::clone(&setup.gateway)));
         let (to_loop, mut tasks) = unbounded_channel();
@@ -240,7 +258,10 @@ impl Control {
             Arc::clone(&setup.gateway),
             local_dialer(to_loop.clone()),
         );
+        let own_broker = own.clone();
+        let scenarios = Scenarios::new(setup.scenarios, &own, &setup.stats, &to_loop);
         let site = http::Site {
+            scenarios: scenarios.service().cloned(),
             health: Rc::clone(&health),
             guard: Rc::clone(&guard),
             console: Console::new(own.clone()),
@@ -269,17 +290,22 @@ impl Control {
                 calls,
             )),
             security_calls,
-            awaits_security: needs_state(&setup.node.settings),
+
             admin_service: AdminService::new(
                 setup.catalog,
                 setup.node.clone(),
                 setup.epoch,
-                setup.default_partitions,
+                setup.settings.current().config().num_partitions,
             ),
+            settings: setup.settings,
+            own_broker,
+            etcd: None,
+            has_settings: false,
             membership: setup.membership,
             member: None,
             session_events: unbounded_channel(),
             faults: FaultService::new(setup.faults.as_ref(), shards),
+            scenarios,
             node: setup.node,
             listeners: setup.listeners,
             admin,
@@ -292,11 +318,16 @@ impl Control {
             expelled: None,
             has_unacked_decisions: Rc::default(),
         };
-        let mut commands = Commands::new();
-        control.admin_service.start(&mut commands)?;
-        control.send(commands);
-        if !control.is_in_cluster() {
-            control.start_security(None);
+        if control.scenarios.is_down() {
+            // Only the native port stays, for requests about scenarios.
+            control
+                .listeners
+                .iter_mut()
+                .for_each(|addresses| addresses.truncate(1));
+        }
+        match control.is_in_cluster() {
+            true => control.open_own_topics()?,
+            false => control.start_security(None),
         }
         let mut recovery = tokio::time::interval(RECOVER_EVERY);
         recovery.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -307,9 +338,10 @@ impl Control {
                 tokio::select! {
                     () = rung.notified() => {}
                     Some(event) = control.session_events.1.recv() => control.on_session_event(event)?,
-                    Some(task) = tasks.recv() => control.on_task(task),
+                    Some(task) = tasks.recv() => control.on_task(task)?,
                     _ = terminate.recv() => control.stop("SIGTERM"),
                     _ = interrupt.recv() => control.stop("SIGINT"),
+                    _ = hangup.recv() => control.reload(),
                     _ = recovery.tick(), if store_failed => control.admin_service.store_mut().recover(),
                     () = tokio::time::sleep(RETRY), if retry => {}
                     () = tokio::time::sleep(SHUTDOWN_POLL), if matches!(control.phase, Phase::Leaving(_)) => {}
@@ -317,7 +349,7 @@ impl Control {
             }
             control.endpoint.end_wait();
             while let Ok(task) = tasks.try_recv() {
-                control.on_task(task);
+                control.on_task(task)?;
             }
             control.turn()?;
         }
@@ -346,6 +378,10 @@ impl Control {
                     self.on_shard_event(shard, event, &mut commands)?;
                 }
                 Post::Message(Message::SecurityAdmin(call)) => self.on_security_call(shard, *call),
+                Post::Message(Message::JsonCall(call, request)) => match *request {
+                    JsonCall::Balance(request) => self.on_balance_request(shard, call, request),
+                    JsonCall::Scenario(request) => self.scenarios.on_request(shard, call, request),
+                },
                 Post::Message(message) => {
                     tracing::error!(received = ?message, "the control thread received a message meant for a shard");
                 }
@@ -360,14 +396,12 @@ impl Control {
                 | Post::Local(_)
                 | Post::Listen(_)
                 | Post::StopListening
+                | Post::Scenarios(..)
                 | Post::Fault { .. } => {}
             }
         }
         self.send(commands);
-        if self.phase == Phase::Opening
-            && self.admin_service.is_serving()
-            && (self.is_in_cluster() || !self.awaits_security)
-        {
+        if self.phase == Phase::Opening && self.admin_service.is_serving() {
             self.phase = Phase::Listening(self.listeners.iter().map(Vec::len).sum());
             if self.membership.is_some() {
                 let command = |shard| (ShardId(shard), ControlCommand::InSession { until: 0 });
@@ -380,7 +414,7 @@ impl Control {
                 }
             }
         }
-        if self.phase == Phase::Joining && self.admin_service.has_joined() && !self.awaits_security {
+        if self.phase == Phase::Joining && self.admin_service.has_joined() {
             self.announce();
             self.phase = Phase::Ready;
         }
@@ -442,19 +476,71 @@ impl Control {
         }
     }
 
-    fn on_task(&mut self, task: Task) {
+    fn on_task(&mut self, task: Task) -> Result<(), ServeError> {
         match task {
             Task::Publish(state) => {
-                self.awaits_security = false;
                 self.guard.update(&state);
                 for shard in (0..self.node.shards).map(ShardId) {
                     self.send_message(shard, SecurityEvent::State(Arc::clone(&state)).into());
                 }
+                if self.settings.set_stored(state.settings()) || !self.has_settings {
+                    self.apply_settings();
+                }
+                if !std::mem::replace(&mut self.has_settings, true) && self.phase != Phase::Stopping {
+                    match self.etcd.take() {
+                        Some(store) => self.enter(store)?,
+                        None => self.open_own_topics()?,
+                    }
+                }
             }
             Task::Respond(shard, response) => self.send_message(shard, response),
             Task::WithStore(work) => work(self.admin_service.store_mut()),
+            Task::Post(shard, post) => self.outgoing.send(&mut self.endpoint, shard.0.into(), post),
             Task::Connect(socket) => self.outgoing.send(&mut self.endpoint, 0, Post::Local(socket)),
         }
+        Ok(())
+    }
+
+    fn open_own_topics(&mut self) -> Result<(), ServeError> {
+        let mut commands = Commands::new();
+        self.admin_service.start(&mut commands)?;
+        self.send(commands);
+        Ok(())
+    }
+
+    fn reload(&mut self) {
+        if self.settings.reload() {
+            self.apply_settings();
+        }
+    }
+
+    fn apply_settings(&mut self) {
+        let (live, mut commands) = (self.settings.current(), Commands::new());
+        for shard in (0..self.node.shards).map(ShardId) {
+            self.send_message(shard, Message::Settings(Arc::clone(&live)));
+        }
+        self.gateway.configure(&live);
+        self.admin_service.configure(&live);
+        if !self.is_in_cluster() && self.phase != Phase::Stopping {
+            self.admin_service
+                .set_defaults(live.config().topic_defaults.clone(), &mut commands);
+        }
+        self.send(commands);
+    }
+
+    fn on_balance_request(&mut self, shard: ShardId, call: u64, request: BalanceRequest) {
+        let refusal = match &self.member {
+            Some(member) => return member.forward_balance(shard, call, request),
+            None if self.is_in_cluster() => Refusal::because(WireError::NotController, NO_ETCD),
+            None => Refusal::because(
+                WireError::InvalidRequest,
+                "this broker is a single node; a cluster needs --metadata etcd://HOST:PORT",
+            ),
+        };
+        self.send_message(
+            shard,
+            Message::JsonDone(call, Box::new(JsonResult::Balance(Err(refusal)))),
+        );
     }
 
     fn send_message(&mut self, to: ShardId, message: Message) {
@@ -516,10 +602,14 @@ impl Control {
 
     /// Joins the cluster once etcd is connected: starts the control port, the controller candidate and the session.
     fn enter(&mut self, store: Etcd) -> Result<(), ServeError> {
-        let Some(membership) = self.membership.take() else {
+        self.scenarios
+            .service()
+            .inspect(|service| service.set_etcd(&store));
+        let Some(membership) = self.membership.take_if(|it| it.port.is_some()) else {
+            self.announce();
             return Ok(());
         };
-        self.start_security(Some(store.clone()));
+
         let controller_watch = controller_watch::follow(&store);
         let inbox = port::ControllerInbox::default();
         let port = Port {
@@ -528,15 +618,10 @@ impl Control {
             controller_watch: controller_watch.clone(),
             inbox: Rc::clone(&inbox),
         };
-        let listener = listen(membership.port)?;
-        tokio::task::spawn_local(port::serve(listener, port));
-        let settings = &membership.settings;
-        let session_ms = settings.session_ms;
-        let mut profile =
-            crate::core::controller::defaults::report(&settings.defaults, settings.limits.message_bytes);
-        profile.extend(crate::core::controller::defaults::report_extras(
-            &self.node.settings,
-        ));
+        if let Some(socket) = membership.port {
+            tokio::task::spawn_local(port::serve(listen(socket)?, port));
+        }
+        let session_ms = membership.settings.session_ms;
         let last_response_at = Rc::new(Cell::new(Instant::now()));
         self.health.not_ready("waiting for the cluster");
         let session = Duration::from_millis(session_ms);
@@ -553,6 +638,8 @@ impl Control {
                 loopback: own_loopback(),
             },
             settings: membership.settings,
+            live_settings: self.settings.subscribe(),
+            own_broker: self.own_broker.clone(),
             cluster: self.node.cluster,
             metrics: Arc::clone(&self.health.controller),
             has_unacked_decisions: Rc::clone(&self.has_unacked_decisions),
@@ -571,7 +658,7 @@ impl Control {
             copy: self.admin_service.copy(),
             rebooted: membership.rebooted,
             lives: membership.lives,
-            profile,
+            live_settings: self.settings.subscribe(),
             session_ns: session_ms * 1_000_000,
             last_response_at,
         };
@@ -608,7 +695,7 @@ impl Control {
     fn on_cluster_event(&mut self, from: ShardId, event: ShardEvent) {
         let Some(member) = &self.member else {
             if let ShardEvent::AdminRequest { call, .. } = event {
-                let refusal = Refusal::because(WireError::NotController, "etcd does not respond yet; retry");
+                let refusal = Refusal::because(WireError::NotController, NO_ETCD);
                 let response = Box::new(Response::Refused(refusal));
                 self.send(vec![(from, ControlCommand::AdminResponse { call, response })]);
             }
@@ -644,7 +731,12 @@ impl Control {
     fn on_session_event(&mut self, event: SessionEvent) -> Result<(), ServeError> {
         let mut commands = Commands::new();
         match event {
-            SessionEvent::EtcdConnected(store) => self.enter(store.map_err(ServeError::Cluster)?)?,
+            SessionEvent::EtcdConnected(store) => {
+                self.etcd = Some(store.map_err(ServeError::Cluster)?);
+                self.start_security(self.etcd.clone());
+            }
+            SessionEvent::Defaults(defaults) => self.admin_service.set_defaults(defaults, &mut commands),
+            SessionEvent::ForShard(shard, message) => self.send_message(shard, message),
             SessionEvent::Metadata { controller, response } => {
                 if let Some(member) = &mut self.member {
                     member.set_brokers(&response.brokers);
@@ -690,7 +782,17 @@ impl Control {
     }
 
     fn announce(&self) {
+        self.scenarios.service().inspect(|service| service.set_ready());
+        if self.scenarios.is_down() {
+            return self
+                .health
+                .not_ready("down until its fault scenarios are cleared");
+        }
         self.health.ready();
+        // Whoever read the first announcement may be gone.
+        if self.scenarios.has_restarted() {
+            return tracing::info!("ready again");
+        }
         if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
             tracing::warn!(%error, "cannot notify systemd of readiness");
         }

@@ -20,9 +20,11 @@ use crate::core::listener::address::PerAddress;
 use crate::core::metadata_cache::NodeInfo;
 use crate::core::security::{Identity, UNPROVEN_BROKER};
 use crate::protocol::error::WireError;
+use crate::protocol::native::balance::{BalanceRequest, BalanceStatus};
+use crate::protocol::native::json::JsonRequest;
 use crate::protocol::native::{
-    ApiVersions, DecodeError, Encoded, Frame, HELLO_MAX_FRAME, Header, HelloRequest, HelloResponse, Refusal,
-    Request, Response, Role,
+    ApiVersions, DecodeError, Frame, HELLO_MAX_FRAME, Header, HelloRequest, HelloResponse, Refusal, Request,
+    Response, Role,
 };
 use crate::server::tls::Gateway;
 use crate::settings::listeners::CONTROLLER;
@@ -47,9 +49,16 @@ pub(super) enum PortEvent {
         request: Box<Request<BufSlice>>,
         reply: oneshot::Sender<Response<BufSlice>>,
     },
+    /// The same for the balancer.
+    Balance {
+        request: BalanceRequest,
+        reply: BalanceReply,
+    },
     /// The connection of a broker's session ended.
     Disconnected { node: u32, generation: u64 },
 }
+
+pub(super) type BalanceReply = oneshot::Sender<Result<BalanceStatus, Refusal>>;
 
 /// The channel to the controller, while this node is the controller.
 pub(super) type ControllerInbox = Rc<RefCell<Option<mpsc::UnboundedSender<PortEvent>>>>;
@@ -152,7 +161,7 @@ impl Port {
             shards: self.node.shards,
             max_frame: MAX_FRAME as u32,
             max_in_flight: MAX_IN_FLIGHT as u16,
-            apis: ApiVersions::ours(),
+            apis: [ApiVersions::ours(), vec![BalanceRequest::API]].concat(),
             software: concat!("ringfence/", env!("CARGO_PKG_VERSION")).to_owned(),
         })
     }
@@ -165,20 +174,9 @@ impl Port {
         responses: &mpsc::Sender<Pending>,
     ) -> Result<(), String> {
         while let Some(frame) = incoming.frame().await? {
-            let (reply, receiver) = oneshot::channel();
-            let request = Box::new(decode(&frame)?);
-            if is_impersonation(hello, &request) {
-                let why = "a heartbeat must come from the broker named in this connection's Hello";
-                let refusal = Refusal::because(WireError::InvalidRequest, why.to_owned());
-                // Cannot fail: the receiver is still in scope.
-                let _ = reply.send(Response::Refused(refusal));
-            } else {
-                self.hand_over(request, reply);
-            }
-            let pending = Pending {
-                header: frame.header,
-                receiver,
-                fallback: self.not_controller(),
+            let pending = match BalanceRequest::is_in(&frame.header) {
+                true => self.on_balance_request(&frame),
+                false => self.on_request(hello, &frame)?,
             };
             if responses.send(pending).await.is_err() {
                 return Err("cannot write responses".to_owned());
@@ -187,17 +185,40 @@ impl Port {
         Ok(())
     }
 
-    /// Passes a request to the controller, or refuses it if this node is not the controller.
-    fn hand_over(&self, request: Box<Request<BufSlice>>, reply: oneshot::Sender<Response<BufSlice>>) {
-        let event = PortEvent::Request { request, reply };
-        let inbox = self.inbox.borrow().clone();
-        let undelivered = match inbox {
-            Some(inbox) => inbox.send(event).err().map(|undelivered| undelivered.0),
-            None => Some(event),
-        };
-        if let Some(PortEvent::Request { reply, .. }) = undelivered {
-            // The connection holds the receiver.
-            let _ = reply.send(Response::Refused(self.not_controller()));
+    fn on_request(&self, hello: &HelloRequest, frame: &Frame<BufSlice>) -> Result<Pending, String> {
+        let (reply, receiver) = oneshot::channel();
+        let request = Box::new(decode(frame)?);
+        if is_impersonation(hello, &request) {
+            let why = "a heartbeat must come from the broker named in this connection's Hello";
+            let refusal = Refusal::because(WireError::InvalidRequest, why.to_owned());
+            // Cannot fail: the receiver is still in scope.
+            let _ = reply.send(Response::Refused(refusal));
+        } else {
+            self.hand_over(PortEvent::Request { request, reply });
+        }
+        let (header, fallback) = (frame.header, Response::Refused(self.not_controller()));
+        Ok(Box::pin(async move {
+            encode(receiver.await.unwrap_or(fallback), &header)
+        }))
+    }
+
+    fn on_balance_request(&self, frame: &Frame<BufSlice>) -> Pending {
+        let (reply, receiver) = oneshot::channel();
+        match BalanceRequest::decode(&frame.tail()) {
+            Ok(request) => self.hand_over(PortEvent::Balance { request, reply }),
+            Err(refusal) => _ = reply.send(Err(refusal)),
+        }
+        let (correlation, fallback) = (frame.header.correlation, Err(self.not_controller()));
+        Box::pin(async move {
+            let pieces = BalanceRequest::encode_result(correlation, receiver.await.unwrap_or(fallback));
+            pieces.iter().flat_map(|piece| piece.iter().copied()).collect()
+        })
+    }
+
+    /// Passes a request to the controller. Without one on this node it is dropped, and gets its fallback response.
+    fn hand_over(&self, event: PortEvent) {
+        if let Some(inbox) = &*self.inbox.borrow() {
+            let _ = inbox.send(event);
         }
     }
 
@@ -228,18 +249,12 @@ fn is_impersonation(hello: &HelloRequest, request: &Request<BufSlice>) -> bool {
         || hello.generation != heartbeat.broker.generation
 }
 
-/// A request that awaits its response.
-struct Pending {
-    header: Header,
-    receiver: oneshot::Receiver<Response<BufSlice>>,
-    /// Sent if the term ends without a response.
-    fallback: Refusal,
-}
+/// The frame of a response, once it is ready.
+type Pending = std::pin::Pin<Box<dyn Future<Output = Vec<u8>>>>;
 
 async fn write_responses(mut writer: WriteHalf<Box<dyn Stream>>, mut pending: mpsc::Receiver<Pending>) {
     while let Some(next) = pending.recv().await {
-        let response = next.receiver.await.unwrap_or(Response::Refused(next.fallback));
-        if let Err(error) = write(&mut writer, encode(response, &next.header)).await {
+        if let Err(error) = write(&mut writer, next.await).await {
             // The reader notices too, from the socket or at its next request.
             tracing::debug!(error, "cannot send a response on the control port");
             return;
@@ -253,16 +268,13 @@ fn decode(frame: &Frame<BufSlice>) -> Result<Request<BufSlice>, String> {
     Request::decode(api, frame).map_err(text)
 }
 
-fn encode(response: Response<BufSlice>, header: &Header) -> Encoded<BufSlice> {
+fn encode(response: Response<BufSlice>, header: &Header) -> Vec<u8> {
     let api = header.api().unwrap_or(crate::protocol::native::Api::Hello);
-    response.encode(api, header.correlation)
+    response.encode(api, header.correlation).into_vec()
 }
 
-async fn write(writer: &mut WriteHalf<Box<dyn Stream>>, reply: Encoded<BufSlice>) -> Result<(), String> {
-    let written = writer
-        .write_all(&reply.into_vec())
-        .await
-        .and(writer.flush().await);
+async fn write(writer: &mut WriteHalf<Box<dyn Stream>>, frame: Vec<u8>) -> Result<(), String> {
+    let written = writer.write_all(&frame).await.and(writer.flush().await);
     written.map_err(|error| error.to_string())
 }
 

@@ -1,4 +1,4 @@
-//! Keeps the node's users, ACLs and group settings equal to the metadata store's, and carries out changes.
+//! Keeps the node's users, ACLs, quotas and stored settings equal to the metadata store's, and carries out changes.
 //!
 //! Each broker reads and writes these records itself: they do not depend on the controller's, and must be at hand
 //! without one. Every write is guarded by, and changes, one version key.
@@ -12,12 +12,13 @@ use tokio::sync::{mpsc, oneshot};
 use super::security_copy::{SecurityRecords, VERSION, first_serial, raise_serial};
 use crate::client::transport::CLIENT_ID;
 use crate::core::command::ControlCommand;
+use crate::core::features::{self, FeatureLevel};
 use crate::core::message::{AdminCall, Message, SecurityCall, SecurityEvent};
 use crate::core::metadata::records::encode;
 use crate::core::metadata::{Commit, MetadataError, MetadataStore, Transaction, Versioned};
 use crate::core::security::SecurityState;
 use crate::core::security::admin::STORE_FAILED;
-use crate::core::security::group_settings::GroupChange;
+use crate::core::security::broker_settings::SettingsChange;
 use crate::core::security::scram::{self, Hash, Verifier};
 use crate::core::security::state::{ListenersRecord, PREFIX, Write, write_user};
 use crate::protocol::error::WireError;
@@ -28,8 +29,8 @@ use crate::settings::BrokerSettings;
 use crate::settings::security::{Settings, bootstrap_user, needs_state};
 
 const POLL: Duration = Duration::from_millis(100);
-/// For a broker that enforces neither users nor ACLs, and only keeps its copy.
-const SLOW_POLL: Duration = Duration::from_secs(1);
+/// For a broker that enforces neither users nor ACLs.
+const SLOW_POLL: Duration = Duration::from_millis(250);
 const RETRY: Duration = Duration::from_millis(500);
 /// Within the limits of an etcd transaction.
 const WRITES_AT_ONCE: usize = 100;
@@ -42,6 +43,7 @@ pub(crate) enum Task {
     Respond(ShardId, Message),
     WithStore(Box<dyn FnOnce(&mut Embedded) + Send>),
     Connect(ringfence_engine::io::Socket),
+    Post(ShardId, crate::server::runtime::mailbox::Post),
 }
 
 #[derive(serde::Serialize)]
@@ -74,7 +76,7 @@ fn response(call: &AdminCall, body: &dyn crate::protocol::kafka::wire::Field) ->
     }
 }
 
-fn group_response(call: u64, result: Result<(), Refusal>) -> Message {
+fn settings_response(call: u64, result: Result<(), Refusal>) -> Message {
     let response = Box::new(result.map_or_else(Response::Refused, |()| Response::AlterTopic));
     Message::Command(ControlCommand::AdminResponse { call, response })
 }
@@ -87,8 +89,20 @@ fn store_failed() -> Refusal {
 pub(super) fn failure(call: &SecurityCall) -> Message {
     match call {
         SecurityCall::Admin(call) => response(call, &*call.request.refuse(STORE_FAILED)).into(),
-        SecurityCall::AlterGroup(call, _) => group_response(*call, Err(store_failed())),
+        SecurityCall::AlterSettings(call, _) => settings_response(*call, Err(store_failed())),
     }
+}
+
+/// Refuses while a registered broker would ignore stored topic defaults.
+async fn check_upgraded(etcd: &Etcd) -> Result<(), Refusal> {
+    let brokers = etcd.brokers().await.map_err(|_| store_failed())?;
+    let older = brokers
+        .iter()
+        .find(|(_, it)| FeatureLevel::of(it.life) < FeatureLevel::STORED_DEFAULTS);
+    older.map_or(Ok(()), |(node, _)| {
+        let why = features::lacking(*node, "stored topic defaults");
+        Err(Refusal::because(WireError::InvalidRequest, why))
+    })
 }
 
 fn ended<E>(_: E) -> MetadataError {
@@ -171,23 +185,24 @@ impl SecurityService {
     async fn serve(&mut self, shard: ShardId, call: SecurityCall) {
         let response = match call {
             SecurityCall::Admin(call) => self.administer(call.into()).await.into(),
-            SecurityCall::AlterGroup(call, change) => {
-                group_response(call, self.alter_group(change.into()).await)
+            SecurityCall::AlterSettings(call, change) => {
+                settings_response(call, self.alter_settings(change.into()).await)
             }
         };
         // Fails only when the control loop has ended.
         let _ = self.tasks.send(Task::Respond(shard, response));
     }
 
-    async fn alter_group(&mut self, change: Arc<GroupChange>) -> Result<(), Refusal> {
-        let (planned, config) = (Arc::clone(&change), BrokerSettings::of(&self.settings).groups);
+    async fn alter_settings(&mut self, change: Arc<SettingsChange>) -> Result<(), Refusal> {
+        if let Some(etcd) = self.etcd.as_ref().filter(|_| change.sets_topic_default()) {
+            check_upgraded(etcd).await?;
+        }
+        let config = BrokerSettings::of(&self.settings).groups;
         let result = self
-            .update(move |state, writes| planned.plan(state, &config).map(|write| writes.extend(write)))
+            .update(move |state, writes| change.plan(state, &config).map(|write| writes.extend(write)))
             .await;
         result
-            .inspect_err(
-                |error| tracing::warn!(%error, group = ?change.group, "cannot change a group's settings"),
-            )
+            .inspect_err(|error| tracing::warn!(%error, "cannot store settings"))
             .map_err(|_| store_failed())?
     }
 
@@ -204,7 +219,7 @@ impl SecurityService {
         {
             Ok((event, 0)) => event,
             Ok((event, records)) => {
-                tracing::info!(principal = ?call.principal, api = call.header.api.key(), records, "users or ACLs changed");
+                tracing::info!(principal = ?call.principal, api = call.header.api.key(), records, "users, ACLs or quotas changed");
                 // The `ringfence` command sets the credentials of both mechanisms.
                 if call.header.client.as_deref() != Some(CLIENT_ID) {
                     call.request.warn_of_remaining_credentials(&self.state);

@@ -3,6 +3,7 @@
 mod controller;
 mod disk_space;
 mod encoding;
+mod faults;
 mod group_lag;
 mod guard;
 mod hosts;
@@ -14,6 +15,7 @@ mod shard_metrics;
 mod site;
 #[cfg(test)]
 mod tests;
+mod topic_metrics;
 
 use std::fmt;
 use std::sync::Arc;
@@ -71,6 +73,7 @@ impl Health {
         registry.register_collector(Box::new(SpaceMetrics(Arc::clone(&space))));
         registry.register_collector(Box::new(isr_changes::IsrChanges(stats.clone())));
         registry.register_collector(Box::new(request_latency::RequestLatencyMetrics(stats.clone())));
+        registry.register_collector(Box::new(topic_metrics::TopicMetrics::new(stats.clone())));
         let controller = Arc::new(ControllerStatus::new(stats.clone()));
         registry.register_collector(Box::new(ControllerCollector(Arc::clone(&controller))));
         let metadata = MetadataHealth::default();

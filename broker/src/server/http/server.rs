@@ -1,4 +1,4 @@
-//! The admin port's HTTP server: GET and HEAD, one request per connection, bounded in number, size and time.
+//! The admin port's HTTP server: one request per connection, bounded in number, size and time.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -25,6 +25,8 @@ const MAX_PER_ADDRESS: usize = 16;
 const MAX_REQUEST: usize = 8 << 10;
 /// Time for a whole exchange.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// Clearing faults may wait for the restart of brokers.
+const FAULTS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A descriptor held in reserve, so that the pages are still served when the process has run out of them.
 fn spare() -> Option<File> {
@@ -38,7 +40,12 @@ pub(crate) async fn serve(listener: TcpListener, site: Site) {
     let open = Rc::new(Cell::new(0usize));
     let mut kept = spare();
     loop {
-        let (stream, peer) = match listener.accept().await {
+        let accepted = tokio::select! {
+            biased;
+            () = site.restarting() => return,
+            accepted = listener.accept() => accepted,
+        };
+        let (stream, peer) = match accepted {
             Ok((stream, peer)) if kept.is_none() => {
                 // Serve inline: only the spare descriptor is available.
                 connection(stream, peer, &site).await;
@@ -79,14 +86,19 @@ async fn connection(socket: tokio::net::TcpStream, peer: SocketAddr, site: &Site
 /// One request and its response.
 async fn exchange(stream: impl AsyncRead + AsyncWrite + Unpin, site: &Site, peer: (IpAddr, &Identity)) {
     let service = service_fn(|request: Request<_>| async move {
-        Ok::<_, Infallible>(site.respond(request.into_parts().0, peer).await)
+        Ok::<_, Infallible>(site.respond(request.into_parts(), peer).await)
     });
     let connection = http1::Builder::new()
         .keep_alive(false)
         .half_close(true)
         .max_buf_size(MAX_REQUEST)
         .serve_connection(TokioIo::new(stream), service);
-    match tokio::time::timeout(TIMEOUT, connection).await {
+    let timeout = if site.scenarios.is_some() {
+        FAULTS_TIMEOUT
+    } else {
+        TIMEOUT
+    };
+    match tokio::time::timeout(timeout, connection).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(%error, "admin connection failed"),
         Err(_) => tracing::debug!("admin connection closed: too slow"),
@@ -109,6 +121,7 @@ mod tests {
         let health = Health::new(Vec::new(), Arc::default());
         health.ready();
         let site = Site {
+            scenarios: None,
             health: health.into(),
             guard: Guard::new(&[].into(), Arc::default()).into(),
             console: Console::new(OwnBroker {

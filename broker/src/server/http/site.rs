@@ -3,15 +3,17 @@
 use std::net::IpAddr;
 use std::rc::Rc;
 
+use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Response, StatusCode};
 
 use super::hosts::{self, ALLOWED_HOSTS};
-use super::{Guard, Health, TEXT};
+use super::{Guard, Health, TEXT, faults};
 use crate::core::security::{Access, Identity};
 use crate::protocol::acl::AclOperation;
 use crate::server::console::{API_PREFIX, ApiRequest, Console, asset};
+use crate::server::scenarios::ScenarioService;
 
 const JSON: &str = "application/json";
 /// Forbids external resources and inline scripts, so that markup injected through a record cannot run.
@@ -25,15 +27,24 @@ pub(crate) struct Site {
     pub(crate) health: Rc<Health>,
     pub(crate) guard: Rc<Guard>,
     pub(crate) console: Console,
+    /// `None` without fault injection.
+    pub(crate) scenarios: Option<Rc<ScenarioService>>,
 }
 
 impl Site {
-    /// The response to GET; for HEAD, hyper leaves out the body.
-    pub(super) async fn respond(&self, request: Parts, peer: (IpAddr, &Identity)) -> Response<String> {
-        let (status, content_type, body) = self.page(&request, peer).await;
+    /// For HEAD, hyper leaves out the body.
+    pub(super) async fn respond(
+        &self,
+        (request, body): (Parts, Incoming),
+        peer: (IpAddr, &Identity),
+    ) -> Response<String> {
+        let ((status, content_type, body), methods) = match request.uri.path() {
+            faults::PATH => (self.faults((&request, body), peer).await, faults::METHODS),
+            _ => (self.page(&request, peer).await, "GET, HEAD"),
+        };
         let fixed = [
             (header::CONTENT_TYPE, content_type),
-            (header::ALLOW, "GET, HEAD"),
+            (header::ALLOW, methods),
             (header::CACHE_CONTROL, "no-store"),
             (header::CONTENT_SECURITY_POLICY, POLICY),
             (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
@@ -55,6 +66,34 @@ impl Site {
         response
     }
 
+    async fn faults(&self, request: (&Parts, Incoming), (address, identity): (IpAddr, &Identity)) -> Page {
+        let Some(service) = &self.scenarios else {
+            return failure(
+                404,
+                "fault injection is off; use `ringfence dev`, or start the broker with --enable-fault-injection",
+            );
+        };
+        // Users are not loaded before that.
+        service.ready().await;
+        let _hold = service.hold_restart();
+        match self.guard.access(address, identity, &request.0.headers).await {
+            None => failure(401, "this needs a valid user name and password"),
+            Some(_) if !self.guard.serves_host(identity, &request.0.headers) => unknown_host(),
+            Some(access) => match faults::respond(service, request, &access).await {
+                Ok(body) => (200, JSON, body.to_string()),
+                Err(faults::Failure(status, why)) => failure(status, &why),
+            },
+        }
+    }
+
+    /// Returns once the process is about to be replaced by one that inherits the listener.
+    pub(super) async fn restarting(&self) {
+        match &self.scenarios {
+            Some(service) => service.restarting().await,
+            None => std::future::pending().await,
+        }
+    }
+
     async fn page(&self, request: &Parts, (address, identity): (IpAddr, &Identity)) -> Page {
         let (path, text) = (request.uri.path(), |status, text: &str| {
             (status, TEXT, text.to_owned())
@@ -73,12 +112,7 @@ impl Site {
         }
         if let Some(route) = path.strip_prefix(API_PREFIX) {
             if !self.guard.serves_host(identity, &request.headers) {
-                return failure(
-                    403,
-                    &format!(
-                        "this host name is not the broker's; add it to {ALLOWED_HOSTS}, or use an IP address"
-                    ),
-                );
+                return unknown_host();
             }
             let may_view_records = self.guard.authenticates(identity)
                 || (self.guard.trusts_loopback() && is_local(address, request));
@@ -105,6 +139,13 @@ impl Site {
             Err(error) => failure(error.status(), &error.to_string()),
         }
     }
+}
+
+fn unknown_host() -> Page {
+    failure(
+        403,
+        &format!("this host name is not the broker's; add it to {ALLOWED_HOSTS}, or use an IP address"),
+    )
 }
 
 fn failure(status: u16, message: &str) -> Page {

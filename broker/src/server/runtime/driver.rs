@@ -1,5 +1,6 @@
 //! A shard's thread: recovers its store, then drives the core with its ring and mailbox.
 
+use super::disk_scenarios::DiskScenarios;
 use super::mailbox::{Outgoing, Post};
 use super::{ServeError, ThreadEvent};
 use crate::core::command::ShardEvent;
@@ -34,6 +35,7 @@ pub(super) struct ShardSetup {
     /// The CPU affinity of the shard's thread.
     pub(super) cores: Vec<usize>,
     pub(super) ring: RingConfig,
+    pub(super) io_driver: ringfence_engine::io::uring::Driver,
     pub(super) store: StoreConfig,
     pub(super) node: NodeInfo,
     pub(super) limits: crate::settings::Limits,
@@ -57,7 +59,8 @@ fn injector(shard: ShardId, plan: &Plan) -> Injector {
 pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Result<(), ServeError> {
     let id = setup.id;
     affinity::set_thread_affinity(&setup.cores).map_err(|error| ServeError::Cores(error.to_string()))?;
-    let mut reactor = Reactor::new(&setup.ring).map_err(|source| ServeError::Ring { shard: id, source })?;
+    let mut reactor = Reactor::with_driver(&setup.ring, setup.io_driver)
+        .map_err(|source| ServeError::Ring { shard: id, source })?;
     reactor.attach(&setup.endpoint);
     reactor.report_eof();
     if let Some(plan) = &setup.faults {
@@ -79,6 +82,7 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
         id,
         stats: setup.stats,
         faults_published: 0,
+        scenarios: DiskScenarios::default(),
         reactor,
         outgoing: Outgoing::default(),
         posts: Vec::new(),
@@ -108,6 +112,7 @@ struct Driver {
     stats: Arc<ShardStats>,
     /// Number of injected faults when the metrics were last published.
     faults_published: u64,
+    scenarios: DiskScenarios,
     reactor: Reactor,
     endpoint: Endpoint<Post>,
     outgoing: Outgoing,
@@ -157,6 +162,9 @@ impl Driver {
             let now = now();
             if self.shard.next_wake().is_some_and(|due| due <= now.mono) {
                 self.shard.step(now, Event::Tick, &mut self.out);
+            }
+            if let Some(injector) = self.reactor.injector() {
+                self.scenarios.turn(&mut self.shard, injector, &mut self.out);
             }
             self.shard.turn_end(now, &mut self.out);
             self.flush();
@@ -211,6 +219,10 @@ impl Driver {
                 }
                 Post::StopListening => self.reactor.stop_listening(),
                 Post::Fault { token, command } => self.change_faults(token, &command),
+                Post::Scenarios(armed, receipt) => {
+                    self.scenarios
+                        .set(now(), (armed, receipt), &mut self.shard, &mut self.reactor);
+                }
                 Post::Local(socket) => self.tls.adopt_local(socket),
                 Post::Listening { .. } | Post::FaultCounts { .. } | Post::Ended => {}
             }

@@ -17,6 +17,9 @@ pub(super) fn capacity(shards: u16) -> usize {
     (4096 / usize::from(shards)).clamp(64, 1024)
 }
 
+/// Dropping it tells the sender of a post that it was carried out.
+pub(crate) type Receipt = tokio::sync::mpsc::Sender<()>;
+
 /// The content of a mailbox: a [`Message`], or a driver's own operation, which no state machine sees.
 #[derive(Debug)]
 pub(crate) enum Post {
@@ -39,6 +42,8 @@ pub(crate) enum Post {
         token: u64,
         command: FaultCommand,
     },
+    /// To a shard's driver: the fault scenarios from now on.
+    Scenarios(std::sync::Arc<crate::core::scenario::ArmedScenarios>, Receipt),
     /// To control: the fault command was applied; carries the counts per rule.
     FaultCounts {
         token: u64,

@@ -5,12 +5,15 @@
 //! failure before that aborts startup with a message. A later failure of a shard ends the whole process with a distinct
 //! exit status, so a broker is never half alive.
 
+mod disk_scenarios;
 mod driver;
 pub(super) mod mailbox;
 mod ports;
+mod self_restart;
 
 use driver::{ShardSetup, run_shard};
-use ports::{Ports, advertised, listen};
+use ports::{Binder, Ports, advertised};
+use self_restart::SelfRestart;
 use std::any::Any;
 use std::io;
 use std::net::SocketAddr;
@@ -26,7 +29,7 @@ use ringfence_engine::io::Disk;
 use ringfence_engine::io::buf::limit_memory;
 use ringfence_engine::io::mailbox::mesh;
 use ringfence_engine::io::probe::{self, Finding, Needs, Verdict, raise_descriptor_limit};
-use ringfence_engine::io::uring::{Reactor, RingConfig, RingError, now};
+use ringfence_engine::io::uring::{Driver, Reactor, RingConfig, RingError, now};
 use ringfence_engine::meta::{JournalSet, NodeMeta};
 use ringfence_engine::recovery::{RecoverError, RecoveryReport, open_moved_set};
 use ringfence_engine::scheduler::DeviceQueue;
@@ -40,6 +43,7 @@ use super::control::{self, Membership, random_id};
 use super::datadir::layout::{self, Journals, LayoutError, Ownership};
 use super::datadir::{DataDir, DataDirError};
 use super::recovery;
+use super::scenarios::Restart;
 use super::sizing::{JournalDisk, Machine, Sizes, default_shards, journal_for};
 use super::tls::Gateway;
 use crate::core::controller;
@@ -52,7 +56,9 @@ use crate::core::metadata::validation::TopicLimits;
 use crate::core::metadata_cache::NodeInfo;
 use crate::core::stats::ShardStats;
 use crate::protocol::native::{ClusterId, DiskId, NodeId};
+use crate::server::control::settings::{Host, SettingsService};
 use crate::server::store::embedded::Embedded;
+use crate::settings::live::{LiveSettings, StoredSettings};
 use crate::settings::{Config, Cores, MetadataChoice, is_loopback};
 
 /// Nice value of the control thread: it gets nine times a shard's CPU share when they compete for a core.
@@ -137,6 +143,7 @@ fn list(findings: &[Finding]) -> String {
 enum ThreadEvent {
     Recovered(ShardId, RecoveryReport),
     Ended(String, Result<(), ServeError>),
+    Restart(Restart),
 }
 
 /// Runs a node until SIGTERM or SIGINT. `faults` enables fault injection: the node damages its own data according to
@@ -145,22 +152,52 @@ enum ThreadEvent {
 /// # Errors
 /// When startup fails or a fatal error occurs; see [`ServeError::exit_status`].
 pub fn serve(config: &Config, faults: Option<Plan>) -> Result<(), ServeError> {
-    serve_with(config, faults, false)
+    serve_with(
+        config,
+        Options {
+            faults,
+            ..Options::default()
+        },
+    )
 }
 
-/// [`serve`], which first [recovers](recovery) the cluster's metadata if asked to.
-pub(crate) fn serve_with(config: &Config, faults: Option<Plan>, recovers: bool) -> Result<(), ServeError> {
+/// How a node is run, besides its settings.
+#[derive(Default)]
+pub(crate) struct Options {
+    pub(crate) faults: Option<Plan>,
+    /// Whether to [recover](recovery) the cluster's metadata first.
+    pub(crate) recovers: bool,
+    pub(crate) host: Option<Box<dyn Host>>,
+    /// It belongs to `ringfence dev`: the host is neither checked nor claimed.
+    pub(crate) is_disposable: bool,
+}
+
+pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeError> {
+    let Options {
+        faults,
+        recovers,
+        host,
+        is_disposable,
+    } = options;
+    let mut restart = SelfRestart::new(faults.is_some() && host.is_some());
+    let faults = faults.map(|plan| restart.plan(plan));
+    restart.let_cluster_fail_over(config);
     let gateway = open_gateway(config)?;
     let data = DataDir::open(&config.data_dir)?;
     let descriptors = raise_descriptor_limit().map_err(|source| ServeError::Io {
         what: "raising the limit of open files",
         source,
     })?;
-    let machine = Machine::detect();
+    let mut machine = Machine::detect();
+    if is_disposable {
+        machine.cpus = 1;
+    }
     let cores = pick_cores(&config.cores, machine)?;
     gateway.avoid_cores(&cores.concat());
     let shards = cores.len() as u16;
-    check_host(&data, config, shards)?;
+    if !is_disposable {
+        check_host(&data, config, shards)?;
+    }
     let _ownership = open_layout(&data, config)?;
     let journals = Journals::find(data.path()).map_err(bad_layout)?;
     let sizes = choose_sizes(config, machine, shards, &JournalDisk::of(data.path(), &journals))?;
@@ -170,14 +207,18 @@ pub(crate) fn serve_with(config: &Config, faults: Option<Plan>, recovers: bool) 
         ..config.clone()
     };
     warn_of_small_journals(config);
-    let admin = listen(config.admin)?;
-    let ports = Ports::claim(config, shards)?;
+    let admin = restart.admin_listener(config.admin)?;
+    let mut binder = restart.binder();
+    let ports = Ports::claim(config, shards, &mut binder)?;
     let advertised = ports.record(config.node_id)?;
-    let (mut catalog, boot, disk) = open_metadata(&data, config, recovers)?;
+    let (mut catalog, boot, disk) = open_metadata(&data, config, recovers, restart.power_cuts())?;
     if let (true, MetadataChoice::Etcd(etcd)) = (recovers, &config.metadata) {
         recovery::prepare(data.path(), etcd, config.node_id, &mut catalog, &boot)?;
     }
-    let membership = membership(&data, config, &catalog, (disk, &boot))?;
+    let mut membership = membership(&data, config, &catalog, (disk, &boot), &mut binder)?;
+    if let Some(membership) = membership.as_mut().filter(|_| restart.is_down()) {
+        membership.port = None;
+    }
     let set = open_journals(&data, config, shards, &journals, sizes)?;
     let node = node_info(config, ports.native(), ports.first_kafka(), shards, &boot);
     let mut endpoints =
@@ -186,7 +227,7 @@ pub(crate) fn serve_with(config: &Config, faults: Option<Plan>, recovers: bool) 
             source,
         })?;
     let stats: Vec<Arc<ShardStats>> = cores.iter().map(|_| Arc::default()).collect();
-    if let Some(plan) = &faults {
+    if let Some(plan) = faults.as_ref().filter(|_| !is_disposable) {
         announce_faults(plan);
     }
     let (to_main, events) = channel();
@@ -195,7 +236,14 @@ pub(crate) fn serve_with(config: &Config, faults: Option<Plan>, recovers: bool) 
         catalog,
         node: node.clone(),
         epoch: boot.epoch,
-        default_partitions: config.num_partitions,
+        settings: SettingsService::new(
+            LiveSettings::new(
+                config.clone(),
+                StoredSettings::default(),
+                topic_limits(config).message_bytes,
+            ),
+            host,
+        ),
         endpoint: endpoints.pop().expect("the mesh has one corner more than shards"),
         stats: stats.clone(),
         listeners: (0..shards).map(|shard| ports.of_shard(shard)).collect(),
@@ -204,6 +252,9 @@ pub(crate) fn serve_with(config: &Config, faults: Option<Plan>, recovers: bool) 
         admin,
         membership,
         faults: faults.clone(),
+        scenarios: faults
+            .is_some()
+            .then(|| restart.scenario_setup(&to_main, is_disposable)),
         recovered: await_recovery,
     };
     spawn("control".to_owned(), to_main.clone(), move || {
@@ -224,6 +275,7 @@ pub(crate) fn serve_with(config: &Config, faults: Option<Plan>, recovers: bool) 
             id,
             cores,
             ring: ring.clone(),
+            io_driver: config.settings().io_driver,
             store: StoreConfig {
                 generation: set.generation,
                 term: set.term,
@@ -243,16 +295,17 @@ pub(crate) fn serve_with(config: &Config, faults: Option<Plan>, recovers: bool) 
         })?;
     }
     drop(to_main);
-    supervise(&events, shards, recovered, &data)
+    let next = supervise(&events, shards, recovered, &data)?;
+    next.map_or(Ok(()), |next| Err(restart.exec(next, &binder)))
 }
 
-/// Waits for all threads to exit. The first failure stops the node.
+/// Waits for all threads to exit, or for a restart. The first failure stops the node.
 fn supervise(
     events: &Receiver<ThreadEvent>,
     shards: u16,
     recovered: oneshot::Sender<()>,
     data: &DataDir,
-) -> Result<(), ServeError> {
+) -> Result<Option<Restart>, ServeError> {
     let mut left = shards;
     let mut recovered = Some(recovered);
     for item in events {
@@ -273,9 +326,10 @@ fn supervise(
                 tracing::info!(thread = %name, ok = result.is_ok(), "thread ended");
                 result?;
             }
+            ThreadEvent::Restart(restart) => return Ok(Some(restart)),
         }
     }
-    Ok(())
+    Ok(None)
 }
 
 fn open_gateway(config: &Config) -> Result<Arc<Gateway>, ServeError> {
@@ -337,11 +391,26 @@ fn choose_sizes(
     Ok(sizes)
 }
 
+/// The portable driver must not touch io_uring, because a seccomp filter may end the process for that.
+pub(crate) fn examine_host(dir: &std::path::Path, needs: Needs, shards: u16, driver: Driver) -> Vec<Finding> {
+    if driver == Driver::Portable {
+        return probe::examine_storage(dir);
+    }
+    let mut findings = probe::examine_for_shards(dir, needs, shards);
+    for finding in findings
+        .iter_mut()
+        .filter(|it| it.name == "io_uring" && it.verdict == Verdict::Fail)
+    {
+        finding.fix += ", or serve with --io-driver portable, which is slower";
+    }
+    findings
+}
+
 fn check_host(data: &DataDir, config: &Config, shards: u16) -> Result<(), ServeError> {
     let needs = Needs {
         descriptors: config.limits.max_connections as u64 + OTHER_DESCRIPTORS,
     };
-    let findings = probe::examine_for_shards(data.path(), needs, shards);
+    let findings = examine_host(data.path(), needs, shards, config.settings().io_driver);
     for finding in findings.iter().filter(|finding| finding.verdict == Verdict::Warn) {
         tracing::warn!(what = finding.name, found = %finding.found, fix = %finding.fix, "host");
     }
@@ -412,6 +481,7 @@ fn open_metadata(
     data: &DataDir,
     config: &Config,
     recovers: bool,
+    power_cuts: u32,
 ) -> Result<(Catalog<Embedded>, Boot, DiskId), ServeError> {
     let identity = data.identity(config.node_id)?;
     if identity.is_some() && !Embedded::exists(&data.metadata()) {
@@ -443,7 +513,10 @@ fn open_metadata(
         _ => random("generating a cluster id")?,
     };
     let [a, b, c, d, e, f, ..]: [u8; 16] = random("generating an incarnation id")?;
-    let machine = std::fs::read_to_string(BOOT_ID_PATH).unwrap_or_default();
+    let mut machine = std::fs::read_to_string(BOOT_ID_PATH).unwrap_or_default();
+    if power_cuts > 0 {
+        machine = format!("{}+{power_cuts}", machine.trim());
+    }
     let start = Start {
         fresh_id,
         // 48 bits, so that every JSON parser reads the id exactly.
@@ -483,6 +556,7 @@ fn membership(
     config: &Config,
     catalog: &Catalog<Embedded>,
     (disk, boot): (DiskId, &Boot),
+    binder: &mut Binder,
 ) -> Result<Option<Membership>, ServeError> {
     let MetadataChoice::Etcd(metadata) = config.metadata.clone() else {
         return Ok(None);
@@ -493,7 +567,7 @@ fn membership(
         });
     }
     let cluster = &config.cluster;
-    let port = listen(cluster.control)?;
+    let port = binder.listen(cluster.control)?;
     let own = port.local_addr().map_err(|source| ServeError::Listen {
         address: cluster.control,
         source,
@@ -503,7 +577,7 @@ fn membership(
         disk,
         rebooted: boot.rebooted,
         lives: boot.lives.clone(),
-        port,
+        port: Some(port),
         address: advertised(cluster.advertised_control.as_ref(), own),
         settings: controller::Settings {
             session_ms: cluster.session_ms,
@@ -532,8 +606,8 @@ fn open_journals(
     sizes: Sizes,
 ) -> Result<JournalSet, ServeError> {
     let shard = ShardId(0);
-    let mut disk =
-        Reactor::new(&RingConfig::new(data.path())).map_err(|source| ServeError::Ring { shard, source })?;
+    let mut disk = Reactor::with_driver(&RingConfig::new(data.path()), config.settings().io_driver)
+        .map_err(|source| ServeError::Ring { shard, source })?;
     let template = StoreConfig {
         resize_journal: sizes.resize_journal,
         ..store_config(config, shard)

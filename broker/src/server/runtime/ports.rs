@@ -5,6 +5,9 @@ use std::net::{SocketAddr, TcpListener};
 use std::thread;
 use std::time::Duration;
 
+use rustix::io::{FdFlags, fcntl_setfd};
+use tokio::net::TcpSocket;
+
 use super::ServeError;
 use crate::core::security::state::ListenersRecord;
 use crate::settings::listeners::KafkaListener;
@@ -12,8 +15,8 @@ use crate::settings::shard_aware::shard_ports;
 use crate::settings::{Config, HostPort};
 
 /// Retries of a bind to an address in use.
-const BIND_TRIES: u32 = 20;
-const BIND_PAUSE: Duration = Duration::from_millis(100);
+const BIND_TRIES: u32 = 200;
+const BIND_PAUSE: Duration = Duration::from_millis(10);
 
 /// The shards' listen addresses, known to be free.
 pub(super) struct Ports {
@@ -25,11 +28,11 @@ pub(super) struct Ports {
 impl Ports {
     /// Binds each port once without SO_REUSEPORT. The shards use that option, which would let a second broker share their
     /// ports.
-    pub(super) fn claim(config: &Config, shards: u16) -> Result<Ports, ServeError> {
-        // Hold all sockets until each has a port, so that no two get the same one.
+    pub(super) fn claim(config: &Config, shards: u16, binder: &mut Binder) -> Result<Ports, ServeError> {
+        // Hold all sockets until the end, so that a port which is named twice is refused.
         let mut held = Vec::new();
         let mut claim = |address: SocketAddr| {
-            let socket = listen(address)?;
+            let socket = binder.listen(address)?;
             let bound = socket.local_addr();
             held.push(socket);
             bound.map_err(|source| ServeError::Listen { address, source })
@@ -93,6 +96,61 @@ impl Ports {
     }
 }
 
+/// Binds listeners, and keeps the ports that the kernel chose for port 0 from other sockets.
+///
+/// Nobody listens on such a port between its claim and the shards' start, or while the process restarts itself.
+pub(super) struct Binder {
+    /// The ports of the process that this one has replaced, whose reservations it has inherited.
+    earlier: Vec<u16>,
+    chosen: Vec<u16>,
+    reservations: Vec<TcpSocket>,
+}
+
+impl Binder {
+    pub(super) fn new(earlier: Vec<u16>) -> Binder {
+        Binder {
+            earlier,
+            chosen: Vec::new(),
+            reservations: Vec::new(),
+        }
+    }
+
+    pub(super) fn listen(&mut self, mut address: SocketAddr) -> Result<TcpListener, ServeError> {
+        if address.port() == 0 {
+            let port = match self.earlier.get(self.chosen.len()) {
+                Some(port) => *port,
+                None => self
+                    .reserve(address)
+                    .map_err(|source| ServeError::Listen { address, source })?,
+            };
+            self.chosen.push(port);
+            address.set_port(port);
+        }
+        listen(address)
+    }
+
+    /// A socket that is bound but does not listen lets listeners name its port, which the kernel no longer hands out.
+    fn reserve(&mut self, address: SocketAddr) -> io::Result<u16> {
+        let socket = match address {
+            SocketAddr::V4(_) => TcpSocket::new_v4()?,
+            SocketAddr::V6(_) => TcpSocket::new_v6()?,
+        };
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)?;
+        let port = socket.local_addr()?.port();
+        self.reservations.push(socket);
+        Ok(port)
+    }
+
+    /// Leaves the reservations open for the process that replaces this one, and returns their ports.
+    pub(super) fn pass_on(&self) -> io::Result<Vec<u16>> {
+        for socket in &self.reservations {
+            fcntl_setfd(socket, FdFlags::empty())?;
+        }
+        Ok(self.chosen.clone())
+    }
+}
+
 fn with_port(mut address: SocketAddr, port: u16) -> SocketAddr {
     address.set_port(port);
     address
@@ -133,5 +191,21 @@ fn own_host(address: SocketAddr) -> String {
     match std::fs::read_to_string("/proc/sys/kernel/hostname") {
         Ok(name) if !name.trim().is_empty() => name.trim().to_owned(),
         _ => "localhost".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_chosen_port_stays_taken_while_nobody_listens() {
+        let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
+        let mut binder = Binder::new(Vec::new());
+        let address = binder.listen(any).unwrap().local_addr().unwrap();
+        let error = TcpSocket::new_v4().unwrap().bind(address).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
+        let again = Binder::new(binder.chosen.clone()).listen(any).unwrap();
+        assert_eq!(again.local_addr().unwrap(), address);
     }
 }

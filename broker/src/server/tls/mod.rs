@@ -1,14 +1,15 @@
 //! TLS and admission of connections, for all threads of a node. The cores of the shards see plaintext only.
 
+mod address_limits;
 mod certificates;
 mod layer;
 mod session;
 mod worker;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::PoisonError;
 use std::time::Duration;
 
 pub(crate) use certificates::Certificates;
@@ -22,11 +23,13 @@ use worker::Worker;
 
 use crate::client::Credentials;
 use crate::client::channel::{Stream, secure};
-use crate::core::listener::address::{PerAddress, Share, is_localhost};
+use crate::core::listener::address::{PerAddress, Share};
 use crate::core::security::{Identity, LogBudget};
+use crate::settings::live::LiveSettings;
 use crate::settings::security::Policy;
 use crate::settings::{Config, Exposure};
 use crate::tls::{self, BrokerNames, TlsError};
+use address_limits::AddressLimits;
 
 #[derive(Debug, Default)]
 pub(crate) struct Gateway {
@@ -34,8 +37,7 @@ pub(crate) struct Gateway {
     brokers: BrokerNames,
     pub(crate) certificates: Arc<Certificates>,
     connections: PerAddress,
-    /// Connection limits per address: the overrides, `max.connections.per.ip` if set, and the default for remote hosts.
-    limits: (BTreeMap<IpAddr, usize>, Option<usize>, usize),
+    limits: std::sync::RwLock<AddressLimits>,
     handshakes: Worker,
     /// Spaces out the handshakes of the control thread, which also sends the heartbeats.
     turnstile: Worker,
@@ -54,11 +56,7 @@ impl Gateway {
             node: config.node_id,
             brokers: BrokerNames::of(config),
             certificates: Arc::new(Certificates::load(config)?),
-            limits: (
-                settings.max_connections_overrides,
-                settings.max_connections_per_ip,
-                config.limits.max_connections.div_ceil(2),
-            ),
+            limits: AddressLimits::new(&settings, config.limits.max_connections).into(),
             handshakes: Worker::new("handshakes", waiting),
             turnstile: Worker::new("turnstile", waiting),
             passwords: Worker::new("passwords", waiting),
@@ -74,16 +72,19 @@ impl Gateway {
     }
 
     fn admit(&self, address: IpAddr) -> Option<Share> {
-        let (overrides, chosen, default) = &self.limits;
-        let limit = overrides.get(&address.to_canonical()).copied().or(*chosen);
-        self.connections.admit(
-            address,
-            limit.unwrap_or(if is_localhost(address) {
-                usize::MAX
-            } else {
-                *default
-            }),
-        )
+        let limit = self
+            .limits
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .of(address);
+        self.connections.admit(address, limit)
+    }
+
+    pub(crate) fn configure(&self, live: &LiveSettings) {
+        self.limits
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
+            .update(live);
     }
 
     pub(crate) fn report(&self, peer: impl std::fmt::Display, error: &io::Error) {

@@ -89,13 +89,16 @@ impl Clients {
                 None => Box::new(Producer::new(at, id, Numbered::starting_at(first))),
             });
             roles.push(Box::new(Consumer::new(at, partitions)));
+            if plan.balances() && at.index < 2 {
+                roles.push(Box::new(Consumer::with_rack(at)));
+            }
             if deletes {
                 roles.push(Box::new(Deleter::new(at)));
             }
         }
-        let client = |role| Client {
+        let client = |role: Box<dyn Role>| Client {
+            speaks_kafka: role.has_rack() || (!plan.plain && rng.odds(1, 2)),
             role,
-            speaks_kafka: !plan.plain && rng.odds(1, 2),
             connection: None,
             redirect: None,
             is_waiting: false,
@@ -224,7 +227,11 @@ impl Cluster {
         let codec: Box<dyn Codec> = if speaks_kafka {
             self.accept(node, conn, KAFKA_LISTENER);
             let has_zstd = self.plan.compaction.is_some();
-            Box::new(Kafka::new(self.clients.rng.fork(), &self.wanted.name, has_zstd))
+            let rack = self.clients.all[at].role.has_rack().then(|| self.plan.rack(node));
+            Box::new(
+                Kafka::new(self.clients.rng.fork(), &self.wanted.name, has_zstd)
+                    .in_rack(rack.unwrap_or_default()),
+            )
         } else {
             self.accept(node, conn, 0);
             // A Hello that names a shard moves the connection there.

@@ -21,9 +21,12 @@ use crate::core::metadata::records::{
 };
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::{Commit, MetadataError, MetadataStore, Transaction, Version};
+use crate::core::planner;
+use crate::protocol::native::balance::{BalanceRequest, BalanceStatus};
 use crate::protocol::native::{
     BrokerInfo, ControllerEpoch, Request, Response, SessionRequest, SessionResponse,
 };
+use crate::settings::BalanceConfig;
 
 /// A message from the controller that the simulation must deliver.
 pub(super) enum ControllerOutput {
@@ -56,6 +59,9 @@ pub(super) struct Control {
     controller: Option<Controller>,
     calls: BTreeMap<u64, HeartbeatId>,
     next_call: u64,
+    balance_config: BalanceConfig,
+    /// Delivered at the next tick, so that it is stale like a real one.
+    plan: Option<Vec<planner::Move>>,
     pub(super) out: Vec<ControllerOutput>,
 }
 
@@ -78,6 +84,8 @@ impl Control {
             controller: None,
             calls: BTreeMap::new(),
             next_call: 0,
+            balance_config: BalanceConfig::default(),
+            plan: None,
             out: Vec::new(),
         }
     }
@@ -137,6 +145,8 @@ impl Control {
         let controller = Controller::new(settings(), self.epoch, records, now, &mut out);
         let mut controller = controller.expect("the store loses nothing");
         controller.set_start_revision(since);
+        controller.configure_balancer(self.balance_config);
+        self.plan = None;
         self.controller = Some(controller);
         self.execute(out);
     }
@@ -192,6 +202,41 @@ impl Control {
     pub(super) fn administer(&mut self, now: Now, request: Request<BufSlice>, fresh: TopicId) {
         self.next_call += 1;
         self.send_request(now, request, fresh);
+    }
+
+    pub(super) fn configure_balancer(&mut self, config: BalanceConfig) {
+        self.balance_config = config;
+        if let Some(controller) = &mut self.controller {
+            controller.configure_balancer(config);
+        }
+    }
+
+    /// Queues a request for the balancer and ignores the response.
+    pub(super) fn balance(&mut self, request: BalanceRequest) {
+        self.next_call += 1;
+        if let Some(controller) = &mut self.controller {
+            controller.submit_balance(self.next_call, request);
+        }
+    }
+
+    pub(super) fn balance_status(&self) -> Option<BalanceStatus> {
+        self.controller.as_ref().map(Controller::balance_status)
+    }
+
+    /// Simulated logs are too small to be worth exchanging, so the planner is given larger sizes.
+    pub(super) fn run_planner(&mut self) {
+        let Some(controller) = &mut self.controller else {
+            return;
+        };
+        if let Some(moves) = self.plan.take() {
+            controller.on_plan(moves);
+        }
+        self.plan = controller.take_layout().map(|mut layout| {
+            for partition in &mut layout.partitions {
+                partition.bytes = u64::from(partition.id.index) << 26;
+            }
+            planner::plan(&layout)
+        });
     }
 
     fn execute(&mut self, out: Vec<Effect>) {

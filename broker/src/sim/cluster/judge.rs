@@ -37,7 +37,9 @@ pub(super) struct Judge {
     /// The store was restored, and the controller has not yet acted on that.
     pub(super) is_suspended: bool,
     /// A restore may have lost a pending replica deletion.
-    expects_strays: bool,
+    pub(super) expects_strays: bool,
+    /// The highest offset up to which any replica has served a consumer with a rack.
+    served: BTreeMap<PartitionId, u64>,
     /// The leader epoch and ISR of each partition at the last check.
     isrs: BTreeMap<PartitionId, (u32, Vec<u32>)>,
     /// Producers multiply the number of records per batch by one more than this.
@@ -93,11 +95,17 @@ impl Judge {
         Ok(())
     }
 
-    /// Returns the highest high watermark that any leader has reported.
+    pub(super) fn served(&mut self, partition: PartitionId, end: u64) {
+        let known = self.served.entry(partition).or_default();
+        *known = end.max(*known);
+    }
+
+    /// Returns the highest high watermark that any replica has reported.
     pub(super) fn committed(&self, partition: PartitionId) -> u64 {
         let leaderships = self.leaderships.iter().filter(|((id, _), _)| *id == partition);
         leaderships
             .map(|(_, (_, watermark))| *watermark)
+            .chain(self.served.get(&partition).copied())
             .max()
             .unwrap_or(0)
     }

@@ -6,6 +6,7 @@
 //! and then requires the cluster to converge: every partition has a leader, and all replicas are in sync, identical,
 //! and hold every acknowledged record. The seed determines the whole run.
 
+mod balancing;
 mod broker_session;
 mod clients;
 mod compaction;
@@ -16,6 +17,7 @@ mod faults;
 mod groups;
 mod judge;
 mod mailbox;
+mod moved_back;
 mod network;
 mod operator;
 mod persisted;
@@ -220,6 +222,9 @@ impl Cluster {
             Some(scenario) => self.run_scenario(scenario)?,
             None => self.run_random_faults(self.plan.faults)?,
         }
+        if self.plan.balances() {
+            balancing::BalancingOperator::run(self, self.plan.faults.max(12) / 2)?;
+        }
         self.heal();
         self.converge()?;
         if let Some(node) = self.rotting {
@@ -232,7 +237,12 @@ impl Cluster {
         let mut rng = Rng::new(plan.seed);
         let mut variety = Variety::new(plan);
         let count = *rng.pick(&[3, 3, 4, 5]);
-        let nodes: Vec<u32> = (1..=if plan.is_scripted() { 3 } else { count }).collect();
+        let count = match plan.scenario {
+            Some(Scenario::Balancing) => 5,
+            _ if plan.is_scripted() => 3,
+            _ => count,
+        };
+        let nodes: Vec<u32> = (1..=count).collect();
         let (mut wanted, environment) = (settings::topic(&mut rng, plan), Environment::new(plan));
         environment.adapt(&mut wanted);
         let partitions: Vec<PartitionId> = (0..wanted.partitions)
@@ -454,7 +464,7 @@ impl Cluster {
             shards: self.hosts[&node].settings.shards,
             kafka_host: format!("node-{node}"),
             kafka_port: KAFKA_PORT,
-            rack: String::new(),
+            rack: self.plan.rack(node),
         }
     }
 
@@ -475,6 +485,7 @@ impl Cluster {
         self.vary_environment();
         let now = self.now_at(0);
         self.control.step(now, ControlEvent::Tick);
+        self.control.run_planner();
         if self.now % (500 * MS) < TICK_NS {
             self.control.check_store(now);
         }
@@ -755,9 +766,17 @@ impl Cluster {
 
     /// Checks that an idle cluster sends only the followers' periodic fetches.
     fn check_idle_traffic(&mut self) -> Result<(), Violation> {
-        self.run_for(SECOND)?;
-        let before = self.network.between_nodes;
-        self.run_for(SECOND)?;
+        let mut before = 0;
+        // A cluster that elects a preferred leader is not idle.
+        for _ in 0..5 {
+            let epochs = self.leader_epochs();
+            self.run_for(SECOND)?;
+            before = self.network.between_nodes;
+            self.run_for(SECOND)?;
+            if epochs == self.leader_epochs() {
+                break;
+            }
+        }
         // With many shards, each partition has connections of its own.
         let allowed =
             MAX_IDLE_MESSAGES.max(MAX_IDLE_MESSAGES_PER_PARTITION * u64::from(self.wanted.partitions));

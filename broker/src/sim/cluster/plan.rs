@@ -70,6 +70,27 @@ impl Plan {
                 .is_some_and(|compaction| compaction != Compaction::Random)
     }
 
+    /// Whether an operator uses the balancer, and some consumers read from followers.
+    pub(super) fn balances(&self) -> bool {
+        match self.scenario {
+            Some(scenario) => scenario == Scenario::Balancing,
+            None => {
+                self.seed % 4 == 3
+                    && self.faults > 0
+                    && !(self.plain || self.rots || self.groups)
+                    && self.compaction.is_none()
+            }
+        }
+    }
+
+    /// One, two or three racks, where they matter.
+    pub(super) fn rack(&self, node: u32) -> String {
+        match self.balances() {
+            true => format!("rack-{}", u64::from(node) % (1 + self.seed / 12 % 3)),
+            false => String::new(),
+        }
+    }
+
     pub(super) fn has_rot(&self) -> bool {
         if let Some(scenario) = self.transactions.filter(|it| *it != Transactions::Random) {
             return scenario == Transactions::Repair;

@@ -59,6 +59,10 @@ pub enum Scenario {
     CachedSource,
     /// Random faults on brokers of up to 64 shards, whose number changes at some restarts.
     ManyShards,
+    /// Five brokers with eight partitions are decommissioned, drained and rebalanced amid faults.
+    Balancing,
+    /// A partition is moved off a broker, and back while the deletion of the old replica is being repeated.
+    MovedBack,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -78,6 +82,8 @@ impl Cluster {
             Scenario::AheadOfItsLeader => (0..6).try_for_each(|_| self.delay_new_leader()),
             Scenario::WrongClocks => self.run_random_faults(12),
             Scenario::ManyShards => self.run_random_faults(6),
+            Scenario::Balancing => self.run_random_faults(2),
+            Scenario::MovedBack => (0..4).try_for_each(|_| super::moved_back::run(self)),
             Scenario::Restored => self.restore_store(),
             Scenario::PastSession => self.outlive_session(),
             Scenario::LoweredMinimum => self.lower_minimum(),
@@ -148,7 +154,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn leader_epochs(&self) -> Vec<u32> {
+    pub(super) fn leader_epochs(&self) -> Vec<u32> {
         let topics = self.topics();
         let records = topics.iter().flat_map(|topic| &topic.partitions);
         records.map(|record| record.leader_epoch).collect()

@@ -144,6 +144,7 @@ pub(super) fn topic(rng: &mut Rng, plan: Plan) -> CreateTopic {
         name: "simulated".to_owned(),
         partitions: match plan.scenario {
             Some(Scenario::ManyShards) => 64,
+            Some(Scenario::Balancing) => 8,
             _ => 2,
         },
         replication_factor: copies,

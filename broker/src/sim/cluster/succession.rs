@@ -31,7 +31,7 @@ impl Cluster {
     }
 
     /// Waits for a full ISR, and returns its members with the leader first.
-    fn await_replicas(&mut self, at: PartitionId) -> Result<[u32; 3], Violation> {
+    pub(super) fn await_replicas(&mut self, at: PartitionId) -> Result<[u32; 3], Violation> {
         self.wait(CONVERGENCE_NS, |cluster| cluster.has_in_sync(3))?;
         let members = self.record(at).and_then(|mut record| {
             record.isr.sort_by_key(|node| record.leader != Some(*node));
@@ -41,7 +41,7 @@ impl Cluster {
     }
 
     /// Delays the node's next journal write.
-    fn stall_journal(&mut self, node: u32, nanos: u64) {
+    pub(super) fn stall_journal(&mut self, node: u32, nanos: u64) {
         self.inject_journal_fault(node, Fault::new(FaultKind::Stall(nanos), When::Nth(0)));
     }
 

@@ -1,3 +1,5 @@
+//! Histories with and without anomalies.
+
 use super::Anomaly::*;
 use super::*;
 

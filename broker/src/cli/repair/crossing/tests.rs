@@ -1,3 +1,5 @@
+//! Transactions that cross a damaged range.
+
 use super::Outcome::{MarkerLost, MarkerNotFound, Open};
 use super::*;
 

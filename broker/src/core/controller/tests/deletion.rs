@@ -105,6 +105,21 @@ fn a_deletion_knows_of_replicas_that_were_just_added() {
 }
 
 #[test]
+fn a_report_on_one_replica_does_not_complete_the_deletion_of_its_topic() {
+    let mut rig = Rig::new(2);
+    let topic = rig.create_on("t", &[&[1, 2], &[1, 2]]);
+    rig.brokers.get_mut(&2).unwrap().deaf = true;
+    rig.response(delete("t"));
+    rig.run(3);
+    for (partitions, pending) in [(vec![0], 1), (vec![], 0)] {
+        let report = crate::protocol::native::PartitionsDropped { topic, partitions };
+        rig.brokers.get_mut(&2).unwrap().dropped.push(report);
+        rig.run(3);
+        assert_eq!(rig.controller.metrics().deletions_pending, pending);
+    }
+}
+
+#[test]
 fn where_nothing_is_deleted_a_topic_stays() {
     let mut rig = Rig::new(1);
     rig.controller.settings.limits.deletion = false;

@@ -1,8 +1,9 @@
-//! Compaction and brokers of a release without it.
+//! Features, and brokers of a release without them.
 
 use super::*;
 use crate::core::features::incarnation_id;
 use crate::protocol::native::{AlterTopic, Setting};
+use crate::settings::live::{LiveSettings, Overrides, Scope, StoredSettings};
 
 /// The rig's brokers announce no feature unless they are upgraded.
 fn restart(rig: &mut Rig, node: u32, is_upgraded: bool) {
@@ -19,6 +20,29 @@ fn refusal(response: Response<BufSlice>) -> Option<(WireError, String)> {
         Response::Refused(refusal) => Some((refusal.error?, refusal.message)),
         _ => None,
     }
+}
+
+fn assert_keeps_out(rig: &mut Rig, node: u32, cause: &str) {
+    restart(rig, node, false);
+    let refusals = std::mem::take(&mut rig.responses)
+        .into_values()
+        .filter_map(refusal);
+    let messages: Vec<String> = refusals.map(|(_, message)| message).collect();
+    assert!(
+        messages.iter().any(|message| message.contains(cause)),
+        "{messages:?}"
+    );
+}
+
+#[test]
+fn stored_topic_defaults_keep_old_brokers_out() {
+    let mut rig = Rig::new(3);
+    (1..=3).for_each(|node| restart(&mut rig, node, true));
+    let mut stored = StoredSettings::default();
+    stored.set(Scope::Cluster, [("log.retention.ms".into(), "-1".into())].into());
+    rig.controller
+        .configure(&LiveSettings::of_given(1, &Overrides::new()).with_stored(stored));
+    assert_keeps_out(&mut rig, 3, "uses stored topic defaults");
 }
 
 #[test]
@@ -45,14 +69,6 @@ fn compaction_waits_for_every_broker_and_then_keeps_old_ones_out() {
     }
     restart(&mut rig, 3, true);
     assert_eq!(refusal(rig.response(alter())), None);
-    restart(&mut rig, 3, false);
-    let refusals = std::mem::take(&mut rig.responses)
-        .into_values()
-        .filter_map(refusal);
-    let messages: Vec<String> = refusals.map(|(_, message)| message).collect();
-    assert!(
-        messages.iter().any(|message| message.contains("uses compaction")),
-        "{messages:?}"
-    );
+    assert_keeps_out(&mut rig, 3, "uses compaction");
     assert!(rig.brokers[&3].topics.is_empty());
 }

@@ -38,7 +38,7 @@ pub(super) struct FakeBroker {
     known: u64,
     pub(super) topics: BTreeMap<TopicId, Topic>,
     pub(super) wanted: Vec<IsrProposal>,
-    dropped: Vec<PartitionsDropped>,
+    pub(super) dropped: Vec<PartitionsDropped>,
     ends: Vec<ReplicaEnd>,
     /// The end offset that it reports for all its logs in a comparison.
     pub(super) end: u64,

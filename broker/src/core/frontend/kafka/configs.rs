@@ -9,6 +9,7 @@ use crate::core::frontend::native_access::{DENIED, denial, require_cluster, requ
 use crate::core::frontend::operation::Operation;
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::validation::check_replicas;
+use crate::core::security::broker_settings::SettingsChange;
 use crate::core::security::group_settings::GroupChange;
 use crate::protocol::acl::{AclOperation, CLUSTER_AUTHORIZATION_FAILED, ResourceType};
 use crate::protocol::error::WireError;
@@ -19,8 +20,9 @@ use crate::protocol::kafka::topics::{
     ListConfigResourcesResponse, ResourceAltered, ResourceDescribed, ResourceListed, SettingChange,
     SettingDescribed, SettingGiven, Synonym,
 };
-use crate::protocol::native::{AlterTopic, Refusal, Request, Setting, ThrottleRequest};
+use crate::protocol::native::{AlterTopic, Refusal, Request, Setting};
 use crate::settings::describe::{Described, Describer, Origin, ValueType, topic_value_type};
+use crate::settings::live::is_live;
 use crate::settings::{TopicConfig, TopicSettings};
 
 /// Kinds of resources.
@@ -31,27 +33,19 @@ const CLIENT_METRICS: i8 = 16;
 const GROUP: i8 = 32;
 
 /// The operations of IncrementalAlterConfigs.
-const SET: i8 = 0;
-const DELETE: i8 = 1;
+pub(super) const SET: i8 = 0;
+pub(super) const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
 const RESOURCE_TWICE: &str = "it is named twice in this request";
-/// The broker settings that can change at run time. Here they apply to the whole cluster.
-const THROTTLES: [&str; 2] = [
-    "leader.replication.throttled.rate",
-    "follower.replication.throttled.rate",
-];
-
-const READ_AT_START: &str = "broker settings are read at startup: change the configuration file or flags";
-
 /// The request that changes one resource, or why it is refused; `None` if nothing changes.
-type Change = AdminItem<Operation>;
+pub(super) type Change = AdminItem<Operation>;
 
 /// Each kind of resource has its own code for a denial.
 fn code_for(kind: i8, error: i16) -> i16 {
     match kind {
-        BROKER if error == DENIED.code() => CLUSTER_AUTHORIZATION_FAILED,
+        BROKER | BROKER_LOGGER if error == DENIED.code() => CLUSTER_AUTHORIZATION_FAILED,
         GROUP if error == DENIED.code() => GroupError::GROUP_DENIED.code,
         _ => error,
     }
@@ -61,7 +55,7 @@ impl Handler<'_> {
     fn authorize(&self, operation: AclOperation, kind: i8, name: &str) -> Result<(), Refusal> {
         match kind {
             TOPIC => require_topic(&self.access, operation, name),
-            BROKER => require_cluster(&self.access, operation),
+            BROKER | BROKER_LOGGER => require_cluster(&self.access, operation),
             GROUP if self.access.check(operation, ResourceType::Group, name) => Ok(()),
             GROUP => Err(denial(&self.access, operation, "the group")),
             other => Err(unsupported(other)),
@@ -81,7 +75,8 @@ impl Handler<'_> {
             response.error = WireError::UnsupportedVersion.code();
         } else if self.version > 0 {
             let brokers = self.view().brokers().into_iter();
-            let brokers = brokers.map(|broker| (BROKER, broker.node.to_string()));
+            let brokers = brokers
+                .flat_map(|broker| [BROKER, BROKER_LOGGER].map(|kind| (kind, broker.node.to_string())));
             let topics = self.metadata.topics().map(|topic| (TOPIC, topic.name.clone()));
             let groups = self.metadata.security().into_iter();
             let groups = groups.flat_map(|state| state.groups_with_settings());
@@ -128,7 +123,7 @@ impl Handler<'_> {
     }
 
     fn settings(&self, wanted: &ConfigResource) -> Result<Vec<Described>, Refusal> {
-        let describer = Describer::new(&self.metadata.node().settings);
+        let describer = Describer::live(self.metadata.live_settings());
         match wanted.kind {
             TOPIC => {
                 check_name(&wanted.name)?;
@@ -137,42 +132,10 @@ impl Handler<'_> {
                 Ok(describer.topic(&topic.config, &topic.settings))
             }
             GROUP => self.group_settings(&wanted.name),
-            BROKER if wanted.name.parse().is_ok_and(|id| self.view().is_this_node(id)) => {
-                Ok(self.with_throttle(describer.broker()))
-            }
-            // The cluster-wide broker defaults, of which there are none.
-            BROKER if wanted.name.is_empty() => Ok(Vec::new()),
-            BROKER => {
-                let message = format!(
-                    "this is broker {}; send the request to broker '{}'",
-                    self.metadata.node().node,
-                    wanted.name
-                );
-                Err(Refusal::because(WireError::InvalidRequest, message))
-            }
+            BROKER => self.broker_settings(&wanted.name),
+            BROKER_LOGGER => self.loggers(&wanted.name),
             kind => Err(unsupported(kind)),
         }
-    }
-
-    fn with_throttle(&self, mut settings: Vec<Described>) -> Vec<Described> {
-        let rate = self.metadata.throttle();
-        for name in THROTTLES.into_iter().filter(|_| rate > 0) {
-            let at = settings
-                .iter()
-                .position(|setting| setting.name == name)
-                .unwrap_or_else(|| {
-                    settings.push(Described {
-                        name: name.to_owned(),
-                        value: None,
-                        value_type: ValueType::Long,
-                        candidates: Vec::new(),
-                        doc: None,
-                    });
-                    settings.len() - 1
-                });
-            settings[at].set_dynamic(rate.to_string());
-        }
-        settings
     }
 
     pub(super) fn incremental_alter_configs(
@@ -182,8 +145,10 @@ impl Handler<'_> {
     ) -> Plan {
         let changes = request.resources.into_iter().map(|resource| {
             let change = match resource.kind {
-                BROKER => self.throttle_by(&resource.changes),
-                GROUP => self.alter_group_incrementally(&resource.name, &resource.changes),
+                BROKER => self.alter_broker_incrementally(&resource.name, &resource.changes),
+                BROKER_LOGGER => self.alter_loggers(&resource.name, &resource.changes),
+                GROUP => set_and_unset(&resource.changes)
+                    .and_then(|(set, unset)| self.alter_group(resource.name.clone(), set, Some(unset))),
                 TOPIC => self.alter_topic(&resource.name, |topic| {
                     incremental_changes(&resource.name, topic, &resource.changes)
                 }),
@@ -195,30 +160,14 @@ impl Handler<'_> {
         self.alter(right, changes, request.validate_only)
     }
 
-    /// Maps the broker settings that Kafka's reassignment tool changes to the cluster-wide throttle. The tool sends the
-    /// same change to every broker.
-    fn throttle_by(&self, changes: &[SettingChange]) -> Change {
-        let mut wanted = None;
-        for change in changes {
-            let value = change.value.as_deref().unwrap_or_default().parse();
-            match (THROTTLES.contains(&&*change.name), change.operation, value) {
-                (true, SET, Ok(rate)) if rate > 0 => wanted = Some(rate),
-                (true, DELETE, _) => wanted = Some(0),
-                // The tool also deletes settings that were never set.
-                (false, DELETE, _) if !self.metadata.node().settings.contains_key(&change.name) => {}
-                _ => return Err(Refusal::because(WireError::InvalidRequest, READ_AT_START)),
-            }
-        }
-        let wanted = wanted.filter(|rate| *rate != self.metadata.throttle());
-        Ok(wanted.map(|bytes_per_second| Request::Throttle(ThrottleRequest { bytes_per_second }).into()))
-    }
-
     pub(super) fn alter_configs(&self, right: AclOperation, request: AlterConfigsRequest) -> Plan {
         let changes = request.resources.into_iter().map(|resource| {
             let change = match resource.kind {
                 TOPIC => self.alter_topic(&resource.name, |topic| {
                     replacement_changes(&resource.name, topic, &resource.settings)
                 }),
+                BROKER => replacement_changes(&resource.name, None, &resource.settings)
+                    .and_then(|change| self.alter_broker(&change.name, change.set, None)),
                 GROUP => replacement_changes(&resource.name, None, &resource.settings)
                     .and_then(|change| self.alter_group(change.name, change.set, None)),
                 kind => Err(unsupported(kind)),
@@ -247,17 +196,12 @@ impl Handler<'_> {
         Ok(Some(Request::AlterTopic(change).into()))
     }
 
-    fn alter_group_incrementally(&self, group: &str, changes: &[SettingChange]) -> Change {
-        let set = incremental_changes(group, None, changes)?.set;
-        let unset = changes.iter().filter(|change| change.operation == DELETE);
-        let unset = unset.map(|change| change.name.clone()).collect();
-        self.alter_group(group.to_owned(), set, Some(unset))
-    }
-
     fn alter_group(&self, group: String, set: Vec<Setting>, unset: Option<Vec<String>>) -> Change {
         let change = GroupChange { group, set, unset };
         self.check_group_change(&change)?;
-        Ok(Some(Operation::AlterGroup(Box::new(change))))
+        Ok(Some(Operation::AlterSettings(Box::new(SettingsChange::Group(
+            change,
+        )))))
     }
 
     /// The controller's check of `min.insync.replicas`, for a change that is only validated and so never reaches it.
@@ -312,27 +256,32 @@ impl Handler<'_> {
 
 fn to_wire(setting: Described, resource: i8, request: &DescribeConfigsRequest) -> SettingDescribed {
     let source = setting.origin() as i8;
-    let candidates = setting.candidates.into_iter().filter(|_| request.synonyms);
+    // In Kafka a logger has neither synonyms nor a type.
+    let is_logger = resource == BROKER_LOGGER;
+    let candidates = setting
+        .candidates
+        .into_iter()
+        .filter(|_| request.synonyms && !is_logger);
     let synonyms = candidates.map(|candidate| Synonym {
         name: candidate.name,
         value: candidate.value,
         source: candidate.origin as i8,
     });
     SettingDescribed {
+        read_only: resource == BROKER && source != Origin::DynamicBroker as i8 && !is_live(&setting.name),
         name: setting.name,
         value: setting.value,
-        read_only: resource == BROKER && source != Origin::DynamicBroker as i8,
         source,
         sensitive: setting.value_type == ValueType::Password,
         synonyms: synonyms.collect(),
-        kind: setting.value_type as i8,
+        kind: if is_logger { 0 } else { setting.value_type as i8 },
         documentation: setting.doc.filter(|_| request.documentation).map(str::to_owned),
     }
 }
 
 fn unsupported(kind: i8) -> Refusal {
     let message = match kind {
-        BROKER => READ_AT_START,
+        BROKER_LOGGER => "loggers are changed with IncrementalAlterConfigs",
         _ => "only topics, groups and brokers have settings",
     };
     Refusal::because(WireError::InvalidRequest, message)
@@ -350,6 +299,15 @@ fn check_entries<'a>(entries: impl Iterator<Item = (&'a str, bool)>) -> Result<(
         return Err(Refusal::because(WireError::InvalidRequest, message));
     }
     Ok(())
+}
+
+/// The changes of a resource without lists: its new values, and the keys to delete.
+pub(super) fn set_and_unset(changes: &[SettingChange]) -> Result<(Vec<Setting>, Vec<String>), Refusal> {
+    let unset = changes.iter().filter(|change| change.operation == DELETE);
+    Ok((
+        incremental_changes("", None, changes)?.set,
+        unset.map(|change| change.name.clone()).collect(),
+    ))
 }
 
 fn incremental_changes(

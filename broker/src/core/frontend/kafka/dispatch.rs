@@ -113,7 +113,8 @@ impl Handler<'_> {
             Request::DeleteAcls(body) => self.security(Alter, AdminRequest::DeleteAcls(body)),
             Request::DescribeUserScramCredentials(body) => self.security(Describe, AdminRequest::DescribeUsers(body)),
             Request::AlterUserScramCredentials(body) => self.security(Alter, AdminRequest::AlterUsers(body)),
-            Request::DescribeClientQuotas(body) => self.describe_quotas(DescribeConfigs, &body),
+            Request::DescribeClientQuotas(body) => self.security(DescribeConfigs, AdminRequest::DescribeQuotas(body)),
+            Request::AlterClientQuotas(body) => self.security(AlterConfigs, AdminRequest::AlterQuotas(body)),
         }
     }
 }

@@ -28,7 +28,7 @@ pub(super) fn without_empty_batches(pieces: Vec<BufSlice>) -> Vec<BufSlice> {
 }
 
 /// These ranges of the concatenated pieces. They are sorted and do not overlap.
-fn select(pieces: &[BufSlice], mut ranges: &[Range<usize>]) -> Vec<BufSlice> {
+pub(super) fn select(pieces: &[BufSlice], mut ranges: &[Range<usize>]) -> Vec<BufSlice> {
     let (mut selected, mut start) = (Vec::new(), 0);
     for piece in pieces {
         let end = start + piece.len();

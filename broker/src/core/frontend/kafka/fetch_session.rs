@@ -28,7 +28,7 @@ use partitions::{Partitions, is_error};
 pub(super) const FINAL_EPOCH: i32 = -1;
 const INITIAL_EPOCH: i32 = 0;
 
-const SESSION_NOT_FOUND: i16 = 70;
+pub(super) const SESSION_NOT_FOUND: i16 = 70;
 const INVALID_SESSION_EPOCH: i16 = 71;
 const SESSION_TOPIC_ID_ERROR: i16 = 106;
 /// From this version on topics are named by id.
@@ -141,10 +141,13 @@ impl FetchSessions {
                 });
                 self.start_round(cx, conn, session);
             }
-            Err(error) => self.outputs.push_back(origin.respond(&FetchResponse {
-                error,
-                ..FetchResponse::default()
-            })),
+            Err(error) => self.outputs.push_back(origin.respond(
+                cx,
+                &FetchResponse {
+                    error,
+                    ..FetchResponse::default()
+                },
+            )),
         }
         None
     }
@@ -278,7 +281,7 @@ impl FetchSessions {
         for (at, seen) in session.partitions.report(&handler, &mut response) {
             watches.entry(at.shard(self.shards)).or_default().push((at, seen));
         }
-        self.outputs.push_back(request.origin.respond(&response));
+        self.outputs.push_back(request.origin.respond(cx, &response));
         session.request = None;
         session.owners.extend(watches.keys());
         let watcher = Watcher {

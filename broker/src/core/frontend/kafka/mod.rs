@@ -1,5 +1,6 @@
 //! Kafka requests in progress. A [`Handler`] turns each into a [`Plan`]; this runs the plans.
 
+mod broker_configs;
 mod broker_view;
 mod configs;
 mod coordinator;
@@ -13,8 +14,10 @@ mod handler;
 mod metadata;
 mod offsets;
 mod plan;
+mod purged_markers;
 mod records;
 mod replicas;
+mod scenarios;
 mod security;
 mod topic_partitions;
 mod topics;
@@ -22,6 +25,7 @@ mod transactions;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
+use std::sync::Arc;
 
 use ringfence_engine::io::ConnId;
 use ringfence_engine::io::buf::BufSlice;
@@ -36,11 +40,15 @@ use crate::core::group::GroupConfig;
 use crate::core::listener::Incoming;
 use crate::core::message::{AdminCall, Message, SecurityCall};
 use crate::core::metadata_cache::NodeInfo;
+use crate::core::quota::Resource;
+use crate::core::scenario::Armed;
 use crate::core::security::Access;
 use crate::core::table::Table;
+use crate::core::traffic::Account;
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::{self, DecodedRequest, Request, RequestError, RequestHeader};
 use crate::protocol::native::Refusal;
+use crate::protocol::native::scenario::Kind;
 use crate::settings::{BrokerSettings, Limits};
 use fetch_session::{FetchSession, FetchSessions};
 use handler::Handler;
@@ -77,6 +85,8 @@ struct Origin {
     seq: Seq,
     header: RequestHeader,
     access: Access,
+    account: Arc<Account>,
+    scenario: Option<Arc<Armed>>,
     shard: ShardId,
     is_librdkafka: bool,
 }
@@ -93,8 +103,38 @@ impl Origin {
         }
     }
 
-    fn respond(&self, body: &dyn kafka::wire::Field) -> Output {
-        Output::Respond(self.conn, self.seq, self.header.encode_response(body))
+    fn respond(&self, cx: &Context<'_>, body: &dyn kafka::wire::Field) -> Output {
+        let (mut frame, has_error) = self.header.encode_throttled(body, None);
+        let bytes = super::fetch_plan::length(&frame);
+        self.account.on_response(cx.now.mono, bytes, has_error);
+        // A fetch is charged by the size of its response, so that is encoded twice. Its records are not copied.
+        if self.account.has_quota()
+            && let Some(throttle_ms) = self.throttle(cx.now.mono, bytes)
+        {
+            frame = self.header.encode_throttled(body, Some(throttle_ms)).0;
+        }
+        match &self.scenario {
+            Some(armed) if armed.on_response(has_error) => Output::Close(self.conn),
+            Some(armed) if armed.kind() == Kind::FailRequests => Output::Respond(
+                self.conn,
+                self.seq,
+                self.header.encode_failed(body, armed.error()),
+            ),
+            _ => Output::Respond(self.conn, self.seq, frame),
+        }
+    }
+
+    fn throttle(&self, now: u64, response_bytes: usize) -> Option<i32> {
+        let resource = match self.header.api {
+            kafka::Api::Produce => Resource::ProducedBytes,
+            kafka::Api::Fetch => {
+                self.account
+                    .charge(now, Resource::FetchedBytes, response_bytes as u64);
+                Resource::FetchedBytes
+            }
+            _ => Resource::RequestTime,
+        };
+        self.account.throttle_ms(now, resource)
     }
 }
 
@@ -151,13 +191,17 @@ impl KafkaApis {
         &mut self,
         cx: &Context<'_>,
         incoming: &Incoming,
-        access: Access,
+        (access, account): (Access, Arc<Account>),
         connection: &mut KafkaConnection,
     ) -> Result<usize, RequestError> {
         let Incoming {
             conn, seq, ref frame, ..
         } = *incoming;
-        let DecodedRequest { header, body, items } = match kafka::decode_request(frame) {
+        let DecodedRequest {
+            header,
+            mut body,
+            items,
+        } = match kafka::decode_request(frame) {
             Ok(request) => request,
             Err(error) => {
                 let response = error.response().ok_or(error)?;
@@ -165,17 +209,29 @@ impl KafkaApis {
                 return Ok(0);
             }
         };
-        if let Request::ApiVersions(request) = &body {
-            connection.is_librdkafka = metadata::is_librdkafka(request);
+        match &body {
+            Request::ApiVersions(request) => connection.is_librdkafka = metadata::is_librdkafka(request),
+            Request::Produce(_) if account.has_quota() => {
+                account.charge(cx.now.mono, Resource::ProducedBytes, frame.len() as u64);
+            }
+            _ => {}
         }
-        let origin = Origin {
+        let mut origin = Origin {
+            scenario: None,
             conn,
             seq,
             header,
             access,
+            account,
             shard: self.shard,
             is_librdkafka: connection.is_librdkafka,
         };
+        if cx.metadata.scenarios().is_some()
+            && let Some(plan) = scenarios::intercept(cx.metadata, &mut origin, &mut body)
+        {
+            self.run(cx, origin, plan, &mut connection.fetch_session);
+            return Ok(0);
+        }
         let plan = origin
             .handler(cx)
             .dispatch(frame, &origin.header, body, &self.groups);
@@ -186,7 +242,7 @@ impl KafkaApis {
     fn run(&mut self, cx: &Context<'_>, origin: Origin, plan: Plan, session: &mut Option<Box<FetchSession>>) {
         let Origin { conn, seq, .. } = origin;
         match plan {
-            Plan::Respond(body) => self.outputs.push_back(origin.respond(&*body)),
+            Plan::Respond(body) => self.outputs.push_back(origin.respond(cx, &*body)),
             Plan::Security(request) => {
                 let call = SecurityCall::Admin(AdminCall {
                     conn,
@@ -329,7 +385,7 @@ impl KafkaApis {
 
     fn respond(&mut self, cx: &Context<'_>, origin: &Origin, finish: Finish, results: Results) {
         self.outputs
-            .push_back(origin.respond(&*finish(&origin.handler(cx), results)));
+            .push_back(origin.respond(cx, &*finish(&origin.handler(cx), results)));
     }
 
     pub(super) fn next_deadline(&self) -> Option<u64> {

@@ -18,6 +18,7 @@ use super::handler::{
 };
 use super::offsets::dedup_partitions;
 use super::plan::{Plan, Results, finish};
+use super::purged_markers::end_before_hidden;
 use super::transactions::{authorize_transaction, older_error};
 use crate::core::frontend::operation::{Fetch, Operation, OperationResult, Produce};
 use crate::core::transaction::TransactionRef;
@@ -259,6 +260,22 @@ impl Handler<'_> {
         )
     }
 
+    /// The brokers of a rack that the client can reach, if there are any.
+    fn brokers_in(&self, rack: &str) -> Option<Arc<[u32]>> {
+        if rack.is_empty() || !self.metadata.settings().selects_by_rack {
+            return None;
+        }
+        let brokers = self
+            .metadata
+            .brokers()
+            .iter()
+            .filter(|(_, broker)| broker.rack == rack);
+        let nodes: Arc<[u32]> = brokers
+            .filter_map(|(node, _)| self.view().reachable(*node))
+            .collect();
+        (!nodes.is_empty()).then_some(nodes)
+    }
+
     pub(super) fn prepare_fetch(&self, mut request: FetchRequest) -> (Operation, FetchLayout) {
         let named = request.topics.iter_mut();
         let named = named.map(|topic| ((&*topic.name, topic.id), &mut topic.partitions));
@@ -297,6 +314,7 @@ impl Handler<'_> {
             max_wait_ms: if wrong { 0 } else { at_least_0(request.max_wait_ms) },
             min_bytes: at_least_0(request.min_bytes),
             max_bytes: at_least_0(request.max_bytes),
+            nearby: self.brokers_in(&request.rack),
             reads_sparse_batches: true,
             isolation: isolation(request.isolation),
             partitions: wanted,
@@ -394,6 +412,15 @@ fn aborted(transaction: &EndedTransaction) -> Aborted {
     }
 }
 
+/// Clients discard records that come with an error. Those before an unreadable range are served, and the next fetch fails.
+fn records_or_error(records: &mut Vec<BufSlice>, error: &mut Option<WireError>) {
+    match error {
+        Some(WireError::CorruptMessage | WireError::StorageError) if !records.is_empty() => *error = None,
+        Some(_) => records.clear(),
+        None => {}
+    }
+}
+
 fn fetched(
     handler: &Handler<'_>,
     resolved: Vec<ResolvedTopic>,
@@ -401,7 +428,12 @@ fn fetched(
     (committed_only, knows_storage_error): (bool, bool),
 ) -> FetchResponse {
     let mut leaders = Leaders::default();
-    let part = |found: PartitionOutcome<FetchResult>| {
+    let part = |mut found: PartitionOutcome<FetchResult>| {
+        if let Some(result) = &mut found.result {
+            records_or_error(&mut result.native.records, &mut found.error);
+            let aborted = result.extra.aborted.iter().map(|it| (it.producer_id, it.marker));
+            end_before_hidden(&mut result.native.records, aborted);
+        }
         let leader = leaders.note(handler, found.at, found.error);
         let error = code(downgrade_error(knows_storage_error, found.error));
         let Some(result) = found.result else {
@@ -422,7 +454,10 @@ fn fetched(
             last_stable: offset_or_minus_1(result.stable_offset()),
             log_start: offset_or_minus_1(result.log_start),
             aborted: committed_only.then(|| result.extra.aborted.iter().map(aborted).collect()),
-            preferred_replica: -1,
+            preferred_replica: result
+                .extra
+                .preferred_replica
+                .map_or(-1, |node| handler.view().replica(node, result.partition)),
             records: Records(without_empty_batches(result.native.records)),
             diverging,
             leader,
@@ -433,5 +468,26 @@ fn fetched(
         topics: handler.fill(resolved, results, |result| result.error, part, topic),
         endpoints: leaders.endpoints(handler),
         ..FetchResponse::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_partition_has_records_or_an_error() {
+        use WireError::{NotLeaderOrFollower, StorageError};
+        let damaged = Some(WireError::DamagedRange.in_kafka());
+        for ((count, mut error), expected) in [
+            ((1, damaged), (1, None)),
+            ((1, Some(StorageError)), (1, None)),
+            ((0, damaged), (0, damaged)),
+            ((1, Some(NotLeaderOrFollower)), (0, Some(NotLeaderOrFollower))),
+        ] {
+            let mut records = vec![BufSlice::copy_of(b"batch"); count];
+            records_or_error(&mut records, &mut error);
+            assert_eq!((records.len(), error), expected);
+        }
     }
 }

@@ -3,11 +3,9 @@
 use super::handler::Handler;
 use super::plan::Plan;
 use crate::core::frontend::sessions::ILLEGAL_SASL_STATE;
-use crate::core::security::admin::{self, AdminRequest};
+use crate::core::security::admin::AdminRequest;
 use crate::protocol::acl::AclOperation;
-use crate::protocol::kafka::security::{
-    DescribeQuotasRequest, SaslAuthenticateResponse, SaslHandshakeResponse,
-};
+use crate::protocol::kafka::security::{SaslAuthenticateResponse, SaslHandshakeResponse};
 
 impl Handler<'_> {
     pub(super) fn security(&self, right: AclOperation, request: AdminRequest) -> Plan {
@@ -15,10 +13,6 @@ impl Handler<'_> {
             Ok(()) => Plan::Security(request),
             Err(failure) => Plan::Respond(request.refuse(failure)),
         }
-    }
-
-    pub(super) fn describe_quotas(&self, right: AclOperation, request: &DescribeQuotasRequest) -> Plan {
-        Plan::respond(admin::describe_quotas(&self.access, right, request))
     }
 }
 

@@ -115,7 +115,7 @@ impl Handler<'_> {
                 &requested.name,
             );
         let shape = shape.filter(|_| !is_hidden);
-        let describer = Describer::new(&self.metadata.node().settings);
+        let describer = Describer::live(self.metadata.live_settings());
         let settings = shape.as_ref().map(|shape| match self.metadata.topic(shape.id) {
             Some(topic) => describer.topic(&topic.config, &topic.settings),
             None if omits_settings => Vec::new(),

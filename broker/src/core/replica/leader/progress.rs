@@ -245,6 +245,10 @@ impl Leader {
         }
     }
 
+    pub(crate) fn follower_id(&self, node: u32) -> Option<FollowerIdentity> {
+        Some(self.followers.get(&node)?.follower_id)
+    }
+
     /// Whether the high watermark has risen since the last response of this session.
     pub(crate) fn owes_high_watermark(&self, follower_id: FollowerIdentity) -> bool {
         let progress = self.followers.get(&follower_id.node);

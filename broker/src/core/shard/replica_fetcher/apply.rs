@@ -95,6 +95,17 @@ impl Shard {
         self.apply_step(now, from, step, part, out);
     }
 
+    /// Also wakes the consumers that read from this follower.
+    fn set_follower_watermark(&mut self, id: PartitionId, high_watermark: Offset) {
+        self.store.set_high_watermark(id, high_watermark);
+        self.watches.touch(id);
+        if !self.waiters.is_empty()
+            && let Some(state) = self.partitions.get(&id)
+        {
+            self.wake(state.slot());
+        }
+    }
+
     /// Takes the high watermark from a response whose fetch was already ended by a late error for an older epoch. The
     /// leader does not send that value again. It is safe to use, because a successful fetch in this epoch shows that
     /// the whole local log matches.
@@ -111,7 +122,8 @@ impl Shard {
             && matches!(follower.stage(), Stage::Ready | Stage::Resting(_))
         {
             follower.on_leader_high_watermark(leader_high_watermark, view.log_end);
-            self.store.set_high_watermark(id, follower.high_watermark());
+            let high_watermark = follower.high_watermark();
+            self.set_follower_watermark(id, high_watermark);
         }
     }
 
@@ -186,7 +198,7 @@ impl Shard {
                 let high_watermark = follower.high_watermark();
                 follower.enter(Stage::Busy);
                 state.reset_backoff();
-                self.store.set_high_watermark(id, high_watermark);
+                self.set_follower_watermark(id, high_watermark);
                 self.append_fetched(now, id, part, out);
             }
             Step::Cut(offset) => {
@@ -377,7 +389,7 @@ impl Shard {
                 if let Some(follower) = state.follower_mut() {
                     follower.on_appended(appended.end);
                     let high_watermark = follower.high_watermark();
-                    self.store.set_high_watermark(id, high_watermark);
+                    self.set_follower_watermark(id, high_watermark);
                 }
             }
             Err(error) => {

@@ -57,9 +57,7 @@ fn a_request_costs_a_small_multiple_of_its_bytes() {
     let mut rig = Rig::new(1);
     let long = vec!["0:1"; 2_000].join(",");
     rig.topic(1, 4, &[(LIST, &long)]);
-    // The control thread serves these, and the rig has none.
-    let skipped = [Api::DescribeUserScramCredentials, Api::AlterUserScramCredentials];
-    for api in Api::ALL.iter().filter(|api| !skipped.contains(api)) {
+    for api in Api::ALL {
         let (first, last) = api.versions();
         for version in [first, last] {
             (0..24).for_each(|seed| check(&mut rig, *api, version, seed));

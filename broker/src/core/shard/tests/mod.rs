@@ -710,6 +710,34 @@ fn a_dropped_topic_fails_its_waiters_and_is_gone() {
     assert_eq!(again, 0);
 }
 
+/// Each metadata update repeats a deletion. The store is busy with the first, so the shard retries the others later.
+#[test]
+fn a_repeated_deletion_spares_the_replica_that_was_assigned_since() {
+    let mut rig = Rig::new(1);
+    let id = rig.topic(1, 1, &[]);
+    for token in [100, 101] {
+        rig.post(ControlCommand::Drop {
+            token,
+            topic: id,
+            partitions: vec![0],
+            forget: false,
+        });
+    }
+    rig.run(100 * MS);
+    rig.topic(1, 1, &[]);
+    let client = rig.connect(0);
+    for offset in 0..2 {
+        let record = produce(Acks::All, vec![(at(id, 0), batch(10))]);
+        assert_eq!(produced(rig.call(client, &record)), [(None, Some(offset))]);
+        let has_completed = rig
+            .events
+            .iter()
+            .any(|(_, event)| matches!(event, ShardEvent::CommandDone { token: 101, .. }));
+        assert_eq!(has_completed, offset == 1, "the retry falls between the records");
+        rig.run(600 * MS);
+    }
+}
+
 #[test]
 fn nothing_is_served_before_the_leader_epoch_is_durable() {
     let mut rig = Rig::new(1);

@@ -153,6 +153,8 @@ impl Rig {
                         .push_back((Peer::Shard(ShardId(shard as u16)), usize::from(to.0), message));
                 }
                 (Peer::Control, Message::ShardEvent(event)) => self.events.push((shard, event)),
+                // The rig has no control thread, so these get no response.
+                (Peer::Control, Message::SecurityAdmin(_)) => {}
                 (Peer::Control, message) => {
                     panic!("the control thread expects shard events, not {message:?}")
                 }

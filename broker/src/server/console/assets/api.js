@@ -10,7 +10,13 @@
  *   produced_bytes_per_s: Maybe, fetched_bytes_per_s: Maybe, written_bytes_per_s: Maybe,
  *   sync_mean_us: Maybe, sync_p99_us: Maybe}} Shard
  * @typedef {{id: number, state: 'up' | 'unresponsive' | 'down', controller: boolean, address: string | null,
- *   kafka_address: string | null, rack: string | null, shards: Shard[]}} Broker
+ *   kafka_address: string | null, rack: string | null, shards: Shard[], mode: 'drained' | 'decommissioning' | null,
+ *   replicas: Maybe, replica_bytes: Maybe, disk: {total_bytes: number, free_bytes: number} | null}} Broker
+ * @typedef {{rebalancing: boolean, moves_running: number, moves_waiting: number, bytes_left: number, throttle: number,
+ *   blocked: string | null}} Balancer
+ * @typedef {Record<'bytes_in' | 'bytes_out' | 'requests' | 'errors' | 'throttled', number>} Counts
+ * @typedef {{per_second: Counts, total: Counts}} Usage
+ * @typedef {Usage & {topic?: string, client_id?: string, user?: string, address?: string, broker?: number}} TrafficRow
  * @typedef {{name: string, partitions: number, replicas: number, records: Maybe, bytes: Maybe, unhealthy: number}} Topic
  * @typedef {{partition: number, leader: Maybe, leader_epoch: number, replicas: number[], isr: number[], log_start: Maybe,
  *   last_stable_offset: Maybe, high_watermark: Maybe, log_end: Maybe, bytes: Maybe, severity: Severity, state: string}} Partition
@@ -36,7 +42,12 @@
  * @typedef {object} Responses
  * @property {{status: Severity, cluster: string | null, broker: number, version: string, controller: Maybe,
  *   counts: {brokers: number, topics: number, partitions: number} | null, problems: Problem[]}} health
- * @property {{brokers: Broker[]}} brokers
+ * @property {{brokers: Broker[], balancer: Balancer | null}} brokers
+ * @property {Record<'topics' | 'clients' | 'users' | 'connections', TrafficRow[]> &
+ *   {open_connections: number, errors: string[]}} traffic
+ * @property {Usage & {errors: string[]}} throughput
+ * @property {{partitions: {from: number, to: number, total: number}, next: string | null, remaining: number,
+ *   records: (LogRecord & {partition: number})[], errors: string[]}} topic-records
  * @property {{total: number, topics: Topic[]}} topics
  * @property {{total: number, settings: {key: string, value: string, own: boolean}[], partitions: Partition[]}} topic
  * @property {Epochs} epochs

@@ -1,35 +1,16 @@
-// Brokers and their shards, with live throughput and sync latency.
+// Brokers and their shards, with live throughput, sync latency, disk use and the progress of the balancer.
 
 import { get } from './api.js';
-import { h, svg } from './dom.js';
-import { count, latency, rate } from './format.js';
-import { badge, heading, stats, table } from './widgets.js';
+import { h } from './dom.js';
+import { bytes, count, latency, plural, rate } from './format.js';
+import { href } from './route.js';
+import { sparkline } from './sparkline.js';
+import { badge, heading, notice, prose, stats, table } from './widgets.js';
 
 /** @typedef {import('./api.js').Broker} Broker @typedef {import('./api.js').Shard} Shard */
 /** @typedef {'produced_bytes_per_s' | 'fetched_bytes_per_s' | 'written_bytes_per_s' | 'sync_p99_us'} Measure */
 
 const TONES = /** @type {const} */ ({ up: 'ok', unresponsive: 'warning', down: 'critical' });
-const SAMPLES = 60;
-/** Samples older than this are from an earlier visit. */
-const WINDOW_MS = 150_000;
-
-/** The latest samples of each headline value. @type {Map<Measure, {at: number, value: number}[]>} */
-const history = new Map();
-
-/** Adds a sample, and draws the recent ones. @param {Measure} measure @param {number | null} value */
-function sparkline(measure, value) {
-  const at = Date.now();
-  const samples = (history.get(measure) ?? []).filter((sample) => at - sample.at < WINDOW_MS).slice(1 - SAMPLES);
-  if (value !== null) samples.push({ at, value });
-  history.set(measure, samples);
-  const top = Math.max(1, ...samples.map((sample) => sample.value));
-  const points = samples.map((sample, index) => `${index},${(29 - 27 * sample.value / top).toFixed(1)}`);
-  // One sample is drawn as a level line.
-  if (points.length === 1) points.push(points.join().replace('0,', '1,'));
-  const box = `0 0 ${Math.max(1, samples.length - 1)} 30`;
-  return svg('svg', { class: 'spark', viewBox: box, preserveAspectRatio: 'none', 'aria-hidden': 'true' },
-    svg('polyline', { points: points.join(' ') }));
-}
 
 /** @param {Shard[]} shards @param {Measure} measure */
 function headline(shards, measure) {
@@ -39,12 +20,33 @@ function headline(shards, measure) {
   return [isLatency ? latency(value) : rate(value), sparkline(measure, value)];
 }
 
+/** @param {import('./api.js').Balancer} balancer */
+function balancing({ rebalancing, moves_running: running, moves_waiting: waiting, bytes_left: left, throttle, blocked }) {
+  if (!rebalancing && running + waiting === 0 && !blocked) return null;
+  return notice(blocked ? 'warning' : 'info', blocked ? 'The balancer is blocked' : 'The balancer is moving replicas',
+    blocked && prose(blocked),
+    h('p', {}, h('a', { href: href('operations') }, `${plural(running, 'move')} running`),
+      `, ${count(waiting)} waiting, ${bytes(left)} to copy`, throttle > 0 && ` at up to ${rate(throttle)} per broker`));
+}
+
+/** @param {Broker} broker */
+function storage({ disk, replicas, replica_bytes: size }) {
+  const used = disk && disk.total_bytes - disk.free_bytes;
+  return h('p', { class: 'storage muted' },
+    replicas !== null && h('span', {}, plural(replicas, 'replica')),
+    size !== null && h('span', {}, `${bytes(size)} of records`),
+    disk && h('span', {}, `Disk: ${bytes(used)} of ${bytes(disk.total_bytes)} used, ${bytes(disk.free_bytes)} free`,
+      h('progress', { max: disk.total_bytes, value: used, 'aria-hidden': 'true' })));
+}
+
 /** @param {Broker} broker */
 function describe(broker) {
   const facts = [['native', broker.address], ['Kafka', broker.kafka_address], ['rack', broker.rack]];
   return h('section', { class: 'card', 'data-key': `broker ${broker.id}` },
     h('h2', {}, `Broker ${broker.id}`, badge(TONES[broker.state], broker.state), broker.controller && badge('info', 'controller'),
+      broker.mode && badge('warning', broker.mode),
       h('small', {}, facts.filter(([, value]) => value).map((fact) => fact.join(' ')).join(' · '))),
+    storage(broker),
     table(broker.shards, (shard) => shard.shard, `No metrics: the broker is ${broker.state}.`, [
       ['Shard', (shard) => shard.shard],
       ['State', (shard) => (shard.refuses_writes ? badge('critical', `refuses writes: ${shard.refuses_writes}`) : badge('ok', 'ok'))],
@@ -61,10 +63,11 @@ function describe(broker) {
 
 /** @type {import('./route.js').Page} */
 export async function brokersPage(_route, signal) {
-  const { brokers } = await get('brokers', {}, signal);
+  const { brokers, balancer } = await get('brokers', {}, signal);
   const shards = brokers.flatMap((broker) => broker.shards);
   return [
     heading('Brokers'),
+    balancer && balancing(balancer),
     stats([
       ['Produced', headline(shards, 'produced_bytes_per_s')],
       ['Fetched', headline(shards, 'fetched_bytes_per_s')],

@@ -9,7 +9,7 @@ import { badge, card, filter, heading, pager, paging, partitionLink, stats, tabl
 const TOPICS_SHOWN = 5;
 
 /** @param {string} state */
-function stateBadge(state) {
+export function stateBadge(state) {
   return badge(state === 'Stable' ? 'ok' : state === 'Empty' ? 'plain' : 'warning', state);
 }
 

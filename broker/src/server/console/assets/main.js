@@ -10,7 +10,9 @@ import { operationsPage } from './operations.js';
 import { partitionPage, recordsPage } from './partition.js';
 import { changed, current, href } from './route.js';
 import { startTheme } from './theme.js';
+import { isFollowing, topicRecordsPage } from './topic-records.js';
 import { topicPage, topicsPage } from './topics.js';
+import { trafficPage } from './traffic.js';
 import { transactionsPage } from './transactions.js';
 import { empty, notice, prose } from './widgets.js';
 
@@ -21,8 +23,10 @@ const DEBOUNCE_MS = 150;
 const PAGES = new Map([
   ['', [healthPage, '']],
   ['brokers', [brokersPage, 'brokers']],
+  ['traffic', [trafficPage, 'traffic']],
   ['topics', [topicsPage, 'topics']],
   ['topic', [topicPage, 'topics']],
+  ['topic-records', [topicRecordsPage, 'topics']],
   ['partition', [partitionPage, 'topics']],
   ['records', [recordsPage, 'topics']],
   ['groups', [groupsPage, 'groups']],
@@ -50,10 +54,10 @@ function showError(error) {
   setState(loadedAt === null ? 'failed' : 'stale');
 }
 
-/** @param {'loading' | 'live' | 'stale' | 'failed'} state */
+/** @param {'loading' | 'live' | 'paused' | 'stale' | 'failed'} state */
 function setState(state) {
   document.body.dataset.state = state;
-  find('#state').textContent = { loading: 'Loading', live: 'Live', stale: 'Stale', failed: 'No data' }[state];
+  find('#state').textContent = { loading: 'Loading', live: 'Live', paused: 'Not refreshed', stale: 'Stale', failed: 'No data' }[state];
 }
 
 /** Replaces the request in flight, so there is never more than one. @param {number} delay in milliseconds */
@@ -75,6 +79,7 @@ async function refresh() {
     find('#error').replaceChildren();
     document.title = `${main.querySelector('h1')?.textContent} · Ringfence`;
     loadedAt = Date.now();
+    if (route.page === 'topic-records' && !isFollowing(route)) return setState('paused');
     setState('live');
   } catch (error) {
     if (signal.aborted) return;
@@ -105,7 +110,10 @@ main.addEventListener('input', ({ target }) => {
 main.addEventListener('submit', (event) => {
   event.preventDefault();
   if (!(event.target instanceof HTMLFormElement)) return;
-  location.hash = changed(current(), { offset: String(new FormData(event.target).get('offset')) });
+  const fields = [...new FormData(event.target)].map(([name, value]) => [name, String(value)]);
+  const before = location.hash;
+  location.hash = changed(current(), Object.fromEntries(fields));
+  if (location.hash === before) schedule(0);
 });
 addEventListener('hashchange', () => {
   navigate();
@@ -116,7 +124,7 @@ addEventListener('resize', () => {
   if (document.body.dataset.state === 'live' && current().page === 'partition') schedule(DEBOUNCE_MS);
 });
 document.addEventListener('visibilitychange', () => {
-  if (!document.hidden) schedule(0);
+  if (!document.hidden && document.body.dataset.state !== 'paused') schedule(0);
 });
 startTheme();
 navigate();

@@ -1,9 +1,8 @@
 // Damaged ranges, active faults, pending deletions and reassignments.
 
 import { get } from './api.js';
-import { h } from './dom.js';
 import { UNKNOWN, count, ids, range, time } from './format.js';
-import { badge, card, heading, notice, partitionLink, table } from './widgets.js';
+import { badge, card, heading, incomplete, partitionLink, table } from './widgets.js';
 
 /** Named, so that one id is not read as a count. @param {number[]} list */
 const brokers = (list) => list.map((id) => `broker ${id}`).join(', ') || UNKNOWN;
@@ -13,7 +12,7 @@ export async function operationsPage(_route, signal) {
   const { damage, faults, deletions, reassignments, errors } = await get('operations', {}, signal);
   return [
     heading('Operations'),
-    errors.length > 0 && notice('warning', 'These lists may be incomplete', errors.map((error) => h('p', {}, error))),
+    incomplete(errors),
     card('Damaged ranges', table(damage, (row) => `${row.broker} ${row.topic}/${row.partition} ${row.from}`, 'No known damage.', [
       ['Partition', (row) => partitionLink(row), 'name'],
       ['Broker', (row) => row.broker, 'number'],

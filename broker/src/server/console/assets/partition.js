@@ -6,7 +6,7 @@ import { UNKNOWN, count, ids, range, time } from './format.js';
 import { recordViewer } from './records.js';
 import { href } from './route.js';
 import { timeline } from './timeline.js';
-import { badge, card, heading, notice, table } from './widgets.js';
+import { badge, card, heading, notice, table, tabs } from './widgets.js';
 
 /** @typedef {import('./api.js').Epochs} Epochs @typedef {{topic: string, partition: string}} Id */
 
@@ -21,10 +21,8 @@ const EPOCHS_LISTED = 6;
 
 /** @param {Id} id @param {string} page @param {...import('./dom.js').Child} beside */
 function header(id, page, ...beside) {
-  const tabs = [['partition', 'Epoch timeline'], ['records', 'Records']].map(([target = '', text = '']) =>
-    h('a', { href: href(target, id), 'aria-current': target === page ? 'page' : null }, text));
   return heading(`Partition ${id.partition}`, [['Topics', href('topics')], [id.topic, href('topic', { name: id.topic })]],
-    ...beside, h('nav', { class: 'tabs', 'aria-label': 'Views' }, tabs));
+    ...beside, tabs([['Epoch timeline', href('partition', id), page === 'partition'], ['Records', href('records', id), page === 'records']]));
 }
 
 /** @param {Epochs['events'][number]} event */

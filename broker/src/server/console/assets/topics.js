@@ -1,10 +1,12 @@
-// The list of topics, and one topic's partitions and settings.
+// The list of topics, and one topic's throughput, consumers, partitions and settings.
 
-import { get } from './api.js';
+import { ApiError, get } from './api.js';
 import { h } from './dom.js';
-import { bytes, count, ids, plural } from './format.js';
+import { bytes, count, ids, plural, rate } from './format.js';
+import { stateBadge } from './groups.js';
 import { href } from './route.js';
-import { badge, card, filter, heading, pager, paging, partitionLink, table, topicLink } from './widgets.js';
+import { sparkline } from './sparkline.js';
+import { badge, card, empty, filter, heading, incomplete, pager, paging, partitionLink, stats, table, tabs, topicLink } from './widgets.js';
 
 /** @type {import('./route.js').Page} */
 export async function topicsPage(route, signal) {
@@ -33,12 +35,51 @@ function lags(row) {
 /** @type {import('./widgets.js').Column<import('./api.js').Partition>} */
 const LAST_STABLE = ['Last stable', (row) => lags(row) && h('a', { href: href('transactions') }, count(row.last_stable_offset)), 'number'];
 
+/** @param {import('./route.js').Route} route @param {...import('./dom.js').Child} beside */
+export function topicHeading({ page, query: { name = '' } }, ...beside) {
+  return heading(name, [['Topics', href('topics')]], ...beside,
+    tabs([['Overview', href('topic', { name }), page === 'topic'], ['Records', href('topic-records', { name }), page !== 'topic']]));
+}
+
+/** @param {string} topic @param {AbortSignal} signal */
+async function throughput(topic, signal) {
+  const { per_second: now, errors } = await get('throughput', { topic }, signal);
+  return [incomplete(errors), stats([
+    ['Produced', [rate(now.bytes_in), sparkline(`${topic} in`, now.bytes_in)]],
+    ['Fetched', [rate(now.bytes_out), sparkline(`${topic} out`, now.bytes_out)]],
+    ['Requests/s', [count(now.requests), sparkline(`${topic} requests`, now.requests)]],
+    ['Errors/s', [count(now.errors), sparkline(`${topic} errors`, now.errors)]],
+  ])];
+}
+
+/** @param {string} topic @param {AbortSignal} signal */
+async function consumers(topic, signal) {
+  const { total, groups } = await get('groups', { topic }, signal);
+  return [table(groups, (group) => group.id, 'No group has committed offsets for this topic.', [
+    ['Group', ({ id }) => h('a', { href: href('group', { id }) }, id), 'name'],
+    ['State', (group) => stateBadge(group.state)],
+    ['Lag', (group) => count(group.topics.find((read) => read.topic === topic)?.lag ?? null), 'number'],
+  ]), total > groups.length && empty(`${count(total - groups.length)} more`)];
+}
+
+/** The partitions matter most just when other parts of the page cannot be loaded. @param {unknown} error */
+function unavailable(error) {
+  if (error instanceof ApiError) return incomplete([error.message]);
+  throw error;
+}
+
 /** @type {import('./route.js').Page} */
 export async function topicPage(route, signal) {
   const topic = route.query.name ?? '';
-  const { total, partitions, settings } = await get('topic', { name: topic, ...paging(route) }, signal);
+  const [{ total, partitions, settings }, rates, groups] = await Promise.all([
+    get('topic', { name: topic, ...paging(route) }, signal),
+    throughput(topic, signal).catch(unavailable),
+    consumers(topic, signal).catch(unavailable),
+  ]);
   return [
-    heading(topic, [['Topics', href('topics')]], badge('plain', plural(total, 'partition'))),
+    topicHeading(route, badge('plain', plural(total, 'partition'))),
+    rates,
+    card('Consumers', groups),
     card('Partitions',
       table(partitions, (row) => row.partition, 'No partitions on this page.', [
         ['Partition', ({ partition }) => partitionLink({ topic, partition }, `Partition ${partition}`), 'tight'],

@@ -3,7 +3,7 @@
 import { get } from './api.js';
 import { h } from './dom.js';
 import { count, duration } from './format.js';
-import { badge, filter, heading, notice, pager, paging, partitionLink, prose, table } from './widgets.js';
+import { badge, filter, heading, incomplete, pager, paging, partitionLink, table } from './widgets.js';
 
 /** @typedef {import('./api.js').Transaction} Transaction */
 
@@ -26,7 +26,7 @@ export async function transactionsPage(route, signal) {
   const { total, transactions, errors } = await get('transactions', { filter: route.query.filter ?? null, ...paging(route) }, signal);
   return [
     heading('Open transactions', [], badge('plain', count(total)), filter(route, 'Filter transactions')),
-    errors.length > 0 && notice('warning', 'This list may be incomplete', errors.map(prose)),
+    incomplete(errors),
     h('section', { class: 'card' },
       table(transactions, (row) => row.id, route.query.filter ? 'No open transaction matches the filter.' : 'No open transactions.', [
         ['Transactional id', (row) => row.id, 'name'],

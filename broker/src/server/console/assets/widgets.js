@@ -30,6 +30,17 @@ export function heading(title, parents = [], ...beside) {
     trail.length > 0 && h('nav', { 'aria-label': 'Breadcrumb' }, trail), h('h1', {}, title), ...beside);
 }
 
+/** @param {[text: string, href: string, isCurrent: boolean][]} views */
+export function tabs(views) {
+  return h('nav', { class: 'tabs', 'aria-label': 'Views' },
+    views.map(([text, target, isCurrent]) => h('a', { href: target, 'aria-current': isCurrent ? 'page' : null }, text)));
+}
+
+/** @param {string[]} errors why data is missing */
+export function incomplete(errors) {
+  return errors.length > 0 && notice('warning', 'This page may be incomplete', errors.map(prose));
+}
+
 /** @param {string} title @param {...Child} body */
 export function card(title, ...body) {
   return h('section', { class: 'card', 'data-key': title }, h('h2', {}, title), ...body);

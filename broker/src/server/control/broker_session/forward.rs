@@ -4,20 +4,52 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::ShardId;
 
 use super::{BrokerSession, DIAL_TIMEOUT, SessionEvent, not_controller, timeout_error};
 use crate::client::client_hello;
 use crate::client::{Bytes, ClientConfig, ClientError, Connection};
 use crate::core::admin::RequestOrigin;
+use crate::core::message::{JsonResult, Message};
 use crate::protocol::error::WireError;
+use crate::protocol::native::balance::BalanceRequest;
 use crate::protocol::native::{Refusal, Request, Response};
 use crate::server::control::controller_watch::ControllerIdentity;
 use crate::server::tls::Gateway;
 
 /// The timeout of a forwarded admin request, since the controller's host may fail silently.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(60);
+/// Shorter, because these requests may be repeated.
+const BALANCE_TIMEOUT: Duration = Duration::from_secs(8);
 
 impl BrokerSession {
+    /// Forwards a request to the balancer.
+    pub(in crate::server::control) fn forward_balance(
+        &self,
+        shard: ShardId,
+        call: u64,
+        request: BalanceRequest,
+    ) {
+        let active = self.controller_watch.borrow().clone();
+        let (gateway, session_events) = (Arc::clone(&self.gateway), self.session_events.clone());
+        tokio::task::spawn_local(async move {
+            let result = match active.map(|active| active.identity) {
+                Some(ControllerIdentity { node, address, .. }) => {
+                    crate::client::json::call(
+                        (&address, None),
+                        &gateway.credentials(Some(node)),
+                        &request,
+                        BALANCE_TIMEOUT,
+                    )
+                    .await
+                }
+                None => Err(not_controller("there is no controller at the moment; retry")),
+            };
+            let response = Message::JsonDone(call, Box::new(JsonResult::Balance(result.map_err(refusal))));
+            let _ = session_events.send(SessionEvent::ForShard(shard, response));
+        });
+    }
+
     /// Forwards an admin request to the controller. Each uses its own connection: responses are ordered, and a slow one
     /// must delay neither other requests nor heartbeats.
     pub(in crate::server::control) fn forward(&self, origin: RequestOrigin, request: Request<BufSlice>) {
@@ -38,7 +70,9 @@ impl BrokerSession {
                 }
                 (_, _) => Err(not_controller("there is no controller at the moment; retry")),
             };
-            let response = Box::new(response.map_or_else(refused, from_client_response));
+            let response = Box::new(
+                response.map_or_else(|error| Response::Refused(refusal(error)), from_client_response),
+            );
             let _ = session_events.send(SessionEvent::AdminResponse { origin, response });
         });
     }
@@ -118,12 +152,12 @@ fn from_client_response(response: Response<Bytes>) -> Response<BufSlice> {
     }
 }
 
-fn refused(error: ClientError) -> Response<BufSlice> {
-    Response::Refused(match error {
+fn refusal(error: ClientError) -> Refusal {
+    match error {
         ClientError::Refused { error, message } => Refusal::because(error, message),
         error => Refusal::because(
             WireError::NotController,
             format!("no response from the controller: {error}"),
         ),
-    })
+    }
 }

@@ -10,9 +10,10 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use super::{DIAL_TIMEOUT, PendingHeartbeat, SessionEvent, SessionSetup, not_controller, timeout_error};
 use crate::client::{Bytes, ClientConfig, ClientError, Connection};
-use crate::core::controller::SHORT_SESSION_NS;
+use crate::core::controller::{SHORT_SESSION_NS, defaults};
 use crate::core::metadata::copy::MetadataCopy;
 use crate::protocol::error::WireError;
+use crate::protocol::native::balance::DECOMMISSIONED;
 use crate::protocol::native::{
     ControllerEpoch, HelloRequest, PartitionsDropped, Request, Response, Role, SessionRequest,
 };
@@ -45,6 +46,7 @@ pub(super) struct HeartbeatTask {
     /// Since when the controller has refused this node id as a duplicate.
     refused_since: Option<Instant>,
     is_copy_wanted: bool,
+    profile: Vec<crate::protocol::native::ReplicaEnd>,
 }
 
 type HeartbeatResult = Result<Response<Bytes>, ClientError>;
@@ -66,6 +68,7 @@ impl HeartbeatTask {
             published_deadline: 0,
             refused_since: None,
             is_copy_wanted: false,
+            profile: Vec::new(),
         }
     }
 
@@ -143,7 +146,7 @@ impl HeartbeatTask {
         }
         let since = *self.refused_since.get_or_insert_with(Instant::now);
         let session = Duration::from_nanos(self.setup.session_ns);
-        since.elapsed() > session * DUPLICATE_ID_SESSIONS
+        since.elapsed() > session * DUPLICATE_ID_SESSIONS || error.to_string().contains(DECOMMISSIONED)
     }
 
     /// Whether the controller's process has ended: its port refuses two connections in a row.
@@ -213,6 +216,7 @@ impl HeartbeatTask {
         let mut open = 0;
         let error = loop {
             if open == 0 {
+                self.update_profile();
                 unconfirmed = self.send_heartbeat(connection, &sender);
                 open = 1;
                 deadline = Instant::now() + HEARTBEAT_TIMEOUT;
@@ -239,6 +243,26 @@ impl HeartbeatTask {
         };
         self.pending.reports.borrow_mut().dropped.extend(unconfirmed);
         error
+    }
+
+    /// Adopts changed topic defaults and asks for all topics again. No heartbeat may be in flight: its response would
+    /// lack what the controller adds where the new defaults are overruled.
+    fn update_profile(&mut self) {
+        let live = self.setup.live_settings.borrow_and_update();
+        if !live.has_changed() && !self.profile.is_empty() {
+            return;
+        }
+        let config = live.config();
+        let mut profile = defaults::report(&config.topic_defaults, live.max_batch_bytes());
+        profile.extend(defaults::report_extras(&config.given));
+        if std::mem::replace(&mut self.profile, profile) != self.profile {
+            self.setup.followed.epoch = self.setup.followed.epoch.max(self.epoch.0);
+            (self.epoch, self.known) = (ControllerEpoch(0), 0);
+            // Fails only while the thread shuts down.
+            let _ = self
+                .session_events
+                .send(SessionEvent::Defaults(config.topic_defaults.clone()));
+        }
     }
 
     /// Sends a heartbeat with all pending reports. Returns the deleted replicas among them.
@@ -271,7 +295,7 @@ impl HeartbeatTask {
             lives: self.setup.lives.clone(),
             wanted: std::mem::take(&mut reports.wanted).into_values().collect(),
             dropped: dropped.clone(),
-            ends: reports.ends.drain(..).chain(self.setup.profile.clone()).collect(),
+            ends: reports.ends.drain(..).chain(self.profile.clone()).collect(),
         });
         self.setup
             .copy

@@ -32,7 +32,7 @@ pub(crate) use maintenance::DatabaseSize;
 use members::Members;
 use outcome::Expected;
 
-use crate::core::metadata::records::CONTROLLER;
+use crate::core::metadata::records::{BROKERS, BrokerRecord, CONTROLLER, decode};
 use crate::core::metadata::{Commit, MetadataError, Transaction, Version, Versioned};
 
 /// The maximum number of guards, and of writes, in a transaction (etcd's default limit). The controller's own guard
@@ -144,6 +144,14 @@ impl Etcd {
             members: Arc::clone(&self.members),
             prefix: self.key(prefix).into(),
         }
+    }
+
+    /// The registered brokers, whether they run or not.
+    pub(crate) async fn brokers(&self) -> Result<BTreeMap<u32, BrokerRecord>, MetadataError> {
+        let records = self.below(BROKERS).snapshot().await?.records;
+        let parse =
+            |(key, found): &(String, Versioned)| Some((key.parse().ok()?, decode(key, &found.value).ok()?));
+        Ok(records.iter().filter_map(parse).collect())
     }
 
     async fn transact(&self, request: Txn) -> Result<TxnResponse, MetadataError> {

@@ -5,6 +5,8 @@ use std::os::unix::net::UnixStream;
 use ringfence_engine::io::mailbox::mesh;
 
 use super::*;
+use crate::server::tls::AddressLimits;
+use crate::settings::BrokerSettings;
 
 const CONN: ConnId = ConnId {
     slot: 0,
@@ -17,9 +19,11 @@ fn peer() -> SocketAddr {
 
 /// Admits one connection per address.
 fn gateway() -> Arc<Gateway> {
-    let mut gateway = Gateway::default();
-    gateway.limits.1 = Some(1);
-    Arc::new(gateway)
+    let settings = Settings::from([("max.connections.per.ip".to_owned(), "1".to_owned())]);
+    Arc::new(Gateway {
+        limits: AddressLimits::new(&BrokerSettings::of(&settings), usize::MAX).into(),
+        ..Gateway::default()
+    })
 }
 
 fn counts_a_connection(gateway: &Gateway) -> bool {

@@ -30,6 +30,7 @@ pub(super) struct Consumer {
     assignment: BTreeMap<PartitionId, Progress>,
     /// A partition whose position was out of range.
     resetting: Option<PartitionId>,
+    has_rack: bool,
 }
 
 impl Consumer {
@@ -38,6 +39,15 @@ impl Consumer {
             first,
             assignment: assignment.iter().map(|at| (*at, Progress::default())).collect(),
             resetting: None,
+            has_rack: false,
+        }
+    }
+
+    /// One that reads from any replica.
+    pub(super) fn with_rack(at: PartitionId) -> Consumer {
+        Consumer {
+            has_rack: true,
+            ..Consumer::new(at, &[at])
         }
     }
 
@@ -59,6 +69,15 @@ impl Consumer {
         cx.judge.consumed(at, progress.next, &records)?;
         progress.next += records.len() as u64;
         cx.summary.consumed += records.len() as u64;
+        if self.has_rack {
+            cx.judge.served(
+                at,
+                records
+                    .last()
+                    .map_or(0, |last| last.offset.0 + 1)
+                    .max(fetched.high_watermark),
+            );
+        }
         Ok(())
     }
 }
@@ -107,7 +126,15 @@ impl Progress {
 
 impl Role for Consumer {
     fn route(&self) -> Route {
-        Route::LeaderOf(self.first)
+        if self.has_rack {
+            Route::AnyNode
+        } else {
+            Route::LeaderOf(self.first)
+        }
+    }
+
+    fn has_rack(&self) -> bool {
+        self.has_rack
     }
 
     fn call(&mut self, cx: &mut Context<'_>) -> Option<Call> {

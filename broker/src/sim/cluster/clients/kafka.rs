@@ -30,6 +30,7 @@ type Decoder = Box<dyn FnOnce(&[u8]) -> Result<Reply, String>>;
 pub(super) struct Kafka {
     rng: Rng,
     topic: String,
+    rack: String,
     /// Batches may be compressed with zstd, which old versions of Produce and Fetch refuse.
     has_zstd: bool,
     correlation: i32,
@@ -50,10 +51,15 @@ impl Kafka {
         Kafka {
             rng,
             topic: topic.to_owned(),
+            rack: String::new(),
             has_zstd,
             correlation: 0,
             decoder: None,
         }
+    }
+
+    pub(super) fn in_rack(self, rack: String) -> Kafka {
+        Kafka { rack, ..self }
     }
 
     /// Encodes a request; `read` converts its response.
@@ -136,9 +142,14 @@ impl Kafka {
             .with_max_wait_ms(FETCH_WAIT_MS as i32)
             .with_min_bytes(min_bytes as i32)
             .with_max_bytes(max_bytes as i32)
+            .with_rack_id(kafka::text(&self.rack))
             .with_topics(vec![topic]);
         // From version 9 on, a response without an error proves the leader epoch.
-        let oldest = if self.has_zstd { 10 } else { 9 };
+        let oldest = match self.rack.is_empty() {
+            true => 9 + u64::from(self.has_zstd),
+            // It reads no metadata, so only the id tells its topic from a deleted one.
+            false => 13,
+        };
         self.send(oldest..=18, &request, move |response| {
             let parts = response.responses.iter().flat_map(|topic| &topic.partitions);
             let parts = parts.zip(positions).map(|(part, at)| {

@@ -56,6 +56,11 @@ pub(super) trait Role {
     /// Returns whether the client changes the log, and so stops when the run winds down.
     fn writes(&self) -> bool;
 
+    /// Whether it claims the rack of the node that it is connected to.
+    fn has_rack(&self) -> bool {
+        false
+    }
+
     fn deletes(&self) -> bool {
         false
     }

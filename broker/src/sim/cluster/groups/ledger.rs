@@ -41,6 +41,8 @@ pub(super) struct Ledger {
     offsets: BTreeMap<(TransactionId, u32), i64>,
     /// Writers begin no further transaction.
     pub(super) is_closing: bool,
+    /// A disk suffers bit rot.
+    pub(super) has_rot: bool,
 }
 
 impl Ledger {
@@ -193,6 +195,10 @@ impl Reader {
         match part.error_code {
             0 => self.read(part, ledger)?,
             error if is_retriable(error) => return Ok(Next::FindCoordinator),
+            // The other replicas may be down. The reader must still reach the end once they are back.
+            error if ledger.has_rot && error == crate::protocol::error::WireError::CorruptMessage.code() => {
+                return Ok(Next::FindCoordinator);
+            }
             error => return Err(Violation(format!("a committed fetch fails with error {error}"))),
         }
         self.is_at_end = self.offset.cast_signed() == part.high_watermark;

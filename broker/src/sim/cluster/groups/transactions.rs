@@ -30,6 +30,7 @@ pub(in crate::sim::cluster) fn first_producer_epoch(seed: u64) -> i16 {
 
 impl GroupRun<'_> {
     pub(super) fn run_transactions(&mut self, scenario: Transactions) -> Result<(), Violation> {
+        self.owners.ledger.has_rot = self.cluster.rotting.is_some();
         self.begin_transactions(scenario)?;
         for _ in 0..self.cluster.plan.faults {
             self.run_between(50, 600)?;
@@ -54,11 +55,17 @@ impl GroupRun<'_> {
             key: key.to_owned(),
             value: value.to_owned(),
         });
+        // A lone replica lets readers pass a marker before it is synced.
+        let is_alone = self.cluster.plan.seed % 8 == 7
+            && matches!(
+                scenario,
+                Transactions::Failovers | Transactions::LateWrite | Transactions::LateMarker
+            );
         let topic = CreateTopic {
             name: ledger::TOPIC.to_owned(),
             partitions: ledger::PARTITIONS,
             settings: settings.collect(),
-            ..creation(ledger::TOPIC, 3)
+            ..creation(ledger::TOPIC, if is_alone { 1 } else { 3 })
         };
         self.create_topic(topic, ledger::TOPIC_ID)?;
         let members = Writer::all(scenario)

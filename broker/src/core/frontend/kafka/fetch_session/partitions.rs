@@ -164,6 +164,7 @@ impl Partitions {
     }
 }
 
+/// Whether the client has to act on it, and so is told at once and every time.
 pub(super) fn is_error(part: &PartitionFetched) -> bool {
-    part.error != 0 || part.diverging.is_some()
+    part.error != 0 || part.diverging.is_some() || part.preferred_replica >= 0
 }

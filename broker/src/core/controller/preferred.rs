@@ -15,13 +15,13 @@ const CHECKS_PER_DELAY: u64 = 16;
 
 /// Partitions whose preferred replica is in the ISR but not the leader.
 #[derive(Debug, Default)]
-pub(super) struct Balance {
+pub(super) struct PreferredLeaders {
     /// When each entered that state, in monotonic nanoseconds.
     since: BTreeMap<PartitionId, u64>,
     next_check_at: u64,
 }
 
-impl Balance {
+impl PreferredLeaders {
     /// Tracks a partition's new record.
     pub(super) fn track(&mut self, now: u64, at: PartitionId, record: &PartitionRecord) {
         let preferred = record.replicas.first();
@@ -60,7 +60,7 @@ impl Controller {
         if !self.has_taken_over || pause == 0 {
             return;
         }
-        for at in self.balance.due(now, pause) {
+        for at in self.preferred.due(now, pause) {
             self.requested_elections
                 .entry(at)
                 .or_insert(RequestedElection::Preferred);

@@ -1,25 +1,30 @@
-//! `ringfence fault`: add, list, clear rules of a running broker's fault plan.
+//! `ringfence fault`: starts, lists and clears scenarios, and the rules of a broker's fault plan.
+
+mod scenario;
 
 use std::path::PathBuf;
 
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
 use ringfence_engine::io::FileClass;
-use ringfence_engine::io::fault::{CERTAIN, Effect, OpKind};
+use ringfence_engine::io::fault::{Effect, OpKind};
 use ringfence_engine::types::{PartitionId, ShardId};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::output::{self, CliError, Table, line};
 use super::{Remote, read_plan};
 use crate::client::Client;
 use crate::core::fault::{MAX_STALL_MS, bound, per_million, sentence};
 use crate::core::text::joined;
-use crate::protocol::native::{FaultPlanInfo, FaultRule, FaultStatus};
+use crate::protocol::native::scenario::ScenarioRequest;
+use crate::protocol::native::{FaultPlanInfo, FaultRule};
+use crate::server::scenarios::listing::{self, why_unmatched};
 
-/// Inject disk faults into a broker that runs with --enable-fault-injection
+/// Inject faults into `ringfence dev`, or a broker that runs with --enable-fault-injection
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence serve --data-dir ./scratch --enable-fault-injection
+  ringfence fault scenario disk-full --topic orders
   ringfence fault add eio --class segment --operation write --times 1
   ringfence fault add stall --class journal --operation write --stall-ms 800 --probability 0.01
   ringfence fault add --plan bad-day.toml
@@ -32,6 +37,7 @@ pub(super) struct Fault {
 
 #[derive(Debug, Subcommand)]
 enum Action {
+    Scenario(Box<scenario::Start>),
     Add(Box<Add>),
     List(List),
     Clear(Clear),
@@ -91,7 +97,7 @@ struct Add {
     remote: Remote,
 }
 
-/// Show the rules and how often each has fired
+/// Show the scenarios and rules, and how often each has fired
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence fault list
@@ -101,15 +107,18 @@ struct List {
     remote: Remote,
 }
 
-/// Remove rules; stalls already in progress run to their end
+/// End all scenarios and remove rules, restarting brokers that are down
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence fault clear
   ringfence fault clear 2 5")]
 struct Clear {
-    /// Rule ids [default: all]
+    /// Only these rules [default: all, and all scenarios]
     #[arg(value_name = "RULE")]
     rules: Vec<u32>,
+    /// Also restart brokers that a rule has fenced, as `ringfence dev` always does
+    #[arg(long, conflicts_with = "rules")]
+    restart: bool,
     #[command(flatten)]
     remote: Remote,
 }
@@ -124,6 +133,7 @@ fn stall_ms(text: &str) -> Result<u32, String> {
 impl Fault {
     pub(super) async fn run(self) -> Result<(), CliError> {
         match self.action {
+            Action::Scenario(start) => start.run().await,
             Action::Add(add) => add.run().await,
             Action::List(list) => list.run().await,
             Action::Clear(clear) => clear.run().await,
@@ -199,10 +209,20 @@ impl Add {
 
 impl List {
     async fn run(self) -> Result<(), CliError> {
-        let info = self.remote.connect().await?.faults().await?;
+        let info = match scenario::connect_unless_down(&self.remote).await? {
+            Some(client) => Some(client.faults().await?),
+            None => None,
+        };
+        let report = scenario::call(&self.remote, ScenarioRequest::List).await?;
         if self.remote.json {
-            return output::json(&object(&info));
+            return output::json(&listing::object(info.as_ref(), &report));
         }
+        scenario::print(&report)?;
+        info.filter(|info| !info.rules.is_empty() || report.scenarios.is_empty())
+            .map_or(Ok(()), |info| List::print_rules(&info))
+    }
+
+    fn print_rules(info: &FaultPlanInfo) -> Result<(), CliError> {
         line(&format!("seed {}  rules {}", info.seed, info.rules.len()))?;
         let mut table = Table::new(&["RULE", "SEEN", "FIRED", "FAULT"]);
         for standing in &info.rules {
@@ -216,51 +236,46 @@ impl List {
                 sentence(&standing.rule),
             ]);
         }
-        match table.is_empty() {
-            true => line("no rules; `ringfence fault add` adds one"),
-            false => table.print(),
+        if table.is_empty() {
+            return line("no rules; `ringfence fault add` adds one");
         }
+        table.print()?;
+        let mut unmatched = info
+            .rules
+            .iter()
+            .filter_map(|it| Some((it.id, why_unmatched(it)?)));
+        unmatched.try_for_each(|(id, why)| line(&format!("rule {id} has not fired: {why}")))
     }
-}
-
-fn object(info: &FaultPlanInfo) -> Value {
-    json!({
-        "seed": info.seed,
-        "rules": info.rules.iter().map(rule_object).collect::<Vec<_>>(),
-    })
-}
-
-fn rule_object(standing: &FaultStatus) -> Value {
-    let rule = &standing.rule;
-    let word = |word: &str| match word {
-        "" => Value::Null,
-        word => json!(word),
-    };
-    let counts = standing
-        .counts
-        .iter()
-        .map(|count| json!({"shard": count.shard.0, "seen": count.seen, "fired": count.fired}));
-    json!({
-        "id": standing.id,
-        "effect": rule.effect,
-        "class": word(&rule.class),
-        "operation": word(&rule.operation),
-        "path": word(&rule.path),
-        "shard": rule.shard.map(|shard| shard.0),
-        "after": rule.after,
-        "probability": f64::from(rule.per_million) / f64::from(CERTAIN),
-        "times": (rule.times > 0).then_some(rule.times),
-        "stall_ms": (rule.stall_ms > 0).then_some(rule.stall_ms),
-        "counts": counts.collect::<Vec<_>>(),
-    })
 }
 
 impl Clear {
     async fn run(self) -> Result<(), CliError> {
-        let cleared = self.remote.connect().await?.clear_faults(self.rules).await?;
-        match self.remote.json {
-            true => output::json(&json!({"cleared": cleared})),
-            false => line(&format!("cleared {cleared} rule(s)")),
+        let is_all = self.rules.is_empty();
+        let cleared = match scenario::connect_unless_down(&self.remote).await? {
+            Some(client) => client.clear_faults(self.rules).await?,
+            None => 0,
+        };
+        let report = match is_all {
+            true => {
+                scenario::call(
+                    &self.remote,
+                    ScenarioRequest::Clear {
+                        restart: self.restart,
+                    },
+                )
+                .await?
+            }
+            false => Default::default(),
+        };
+        if self.remote.json {
+            return output::json(&listing::cleared(cleared, &report));
         }
+        line(&format!("cleared {cleared} rule(s)"))?;
+        report.scenarios.iter().try_for_each(|it| {
+            line(&format!(
+                "ended scenario {}, which fired {} time(s)",
+                it.scenario.kind, it.fired
+            ))
+        })
     }
 }

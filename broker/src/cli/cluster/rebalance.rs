@@ -1,0 +1,249 @@
+//! `ringfence cluster rebalance`: shows the plan that evens out the cluster, and has the controller execute it.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use indicatif::HumanBytes;
+use serde::Serialize;
+use serde_json::json;
+
+use super::balance::{Moving, report, wait};
+use crate::cli::Remote;
+use crate::cli::output::{self, CliError, Table, line};
+use crate::cli::reassign::target;
+use crate::client::{Client, ClusterView};
+use crate::core::planner::{self, Availability, Layout, Move, Scope};
+use crate::core::text::joined;
+use crate::protocol::native::PartitionStatus;
+use crate::protocol::native::balance::{BalanceRequest, BalanceStatus, BrokerStatus};
+
+/// Enough for brokers with very many partitions.
+const LOOK_TIMEOUT: Duration = Duration::from_secs(10);
+const MOVES_SHOWN: usize = 20;
+
+/// Even out replicas, leaders and bytes over the brokers
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  ringfence cluster rebalance
+  ringfence cluster rebalance --execute --wait
+  ringfence cluster rebalance --cancel
+
+Without --execute this only shows the plan. With it, the controller plans for the cluster as it is then, and again
+whenever a broker comes or goes. The setting auto.balance.enable does this continuously.")]
+pub(super) struct Rebalance {
+    /// Start the moves
+    #[arg(long)]
+    execute: bool,
+    #[command(flatten)]
+    moving: Moving,
+    /// Start no further moves
+    #[arg(long, conflicts_with_all = ["execute", "wait", "throttle"])]
+    cancel: bool,
+    #[command(flatten)]
+    remote: Remote,
+}
+
+impl Rebalance {
+    pub(super) async fn run(self) -> Result<(), CliError> {
+        if !self.execute && (self.moving.wait || self.moving.throttle.is_some()) {
+            return Err(CliError::Usage("--wait and --throttle need --execute".to_owned()));
+        }
+        let client = self.remote.connect().await?;
+        if self.cancel {
+            let status = client.balance(BalanceRequest::CancelRebalance).await?;
+            return report(
+                &self.remote,
+                &status,
+                &format!(
+                    "no further moves start; {} running will finish",
+                    status.moves_running
+                ),
+            );
+        }
+        if !self.execute {
+            return self.show(&client).await;
+        }
+        let status = client
+            .balance(BalanceRequest::Rebalance {
+                throttle: self.moving.throttle,
+            })
+            .await?;
+        match self.moving.wait {
+            true => report(
+                &self.remote,
+                &wait(&client, |status| !status.rebalancing).await?,
+                "the rebalance has ended",
+            ),
+            false => report(
+                &self.remote,
+                &status,
+                "rebalancing; `ringfence cluster status` shows the progress",
+            ),
+        }
+    }
+
+    async fn show(&self, client: &Client) -> Result<(), CliError> {
+        let status = client.balance(BalanceRequest::Status).await?;
+        for down in status
+            .brokers
+            .iter()
+            .filter(|it| !it.live && it.replicas > 0 && !it.decommissioning)
+        {
+            eprintln!(
+                "Broker {} is down. Start or decommission it before you execute a plan.",
+                down.node
+            );
+        }
+        let preview = Preview::new(client.look(LOOK_TIMEOUT).await?, &status);
+        if self.remote.json {
+            preview.print_json()
+        } else {
+            preview.print()
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default, Serialize)]
+struct Load {
+    replicas: u64,
+    /// Preferred ones.
+    leaders: u64,
+    bytes: u64,
+}
+
+struct Preview {
+    /// With their topics.
+    moves: Vec<(String, Move)>,
+    /// Before and after.
+    loads: BTreeMap<u32, [Load; 2]>,
+    planning: Duration,
+}
+
+impl Preview {
+    fn new(mut cluster: ClusterView, status: &BalanceStatus) -> Preview {
+        cluster.info.partitions.sort_by_key(|it| it.partition);
+        let (layout, began) = (layout(&cluster, status), Instant::now());
+        let moves = planner::plan(&layout);
+        let planning = began.elapsed();
+        let names: HashMap<_, _> = cluster
+            .info
+            .topics
+            .into_iter()
+            .map(|it| (it.id, it.name))
+            .collect();
+        let loads = loads(&layout, &moves);
+        let moves = moves
+            .into_iter()
+            .map(|it| (names.get(&it.partition.topic).cloned().unwrap_or_default(), it));
+        Preview {
+            moves: moves.collect(),
+            loads,
+            planning,
+        }
+    }
+
+    /// The number of copies, and their bytes.
+    fn cost(&self) -> (u64, u64) {
+        (self.moves.iter()).fold((0, 0), |(copies, bytes), (_, it)| {
+            (copies + it.copies(), bytes + it.copies() * it.bytes)
+        })
+    }
+
+    /// `version` and `partitions` are those of a plan for `ringfence reassign`.
+    fn print_json(&self) -> Result<(), CliError> {
+        let (copies, bytes) = self.cost();
+        let moves = (self.moves.iter()).map(|(topic, it)| json!({"topic": topic, "partition": it.partition.index, "from": it.from, "replicas": it.to}));
+        let brokers = (self.loads.iter())
+            .map(|(node, [before, after])| json!({"node": node, "before": before, "after": after}));
+        output::json(&json!({
+            "version": 1,
+            "partitions": Vec::from_iter(moves),
+            "brokers": Vec::from_iter(brokers),
+            "copies": copies,
+            "bytes": bytes,
+            "planning_ms": self.planning.as_millis() as u64,
+        }))
+    }
+
+    fn print(&self) -> Result<(), CliError> {
+        let mut brokers = Table::new(&["BROKER", "REPLICAS", "PREFERRED LEADERS", "SIZE"]);
+        for (node, [before, after]) in &self.loads {
+            brokers.row(vec![
+                node.to_string(),
+                format!("{} -> {}", before.replicas, after.replicas),
+                format!("{} -> {}", before.leaders, after.leaders),
+                format!("{} -> {}", HumanBytes(before.bytes), HumanBytes(after.bytes)),
+            ]);
+        }
+        line(&brokers.text())?;
+        if self.moves.is_empty() {
+            return line("The cluster is balanced: nothing to move.");
+        }
+        let mut moves = Table::new(&["TOPIC", "PARTITION", "FROM", "TO"]);
+        for (topic, it) in self.moves.iter().take(MOVES_SHOWN) {
+            moves.row(vec![
+                topic.clone(),
+                it.partition.index.to_string(),
+                joined(&it.from),
+                joined(&it.to),
+            ]);
+        }
+        moves.print()?;
+        if self.moves.len() > MOVES_SHOWN {
+            line(&format!(
+                "and {} more, which --json lists",
+                self.moves.len() - MOVES_SHOWN
+            ))?;
+        }
+        let (copies, bytes) = self.cost();
+        line(&format!(
+            "\n{copies} replica(s) with {} would be copied. Nothing was changed; --execute starts the moves.",
+            HumanBytes(bytes)
+        ))
+    }
+}
+
+fn layout(cluster: &ClusterView, status: &BalanceStatus) -> Layout {
+    let broker = |broker: &BrokerStatus| planner::Broker {
+        node: broker.node,
+        rack: broker.rack.clone(),
+        availability: Availability::of(broker.decommissioning, broker.takes_replicas),
+    };
+    let partition = |status: &PartitionStatus| {
+        let replicas = target(status);
+        planner::Partition {
+            id: status.partition,
+            factor: replicas.len(),
+            bytes: cluster.bytes(status.partition, &replicas),
+            replicas,
+            is_movable: status.leader.is_some() && !super::is_moving(status),
+        }
+    };
+    Layout {
+        brokers: status.brokers.iter().map(broker).collect(),
+        partitions: cluster.info.partitions.iter().map(partition).collect(),
+        scope: Scope::Rebalance,
+    }
+}
+
+fn loads(layout: &Layout, moves: &[Move]) -> BTreeMap<u32, [Load; 2]> {
+    let targets: HashMap<_, _> = moves.iter().map(|it| (it.partition, &it.to)).collect();
+    let mut loads: BTreeMap<u32, [Load; 2]> = layout
+        .brokers
+        .iter()
+        .map(|it| (it.node, Default::default()))
+        .collect();
+    for partition in &layout.partitions {
+        let after = targets.get(&partition.id).copied().unwrap_or(&partition.replicas);
+        for (when, replicas) in [&partition.replicas, after].into_iter().enumerate() {
+            for node in replicas {
+                let load = &mut loads.entry(*node).or_default()[when];
+                load.replicas += 1;
+                load.leaders += u64::from(*node == replicas[0]);
+                load.bytes += partition.bytes;
+            }
+        }
+    }
+    loads
+}

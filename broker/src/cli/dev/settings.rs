@@ -1,0 +1,88 @@
+//! The settings of disposable brokers.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::Path;
+
+use ringfence_engine::io::uring::{Reactor, RingConfig};
+
+use super::Dev;
+use crate::cli::output::CliError;
+use crate::settings::{Config, Layer};
+
+pub(super) const IO_DRIVER: &str = "io.driver";
+
+const DEFAULTS: [(&str, &str); 4] = [
+    // The smallest that takes batches of Kafka's default maximum.
+    ("log.journal.bytes", "42MiB"),
+    ("log.memory.bytes", "16MiB"),
+    ("group.initial.rebalance.delay.ms", "0"),
+    ("file.delete.delay.ms", "0"),
+];
+
+/// Prefixes of the settings that would let data last, or other hosts connect.
+const FIXED: [&str; 8] = [
+    "listeners",
+    "advertised.",
+    "log.dir",
+    "log.journal.dir",
+    "metadata.",
+    "etcd.",
+    "node.id",
+    "broker.id",
+];
+
+pub(super) fn parse(text: &str) -> Result<(String, String), String> {
+    match FIXED.iter().any(|prefix| text.trim_start().starts_with(prefix)) {
+        true => Err("these brokers are disposable and local; use `ringfence serve` to choose addresses, directories or a metadata store".to_owned()),
+        false => crate::cli::key_value(text),
+    }
+}
+
+pub(super) fn of(
+    dev: &Dev,
+    directory: &Path,
+    store: Option<SocketAddr>,
+) -> Result<BTreeMap<String, String>, CliError> {
+    let mut settings = Vec::from(DEFAULTS.map(|(key, value)| (key, value.to_owned())));
+    if let Some(store) = store {
+        settings.extend([
+            ("metadata.store", format!("etcd://{store}")),
+            ("etcd.compaction", "never".to_owned()),
+        ]);
+        settings.extend(
+            ["default.replication.factor", "offsets.topic.replication.factor"]
+                .map(|key| (key, dev.brokers.min(3).to_string())),
+        );
+    }
+    settings.extend(dev.io_driver.clone().map(|driver| (IO_DRIVER, driver)));
+    let mut settings: BTreeMap<_, _> = settings
+        .into_iter()
+        .map(|(key, value)| (key.to_owned(), value))
+        .chain(dev.settings.clone())
+        .collect();
+    settings
+        .entry(IO_DRIVER.to_owned())
+        .or_insert_with(|| working_driver(directory).to_owned());
+    let all = settings
+        .clone()
+        .into_iter()
+        .chain([("log.dirs".to_owned(), "unused".to_owned())]);
+    Config::from_layers(&[Layer::flags(all.collect())])
+        .map_err(|error| CliError::Usage(error.to_string()))?;
+    Ok(settings)
+}
+
+fn working_driver(directory: &Path) -> &'static str {
+    let needs = RingConfig {
+        recv_buffers: 1,
+        ..RingConfig::new(directory)
+    };
+    let why = match Reactor::new(&needs) {
+        Ok(reactor) if reactor.features().deferred => return "io_uring",
+        Ok(_) => "io_uring needs Linux 6.1".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    eprintln!("using the portable I/O driver, which is as durable but slower: {why}");
+    "portable"
+}

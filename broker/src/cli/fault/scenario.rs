@@ -1,0 +1,120 @@
+//! `ringfence fault scenario`, and the part of scenarios in `list` and `clear`.
+
+use std::time::Duration;
+
+use clap::Args;
+
+use crate::cli::Remote;
+use crate::cli::output::{self, CliError, Table, line};
+use crate::client::scenarios::ScenarioClient;
+use crate::client::{Client, ClientConfig, ClientError};
+use crate::protocol::native::scenario::{LocalRequest, Scenario, ScenarioReport, ScenarioRequest};
+
+/// A broker that a scenario has just taken down refuses connections for a moment.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Start a fault that hits the next record or request, until `ringfence fault clear`
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  ringfence fault scenario disk-full --topic orders
+  ringfence fault scenario slow-disk --delay-ms 2000 --broker 2
+  ringfence fault scenario lose-response
+  ringfence fault scenario kill-leader --topic orders --partition 1
+  ringfence fault scenario fail-requests --api OffsetCommit --error NOT_COORDINATOR --count 3
+
+`ringfence fault list` shows whether it has fired.")]
+pub(super) struct Start {
+    #[command(flatten)]
+    scenario: Scenario,
+    #[command(flatten)]
+    remote: Remote,
+}
+
+impl Start {
+    pub(super) async fn run(self) -> Result<(), CliError> {
+        let scenario = crate::core::scenario::complete(self.scenario)
+            .map_err(|error| CliError::Usage(error.to_string()))?;
+        let report = call(&self.remote, ScenarioRequest::Start(scenario)).await?;
+        if self.remote.json {
+            output::json(&report)
+        } else {
+            print(&report)
+        }
+    }
+}
+
+async fn request(remote: &Remote, request: &ScenarioRequest) -> Result<ScenarioReport, ClientError> {
+    let client = ScenarioClient::new(
+        ClientConfig::new(&remote.bootstrap).bootstrap,
+        remote.command_config.clone().unwrap_or_default(),
+    );
+    match client.call(request, PATIENCE).await {
+        // Such a broker has rules only.
+        Err(error)
+            if !matches!(request, ScenarioRequest::Start(_)) && crate::client::json::is_too_old(&error) =>
+        {
+            Ok(ScenarioReport::default())
+        }
+        Ok(report) if !report.restarting.is_empty() => {
+            let settled = client.call(&ScenarioRequest::List, 12 * PATIENCE).await?;
+            Ok(ScenarioReport {
+                restarting: settled.restarting,
+                ..report
+            })
+        }
+        result => result,
+    }
+}
+
+/// Returns once the brokers have restarted, if they have to.
+pub(super) async fn call(remote: &Remote, wanted: ScenarioRequest) -> Result<ScenarioReport, CliError> {
+    let report = request(remote, &wanted).await?;
+    report
+        .missing
+        .iter()
+        .for_each(|why| eprintln!("not covered: {why}"));
+    for node in &report.fenced {
+        eprintln!(
+            "broker {node} refuses writes after a failed one; `ringfence fault clear --restart` restarts it"
+        );
+    }
+    Ok(report)
+}
+
+/// A broker that is down, or about to be, has no rules. Other errors are left to the client, which explains them.
+pub(super) async fn connect_unless_down(remote: &Remote) -> Result<Option<Client>, CliError> {
+    let own = request(remote, &ScenarioRequest::Local(LocalRequest::List))
+        .await
+        .unwrap_or_default();
+    match own.has_crashed() {
+        true => Ok(None),
+        false => Ok(Some(remote.connect().await?)),
+    }
+}
+
+pub(super) fn print(report: &ScenarioReport) -> Result<(), CliError> {
+    let mut table = Table::new(&["SCENARIO", "FIRED", "OPTIONS"]);
+    for started in &report.scenarios {
+        let fields = serde_json::json!(started.scenario);
+        let given = fields
+            .as_object()
+            .into_iter()
+            .flatten()
+            .filter(|(key, value)| *key != "scenario" && !value.is_null());
+        let options: Vec<_> = given
+            .map(|(key, value)| format!("{key}={}", value.to_string().trim_matches('"')))
+            .collect();
+        table.row(vec![
+            started.scenario.kind.to_string(),
+            started.fired.to_string(),
+            options.join(" "),
+        ]);
+    }
+    if !table.is_empty() {
+        table.print()?;
+    }
+    report
+        .down
+        .iter()
+        .try_for_each(|node| line(&format!("broker {node} is down until `ringfence fault clear`")))
+}

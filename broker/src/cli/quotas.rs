@@ -1,0 +1,191 @@
+//! `ringfence quotas`: limits on the bytes and the request time of clients.
+
+use clap::{ArgGroup, Args, Subcommand};
+use serde_json::{Map, json};
+
+use super::Remote;
+use super::groups::printable;
+use super::output::{self, CliError, Table, line, or_dash};
+use crate::core::quota::Resource;
+use crate::protocol::kafka::Api;
+use crate::protocol::kafka::security::{
+    AlterQuotasRequest, AlterQuotasResponse, DescribeQuotasRequest, DescribeQuotasResponse, EntityPart,
+    QuotaChange, QuotaEntry, QuotaOperation,
+};
+use crate::settings::units::size;
+
+const ENTITY_TYPES: [&str; 2] = ["user", "client-id"];
+
+/// List, set and delete quotas of users and client ids
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  ringfence quotas set --client-id noisy-app --produce 5MiB
+  ringfence quotas set --default-user --fetch 50MiB --request-percent 20
+  ringfence quotas list
+
+A quota applies on each broker, to all matching connections together.")]
+pub(super) struct Quotas {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// List all quotas
+    #[command(after_help = "Examples:\n  ringfence quotas list --json")]
+    List(Remote),
+    /// Set quotas; those that are not given stay
+    #[command(
+        group = ArgGroup::new("limits").required(true).multiple(true),
+        after_help = "Examples:\n  ringfence quotas set --user alice --produce 5MiB"
+    )]
+    Set {
+        /// Bytes per second of produce requests
+        #[arg(long, group = "limits", value_name = "BYTES", value_parser = size::<u64, 1>)]
+        produce: Option<u64>,
+        /// Bytes per second of fetch responses
+        #[arg(long, group = "limits", value_name = "BYTES", value_parser = size::<u64, 1>)]
+        fetch: Option<u64>,
+        /// Share of one core's time
+        #[arg(long, group = "limits", value_name = "PERCENT")]
+        request_percent: Option<f64>,
+        #[command(flatten)]
+        whom: Whom,
+    },
+    /// Delete all quotas of a user, a client id or their combination
+    #[command(after_help = "Examples:\n  ringfence quotas delete --user alice")]
+    Delete(Whom),
+}
+
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("entity").required(true).multiple(true))]
+struct Whom {
+    /// A user; ANONYMOUS where nobody logs in
+    #[arg(long, group = "entity", value_name = "NAME", value_parser = name)]
+    user: Option<String>,
+    /// Each user without a quota of its own
+    #[arg(long, group = "entity", conflicts_with = "user")]
+    default_user: bool,
+    /// A client id
+    #[arg(long, group = "entity", value_name = "ID", value_parser = name)]
+    client_id: Option<String>,
+    /// Each client id without a quota of its own
+    #[arg(long, group = "entity", conflicts_with = "client_id")]
+    default_client_id: bool,
+    #[command(flatten)]
+    remote: Remote,
+}
+
+fn name(text: &str) -> Result<String, &'static str> {
+    (!text.is_empty())
+        .then(|| text.to_owned())
+        .ok_or("the name is empty; see --default-user and --default-client-id")
+}
+
+impl Quotas {
+    pub(super) async fn run(self) -> Result<(), CliError> {
+        let operation = |resource: Resource, value, remove| QuotaOperation {
+            key: resource.key().to_owned(),
+            value,
+            remove,
+        };
+        match self.action {
+            Action::List(remote) => list(&remote).await,
+            Action::Set {
+                produce,
+                fetch,
+                request_percent,
+                whom,
+            } => {
+                let values = [
+                    produce.map(|it| it as f64),
+                    fetch.map(|it| it as f64),
+                    request_percent,
+                ];
+                let given = Resource::ALL
+                    .into_iter()
+                    .zip(values)
+                    .filter_map(|(it, value)| Some(operation(it, value?, false)));
+                whom.alter(given.collect(), "set").await
+            }
+            Action::Delete(whom) => {
+                whom.alter(Resource::ALL.map(|it| operation(it, 0.0, true)).into(), "deleted")
+                    .await
+            }
+        }
+    }
+}
+
+impl Whom {
+    async fn alter(self, operations: Vec<QuotaOperation>, done: &str) -> Result<(), CliError> {
+        let parts = ENTITY_TYPES.into_iter().zip([
+            (self.user, self.default_user),
+            (self.client_id, self.default_client_id),
+        ]);
+        let entity = parts.filter(|(_, (name, is_default))| name.is_some() || *is_default);
+        let entity = entity
+            .map(|(kind, (name, _))| EntityPart {
+                entity_type: kind.to_owned(),
+                name,
+            })
+            .collect();
+        let request = AlterQuotasRequest {
+            entries: vec![QuotaChange { entity, operations }],
+            validate_only: false,
+        };
+        let response: AlterQuotasResponse = self
+            .remote
+            .call(Api::AlterClientQuotas.header(1), request)
+            .await?;
+        response
+            .entries
+            .iter()
+            .try_for_each(|it| CliError::check(it.error, it.message.as_ref()))?;
+        if self.remote.json {
+            output::json(&json!({done: true}))
+        } else {
+            line(&format!("quotas {done}"))
+        }
+    }
+}
+
+async fn list(remote: &Remote) -> Result<(), CliError> {
+    let response: DescribeQuotasResponse = remote
+        .call(
+            Api::DescribeClientQuotas.header(1),
+            DescribeQuotasRequest::default(),
+        )
+        .await?;
+    CliError::check(response.error, response.message.as_ref())?;
+    let entries = response.entries.unwrap_or_default();
+    if remote.json {
+        let object = |entry: &QuotaEntry| {
+            let names = entry
+                .entity
+                .iter()
+                .map(|it| (it.entity_type.replace('-', "_"), json!(it.name)));
+            Map::from_iter(names.chain(entry.values.iter().map(|it| (it.key.clone(), json!(it.value)))))
+        };
+        return output::json(&Vec::from_iter(entries.iter().map(object)));
+    }
+    let mut table = Table::new(&["USER", "CLIENT ID", "PRODUCE B/S", "FETCH B/S", "REQUEST %"]);
+    for QuotaEntry { entity, values } in &entries {
+        let shown = |part: &EntityPart| part.name.as_deref().map_or("(default)".to_owned(), printable);
+        let names =
+            ENTITY_TYPES.map(|kind| or_dash(entity.iter().find(|it| it.entity_type == kind).map(shown)));
+        let limits = Resource::ALL.map(|resource| {
+            or_dash(
+                values
+                    .iter()
+                    .find(|it| it.key == resource.key())
+                    .map(|it| it.value),
+            )
+        });
+        table.row([&names[..], &limits].concat());
+    }
+    if table.is_empty() {
+        eprintln!("no quotas");
+        return Ok(());
+    }
+    table.print()
+}

@@ -1,0 +1,141 @@
+//! The committed metadata, as the balancer reads it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use ringfence_engine::types::{PartitionId, TopicId};
+
+use crate::core::controller::StoredTopic;
+use crate::core::controller::brokers::{BrokerState, Brokers};
+use crate::core::controller::election::target_of;
+use crate::core::metadata::records::PartitionRecord;
+use crate::core::planner::{self, Availability, Layout, Scope};
+
+#[derive(Clone, Copy)]
+pub(in crate::core::controller) struct ClusterState<'a> {
+    pub(in crate::core::controller) topics: &'a BTreeMap<TopicId, StoredTopic>,
+    pub(in crate::core::controller) brokers: &'a Brokers,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Partition<'a> {
+    topic: &'a str,
+    pub(super) at: PartitionId,
+    pub(super) record: &'a PartitionRecord,
+}
+
+impl Partition<'_> {
+    pub(super) fn target(self) -> Vec<u32> {
+        target_of(self.record)
+    }
+
+    pub(super) fn is_moving(self) -> bool {
+        !self.record.adding.is_empty() || !self.record.removing.is_empty()
+    }
+
+    pub(super) fn preferred_leader(self) -> Option<u32> {
+        self.record.replicas.first().copied()
+    }
+}
+
+impl fmt::Display for Partition<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} partition {}", self.topic, self.at.index)
+    }
+}
+
+impl<'a> ClusterState<'a> {
+    pub(super) fn partitions(self) -> impl Iterator<Item = Partition<'a>> {
+        self.topics.values().flat_map(|StoredTopic { topic, .. }| {
+            (0..).zip(&topic.partitions).map(|(index, record)| Partition {
+                topic: &topic.name,
+                at: PartitionId {
+                    topic: topic.id,
+                    index,
+                },
+                record,
+            })
+        })
+    }
+
+    pub(super) fn partition(self, at: PartitionId) -> Option<Partition<'a>> {
+        let topic = &self.topics.get(&at.topic)?.topic;
+        Some(Partition {
+            topic: &topic.name,
+            at,
+            record: topic.partitions.get(at.index as usize)?,
+        })
+    }
+
+    pub(super) fn rack(self, node: u32) -> &'a str {
+        self.brokers.get(node).map_or("", |broker| &broker.info.rack)
+    }
+
+    pub(super) fn is_live(self, node: u32) -> bool {
+        self.brokers
+            .get(node)
+            .is_some_and(|broker| broker.state == BrokerState::Live)
+    }
+
+    /// Whether a broker can store further replicas.
+    pub(super) fn is_open(self, node: u32) -> bool {
+        self.is_live(node) && !self.brokers.is_impaired(node)
+    }
+
+    /// Whether a move is copying records, as opposed to waiting for a broker.
+    pub(super) fn is_copying(self, Partition { record, .. }: Partition<'_>) -> bool {
+        let mut behind = record
+            .replicas
+            .iter()
+            .filter(|it| !record.isr.contains(it) && !record.removing.contains(it));
+        record.leader.is_some() && behind.any(|node| self.is_live(*node))
+    }
+
+    pub(super) fn check_registered(self, node: u32) -> Result<(), String> {
+        match self.brokers.is_registered(node) {
+            true => Ok(()),
+            false => Err(format!(
+                "broker {node} is not in the cluster; `ringfence cluster status` lists those that are"
+            )),
+        }
+    }
+
+    /// A move ends when all its replicas are in sync, so it needs their brokers.
+    pub(super) fn check_holders_live(self, leaving: &BTreeSet<u32>) -> Result<(), String> {
+        let mut down = self
+            .brokers
+            .nodes()
+            .filter(|node| !self.is_live(*node) && !leaving.contains(node));
+        match down.find(|node| self.partitions().any(|it| it.record.replicas.contains(node))) {
+            Some(node) => Err(format!(
+                "broker {node} has replicas and is down; start it, or decommission it"
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// The planner's input, without sizes.
+    pub(super) fn layout(self, leaving: &BTreeSet<u32>, scope: Scope) -> Layout {
+        let broker = |node| planner::Broker {
+            node,
+            rack: self.rack(node).to_owned(),
+            availability: Availability::of(leaving.contains(&node), self.is_open(node)),
+        };
+        let partition = |partition: Partition<'_>| {
+            let replicas = partition.target();
+            let must_move = replicas.iter().any(|node| leaving.contains(node));
+            planner::Partition {
+                id: partition.at,
+                factor: replicas.len(),
+                replicas,
+                bytes: 0,
+                is_movable: partition.record.leader.is_some() && (must_move || !partition.is_moving()),
+            }
+        };
+        Layout {
+            brokers: self.brokers.nodes().map(broker).collect(),
+            partitions: self.partitions().map(partition).collect(),
+            scope,
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Requests of the JSON APIs that wait for the control thread.
+
+use ringfence_engine::io::buf::BufSlice;
+
+use super::operation::NativeCall;
+use crate::core::message::{JsonCall, JsonResult, Message};
+use crate::core::table::Table;
+use crate::protocol::acl::AclOperation;
+use crate::protocol::error::WireError;
+use crate::protocol::native::balance::BalanceRequest;
+use crate::protocol::native::json::JsonRequest;
+use crate::protocol::native::scenario::ScenarioRequest;
+use crate::protocol::native::{Frame, Refusal};
+
+/// Each takes a connection to another broker.
+const MAX_CALLS: usize = 16;
+
+/// `None` if the frame is of another API.
+pub(super) fn decode(frame: &Frame<BufSlice>) -> Option<Result<JsonCall, Refusal>> {
+    if BalanceRequest::is_in(&frame.header) {
+        return Some(BalanceRequest::decode(&frame.tail()).map(JsonCall::Balance));
+    }
+    ScenarioRequest::is_in(&frame.header)
+        .then(|| ScenarioRequest::decode(&frame.tail()).map(JsonCall::Scenario))
+}
+
+/// The right on the cluster that a request needs.
+pub(super) fn right(request: &JsonCall) -> AclOperation {
+    match request {
+        JsonCall::Balance(BalanceRequest::Status) => AclOperation::Describe,
+        JsonCall::Scenario(request) if request.is_read_only() => AclOperation::Describe,
+        _ => AclOperation::Alter,
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct JsonCalls(Table<NativeCall>);
+
+impl JsonCalls {
+    pub(super) fn begin(&mut self, call: NativeCall, request: JsonCall) -> Result<Message, Refusal> {
+        match self.0.len() < MAX_CALLS {
+            true => Ok(Message::JsonCall(self.0.insert(call), Box::new(request))),
+            false => Err(Refusal::of(WireError::Overloaded)),
+        }
+    }
+
+    pub(super) fn finish(&mut self, key: u64, result: JsonResult) -> Option<(NativeCall, Vec<BufSlice>)> {
+        let call = self.0.remove(key)?;
+        let frame = match result {
+            JsonResult::Balance(result) => BalanceRequest::encode_result(call.correlation, result),
+            JsonResult::Scenario(result) => ScenarioRequest::encode_result(call.correlation, result),
+        };
+        Some((call, frame))
+    }
+}

@@ -1,0 +1,160 @@
+//! The broker and logger resources of DescribeConfigs, IncrementalAlterConfigs and AlterConfigs.
+
+use std::sync::Arc;
+
+use super::configs::{Change, DELETE, SET, set_and_unset};
+use super::handler::Handler;
+use crate::core::frontend::operation::Operation;
+use crate::core::security::broker_settings::{BrokerChange, SettingsChange};
+use crate::protocol::error::WireError;
+use crate::protocol::kafka::topics::SettingChange;
+use crate::protocol::native::{Refusal, Request, Setting, ThrottleRequest};
+use crate::settings::describe::{Described, Describer, Origin, ValueType};
+use crate::settings::live::{self, is_live};
+use crate::settings::log_levels::{LOG_LEVEL, LogLevels, ROOT};
+
+/// Kafka's reassignment tool sets these on every broker. Here they are one throttle for the whole cluster.
+const THROTTLES: [&str; 2] = [
+    "leader.replication.throttled.rate",
+    "follower.replication.throttled.rate",
+];
+
+fn invalid(message: impl Into<String>) -> Refusal {
+    Refusal::because(WireError::InvalidRequest, message.into())
+}
+
+/// Takes the throttle out of a change; 0 if it is deleted.
+fn take_throttle(set: &mut Vec<Setting>, unset: &[String]) -> Result<Option<u64>, Refusal> {
+    let mut wanted = unset.iter().any(|key| THROTTLES.contains(&&**key)).then_some(0);
+    for Setting { key, value } in set.extract_if(.., |it| THROTTLES.contains(&&*it.key)) {
+        let rate = value.parse().ok().filter(|rate| *rate > 0);
+        wanted = Some(
+            rate.ok_or_else(|| invalid(format!("'{key}' takes a positive number of bytes per second")))?,
+        );
+    }
+    Ok(wanted)
+}
+
+impl Handler<'_> {
+    /// This broker's id, if a resource names it.
+    fn own_node(&self, name: &str) -> Result<u32, Refusal> {
+        let node = self.metadata.node().node;
+        match name.parse().is_ok_and(|id| self.view().is_this_node(id)) {
+            true => Ok(node.0),
+            false => Err(invalid(format!(
+                "this is broker {node}; send the request to broker '{name}'"
+            ))),
+        }
+    }
+
+    /// An empty name stands for all brokers.
+    pub(super) fn broker_settings(&self, name: &str) -> Result<Vec<Described>, Refusal> {
+        let describer = Describer::live(self.metadata.live_settings());
+        if name.is_empty() {
+            return Ok(describer.cluster());
+        }
+        self.own_node(name)?;
+        let (mut settings, rate) = (describer.broker(), self.metadata.throttle());
+        for name in THROTTLES.into_iter().filter(|_| rate > 0) {
+            match settings.iter_mut().find(|setting| setting.name == name) {
+                Some(setting) => setting.set_dynamic(rate.to_string()),
+                None => settings.push(Described {
+                    value_type: ValueType::Long,
+                    ..Described::only(name, rate.to_string(), Origin::DynamicBroker)
+                }),
+            }
+        }
+        Ok(settings)
+    }
+
+    pub(super) fn alter_broker_incrementally(&self, name: &str, changes: &[SettingChange]) -> Change {
+        // Kafka checks the broker first. The throttle is the cluster's, so any broker takes it.
+        if !name.is_empty() && !changes.iter().any(|it| THROTTLES.contains(&&*it.name)) {
+            self.own_node(name)?;
+        }
+        let (set, unset) = set_and_unset(changes)?;
+        self.alter_broker(name, set, Some(unset))
+    }
+
+    /// With `unset` as `None`, `set` replaces all stored settings.
+    pub(super) fn alter_broker(
+        &self,
+        name: &str,
+        mut set: Vec<Setting>,
+        mut unset: Option<Vec<String>>,
+    ) -> Change {
+        let throttle = take_throttle(&mut set, unset.as_deref().unwrap_or_default())?;
+        let throttle = throttle.filter(|rate| *rate != self.metadata.throttle());
+        if let Some(unset) = &mut unset {
+            // The reassignment tool also deletes settings that were never set.
+            let fixed = unset
+                .extract_if(.., |key| !is_live(key))
+                .filter(|key| !THROTTLES.contains(&&**key));
+            for key in fixed.filter(|key| self.metadata.node().settings.contains_key(key)) {
+                live::validate(&key, "").map_err(invalid)?;
+            }
+        }
+        if set.is_empty() && unset.as_ref().is_some_and(Vec::is_empty) {
+            return Ok(throttle
+                .map(|bytes_per_second| Request::Throttle(ThrottleRequest { bytes_per_second }).into()));
+        }
+        if throttle.is_some() {
+            return Err(invalid(
+                "the replication throttle applies to the whole cluster; change it in an incremental request of its own",
+            ));
+        }
+        let node = (!name.is_empty()).then(|| self.own_node(name)).transpose()?;
+        let change = BrokerChange {
+            node,
+            set,
+            unset,
+            current: Arc::clone(self.metadata.live_settings()),
+        };
+        // The control thread checks it again, against the newest settings.
+        self.metadata
+            .security()
+            .map(|state| change.plan(state))
+            .transpose()?;
+        Ok(Some(Operation::AlterSettings(Box::new(SettingsChange::Broker(
+            change,
+        )))))
+    }
+
+    fn log_levels(&self, name: &str) -> Result<LogLevels, Refusal> {
+        self.own_node(name)?;
+        Ok(self.metadata.settings().log_levels.clone().unwrap_or_default())
+    }
+
+    pub(super) fn loggers(&self, name: &str) -> Result<Vec<Described>, Refusal> {
+        let levels = self.log_levels(name)?;
+        Ok(levels
+            .describe()
+            .into_iter()
+            .map(|(logger, level)| Described::only(logger, level, Origin::Logger))
+            .collect())
+    }
+
+    pub(super) fn alter_loggers(&self, name: &str, changes: &[SettingChange]) -> Change {
+        let mut levels = self.log_levels(name)?;
+        if changes.iter().any(|it| !matches!(it.operation, SET | DELETE)) {
+            return Err(invalid("the level of a logger can only be set or deleted"));
+        }
+        let (set, unset) = set_and_unset(changes)?;
+        if unset.iter().any(|logger| logger == ROOT) {
+            return Err(invalid("the root logger needs a level; set it to INFO"));
+        }
+        unset
+            .iter()
+            .try_for_each(|logger| levels.unset(logger))
+            .and_then(|()| set.iter().try_for_each(|it| levels.set(&it.key, &it.value)))
+            .map_err(|why| Refusal::because(WireError::InvalidConfig, why))?;
+        self.alter_broker(
+            name,
+            vec![Setting {
+                key: LOG_LEVEL.to_owned(),
+                value: levels.to_string(),
+            }],
+            Some(Vec::new()),
+        )
+    }
+}

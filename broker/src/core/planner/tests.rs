@@ -1,0 +1,164 @@
+//! Plans for growing, shrinking and lopsided clusters.
+
+use std::collections::BTreeSet;
+
+use proptest::prelude::*;
+use ringfence_engine::types::TopicId;
+
+use super::*;
+
+const GIB: u64 = 1 << 30;
+
+/// Partitions in turn on the first `used` of `brokers`, which are in turn on `racks`.
+fn layout(partitions: u32, factor: u32, (used, brokers): (u32, u32), racks: u32) -> Layout {
+    let broker = |node| Broker {
+        node,
+        rack: (node % racks).to_string(),
+        availability: Availability::Open,
+    };
+    let partition = |index| Partition {
+        id: PartitionId {
+            topic: TopicId::default(),
+            index,
+        },
+        replicas: (index..index + factor).map(|turn| turn % used).collect(),
+        factor: factor as usize,
+        bytes: 0,
+        is_movable: true,
+    };
+    Layout {
+        brokers: (0..brokers).map(broker).collect(),
+        partitions: (0..partitions).map(partition).collect(),
+        scope: Scope::Rebalance,
+    }
+}
+
+/// Returns the number of copies.
+fn execute(layout: &mut Layout) -> u64 {
+    let moves = plan(layout);
+    for step in &moves {
+        layout.partitions[step.partition.index as usize]
+            .replicas
+            .clone_from(&step.to);
+    }
+    moves.iter().map(Move::copies).sum()
+}
+
+/// The difference between the open brokers with the most and the least.
+fn gap(layout: &Layout, weigh: impl Fn(&Partition, u32) -> u64) -> u64 {
+    let open = layout
+        .brokers
+        .iter()
+        .filter(|it| it.availability == Availability::Open);
+    let sums: BTreeSet<u64> = open
+        .map(|broker| layout.partitions.iter().map(|it| weigh(it, broker.node)).sum())
+        .collect();
+    sums.last().unwrap() - sums.first().unwrap()
+}
+
+fn replicas(partition: &Partition, node: u32) -> u64 {
+    partition.replicas.contains(&node).into()
+}
+
+fn leaders(partition: &Partition, node: u32) -> u64 {
+    (partition.replicas[0] == node).into()
+}
+
+fn bytes(partition: &Partition, node: u32) -> u64 {
+    replicas(partition, node) * partition.bytes
+}
+
+#[test]
+fn a_fourth_broker_gets_its_share_with_the_fewest_copies() {
+    for (partitions, factor) in [(1, 3), (7, 2), (50, 1), (62, 3), (10_000, 3)] {
+        let mut grown = layout(partitions, factor, (3, 4), 1);
+        assert_eq!(execute(&mut grown), u64::from(partitions * factor / 4));
+        assert!(gap(&grown, replicas) <= 1 && gap(&grown, leaders) <= 1);
+        assert_eq!(plan(&grown), []);
+    }
+}
+
+#[test]
+fn a_new_broker_gets_a_part_of_every_topic() {
+    let mut grown = layout(1_000, 3, (3, 4), 1);
+    execute(&mut grown);
+    for topic in grown.partitions.chunks(100) {
+        let sum = |weigh: fn(&Partition, u32) -> u64| topic.iter().map(|it| weigh(it, 3)).sum::<u64>();
+        assert!((70..=80).contains(&sum(replicas)) && (15..=35).contains(&sum(leaders)));
+    }
+}
+
+#[test]
+fn the_copies_for_a_new_broker_are_chosen_to_even_out_bytes() {
+    let mut grown = layout(120, 1, (3, 4), 1);
+    grown.partitions[..12].iter_mut().for_each(|it| it.bytes = GIB);
+    assert_eq!((execute(&mut grown), gap(&grown, bytes)), (30, 0));
+}
+
+#[test]
+fn large_replicas_are_exchanged_for_small_ones_if_that_pays() {
+    for (size, copies) in [(GIB, 8), (1 << 20, 0)] {
+        let mut lopsided = layout(18, 1, (3, 3), 1);
+        lopsided
+            .partitions
+            .iter_mut()
+            .step_by(3)
+            .for_each(|it| it.bytes = size);
+        assert_eq!(execute(&mut lopsided), copies);
+        assert!(gap(&lopsided, replicas) == 0 && gap(&lopsided, bytes) < GIB);
+    }
+}
+
+#[test]
+fn an_evacuation_touches_only_the_leaving_broker_and_spares_closed_ones() {
+    let mut shrunk = Layout {
+        scope: Scope::Evacuate,
+        ..layout(40, 2, (4, 6), 1)
+    };
+    shrunk.brokers[0].availability = Availability::Leaving;
+    shrunk.brokers[5].availability = Availability::Closed;
+    shrunk.partitions[0].is_movable = false;
+    let moves = plan(&shrunk);
+    assert_eq!(moves.len(), 19);
+    for step in moves {
+        assert!(step.from.contains(&0) && step.copies() == 1, "{step:?}");
+        assert!(
+            step.to.len() == 2 && !step.to.contains(&0) && !step.to.contains(&5),
+            "{step:?}"
+        );
+    }
+}
+
+#[test]
+fn a_replica_that_nobody_can_take_stays() {
+    let mut small = Layout {
+        scope: Scope::Evacuate,
+        ..layout(6, 3, (3, 3), 1)
+    };
+    small.brokers[0].availability = Availability::Leaving;
+    assert_eq!(plan(&small), []);
+}
+
+proptest! {
+    #[test]
+    fn plans_keep_factors_separate_racks_and_come_to_rest(
+        sizes in prop::collection::vec(0..34u32, 1..80),
+        (factor, used, added, racks) in (1..4u32, 4..7u32, 0..3u32, 1..4u32),
+        leaves in any::<bool>(),
+    ) {
+        let mut cluster = layout(sizes.len() as u32, factor, (used, used + added), racks);
+        cluster.partitions.iter_mut().zip(sizes).for_each(|(it, bits)| it.bytes = 1 << bits);
+        if leaves {
+            cluster.brokers[0].availability = Availability::Leaving;
+        }
+        execute(&mut cluster);
+        for Partition { replicas, .. } in &cluster.partitions {
+            prop_assert_eq!(BTreeSet::from_iter(replicas).len(), factor as usize);
+            prop_assert_eq!(BTreeSet::from_iter(replicas.iter().map(|it| it % racks)).len() as u32, factor.min(racks));
+            prop_assert!(!(leaves && replicas.contains(&0)));
+        }
+        prop_assert!(racks > 1 || gap(&cluster, replicas) <= 1);
+        prop_assert!((0..5).any(|_| execute(&mut cluster) == 0));
+        prop_assert_eq!(plan(&cluster), []);
+    }
+}

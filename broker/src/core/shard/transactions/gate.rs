@@ -1,0 +1,143 @@
+//! Holds a producer's writes until it is admitted, and their acknowledgements until it is registered.
+
+use ringfence_engine::types::Now;
+use ringfence_engine::validation::Validated;
+
+use super::Purpose;
+use crate::core::coordinator::Ticket;
+use crate::core::event::Outbox;
+use crate::core::group::GroupCall;
+use crate::core::shard::Shard;
+use crate::core::transaction::{Applicant, Participation, TransactionRequest, Verdict};
+use crate::protocol::group_error::GroupError;
+use crate::protocol::native::transaction::AdmissionRequest;
+
+/// A write that waits for its producer's admission.
+#[derive(Debug)]
+pub(in crate::core::shard) enum GatedWrite {
+    /// With the token of its append.
+    Batch(u64, Box<Validated>),
+    Offsets(Ticket, Box<GroupCall>),
+}
+
+/// A write whose acknowledgement waits for its registration.
+#[derive(Debug)]
+pub(in crate::core::shard) enum HeldWrite {
+    Batch { task: u64, part: u32 },
+    Offsets(Ticket),
+}
+
+/// A client must not take the transaction coordinator's trouble for a move of its group.
+fn for_group(error: GroupError) -> GroupError {
+    if error.is_transient() {
+        GroupError::LOAD_IN_PROGRESS
+    } else {
+        error
+    }
+}
+
+impl Shard {
+    pub(in crate::core::shard) fn seek_admission(
+        &mut self,
+        now: Now,
+        key: Participation,
+        applicant: Applicant<GatedWrite>,
+        out: &mut Outbox,
+    ) {
+        let verdicts = self.admissions.submit(key, applicant);
+        self.apply_verdicts(now, key, verdicts, out);
+    }
+
+    pub(super) fn apply_verdicts(
+        &mut self,
+        now: Now,
+        key: Participation,
+        verdicts: Vec<Verdict<GatedWrite>>,
+        out: &mut Outbox,
+    ) {
+        for verdict in verdicts {
+            match verdict {
+                Verdict::Proceed(write, registration) => {
+                    if let Some(request) = registration {
+                        self.await_registration(now, key, &write, request, out);
+                    }
+                    self.finish_write(now, key, write, Ok(()), out);
+                }
+                Verdict::Refuse(write, error) => self.finish_write(now, key, write, Err(error), out),
+                Verdict::Ask(request) => self.call_coordinator(
+                    now,
+                    Purpose::Admission(key),
+                    TransactionRequest::Admit(request),
+                    out,
+                ),
+                Verdict::Inquire => self.inquire_if_open(now, key, out),
+            }
+        }
+    }
+
+    fn finish_write(
+        &mut self,
+        now: Now,
+        key: Participation,
+        write: GatedWrite,
+        result: Result<(), GroupError>,
+        out: &mut Outbox,
+    ) {
+        match (write, result) {
+            (GatedWrite::Batch(token, batch), _) => {
+                self.on_admission(now, key, token, result.map(|()| *batch), out);
+            }
+            (GatedWrite::Offsets(ticket, _), Err(error)) => {
+                self.respond_group(now, ticket, Err(for_group(error)), out);
+            }
+            (GatedWrite::Offsets(ticket, call), Ok(())) => {
+                self.publish_roles();
+                match self.undisputed_leader(now, key.partition, Some(key.leader_epoch)) {
+                    Some(_) => self.groups.handle(now, &self.metadata, ticket, *call),
+                    None => self.groups.refuse(ticket),
+                }
+            }
+        }
+    }
+
+    fn await_registration(
+        &mut self,
+        now: Now,
+        key: Participation,
+        write: &GatedWrite,
+        request: AdmissionRequest,
+        out: &mut Outbox,
+    ) {
+        let held = match *write {
+            GatedWrite::Batch(token, _) => self.hold_acknowledgement(token),
+            GatedWrite::Offsets(ticket, _) => {
+                self.held_commits.hold(ticket);
+                Some(HeldWrite::Offsets(ticket))
+            }
+        };
+        if let Some(held) = held {
+            let purpose = Purpose::Registration(key, request.producer_epoch, held);
+            self.call_coordinator(now, purpose, TransactionRequest::Admit(request), out);
+        }
+    }
+
+    pub(super) fn release_write(
+        &mut self,
+        now: Now,
+        write: &HeldWrite,
+        result: Result<(), GroupError>,
+        out: &mut Outbox,
+    ) {
+        match *write {
+            HeldWrite::Batch { task, part } => self.release_acknowledgement(now, (task, part), result, out),
+            HeldWrite::Offsets(ticket) => {
+                if let Some(result) = self
+                    .held_commits
+                    .on_registration(ticket, result.map_err(for_group))
+                {
+                    self.respond_group(now, ticket, result, out);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! Scenario: faults in an application's terms. The same types are the command's flags and the HTTP API's JSON.
+
+use std::fmt;
+
+use clap::ValueEnum;
+use ringfence_engine::types::TopicId;
+use serde::{Deserialize, Deserializer, Serialize};
+
+use super::ApiVersions;
+use super::json::JsonRequest;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Kind {
+    /// Writes fail for lack of space; reads work
+    DiskFull,
+    /// Each write takes --delay-ms longer
+    SlowDisk,
+    /// The disk returns I/O errors
+    DiskFailure,
+    /// The next batch is acknowledged, and then fails its checksum when it is read
+    CorruptRecord,
+    /// The broker goes down before the next batch is synced
+    PowerCut,
+    /// The leader of a partition goes down
+    KillLeader,
+    /// A request succeeds, but its connection closes instead of the response
+    LoseResponse,
+    /// A request's connection closes before it is handled
+    Disconnect,
+    /// Requests get --error, and have no effect
+    FailRequests,
+}
+
+impl Kind {
+    pub(crate) fn is_crash(self) -> bool {
+        matches!(self, Kind::PowerCut | Kind::KillLeader)
+    }
+
+    pub(crate) fn hits_requests(self) -> bool {
+        matches!(self, Kind::LoseResponse | Kind::Disconnect | Kind::FailRequests)
+    }
+}
+
+impl fmt::Display for Kind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(
+            self.to_possible_value()
+                .expect("no variant is skipped")
+                .get_name(),
+        )
+    }
+}
+
+/// When a broker goes down.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Moment {
+    Now,
+    /// With the next batch, which kill-leader keeps from the followers, and power-cut from the disk
+    NextRecord,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, clap::Args)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Scenario {
+    /// What happens
+    #[arg(value_name = "NAME")]
+    #[serde(rename = "scenario")]
+    pub(crate) kind: Kind,
+    /// Only this broker [default: all; for kill-leader and power-cut with --topic, the leader]
+    #[arg(long, value_name = "ID")]
+    pub(crate) broker: Option<u32>,
+    /// Only this topic
+    #[arg(long, value_name = "NAME")]
+    pub(crate) topic: Option<String>,
+    /// Only this partition of the topic [default: all; for kill-leader and power-cut, 0]
+    #[arg(long, value_name = "N")]
+    pub(crate) partition: Option<u32>,
+    /// The Kafka API whose requests are hit [default: Produce]
+    #[arg(long, value_name = "NAME")]
+    #[serde(default, deserialize_with = "name_or_number")]
+    pub(crate) api: Option<String>,
+    /// How many requests each broker hits [default: 1]
+    #[arg(long, visible_alias = "times", value_name = "N")]
+    pub(crate) count: Option<u64>,
+    /// Kafka's name or number of the error [default: REQUEST_TIMED_OUT]
+    #[arg(long, value_name = "ERROR", allow_negative_numbers = true)]
+    #[serde(default, deserialize_with = "name_or_number")]
+    pub(crate) error: Option<String>,
+    /// The delay of slow-disk [default: 1000]
+    #[arg(long, value_name = "MS")]
+    pub(crate) delay_ms: Option<u32>,
+    /// When the broker goes down [default: now for kill-leader, next-record for power-cut]
+    #[arg(long)]
+    pub(crate) when: Option<Moment>,
+}
+
+fn name_or_number<'de, D: Deserializer<'de>>(input: D) -> Result<Option<String>, D::Error> {
+    let value = Option::<serde_json::Value>::deserialize(input)?;
+    Ok(value.map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned)))
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ScenarioRequest {
+    Start(Scenario),
+    List,
+    /// With `restart`, also restarts brokers that a rule has fenced.
+    Clear {
+        restart: bool,
+    },
+    /// What the broker that took one of the above asks of each broker.
+    Local(LocalRequest),
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum LocalRequest {
+    Arm(Started),
+    List,
+    Clear { restart: bool },
+}
+
+impl ScenarioRequest {
+    pub(crate) fn is_read_only(&self) -> bool {
+        matches!(
+            self,
+            ScenarioRequest::List | ScenarioRequest::Local(LocalRequest::List)
+        )
+    }
+}
+
+impl JsonRequest for ScenarioRequest {
+    const API: ApiVersions = ApiVersions {
+        api: 69,
+        first: 1,
+        last: 1,
+    };
+    type Response = ScenarioReport;
+}
+
+/// A scenario with its defaults filled in.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Started {
+    pub(crate) id: u32,
+    #[serde(flatten)]
+    pub(crate) scenario: Scenario,
+    pub(crate) topic_id: Option<String>,
+    /// The requests, disk operations or batches that it has hit.
+    pub(crate) fired: u64,
+}
+
+impl Started {
+    pub(crate) fn topic(&self) -> Option<TopicId> {
+        TopicId::parse(self.topic_id.as_ref()?)
+    }
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ScenarioReport {
+    /// After a start only the new one, and after a clear those that have ended.
+    pub(crate) scenarios: Vec<Started>,
+    /// Brokers that stay down until the faults are cleared.
+    pub(crate) down: Vec<u32>,
+    /// Brokers whose process is being replaced.
+    pub(crate) restarting: Vec<u32>,
+    /// Brokers that refuse writes until a restart.
+    pub(crate) fenced: Vec<u32>,
+    /// Why some brokers are not covered.
+    pub(crate) missing: Vec<String>,
+}
+
+impl ScenarioReport {
+    pub(crate) fn has_crashed(&self) -> bool {
+        self.scenarios
+            .iter()
+            .any(|it| it.scenario.kind.is_crash() && it.fired > 0)
+    }
+
+    pub(crate) fn merge(&mut self, other: ScenarioReport) {
+        for started in other.scenarios {
+            match self.scenarios.iter_mut().find(|known| known.id == started.id) {
+                Some(known) => known.fired += started.fired,
+                None => self.scenarios.push(started),
+            }
+        }
+        self.down.extend(other.down);
+        self.restarting.extend(other.restarting);
+        self.fenced.extend(other.fenced);
+    }
+}

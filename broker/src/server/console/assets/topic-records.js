@@ -1,0 +1,84 @@
+// A topic's records across its partitions, from a time on and with a text search.
+
+import { ApiError, get } from './api.js';
+import { h } from './dom.js';
+import { count, plural, range } from './format.js';
+import { hexToggle, recordColumns } from './records.js';
+import { changed, href } from './route.js';
+import { topicHeading } from './topics.js';
+import { badge, card, incomplete, notice, prose, step, table } from './widgets.js';
+
+/** @typedef {import('./route.js').Route} Route @typedef {import('./api.js').Responses['topic-records']} Records */
+
+const LIMIT = 20;
+const PARTITIONS = 100;
+
+/** Only the newest records are refreshed: a search is too costly to repeat unasked. @param {Route} route */
+export function isFollowing({ query }) {
+  return !query.search && !query.time && !query.cursor && query.order !== 'oldest';
+}
+
+/** @param {string | undefined} text a time as the tables show it, or its beginning */
+function parseTime(text) {
+  if (!text) return null;
+  const [, day, clock = '00:00'] = /^(\d{4}-\d\d-\d\d)(?:[ T]([\d:.]+)Z?)?$/.exec(text.trim()) ?? [];
+  const ms = Date.parse(`${day}T${clock}Z`);
+  if (!(ms >= 0)) throw new ApiError(400, `"${text}" is not a time since 1970; write it like 2026-01-31 14:05:00.`);
+  return ms;
+}
+
+/** @param {Route} route */
+function form(route) {
+  const { search = '', time = '', order } = route.query;
+  return h('form', { class: 'toolbar search' },
+    h('input', { name: 'search', type: 'search', value: search, maxlength: 256, placeholder: 'Text in key, value or headers', 'aria-label': 'Search text' }),
+    h('select', { name: 'order', 'aria-label': 'Order' },
+      h('option', { value: 'newest' }, 'Newest first, before'),
+      h('option', { value: 'oldest', selected: order === 'oldest' ? '' : null }, 'Oldest first, from')),
+    h('input', { name: 'time', value: time, placeholder: 'YYYY-MM-DD hh:mm:ss (UTC)', 'aria-label': 'Time (UTC)' }),
+    // A new search starts over.
+    h('input', { name: 'cursor', type: 'hidden' }),
+    h('button', {}, 'Find'), hexToggle(route));
+}
+
+/** @param {Route} route @param {Records} page */
+function progress(route, { next, remaining, records }) {
+  const isPaused = next !== null && records.length < LIMIT;
+  return h('nav', { class: 'toolbar', 'aria-label': 'Paging' },
+    h('span', {}, isPaused && 'Paused at the limit of one request (32 MiB or 1 s). ',
+      next === null ? 'No more records.' : `${plural(remaining, 'offset')} left.`, isFollowing(route) && badge('info', 'following the newest')),
+    step('First page', route.query.cursor ? changed(route, { cursor: null }) : null),
+    step(isPaused ? 'Continue' : 'Next page', next && changed(route, { cursor: next })));
+}
+
+/** @param {Route} route @param {Records['partitions']} partitions */
+function partitionPager(route, { from, to, total }) {
+  /** @param {number} first */
+  const target = (first) => changed(route, { first_partition: first, cursor: null });
+  return to - from < total && h('nav', { class: 'toolbar', 'aria-label': 'Partitions' },
+    h('span', {}, `Only partitions ${range(from, to)} of ${count(total)} are read.`),
+    step('Previous partitions', from > 0 ? target(Math.max(0, from - PARTITIONS)) : null),
+    step('Next partitions', to < total ? target(to) : null));
+}
+
+/** @param {Route} route @param {AbortSignal} signal */
+async function results(route, signal) {
+  const { name: topic = '', search = null, order = null, cursor = null, first_partition = null, time } = route.query;
+  const page = await get('topic-records', { topic, search, order, cursor, first_partition, time_ms: parseTime(time), limit: LIMIT }, signal);
+  return [incomplete(page.errors), partitionPager(route, page.partitions),
+    table(page.records, (record) => `${record.partition} ${record.offset}`, search ? 'No match in the records read.' : 'No records here.', [
+      ['Partition', ({ partition, offset }) => h('a', { href: href('records', { topic, partition, offset }) }, partition), 'number'],
+      ...recordColumns(route, page.records),
+    ]),
+    progress(route, page)];
+}
+
+/** @type {import('./route.js').Page} */
+export async function topicRecordsPage(route, signal) {
+  const body = await results(route, signal).catch((error) => {
+    // The form stays, so that its input can be corrected.
+    if (error instanceof ApiError && error.status === 400) return notice('critical', error.title, prose(error.message));
+    throw error;
+  });
+  return [topicHeading(route), card('Records', form(route), body)];
+}

@@ -1,0 +1,85 @@
+//! Keeps the node's live settings current: from the metadata store, and from its file on SIGHUP.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use crate::settings::live::{LiveSettings, StoredSettings};
+use crate::settings::log_levels::LogLevels;
+use crate::settings::{Config, ConfigError};
+
+/// What the program that runs the broker does for it.
+pub(crate) trait Host: Send {
+    /// Reads file, environment and flags again.
+    fn read_settings(&self) -> Result<Config, ConfigError>;
+    /// `None` restores the default.
+    fn set_log_levels(&self, levels: Option<&LogLevels>);
+}
+
+pub(crate) struct SettingsService {
+    current: watch::Sender<Arc<LiveSettings>>,
+    /// `None` where the broker is a library of another program.
+    host: Option<Box<dyn Host>>,
+}
+
+impl SettingsService {
+    pub(crate) fn new(settings: LiveSettings, host: Option<Box<dyn Host>>) -> SettingsService {
+        SettingsService {
+            current: watch::Sender::new(Arc::new(settings)),
+            host,
+        }
+    }
+
+    pub(super) fn current(&self) -> Arc<LiveSettings> {
+        Arc::clone(&self.current.borrow())
+    }
+
+    pub(super) fn subscribe(&self) -> watch::Receiver<Arc<LiveSettings>> {
+        self.current.subscribe()
+    }
+
+    /// Returns whether anything changed.
+    pub(super) fn set_stored(&self, stored: &StoredSettings) -> bool {
+        let has_changed = self.current().stored() != stored;
+        if has_changed {
+            tracing::info!(?stored, "applying stored settings");
+            self.publish(self.current().with_stored(stored.clone()));
+        }
+        has_changed
+    }
+
+    /// Reads the file again. Returns whether its settings were taken.
+    pub(super) fn reload(&self) -> bool {
+        let Some(host) = &self.host else {
+            tracing::info!("SIGHUP: there is no configuration file to read");
+            return false;
+        };
+        let fresh = host.read_settings().map_err(|error| error.to_string());
+        let found = match fresh.and_then(|fresh| self.current().reload(&fresh)) {
+            Ok(found) => found,
+            Err(error) => {
+                tracing::error!("SIGHUP: nothing was changed, because the settings are invalid: {error}");
+                return false;
+            }
+        };
+        tracing::info!(applied = found.applied.join(", "), "SIGHUP: settings reloaded");
+        if !found.overridden.is_empty() {
+            tracing::warn!(
+                "stored settings override {}; see `ringfence config unset`",
+                found.overridden.join(", ")
+            );
+        }
+        if !found.need_restart.is_empty() {
+            tracing::warn!("these changes need a restart: {}", found.need_restart.join(", "));
+        }
+        self.publish(found.settings);
+        true
+    }
+
+    fn publish(&self, settings: LiveSettings) {
+        if let Some(host) = &self.host {
+            host.set_log_levels(settings.values().log_levels.as_ref());
+        }
+        self.current.send_replace(Arc::new(settings));
+    }
+}

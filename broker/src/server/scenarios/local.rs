@@ -1,0 +1,251 @@
+//! The fault scenarios of one broker.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::{mpsc, watch};
+use tokio::time::sleep;
+
+use super::{Restart, ScenarioSetup, invalid};
+use crate::core::fault::MAX_RULES;
+use crate::core::scenario::{Armed, ArmedScenarios};
+use crate::core::stats::ShardStats;
+use crate::protocol::native::Refusal;
+use crate::protocol::native::scenario::{Kind, LocalRequest, Moment, ScenarioReport, Started};
+use crate::server::runtime::mailbox::Receipt;
+
+const POLL: Duration = Duration::from_millis(2);
+/// How long a crash waits for the response to the batch that fired it. One that needs a sync or a follower gets none.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Lets the last responses leave before the process is replaced.
+const LINGER: Duration = Duration::from_millis(100);
+const MAX_HOLD: Duration = Duration::from_secs(10);
+/// The store refuses appends for 100 ms after a failed allocation.
+const ALLOCATION_BACKOFF: Duration = Duration::from_millis(110);
+
+/// Sends the scenarios to all shards.
+pub(crate) type Publish = Box<dyn Fn(Arc<ArmedScenarios>, Receipt)>;
+
+pub(super) struct LocalScenarios {
+    node: u32,
+    setup: ScenarioSetup,
+    stats: Vec<Arc<ShardStats>>,
+    publish: Publish,
+    /// Also those for other brokers, so that each broker knows when the others have any.
+    known: RefCell<Vec<Arc<Armed>>>,
+    /// Set once the process is about to be replaced.
+    next: watch::Sender<Option<Restart>>,
+    /// Cloned for each request in progress, which a restart waits for.
+    holds: Rc<()>,
+    /// Faults have been cleared that may have pushed replicas out of the ISR.
+    is_recovering: Cell<bool>,
+}
+
+impl LocalScenarios {
+    pub(super) fn new(
+        node: u32,
+        setup: ScenarioSetup,
+        stats: Vec<Arc<ShardStats>>,
+        publish: Publish,
+    ) -> Rc<LocalScenarios> {
+        let inherited = setup.inherited.iter().flat_map(|it| it.scenarios.clone());
+        let known = RefCell::new(inherited.flat_map(Armed::new).map(Arc::new).collect());
+        Rc::new(LocalScenarios {
+            is_recovering: Cell::new(setup.inherited.is_some() && !setup.is_down()),
+            node,
+            setup,
+            stats,
+            publish,
+            known,
+            next: watch::Sender::new(None),
+            holds: Rc::default(),
+        })
+    }
+
+    pub(super) fn setup(&self) -> &ScenarioSetup {
+        &self.setup
+    }
+
+    /// The id of the last scenario; 0 if there is none.
+    pub(super) fn last_id(&self) -> u32 {
+        self.known.borrow().last().map_or(0, |it| it.id())
+    }
+
+    pub(super) async fn handle(self: &Rc<Self>, request: LocalRequest) -> Result<ScenarioReport, Refusal> {
+        match request {
+            LocalRequest::Arm(started) => self.arm(started).await,
+            LocalRequest::List => Ok(self.report(&self.known.borrow())),
+            LocalRequest::Clear { restart } => Ok(self.clear(restart).await),
+        }
+    }
+
+    pub(super) fn hold_restart(&self) -> Rc<()> {
+        Rc::clone(&self.holds)
+    }
+
+    pub(super) fn is_restarting(&self) -> bool {
+        self.next.borrow().is_some()
+    }
+
+    /// True once after faults have been cleared.
+    pub(super) fn take_recovering(&self) -> bool {
+        self.is_recovering.take() && !self.is_restarting()
+    }
+
+    fn is_fenced(&self) -> bool {
+        self.stats
+            .iter()
+            .any(|it| it.shard_fenced.get() + it.partitions_fenced.get() > 0)
+    }
+
+    fn report(&self, scenarios: &[Arc<Armed>]) -> ScenarioReport {
+        let (next, own) = (self.next.borrow(), |is: bool| {
+            Vec::from_iter(is.then_some(self.node))
+        });
+        ScenarioReport {
+            scenarios: scenarios.iter().map(|it| it.status()).collect(),
+            down: own(next.as_ref().map_or(self.setup.is_down(), |next| next.is_down)),
+            restarting: own(next.is_some()),
+            fenced: own(next.is_none() && self.is_fenced()),
+            missing: Vec::new(),
+        }
+    }
+
+    fn is_own(&self, armed: &Armed) -> bool {
+        !self.setup.is_down() && armed.scenario().broker.is_none_or(|node| node == self.node)
+    }
+
+    /// Returns when every shard acts on the current scenarios.
+    async fn apply(&self) {
+        let all = self
+            .known
+            .borrow()
+            .iter()
+            .filter(|it| self.is_own(it))
+            .cloned()
+            .collect();
+        let is_down = self.setup.is_down() || self.next.borrow().is_some();
+        let (receipt, mut receipts) = mpsc::channel(1);
+        (self.publish)(Arc::new(ArmedScenarios { all, is_down }), receipt);
+        receipts.recv().await;
+    }
+
+    async fn arm(self: &Rc<Self>, started: Started) -> Result<ScenarioReport, Refusal> {
+        let armed = Arc::new(Armed::new(started).map_err(invalid)?);
+        let crashes = self.is_own(&armed) && armed.kind().is_crash();
+        if armed.id() <= self.last_id() {
+            return Err(invalid(
+                "another scenario was started at the same time; see `ringfence fault list`",
+            ));
+        }
+        if self.known.borrow().len() >= MAX_RULES {
+            return Err(invalid(format!(
+                "there are {MAX_RULES} scenarios; `ringfence fault clear` makes room"
+            )));
+        }
+        if crashes && self.setup.restart.is_none() {
+            return Err(invalid(
+                "this broker runs inside another program, which it cannot restart; use `ringfence dev`",
+            ));
+        }
+        self.is_recovering.set(false);
+        self.known.borrow_mut().push(Arc::clone(&armed));
+        tracing::info!(scenario = ?armed.scenario(), "fault scenario armed");
+        if crashes && armed.scenario().when == Some(Moment::Now) {
+            armed.fire();
+            self.restart(Some(armed.kind()));
+        } else if crashes {
+            tokio::task::spawn_local(Rc::clone(self).crash_when_fired(Arc::clone(&armed)));
+        }
+        self.apply().await;
+        Ok(self.report(&[armed]))
+    }
+
+    async fn crash_when_fired(self: Rc<Self>, armed: Arc<Armed>) {
+        let mut fired_at = None;
+        while self.known.borrow().iter().any(|it| Arc::ptr_eq(it, &armed)) {
+            if armed.fired() > 0
+                && (armed.is_answered()
+                    || fired_at.get_or_insert_with(Instant::now).elapsed() > RESPONSE_TIMEOUT)
+            {
+                self.restart(Some(armed.kind()));
+                return self.apply().await;
+            }
+            sleep(POLL).await;
+        }
+    }
+
+    async fn clear(self: &Rc<Self>, restart: bool) -> ScenarioReport {
+        let ended = self.known.take();
+        if ended.iter().any(|it| !it.kind().hits_requests()) {
+            self.is_recovering.set(true);
+        }
+        let has_fired =
+            |is_kind: fn(Kind) -> bool| ended.iter().any(|it| is_kind(it.kind()) && it.fired() > 0);
+        let has_hit_disk = has_fired(|kind| !kind.hits_requests());
+        let has_crashed = || has_fired(Kind::is_crash) || self.setup.is_down();
+        if !has_crashed() {
+            self.apply().await;
+        }
+        if has_hit_disk && !has_crashed() {
+            sleep(ALLOCATION_BACKOFF).await;
+        }
+        if has_crashed() || (self.is_fenced() && (restart || has_hit_disk || self.setup.is_disposable)) {
+            self.restart(None);
+            self.apply().await;
+        }
+        self.report(&ended)
+    }
+
+    /// After a crash, the next process stays down.
+    fn restart(self: &Rc<Self>, crash: Option<Kind>) {
+        if self.setup.restart.is_none() {
+            return;
+        }
+        tracing::warn!(
+            node = self.node,
+            "{}",
+            crash.map_or("restarting to clear the faults".to_owned(), |kind| format!(
+                "{kind}: down until the faults are cleared"
+            ))
+        );
+        let power_cuts = self
+            .next
+            .borrow()
+            .as_ref()
+            .or(self.setup.inherited.as_ref())
+            .map_or(0, |it| it.power_cuts);
+        let next = Restart {
+            is_down: crash.is_some(),
+            power_cuts: power_cuts + u32::from(crash == Some(Kind::PowerCut)),
+            ..Restart::default()
+        };
+        if self.next.send_replace(Some(next)).is_none() {
+            tokio::task::spawn_local(Rc::clone(self).replace_process());
+        }
+    }
+
+    async fn replace_process(self: Rc<Self>) {
+        let (began, mut busy_at) = (Instant::now(), Instant::now());
+        while busy_at.elapsed() < LINGER && began.elapsed() < MAX_HOLD {
+            sleep(POLL).await;
+            if Rc::strong_count(&self.holds) > 1 {
+                busy_at = Instant::now();
+            }
+        }
+        if let (Some(restart), Some(next)) = (&self.setup.restart, self.next.borrow().clone()) {
+            restart(Restart {
+                scenarios: self.known.borrow().iter().map(|it| it.status()).collect(),
+                ..next
+            });
+        }
+    }
+
+    /// Returns once the process is about to be replaced.
+    pub(super) async fn restarting(&self) {
+        // The sender lives as long as this borrow.
+        let _ = self.next.subscribe().wait_for(Option::is_some).await;
+    }
+}

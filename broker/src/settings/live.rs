@@ -1,0 +1,363 @@
+//! Settings that change at run time. A broker's stored ones override the cluster's, and both override its file.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::agreement::{EXTRAS, RULES};
+use super::draft::check_limits;
+use super::topic::TOPIC_KEYS;
+use super::{BrokerSettings, Config, Draft, KEYS, Key, foreign, suggestion, units};
+
+const MAX_VALUE_BYTES: usize = 16 << 10;
+/// Kafka changes these at run time. They tune what does not exist here, so they are stored without any effect.
+const INERT: [&str; 6] = [
+    "background.threads",
+    "log.cleaner.threads",
+    "num.io.threads",
+    "num.network.threads",
+    "num.recovery.threads.per.data.dir",
+    "sasl.kerberos.min.time.before.relogin",
+];
+
+/// Valid values by key.
+pub(crate) type Overrides = BTreeMap<String, String>;
+
+/// To whom stored settings apply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Scope {
+    Cluster,
+    Broker(u32),
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct StoredSettings(BTreeMap<Scope, Overrides>);
+
+impl StoredSettings {
+    pub(crate) fn of(&self, scope: Scope) -> &Overrides {
+        static NONE: Overrides = Overrides::new();
+        self.0.get(&scope).unwrap_or(&NONE)
+    }
+
+    pub(crate) fn set(&mut self, scope: Scope, settings: Overrides) {
+        self.0.insert(scope, settings);
+    }
+
+    pub(crate) fn has_topic_defaults(&self) -> bool {
+        self.0
+            .values()
+            .flat_map(rows)
+            .any(|(key, _)| key.topic_key().is_some())
+    }
+
+    /// Those on which brokers [agree](super::agreement), as in their profiles.
+    pub(crate) fn ranks(&self) -> BTreeMap<(Scope, &'static str), u64> {
+        let mut ranks = BTreeMap::new();
+        for (scope, overrides) in &self.0 {
+            let values = BrokerSettings::of(overrides);
+            let rules = RULES.iter().map(|rule| (rule.key, rule.get(&values.topic)));
+            let all = rules.chain(EXTRAS.iter().map(|extra| (extra.key, extra.get(&values))));
+            let set = all.filter(|(name, _)| {
+                rows(overrides).any(|(key, _)| key.topic_key().unwrap_or(key.name) == *name)
+            });
+            ranks.extend(set.map(|(name, rank)| ((*scope, name), rank)));
+        }
+        ranks
+    }
+}
+
+/// The live settings among `overrides`, in the order in which milliseconds override hours.
+fn rows(overrides: &Overrides) -> impl Iterator<Item = (&'static Key, &String)> {
+    let live = KEYS.iter().rev().filter(|key| key.is_live());
+    live.filter_map(|key| Some((key, overrides.get(key.name)?)))
+}
+
+pub(crate) fn is_live(name: &str) -> bool {
+    Key::find(name).is_some_and(Key::is_live) || INERT.contains(&name)
+}
+
+pub(crate) fn is_topic_default(name: &str) -> bool {
+    Key::find(name).and_then(Key::topic_key).is_some()
+}
+
+/// The text to store for a setting, or why it cannot be set at run time.
+pub(crate) fn validate(name: &str, value: &str) -> Result<String, String> {
+    let (value, invalid) = (value.trim(), |reason: String| {
+        format!("invalid value of '{name}': {reason}")
+    });
+    match Key::find(name) {
+        _ if value.len() > MAX_VALUE_BYTES => {
+            Err(invalid(format!("it is longer than {MAX_VALUE_BYTES} bytes")))
+        }
+        Some(key) if key.is_live() => {
+            let value =
+                units::normalize(name, foreign::unlimited(key, value).unwrap_or(value)).map_err(invalid)?;
+            key.set(&mut Draft::default(), &value).map_err(invalid)?;
+            Ok(value)
+        }
+        Some(_) => Err(format!(
+            "'{name}' is read at startup: change the configuration file or flags, and restart the broker"
+        )),
+        None if INERT.contains(&name) => super::parse::number::<u32>(value, 0, u32::MAX.into())
+            .map(|it| it.to_string())
+            .map_err(invalid),
+        None => Err(why_unknown(name)),
+    }
+}
+
+fn why_unknown(name: &str) -> String {
+    match TOPIC_KEYS.iter().find(|key| key.constant_of_broker == Some(name)) {
+        Some(key) => format!("'{name}' is always {}; set {} per topic", key.default, key.name),
+        None if foreign::is_of_kafka(name) => {
+            format!("Kafka's setting '{name}' has no effect here; leave it out")
+        }
+        None => format!(
+            "unknown broker setting '{name}'{}",
+            suggestion(name, KEYS.iter().map(|key| key.name))
+        ),
+    }
+}
+
+/// `base` with the live settings among `overrides`.
+fn overlay(base: &Config, overrides: &Overrides) -> Config {
+    let mut draft = Draft {
+        config: base.clone(),
+        ..Draft::default()
+    };
+    (draft.settings.topic.settings, draft.settings.num_partitions) =
+        (base.topic_defaults.clone(), base.num_partitions);
+    for (key, value) in rows(overrides) {
+        // A later release may have stored a value that this one refuses.
+        if key.set(&mut draft, value).is_ok() {
+            key.finer_units()
+                .for_each(|finer| _ = draft.config.given.remove(finer));
+            draft.config.given.insert(key.name.to_owned(), value.clone());
+        }
+    }
+    Config {
+        topic_defaults: draft.settings.topic.settings,
+        num_partitions: draft.settings.num_partitions,
+        ..draft.config
+    }
+}
+
+/// One broker's settings at one time.
+#[derive(Debug, Clone)]
+pub(crate) struct LiveSettings {
+    /// From its file, environment and flags.
+    base: Config,
+    stored: StoredSettings,
+    config: Config,
+    values: BrokerSettings,
+    max_batch_bytes: usize,
+}
+
+/// What reading the file again has found.
+#[derive(Debug)]
+pub(crate) struct Reloaded {
+    pub(crate) settings: LiveSettings,
+    pub(crate) applied: Vec<String>,
+    /// Stored settings override these.
+    pub(crate) overridden: Vec<String>,
+    pub(crate) need_restart: Vec<String>,
+}
+
+impl LiveSettings {
+    /// `max_batch_bytes` is the largest batch that the broker's journal takes.
+    pub(crate) fn new(base: Config, stored: StoredSettings, max_batch_bytes: usize) -> LiveSettings {
+        let config = overlay(
+            &overlay(&base, stored.of(Scope::Cluster)),
+            stored.of(Scope::Broker(base.node_id)),
+        );
+        LiveSettings {
+            values: config.settings(),
+            base,
+            stored,
+            config,
+            max_batch_bytes,
+        }
+    }
+
+    /// For a shard that has only the explicit settings.
+    pub(crate) fn of_given(node_id: u32, given: &Overrides) -> LiveSettings {
+        let config = Config {
+            node_id,
+            given: given.clone(),
+            ..Draft::default().config
+        };
+        LiveSettings {
+            values: config.settings(),
+            base: config.clone(),
+            stored: StoredSettings::default(),
+            config,
+            max_batch_bytes: usize::MAX,
+        }
+    }
+
+    pub(crate) fn with_stored(&self, stored: StoredSettings) -> LiveSettings {
+        LiveSettings::new(self.base.clone(), stored, self.max_batch_bytes)
+    }
+
+    pub(crate) fn config(&self) -> &Config {
+        &self.config
+    }
+
+    pub(crate) fn values(&self) -> &BrokerSettings {
+        &self.values
+    }
+
+    pub(crate) fn stored(&self) -> &StoredSettings {
+        &self.stored
+    }
+
+    pub(crate) fn max_batch_bytes(&self) -> usize {
+        self.max_batch_bytes
+    }
+
+    /// The explicit settings, in order of precedence: the broker's stored ones, the cluster's, and its static ones.
+    pub(super) fn layers(&self) -> [&Overrides; 3] {
+        [
+            self.stored.of(Scope::Broker(self.base.node_id)),
+            self.stored.of(Scope::Cluster),
+            &self.base.given,
+        ]
+    }
+
+    /// Checks the rules between settings that a change from `before` could break.
+    pub(crate) fn check(&self, before: &LiveSettings) -> Result<(), String> {
+        let (bytes, most) = (self.config.topic_defaults.max_message_bytes, self.max_batch_bytes);
+        if bytes <= before.config.topic_defaults.max_message_bytes {
+            return Ok(());
+        }
+        if bytes > most.max(before.base.topic_defaults.max_message_bytes) {
+            return Err(format!(
+                "message.max.bytes ({bytes}) is more than the journal takes ({most}); restart with a larger log.journal.bytes first"
+            ));
+        }
+        check_limits(&self.config).map_err(|error| error.to_string())
+    }
+
+    /// Takes the live settings from `fresh`, a new reading of file, environment and flags.
+    pub(crate) fn reload(&self, fresh: &Config) -> Result<Reloaded, String> {
+        let (old, new) = (&self.base.given, &fresh.given);
+        let names: BTreeSet<&String> = old
+            .keys()
+            .chain(new.keys())
+            .filter(|name| old.get(*name) != new.get(*name))
+            .collect();
+        let (changed, need_restart): (Vec<String>, _) =
+            names.into_iter().cloned().partition(|name| is_live(name));
+        let defaults = KEYS
+            .iter()
+            .filter_map(|key| Some((key.name.to_owned(), key.default_value()?)))
+            .collect();
+        let mut reset = overlay(&self.base, &defaults);
+        reset.given.retain(|name, _| !is_live(name));
+        let settings = LiveSettings::new(overlay(&reset, new), self.stored.clone(), self.max_batch_bytes);
+        settings.check(self)?;
+        let (overridden, applied) = changed.into_iter().partition(|name| self.is_stored(name));
+        Ok(Reloaded {
+            settings,
+            applied,
+            overridden,
+            need_restart,
+        })
+    }
+
+    /// Whether a setting or a synonym is stored for this broker.
+    fn is_stored(&self, name: &str) -> bool {
+        let meaning = |key: &Key| key.topic_key().unwrap_or(key.name);
+        let [own, cluster, _] = self.layers();
+        rows(own)
+            .chain(rows(cluster))
+            .any(|(key, _)| Some(meaning(key)) == Key::find(name).map(meaning))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::Layer;
+
+    fn overrides(text: &str) -> Overrides {
+        text.split_whitespace()
+            .map(|it| it.split_once('=').unwrap())
+            .map(|(key, value)| (key.into(), value.into()))
+            .collect()
+    }
+
+    fn file(text: &str) -> Config {
+        Config::from_layers(&[Layer::flags(
+            overrides(&format!("log.dirs=d {text}")).into_iter().collect(),
+        )])
+        .unwrap()
+    }
+
+    fn live(base: &str, cluster: &str, own: &str) -> LiveSettings {
+        let scopes = [
+            (Scope::Cluster, cluster),
+            (Scope::Broker(1), own),
+            (Scope::Broker(2), "log.retention.ms=9"),
+        ];
+        LiveSettings::new(
+            file(base),
+            StoredSettings(scopes.map(|(scope, text)| (scope, overrides(text))).into()),
+            4 << 20,
+        )
+    }
+
+    #[test]
+    fn the_stronger_layer_wins_whatever_its_unit() {
+        for (settings, expected) in [
+            (live("log.retention.ms=5", "", ""), 5),
+            (live("log.retention.ms=5", "log.retention.hours=1", ""), 3_600_000),
+            (live("", "log.retention.hours=1 log.retention.ms=7", ""), 7),
+            (live("", "log.retention.ms=7", "log.retention.minutes=1"), 60_000),
+        ] {
+            assert_eq!(settings.config().topic_defaults.retention_ms, Some(expected));
+            assert_eq!(settings.values().topic.settings, settings.config().topic_defaults);
+        }
+    }
+
+    #[test]
+    fn a_reload_applies_resets_and_names_what_it_cannot() {
+        let before = live(
+            "fetch.max.bytes=5000 log.roll.ms=5 broker.rack=a",
+            "log.retention.ms=7",
+            "",
+        );
+        let found = before
+            .reload(&file("num.partitions=4 broker.rack=b log.retention.hours=1"))
+            .unwrap();
+        assert_eq!(
+            found.applied,
+            ["fetch.max.bytes", "log.roll.ms", "num.partitions"]
+        );
+        assert_eq!(
+            [found.overridden, found.need_restart],
+            [["log.retention.hours"], ["broker.rack"]]
+        );
+        assert_eq!(
+            found.settings.base,
+            file("num.partitions=4 broker.rack=a log.retention.hours=1")
+        );
+        assert!(
+            before
+                .reload(&file("message.max.bytes=5000000"))
+                .unwrap_err()
+                .contains("journal")
+        );
+    }
+
+    #[test]
+    fn values_are_validated_and_normalized() {
+        assert_eq!(validate("log.retention.ms", " 2h").unwrap(), "7200000");
+        for (name, value, cause) in [
+            ("log.retention.ms", "soon", "invalid value"),
+            ("log.level", "loud", "a level is one of"),
+            ("broker.rack", "a", "restart"),
+            ("log.cleanup.policy", "compact", "cleanup.policy per topic"),
+            ("log.retention.mss", "1", "log.retention.ms'"),
+        ] {
+            assert!(validate(name, value).unwrap_err().contains(cause), "{name}");
+        }
+    }
+}
