@@ -19,6 +19,25 @@ install_for() {
     DEBIAN_FRONTEND=noninteractive apt-get install -y -qq "$@" >/dev/null
 }
 
+# provide NAME FILE...: calls install_NAME, unless that was done in the same way for the same files; whether all is there.
+# The caller sets `home` to the directory for installations and their logs.
+provide() {
+    local name=$1 state
+    state=$({ declare -f "install_$name" && cat "${@:2}"; } | sha256sum)
+    [[ $(cat "${home:?}/$name.done" 2>/dev/null) != "$state" ]] || return 0
+    rm -rf "${home:?}/$name" "$home/$name.done"
+    echo "installing clients: $name" >&2
+    "install_$name" >"$home/$name.log" 2>&1 && echo "$state" >"$home/$name.done"
+}
+
+# create_venv DIRECTORY ARGUMENT...: a Python environment with what `pip install ARGUMENT...` installs.
+create_venv() {
+    # pip comes with this module, which Debian has in a package of its own.
+    { python3 -c 'import ensurepip' || install_for python3 python3 python3-venv; } &&
+        python3 -m venv "$1" &&
+        "$1/bin/pip" install --quiet --disable-pip-version-check "${@:2}"
+}
+
 # build PROFILE PROGRAM...: compiles these programs, unless RINGFENCE_BUILT says that the caller has.
 build() {
     local profile=$1

@@ -42,7 +42,7 @@ export class Tab {
     return new Tab(page, `http://${address(broker, 'admin')}`);
   }
 
-  /** Shows a route with fresh data. @param {string} route @param {'live' | 'failed'} state */
+  /** Shows a route with fresh data. @param {string} route @param {'live' | 'paused' | 'failed'} state */
   async visit(route, state = 'live') {
     if (!this.page.url().startsWith(this.origin)) await this.page.goto(`${this.origin}/#/${route}`);
     else {
@@ -54,7 +54,7 @@ export class Tab {
     await this.until(state);
   }
 
-  /** @param {'live' | 'stale' | 'failed'} state */
+  /** @param {'live' | 'paused' | 'stale' | 'failed'} state */
   async until(state) {
     await this.page.waitForSelector(`body[data-state="${state}"]`, { state: 'attached' }).catch(async () => {
       assert.fail(`the page is not ${state}: ${await this.text('body')}`);

@@ -3,6 +3,7 @@
 import { execFile } from 'node:child_process';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
+import kafkajs from 'kafkajs';
 
 export const PATIENCE_MS = 60_000;
 
@@ -28,6 +29,16 @@ export async function run(program, args, input) {
 /** @param {number} broker @param {string[]} args @param {string | Buffer} [input] */
 export function ringfence(broker, args, input) {
   return run(`${setting('PROGRAMS')}/ringfence`, [...args, '--bootstrap', address(broker, 'native')], input);
+}
+
+/**
+ * @param {number} broker @param {string} clientId @param {(producer: import('kafkajs').Producer) => Promise<unknown>} body
+ */
+export async function withProducer(broker, clientId, body) {
+  const kafka = new kafkajs.Kafka({ clientId, brokers: [address(broker, 'kafka')], logLevel: kafkajs.logLevel.NOTHING, retry: { retries: 10 } });
+  const producer = kafka.producer();
+  await producer.connect();
+  await body(producer).finally(() => producer.disconnect());
 }
 
 /** @param {'kill' | 'pause' | 'resume'} action @param {number} broker */

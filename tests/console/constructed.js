@@ -94,6 +94,27 @@ async function damageAndMoves(tab) {
   assert.match(await tab.text(), /may be incomplete\s+broker 3 is down/);
 }
 
+/** @param {Tab} tab */
+async function balancer(tab) {
+  await respond(tab, 200, {
+    brokers: [{ id: 4, state: 'down', controller: false, mode: 'decommissioning', replicas: 9, replica_bytes: null, disk: null, shards: [] }],
+    balancer: { rebalancing: false, moves_running: 2, moves_waiting: 7, bytes_left: 3e9, throttle: 5e7, blocked: 'orders/4 has no leader' },
+  });
+  await tab.visit('brokers');
+  assert.match(await tab.text('main .notice'), /blocked.*no leader\s+2 moves running, 7 waiting, 3.0 GB to copy at up to 50.0 MB\/s/s);
+  assert.match(await tab.text('[data-key="broker 4"]'), /down\s+decommissioning\s+9 replicas/);
+  await tab.screenshot('brokers-balancing');
+}
+
+/** @param {Tab} tab */
+async function pausedSearch(tab) {
+  await respond(tab, 200, { partitions: { from: 0, to: 2, total: 2 }, next: '7.-', remaining: 7, records: [], errors: ['partition 1: no leader'] });
+  await tab.visit('topic-records?name=orders&search=rare', 'paused');
+  assert.match(await tab.text(), /partition 1: no leader.*No match.*Paused at the limit.*7 offsets left/s);
+  assert.match(await tab.page.getByRole('link', { name: 'Continue' }).getAttribute('href') ?? '', /search=rare&cursor=7\.-$/);
+  await tab.screenshot('search-paused');
+}
+
 /** Acts as a proxy that serves the console below a prefix, and nothing else. @param {Tab} tab */
 async function behindPrefix(tab) {
   await tab.page.unrouteAll();
@@ -117,6 +138,8 @@ export async function constructed({ tab, check }) {
   await check('constructed: 200 epochs stay legible', () =>
     staysLegible(tab, 'flapping', [0, ...Array.from({ length: 200 }, (_, epoch) => BIG + 10 * epoch)]));
   await check('constructed: damage and reassignments are listed', () => damageAndMoves(tab));
+  await check('constructed: the balancer shows its progress', () => balancer(tab));
+  await check('constructed: a search at its limit can be continued', () => pausedSearch(tab));
   await check('constructed: 401, 403 and 503 are explained', () => errors(tab));
   await check('constructed: data is marked stale while the broker is unreachable', () => staleData(tab));
   await check('constructed: the console works below a path prefix', () => behindPrefix(tab));

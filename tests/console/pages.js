@@ -46,7 +46,19 @@ async function brokers({ tab, controller }) {
   });
   assert.equal((await tab.rows('')).length, 3);
   assert.match(await tab.text(`[data-key="broker ${controller}"] h2`), /controller/);
+  assert.match(await tab.text(`[data-key="broker ${controller}"] .storage`), /\d+ replicas\s.* [kM]B of records\s+Disk: .*B used, .*B free/s);
   await tab.screenshot('brokers');
+}
+
+/** @param {Suite} suite */
+async function drained({ tab, controller }) {
+  const broker = String(controller % 3 + 1);
+  const label = tab.page.locator(`[data-key="broker ${broker}"]`).getByText('drained');
+  await tab.visit('brokers');
+  await ringfence(controller, ['cluster', 'drain', broker, '--force']);
+  await label.waitFor();
+  await ringfence(controller, ['cluster', 'drain', broker, '--cancel']);
+  await label.waitFor({ state: 'detached' });
 }
 
 /** @param {Suite} suite */
@@ -64,6 +76,7 @@ async function topics({ tab }) {
   assert.equal((await tab.rows('Partitions'))[0]?.[0], 'Partition 100');
   assert.deepEqual((await tab.rows('Settings')).find(([key]) => key === 'retention.ms'), ['retention.ms', '3600000', 'topic']);
   await tab.visit('topic?name=orders');
+  assert.deepEqual(await tab.rows('Consumers'), [['billing', 'Empty', String(ORDERS - 100)]]);
   await tab.screenshot('topic');
 }
 
@@ -94,7 +107,7 @@ async function hostileRecords({ tab }) {
   assert.deepEqual(markup?.slice(2), [MARKUP, MARKUP]);
   assert.equal(bidi?.[3], 'a\\u{202e}b\\u{1b}[31m');
   assert.match(large?.[3] ?? '', /x…40\.0 kB$/);
-  assert.equal(binary?.[3], '//4=base64');
+  assert.equal(binary?.[3], 'ff fehex');
   assert.equal(await tab.page.locator('main img, main script').count(), 0);
   await tab.page.locator('summary').last().click();
   assert.match(await tab.text('details[open] pre'), /^\{\n {2}"id": 12345678901234567890,\n/);
@@ -158,7 +171,7 @@ async function themes({ tab: { page } }) {
 async function phone({ tab }) {
   await tab.page.setViewportSize(PHONE);
   for (const route of ['', 'brokers', 'topics', `topic?name=${LONG_NAME}`, `partition?topic=${LONG_NAME}&partition=0`,
-    'records?topic=hostile&partition=0', 'groups', `group?id=${encodeURIComponent(GROUP)}`, 'operations']) {
+    'records?topic=hostile&partition=0', 'topic-records?name=hostile', 'traffic', 'groups', `group?id=${encodeURIComponent(GROUP)}`, 'operations']) {
     await tab.visit(route);
     await tab.assertFits();
     await tab.screenshot(`phone-${route.split('?')[0] || 'health'}`);
@@ -168,7 +181,7 @@ async function phone({ tab }) {
 
 /** @param {Suite} suite */
 async function unknownNames({ tab }) {
-  for (const route of ['topic?name=missing', 'partition?topic=missing&partition=0', 'group?id=missing', 'missing']) {
+  for (const route of ['topic?name=missing', 'topic-records?name=missing', 'partition?topic=missing&partition=0', 'group?id=missing', 'missing']) {
     await tab.visit(route, 'failed');
     assert.match(await tab.text('#error'), /Not found.*missing/s);
   }
@@ -187,6 +200,7 @@ export async function pages(suite) {
     'operations list an active fault': faults,
     'the theme follows the system and the toggle': themes,
     'every page fits a phone': phone,
+    'a drained broker is labelled': drained,
     'unknown names are explained': unknownNames,
   })) await suite.check(`pages: ${name}`, () => body(suite));
 }

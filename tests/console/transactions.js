@@ -66,6 +66,9 @@ async function records({ tab }) {
   assert.deepEqual((await tab.rows('Records')).map((row) => [row[0], ...row.slice(3)]),
     [['0', 'commit', 'visible'], ['2', 'abort', 'aborted'], ['4', 'open', 'pending'], ['5', 'open', 'pending']]);
   await tab.screenshot('records-transactions');
+  const expected = await tab.rows('Records');
+  await tab.visit(`topic-records?name=${TOPIC}&order=oldest`, 'paused');
+  assert.deepEqual((await tab.rows('Records')).filter(([partition]) => partition === '0').map((row) => row.slice(1)), expected);
 }
 
 /** @param {Suite} suite */

@@ -484,6 +484,38 @@ fn each_scenario_of_transactions_catches_its_bugs() {
     assert!(missed.is_empty(), "no seed catches {missed:?}");
 }
 
+#[test]
+fn bugs_of_moves_and_follower_reads_are_caught() {
+    for (mutant, scenario, symptom) in [
+        (
+            Mutant::LateDeletionHitsSuccessor,
+            Scenario::MovedBack,
+            "deleted its new replica",
+        ),
+        (
+            Mutant::BalancerRemovesFirst,
+            Scenario::Balancing,
+            "lowers the replication factor",
+        ),
+        (
+            Mutant::DecommissionEndsEarly,
+            Scenario::Balancing,
+            "a decommissioned broker",
+        ),
+        (
+            Mutant::FollowerServesUncommitted,
+            Scenario::Balancing,
+            "are committed",
+        ),
+    ] {
+        assert_mode_catches(
+            Canary::Mutant(mutant),
+            RECORDS.with_scenario(Some(scenario)),
+            symptom,
+        );
+    }
+}
+
 /// Some seed of the script must fail with one of the symptoms, and pass without the bug.
 fn assert_compaction_catches(canary: Canary, script: Compaction, symptoms: &[&str]) {
     let mut others = Vec::new();

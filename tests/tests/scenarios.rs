@@ -101,6 +101,16 @@ fn a_follower_that_is_elected_during_a_backoff_keeps_its_epoch() {
 }
 
 #[test]
+fn the_balancer_reaches_its_goals_and_loses_nothing() {
+    told(Scenario::Balancing, 6);
+}
+
+#[test]
+fn a_replica_that_is_moved_back_stays() {
+    told(Scenario::MovedBack, 6);
+}
+
+#[test]
 fn an_isolated_controller_resigns() {
     told(Scenario::CutController, 20);
 }
@@ -216,5 +226,12 @@ fn transactions_stay_whole_in_each_scenario() {
 #[test]
 fn a_restart_after_a_repair_leaves_no_transaction_hanging() {
     let plan = Plan::new(1_454_397, 40).with_rot(true).with_groups(true);
+    run(plan.with_transactions(Some(Transactions::Random))).expect("no violation");
+}
+
+/// A repair brings in batches whose abort markers are purged, while the leader still lists those transactions.
+#[test]
+fn a_repair_from_a_cleaner_replica_hides_no_commit() {
+    let plan = Plan::new(1_462_887, 40).with_rot(true).with_groups(true);
     run(plan.with_transactions(Some(Transactions::Random))).expect("no violation");
 }

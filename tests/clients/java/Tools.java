@@ -62,6 +62,7 @@ final class Tools {
             Report.eventually(() -> ask(ConfigCommand::main, "", "--describe", "--topic", topic).contains("retention.ms=7200000"),
                     true, "whether it is shown");
         });
+        new ConfigTools(report, this, bootstrap, topic).all();
         report.check("kafka-features", () -> {
             Stream<String> brokers = Stream.concat(Stream.of("--bootstrap-server", bootstrap), Security.options());
             String said = run(FeatureCommand::main, "", Stream.concat(brokers, Stream.of("describe")).toArray(String[]::new));

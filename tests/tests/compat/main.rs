@@ -1,5 +1,6 @@
 //! What the released brokers stored opens whole, and programs written against them keep working.
 
+mod live_settings;
 mod transactions;
 
 use std::collections::BTreeSet;
@@ -79,6 +80,8 @@ for_each_release! {
     no_command_flag_setting_or_metric_is_gone: keeps_names;
     transactions_begin_after_the_last_upgrade: transactions::upgrade_cluster;
     a_release_never_misreads_transactions: transactions::upgrade_node;
+    topic_defaults_are_stored_after_the_last_upgrade: live_settings::upgrade_cluster;
+    only_stored_topic_defaults_end_the_way_back: live_settings::upgrade_node;
 }
 
 fn partitions(topic: TopicId) -> impl Iterator<Item = PartitionId> {

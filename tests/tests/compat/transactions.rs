@@ -39,7 +39,7 @@ fn unclear_refusals(members: &Members) -> Vec<String> {
     unclear
 }
 
-fn restart(members: &mut Members, node: u32, is_upgrade: bool) {
+pub(super) fn restart(members: &mut Members, node: u32, is_upgrade: bool) {
     assert!(members.node(node).stop().success());
     wait_until("a controller among the others", || members.controller().is_some());
     if is_upgrade {
@@ -48,7 +48,7 @@ fn restart(members: &mut Members, node: u32, is_upgrade: bool) {
     members.restart(node);
 }
 
-fn assert_refuses_directory(release: Release, stopped: &Broker) {
+pub(super) fn assert_refuses_directory(release: Release, stopped: &Broker) {
     let mut setup = stopped.setup.clone();
     setup.program = release.program();
     let (status, output) = setup.refused();

@@ -16,10 +16,14 @@ const LATE_METRICS: [&str; 3] = ["follower_lag_bytes", "disk_free_bytes", "etcd_
 const OPTIONAL_METRIC: &str = "etcd_quota_bytes ";
 
 /// The test's brokers may have no samples of these, which need a group, an ISR change, a request or TLS, so their labels are given here.
-const SPARSE_METRICS: [(&str, &[&str]); 4] = [
+const SPARSE_METRICS: [(&str, &[&str]); 8] = [
     ("group_lag_records", &["group", "topic"]),
     ("partition_isr_changes", &["partition", "topic"]),
     ("request_seconds", &["api", "protocol"]),
+    ("topic_errors", &["topic"]),
+    ("topic_fetched_bytes", &["topic"]),
+    ("topic_produced_bytes", &["topic"]),
+    ("topic_requests", &["topic"]),
     ("tls_certificate_expiry_timestamp_seconds", &["listener"]),
 ];
 
@@ -69,9 +73,13 @@ fn the_configuration_page_is_current() {
     let defaults = TopicSettings::default().describe();
     let topic = TopicSettings::docs().map(|(name, doc)| setting(name, Some(&defaults[name]), doc));
     check_section(page, "topic settings", &table(&header, topic));
-    let broker = KEYS
-        .iter()
-        .map(|key| setting(key.name, key.default_value().as_deref(), key.doc));
+    let broker = KEYS.iter().map(|key| {
+        setting(
+            key.name,
+            key.default_value().as_deref(),
+            &format!("{}{}", key.doc, if key.is_live() { " *Live.*" } else { "" }),
+        )
+    });
     check_section(page, "broker settings", &table(&header, broker));
 }
 

@@ -317,7 +317,10 @@ fn low_memlock() {
 fn io_uring_disabled() {
     let dir = scratch();
     let wrapper = [env!("CARGO_BIN_EXE_without-io-uring")];
-    assert_refused(&setup(&dir).wrapper(&wrapper), &["io_uring", "seccomp"]);
+    assert_refused(
+        &setup(&dir).wrapper(&wrapper),
+        &["io_uring", "seccomp", "--io-driver portable"],
+    );
 }
 
 /// Without direct I/O the broker works, and says what that costs.

@@ -14,6 +14,8 @@ use serde_json::{Value, json};
 
 use crate::{Fixture, partition};
 
+mod topic_records;
+
 fn get_as(broker: &Broker, identity: &Identity, route: &str) -> (u16, Value) {
     let (status, body) =
         http::get(broker.setup.admin, &format!("/api/v1/{route}"), identity).expect("a response");
@@ -104,6 +106,71 @@ fn a_single_node_of_two_shards_shows_topics_records_groups_and_faults() {
 }
 
 #[test]
+fn traffic_and_disk_use_are_reported() {
+    let f = Fixture::with(|setup| setup.cores("2"));
+    for (topic, bytes) in [("calm", 10), ("noisy", 50_000)] {
+        run(&f.broker, &format!("topics create {topic}"), b"");
+        run(&f.broker, &format!("produce {topic}"), &vec![b'x'; bytes]);
+    }
+    let total = &get(&f.broker, "throughput?topic=noisy")["total"];
+    assert!(total["bytes_in"].as_u64() > Some(50_000), "{total}");
+    let topics = &get(&f.broker, "traffic")["topics"];
+    assert!(
+        [0, 1]
+            .iter()
+            .any(|at| topics[at]["topic"] == "noisy" && topics[at]["total"] == *total),
+        "{topics}"
+    );
+    assert!(get(&f.broker, "traffic?limit=1")["topics"][1].is_null());
+    wait_for(&f.broker, "brokers", |list| {
+        let broker = &list["brokers"][0];
+        broker["replica_bytes"].as_u64() > Some(50_000) && broker["disk"]["free_bytes"].as_u64() > Some(0)
+    });
+}
+
+#[test]
+fn a_stopped_broker_without_replicas_is_listed() {
+    let Some(mut cluster) = Members::start("console_stopped", 2, |setup| setup.small()) else {
+        return;
+    };
+    run(cluster.node(1), "cluster drain 2", b"");
+    cluster.node(2).stop();
+    wait_for(cluster.node(1), "brokers", |list| {
+        let shown = ["id", "state", "mode", "replicas", "disk"].map(|key| &list["brokers"][1][key]);
+        json!(shown) == json!([2, "down", "drained", 0, null]) && list["balancer"]["moves_running"] == 0
+    });
+}
+
+#[test]
+fn a_blocked_balancer_names_no_topic_that_acls_hide() {
+    let ca = Authority::new("tests");
+    let Some(mut cluster) = Members::start("console_blocked", 2, |setup| setup.small().secure(&ca)) else {
+        return;
+    };
+    let broker = &*cluster.node(1);
+    broker.add_user("alice");
+    let mut admin = Client::connect_as(broker.setup.kafka, broker.setup.identity()).expect("a connection");
+    admin.create_acls(&[allow("alice", Operation::Describe, Resource::Cluster)]);
+    run(broker, "topics create secret --replica-assignment 2", b"");
+    run(
+        broker,
+        "produce secret",
+        format!("{:9999}\n", 0).repeat(2000).as_bytes(),
+    );
+    run(broker, "cluster decommission 2 --throttle 100000", b"");
+    cluster.node(2).kill();
+    wait_for(cluster.node(1), "brokers", |list| {
+        list["brokers"][1]["mode"] == "decommissioning"
+            && list["balancer"]["blocked"].to_string().contains("secret")
+    });
+    let (_, list) = get_as(cluster.node(1), &Identity::user(&ca, "alice"), "brokers");
+    assert!(
+        list["balancer"]["blocked"].is_string() && !list.to_string().contains("secret"),
+        "{list}"
+    );
+}
+
+#[test]
 fn bad_requests_name_their_cause() {
     let f = Fixture::new();
     run(&f.broker, "topics create orders --partitions 2", b"");
@@ -118,6 +185,19 @@ fn bad_requests_name_their_cause() {
         ("epochs?topic=orders&partition=2", 404, "partition 2"),
         ("records?topic=orders&partition=2", 404, "partition 2"),
         ("records?topic=other&partition=0", 404, "other"),
+        ("topic-records?topic=other", 404, "other"),
+        ("topic-records?topic=orders&first_partition=2", 404, "partition 2"),
+        ("topic-records?topic=orders&partition=1", 400, "route 'records'"),
+        ("topic-records?topic=orders&cursor=1.x", 400, "bad cursor"),
+        ("topic-records?topic=orders&time_ms=-1", 400, "whole numbers"),
+        ("topic-records?topic=orders&limit=101", 400, "1 to 100"),
+        (
+            &format!("topic-records?topic=orders&search={}", "x".repeat(257)),
+            400,
+            "256 bytes",
+        ),
+        ("throughput?topic=other", 404, "other"),
+        ("traffic?sort=name", 400, "requests"),
     ] {
         let (found, body) = get_as(&f.broker, f.broker.setup.identity(), route);
         assert!(
@@ -131,17 +211,19 @@ fn bad_requests_name_their_cause() {
         "{output:?}"
     );
 
-    let (mut socket, mut response) = (
-        TcpStream::connect(f.broker.setup.admin).expect("a connection"),
-        String::new(),
-    );
-    let request = "GET /api/v1/records?topic=orders&partition=0 HTTP/1.1\r\nHost: broker1\r\n\r\n";
-    socket.write_all(request.as_bytes()).expect("a request");
-    socket.read_to_string(&mut response).expect("a response");
-    assert!(
-        response.starts_with("HTTP/1.1 403") && response.contains("loopback only"),
-        "{response}"
-    );
+    for route in ["records?topic=orders&partition=0", "topic-records?topic=orders"] {
+        let (mut socket, mut response) = (
+            TcpStream::connect(f.broker.setup.admin).expect("a connection"),
+            String::new(),
+        );
+        let request = format!("GET /api/v1/{route} HTTP/1.1\r\nHost: broker1\r\n\r\n");
+        socket.write_all(request.as_bytes()).expect("a request");
+        socket.read_to_string(&mut response).expect("a response");
+        assert!(
+            response.starts_with("HTTP/1.1 403") && response.contains("loopback only"),
+            "{response}"
+        );
+    }
 }
 
 #[test]
@@ -191,6 +273,12 @@ fn users_see_what_their_acls_allow() {
         ("topic?name=secret", 403),
         ("topic?name=absent", 403),
         ("group?id=open", 403),
+        ("topic-records?topic=open", 200),
+        ("topic-records?topic=listed&search=value", 403),
+        ("topic-records?topic=absent", 403),
+        ("throughput?topic=listed", 200),
+        ("throughput?topic=secret", 403),
+        ("traffic", 403),
         ("health", 403),
         ("brokers", 403),
         ("operations", 403),
@@ -205,6 +293,16 @@ fn users_see_what_their_acls_allow() {
         "{timeline}"
     );
     assert_eq!(broker.cli_as(&alice, &["epochs", "secret"], b"").code, 1);
+
+    assert_eq!(get(broker, "groups?topic=secret")["total"], 1);
+    assert_eq!(get_as(broker, &alice, "groups?topic=secret").1["total"], 0);
+    admin.create_acls(&[allow("alice", Operation::Describe, Resource::Cluster)]);
+    wait_until("the ACL", || get_as(broker, &alice, "traffic").0 == 200);
+    let traffic = get_as(broker, &alice, "traffic").1.to_string();
+    assert!(
+        traffic.contains("listed") && !traffic.contains("secret"),
+        "{traffic}"
+    );
 
     // The report itself is authorized, not only the lookup of the topic's id before it.
     let secret = partition(cluster.topic("secret").expect("a topic"), 0);

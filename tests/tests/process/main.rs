@@ -4,6 +4,7 @@
 
 mod bad_days;
 mod bad_input;
+mod balancing;
 mod batches;
 mod cluster;
 mod commands;
@@ -11,9 +12,11 @@ mod compaction;
 mod connections;
 mod console;
 mod damage;
+mod dev;
 mod etcd;
 mod exhaustion;
 mod faults;
+mod follower_reads;
 mod gone;
 mod group_settings;
 mod groups;
@@ -22,15 +25,18 @@ mod kafka;
 mod kills;
 mod layout;
 mod leaderless;
+mod live_settings;
 mod log_start;
 mod monitoring;
 mod pair;
+mod scenarios;
 mod security;
 mod shard_aware;
 mod shortfall;
 mod stale;
 mod tools;
 mod topics;
+mod traffic;
 mod transaction_commands;
 mod transactions;
 mod typed_input;
@@ -99,4 +105,19 @@ fn values(native: &mut Native, partition: PartitionId) -> Vec<Vec<u8>> {
         .into_iter()
         .map(|record| record.value.expect("no null value was written"))
         .collect()
+}
+
+/// The result of a command that must succeed.
+#[track_caller]
+fn json(broker: &Broker, command: &str) -> serde_json::Value {
+    serde_json::from_str(&broker.run(&format!("{command} --json"), "")).expect("JSON")
+}
+
+#[track_caller]
+fn assert_refused(broker: &Broker, command: &str, cause: &str) {
+    let output = broker.cli(&Vec::from_iter(command.split(' ')), b"");
+    assert!(
+        output.code > 0 && output.stderr.contains(cause),
+        "{command}: {output:?}"
+    );
 }

@@ -7,6 +7,9 @@ mod storage;
 
 use std::time::Duration;
 
+use kafka_protocol::messages::WriteTxnMarkersRequest;
+use kafka_protocol::messages::write_txn_markers_request::{WritableTxnMarker, WritableTxnMarkerTopic};
+use ringfence_harness::kafka::topic_name;
 use ringfence_harness::transactions::{Consumer, Producer, Protocol, Router};
 use ringfence_tests::kafka::Client;
 use ringfence_tests::process::{Broker, Setup, wait_until};
@@ -84,6 +87,19 @@ fn wait_for_markers(broker: &Broker) {
     wait_until("all markers", || {
         !broker.run("transactions list --open", "").contains("Prepare")
     });
+}
+
+/// What `kafka-transactions abort` sends for a producer's first transaction; returns the error code.
+fn abort_in_partition(broker: &Broker, producer: &Producer, partition: i32) -> i16 {
+    let topic = WritableTxnMarkerTopic::default()
+        .with_name(topic_name(TOPIC))
+        .with_partition_indexes(vec![partition]);
+    let marker = WritableTxnMarker::default()
+        .with_producer_id(producer.id().into())
+        .with_topics(vec![topic]);
+    let request = WriteTxnMarkersRequest::default().with_markers(vec![marker]);
+    let response = kafka(broker).call(1, &request).expect("a response");
+    response.markers[0].topics[0].partitions[0].error_code
 }
 
 fn without_retries<T>(producer: &mut Producer, call: impl Fn(&mut Producer) -> T) -> T {

@@ -8,13 +8,14 @@ use ringfence_tests::volume::{FileSystem, Volume};
 
 use super::can_have;
 
-fn nothing_acknowledged_is_lost(kind: FileSystem, test: &str) {
+fn nothing_acknowledged_is_lost(kind: FileSystem, driver: &str, test: &str) {
     if !can_have(kind, test) {
         return;
     }
     let dir = scratch();
     let volume = Volume::new(kind, dir.path(), 1024);
-    let mut campaign = Campaign::power_cuts(volume, dir.path(), 1);
+    let mut campaign =
+        Campaign::power_cuts(volume, dir.path(), 1).config("io.driver", &format!("{driver:?}"));
     for _ in 0..5 {
         campaign.crash();
     }
@@ -27,12 +28,31 @@ fn nothing_acknowledged_is_lost(kind: FileSystem, test: &str) {
 
 #[test]
 fn power_cuts_of_ext4_lose_nothing_acknowledged() {
-    nothing_acknowledged_is_lost(FileSystem::Ext4, "power_cuts_of_ext4_lose_nothing_acknowledged");
+    nothing_acknowledged_is_lost(
+        FileSystem::Ext4,
+        "io_uring",
+        "power_cuts_of_ext4_lose_nothing_acknowledged",
+    );
 }
 
 #[test]
 fn power_cuts_of_xfs_lose_nothing_acknowledged() {
-    nothing_acknowledged_is_lost(FileSystem::Xfs, "power_cuts_of_xfs_lose_nothing_acknowledged");
+    nothing_acknowledged_is_lost(
+        FileSystem::Xfs,
+        "io_uring",
+        "power_cuts_of_xfs_lose_nothing_acknowledged",
+    );
+}
+
+#[test]
+fn power_cuts_of_the_portable_driver_lose_nothing_acknowledged() {
+    for kind in [FileSystem::Ext4, FileSystem::Xfs] {
+        nothing_acknowledged_is_lost(
+            kind,
+            "portable",
+            "power_cuts_of_the_portable_driver_lose_nothing_acknowledged",
+        );
+    }
 }
 
 #[test]

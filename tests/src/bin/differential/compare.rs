@@ -9,7 +9,8 @@ use serde_json::Value;
 const PROSE: [&str; 3] = ["ErrorMessage", "BatchIndexErrorMessage", "Documentation"];
 
 /// Fields that identify an element of a list, whose order the protocol leaves open. The first one that is set counts.
-const KEYS: [&str; 23] = [
+const KEYS: [&str; 24] = [
+    "Entity",
     "TransactionalId",
     "FirstOffset",
     "User",

@@ -38,7 +38,7 @@ impl Intended {
 
 pub(crate) const INTENDED: &[Intended] = &[
     Intended {
-        reason: "APIs and feature flags of share and streams groups, delegation tokens, quotas and KRaft are not served, so they are not advertised",
+        reason: "APIs and feature flags of share and streams groups, delegation tokens and KRaft are not served, so they are not advertised",
         evidence: Evidence::Matches(|e, d| e.request.api == "ApiVersions" && d.ringfence.is_null()),
     },
     Intended {
@@ -67,9 +67,15 @@ pub(crate) const INTENDED: &[Intended] = &[
         }),
     },
     Intended {
-        reason: "Log levels are not settings, so broker loggers are not listed",
-        evidence: Evidence::Matches(|_, d| {
-            d.path.starts_with("/ConfigResources/8:") && d.ringfence.is_null()
+        reason: "Quotas on connections and on partition changes are not enforced, so they are refused rather than ignored",
+        evidence: Evidence::Examples(|_| {
+            let quotas = [
+                ("ip", "connection_creation_rate"),
+                ("user", "controller_mutation_rate"),
+            ];
+            quotas
+                .map(|(kind, key)| (validate_quota(kind, key), json!([0, 42])))
+                .into()
         }),
     },
     Intended {
@@ -188,9 +194,46 @@ pub(crate) const INTENDED: &[Intended] = &[
         }),
     },
     Intended {
-        reason: "Broker settings are read-only, so the configuration file always shows what is in effect",
+        reason: "Some broker settings for which Kafka needs a restart change at run time",
         evidence: Evidence::Matches(|_, d| {
-            d.path.starts_with("/Results/4:") && d.path.ends_with("/ReadOnly") && d.ringfence == true
+            let keys = [
+                "auto.create.topics.enable",
+                "num.partitions",
+                "log.retention.hours",
+                "log.roll.hours",
+            ];
+            d.ringfence == false
+                && keys
+                    .iter()
+                    .any(|key| d.path == format!("/Results/4:1/Configs/{key}/ReadOnly"))
+        }),
+    },
+    Intended {
+        reason: "A broker setting that would have no effect is refused; Kafka stores unknown ones for its plugins",
+        evidence: Evidence::Examples(|_| {
+            let settings = [("no.such.key", "1"), ("num.replica.fetchers", "2")];
+            settings
+                .map(|(key, value)| (validate(4, "1", key, value), json!([0, 42])))
+                .into()
+        }),
+    },
+    Intended {
+        reason: "The cleanup policy and the codec are set per topic, so their defaults are read-only",
+        evidence: Evidence::Matches(|_, d| {
+            let keys = ["log.cleanup.policy", "compression.type"];
+            d.ringfence == true
+                && keys
+                    .iter()
+                    .any(|key| d.path == format!("/Results/4:1/Configs/{key}/ReadOnly"))
+        }),
+    },
+    Intended {
+        reason: "Loggers are named after this program's modules",
+        evidence: Evidence::Examples(|_| {
+            vec![
+                (validate(8, "1", "kafka.server.KafkaApis", "WARN"), json!([0, 40])),
+                (validate(8, "1", "ringfence_engine", "WARN"), json!([40, 0])),
+            ]
         }),
     },
     Intended {
@@ -251,12 +294,12 @@ pub(crate) const INTENDED: &[Intended] = &[
         }),
     },
     Intended {
-        reason: "A change of settings is authorized before any validation; Kafka reports repeated keys and null values first",
+        reason: "A change of settings is authorized before any validation; Kafka reports repeated keys, null values and a wrong broker first",
         evidence: Evidence::Matches(|e, d| {
             e.request.api.ends_with("AlterConfigs")
                 && e.request.sender == Sender::Restricted
                 && d.kafka == 42
-                && d.ringfence == 29
+                && (d.ringfence == 29 || d.ringfence == 31)
         }),
     },
     Intended {
@@ -303,6 +346,15 @@ fn validate(kind: i8, resource: &str, key: &str, value: &str) -> Request {
         "IncrementalAlterConfigs",
         1,
         json!({"Resources": [resource], "ValidateOnly": true}),
+    )
+}
+
+fn validate_quota(entity_type: &str, key: &str) -> Request {
+    let entry = json!({"Entity": [{"EntityType": entity_type, "EntityName": null}], "Ops": [{"Key": key, "Value": 1000}]});
+    Request::new(
+        "AlterClientQuotas",
+        1,
+        json!({"Entries": [entry], "ValidateOnly": true}),
     )
 }
 

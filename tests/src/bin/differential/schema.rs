@@ -138,6 +138,7 @@ impl<'a> Codec<'a> {
         }
         match (kind, int_width(kind)) {
             (_, Some(width)) => put_int(out, width, int(value)),
+            ("float64", _) => out.extend(value.as_f64().unwrap_or_default().to_be_bytes()),
             ("bool", _) => out.push((*value == true).into()),
             ("uuid", _) => out.extend(
                 u128::from_str_radix(text(value), 16)
@@ -195,6 +196,7 @@ impl<'a> Codec<'a> {
         }
         Ok(match (kind, int_width(kind)) {
             (_, Some(width)) => json!(take_int(input, width)?),
+            ("float64", _) => json!(f64::from_bits(take_int(input, 8)? as u64)),
             ("bool", _) => json!(take_int(input, 1)? != 0),
             ("uuid", _) => {
                 let mut bytes = [0; 16];

@@ -6,7 +6,7 @@ use std::time::Instant;
 use serde_json::{Value, json};
 
 use crate::connection::{Connection, Request, Sender};
-use crate::generate::any_acl;
+use crate::generate::{any_acl, reset_brokers};
 use crate::json::{edit_fields, find, int, items, text};
 use crate::schema::Schemas;
 use crate::symbols::Symbols;
@@ -125,8 +125,13 @@ impl<'a> Side<'a> {
         }
     }
 
-    /// Deletes the topics and ACLs of the run.
+    /// Deletes the topics, ACLs, quotas and broker settings of the run.
     pub(crate) fn end(&mut self) {
+        self.delete_quotas();
+        for request in reset_brokers() {
+            let response = self.connection.call(&request);
+            assert_eq!(response["Responses"][0]["ErrorCode"], 0, "{request}: {response}");
+        }
         if self.restricted.is_some() {
             self.raw("DeleteAcls", 3, json!({"Filters": [any_acl()]}));
         }
@@ -136,6 +141,18 @@ impl<'a> Side<'a> {
             5,
             json!({"TopicNames": find(&topics, "Name"), "TimeoutMs": 60_000}),
         );
+    }
+
+    fn delete_quotas(&mut self) {
+        for entry in items(&self.connection.call(&all_quotas())["Entries"]) {
+            let keys = find(entry, "Key").into_iter();
+            let removals: Value = keys.map(|key| json!({"Key": key, "Remove": true})).collect();
+            self.raw(
+                "AlterClientQuotas",
+                1,
+                json!({"Entries": [{"Entity": entry["Entity"], "Ops": removals}]}),
+            );
+        }
     }
 
     pub(crate) fn call(&mut self, request: &Request) -> Value {
@@ -284,10 +301,15 @@ fn creates_missing_topics(request: &Request) -> bool {
     request.api == "Metadata" && (request.version < 4 || request.body["AllowAutoTopicCreation"] == true)
 }
 
-/// The query for the ACLs or users that `request` may change.
+fn all_quotas() -> Request {
+    Request::new("DescribeClientQuotas", 1, json!({}))
+}
+
+/// The query for the ACLs, users or quotas that `request` may change.
 pub(crate) fn security_audit(request: &Request) -> Option<Request> {
     match request.api {
         "CreateAcls" | "DeleteAcls" => Some(Request::new("DescribeAcls", 3, any_acl())),
+        "AlterClientQuotas" => Some(all_quotas()),
         "AlterUserScramCredentials" => Some(Request::new(
             "DescribeUserScramCredentials",
             0,

@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use serde_json::{Value, json};
 
 use crate::batches;
-use crate::json::{edit_fields, int, text};
+use crate::json::{edit_fields, int, items, text};
 
 /// A topic id that no broker has assigned.
 pub(crate) const UNKNOWN_TOPIC_ID: &str = "abcdef";
@@ -78,12 +78,12 @@ impl Symbols {
             *value = match (field, self.symbol(field, value)) {
                 (_, Some(symbol)) => symbol.clone(),
                 ("Partitions" | "IsrNodes", _) if value[0].is_i64() => {
-                    let sorted: std::collections::BTreeSet<i64> =
-                        crate::json::items(value).iter().map(int).collect();
+                    let sorted: std::collections::BTreeSet<i64> = items(value).iter().map(int).collect();
                     json!(sorted)
                 }
                 // A single node counts leader epochs from 1.
                 ("CoordinatorEpoch", _) if int(value) >= 0 => json!("known"),
+                ("Entity", _) => entity_name(value),
                 ("Records", _) => batches::describe(value),
                 ("TotalBytes" | "UsableBytes" | "SessionId", _) if int(value) > 0 => json!("positive"),
                 _ if is_leader_epoch(field, value) && int(value) < self.first_epoch => {
@@ -95,6 +95,16 @@ impl Symbols {
             };
         });
     }
+}
+
+/// The entity of a quota as one text, whatever the order of its parts.
+fn entity_name(entity: &Value) -> Value {
+    let parts = items(entity).iter();
+    let mut parts: Vec<_> = parts
+        .map(|it| format!("{}={}", text(&it["EntityType"]), it["EntityName"]))
+        .collect();
+    parts.sort();
+    json!(parts.join(","))
 }
 
 fn is_leader_epoch(field: &str, value: &Value) -> bool {

@@ -168,8 +168,11 @@ fn the_anonymous_console_serves_no_foreign_name_and_no_records_of_a_secured_port
         status(&f.broker, &local, "/api/v1/records?topic=t&partition=0"),
         403
     );
+    assert_eq!(status(&f.broker, &local, "/api/v1/topic-records?topic=t"), 403);
     for route in [
         "health",
+        "traffic",
+        "throughput?topic=t",
         "brokers",
         "topics",
         "topic?name=t",

@@ -4,6 +4,7 @@ mod access;
 mod brokers;
 mod certificates;
 mod effective;
+mod faults;
 mod files;
 mod limits;
 mod listeners;

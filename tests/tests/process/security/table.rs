@@ -1,5 +1,6 @@
 //! Every API of every port, as an anonymous, an unauthorized and an authorized client.
 
+mod json_rows;
 mod kafka_rows;
 mod native_rows;
 mod row;
@@ -128,8 +129,8 @@ fn native_and_control_ports() {
     let advertised = native(broker, broker.setup.identity()).hello.apis;
     assert_eq!(
         advertised.len(),
-        Api::ALL.len() + 3,
-        "only the envelope, PartitionReport and Transaction, which other tests authorize, are not in Api::ALL"
+        Api::ALL.len() + json_rows::APIS.len() + 3,
+        "only the envelope, PartitionReport and Transaction, which other tests authorize, have no row"
     );
     let send = |identity: &Identity, request: &NativeRequest| {
         format!("{:?}", native(broker, identity).call(request))
@@ -146,6 +147,7 @@ fn native_and_control_ports() {
     row::check(broker, &rows, Some(DENIED), |request| {
         format!("{:?}", alice.call(request))
     });
+    check_json_apis(&ca, broker);
     for request in &reserved {
         let response = send(broker.setup.identity(), request);
         assert!(
@@ -158,6 +160,22 @@ fn native_and_control_ports() {
         check_closed_to_clients(&ca, broker, request);
         check_served_to_broker(&ca, broker.setup.control, request, true);
     }
+}
+
+fn check_json_apis(ca: &Authority, broker: &Broker) {
+    let rows = json_rows::all();
+    for Row { request, .. } in &rows {
+        let response = json_rows::send(&mut native(broker, &Identity::anonymous(ca)), request);
+        assert_eq!(
+            errors(&response),
+            [DENIED],
+            "{request:?} before login: {response}"
+        );
+    }
+    let mut alice = native(broker, &Identity::user(ca, ALICE));
+    row::check(broker, &rows, Some(DENIED), |call| {
+        json_rows::send(&mut alice, call)
+    });
 }
 
 fn check_served_to_broker(ca: &Authority, address: SocketAddr, request: &NativeRequest, responds: bool) {

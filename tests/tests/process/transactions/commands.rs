@@ -85,6 +85,17 @@ fn list_describe_and_abort() {
 }
 
 #[test]
+fn an_abort_in_one_partition_aborts_the_whole_transaction() {
+    for protocol in PROTOCOLS {
+        let f = start(|setup| setup.cores("2"));
+        let mut open = begin(&f.broker, "open", protocol);
+        assert_eq!(abort_in_partition(&f.broker, &open, 0), 0);
+        assert_eq!(open.commit(), Err(Error::Broker(ProducerFenced)));
+        assert_eq!([0, 1].map(|at| settled(&f.broker, at)), [NOTHING; 2]);
+    }
+}
+
+#[test]
 fn consume_follows_the_isolation_level_and_prints_no_marker() {
     let f = start(|setup| setup);
     let mut open = write_history(&f.broker);

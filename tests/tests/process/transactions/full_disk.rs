@@ -1,6 +1,6 @@
 //! No space for a transaction's records, its decision or its marker.
 
-use kafka_protocol::ResponseError::KafkaStorageError;
+use kafka_protocol::ResponseError::{InvalidTxnState, KafkaStorageError};
 use ringfence_harness::transactions::Error;
 
 use super::*;
@@ -73,6 +73,18 @@ fn a_commit_that_meets_a_full_partition_is_never_skipped_there() {
             [0, 1].map(|at| without_filling(settled(broker, at))),
             [["whole"]; 2]
         );
+    });
+}
+
+#[test]
+fn an_operator_cannot_abort_a_commit_whose_marker_waits_for_space() {
+    for_each_case(|broker, protocol, free_space| {
+        let mut producer = begin(broker, "whole", protocol);
+        fill(broker);
+        producer.commit().unwrap();
+        assert_eq!(abort_in_partition(broker, &producer, 1), InvalidTxnState.code());
+        free_space(broker);
+        assert_eq!(without_filling(settled(broker, 1)), ["whole"]);
     });
 }
 

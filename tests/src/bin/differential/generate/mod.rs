@@ -1,9 +1,11 @@
 //! Seeded requests, mostly valid. The generator follows Kafka's responses to know which topics, offsets and sequences exist.
 
+mod broker_configs;
 mod cluster;
 mod compaction;
 mod configs;
 mod groups;
+mod quotas;
 mod records;
 mod security;
 mod topics;
@@ -19,18 +21,19 @@ use crate::connection::{Request, Sender};
 use crate::json::{int, items, text};
 use crate::symbols::UNKNOWN_TOPIC_ID;
 
+pub(crate) use broker_configs::reset_brokers;
 pub(crate) use security::any_acl;
 
 /// Seeds repeat their subjects with this period: 32 are about topics and 8 about groups; then, under ACLs, 8 and 4; then 10
-/// are about transactions.
-pub(crate) const SEED_CYCLE: u64 = 62;
+/// are about transactions, and 4 about broker settings and quotas, the last of them under ACLs.
+pub(crate) const SEED_CYCLE: u64 = 66;
 
 pub(crate) fn has_acls(seed: u64) -> bool {
-    (40..52).contains(&(seed % SEED_CYCLE))
+    matches!(seed % SEED_CYCLE, 40..52 | 65)
 }
 
 fn has_transactions(seed: u64) -> bool {
-    seed % SEED_CYCLE >= 52
+    (52..62).contains(&(seed % SEED_CYCLE))
 }
 
 /// The served versions of each API.
@@ -130,6 +133,7 @@ impl Generator {
             planned: planned.into(),
             generators: match seed % SEED_CYCLE {
                 0..32 | 40..48 => GENERATORS.to_vec(),
+                62.. => [broker_configs::GENERATORS, quotas::GENERATORS].concat(),
                 _ if has_transactions(seed) => transactions::GENERATORS.to_vec(),
                 _ => groups::GENERATORS.to_vec(),
             },

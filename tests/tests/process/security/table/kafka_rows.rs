@@ -16,6 +16,7 @@ use crate::plain;
 const TIMEOUT_MS: i32 = 60_000;
 const TOPIC_CONFIG: i8 = 2;
 const BROKER_CONFIG: i8 = 4;
+const LOGGER_CONFIG: i8 = 8;
 const GROUP_CONFIG: i8 = 32;
 
 /// An encoded request, and how to read its response.
@@ -53,6 +54,7 @@ pub(super) fn all() -> Vec<Row<Call>> {
         records(),
         metadata(),
         configs(),
+        quotas(),
         replicas(),
         members(),
         offsets(),
@@ -149,13 +151,16 @@ fn configs() -> Vec<Row<Call>> {
             DescribeConfigsRequest::default().with_resources(vec![resource]),
         )
     };
-    let replace = alter_configs_request::AlterConfigsResource::default()
-        .with_resource_type(TOPIC_CONFIG)
-        .with_resource_name(text(TOPIC));
-    let alter = |kind, name, key| {
+    let replace = |kind, name| {
+        let resource = alter_configs_request::AlterConfigsResource::default()
+            .with_resource_type(kind)
+            .with_resource_name(text(name));
+        row(2, AlterConfigsRequest::default().with_resources(vec![resource]))
+    };
+    let alter = |kind, name, key, value| {
         let config = incremental_alter_configs_request::AlterableConfig::default()
             .with_name(text(key))
-            .with_value(Some(text("100000000")));
+            .with_value(Some(text(value)));
         let resource = incremental_alter_configs_request::AlterConfigsResource::default()
             .with_resource_type(kind)
             .with_resource_name(text(name))
@@ -168,18 +173,38 @@ fn configs() -> Vec<Row<Call>> {
     vec![
         describe(TOPIC_CONFIG, TOPIC).needs(DescribeConfigs, Topic(TOPIC)),
         describe(BROKER_CONFIG, "1").needs(DescribeConfigs, Cluster),
-        row(2, AlterConfigsRequest::default().with_resources(vec![replace]))
-            .needs(AlterConfigs, Topic(TOPIC)),
-        alter(TOPIC_CONFIG, TOPIC, "retention.bytes").needs(AlterConfigs, Topic(TOPIC)),
-        alter(BROKER_CONFIG, "1", "log.retention.bytes")
+        replace(TOPIC_CONFIG, TOPIC).needs(AlterConfigs, Topic(TOPIC)),
+        alter(TOPIC_CONFIG, TOPIC, "retention.bytes", "100000000").needs(AlterConfigs, Topic(TOPIC)),
+        describe(BROKER_CONFIG, "").needs(DescribeConfigs, Cluster),
+        describe(LOGGER_CONFIG, "1").needs(DescribeConfigs, Cluster),
+        alter(BROKER_CONFIG, "", "log.retention.bytes", "100000000").needs(AlterConfigs, Cluster),
+        alter(BROKER_CONFIG, "1", "log.retention.bytes", "100000000").needs(AlterConfigs, Cluster),
+        alter(LOGGER_CONFIG, "1", "root", "WARN").needs(AlterConfigs, Cluster),
+        replace(BROKER_CONFIG, "").needs(AlterConfigs, Cluster),
+        replace(BROKER_CONFIG, "1").needs(AlterConfigs, Cluster),
+        alter(BROKER_CONFIG, "1", "broker.rack", "a")
             .needs(AlterConfigs, Cluster)
             .then("InvalidRequest"),
         describe(GROUP_CONFIG, GROUP).needs(DescribeConfigs, Group(GROUP)),
-        alter(GROUP_CONFIG, GROUP, "consumer.session.timeout.ms")
+        alter(GROUP_CONFIG, GROUP, "consumer.session.timeout.ms", "100000000")
             .needs(AlterConfigs, Group(GROUP))
             .then("InvalidConfig"),
-        row(1, DescribeClientQuotasRequest::default()).needs(DescribeConfigs, Cluster),
         row(1, ListConfigResourcesRequest::default()).needs(DescribeConfigs, Cluster),
+    ]
+}
+
+fn quotas() -> Vec<Row<Call>> {
+    use alter_client_quotas_request::{EntityData, EntryData, OpData};
+    let bob = EntityData::default()
+        .with_entity_type(text("user"))
+        .with_entity_name(Some(text("bob")));
+    let rate = OpData::default()
+        .with_key(text("producer_byte_rate"))
+        .with_value(1024.0);
+    let entry = EntryData::default().with_entity(vec![bob]).with_ops(vec![rate]);
+    vec![
+        row(1, AlterClientQuotasRequest::default().with_entries(vec![entry])).needs(AlterConfigs, Cluster),
+        row(1, DescribeClientQuotasRequest::default()).needs(DescribeConfigs, Cluster),
     ]
 }
 

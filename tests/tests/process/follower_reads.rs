@@ -1,0 +1,86 @@
+//! Consumers that read from a follower in their rack (KIP-392).
+
+use kafka_protocol::messages::FetchRequest;
+use kafka_protocol::messages::fetch_response::PartitionData;
+use ringfence_harness::kafka::{
+    Client, FETCH_VERSION, PRODUCE_VERSION, fetch_request, produce_request, text,
+};
+use ringfence_harness::members::Members;
+use ringfence_harness::process::{program, scratch, wait_until};
+
+use super::log_start::{leader_client, reassign};
+use super::pair::controller;
+use super::{partition, plain};
+
+fn send(client: &mut Client, rack: u32, offset: i64, wait_ms: i32) {
+    let request = fetch_request("t", &[(0, offset)]).with_rack_id(text(&rack.to_string()));
+    client
+        .send(
+            FETCH_VERSION,
+            &request.with_min_bytes(1).with_max_wait_ms(wait_ms),
+        )
+        .expect("a request");
+}
+
+fn receive(client: &mut Client) -> PartitionData {
+    let (_, mut response) = client.receive::<FetchRequest>(FETCH_VERSION).expect("a response");
+    response.responses.remove(0).partitions.remove(0)
+}
+
+fn bytes(part: &PartitionData) -> usize {
+    part.records.as_ref().map_or(0, |records| records.len())
+}
+
+#[test]
+fn a_follower_serves_a_record_once_it_is_committed_and_not_before() {
+    let Some(mut cluster) = Members::of(
+        "a_follower_serves",
+        program(),
+        vec![scratch(), scratch(), scratch()],
+        |node, setup| super::log_start::patient(setup).text("broker.rack", node),
+    ) else {
+        return;
+    };
+    let (at, batch) = (partition(cluster.create("t", 1, &[]), 0), plain(&[b"value"]));
+    let leader = controller(&cluster);
+    let (near, slow) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    reassign(&cluster, "t", &[leader, near, slow]);
+    cluster.node(leader).run("elect --type preferred --topic t", "");
+    let (mut to_leader, mut to_follower) = (
+        leader_client(&cluster, at),
+        Client::connect(cluster.node(near).setup.kafka).expect("a connection"),
+    );
+    assert_eq!(to_leader.produce("t", 0, &batch).error_code, 0);
+    for (rack, expected) in [
+        (near, (near.cast_signed(), 0)),
+        (leader, (-1, batch.len())),
+        (9, (-1, batch.len())),
+    ] {
+        send(&mut to_leader, rack, 0, 60_000);
+        let part = receive(&mut to_leader);
+        assert_eq!((part.preferred_read_replica.0, bytes(&part)), expected);
+    }
+
+    cluster.node(slow).signal("STOP");
+    to_leader
+        .call(PRODUCE_VERSION, &produce_request("t", 0, &batch).with_acks(1))
+        .expect("a response");
+    send(&mut to_follower, near, 1, 500);
+    let part = receive(&mut to_follower);
+    assert_eq!((part.error_code, part.high_watermark, bytes(&part)), (0, 1, 0));
+    send(&mut to_follower, near, 1, i32::MAX);
+    cluster.node(slow).signal("CONT");
+    assert_eq!(bytes(&receive(&mut to_follower)), batch.len());
+    assert_eq!(
+        cluster.node(near).metric("ringfence_follower_read_bytes_total") as usize,
+        batch.len()
+    );
+
+    cluster
+        .node(leader)
+        .run("config set replica.selector.class=LeaderSelector", "");
+    wait_until("the leader serves all racks", || {
+        send(&mut to_leader, near, 0, 0);
+        bytes(&receive(&mut to_leader)) > 0
+    });
+}

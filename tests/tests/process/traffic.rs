@@ -1,0 +1,124 @@
+//! Who causes the load, and quotas on it.
+
+use kafka_protocol::messages::MetadataRequest;
+use ringfence_harness::kafka::{
+    self, Client, FETCH_VERSION, PRODUCE_VERSION, fetch_request, produce_request,
+};
+use ringfence_harness::process::wait_until;
+
+use super::{Fixture, assert_refused, json, plain};
+
+fn broker_with_topic() -> Fixture {
+    let f = Fixture::with(|setup| setup.small().cores("2"));
+    f.broker.run("topics create t --partitions 2", "");
+    f
+}
+
+fn connect(f: &Fixture) -> Client {
+    Client::connect(f.broker.setup.kafka).expect("a connection")
+}
+
+/// The throttle time of a produce request on a new connection, which may land on either shard.
+fn produce(f: &Fixture, bytes: usize) -> i32 {
+    let response = connect(f)
+        .call(
+            PRODUCE_VERSION,
+            &produce_request("t", 0, &plain(&[&vec![0; bytes]])),
+        )
+        .expect("a response");
+    assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
+    response.throttle_time_ms
+}
+
+#[test]
+fn top_names_the_noisy_client_and_its_topic() {
+    const NAME: &str = "noisy\u{1b}[2J<b>app";
+    let (f, batch) = (broker_with_topic(), plain(&[&[0; 50_000]]));
+    let mut client = connect(&f);
+    for index in [0, 1, 7] {
+        let mut frame =
+            kafka::encode(1, PRODUCE_VERSION, &produce_request("t", index, &batch)).expect("a frame");
+        frame[14..14 + NAME.len()].copy_from_slice(NAME.as_bytes());
+        client.exchange(&frame).expect("a response");
+    }
+    let top = json(&f.broker, "top");
+    let noisy = &top["clients"][0];
+    assert_eq!(
+        [&noisy["client_id"], &noisy["user"], &top["topics"][0]["topic"]],
+        [NAME, "ANONYMOUS", "t"]
+    );
+    assert_eq!([&noisy["total"]["requests"], &noisy["total"]["errors"]], [3, 1]);
+    assert_eq!(top["topics"][0]["total"]["bytes_in"], 2 * batch.len());
+    assert_eq!(
+        top["connections"][0]["address"],
+        client.stream().local_addr().expect("an address").to_string()
+    );
+    let text = f.broker.run("top", "");
+    assert!(
+        text.contains("noisy\\u{1b}[2J<b>app") && !text.contains('\u{1b}'),
+        "{text}"
+    );
+
+    assert_eq!(
+        f.broker.metric("ringfence_topic_produced_bytes_total") as usize,
+        2 * batch.len()
+    );
+    f.broker.run("topics delete t", "");
+    wait_until("its series are gone", || {
+        !f.broker.admin("/metrics").contains("topic=\"t\"")
+    });
+}
+
+/// Each request takes 500 s of the quota, so the host's speed does not matter.
+#[test]
+fn all_shards_share_a_quota_which_survives_a_restart() {
+    let mut f = broker_with_topic();
+    assert_refused(&f.broker, "quotas set --user u --produce 0", "above 0");
+    f.broker
+        .run("quotas set --client-id ringfence-tests --produce 100", "");
+    f.broker.kill_and_restart();
+    assert_eq!(json(&f.broker, "quotas list")[0]["producer_byte_rate"], 100.0);
+    for round in 1..=8 {
+        assert_eq!((produce(&f, 50_000) + 250_000) / 500_000, round);
+    }
+    f.broker.run("produce t", "another client is not throttled\n");
+    f.broker.run("quotas delete --client-id ringfence-tests", "");
+    assert_eq!(produce(&f, 50_000), 0);
+}
+
+#[test]
+fn a_client_that_ignores_its_throttle_time_waits_until_the_quota_is_lifted() {
+    let f = broker_with_topic();
+    produce(&f, 50_000);
+    f.broker.run("quotas set --default-user --fetch 10", "");
+    let mut client = connect(&f);
+    let response = client
+        .call(FETCH_VERSION, &fetch_request("t", &[(0, 0)]))
+        .expect("a response");
+    assert!(response.throttle_time_ms > 4_000_000);
+    client.send(12, &MetadataRequest::default()).expect("a request");
+    let set_timeout =
+        |client: &Client, timeout| client.stream().set_read_timeout(Some(timeout)).expect("a socket");
+    set_timeout(&client, std::time::Duration::from_millis(300));
+    client.receive_frame().expect_err("the connection is muted");
+    set_timeout(&client, ringfence_harness::process::PATIENCE);
+    f.broker.run("quotas delete --default-user", "");
+    client.receive_frame().expect("a response");
+}
+
+#[test]
+fn request_time_is_throttled() {
+    let f = broker_with_topic();
+    f.broker.run(
+        "quotas set --client-id ringfence-tests --request-percent 0.001",
+        "",
+    );
+    wait_until("a throttle time", || {
+        connect(&f)
+            .call(12, &MetadataRequest::default())
+            .expect("a response")
+            .throttle_time_ms
+            > 0
+    });
+    assert!(f.broker.metric("ringfence_quota_throttles_total") > 0.0);
+}
