@@ -115,6 +115,7 @@ perform() {
     examples) examples ;;
     package) package ;;
     clients) scripts/clients test ;;
+    fixtures) scripts/fixtures ;;
     ecosystem) scripts/ecosystem ;;
     console) RINGFENCE_PROFILE=dev scripts/console ;;
     differential) scripts/differential && scripts/differential --replicated ;;
