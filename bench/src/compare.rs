@@ -60,13 +60,12 @@ pub struct CompareArgs {
     /// Laps of the journal, at 1 GiB per shard, that are written before the measurement.
     #[arg(long, default_value_t = 2.0, value_parser = flags::seconds)]
     laps: f64,
-    /// Length of a measurement; with --compaction, of the undisturbed producer, and 2 by default; 3 with --transactions.
-    #[arg(default_value_if("transactions", ArgPredicate::IsPresent, "3"))]
+    /// Length of a measurement; with --compaction, of the undisturbed producer, and 2 by default.
     #[arg(default_value_if("compaction", ArgPredicate::IsPresent, "2"))]
     #[arg(long, default_value_t = 10.0, value_parser = flags::positive_seconds)]
     seconds: f64,
-    /// Time under load per Kafka broker before the first measurement; Ringfence gets a fifth. 15 with --transactions.
-    #[arg(default_value_if("transactions", ArgPredicate::IsPresent, "15"))]
+    /// Time under load per Kafka broker before the first measurement; Ringfence gets a fifth. 60 with --transactions.
+    #[arg(default_value_if("transactions", ArgPredicate::IsPresent, "60"))]
     #[arg(long, default_value_t = 20.0, value_parser = flags::positive_seconds)]
     jvm_warm_up: f64,
     /// The broker to measure; default: the one beside this program.

@@ -7,6 +7,7 @@ mod crowd;
 mod disturbance;
 mod groups;
 mod kafka;
+mod operations;
 mod parked;
 mod partitions;
 mod reading;
@@ -34,7 +35,7 @@ pub struct ReportArgs {
     /// Where the report goes: NAME.md and NAME.json.
     #[arg(long, default_value = "bench/results/report")]
     pub out: PathBuf,
-    /// Only the groups whose name contains this.
+    /// Only the groups whose name contains this, or one of several texts separated by commas.
     #[arg(long)]
     pub only: Option<String>,
     /// Smoke test with a tenth of the bytes; do not quote its results.
@@ -106,7 +107,7 @@ fn apart(plan: &Plan, name: &str, group: Group) -> Outcome<Vec<Figure>> {
 
 type Group = fn(&Plan) -> Outcome<Vec<Figure>>;
 
-const GROUPS: [(&str, Group); 22] = [
+const GROUPS: [(&str, Group); 26] = [
     ("engine", engine),
     ("throughput", throughput::saturated),
     ("kafka", kafka::figures),
@@ -127,6 +128,10 @@ const GROUPS: [(&str, Group); 22] = [
     ("rolling-restart", controller::rolling),
     ("catch-up", catch_up::figures),
     ("idle-replicas", catch_up::idle),
+    ("operations-join", operations::balancing::join),
+    ("operations-quotas", operations::quotas::figures),
+    ("operations-planning", operations::balancing::planning),
+    ("dev", operations::dev::figures),
     ("link", |plan| apart(plan, "link", catch_up::link)),
     ("power", |plan| apart(plan, "power", controller::power)),
 ];
@@ -144,7 +149,19 @@ pub fn run(args: &ReportArgs) -> Outcome<()> {
         host: Host::of(&args.data_dir),
         figures: Vec::new(),
     };
-    let wanted = |name: &str| args.only.as_deref().is_none_or(|part| name.contains(part));
+    let parts = Vec::from_iter(args.only.as_deref().unwrap_or_default().split(','));
+    let names = GROUPS.map(|(name, _)| name);
+    if let Some(part) = parts
+        .iter()
+        .find(|part| !names.iter().any(|name| name.contains(**part)))
+    {
+        return Err(format!(
+            "no group is named like {part:?}; choose from {}",
+            names.join(", ")
+        )
+        .into());
+    }
+    let wanted = |name: &str| parts.iter().any(|part| name.contains(part));
     for (name, group) in GROUPS.iter().filter(|(name, _)| wanted(name)) {
         eprintln!("measuring: {name}");
         report.figures.extend(group(&plan)?);
