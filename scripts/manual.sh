@@ -77,9 +77,10 @@ add_a_broker() {
     operate "Add a broker" 1
     operate "Add a broker" 2
     soon "the new broker has replicas" '^\[1,2,3,4\]$' replica_holders
-    operate "Add a broker" 3
-    soon "the rollback empties it" '^\[1,2,3\]$' replica_holders
-    operate "Add a broker" 4
+    operate "Move partitions yourself" 1
+    soon "the plan empties broker 3" '^\[1,2,4\]$' replica_holders
+    operate "Move partitions yourself" 2
+    soon "the rollback fills it" '^\[1,2,3,4\]$' replica_holders
     soon "the first replicas lead" '^true$' cluster_state 'all(.partitions[]; .leader == .replicas[0])'
 }
 
@@ -87,8 +88,17 @@ remove_a_broker() {
     on_broker 3
     operate "Remove a broker" 1
     soon "no topic has a replica on it" '^\[1,2,4\]$' replica_holders
-    operate "Remove a broker" 2
     intact "Remove a broker"
+}
+
+retune() {
+    on_broker 2
+    operate "Drain a broker for maintenance" 1
+    expect "it led nothing" 1 "$(grep -c 'drained, and leads 0' shown)"
+    operate "Change a setting" 1
+    expect "the source is shown" 1 "$(grep -cE '^log.level +broker +live +debug' shown)"
+    operate "Find and limit a noisy client" 1
+    expect "the quota is listed" 1 "$(grep -cE 'noisy-app +5242880' shown)"
 }
 
 replace_a_disk() {
@@ -162,6 +172,7 @@ follow_operations() {
     ringfence consume orders --group billing --from beginning --max 1 >/dev/null
     add_a_broker
     remove_a_broker
+    retune
     replace_a_disk
     operate Upgrade 1
     restore_a_broker
@@ -183,6 +194,13 @@ follow_readme() {
 }
 
 follow_application_testing() {
-    run_commands "the commands for testing an application" "$(sh_blocks docs/application-testing.md)"
-    expect "their rule fires" 1 "$(grep -cE '^ *[0-9]+ +[0-9]+ +[1-9][0-9]* +stall' shown)"
+    need kcat kcat
+    need curl curl
+    # A process substitution is not a job, so run_commands would not stop the broker after a failure.
+    # shellcheck disable=SC2016
+    local helpers='trap '\''kill "${dev:-}" 2>/dev/null'\'' ERR'
+    no_proxy=127.0.0.1 run_commands "the commands for testing an application" "$(sh_blocks docs/application-testing.md)"
+    expect "their scenario fires" 1 "$(grep -cE '^lose-response +1 ' shown)"
+    expect "the retry is a duplicate" 2 "$(grep -cx order-1 shown)"
+    expect "the data is removed" "" "$(find "$work" -maxdepth 1 -name 'ringfence-dev-*')"
 }
