@@ -238,11 +238,12 @@ impl Members {
 
     /// Waits until somebody else leads, and serves; who.
     pub fn wait_other_leader(&self, partition: PartitionId, old: u32) -> u32 {
+        let mut leader = None;
         wait_until("another leader", || {
-            let leader = self.leader(partition).filter(|leader| *leader != old);
+            leader = self.leader(partition).filter(|leader| *leader != old);
             leader.is_some_and(|leader| self.serves(partition, leader))
         });
-        self.leader(partition).unwrap_or(old)
+        leader.expect("it was found")
     }
 
     fn serves(&self, partition: PartitionId, node: u32) -> bool {
@@ -277,17 +278,21 @@ impl Members {
         assert_eq!(output.code, 0, "{}", output.stderr);
     }
 
-    /// Every byte of a partition as its leader tells it.
+    /// Every byte of a partition as its leader serves it. If leadership moves meanwhile, it reads from the new leader.
     ///
     /// # Panics
-    /// When nobody leads.
+    /// When no leader serves it in time.
     #[must_use]
     pub fn read(&self, partition: PartitionId) -> Vec<u8> {
-        let leader = self.leader(partition).expect("somebody leads");
-        let setup = &self.brokers[leader as usize - 1].setup;
-        let mut native =
-            Native::connect_as(setup.native, None, setup.identity()).expect("the leader takes connections");
-        native.read_all(partition, 0)
+        let mut bytes = None;
+        wait_until("a whole read from one leader", || {
+            let setup = &self.brokers[self.wait_other_leader(partition, 0) as usize - 1].setup;
+            bytes = Native::connect_as(setup.native, None, setup.identity())
+                .expect("the leader takes connections")
+                .read_from_leader(partition, 0);
+            bytes.is_some()
+        });
+        bytes.expect("it was read")
     }
 
     /// Loses every packet from one node to another, without a word to either. Node 254 is etcd.

@@ -310,6 +310,12 @@ impl Native {
 
     /// Reads everything from `offset` to the high watermark; the bytes as served.
     pub fn read_all(&mut self, partition: PartitionId, offset: u64) -> Vec<u8> {
+        self.read_from_leader(partition, offset)
+            .unwrap_or_else(|| panic!("the broker does not lead {partition}"))
+    }
+
+    /// The same; `None` if the broker is not the leader throughout.
+    pub(crate) fn read_from_leader(&mut self, partition: PartitionId, offset: u64) -> Option<Vec<u8>> {
         let mut bytes = Vec::new();
         let mut next = offset;
         loop {
@@ -324,10 +330,16 @@ impl Native {
                     .expect("an answer to Fetch");
                 tries += 1;
             }
+            if matches!(
+                read.error,
+                Some(WireError::NotLeaderOrFollower | WireError::LeaderNotAvailable)
+            ) {
+                return None;
+            }
             assert_eq!(read.error, None, "reading {partition} at {next}");
             let piece: Vec<u8> = read.records.iter().flat_map(|slice| slice.to_vec()).collect();
             let Some(last) = batch::split(&piece).last().map(|batch| batch.to_vec()) else {
-                return bytes;
+                return Some(bytes);
             };
             let base = batch::i64_at(&last, batch::at::BASE_OFFSET);
             next = base as u64 + batch::i32_at(&last, batch::at::LAST_OFFSET_DELTA) as u64 + 1;

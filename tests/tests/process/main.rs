@@ -97,7 +97,12 @@ fn plain(values: &[&[u8]]) -> Vec<u8> {
 
 /// Values of all records from offset 0.
 fn values(native: &mut Native, partition: PartitionId) -> Vec<Vec<u8>> {
-    let records = batch::records(&native.read_all(partition, 0));
+    values_of(&native.read_all(partition, 0))
+}
+
+/// Values of a log that starts at offset 0.
+fn values_of(log: &[u8]) -> Vec<Vec<u8>> {
+    let records = batch::records(log);
     for (expected, record) in records.iter().enumerate() {
         assert_eq!(record.offset, expected as i64, "offsets have no gap");
     }

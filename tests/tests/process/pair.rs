@@ -2,11 +2,10 @@
 
 use ringfence_engine::types::PartitionId;
 use ringfence_tests::members::Members;
-use ringfence_tests::native::Native;
 use ringfence_tests::process::wait_until;
 
 use super::log_start::{patient, reassign};
-use super::{partition, values};
+use super::{partition, values_of};
 
 /// The topic `t`, with lines 0 to 9 on both replicas.
 pub(super) struct Pair {
@@ -70,8 +69,9 @@ pub(super) fn controller(cluster: &Members) -> u32 {
 
 /// The numbers of the lines that [`Members::produce`] wrote to a partition.
 pub(super) fn lines(cluster: &Members, at: PartitionId) -> Vec<u32> {
-    let leader = &cluster.brokers[cluster.wait_other_leader(at, 0) as usize - 1];
-    let mut native = Native::connect(leader.setup.native, None).expect("the leader listens");
     let number = |value: Vec<u8>| String::from_utf8(value).ok()?.strip_prefix("line ")?.parse().ok();
-    values(&mut native, at).into_iter().filter_map(number).collect()
+    values_of(&cluster.read(at))
+        .into_iter()
+        .filter_map(number)
+        .collect()
 }
