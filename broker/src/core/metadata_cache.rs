@@ -80,6 +80,7 @@ pub(crate) struct MetadataCache {
     by_name: std::collections::HashMap<String, TopicId>,
     topics_version: u64,
     brokers: BTreeMap<u32, BrokerInfo>,
+    brokers_changed_at: u64,
     fenced_brokers: FencedBrokers,
     controller: NodeId,
     is_clustered: bool,
@@ -103,6 +104,7 @@ impl MetadataCache {
             by_name: Default::default(),
             topics_version: 0,
             brokers: BTreeMap::new(),
+            brokers_changed_at: 0,
             fenced_brokers: FencedBrokers::default(),
             is_clustered: false,
             #[cfg(test)]
@@ -243,8 +245,14 @@ impl MetadataCache {
         &self.brokers
     }
 
-    pub(crate) fn set_brokers(&mut self, brokers: BTreeMap<u32, BrokerInfo>) {
+    pub(crate) fn set_brokers(&mut self, now: Now, brokers: BTreeMap<u32, BrokerInfo>) {
         self.brokers = brokers;
+        self.brokers_changed_at = now.mono;
+    }
+
+    /// When a broker last joined or left, this one included; `None` on a single node.
+    pub(crate) fn brokers_changed_at(&self) -> Option<u64> {
+        self.is_clustered.then_some(self.brokers_changed_at)
     }
 
     /// The brokers that are registered but down.

@@ -77,7 +77,7 @@ impl Shard {
                 self.metadata.set_controller(controller);
                 let (live, fenced) = crate::core::metadata::fenced::split(brokers);
                 self.metadata.set_fenced_brokers(now, fenced);
-                self.on_brokers(live);
+                self.on_brokers(now, live);
             }
             ControlCommand::Throttle(granted) => self.throttle(granted),
             ControlCommand::InSession { until } => {

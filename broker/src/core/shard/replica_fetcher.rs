@@ -289,7 +289,7 @@ impl Shard {
     }
 
     /// Applies a change to the live brokers or their shard counts.
-    pub(super) fn on_brokers(&mut self, brokers: Vec<native::BrokerInfo>) {
+    pub(super) fn on_brokers(&mut self, now: Now, brokers: Vec<native::BrokerInfo>) {
         let brokers = brokers
             .into_iter()
             .map(|broker| (broker.node.0, broker))
@@ -297,7 +297,7 @@ impl Shard {
         if brokers == *self.metadata.brokers() {
             return;
         }
-        self.metadata.set_brokers(brokers);
+        self.metadata.set_brokers(now, brokers);
         for state in self.partitions.values_mut() {
             let slot = state.slot();
             let Some(leader) = state.leader_mut() else {

@@ -13,6 +13,7 @@ mod groups;
 mod handler;
 mod metadata;
 mod offsets;
+mod offsets_watchdog;
 mod plan;
 mod purged_markers;
 mod records;
@@ -52,6 +53,7 @@ use crate::protocol::native::scenario::Kind;
 use crate::settings::{BrokerSettings, Limits};
 use fetch_session::{FetchSession, FetchSessions};
 use handler::Handler;
+use offsets_watchdog::OffsetsWatchdog;
 use plan::{Finish, Plan, Results};
 
 /// The approximate memory of one request item, which may be only a few bytes on the wire.
@@ -165,6 +167,7 @@ pub(super) struct KafkaApis {
     max_timeout_ms: u64,
     groups: GroupConfig,
     sessions: FetchSessions,
+    watchdog: OffsetsWatchdog,
     pending: Table<Pending>,
     deadlines: BTreeSet<(u64, u64)>,
     /// Requests with queued operations take turns, so that none waits for all of another's.
@@ -179,6 +182,7 @@ impl KafkaApis {
             max_timeout_ms: limits.max_request_timeout_ms,
             groups: BrokerSettings::of(&node.settings).groups,
             sessions: FetchSessions::new(id, node, limits),
+            watchdog: OffsetsWatchdog::default(),
             pending: Table::default(),
             deadlines: BTreeSet::new(),
             turns: VecDeque::new(),
@@ -209,6 +213,7 @@ impl KafkaApis {
                 return Ok(0);
             }
         };
+        self.watchdog.forget(conn);
         match &body {
             Request::ApiVersions(request) => connection.is_librdkafka = metadata::is_librdkafka(request),
             Request::Produce(_) if account.has_quota() => {
@@ -384,6 +389,9 @@ impl KafkaApis {
     }
 
     fn respond(&mut self, cx: &Context<'_>, origin: &Origin, finish: Finish, results: Results) {
+        if origin.is_librdkafka && origin.header.api == kafka::Api::AddOffsetsToTxn {
+            self.watchdog.watch(cx.now, origin.conn);
+        }
         self.outputs
             .push_back(origin.respond(cx, &*finish(&origin.handler(cx), results)));
     }
@@ -394,6 +402,7 @@ impl KafkaApis {
             .map(|(deadline, _)| *deadline)
             .into_iter()
             .chain(self.sessions.next_deadline())
+            .chain(self.watchdog.next_deadline())
             .min()
     }
 
@@ -402,6 +411,12 @@ impl KafkaApis {
             self.finish(cx, key);
         }
         self.sessions.tick(cx, listener);
+        while let Some(conn) = self
+            .watchdog
+            .pop_stalled(cx.now, cx.metadata.brokers_changed_at())
+        {
+            self.outputs.push_back(Output::Close(conn));
+        }
     }
 
     pub(super) fn sessions(&mut self) -> &mut FetchSessions {
