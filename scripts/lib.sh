@@ -50,6 +50,11 @@ build() {
     cargo build --quiet --locked --workspace --profile "$profile" "${targets[@]}"
 }
 
+# cargo_test ARGUMENT...: for tests that take longer to optimize than to run.
+cargo_test() {
+    RUSTC_WRAPPER=${RUSTC_WRAPPER:-$PWD/scripts/rustc-for-tests} cargo test --workspace --no-fail-fast --locked "$@"
+}
+
 # need_rust: cargo in reach, and what it runs besides: a linker, and protoc with its own files for the client of etcd.
 need_rust() {
     PATH=$PATH:${CARGO_HOME:-$HOME/.cargo}/bin

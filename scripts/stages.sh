@@ -69,7 +69,7 @@ integration() {
         file=$(basename "${file%/main.rs}" .rs)
         [[ $file == *canaries || " compat ${clockless[*]} " == *" $file "* ]] || targets+=(--test "$file")
     done
-    cargo test --workspace --no-fail-fast --locked "${targets[@]}" || status=$?
+    cargo_test "${targets[@]}" || status=$?
     cargo test --workspace --locked --doc && return "$status"
 }
 
@@ -101,7 +101,7 @@ perform() {
         # Private items are documented too, so links to them are valid.
         RUSTDOCFLAGS="-D warnings -A rustdoc::private-intra-doc-links" cargo doc --workspace --no-deps --document-private-items --locked
         ;;
-    unit) cargo test --workspace --no-fail-fast --locked --lib --bins ;;
+    unit) cargo_test --lib --bins ;;
     integration) integration ;;
     sim) build dev sim && target/debug/sim --seed 1 --count "$sim_seeds" --jobs 2 --quiet --totals --open tests/open-seeds.txt ;;
     cluster) simulate_clusters "$cluster_seeds" ;;
