@@ -26,11 +26,19 @@ async function committedOffset() {
   return String(Math.max(0, partitions[0].offset))
 }
 
+// When one broker fails a send, kafkajs repeats the requests still in flight to the others, under new sequence numbers.
+async function sendByPartition(all) {
+  for (let index = 0; index < PARTITIONS; index++) {
+    const messages = all.filter(({ partition }) => partition === index)
+    if (messages.length > 0) await transaction.send({ topic: client, messages })
+  }
+}
+
 // Runs one transaction, and returns the offset to go on from.
 async function copy(records) {
   const last = records.at(-1)
   const offset = String(Number(last.offset) + 1)
-  await transaction.send({ topic: client, messages: records.map(transform) })
+  await sendByPartition(records.map(transform))
   await transaction.sendOffsets({ consumerGroupId: client, topics: [{ topic: SOURCE, partitions: [{ partition: 0, offset }] }] })
   await sleep(OPEN_MS)
   if (++transactions % 3 === 0) {
