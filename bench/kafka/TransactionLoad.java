@@ -135,6 +135,8 @@ record TransactionLoad(String address, String topic, int partitions, double seco
     private void commitOne(KafkaProducer<byte[], byte[]> producer, int number) {
         producer.beginTransaction();
         producer.send(tagged(number, 0));
+        // Otherwise a sender thread that is preempted can send EndTxn before the record, which Kafka and Ringfence both refuse.
+        producer.flush();
         producer.commitTransaction();
     }
 
