@@ -789,7 +789,7 @@ impl Control {
                 .not_ready("down until its fault scenarios are cleared");
         }
         self.health.ready();
-        // Whoever read the first announcement may be gone.
+        // The reader of the first announcement may have exited.
         if self.scenarios.has_restarted() {
             return tracing::info!("ready again");
         }
