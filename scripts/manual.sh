@@ -189,8 +189,12 @@ follow_readme() {
     port=$(cluster_port)
     RINGFENCE_BOOTSTRAP=$host:$port RINGFENCE_LOG_JOURNAL_BYTES=64MiB RINGFENCE_SHARD_CORES=1 \
         RINGFENCE_LISTENERS=NATIVE://$host:$port,KAFKA://$host:$((port + 1)),ADMIN://$host:$((port + 2)),CONTROLLER://$host:$((port + 3)) \
-        run_commands "the README's commands" "$(sh_blocks README.md "Install, run, test" 2)"
+        run_commands "the README's commands" "$(sh_blocks README.md "Use it" 1)"
     expect "they write every record" 1 "$(grep -c '^1000000 of 1000000 records' shown)"
+    # Empty, so that no command can reach the quick start's cluster instead of the README's.
+    RINGFENCE_BOOTSTRAP='' run_commands "the README's fault scenario" "$(sh_blocks README.md "Inject a fault" 1)"
+    expect "it fires" 1 "$(grep -cE '^kill-leader +1 ' shown)"
+    expect "the new leader takes the record" 1 "$(grep -c '^1 of 1 record' shown)"
 }
 
 follow_application_testing() {
