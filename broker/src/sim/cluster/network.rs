@@ -289,7 +289,7 @@ impl Cluster {
                 let Some((id, side)) = find(&self.network, conn) else {
                     return;
                 };
-                let data: Vec<u8> = bufs.iter().flat_map(|buf| buf.iter().copied()).collect();
+                let data = Vec::from_iter(bufs.iter().map(|buf| &buf[..])).concat();
                 let bytes = data.len();
                 self.network.send(now, id, side, Packet::Bytes(data));
                 self.step_net(node, conn, NetEvent::Sent { conn, bytes });

@@ -7,6 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use foldhash::{HashSet, HashSetExt};
+
 use super::file::SimFile;
 use super::mounts;
 use crate::io::file_systems::Device;
@@ -373,7 +375,7 @@ impl Tree {
 
     /// Frees unreachable inodes.
     pub(super) fn collect(&mut self, open: &BTreeSet<Inode>) {
-        let mut alive = open.clone();
+        let mut alive = self.set_of(open);
         alive.insert(ROOT);
         self.reach(ROOT, true, &mut alive);
         self.reach(ROOT, false, &mut alive);
@@ -389,19 +391,26 @@ impl Tree {
         self.durable_names.retain(|inode, _| alive.contains(inode));
     }
 
-    fn reach(&self, from: Inode, visible: bool, found: &mut BTreeSet<Inode>) {
+    /// Hashed, because every close fills one. Its order must not affect a result.
+    fn set_of(&self, inodes: &BTreeSet<Inode>) -> HashSet<Inode> {
+        let mut set = HashSet::with_capacity(self.nodes.len());
+        set.extend(inodes);
+        set
+    }
+
+    fn reach(&self, from: Inode, visible: bool, found: &mut impl Extend<Inode>) {
         let Ok(directory) = self.directory(from) else {
             return;
         };
         for inode in directory.names(visible).values() {
-            found.insert(*inode);
+            found.extend([*inode]);
             self.reach(*inode, visible, found);
         }
     }
 
     /// The disk space used by named or open inodes, in bytes. A directory takes one block.
     pub(super) fn used(&self, open: &BTreeSet<Inode>) -> u64 {
-        let mut alive = open.clone();
+        let mut alive = self.set_of(open);
         self.reach(ROOT, true, &mut alive);
         let size = |inode: &Inode| match self.nodes.get(inode).map(Arc::as_ref) {
             Some(Node::File(file)) => file.allocated(),

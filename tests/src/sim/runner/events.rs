@@ -371,11 +371,7 @@ impl Runner {
 }
 
 pub(super) fn join(bytes: &ReadBytes) -> Vec<u8> {
-    bytes
-        .batches
-        .iter()
-        .flat_map(|piece| piece.iter().copied())
-        .collect()
+    Vec::from_iter(bytes.batches.iter().map(|piece| &piece[..])).concat()
 }
 
 fn check_served(partition: &Partition, offset: u64, limit: u64, bytes: &ReadBytes) -> Result<(), Violation> {
