@@ -1,6 +1,7 @@
 //! What the released brokers stored opens whole, and programs written against them keep working.
 
 mod live_settings;
+mod stored;
 mod transactions;
 
 use std::collections::BTreeSet;
@@ -23,61 +24,73 @@ use ringfence_tests::process::{Broker, Setup, cli, program, scratch, wait_until}
 const PARTITIONS: u32 = 3;
 const TIME: i64 = 1_700_000_000_000;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Release {
     First,
     Second,
+    Third,
 }
 
 impl Release {
-    fn program(self) -> PathBuf {
-        let home = std::env::var_os("RINGFENCE_RELEASES").expect("run this test with scripts/compat");
-        let commit = match self {
+    const ALL: [Release; 3] = [Release::First, Release::Second, Release::Third];
+
+    fn commit(self) -> &'static str {
+        match self {
             Release::First => "94d7d89",
             Release::Second => "e5757be",
-        };
-        Path::new(&home).join(commit).join("ringfence")
+            Release::Third => "2f88c1d",
+        }
+    }
+
+    fn program(self) -> PathBuf {
+        let home = std::env::var_os("RINGFENCE_RELEASES").expect("run this test with scripts/compat");
+        Path::new(&home).join(self.commit()).join("ringfence")
     }
 
     fn with_all_features(self, setup: Setup, ca: &Authority) -> Setup {
         match self {
             Release::First => setup,
-            Release::Second => keyed::eager(setup).secure(ca),
+            Release::Second | Release::Third => keyed::eager(setup).secure(ca),
         }
     }
 
     fn additions(self, brokers: &[Broker], ca: &Authority) -> Option<Additions> {
-        (self == Release::Second).then(|| Additions::create(brokers, ca))
+        (self >= Release::Second).then(|| Additions::create(brokers, ca))
     }
 }
 
-macro_rules! for_each_release {
-    ($($name:ident: $test:expr;)*) => {$(
+/// One test for each row and release. `scripts/compat --newest` selects them by their last name.
+macro_rules! for_releases {
+    ($releases:tt $($name:ident: $test:expr;)*) => {$(
         mod $name {
             use super::*;
 
-            #[test]
-            fn first() {
-                $test(Release::First);
-            }
-
-            #[test]
-            fn second() {
-                $test(Release::Second);
-            }
+            for_releases!($releases => $test);
+        }
+    )*};
+    ([$($ordinal:ident: $release:ident),*] => $test:expr) => {$(
+        #[test]
+        fn $ordinal() {
+            $test(Release::$release);
         }
     )*};
 }
 
-for_each_release! {
+for_releases! {
+    [first: First, second: Second, third: Third]
     a_stopped_node_opens_whole: |release| upgrade_single_node(release, |old| assert!(old.stop().success()), "2");
     a_killed_node_opens_whole: |release| upgrade_single_node(release, Broker::kill, "2");
     a_killed_node_opens_whole_on_fewer_shards: |release| upgrade_single_node(release, Broker::kill, "1");
     a_killed_cluster_and_its_etcd_records_open_whole: upgrade_killed_cluster;
-    a_lost_etcd_is_rebuilt_from_logs_alone: recover_without_a_copy;
     a_cluster_upgrades_one_broker_at_a_time_under_load: upgrade_under_load;
     the_current_consumer_reads_from_a_released_broker: consume_from;
     no_command_flag_setting_or_metric_is_gone: keeps_names;
+}
+
+// These releases lack what the tests are about.
+for_releases! {
+    [first: First, second: Second]
+    a_lost_etcd_is_rebuilt_from_logs_alone: recover_without_a_copy;
     transactions_begin_after_the_last_upgrade: transactions::upgrade_cluster;
     a_release_never_misreads_transactions: transactions::upgrade_node;
     topic_defaults_are_stored_after_the_last_upgrade: live_settings::upgrade_cluster;
@@ -150,7 +163,7 @@ impl Additions {
             .map(|command| run(broker, broker.setup.identity(), command, ""))
     }
 
-    /// The release trimmed its offsets topic instead.
+    /// The second release trimmed its offsets topic instead.
     fn assert_offsets_are_compacted(broker: &Broker) {
         wait_until("the migration of the offsets topic", || {
             let described = run(
@@ -349,7 +362,7 @@ fn upgrade_killed_cluster(release: Release) {
     }
 }
 
-/// The releases kept no copy of the metadata.
+/// The first two releases kept no copy of the metadata.
 fn recover_without_a_copy(release: Release) {
     let folders = (0..3).map(|_| scratch()).collect();
     let mut members =

@@ -1,0 +1,220 @@
+//! Data that each release left behind when it was killed, kept in `tests/releases`, so that opening it needs no old build.
+//!
+//! `STORE_RELEASE=COMMIT scripts/compat data` has a new release write its archives. They never change afterwards.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use ringfence_broker::native::TIMESTAMP_EARLIEST;
+use ringfence_harness::transactions::{Producer, Protocol, Router};
+use ringfence_tests::members::Members;
+use ringfence_tests::process::{Broker, Setup, program, scratch, wait_until};
+use tempfile::TempDir;
+
+use super::{PARTITIONS, Release, fill, kafka, native, output, partitions};
+
+/// The first release that has the feature, a command, and its input.
+const CHANGES: [(Release, &str, &str); 8] = [
+    (
+        Release::First,
+        "topics create queue --partitions 1 --config retention.ms=-1 --config segment.bytes=7654321",
+        "",
+    ),
+    (Release::First, "produce queue", "0\n1\n2\n"),
+    (
+        Release::Second,
+        "consume queue --group billing --from beginning --max 2",
+        "",
+    ),
+    (Release::Second, "users set alice", "a password of tests\n"),
+    (Release::Third, "config set log.retention.bytes=987654321", ""),
+    (Release::Third, "quotas set --client-id noisy --produce 5MiB", ""),
+    (
+        Release::Third,
+        "topics create ledger --partitions 1 --config retention.ms=-1",
+        "",
+    ),
+    (Release::Third, "produce ledger", "plain\n"),
+];
+
+/// The first release that has the feature, a command, and a part of its output.
+const EXPECTED: [(Release, &str, &str); 7] = [
+    (Release::First, "topics describe queue", "7654321"),
+    (Release::First, "consume queue --from beginning", "0\n1\n2\n"),
+    (
+        Release::Second,
+        "consume queue --group billing --from beginning --max 1",
+        "2\n",
+    ),
+    (Release::Second, "users list", "alice"),
+    (Release::Third, "topics describe queue", "987654321"),
+    (Release::Third, "quotas list", "5242880"),
+    (
+        Release::Third,
+        "consume ledger --isolation committed",
+        "plain\ncommitted\n",
+    ),
+];
+
+/// The files of a node or a cluster, unpacked.
+struct Archive(TempDir);
+
+impl Archive {
+    /// Calls `store` first if `STORE_RELEASE` asks for it.
+    fn open(release: Release, kind: &str, store: fn(Release) -> Archive) -> Archive {
+        let file = format!(
+            "{}/releases/{}-{kind}.tar.xz",
+            env!("CARGO_MANIFEST_DIR"),
+            release.commit()
+        );
+        if std::env::var("STORE_RELEASE").is_ok_and(|commits| commits.contains(release.commit())) {
+            store(release).tar(&["--owner=0", "--group=0", "-cJf", &file, "."]);
+        }
+        let archive = Archive(scratch());
+        archive.tar(&["-xJf", &file]);
+        archive
+    }
+
+    fn tar(&self, args: &[&str]) {
+        let status = Command::new("tar").current_dir(self.0.path()).args(args).status();
+        assert!(status.is_ok_and(|status| status.success()), "tar {args:?}");
+    }
+
+    fn path(&self, name: impl ToString) -> PathBuf {
+        self.0.path().join(name.to_string())
+    }
+
+    /// Kills the brokers and takes their data directories.
+    fn take(self, brokers: &mut [Broker], digest: &str) -> Archive {
+        fs::write(self.path("digest"), digest).expect("writable");
+        for (broker, node) in brokers.iter_mut().zip(1..) {
+            broker.kill();
+            replace(&broker.setup.data, &self.path(node));
+        }
+        self
+    }
+
+    fn assert_digest(&self, digest: &str) {
+        assert_eq!(fs::read_to_string(self.path("digest")).expect("readable"), digest);
+    }
+}
+
+fn replace(from: &Path, to: &Path) {
+    if to.exists() {
+        fs::remove_dir_all(to).expect("writable");
+    }
+    fs::rename(from, to).expect("the same file system");
+}
+
+/// The length and checksum of each log.
+fn digest(logs: impl Iterator<Item = Vec<u8>>) -> String {
+    Vec::from_iter(logs.map(|log| format!("{} {:08x}", log.len(), crc32fast::hash(&log)))).join("\n")
+}
+
+fn node_digest(broker: &Broker) -> String {
+    let mut native = native(broker);
+    digest(partitions(native.topic("kept").id).map(|at| {
+        let start = native.offset_at(at, TIMESTAMP_EARLIEST).offset;
+        native.read_all(at, start.expect("a log start").0)
+    }))
+}
+
+fn cluster_digest(members: &Members) -> String {
+    let topic = members.topic("kept").expect("it exists");
+    members.wait_in_sync(topic, PARTITIONS);
+    digest(partitions(topic).map(|at| members.read(at)))
+}
+
+/// Committed offsets must not expire as the archives age.
+fn ageless(setup: Setup) -> Setup {
+    setup.config("offsets.retention.minutes", "52560000")
+}
+
+fn change(release: Release, brokers: &[Broker]) {
+    for (_, command, input) in CHANGES.iter().filter(|row| row.0 <= release) {
+        brokers[0].run(command, input);
+    }
+    if release >= Release::Third {
+        let mut producer = Producer::new(Router::to(brokers), "t", Protocol::V2);
+        producer
+            .init(std::time::Duration::from_secs(900))
+            .expect("an epoch");
+        producer.send("ledger", 0, "aborted").expect("an offset");
+        producer.abort().expect("an abort");
+        producer.send("ledger", 0, "committed").expect("an offset");
+        producer.commit().expect("a commit");
+        wait_until("the last marker", || {
+            brokers[0]
+                .run("consume ledger --isolation committed", "")
+                .contains("committed")
+        });
+    }
+}
+
+fn assert_changed(release: Release, broker: &Broker) {
+    for (_, command, expected) in EXPECTED.iter().filter(|row| row.0 <= release) {
+        let found = broker.run(command, "");
+        assert!(
+            found.contains(expected),
+            "{}: {command}: {found}",
+            release.commit()
+        );
+    }
+}
+
+fn store_node(release: Release) -> Archive {
+    let dir = scratch();
+    let mut brokers = [Setup::of(release.program(), dir.path())
+        .small()
+        .cores("2")
+        .start()];
+    fill(&brokers[0], release);
+    change(release, &brokers);
+    let digest = node_digest(&brokers[0]);
+    Archive(scratch()).take(&mut brokers, &digest)
+}
+
+fn store_cluster(release: Release) -> Archive {
+    let folders = (0..3).map(|_| scratch()).collect();
+    let mut members =
+        Members::of("compat", &release.program(), folders, |_, setup| setup).expect("etcd is installed");
+    members.wait_in_sync(members.create("kept", PARTITIONS, &[]), PARTITIONS);
+    members.produce(1, "kept", 0..1_000);
+    change(release, &members.brokers);
+    let digest = cluster_digest(&members);
+    members.brokers.iter_mut().for_each(Broker::kill);
+    Archive(members.etcd.backup()).take(&mut members.brokers, &digest)
+}
+
+#[test]
+fn a_node_of_every_release_opens_whole() {
+    for release in Release::ALL {
+        let (archive, dir) = (Archive::open(release, "node", store_node), scratch());
+        let setup = ageless(Setup::new(dir.path()).small().cores("2"));
+        replace(&archive.path(1), &setup.data);
+        let mut broker = setup.start();
+        archive.assert_digest(&node_digest(&broker));
+        assert_changed(release, &broker);
+        assert_eq!(kafka(&broker).fetch("deleted", 0, 0).error_code, 3);
+        assert!(broker.stop().success());
+        output(program(), &["dump", "--verify", &setup.data.to_string_lossy()]);
+    }
+}
+
+#[test]
+fn a_cluster_of_every_release_opens_whole() {
+    for release in Release::ALL {
+        let archive = Archive::open(release, "cluster", store_cluster);
+        let mut members = Members::start("compat", 3, ageless).expect("etcd is installed");
+        for (broker, node) in members.brokers.iter_mut().zip(1..) {
+            broker.kill();
+            replace(&archive.path(node), &broker.setup.data);
+        }
+        members.etcd.restore(&archive.0);
+        members.restart_together(&[1, 2, 3]);
+        archive.assert_digest(&cluster_digest(&members));
+        assert_changed(release, &members.brokers[1]);
+        members.produce(3, "kept", 1_000..1_100);
+    }
+}
