@@ -21,5 +21,8 @@ pub mod sim;
 mod tls;
 mod version;
 
+#[cfg(not(costs))]
 pub use cli::main;
 pub use compat::*;
+#[cfg(costs)]
+use core::shard::tests::costs::main;

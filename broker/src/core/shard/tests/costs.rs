@@ -105,25 +105,58 @@ fn assert_cost(limit: f64, requests: usize, mut round: impl FnMut()) {
     );
 }
 
-#[test]
+/// Makes each workload a test, and lists it for `scripts/costs`.
+macro_rules! workloads {
+    ($($name:ident),* $(,)?) => {
+        #[cfg(costs)]
+        const WORKLOADS: &[(&str, fn())] = &[$((stringify!($name), $name)),*];
+
+        mod allocations {
+            $(#[test]
+            fn $name() {
+                super::$name();
+            })*
+        }
+    };
+}
+
+workloads![
+    small_produce,
+    small_produce_with_a_hop,
+    produce_of_16_kb,
+    produce_to_100_partitions,
+    tail_fetch,
+    replicated_append,
+];
+
+/// Runs the workload that the argument names, or lists them all.
+#[cfg(costs)]
+pub(crate) fn main() {
+    let chosen = std::env::args().nth(1);
+    for (name, workload) in WORKLOADS {
+        match &chosen {
+            None => println!("{name}"),
+            Some(chosen) if chosen == name => workload(),
+            Some(_) => {}
+        }
+    }
+}
+
 fn small_produce() {
     let (mut bench, records) = (Bench::new(1, 1), batch(100));
     assert_cost(19.5, CLIENTS, || bench.produce(0..1, &records));
 }
 
-#[test]
 fn produce_of_16_kb() {
     let (mut bench, records) = (Bench::new(1, 1), batch(16_000));
     assert_cost(20.5, CLIENTS, || bench.produce(0..1, &records));
 }
 
-#[test]
 fn produce_to_100_partitions() {
     let (mut bench, records) = (Bench::new(1, 100), batch(100));
     assert_cost(248.0, CLIENTS, || bench.produce(0..100, &records));
 }
 
-#[test]
 fn small_produce_with_a_hop() {
     let (mut bench, records) = (Bench::new(2, 2), batch(100));
     let remote = i32::from(at(bench.topic, 0).shard(2).0 == 0);
@@ -134,7 +167,6 @@ fn small_produce_with_a_hop() {
     );
 }
 
-#[test]
 fn tail_fetch() {
     let (mut bench, records) = (Bench::new(1, 1), batch(100));
     bench.produce(0..1, &records);
@@ -142,7 +174,6 @@ fn tail_fetch() {
 }
 
 /// One batch at a time on three nodes, from the partition's owner on.
-#[test]
 fn replicated_append() {
     let (mut nodes, records) = (Nodes::new(3), batch(100));
     nodes.lead(1, 1, &[1, 2, 3], &[1, 2, 3]);
