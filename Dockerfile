@@ -5,7 +5,7 @@ WORKDIR /source
 COPY . .
 # Without these directories git does not recognise the part of .git that was copied.
 RUN mkdir -p .git/objects .git/refs \
-    && cargo build --locked --release --bin ringfence --bin ringfence-bench \
+    && cargo build --locked --release -p ringfence-broker -p ringfence-bench --bin ringfence --bin ringfence-bench \
     && install -Dst /out target/release/ringfence target/release/ringfence-bench
 
 FROM debian:bookworm-slim

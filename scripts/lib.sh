@@ -38,21 +38,36 @@ create_venv() {
         "$1/bin/pip" install --quiet --disable-pip-version-check "${@:2}"
 }
 
+# What selects the one development build that all tests share. Its canaries are off until a test switches one on.
+test_build=(--locked --workspace --features ringfence-tests/canary)
+
 # build PROFILE PROGRAM...: compiles these programs, unless RINGFENCE_BUILT says that the caller has.
 build() {
-    local profile=$1
+    local profile=$1 program packages=(--locked)
     shift
     [[ -z ${RINGFENCE_BUILT:-} ]] || return 0
-    local targets=("${@/#/--bin=}")
+    # Only the tests' package brings the simulator along.
+    for program in "$@"; do
+        case $program in
+        ringfence) packages+=(-p ringfence-broker) ;;
+        ringfence-bench) packages+=(-p ringfence-bench) ;;
+        *) packages+=(-p ringfence-tests) ;;
+        esac
+    done
     # One small test selects the dependency features of the test build, so nothing is compiled twice.
-    [[ $profile != dev ]] || targets+=(--test descriptors)
+    [[ $profile != dev ]] || packages=("${test_build[@]}" --test descriptors)
     [[ -x target/${profile/dev/debug}/$1 ]] || echo "compiling; the first time that takes minutes" >&2
-    cargo build --quiet --locked --workspace --profile "$profile" "${targets[@]}"
+    cargo build --quiet "${packages[@]}" --profile "$profile" "${@/#/--bin=}"
 }
 
-# cargo_test ARGUMENT...: for tests that take longer to optimize than to run.
+# cargo_test ARGUMENT...: runs tests of the shared build.
 cargo_test() {
-    RUSTC_WRAPPER=${RUSTC_WRAPPER:-$PWD/scripts/rustc-for-tests} cargo test --workspace --no-fail-fast --locked "$@"
+    RUSTC_WRAPPER=${RUSTC_WRAPPER:-$PWD/scripts/rustc-for-tests} cargo test "${test_build[@]}" --no-fail-fast "$@"
+}
+
+# process_test ARGUMENT...: the same for tests of real brokers. They mostly wait, so a small host runs more of them than it has cores.
+process_test() {
+    RUST_TEST_THREADS=${RUST_TEST_THREADS:-$(($(nproc) > 4 ? $(nproc) : 4))} cargo_test "$@"
 }
 
 # need_rust: cargo in reach, and what it runs besides: a linker, and protoc with its own files for the client of etcd.
@@ -101,20 +116,12 @@ need_component() {
     "$1" --version >/dev/null 2>&1 || rustup component add "$2"
 }
 
-# need_cargo_tool NAME VERSION [OPTION]...: installs it into target/tools. Unoptimized: compiling is what takes the time.
-need_cargo_tool() {
-    PATH=$PATH:$PWD/target/tools/bin
-    command -v "$1" >/dev/null ||
-        cargo install --quiet --debug --locked --root target/tools "$1@$2" --config profile.dev.debug=false \
-            --config 'profile.dev.package."*".opt-level=0' "${@:3}"
-}
-
-need_cargo_deb() {
-    need_cargo_tool cargo-deb 3.8.0 --no-default-features
-}
-
+# need_semver_checks: installs it into target/tools. Unoptimized: compiling is what takes the time.
 need_semver_checks() {
-    need_cargo_tool cargo-semver-checks 0.46.0 --config profile.dev.package.trustfall_core.opt-level=1
+    PATH=$PATH:$PWD/target/tools/bin
+    command -v cargo-semver-checks >/dev/null ||
+        cargo install --quiet --debug --locked --root target/tools cargo-semver-checks@0.46.0 --config profile.dev.debug=false \
+            --config 'profile.dev.package."*".opt-level=0' --config profile.dev.package.trustfall_core.opt-level=1
 }
 
 # is_open HOST PORT: whether somebody listens there.

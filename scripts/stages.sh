@@ -4,23 +4,19 @@
 source scripts/lib.sh
 
 logs=$PWD/target/test-logs
-sim_seeds=334
-cluster_seeds=400
+# The stage `seeds` runs the first few seeds of each simulator, and the simulator's own stage runs the others.
+sim_seeds=334 first_sim_seeds=12
+cluster_seeds=400 mode_seeds=100 first_cluster_seeds=4
 harsh_seeds=8
 # Integration tests that run in simulated time only.
 clockless=(model property scenarios)
-if [[ -n ${RINGFENCE_QUICK:-} ]]; then
-    sim_seeds=12
-    cluster_seeds=16
-    harsh_seeds=1
-fi
 
 # first_steps [CLIENT]: does what the README begins with: starts a broker, types what it says, and stops it like Ctrl-C.
 first_steps() {
     local work port broker status=0
     work=$(mktemp -d)
     port=$(cluster_port)
-    RINGFENCE_BUILT='' RINGFENCE_PROFILE=dev scripts/run --data-dir "$work/data" --journal-bytes 67108864 --native "127.0.0.1:$port" \
+    RINGFENCE_PROFILE=dev scripts/run --data-dir "$work/data" --journal-bytes 67108864 --native "127.0.0.1:$port" \
         --admin "127.0.0.1:$((port + 1))" --kafka "127.0.0.1:$((port + 2))" --control "127.0.0.1:$((port + 3))" >"$work/shown" 2>&1 &
     broker=$!
     until grep -q '^Ctrl-C stops it' "$work/shown" || ! kill -0 $broker 2>/dev/null; do
@@ -41,7 +37,7 @@ first_steps() {
 
 examples() {
     local example
-    cargo build --quiet --locked --workspace --examples || return
+    cargo build --quiet "${test_build[@]}" --examples || return
     for example in engine/examples/*.rs; do
         "target/debug/examples/$(basename "$example" .rs)" || return
     done
@@ -67,24 +63,37 @@ integration() {
     local file targets=()
     for file in {engine,bench,tests}/tests/*.rs tests/tests/*/main.rs; do
         file=$(basename "${file%/main.rs}" .rs)
-        [[ $file == *canaries || " compat ${clockless[*]} " == *" $file "* ]] || targets+=(--test "$file")
+        [[ $file == *canaries || " compat layers ${clockless[*]} " == *" $file "* ]] || targets+=(--test "$file")
     done
-    cargo_test "${targets[@]}" || status=$?
-    cargo test --workspace --locked --doc && return "$status"
+    # Doctests first: later on, they would wait for the cargo of a background stage.
+    cargo_test --doc || status=$?
+    process_test "${targets[@]}" && return "$status"
 }
 
-# simulate_clusters SEEDS [MODE]: fixed seeds with 12 faults, then others with 40, where faults overlap far more often.
+# simulate_storage FIRST LAST
+simulate_storage() {
+    build dev sim && target/debug/sim --seed "$1" --count $(($2 - $1 + 1)) --jobs 2 --quiet --totals --open tests/open-seeds.txt
+}
+
+# simulate_clusters FIRST LAST FAULTS [MODE]
 simulate_clusters() {
-    local status=0
-    build dev cluster || return
-    target/debug/cluster "${@:2}" --seed 1 --count "$1" --faults 12 --jobs 2 || status=$?
-    target/debug/cluster "${@:2}" --seed 1001 --count "$harsh_seeds" --faults 40 --jobs 2 && return "$status"
+    build dev cluster && target/debug/cluster "${@:4}" --seed "$1" --count $(($2 - $1 + 1)) --faults "$3" --jobs 2
 }
 
-# A target directory of its own keeps programs with deliberate bugs from replacing those that other stages run.
-canaries() {
-    CARGO_BUILD_BUILD_DIR=$PWD/target CARGO_TARGET_DIR=$PWD/target/canaries \
-        cargo test --workspace --no-fail-fast --locked --features ringfence-tests/canary --test '*canaries'
+first_seeds() {
+    local mode status=0
+    simulate_storage 1 "$first_sim_seeds" || status=$?
+    for mode in '' --groups --transactions --compaction; do
+        simulate_clusters 1 "$first_cluster_seeds" 12 ${mode:+"$mode"} || status=$?
+    done
+    return "$status"
+}
+
+# other_seeds LAST [MODE]: seeds with 12 faults, then some with 40, where faults overlap far more often.
+other_seeds() {
+    local status=0
+    simulate_clusters $((first_cluster_seeds + 1)) "$1" 12 "${@:2}" || status=$?
+    simulate_clusters 1001 $((1000 + harsh_seeds)) 40 "${@:2}" && return "$status"
 }
 
 # perform STAGE
@@ -92,23 +101,24 @@ perform() {
     case $1 in
     scripts)
         need shellcheck shellcheck || { skipped scripts "shellcheck is not installed" && return; }
-        shellcheck -x scripts/* .ci/run packaging/debian/postinst tests/clients/groups/member.sh tests/clients/cleaned/read.sh \
+        shellcheck -x scripts/* .ci/run packaging/debian/p* tests/clients/groups/member.sh tests/clients/cleaned/read.sh \
             tests/clients/transactions/copier.sh
         ;;
     fmt) need_component rustfmt rustfmt && cargo fmt --all --check ;;
-    clippy) need_component cargo-clippy clippy && cargo clippy --workspace --all-targets --test compat --locked -- -D warnings ;;
+    clippy) need_component cargo-clippy clippy && cargo clippy "${test_build[@]}" --all-targets --test compat -- -D warnings ;;
     rustdoc)
         # Private items are documented too, so links to them are valid.
         RUSTDOCFLAGS="-D warnings -A rustdoc::private-intra-doc-links" cargo doc --workspace --no-deps --document-private-items --locked
         ;;
-    unit) cargo_test --lib --bins ;;
+    unit) cargo_test --lib --bins --test layers ;;
     integration) integration ;;
-    sim) build dev sim && target/debug/sim --seed 1 --count "$sim_seeds" --jobs 2 --quiet --totals --open tests/open-seeds.txt ;;
-    cluster) simulate_clusters "$cluster_seeds" ;;
-    groups | transactions | compaction) simulate_clusters "$((cluster_seeds / 4))" "--$1" ;;
+    seeds) first_seeds ;;
+    sim) simulate_storage $((first_sim_seeds + 1)) "$sim_seeds" ;;
+    cluster) other_seeds "$cluster_seeds" ;;
+    groups | transactions | compaction) other_seeds "$mode_seeds" "--$1" ;;
     flips) build dev flips && target/debug/flips --every 997 --jobs 2 ;;
-    models) cargo test --workspace --no-fail-fast --locked "${clockless[@]/#/--test=}" ;;
-    canaries) canaries ;;
+    models) cargo_test "${clockless[@]/#/--test=}" ;;
+    canaries) cargo_test --test '*canaries' -- --show-output ;;
     run) first_steps ;;
     demo) RINGFENCE_PROFILE=dev scripts/demo --short ;;
     tutorial) RINGFENCE_PROFILE=dev scripts/tutorial ;;
@@ -119,9 +129,9 @@ perform() {
     ecosystem) scripts/ecosystem ;;
     console) RINGFENCE_PROFILE=dev scripts/console ;;
     differential) scripts/differential && scripts/differential --replicated ;;
-    compat) scripts/compat data ;;
-    api) scripts/compat api ;;
-    programs) scripts/compat programs ;;
+    compat) scripts/compat --newest data ;;
+    api) scripts/compat --newest api ;;
+    programs) scripts/compat --newest programs ;;
     esac
 }
 

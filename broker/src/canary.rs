@@ -1,6 +1,6 @@
 //! Canaries: deliberate bugs, each of which breaks one rule of replication, to test that the cluster simulator notices.
 //!
-//! They exist only with the cargo feature `canary`, which also enables the engine's canaries and prevents building
+//! They exist only with the cargo feature `canary`, which also enables the engine's canaries and prevents a release build of
 //! `ringfence`. Without it every hook is a constant `false`. `docs/internals/fault-coverage.md` lists each canary, the
 //! rule that it breaks, and the test that catches it.
 

@@ -600,6 +600,9 @@ pub fn program() -> &'static Path {
             // One small test selects the dependency features of the test build, so nothing is compiled twice.
             false => build.args(["--test", "descriptors"]),
         };
+        if ringfence_engine::canary::BUILT_IN {
+            build.args(["--features", "ringfence-tests/canary"]);
+        }
         let built = build.output().expect("cargo runs");
         assert!(
             built.status.success(),
