@@ -51,7 +51,7 @@ impl Controller {
     /// The transaction that removes a broker's record.
     fn forget_transaction(&self, node: u32) -> Result<Transaction, Refusal> {
         let broker = self.brokers.get(node);
-        if broker.is_none() && !self.recovery.pending.contains(&node) {
+        if broker.is_none() && !self.restore.awaited().contains(&node) {
             return refuse(ForgetBroker::unknown(node));
         }
         if broker.is_some_and(|broker| broker.state != BrokerState::Gone) {

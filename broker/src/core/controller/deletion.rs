@@ -142,7 +142,7 @@ impl Controller {
     /// Deletions stop waiting for brokers that were forgotten.
     pub(super) fn exempt_former_members(&mut self) {
         for deletion in self.deletions.values_mut() {
-            deletion.keep(|node| self.brokers.is_registered(node) || self.recovery.pending.contains(&node));
+            deletion.keep(|node| self.brokers.is_registered(node) || self.restore.awaited().contains(&node));
         }
     }
 

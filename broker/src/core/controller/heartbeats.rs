@@ -154,7 +154,7 @@ impl Controller {
         for node in nodes {
             let state = self.brokers.get(node).map(|broker| broker.state);
             let admitted = self.has_taken_over
-                && !self.has_restored_records
+                && !self.restore.withholds_metadata()
                 && matches!(state, Some(BrokerState::Live | BrokerState::Leaving));
             let Some(heartbeat) = self.sessions.parked.get(&node) else {
                 continue;

@@ -57,7 +57,7 @@ impl<'a> Merge<'a> {
         // New topics first: they may rename a known one.
         let renamed: Vec<TopicId> = new
             .into_iter()
-            .filter(|(id, _)| !controller.deletions.contains_key(id) && !controller.recovery.is_deleted(*id))
+            .filter(|(id, _)| !controller.deletions.contains_key(id) && !controller.restore.is_deleted(*id))
             .filter_map(|(id, copied)| self.create(id, copied, copy.head.is_partial))
             .collect();
         for (id, copied) in known.into_iter().filter(|(id, _)| !renamed.contains(id)) {

@@ -49,7 +49,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{Now, PartitionId, TopicId};
 
 use crate::canary::{self, Canary};
-use crate::core::metadata::records::{CHUNK, PartitionRecord, RestoredRecord};
+use crate::core::metadata::records::{CHUNK, PartitionRecord};
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::validation::TopicLimits;
 use crate::core::metadata::{Commit, MetadataError, Transaction, Version, Versioned};
@@ -69,7 +69,7 @@ use heartbeats::Sessions;
 use lineage::Lineage;
 pub use metrics::{ControllerMetrics, ElectionCause};
 use preferred::PreferredLeaders;
-use restored::{Recovery, Restore};
+use restored::RestoreState;
 use unclean::LogComparison;
 use writes::{Waiter, Writes};
 
@@ -233,19 +233,10 @@ pub struct Controller {
     paused_until: u64,
     /// Bytes per second that each broker may send to replicas outside the ISR; 0 leaves it to the broker's setting.
     throttle: u64,
-    /// The stored epoch floors from the last restore.
-    restored: RestoredRecord,
-    /// The store's revisions at the start of this term and at its latest write.
-    start_revision: Version,
+    /// The store's revision at the latest write of this term.
     latest_revision: Version,
     lineage: Lineage,
-    recovery: Recovery,
-    /// Set once a restore is detected. This term then only reconciles the metadata and resigns.
-    restore: Option<Restore>,
-    /// The restore happened during this term.
-    has_lost_writes: bool,
-    /// Records from the backup still name leaders, so brokers get no metadata.
-    has_restored_records: bool,
+    restore: RestoreState,
     /// Changes whose commit completed in the last step.
     decisions: Vec<(PartitionId, Change)>,
     is_term_over: bool,
@@ -302,19 +293,13 @@ impl Controller {
             shortfalls: shortfall::Shortfalls::default(),
             paused_until: 0,
             throttle: 0,
-            restored: RestoredRecord::default(),
-            start_revision: Version(u64::MAX),
             latest_revision: Version(0),
             lineage,
-            recovery: Recovery::default(),
-            restore: None,
-            has_lost_writes: false,
-            has_restored_records: false,
+            restore: RestoreState::default(),
             decisions: Vec::new(),
             is_term_over: false,
         };
         controller.load(records, out)?;
-        controller.has_restored_records = controller.has_records_below_floor();
         let unheard = controller.brokers.unheard();
         out.extend(unheard.map(|broker| Effect::Probe {
             broker: broker.info.clone(),
@@ -432,7 +417,7 @@ impl Controller {
         if self.is_term_over {
             return;
         }
-        if self.restore.is_some() {
+        if self.restore.is_reconciling() {
             return self.reconcile(now.mono, out);
         }
         for (call, request, fresh) in std::mem::take(&mut self.delayed) {

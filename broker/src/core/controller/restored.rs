@@ -17,15 +17,15 @@ use super::{Controller, Outbox};
 use crate::canary::{self, Canary, Mutant};
 use crate::core::metadata::copy::{MAX_DELETED, MetadataCopy};
 use crate::core::metadata::records::{
-    CONTROLLER_EPOCH, ControllerEpochRecord, PartitionRecord, RESTORED, RestoredRecord, encode,
+    CONTROLLER_EPOCH, ControllerEpochRecord, PartitionRecord, RESTORED, RestoredRecord, decode, encode,
 };
 use crate::core::metadata::stamp::{Notice, Stamp};
-use crate::core::metadata::{Transaction, Version};
+use crate::core::metadata::{MetadataError, Transaction, Version, Versioned};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{ControllerEpoch, Refusal, SessionRequest};
 
 /// Key of the [`Recovery`].
-pub(super) const RECOVERY: &str = "recovery";
+const RECOVERY: &str = "recovery";
 /// An upper bound on the leader epochs that pass between a backup and its restore.
 pub(crate) const LEADER_EPOCH_STEP: u32 = 1_000_000;
 /// The same for controller epochs that only missing brokers have seen.
@@ -41,7 +41,7 @@ pub(super) struct Recovery {
     /// Brokers that followed no later controller have not been heard since.
     epoch: u32,
     /// Brokers that may have a newer copy. They are members until they are forgotten, although etcd may have lost their records.
-    pub(super) pending: BTreeSet<u32>,
+    pending: BTreeSet<u32>,
     /// Topic records of a later revision were changed by an operator; 0 stands for the revision of this record.
     merged_at: u64,
     /// Ids of topics that an operator changed before that.
@@ -57,7 +57,7 @@ pub(super) struct Recovery {
 impl Recovery {
     /// Resolves `merged_at` of the record at `revision`, in a store that is at `latest`. Returns whether the record must
     /// be written again.
-    pub(super) fn resume(&mut self, revision: Version, latest: Version) -> bool {
+    fn resume(&mut self, revision: Version, latest: Version) -> bool {
         let was_interrupted = self.merged_at == MERGING;
         match self.merged_at {
             0 => self.merged_at = revision.0,
@@ -67,24 +67,11 @@ impl Recovery {
         }
         was_interrupted
     }
-
-    /// Records a deletion in its transaction, so that no late copy undoes it.
-    pub(super) fn note_deleted(&mut self, id: TopicId, transaction: &mut Transaction) {
-        if self.floor > 0 {
-            self.deleted.push_front(id.to_string());
-            self.deleted.truncate(MAX_DELETED);
-            transaction.put(RECOVERY, encode(&self));
-        }
-    }
-
-    pub(super) fn is_deleted(&self, id: TopicId) -> bool {
-        self.deleted.contains(&id.to_string())
-    }
 }
 
 /// The phase of a controller that has detected a restore.
 #[derive(Debug)]
-pub(super) enum Restore {
+enum Restore {
     /// Waits for a broker's copy, but not beyond `until`, and for the writes in flight.
     Collecting {
         followed: ControllerEpoch,
@@ -93,6 +80,101 @@ pub(super) enum Restore {
     },
     /// Commits these transactions one by one, then resigns.
     Writing(VecDeque<Transaction>),
+}
+
+/// What a controller knows about restores: the last one that the store records, and one that this term has detected.
+#[derive(Debug, Default)]
+pub(super) struct RestoreState {
+    /// The stored epoch floors from the last restore.
+    floors: RestoredRecord,
+    recovery: Recovery,
+    /// The store's revision at the start of this term.
+    start_revision: Option<Version>,
+    /// Set once a restore is detected.
+    phase: Option<Restore>,
+    /// The restore happened during this term.
+    has_lost_writes: bool,
+    /// Records from the backup still name leaders.
+    has_restored_records: bool,
+}
+
+impl RestoreState {
+    /// Reads the stored state. The record of an interrupted merge is corrected in `first`, the term's first transaction.
+    pub(super) fn load(
+        records: &[(String, Versioned)],
+        first: &mut Transaction,
+    ) -> Result<RestoreState, MetadataError> {
+        let mut state = RestoreState::default();
+        for (key, found) in records {
+            if key == RESTORED {
+                state.floors = decode(key, &found.value)?;
+            } else if key == RECOVERY {
+                state.recovery = decode(key, &found.value)?;
+                let latest = records.iter().map(|(_, found)| found.version).max();
+                if state
+                    .recovery
+                    .resume(found.version, latest.unwrap_or(found.version))
+                {
+                    first.put(RECOVERY, encode(&state.recovery));
+                }
+            }
+        }
+        Ok(state)
+    }
+
+    pub(super) fn on_records_loaded<'a>(&mut self, records: impl Iterator<Item = &'a PartitionRecord>) {
+        self.has_restored_records = self.has_records_below_floor(records);
+    }
+
+    pub(super) fn set_start_revision(&mut self, revision: Version) {
+        self.start_revision = Some(revision);
+    }
+
+    /// Whether this term has detected a restore. It then only reconciles the metadata and resigns.
+    pub(super) fn is_reconciling(&self) -> bool {
+        self.phase.is_some()
+    }
+
+    /// Whether brokers get no metadata, because records from the backup still name leaders.
+    pub(super) fn withholds_metadata(&self) -> bool {
+        self.has_restored_records
+    }
+
+    /// The brokers that have not reported since the restore, registered or not.
+    pub(super) fn awaited(&self) -> &BTreeSet<u32> {
+        &self.recovery.pending
+    }
+
+    /// Records below this leader epoch are from a backup; 0 once the recovery is complete.
+    pub(super) fn floor(&self) -> u32 {
+        self.floors.floor
+    }
+
+    /// The floor if the controller itself elects the partitions whose ISR the restore emptied; 0 if the operator must.
+    pub(super) fn survey_floor(&self) -> u32 {
+        if self.recovery.is_manual {
+            0
+        } else {
+            self.floors.floor
+        }
+    }
+
+    fn has_records_below_floor<'a>(&self, mut records: impl Iterator<Item = &'a PartitionRecord>) -> bool {
+        self.floor() > 0 && records.any(|record| record.leader_epoch < self.floor())
+    }
+
+    /// Records a deletion in its transaction, so that no late copy undoes it.
+    pub(super) fn note_deleted(&mut self, id: TopicId, transaction: &mut Transaction) {
+        if self.recovery.floor > 0 {
+            self.recovery.deleted.push_front(id.to_string());
+            self.recovery.deleted.truncate(MAX_DELETED);
+            transaction.put(RECOVERY, encode(&self.recovery));
+        }
+    }
+
+    pub(super) fn is_deleted(&self, id: TopicId) -> bool {
+        self.recovery.deleted.contains(&id.to_string())
+    }
 }
 
 /// Resets a record from before the floor: no leader, no ISR, and epochs above all earlier ones.
@@ -122,7 +204,7 @@ impl Controller {
             let message = "etcd lacks metadata that this broker has seen; sending the controller its copy";
             return Err(Refusal::because(MetadataCopy::WANTED, message));
         }
-        if self.restore.is_some() {
+        if self.restore.is_reconciling() {
             return Err(Refusal::because(
                 WireError::NotController,
                 "the controller is reconciling restored metadata",
@@ -143,17 +225,24 @@ impl Controller {
                 // A single node has epoch 0. The logs of a former member add nothing to intact metadata.
                 let is_needed = stamp.epoch == 0
                     || self.topics.is_empty()
-                    || (self.recovery.is_manual && self.restored.floor > 0);
+                    || (self.restore.recovery.is_manual && self.restore.floors.floor > 0);
                 is_needed && !self.brokers.is_registered(node) && !self.lineage.covers(stamp)
             }
             Some(stamp) if stamp.term != 0 => !self.lineage.covers(stamp) || request.followed > self.epoch,
-            Some(stamp) if self.recovery.pending.contains(&node) && stamp.epoch <= self.recovery.epoch => {
+            Some(stamp)
+                if self.restore.recovery.pending.contains(&node)
+                    && stamp.epoch <= self.restore.recovery.epoch =>
+            {
                 !self.lineage.covers(stamp) || request.followed > self.epoch
             }
             // Brokers of earlier releases report only epochs and revisions.
-            _ if request.followed.0 <= self.restored.forgotten => false,
+            _ if request.followed.0 <= self.restore.floors.forgotten => false,
             _ => {
-                let later = request.followed >= self.epoch || request.seen >= self.start_revision.0;
+                let later = request.followed >= self.epoch
+                    || self
+                        .restore
+                        .start_revision
+                        .is_some_and(|start| request.seen >= start.0);
                 request.followed > self.epoch || (later && !self.sessions.has_sent_metadata(node))
             }
         }
@@ -163,7 +252,7 @@ impl Controller {
     fn collect(&mut self, now: u64, request: &SessionRequest, has_copy: bool) {
         self.has_taken_over = false;
         let timeout = if has_copy { self.session_ns() } else { 0 };
-        let restore = self.restore.get_or_insert(Restore::Collecting {
+        let restore = self.restore.phase.get_or_insert(Restore::Collecting {
             followed: request.followed,
             until: now + timeout,
             copy: None,
@@ -178,11 +267,11 @@ impl Controller {
     /// Handles a store that has lost writes of this term. The state in memory no longer matches it, so the next term
     /// merges the copies.
     pub(super) fn on_restored(&mut self, out: &mut Outbox) {
-        if self.has_lost_writes {
+        if self.restore.has_lost_writes {
             return;
         }
-        (self.has_lost_writes, self.has_taken_over) = (true, false);
-        self.restore = Some(Restore::Writing(VecDeque::new()));
+        (self.restore.has_lost_writes, self.has_taken_over) = (true, false);
+        self.restore.phase = Some(Restore::Writing(VecDeque::new()));
         self.writes.abandon();
         self.begin_recovery(self.epoch, 0);
         let transaction = self.floor_transaction(self.epoch);
@@ -194,38 +283,38 @@ impl Controller {
         if self.writes.in_flight() > 0 {
             return;
         }
-        let mut steps = match self.restore.take() {
+        let mut steps = match self.restore.phase.take() {
             Some(Restore::Collecting {
                 followed,
                 until,
                 copy,
             }) if copy.is_some() || now >= until => self.plan(followed, &copy.unwrap_or_default()),
             Some(Restore::Writing(steps)) => steps,
-            waiting => return self.restore = waiting,
+            waiting => return self.restore.phase = waiting,
         };
         match steps.pop_front() {
             Some(transaction) => self.writes.commit(transaction, Write::Reconcile, out),
             None => self.resign("the store was restored from a backup".to_owned(), out),
         }
-        self.restore = Some(Restore::Writing(steps));
+        self.restore.phase = Some(Restore::Writing(steps));
     }
 
     /// The transactions that merge a copy. The first sets the floor and the last marks the copy as merged, so an
     /// interruption anywhere is safe.
     fn plan(&mut self, followed: ControllerEpoch, copy: &MetadataCopy) -> VecDeque<Transaction> {
-        let is_late = self.recovery.floor > 0 && followed.0 <= self.recovery.epoch;
+        let is_late = self.restore.recovery.floor > 0 && followed.0 <= self.restore.recovery.epoch;
         if is_late {
             self.note_altered();
         } else {
             self.begin_recovery(followed, copy.head.leader_epoch);
-            self.recovery.is_manual = copy.head.is_partial;
+            self.restore.recovery.is_manual = copy.head.is_partial;
         }
-        let merge = Merge::new(self, is_late.then_some(&self.recovery));
+        let merge = Merge::new(self, is_late.then_some(&self.restore.recovery));
         let mut steps = match Mutant::RestoreIgnoresCopies.is_on() {
             true => VecDeque::new(),
             false => merge.transactions(copy),
         };
-        let recovery = &mut self.recovery;
+        let recovery = &mut self.restore.recovery;
         for partition in copy.topics().flat_map(|(_, topic)| &topic.partitions) {
             let holders = partition.replicas.iter().chain(&partition.dropping);
             recovery.pending.extend(holders);
@@ -235,9 +324,9 @@ impl Controller {
         recovery.merged_at = MERGING;
         steps.push_front(self.floor_transaction(followed));
         self.lineage.cover(copy.head.stamp);
-        self.recovery.merged_at = 0;
+        self.restore.recovery.merged_at = 0;
         let mut last = self.lineage.transaction();
-        last.put(RECOVERY, encode(&self.recovery));
+        last.put(RECOVERY, encode(&self.restore.recovery));
         steps.push_back(last);
         steps
     }
@@ -249,90 +338,86 @@ impl Controller {
             .flat_map(|topic| &topic.partitions)
             .map(|record| record.leader_epoch);
         let latest = epochs.fold(
-            leader_epoch.max(self.restored.floor).max(self.recovery.floor),
+            leader_epoch
+                .max(self.restore.floors.floor)
+                .max(self.restore.recovery.floor),
             u32::max,
         );
-        self.recovery = Recovery {
+        self.restore.recovery = Recovery {
             floor: floor_above(latest),
             epoch: followed.max(self.epoch).0 + CONTROLLER_STEP,
             pending: self
                 .brokers
                 .nodes()
-                .chain(self.recovery.pending.iter().copied())
+                .chain(self.restore.recovery.pending.iter().copied())
                 .collect(),
-            deleted: std::mem::take(&mut self.recovery.deleted),
+            deleted: std::mem::take(&mut self.restore.recovery.deleted),
             ..Recovery::default()
         };
     }
 
     fn note_altered(&mut self) {
-        let merged_at = self.recovery.merged_at;
+        let merged_at = self.restore.recovery.merged_at;
         let altered = self.topics.values().filter(|stored| stored.version.0 > merged_at);
-        self.recovery
+        self.restore
+            .recovery
             .altered
             .extend(altered.map(|stored| stored.topic.id.to_string()));
     }
 
     /// The transaction after which no controller trusts the records below the floor, and the next has an epoch that all brokers obey.
     fn floor_transaction(&self, followed: ControllerEpoch) -> Transaction {
-        let floor = self.recovery.floor;
+        let floor = self.restore.recovery.floor;
         tracing::error!(
             known = self.epoch.0,
             followed = followed.0,
             floor,
             "etcd was restored from a backup, or lost: brokers have newer metadata. Merging it, and comparing the logs of all replicas"
         );
-        let forgotten = self.recovery.epoch;
+        let forgotten = self.restore.recovery.epoch;
         let epoch = forgotten.max(self.epoch.0).max(followed.0);
         let mut transaction = Transaction::default();
         transaction.put(RESTORED, encode(RestoredRecord { floor, forgotten }));
         // They may have been cancelled since the backup.
         transaction.remove(super::balancer::GOALS);
         transaction.put(CONTROLLER_EPOCH, encode(ControllerEpochRecord { epoch }));
-        transaction.put(RECOVERY, encode(&self.recovery));
+        transaction.put(RECOVERY, encode(&self.restore.recovery));
         transaction
-    }
-
-    /// The floor if the controller itself elects the partitions whose ISR the restore emptied; 0 if the operator must.
-    pub(super) fn survey_floor(&self) -> u32 {
-        if self.recovery.is_manual {
-            0
-        } else {
-            self.restored.floor
-        }
     }
 
     pub(super) fn notice(&self) -> Notice {
         Notice {
             term: self.lineage.term(),
-            unreconciled: self.recovery.pending.len() as u32,
+            unreconciled: self.restore.recovery.pending.len() as u32,
         }
-    }
-
-    pub(super) fn has_records_below_floor(&self) -> bool {
-        let mut records = self.topics().flat_map(|topic| &topic.partitions);
-        self.restored.floor > 0 && records.any(|record| record.leader_epoch < self.restored.floor)
     }
 
     /// Stops waiting for the brokers that have reported since the restore.
     pub(super) fn count_reconciled(&mut self, out: &mut Outbox) {
-        if self.recovery.pending.is_empty() || !self.has_taken_over {
+        if self.restore.recovery.pending.is_empty() || !self.has_taken_over {
             return;
         }
         let is_missing = |node: &u32| self.brokers.first_heartbeat_at(*node).is_none();
-        let missing = self.recovery.pending.iter().copied().filter(is_missing).collect();
+        let missing = self
+            .restore
+            .recovery
+            .pending
+            .iter()
+            .copied()
+            .filter(is_missing)
+            .collect();
         self.await_only(missing, out);
     }
 
     /// Stops waiting for a broker that the operator has removed.
     pub(super) fn stop_awaiting(&mut self, node: u32, out: &mut Outbox) {
-        let mut missing = self.recovery.pending.clone();
+        let mut missing = self.restore.recovery.pending.clone();
         missing.remove(&node);
         self.await_only(missing, out);
     }
 
     fn await_only(&mut self, missing: BTreeSet<u32>, out: &mut Outbox) {
-        if missing == self.recovery.pending {
+        if missing == self.restore.recovery.pending {
             return;
         }
         match missing.is_empty() {
@@ -342,20 +427,22 @@ impl Controller {
                 "retention and compaction are suspended until these brokers start or are forgotten"
             ),
         }
-        self.recovery.pending = missing;
+        self.restore.recovery.pending = missing;
         self.changes.note(Item::Brokers);
         let mut transaction = Transaction::default();
-        transaction.put(RECOVERY, encode(&self.recovery));
+        transaction.put(RECOVERY, encode(&self.restore.recovery));
         self.writes.commit(transaction, Write::Sweep, out);
     }
 
     /// Removes the floor when every partition has a leader again, or a candidate.
     pub(super) fn try_complete_recovery(&mut self, out: &mut Outbox) {
-        if self.restored.floor == 0 || !self.has_taken_over || !self.is_quiet() {
+        if self.restore.floors.floor == 0 || !self.has_taken_over || !self.is_quiet() {
             return;
         }
-        let is_below = self.has_records_below_floor();
-        self.has_restored_records &= is_below;
+        let is_below = self
+            .restore
+            .has_records_below_floor(self.topics().flat_map(|topic| &topic.partitions));
+        self.restore.has_restored_records &= is_below;
         if is_below
             || self
                 .topics()
@@ -364,9 +451,9 @@ impl Controller {
         {
             return;
         }
-        self.restored.floor = 0;
+        self.restore.floors.floor = 0;
         let mut transaction = Transaction::default();
-        transaction.put(RESTORED, encode(self.restored.clone()));
+        transaction.put(RESTORED, encode(self.restore.floors.clone()));
         self.writes.commit(transaction, Write::Sweep, out);
         tracing::info!(
             "recovery from the etcd backup is complete: every partition is led by its longest log"

@@ -7,12 +7,12 @@ use ringfence_engine::types::{Now, TopicId};
 use super::balancer::{GOALS, Goals};
 use super::changes::Item;
 use super::deletion::Deletion;
-use super::restored::RECOVERY;
+use super::restored::RestoreState;
 use super::writes::Write;
 use super::{ChunkId, Controller, Outbox, SHORT_SESSION_NS, StoredTopic};
 use crate::core::metadata::records::{
-    BROKERS, BrokerRecord, CHUNK, PARTITIONS, PartitionChunk, PartitionRecord, RESTORED, THROTTLE,
-    TOMBSTONES, TOPICS, ThrottleRecord, Tombstone, TopicRecord, decode, encode, topic_id,
+    BROKERS, BrokerRecord, CHUNK, PARTITIONS, PartitionChunk, PartitionRecord, THROTTLE, TOMBSTONES, TOPICS,
+    ThrottleRecord, Tombstone, TopicRecord, decode, topic_id,
 };
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::{MetadataError, Version, Versioned};
@@ -25,6 +25,7 @@ impl Controller {
     ) -> Result<(), MetadataError> {
         let mut chunks: BTreeMap<ChunkId, (Version, Vec<PartitionRecord>)> = BTreeMap::new();
         let mut first = self.lineage.transaction();
+        self.restore = RestoreState::load(&records, &mut first)?;
         let mut goals = Goals::default();
         for (key, found) in &records {
             let value = &found.value;
@@ -41,17 +42,6 @@ impl Controller {
                 let record: PartitionChunk = decode(key, value)?;
                 let at = (topic_id(key, id)?, chunk.parse().unwrap_or(u32::MAX));
                 chunks.insert(at, (found.version, record.partitions));
-            } else if key == RESTORED {
-                self.restored = decode(key, value)?;
-            } else if key == RECOVERY {
-                self.recovery = decode(key, value)?;
-                let latest = records.iter().map(|(_, found)| found.version).max();
-                if self
-                    .recovery
-                    .resume(found.version, latest.unwrap_or(found.version))
-                {
-                    first.put(RECOVERY, encode(&self.recovery));
-                }
             } else if key == GOALS {
                 goals = decode(key, value)?;
             } else if key == THROTTLE {
@@ -67,6 +57,7 @@ impl Controller {
             }
         }
         let partitions = self.topics.values().flat_map(|stored| &stored.topic.partitions);
+        self.restore.on_records_loaded(partitions.clone());
         let candidates =
             partitions.flat_map(|record| record.leader.iter().chain(&record.isr).chain(&record.eligible));
         self.candidate_brokers = candidates.copied().collect();
@@ -137,7 +128,8 @@ impl Controller {
     /// Sets the store's revision at the start of this term. A broker that saw a later one before this term reveals a
     /// restore.
     pub(crate) fn set_start_revision(&mut self, revision: Version) {
-        (self.start_revision, self.latest_revision) = (revision, revision);
+        self.restore.set_start_revision(revision);
+        self.latest_revision = revision;
     }
 
     /// Whether the takeover is complete: every registered broker has sent a heartbeat or timed out.

@@ -323,7 +323,7 @@ impl Controller {
         transaction.guard(topic_key(&topic.name), stored.version);
         transaction.remove(topic_key(&topic.name));
         transaction.put(tombstone_key(id), encode(&tombstone));
-        self.recovery.note_deleted(id, &mut transaction);
+        self.restore.note_deleted(id, &mut transaction);
         chunks.into_iter().for_each(|chunk| self.writes.reserve(chunk));
         let steps = VecDeque::from([(transaction, Vec::new())]);
         self.begin(call, steps, Finish::Delete { id, tombstone }, out);

@@ -105,7 +105,7 @@ impl Controller {
             let topic = self.topics.get(&at.topic).map(|stored| &stored.topic);
             let record = self.record(at).filter(|record| record.leader.is_none());
             let scope = topic.zip(record).and_then(|(topic, record)| {
-                let lost_tail = has_lost_tail(record, &topic.settings, self.survey_floor());
+                let lost_tail = has_lost_tail(record, &topic.settings, self.restore.survey_floor());
                 match topic.settings.unclean || lost_tail {
                     _ if self.is_comparison_due(at) => Some(SurveyScope::Electable),
                     // Without a deadline, no replica may be left out, even one that fails again during the survey.
@@ -156,7 +156,7 @@ impl Controller {
         };
         let can_report = |node: &u32| self.brokers.may_serve(*node, at);
         let all_can = self.is_comparison_due(at)
-            || (has_lost_tail(record, settings, self.survey_floor())
+            || (has_lost_tail(record, settings, self.restore.survey_floor())
                 && record.replicas.iter().all(can_report));
         all_can
             && record.leader.is_none()

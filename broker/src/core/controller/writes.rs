@@ -381,16 +381,16 @@ impl Controller {
             let target = self.moves.remove(&at);
             let verdict = self.verdicts.remove(&at);
             let inputs = PartitionInputs {
-                floor: self.restored.floor,
+                floor: self.restore.floor(),
                 isr_request: isr_request.as_ref(),
                 requested: self.requested_elections.remove(&at),
                 dropped: &dropped,
-                awaited: Some(&self.recovery.pending),
+                awaited: Some(self.restore.awaited()),
                 target: target.as_deref(),
                 verdict: verdict.as_ref(),
             };
             let next = next_record(record, at, &topic.settings, &self.brokers, &inputs);
-            let lost_tail = has_lost_tail(&next, &topic.settings, self.survey_floor());
+            let lost_tail = has_lost_tail(&next, &topic.settings, self.restore.survey_floor());
             let needs_comparison = has_unverified_candidate(&next, at, &self.brokers);
             if next.leader.is_none() && (topic.settings.unclean || lost_tail || needs_comparison) {
                 // A replica with a more complete log may return before this deadline.
