@@ -7,6 +7,7 @@ use ringfence_engine::types::{Offset, PartitionId};
 use thiserror::Error;
 
 use crate::protocol::error::WireError;
+use crate::protocol::native::cause::RefusalCause;
 use crate::protocol::native::{DecodeError, FrameError, NodeId, Refusal};
 
 /// An error of the client library.
@@ -98,6 +99,14 @@ impl ClientError {
             ClientError::GaveUp { last, .. }
             | ClientError::EarlierFailed(last)
             | ClientError::InDoubt(last) => last.wire(),
+            _ => None,
+        }
+    }
+
+    /// The cause of a refusal, where its error code does not tell.
+    pub(crate) fn refusal_cause(&self) -> Option<RefusalCause> {
+        match self {
+            ClientError::Refused { error, message } => RefusalCause::decode(*error, message),
             _ => None,
         }
     }

@@ -8,8 +8,8 @@ use super::channel::Channel;
 use super::groups::address;
 use super::transport::CLIENT_ID;
 use super::{Client, ClientError, Credentials, client_hello};
-use crate::protocol::error::WireError;
 use crate::protocol::native::balance::{BalanceRequest, BalanceStatus};
+use crate::protocol::native::cause::RefusalCause;
 use crate::protocol::native::json::JsonRequest;
 use crate::protocol::native::traffic::{Traffic, TrafficRequest};
 use crate::protocol::native::{BrokerInfo, DEFAULT_MAX_FRAME, MetadataRequest, Request, Response, Scope};
@@ -17,12 +17,6 @@ use crate::protocol::native::{BrokerInfo, DEFAULT_MAX_FRAME, MetadataRequest, Re
 const BALANCE_TIMEOUT: Duration = Duration::from_secs(10);
 const STATUS_TIMEOUT: Duration = Duration::from_millis(750);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-
-const TOO_OLD: &str = "is too old for this command; upgrade it";
-
-pub(crate) fn is_too_old(error: &ClientError) -> bool {
-    matches!(error, ClientError::Refused { message, .. } if message.ends_with(TOO_OLD))
-}
 
 pub(crate) async fn call<R: JsonRequest>(
     (address, shard): (&str, Option<ShardId>),
@@ -39,8 +33,7 @@ pub(crate) async fn call<R: JsonRequest>(
         )
         .await?;
         if hello.apis.iter().all(|known| known.api != R::API.api) {
-            let message = format!("broker {} {TOO_OLD}", hello.node);
-            return Err(ClientError::refused(WireError::InvalidRequest, &message));
+            return Err(RefusalCause::TooOld.refusal(hello.node).into());
         }
         channel.call(request).await
     };

@@ -8,6 +8,7 @@ use crate::cli::Remote;
 use crate::cli::output::{self, CliError, Table, line};
 use crate::client::scenarios::ScenarioClient;
 use crate::client::{Client, ClientConfig, ClientError};
+use crate::protocol::native::cause::RefusalCause;
 use crate::protocol::native::scenario::{LocalRequest, Scenario, ScenarioReport, ScenarioRequest};
 
 /// A broker that a scenario has just taken down refuses connections for a moment.
@@ -51,7 +52,8 @@ async fn request(remote: &Remote, request: &ScenarioRequest) -> Result<ScenarioR
     match client.call(request, PATIENCE).await {
         // Such a broker has rules only.
         Err(error)
-            if !matches!(request, ScenarioRequest::Start(_)) && crate::client::json::is_too_old(&error) =>
+            if !matches!(request, ScenarioRequest::Start(_))
+                && error.refusal_cause() == Some(RefusalCause::TooOld) =>
         {
             Ok(ScenarioReport::default())
         }

@@ -15,7 +15,8 @@ use super::{Controller, Outbox};
 use crate::core::metadata::records::{PartitionRecord, THROTTLE, ThrottleRecord, broker_key, encode};
 use crate::core::metadata::{Transaction, Version};
 use crate::protocol::error::WireError;
-use crate::protocol::native::{ForgetBroker, Refusal};
+use crate::protocol::native::Refusal;
+use crate::protocol::native::cause::RefusalCause;
 
 fn refuse<T>(message: String) -> Result<T, Refusal> {
     Err(Refusal::because(WireError::InvalidRequest, message))
@@ -52,7 +53,7 @@ impl Controller {
     fn forget_transaction(&self, node: u32) -> Result<Transaction, Refusal> {
         let broker = self.brokers.get(node);
         if broker.is_none() && !self.restore.awaited().contains(&node) {
-            return refuse(ForgetBroker::unknown(node));
+            return Err(RefusalCause::UnknownBroker.refusal(node));
         }
         if broker.is_some_and(|broker| broker.state != BrokerState::Gone) {
             return refuse(format!(

@@ -15,7 +15,7 @@ use crate::canary::{self, Canary};
 use crate::core::features::FeatureLevel;
 use crate::core::metadata::records::{CHUNK, PartitionRecord};
 use crate::protocol::error::WireError;
-use crate::protocol::native::balance::DECOMMISSIONED;
+use crate::protocol::native::cause::RefusalCause;
 use crate::protocol::native::{Refusal, Response, SessionRequest};
 use crate::settings::compaction::Cleanup;
 
@@ -32,11 +32,7 @@ impl Controller {
             return respond(call, Response::Refused(refusal), out);
         }
         if self.balancer.is_removed(node, request.disk) {
-            let message = format!(
-                "{DECOMMISSIONED}; to use node {node} again, give it an empty data directory, or run `ringfence cluster \
-                 decommission {node} --cancel`"
-            );
-            let refusal = Refusal::because(WireError::DuplicateBrokerRegistration, message);
+            let refusal = RefusalCause::Decommissioned.refusal(node);
             return respond(call, Response::Refused(refusal), out);
         }
         let level = FeatureLevel::of(request.lives.last().copied().unwrap_or(0));

@@ -183,10 +183,3 @@ layout! {
         pub bytes_per_second: u64,
     }
 }
-
-impl ForgetBroker {
-    /// The refusal's message for a broker that is not registered. The native protocol has no error code for that.
-    pub(crate) fn unknown(node: impl std::fmt::Display) -> String {
-        format!("there is no broker {node} in the cluster metadata")
-    }
-}

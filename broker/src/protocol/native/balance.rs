@@ -5,9 +5,6 @@ use serde::{Deserialize, Serialize};
 use super::ApiVersions;
 use super::json::JsonRequest;
 
-/// Begins the message that refuses the heartbeat of a decommissioned broker. Protocol 1 has no error code for that.
-pub(crate) const DECOMMISSIONED: &str = "this broker was decommissioned";
-
 /// Repeating a request changes nothing, so it may be retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "command", rename_all = "snake_case")]

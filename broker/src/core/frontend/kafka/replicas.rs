@@ -20,6 +20,7 @@ use crate::protocol::kafka::replicas::{
     PartitionToMove, TopicElected, TopicMoved, TopicMoving, TopicPlaced, TopicSizes, UnregisterBrokerRequest,
     UnregisterBrokerResponse,
 };
+use crate::protocol::native::cause::RefusalCause;
 use crate::protocol::native::{
     ClusterInfo, ElectRequest, ElectionKind, ForgetBroker, Move, NodeId, ReassignRequest, Refusal, Request,
     Response,
@@ -352,7 +353,7 @@ impl Handler<'_> {
             return Plan::respond(response(CLUSTER_AUTHORIZATION_FAILED, None));
         }
         let id = self.view().node_of(request.node);
-        let unknown = Some(ForgetBroker::unknown(id));
+        let unknown = Some(RefusalCause::UnknownBroker.message(id));
         let node = match u32::try_from(id) {
             Ok(node) if self.metadata.is_clustered() => NodeId(node),
             Ok(_) if self.view().is_this_node(id) => {
@@ -363,9 +364,13 @@ impl Handler<'_> {
         };
         let respond = finish(move |_, results| {
             let outcome = outcome(results.first());
-            Box::new(match outcome.message == unknown {
-                true => response(BROKER_ID_NOT_REGISTERED, unknown),
-                false => response(outcome.error, outcome.message),
+            Box::new(match results.first() {
+                Some(OperationResult::Refused(refusal))
+                    if refusal.cause() == Some(RefusalCause::UnknownBroker) =>
+                {
+                    response(BROKER_ID_NOT_REGISTERED, unknown)
+                }
+                _ => response(outcome.error, outcome.message),
             })
         });
         Plan::admin(vec![Request::ForgetBroker(ForgetBroker { node })], respond)

@@ -13,7 +13,7 @@ use crate::client::{Bytes, ClientConfig, ClientError, Connection};
 use crate::core::controller::{SHORT_SESSION_NS, defaults};
 use crate::core::metadata::copy::MetadataCopy;
 use crate::protocol::error::WireError;
-use crate::protocol::native::balance::DECOMMISSIONED;
+use crate::protocol::native::cause::RefusalCause;
 use crate::protocol::native::{
     ControllerEpoch, HelloRequest, PartitionsDropped, Request, Response, Role, SessionRequest,
 };
@@ -146,7 +146,8 @@ impl HeartbeatTask {
         }
         let since = *self.refused_since.get_or_insert_with(Instant::now);
         let session = Duration::from_nanos(self.setup.session_ns);
-        since.elapsed() > session * DUPLICATE_ID_SESSIONS || error.to_string().contains(DECOMMISSIONED)
+        since.elapsed() > session * DUPLICATE_ID_SESSIONS
+            || error.refusal_cause() == Some(RefusalCause::Decommissioned)
     }
 
     /// Whether the controller's process has ended: its port refuses two connections in a row.

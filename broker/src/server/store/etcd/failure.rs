@@ -85,14 +85,67 @@ fn describe(error: &Error) -> String {
     text
 }
 
-/// Whether etcd refused a call with this message. The messages are part of its interface: its own client matches on
-/// them.
-pub(super) fn has_message(error: &Error, reason: &str) -> bool {
-    matches!(error, Error::GRpcStatus(status) if status.message().contains(reason))
+/// A refusal by etcd that the caller handles itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Rejection {
+    Compacted,
+    PermissionDenied,
+    LeaseNotFound,
+    /// The call had no effect, and etcd-client does not renew this token by itself. Every change to etcd's users or roles
+    /// outdates all JWT tokens.
+    StaleToken,
 }
 
-/// Whether a call was refused, before it had any effect, for a token that etcd-client does not renew by itself.
-/// Every change to etcd's users or roles outdates all JWT tokens.
+/// etcd's gRPC codes are ambiguous, so its messages are part of its interface: its own client matches on them.
+const REJECTIONS: [(&str, Rejection); 5] = [
+    ("has been compacted", Rejection::Compacted),
+    ("permission denied", Rejection::PermissionDenied),
+    ("lease not found", Rejection::LeaseNotFound),
+    ("revision of auth store is old", Rejection::StaleToken),
+    ("revision in header is old", Rejection::StaleToken),
+];
+
+impl Rejection {
+    pub(super) fn of(error: &Error) -> Option<Rejection> {
+        let Error::GRpcStatus(status) = error else {
+            return None;
+        };
+        let known = REJECTIONS
+            .iter()
+            .find(|(phrase, _)| status.message().contains(phrase));
+        known.map(|(_, rejection)| *rejection)
+    }
+}
+
 pub(super) fn is_stale_token(error: &Error) -> bool {
-    has_message(error, "revision of auth store is old") || has_message(error, "revision in header is old")
+    Rejection::of(error) == Some(Rejection::StaleToken)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::FailureKind::{Denied, Full, NoQuorum, Unavailable};
+    use super::Rejection::{Compacted, LeaseNotFound, PermissionDenied, StaleToken};
+    use super::*;
+
+    #[test]
+    fn the_messages_of_etcd_have_typed_causes() {
+        for (message, kind, rejection) in [
+            (
+                "mvcc: required revision has been compacted",
+                Unavailable,
+                Some(Compacted),
+            ),
+            ("mvcc: database space exceeded", Full, None),
+            ("permission denied", Denied, Some(PermissionDenied)),
+            ("invalid auth token", Denied, None),
+            ("requested lease not found", Unavailable, Some(LeaseNotFound)),
+            ("revision of auth store is old", Unavailable, Some(StaleToken)),
+            ("no leader", NoQuorum, None),
+            ("request timed out", Unavailable, None),
+        ] {
+            let error = Error::GRpcStatus(tonic::Status::unknown(format!("etcdserver: {message}")));
+            let found = (Failure::new("etcd", &error).kind, Rejection::of(&error));
+            assert_eq!(found, (kind, rejection), "{message}");
+        }
+    }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use etcd_client::{Client, Error, KeyValue, PutOptions, Txn, TxnOp, TxnOpResponse};
 
-use super::failure::has_message;
+use super::failure::Rejection;
 use super::{Etcd, revision, version};
 use crate::core::metadata::records::{CONTROLLER, CONTROLLER_EPOCH, ControllerEpochRecord, decode, encode};
 use crate::core::metadata::{MetadataError, Version};
@@ -175,7 +175,7 @@ impl Etcd {
     async fn revoke(&self, lease: i64) -> Result<(), MetadataError> {
         let call = |mut client: Client| async move {
             match client.lease_revoke(lease).await {
-                Err(error) if has_message(&error, "lease not found") => Ok(()),
+                Err(error) if Rejection::of(&error) == Some(Rejection::LeaseNotFound) => Ok(()),
                 response => response.map(drop),
             }
         };

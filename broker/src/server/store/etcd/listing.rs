@@ -5,7 +5,7 @@
 
 use etcd_client::{Client, GetOptions, GetResponse, KeyValue};
 
-use super::failure::has_message;
+use super::failure::Rejection;
 use super::{Etcd, MAX_BYTES, Snapshot, end_of, revision, signed, versioned};
 use crate::core::metadata::{MetadataError, Version};
 
@@ -99,7 +99,7 @@ async fn read_page(
         let mut client = client.kv_client().max_decoding_message_size(MAX_RESPONSE_BYTES);
         async move {
             match client.get(from, Some(options)).await {
-                Err(error) if has_message(&error, "has been compacted") => Ok(None),
+                Err(error) if Rejection::of(&error) == Some(Rejection::Compacted) => Ok(None),
                 response => response.map(Some),
             }
         }

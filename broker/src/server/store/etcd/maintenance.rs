@@ -2,7 +2,7 @@
 
 use etcd_client::{Client, Compare, CompareOp, GetOptions, Txn, TxnOp};
 
-use super::failure::{Failure, has_message};
+use super::failure::{Failure, Rejection};
 use super::{Etcd, end_of, revision, signed};
 use crate::core::metadata::Version;
 
@@ -76,7 +76,7 @@ impl Etcd {
     pub(super) async fn compact(&self, revision: Version) -> Result<bool, Failure> {
         let call = |mut client: Client| async move {
             match client.compact(signed(revision.0), None).await {
-                Err(error) if has_message(&error, "has been compacted") => Ok(true),
+                Err(error) if Rejection::of(&error) == Some(Rejection::Compacted) => Ok(true),
                 response => Ok(if_permitted(response)?.is_some()),
             }
         };
@@ -87,7 +87,7 @@ impl Etcd {
 /// A user that is confined to our prefix is normal, and no reason to try another member.
 fn if_permitted<T>(response: Result<T, etcd_client::Error>) -> Result<Option<T>, etcd_client::Error> {
     match response {
-        Err(error) if has_message(&error, "permission denied") => Ok(None),
+        Err(error) if Rejection::of(&error) == Some(Rejection::PermissionDenied) => Ok(None),
         response => response.map(Some),
     }
 }
