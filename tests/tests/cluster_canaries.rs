@@ -591,6 +591,38 @@ const GROUPS: Plan = RECORDS.with_groups(true);
 const COMPACTION: Plan = RECORDS.with_compaction(Some(Compaction::Random));
 
 #[test]
+fn the_simulator_reports_broken_invariants() {
+    let scripted = |scenario| RECORDS.with_scenario(Some(scenario));
+    for (canary, mode, rule) in [
+        (
+            Canary::Replica(Replica::EligibleBelowMinimum),
+            scripted(Scenario::LoweredMinimum),
+            "eligible only while",
+        ),
+        (
+            Canary::Mutant(Mutant::NewLeaderKeepsFetching),
+            scripted(Scenario::ElectedInBackoff),
+            "fetches only while it follows",
+        ),
+        (
+            Canary::Mutant(Mutant::GroupAssignsUnreleased),
+            GROUPS,
+            "a partition has one holder",
+        ),
+        (
+            Canary::Mutant(Mutant::TransactionActsBeforeCommit),
+            GROUPS.with_transactions(Some(Transactions::Failovers)),
+            "only for a committed decision",
+        ),
+    ] {
+        let plan = mode.with_canary(Some(canary)).with_invariants(true);
+        let is_reported =
+            |seed| run(plan.with_seed(seed)).is_err_and(|violation| violation.to_string().contains(rule));
+        assert!((1..20).any(is_reported), "no seed shows '{rule}' with {canary:?}");
+    }
+}
+
+#[test]
 fn a_full_leader_that_stays_is_caught_in_every_mode() {
     for mode in [RECORDS, GROUPS, COMPACTION] {
         assert_mode_catches(

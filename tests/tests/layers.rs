@@ -55,6 +55,7 @@ const BROKER_CORE: Layers = Layers {
     order: &[
         "table",
         "text",
+        "invariants",
         "call",
         "features",
         "space",

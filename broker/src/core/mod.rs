@@ -10,6 +10,8 @@ pub(crate) mod fault;
 pub(crate) mod features;
 pub(crate) mod frontend;
 pub(crate) mod group;
+#[cfg(any(test, feature = "sim"))]
+pub(crate) mod invariants;
 pub(crate) mod listener;
 pub(crate) mod message;
 pub(crate) mod metadata;

@@ -44,6 +44,9 @@ struct Args {
     /// No disk rots; else one does in every third cluster
     #[arg(long)]
     no_rot: bool,
+    /// The state machines do not check their invariants, so that a run shows what a broken one leads to
+    #[arg(long)]
+    no_invariants: bool,
     /// One shard per node, equal settings, and only native producers and consumers
     #[arg(long)]
     plain: bool,
@@ -104,6 +107,7 @@ fn main() -> ExitCode {
             let rots = seed.is_multiple_of(3) && !args.no_rot && args.scenario.is_none();
             let plan = Plan::new(seed, args.faults)
                 .with_rot(rots)
+                .with_invariants(!args.no_invariants)
                 .with_scenario(args.scenario)
                 .with_plain(args.plain)
                 .with_groups(args.groups || args.transactions.is_some())

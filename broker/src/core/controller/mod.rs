@@ -24,6 +24,8 @@ pub(crate) mod election;
 pub(crate) mod exhaustion;
 mod heartbeats;
 pub(crate) mod history;
+#[cfg(any(test, feature = "sim"))]
+mod invariants;
 mod jobs;
 mod lineage;
 mod membership;

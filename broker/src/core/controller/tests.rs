@@ -4,6 +4,7 @@ mod cluster_admin;
 mod deletion;
 mod exhausted;
 mod features;
+mod invariants;
 mod isolation;
 mod moves;
 mod restores;

@@ -18,6 +18,7 @@ pub(crate) type Ticket = CallRef;
 
 /// One leadership of one partition of an internal topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[cfg_attr(test, derive(Default))]
 pub(crate) struct Term {
     pub(crate) partition: PartitionId,
     pub(crate) epoch: LeaderEpoch,

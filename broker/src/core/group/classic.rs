@@ -3,6 +3,8 @@
 //! A generation is stored with its assignment, before any member gets its part. So a coordinator that takes over
 //! continues without a rebalance, and never hands out a second assignment for a generation.
 
+#[cfg(any(test, feature = "sim"))]
+mod invariants;
 mod member;
 
 use std::collections::{BTreeMap, BTreeSet};

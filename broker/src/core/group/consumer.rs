@@ -5,6 +5,8 @@
 
 mod assigning;
 mod classic_members;
+#[cfg(any(test, feature = "sim"))]
+mod invariants;
 mod member;
 pub(super) mod pattern;
 pub(super) mod subscription;

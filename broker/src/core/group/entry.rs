@@ -1,5 +1,8 @@
 //! One group: its offsets, and its membership under either protocol.
 
+#[cfg(any(test, feature = "sim"))]
+mod invariants;
+
 use std::collections::BTreeSet;
 
 use ringfence_engine::clock::Correction;

@@ -9,6 +9,8 @@ mod classic;
 mod consumer;
 mod context;
 mod entry;
+#[cfg(any(test, feature = "sim"))]
+mod invariants;
 mod offsets;
 mod partition;
 mod protocols;

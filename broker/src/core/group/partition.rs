@@ -1,6 +1,8 @@
 //! The groups of one partition of the offsets topic: loading, timers, and responses that wait for the log.
 
 mod groups;
+#[cfg(any(test, feature = "sim"))]
+mod invariants;
 
 use std::cell::Cell;
 use std::collections::{BTreeSet, VecDeque};

@@ -115,6 +115,10 @@ impl Rig {
             }
         }
         self.now = at(until);
+        // A check visits all members, which would make the tests of crowds quadratic.
+        if self.calls < 100 {
+            assert_eq!(self.coordinator.check_invariants(), Ok(()));
+        }
         for (ticket, result) in self.coordinator.take_responses() {
             assert!(self.responses.insert(ticket.call, result).is_none());
         }

@@ -6,6 +6,9 @@
 //! current epoch, never to its high watermark (`docs/internals/replication.md`). An ISR member that is told to truncate
 //! committed records stops instead, unless the election was unclean.
 
+#[cfg(any(test, feature = "sim"))]
+mod invariants;
+
 use ringfence_engine::store::PartitionView;
 use ringfence_engine::types::{LeaderEpoch, Offset};
 

@@ -10,6 +10,8 @@
 //! watermark is 100. F2 becomes the leader of epoch 6 and writes different records at those offsets. F1's late
 //! acknowledgement of 110 must not commit them.
 
+#[cfg(any(test, feature = "sim"))]
+mod invariants;
 mod isr;
 mod progress;
 

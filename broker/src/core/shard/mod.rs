@@ -15,6 +15,8 @@ mod deletion;
 mod epochs;
 mod fetch;
 mod follower_session;
+#[cfg(feature = "sim")]
+mod invariants;
 mod isr;
 mod lag;
 mod log_ends;

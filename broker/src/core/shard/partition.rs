@@ -1,5 +1,8 @@
 //! A partition's state on its shard: the role, the leader or follower state, and parked produces.
 
+#[cfg(any(test, feature = "sim"))]
+mod invariants;
+
 use std::collections::VecDeque;
 
 use ringfence_engine::types::{LeaderEpoch, Offset};

@@ -1,5 +1,8 @@
 //! The stored state of one transactional id, and Kafka's rules for changing it.
 
+#[cfg(any(test, feature = "sim"))]
+mod invariants;
+
 use std::collections::BTreeSet;
 
 use super::records::{PreviousValue, TransactionValue};

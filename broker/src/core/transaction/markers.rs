@@ -138,6 +138,13 @@ impl Markers {
         self.complete(producer_id);
     }
 
+    /// The decisions of a transactional id that have begun here and were not taken as completed.
+    #[cfg(any(test, feature = "sim"))]
+    pub(super) fn decisions_of(&self, id: &str) -> usize {
+        let ids = self.decisions.values().map(|it| &it.id).chain(&self.completed);
+        ids.filter(|other| *other == id).count()
+    }
+
     pub(super) fn take_completed(&mut self) -> Vec<String> {
         std::mem::take(&mut self.completed)
     }

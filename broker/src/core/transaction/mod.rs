@@ -8,6 +8,8 @@ mod admissions;
 mod entries;
 mod entry;
 mod inquiries;
+#[cfg(any(test, feature = "sim"))]
+mod invariants;
 mod markers;
 mod partition;
 mod records;

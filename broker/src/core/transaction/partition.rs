@@ -1,5 +1,8 @@
 //! The transactional ids of one partition of the transactions topic: loading, timers, and what waits for the log.
 
+#[cfg(any(test, feature = "sim"))]
+mod invariants;
+
 use std::collections::{BTreeSet, VecDeque};
 
 use ringfence_engine::types::Now;

@@ -21,6 +21,11 @@ impl Timers {
         }
     }
 
+    #[cfg(any(test, feature = "sim"))]
+    pub(super) fn is_set(&self, id: &str) -> bool {
+        self.by_id.contains_key(id)
+    }
+
     pub(super) fn next_wake(&self) -> Option<u64> {
         self.by_time.first().map(|(at, _)| *at)
     }

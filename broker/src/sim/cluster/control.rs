@@ -151,6 +151,10 @@ impl Control {
         self.execute(out);
     }
 
+    pub(super) fn controller(&self) -> Option<&Controller> {
+        self.controller.as_ref()
+    }
+
     pub(super) fn is_there(&self) -> bool {
         self.controller.is_some()
     }

@@ -15,6 +15,7 @@ mod control_thread;
 mod environment;
 mod faults;
 mod groups;
+mod invariants;
 mod judge;
 mod mailbox;
 mod moved_back;
@@ -53,6 +54,7 @@ use broker_session::{BrokerSession, HeartbeatId};
 use clients::Clients;
 use control::{Control, ControllerOutput};
 use environment::Environment;
+use invariants::Invariants;
 use judge::Judge;
 use mailbox::Delivery;
 use network::Network;
@@ -186,6 +188,7 @@ struct Cluster {
     scheduled: u64,
     clients: Clients,
     group_arrivals: Vec<network::Arrival>,
+    invariants: Invariants,
     judge: Judge,
     summary: Summary,
     healed: bool,
@@ -293,6 +296,7 @@ impl Cluster {
             scheduled: 0,
             clients: Clients::new(rng.fork(), &partitions, 0, plan),
             group_arrivals: Vec::new(),
+            invariants: Invariants::new(plan),
             judge: Judge::new(plan.scenario.is_some(), compaction::Keyed::new(plan)),
             summary: Summary::default(),
             healed: false,
@@ -728,7 +732,9 @@ impl Cluster {
         {
             let key = *key;
             if let Some(event) = self.queue.remove(&key) {
+                let is_commit = matches!(event, SimEvent::Commit { .. });
                 self.on_event(event);
+                self.invariants.after_event(self.now, &self.control, is_commit)?;
             }
         }
         self.note_watermarks();
@@ -757,6 +763,8 @@ impl Cluster {
                 {
                     self.note_repair(node, shard);
                     self.flush(node, shard);
+                    self.invariants
+                        .after_turn(self.now, node, &self.hosts[&node], shard)?;
                 }
             }
             self.reap_if_stopped(node);

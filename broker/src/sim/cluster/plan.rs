@@ -27,6 +27,8 @@ pub struct Plan {
     /// A deliberate bug of every node.
     #[cfg(feature = "canary")]
     pub canary: Option<Canary>,
+    /// Whether the state machines check their own invariants; `None` leaves it to [`Plan::checks_invariants`].
+    invariants: Option<bool>,
 }
 
 impl Plan {
@@ -44,6 +46,7 @@ impl Plan {
             scenario: None,
             #[cfg(feature = "canary")]
             canary: None,
+            invariants: None,
         }
     }
 
@@ -60,6 +63,23 @@ impl Plan {
     #[cfg(feature = "canary")]
     setters! {
         with_canary(canary: Option<Canary>);
+    }
+
+    /// Switches the state machines' checks of their own invariants on or off.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_invariants(mut self, is_on: bool) -> Plan {
+        self.invariants = Some(is_on);
+        self
+    }
+
+    /// A canary is there to test the judges, so by default no invariant ends its run before they see the effect.
+    pub(super) fn checks_invariants(&self) -> bool {
+        #[cfg(feature = "canary")]
+        if self.canary.is_some() {
+            return self.invariants == Some(true);
+        }
+        self.invariants != Some(false)
     }
 
     /// Whether a script drives three nodes, instead of random faults.

@@ -198,6 +198,10 @@ impl Process {
             .collect()
     }
 
+    pub(super) fn shard(&self, shard: ShardId) -> &Shard {
+        &self.cores[usize::from(shard.0)].shard
+    }
+
     pub(super) fn stats(&self) -> impl Iterator<Item = &ShardStats> {
         self.cores.iter().map(|core| &*core.stats)
     }

@@ -310,6 +310,7 @@ impl Rig {
             self.step(Event::Tick);
             self.commit_all();
         }
+        assert_eq!(self.controller.check_invariants(), Ok(()));
     }
 
     pub(super) fn send_heartbeat(&mut self, node: u32) {

@@ -1,0 +1,148 @@
+//! The invariants of a controller.
+
+use ringfence_engine::types::PartitionId;
+
+use super::election::{PartitionInputs, has_lost_tail, has_unverified_candidate, next_record};
+use super::{Controller, StoredTopic, chunk_of};
+use crate::core::invariants::{Checked, Within, ensure, is_distinct, is_subset};
+use crate::core::metadata::records::{CHUNK, PartitionRecord};
+use crate::settings::TopicSettings;
+
+impl Controller {
+    pub(crate) fn check_invariants(&self) -> Checked {
+        if self.is_term_over {
+            return Ok(());
+        }
+        self.check_term()?;
+        self.check_inputs()?;
+        ensure(
+            self.names
+                .values()
+                .all(|id| self.topics.contains_key(id) || self.writes.new_topics().any(|new| new.id == *id))
+                || self.restore.is_reconciling(),
+            "each name belongs to a topic or to its creation",
+        )?;
+        self.topics.values().try_for_each(|stored| {
+            self.check_topic(stored)
+                .within(format_args!("topic {}", stored.topic.name))
+        })
+    }
+
+    fn check_term(&self) -> Checked {
+        ensure(
+            self.metrics.illegal_transitions == 0,
+            "no illegal transition is attempted",
+        )?;
+        if self.restore.is_reconciling() {
+            return ensure(
+                !self.has_taken_over,
+                "nothing is decided while a restore is reconciled",
+            );
+        }
+        if !self.has_taken_over || self.restore.withholds_metadata() {
+            return ensure(
+                self.sessions.has_sent_no_metadata(),
+                "brokers get no metadata before the takeover, or from a backup",
+            );
+        }
+        ensure(self.lineage.is_stored(), "the term is stored before the takeover")
+    }
+
+    fn check_inputs(&self) -> Checked {
+        let requests = self.isr_requests.keys().chain(self.requested_elections.keys());
+        let mut inputs = requests
+            .chain(self.moves.keys())
+            .chain(self.verdicts.keys())
+            .chain(self.dropped.keys());
+        ensure(
+            inputs.all(|at| self.record(*at).is_none() || self.dirty.contains(&chunk_of(*at))),
+            "a partition with a pending input is marked dirty",
+        )
+    }
+
+    fn check_topic(&self, stored: &StoredTopic) -> Checked {
+        let topic = &stored.topic;
+        ensure(
+            self.names.get(&topic.name) == Some(&topic.id),
+            "a topic is found by its name",
+        )?;
+        ensure(
+            stored.chunks.len() == topic.partitions.len().div_ceil(CHUNK as usize),
+            "each chunk has a version",
+        )?;
+        for (index, record) in (0..).zip(&topic.partitions) {
+            let at = PartitionId {
+                topic: topic.id,
+                index,
+            };
+            check_record(record)
+                .and_then(|()| self.check_decided(at, record, &topic.settings))
+                .within(format_args!("partition {index}: {record:?}"))?;
+        }
+        Ok(())
+    }
+
+    /// Nothing recomputes a chunk that is neither dirty nor being written, so no decision may be left in it.
+    fn check_decided(&self, at: PartitionId, record: &PartitionRecord, settings: &TopicSettings) -> Checked {
+        let chunk = chunk_of(at);
+        if !self.has_taken_over || self.dirty.contains(&chunk) || self.writes.is_writing(chunk) {
+            return Ok(());
+        }
+        ensure(
+            record.isr.iter().all(|node| self.brokers.is_alive(*node)),
+            "ISR members are alive",
+        )?;
+        ensure(
+            record.eligible.is_empty() || (record.isr.len() as u32) < settings.min_insync_replicas,
+            "replicas are eligible only while the ISR is below its minimum",
+        )?;
+        if record.leader.is_some() {
+            return Ok(());
+        }
+        let next = next_record(record, at, settings, &self.brokers, &PartitionInputs::default());
+        ensure(next.leader.is_none(), "a replica that can lead is elected")?;
+        let needs_comparison = settings.unclean
+            || has_lost_tail(record, settings, self.restore.survey_floor())
+            || has_unverified_candidate(record, at, &self.brokers);
+        ensure(
+            !needs_comparison || self.leaderless.contains_key(&at),
+            "a partition that needs a log comparison waits for one",
+        )
+    }
+}
+
+fn check_record(record: &PartitionRecord) -> Checked {
+    let PartitionRecord {
+        replicas,
+        isr,
+        eligible,
+        adding,
+        removing,
+        dropping,
+        ..
+    } = record;
+    for nodes in [replicas, isr, eligible, adding, removing] {
+        ensure(is_distinct(nodes), "no node is listed twice")?;
+        ensure(
+            is_subset(nodes, replicas),
+            "candidates and moving nodes are replicas",
+        )?;
+    }
+    let is_disjoint = |some: &[u32], others: &[u32]| !some.iter().any(|node| others.contains(node));
+    ensure(
+        record.leader.is_none_or(|leader| isr.contains(&leader)),
+        "the leader is in the ISR",
+    )?;
+    ensure(
+        is_disjoint(eligible, isr),
+        "an eligible replica is outside the ISR",
+    )?;
+    ensure(
+        is_disjoint(adding, removing),
+        "no replica is both added and removed",
+    )?;
+    ensure(
+        is_disjoint(dropping, replicas),
+        "only former replicas delete their copy",
+    )
+}
