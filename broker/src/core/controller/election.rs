@@ -78,6 +78,17 @@ pub(super) struct PartitionInputs<'a> {
     pub(super) verdict: Option<&'a Verdict>,
 }
 
+impl PartitionInputs<'_> {
+    /// Whether only the brokers' states can change the record.
+    pub(super) fn is_empty(&self) -> bool {
+        self.isr_request.is_none()
+            && self.requested.is_none()
+            && self.dropped.is_empty()
+            && self.target.is_none()
+            && self.verdict.is_none()
+    }
+}
+
 /// Computes the next record of a partition.
 #[must_use]
 pub(super) fn next_record(

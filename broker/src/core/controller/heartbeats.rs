@@ -63,6 +63,13 @@ impl Sessions {
         self.full_update_at.is_empty()
     }
 
+    /// Ends the wait of a broker's parked heartbeat, so that it sends the next one.
+    pub(super) fn request_heartbeat(&mut self, node: u32) {
+        if let Some(heartbeat) = self.parked.get_mut(&node) {
+            heartbeat.until = 0;
+        }
+    }
+
     /// Requests a report on a replica's log.
     pub(super) fn request_report(&mut self, node: u32, at: PartitionId) {
         self.asked.entry((node, at)).or_default().1 = None;

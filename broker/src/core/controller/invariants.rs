@@ -82,10 +82,14 @@ impl Controller {
         Ok(())
     }
 
-    /// Nothing recomputes a chunk that is neither dirty nor being written, so no decision may be left in it.
+    /// Nothing recomputes a chunk that is not dirty, postponed or being written, so no decision may be left in it.
     fn check_decided(&self, at: PartitionId, record: &PartitionRecord, settings: &TopicSettings) -> Checked {
         let chunk = chunk_of(at);
-        if !self.has_taken_over || self.dirty.contains(&chunk) || self.writes.is_writing(chunk) {
+        if !self.has_taken_over
+            || self.dirty.contains(&chunk)
+            || self.writes.is_writing(chunk)
+            || self.survivors.is_postponed(chunk)
+        {
             return Ok(());
         }
         ensure(

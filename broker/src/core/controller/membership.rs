@@ -75,6 +75,7 @@ impl Controller {
             }
         }
         self.apply_profile(node, Profile::reported(&request.ends));
+        self.dirty.extend(self.survivors.confirm(node));
         for wanted in &request.wanted {
             let isr_request = IsrChangeRequest {
                 from: node,
@@ -208,6 +209,7 @@ impl Controller {
         }
         self.metrics.lost_brokers += 1;
         self.sessions.forget(node);
+        self.dirty.extend(self.survivors.release(node));
         self.waiters.retain(|waiter| !waiter.admits(node));
         self.changes.note(Item::Brokers);
         self.mark_broker_dirty(node);

@@ -38,6 +38,7 @@ mod preferred;
 pub(crate) mod replica_machine;
 pub(crate) mod restored;
 mod shortfall;
+mod survivors;
 mod takeover;
 #[cfg(test)]
 mod tests;
@@ -204,6 +205,7 @@ pub struct Controller {
     verdicts: BTreeMap<PartitionId, Verdict>,
     /// Leaderless partitions that may need a log comparison, and when the wait for missing replicas ends.
     leaderless: BTreeMap<PartitionId, u64>,
+    survivors: survivors::Survivors,
     writes: Writes,
     waiters: Vec<Waiter>,
     /// Admin requests that wait for the takeover to complete or for a conflicting write.
@@ -275,6 +277,7 @@ impl Controller {
             log_comparisons: BTreeMap::new(),
             verdicts: BTreeMap::new(),
             leaderless: BTreeMap::new(),
+            survivors: survivors::Survivors::default(),
             writes: Writes::new(lineage.term()),
             waiters: Vec::new(),
             delayed: Vec::new(),

@@ -819,7 +819,7 @@ fn the_last_leader_goes_on_though_its_copy_takes_no_records() {
     let leader = rig.record(id, 0).leader.unwrap();
     let others: Vec<u32> = (1..=3).filter(|node| *node != leader).collect();
     others.iter().for_each(|node| rig.kill(*node));
-    rig.run(1);
+    rig.run(2);
     let alone = rig.record(id, 0);
     let epoch = LeaderEpoch(alone.leader_epoch);
     rig.brokers.get_mut(&leader).unwrap().suspect = vec![FailedReplica { partition, epoch }];

@@ -14,6 +14,7 @@ use super::jobs::Job;
 use super::lineage::LastWrite;
 use super::partition_machine::PartitionStage;
 use super::replica_machine::ReplicaStage;
+use super::survivors::sole_survivor;
 use super::{ChunkId, Controller, Effect, ElectionCause, MS, Outbox, chunk_of, respond};
 use crate::core::metadata::records::{
     CHUNK, LAST_WRITE, PartitionChunk, PartitionRecord, broker_key, encode, partitions_key, tombstone_key,
@@ -361,6 +362,7 @@ impl Controller {
 
     /// Computes the new records of a chunk; `None` if they are unchanged.
     fn recompute_chunk(&mut self, (id, chunk): ChunkId) -> Option<Change> {
+        let confirmed = self.survivors.take_confirmed((id, chunk));
         let stored = self.topics.get(&id)?;
         let topic = &stored.topic;
         let first = chunk * CHUNK;
@@ -389,7 +391,13 @@ impl Controller {
                 target: target.as_deref(),
                 verdict: verdict.as_ref(),
             };
-            let next = next_record(record, at, &topic.settings, &self.brokers, &inputs);
+            let mut next = next_record(record, at, &topic.settings, &self.brokers, &inputs);
+            if let Some(node) = sole_survivor(record, &next, &inputs).filter(|node| !confirmed.contains(node))
+            {
+                self.survivors.postpone((id, chunk), node);
+                self.sessions.request_heartbeat(node);
+                next.clone_from(record);
+            }
             let lost_tail = has_lost_tail(&next, &topic.settings, self.restore.survey_floor());
             let needs_comparison = has_unverified_candidate(&next, at, &self.brokers);
             if next.leader.is_none() && (topic.settings.unclean || lost_tail || needs_comparison) {
@@ -441,7 +449,10 @@ impl Controller {
         }
         let waiters = std::mem::take(&mut self.waiters);
         let busy = |chunk: &ChunkId| {
-            self.dirty.contains(chunk) || self.writes.is_writing(*chunk) || self.is_surveyed(*chunk)
+            self.dirty.contains(chunk)
+                || self.writes.is_writing(*chunk)
+                || self.is_surveyed(*chunk)
+                || self.survivors.is_postponed(*chunk)
         };
         // The record of a broker's previous incarnation may be in flight.
         let written = |waiter: &Waiter| {

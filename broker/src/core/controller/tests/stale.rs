@@ -52,6 +52,73 @@ fn a_crashed_candidate_waits_for_a_second_one_under_any_controller() {
     assert_eq!(leader_after(&mut rig, id, 4), Some((2, false)));
 }
 
+/// Nodes 1 and 2 are in the ISR of a topic that needs only one, and node 1 leads.
+fn two_in_sync() -> (Rig, TopicId) {
+    let (mut rig, id) = cluster(1);
+    rig.request_isr(id, &[(1, 0), (2, 0)]);
+    (rig, id)
+}
+
+#[test]
+fn the_isr_does_not_shrink_to_a_host_that_died_unnoticed() {
+    let failures: [fn(&mut Rig, u32); 5] = [
+        Rig::kill,
+        |rig, node| recover(rig, node, 20),
+        |rig, node| rig.brokers.get_mut(&node).unwrap().leaving = true,
+        |rig, node| rig.brokers.get_mut(&node).unwrap().fenced = true,
+        |rig, node| {
+            recover(rig, node, 20);
+            rig.run(3);
+            rig.take_over();
+        },
+    ];
+    for (case, fail) in failures.into_iter().enumerate() {
+        for (lost, intact) in [(1, 2), (2, 1)] {
+            let (mut rig, id) = two_in_sync();
+            rig.vanish(lost);
+            fail(&mut rig, intact);
+            rig.run(GRACE);
+            if rig.resigned.is_some() {
+                rig.take_over();
+                rig.run(GRACE);
+            }
+            // The host returns with an empty disk.
+            rig.start(lost, 9);
+            recover(&mut rig, intact, 20);
+            assert_eq!(
+                leader_after(&mut rig, id, GRACE),
+                Some((intact, false)),
+                "case {case}"
+            );
+        }
+    }
+}
+
+#[test]
+fn the_isr_shrinks_to_a_live_broker_with_its_next_heartbeat() {
+    for (killed, survivor) in [(1, 2), (2, 1)] {
+        let (mut rig, id) = two_in_sync();
+        rig.kill(killed);
+        assert_eq!(leader_after(&mut rig, id, 1), Some((survivor, false)));
+        assert_eq!(rig.record(id, 0).isr, [survivor]);
+    }
+}
+
+#[test]
+fn a_crashed_broker_is_not_admitted_while_its_removal_from_the_isr_is_postponed() {
+    let (mut rig, id) = two_in_sync();
+    rig.vanish(1);
+    recover(&mut rig, 2, 0);
+    rig.run(10);
+    assert!(rig.controller.brokers.is_arriving(2));
+    rig.brokers.get_mut(&1).unwrap().up = true;
+    rig.run(1);
+    assert_eq!(
+        (rig.record(id, 0).isr, rig.controller.live().count()),
+        (vec![1], 3)
+    );
+}
+
 #[test]
 fn an_operator_can_end_the_wait() {
     let (mut rig, id) = killed_in_turn(2);
