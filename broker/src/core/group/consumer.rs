@@ -272,6 +272,7 @@ impl ConsumerGroup {
             && let Some(member) = self.take(cx, old)
         {
             cx.store(Key::Target(id.to_owned()), &to_assignment(&member.target));
+            cx.store(Key::Current(id.to_owned()), &member.value());
             self.list(id, &member.info);
             *self.entry(id) = member;
             if self.is_assigning() {

@@ -196,6 +196,28 @@ fn a_static_member_restarts_with_the_other_protocol() {
 }
 
 #[test]
+fn a_restarted_static_member_keeps_its_partitions_across_a_failover() {
+    let mut rig = Rig::new(&[]);
+    let restarted = |rig: &mut Rig| {
+        let mut member = Classic {
+            instance: Some("instance".into()),
+            ..Classic::default()
+        };
+        member.rejoin(rig);
+        member
+    };
+    let (epoch, _) = rig.beat("new", 0, &[]).unwrap();
+    let mut old = restarted(&mut rig);
+    let (epoch, kept) = rig.beat("new", epoch, &[]).unwrap();
+    old.rejoin(&mut rig);
+    let back = restarted(&mut rig);
+    assert_eq!((back.owned.len(), &back.owned), (2, &old.owned));
+    rig.fail_over();
+    assert_eq!(back.heartbeat(&mut rig), Ok(()));
+    assert_eq!(rig.beat("new", epoch, &kept), Ok((epoch, kept)));
+}
+
+#[test]
 fn a_group_whose_assignor_keeps_its_own_data_stays_classic() {
     let (mut rig, mut old) = alone(Classic::default());
     old.rejoin_with(&mut rig, b"tasks");
