@@ -59,6 +59,7 @@ const BROKER_CORE: Layers = Layers {
         "call",
         "features",
         "space",
+        "budget",
         "fault",
         "scenario",
         "planner",

@@ -1,6 +1,7 @@
 //! The sans-IO state machines. The server drives them with io_uring, and the simulator with simulated time and faults.
 
 pub(crate) mod admin;
+pub(crate) mod budget;
 pub(crate) mod call;
 pub(crate) mod command;
 pub(crate) mod controller;

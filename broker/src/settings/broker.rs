@@ -34,6 +34,7 @@ pub(crate) struct BrokerSettings {
     pub(super) cleaner_bytes: Option<u64>,
     pub(crate) validates_compressed: bool,
     pub(crate) producer_expiry_ms: u64,
+    pub(crate) memory: super::memory::MemoryLimits,
     pub(crate) max_producers: usize,
     pub(crate) max_fetch_session_partitions: usize,
     pub(crate) etcd_compaction: CompactionMode,

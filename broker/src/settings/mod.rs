@@ -27,6 +27,7 @@ mod layering;
 pub(crate) mod listeners;
 pub(crate) mod live;
 pub(crate) mod log_levels;
+pub(crate) mod memory;
 mod parse;
 pub(crate) mod security;
 #[cfg(test)]

@@ -209,6 +209,9 @@ impl TransactionTable {
     pub(crate) fn forget_aborted(&mut self, offset: Offset) {
         self.aborted
             .drain(..self.aborted.partition_point(|it| it.marker < offset));
+        if self.aborted.len() < self.aborted.capacity() / 3 {
+            self.aborted.shrink_to_fit();
+        }
     }
 
     /// Forgets idle producers, by the time of their last batch. One with an undecided transaction stays.
@@ -222,7 +225,15 @@ impl TransactionTable {
         self.participants.get(&producer_id)
     }
 
-    pub(crate) fn participants(&self) -> impl Iterator<Item = (i64, &Participant)> {
+    pub(crate) fn aborted_count(&self) -> usize {
+        self.aborted.len()
+    }
+
+    pub(crate) fn open_transactions(&self) -> impl Iterator<Item = (Offset, i64)> {
+        self.open.iter().copied()
+    }
+
+    pub(crate) fn participants(&self) -> impl ExactSizeIterator<Item = (i64, &Participant)> {
         self.participants.iter().map(|(id, it)| (*id, it))
     }
 }

@@ -67,6 +67,7 @@ use crate::types::LogNo;
 use crate::types::{LeaderEpoch, Now, Offset, PartitionId, Pos};
 use deletion::PendingRemovals;
 pub(crate) use pending::{Ops, Pending};
+pub use view::ProducerCounts;
 
 /// The output of a call. The owner must execute the operations and handle the events.
 #[derive(Debug, Default)]

@@ -1,7 +1,7 @@
 //! Read-only queries on a store. None of them waits for the disk.
 
 use crate::error::FenceReason;
-use crate::formats::producers::Producer;
+use crate::formats::producers::{Producer, ProducerTable};
 use crate::formats::transactions::{EndedTransaction, Participant};
 use crate::journal::commit::CommitStats;
 use crate::partition::damage::Cause;
@@ -11,6 +11,30 @@ use crate::partition::old_epochs::Missing;
 use crate::stats::{StoreGauges, StoreStats};
 use crate::store::{Store, Unread};
 use crate::types::{LeaderEpoch, Offset, PartitionId};
+
+/// The number of entries that producers have left in memory.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ProducerCounts {
+    /// Of [`Store::producers`].
+    pub producers: usize,
+    /// Of [`Store::participants`].
+    pub participants: usize,
+    /// Of [`Store::aborted`].
+    pub aborted: usize,
+}
+
+impl ProducerCounts {
+    fn of<'a>(tables: impl IntoIterator<Item = &'a ProducerTable>) -> ProducerCounts {
+        let mut counts = ProducerCounts::default();
+        for table in tables {
+            counts.producers += table.len();
+            counts.participants += table.transactions.participants().len();
+            counts.aborted += table.transactions.aborted_count();
+        }
+        counts
+    }
+}
 
 impl Store {
     /// Returns a partition's offsets and state; `None` if it is unknown, deleted, or was not created in this run.
@@ -145,6 +169,30 @@ impl Store {
     pub fn producers(&self, partition: PartitionId) -> impl Iterator<Item = (i64, &Producer)> {
         let log = self.find_no(partition).and_then(|no| self.log(no));
         log.into_iter().flat_map(|log| log.producers.iter())
+    }
+
+    /// One of [`Store::producers`].
+    #[must_use]
+    pub fn producer(&self, partition: PartitionId, producer_id: i64) -> Option<&Producer> {
+        self.find(partition).ok()?.producers.get(producer_id)
+    }
+
+    /// The counts of one partition.
+    #[must_use]
+    pub fn producer_counts(&self, partition: PartitionId) -> ProducerCounts {
+        ProducerCounts::of(self.find(partition).map(|log| &log.producers))
+    }
+
+    /// The counts of all partitions. Iterates over them.
+    #[must_use]
+    pub fn total_producer_counts(&self) -> ProducerCounts {
+        ProducerCounts::of(self.logs.iter().flatten().map(|log| &log.producers))
+    }
+
+    /// The first offset and the producer id of each open transaction of a partition.
+    pub fn open_transactions(&self, partition: PartitionId) -> impl Iterator<Item = (Offset, i64)> {
+        let log = self.find(partition).into_iter();
+        log.flat_map(|log| log.producers.transactions.open_transactions())
     }
 
     /// The last stable offset: every transaction below it has a marker below `high_watermark`. `None` while the

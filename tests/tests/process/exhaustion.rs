@@ -102,3 +102,29 @@ fn a_lack_of_descriptors_is_named_and_ends_with_the_topic() {
     native.delete_topic("t").expect("deletion works");
     wait_until("the broker is healthy", || f.broker.admin("/readyz") == "ok\n");
 }
+
+#[test]
+fn topics_stay_within_a_part_of_the_memory_limit() {
+    let f = Fixture::with(|setup| setup.small().wrapper(&["prlimit", "--data=805306368"]));
+    super::assert_refused(
+        &f.broker,
+        "topics create a --partitions 100000",
+        "topic.memory.bytes",
+    );
+    f.connect().create_topic("a", 100, &[]).expect("it fits");
+}
+
+#[test]
+fn deleting_a_topic_makes_room_for_another() {
+    let f = Fixture::with(|setup| setup.small().config("topic.memory.bytes", "1048576"));
+    let mut native = f.connect();
+    native.create_topic("a", 100, &[]).expect("it fits");
+    for command in [
+        "topics create b --partitions 100",
+        "topics add-partitions a --partitions 200",
+    ] {
+        super::assert_refused(&f.broker, command, "topic.memory.bytes");
+    }
+    native.delete_topic("a").expect("deletion works");
+    native.create_topic("b", 100, &[]).expect("it fits now");
+}

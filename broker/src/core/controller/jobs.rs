@@ -37,6 +37,14 @@ pub(super) struct Job {
 }
 
 impl Job {
+    /// The topic that this job creates or changes, as it will be.
+    pub(super) fn changed_topic(&self) -> Option<&Topic> {
+        match &self.finish {
+            Finish::Grow(topic) | Finish::Alter(topic) => Some(topic),
+            _ => self.new_topic(),
+        }
+    }
+
     /// The topic that this job creates.
     pub(super) fn new_topic(&self) -> Option<&Topic> {
         match &self.finish {

@@ -54,6 +54,7 @@ use ringfence_engine::types::{Now, PartitionId, TopicId};
 use crate::canary::{self, Canary};
 use crate::core::metadata::records::{CHUNK, PartitionRecord};
 use crate::core::metadata::topic::Topic;
+use crate::core::metadata::topic_memory::TopicBudget;
 use crate::core::metadata::validation::TopicLimits;
 use crate::core::metadata::{Commit, MetadataError, Transaction, Version, Versioned};
 use crate::protocol::native::balance::BalanceRequest;
@@ -185,6 +186,7 @@ struct StoredTopic {
 #[derive(Debug)]
 pub struct Controller {
     settings: Settings,
+    topic_budget: TopicBudget,
     epoch: ControllerEpoch,
     brokers: Brokers,
     defaults: ClusterDefaults,
@@ -262,6 +264,7 @@ impl Controller {
         let mut controller = Controller {
             defaults: ClusterDefaults::new(settings.defaults.clone()),
             settings,
+            topic_budget: TopicBudget::default(),
             epoch,
             brokers: Brokers::default(),
             topics: BTreeMap::new(),

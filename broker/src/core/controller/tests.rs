@@ -6,6 +6,7 @@ mod exhausted;
 mod features;
 mod invariants;
 mod isolation;
+mod memory;
 mod moves;
 mod restores;
 mod rig;

@@ -14,6 +14,7 @@ use crate::core::metadata::assignment::{check_added, of_new};
 use crate::core::metadata::records::{CHUNK, PartitionRecord, Tombstone, encode, tombstone_key, topic_key};
 use crate::core::metadata::shard_load::ShardLoad;
 use crate::core::metadata::topic::Topic;
+use crate::core::metadata::topic_memory::{TopicBudget, TopicShape};
 use crate::core::metadata::validation::{TopicError, authorize_deletion, check_replicas, check_stored_name};
 use crate::core::metadata::{Transaction, Version};
 use crate::protocol::error::WireError;
@@ -59,6 +60,30 @@ impl Controller {
         leaders.topic_id(random, |id| placement.first_leader(id))
     }
 
+    pub(crate) fn set_topic_budget(&mut self, budget: TopicBudget) {
+        self.topic_budget = budget;
+    }
+
+    /// Changes that are being written count as made.
+    fn check_memory(&self, before: Option<TopicShape<'_>>, after: TopicShape<'_>) -> Result<()> {
+        let brokers = self.size();
+        let growth = after
+            .weight(brokers)
+            .saturating_sub(before.map_or(0, |it| it.weight(brokers)));
+        if growth == 0 {
+            return Ok(());
+        }
+        let weigh = |topic: &Topic| TopicShape::of(topic).weight(brokers);
+        let pending = self.writes.changed_topics().map(|topic| {
+            weigh(topic).saturating_sub(self.topics.get(&topic.id).map_or(0, |it| weigh(&it.topic)))
+        });
+        let used = self.topics().map(weigh).chain(pending).sum();
+        self.topic_budget.check(used, growth).map_err(|error| {
+            tracing::warn!(topic = after.name, %error, "admin request refused");
+            refuse(&error)
+        })
+    }
+
     pub(super) fn factors(&self) -> Factors {
         self.defaults.factors(self.settings.replication_factor)
     }
@@ -100,6 +125,13 @@ impl Controller {
         let settings = config.over(self.defaults.agreed());
         self.settings.limits.check_settings(&config).map_err(refused)?;
         check_replicas(&settings, factor, self.size()).map_err(refused)?;
+        let shape = TopicShape {
+            name: &request.name,
+            config: &config,
+            partitions: count,
+            factor,
+        };
+        self.check_memory(None, shape)?;
         if request.validate_only {
             let checked = TopicCreated {
                 id: TopicId::default(),
@@ -219,6 +251,8 @@ impl Controller {
         check_replicas(&stored.topic.settings, factor, self.size())
             .and_then(|()| check_added(&request.assignment, added, factor, &self.assignable()))
             .map_err(|error| refuse(&error))?;
+        let shape = TopicShape::of(&stored.topic);
+        self.check_memory(Some(shape), shape.with_partitions(request.total))?;
         if request.validate_only {
             return Ok(Outcome::Ready(Response::AddPartitions));
         }
@@ -258,6 +292,7 @@ impl Controller {
             .check_change(&stored.topic.config, &topic.config)
             .map_err(refused)?;
         check_replicas(&topic.settings, factor, u16::MAX).map_err(refused)?;
+        self.check_memory(Some(TopicShape::of(&stored.topic)), TopicShape::of(topic))?;
         Ok(
             match self.store_config(Some(call), changed.topic.id, changed.topic.config, out) {
                 true => Outcome::Started,

@@ -125,6 +125,14 @@ impl Writes {
         })
     }
 
+    /// The topics that are being created or changed, as they will be.
+    pub(super) fn changed_topics(&self) -> impl Iterator<Item = &Topic> {
+        self.open.values().filter_map(|write| match write {
+            Write::Step(job) => job.changed_topic(),
+            _ => None,
+        })
+    }
+
     pub(super) fn in_flight(&self) -> usize {
         self.open.len()
     }

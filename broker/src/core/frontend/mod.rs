@@ -31,6 +31,7 @@ use ringfence_engine::io::{ConnId, NetEvent};
 use ringfence_engine::types::PartitionId;
 use ringfence_engine::types::{Now, ShardId};
 
+use crate::core::budget::Budgets;
 use crate::core::call::{CallRef, Seq};
 use crate::core::coordinator::{LogOperation, LogResult, Term};
 use crate::core::event::Outbox;
@@ -128,7 +129,13 @@ pub(crate) struct Frontend {
 }
 
 impl Frontend {
-    pub(crate) fn new(id: ShardId, node: &NodeInfo, limits: &Limits, stats: &Arc<ShardStats>) -> Frontend {
+    pub(crate) fn new(
+        id: ShardId,
+        node: &NodeInfo,
+        limits: &Limits,
+        stats: &Arc<ShardStats>,
+        budgets: &Budgets,
+    ) -> Frontend {
         Frontend {
             limits: limits.clone(),
             listener: Listener::with_limits(limits.clone(), node.shards, Arc::clone(stats)),
@@ -137,7 +144,7 @@ impl Frontend {
             screens: BTreeMap::new(),
             failure_log: LogBudget::default(),
             router: Router::new(id, node.shards, limits.clone(), Arc::clone(stats)),
-            kafka: KafkaApis::new(id, node, limits),
+            kafka: KafkaApis::new(id, node, limits, budgets),
             follower_fetches: Table::default(),
             json_calls: JsonCalls::default(),
             scenarios: NativeScenarios::default(),

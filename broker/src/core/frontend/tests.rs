@@ -5,6 +5,7 @@ use std::path::Path;
 use ringfence_engine::io::NetOp;
 
 use super::*;
+use crate::core::budget::Budgets;
 use crate::core::shard::tests::rig::{limits, topic};
 use crate::protocol::kafka::metadata::{MetadataRequest, MetadataResponse};
 use crate::protocol::kafka::{Api, RequestHeader};
@@ -16,7 +17,13 @@ fn metadata_is_served_without_a_store() {
         ..NodeInfo::default()
     });
     metadata.put_topic(topic(1, 3, &[]));
-    let mut frontend = Frontend::new(ShardId(0), metadata.node(), &limits(), &Arc::default());
+    let mut frontend = Frontend::new(
+        ShardId(0),
+        metadata.node(),
+        &limits(),
+        &Arc::default(),
+        &Budgets::default(),
+    );
     let cx = &mut Context {
         now: Now::default(),
         metadata: &metadata,

@@ -12,10 +12,11 @@ use std::ops::{Bound, RangeBounds};
 
 use ringfence_engine::clock::Correction;
 
+use super::account::{NO_ROOM_FOR_ASSIGNMENT, NO_ROOM_FOR_MEMBER};
 use super::context::{Context, Env};
 use super::protocols::Protocols;
-use super::records::{ClassicMemberValue, ClassicValue, Key};
-use super::{Client, GroupResponse, Ticket};
+use super::records::{ClassicMemberValue, ClassicValue, Key, Value};
+use super::{Client, GroupResponse, Ticket, weight};
 use crate::canary::Mutant;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{
@@ -56,6 +57,8 @@ pub(super) struct ClassicGroup {
     protocol: String,
     leader: String,
     members: BTreeMap<String, Member>,
+    /// The sum of [`Member::weight`].
+    members_weight: usize,
     /// Member ids by instance id.
     instances: BTreeMap<String, String>,
     /// Member ids that were handed out and have not joined yet, and when they expire.
@@ -145,6 +148,7 @@ impl ClassicGroup {
     /// Rebuilds what is derived from all members.
     fn recount(&mut self) {
         self.protocols = Protocols::of(self.members.values().map(|member| &*member.protocols));
+        self.members_weight = self.members.iter().map(|(id, member)| member.weight(id)).sum();
         let absent = self.members.iter().filter(|(_, member)| member.parked.is_none());
         self.awaited = match self.phase {
             Phase::Preparing { .. } => absent.map(|(id, _)| id.clone()).collect(),
@@ -154,6 +158,16 @@ impl ClassicGroup {
 
     pub(super) fn len(&self) -> usize {
         self.members.len() + self.pending.len()
+    }
+
+    /// The assignments count with the stored record.
+    pub(super) fn weight(&self) -> usize {
+        let maps = if self.len() == 0 { 0 } else { weight::MEMBERSHIP };
+        let names = self.protocol_type.len() + self.protocol.len();
+        maps + names
+            + self.members_weight
+            + self.protocols.weight()
+            + self.pending.len() * weight::PENDING_MEMBER
     }
 
     /// The protocols of each member, in the order of [`Self::value`].
@@ -333,6 +347,7 @@ impl ClassicGroup {
     ) -> Result<(), GroupError> {
         self.store_if_new(cx)?;
         self.check_protocols(cx, &request)?;
+        self.check_memory(cx, client, &request)?;
         if request.instance.is_none() && self.pending.remove(&request.member).is_some() {
             self.add(cx, ticket, client, request.member.clone(), request);
             return Ok(());
@@ -363,6 +378,22 @@ impl ClassicGroup {
         };
         cx.respond(ticket, Ok(GroupResponse::Join(response)));
         Ok(())
+    }
+
+    fn check_memory(
+        &self,
+        cx: &Context<'_>,
+        client: &Client,
+        request: &JoinGroupRequest,
+    ) -> Result<(), GroupError> {
+        let instance = request.instance.as_deref();
+        let id = instance
+            .and_then(|it| self.instances.get(it))
+            .unwrap_or(&request.member);
+        let before =
+            (self.members.get(id)).map_or(0, |known| known.weight(id) + weight::protocols(&known.protocols));
+        let after = weight::classic_member(id, instance, &client.id) + weight::protocols(&request.protocols);
+        NO_ROOM_FOR_MEMBER.unless(cx.may_grow(before, after))
     }
 
     fn check_protocols(&self, cx: &Context<'_>, request: &JoinGroupRequest) -> Result<(), GroupError> {
@@ -417,6 +448,7 @@ impl ClassicGroup {
         self.instances
             .extend(request.instance.clone().map(|instance| (instance, id.clone())));
         let member = Member::new(client, request.instance.clone());
+        self.members_weight += member.weight(&id);
         self.protocols.add(&request.protocols);
         self.members
             .entry(id.clone())
@@ -460,6 +492,7 @@ impl ClassicGroup {
     ) -> Result<(), GroupError> {
         let mut previous = self.members.remove(&old).ok_or(GroupError::UNKNOWN_MEMBER)?;
         previous.refuse_parked(cx, GroupError::FENCED_INSTANCE);
+        self.members_weight -= previous.weight(&old);
         self.awaited.remove(&old);
         self.protocols.remove(&previous.protocols);
         self.protocols.add(&request.protocols);
@@ -467,6 +500,7 @@ impl ClassicGroup {
             .members
             .entry(id.clone())
             .or_insert(Member::new(client, previous.instance));
+        self.members_weight += member.weight(&id);
         member.assignment = previous.assignment;
         member.update(cx.env, request);
         let leads = self.leader == old;
@@ -572,6 +606,9 @@ impl ClassicGroup {
         self.generation = self.generation.wrapping_add(1).max(1);
         (self.leader, self.protocol) = (leader, self.elect_protocol());
         if self.members.is_empty() {
+            // An emptied map keeps its last node until it is cleared.
+            self.members.clear();
+            self.instances.clear();
             self.enter(cx.env, Phase::Empty);
             // On failure the stored members expire again after a failover.
             let _ = self.store(cx);
@@ -650,7 +687,9 @@ impl ClassicGroup {
             member.assignment = assignments.remove(id).unwrap_or_default();
         }
         self.enter(cx.env, Phase::Stable);
-        if let Err(error) = self.store(cx) {
+        let after = weight::record(&Key::Classic, &self.value().encode());
+        let admitted = NO_ROOM_FOR_ASSIGNMENT.unless(cx.may_grow(cx.stored_weight(&Key::Classic), after));
+        if let Err(error) = admitted.and_then(|()| self.store(cx)) {
             for member in self.members.values_mut() {
                 member.assignment = Blob::default();
                 member.refuse_parked(cx, error);
@@ -695,6 +734,7 @@ impl ClassicGroup {
         };
         member.refuse_parked(cx, GroupError::UNKNOWN_MEMBER);
         self.awaited.remove(id);
+        self.members_weight -= member.weight(id);
         self.protocols.remove(&member.protocols);
         if let Some(instance) = &member.instance {
             self.instances.remove(instance);

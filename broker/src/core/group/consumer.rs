@@ -16,12 +16,14 @@ use std::task::Poll;
 
 use ringfence_engine::types::PartitionId;
 
-use super::Client;
+use super::account::NO_ROOM_FOR_MEMBER;
 use super::assignor::Assignor;
-use super::context::{Context, Env, Stored, pause_after};
+use super::context::{Context, Env, pause_after};
 use super::entry::MODERN_COMMIT;
 use super::protocols::Protocols;
 use super::records::{EpochValue, Key, MemberValue, RecordError, Value};
+use super::stored::Stored;
+use super::{Client, weight};
 use crate::core::metadata_cache::MetadataCache;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{
@@ -36,6 +38,8 @@ use member::{Member, Partitions, to_assignment, to_partitions};
 /// Member epochs with which a member leaves: for good, or keeping its partitions for its instance id.
 const LEAVE: i32 = -1;
 const LEAVE_STATIC: i32 = -2;
+/// How long an assignment waits after it has found no memory.
+const MEMORY_RETRY_MS: u64 = 1_000;
 
 #[derive(Debug, Default)]
 pub(super) struct ConsumerGroup {
@@ -45,6 +49,10 @@ pub(super) struct ConsumerGroup {
     /// The version of the topics for which the hash was last checked.
     topics_version: Option<u64>,
     members: BTreeMap<String, Member>,
+    /// The sum of [`weight::subscription`].
+    subscriptions_weight: usize,
+    /// The partitions of the latest target assignment.
+    target_size: usize,
     /// What the members hold.
     taken: Partitions,
     /// Member ids by instance id.
@@ -68,7 +76,7 @@ impl ConsumerGroup {
 
     pub(super) fn restore(stored: &Stored) -> Result<ConsumerGroup, RecordError> {
         let mut group = ConsumerGroup::default();
-        for (key, bytes) in stored {
+        for (key, bytes) in stored.iter() {
             match key {
                 Key::Epoch => {
                     let value = EpochValue::decode(bytes)?;
@@ -93,7 +101,19 @@ impl ConsumerGroup {
             .clone()
             .filter_map(|(id, info)| Some((info.instance.clone()?, id.clone())));
         self.instances = instances.collect();
+        self.subscriptions_weight = infos.clone().map(|(_, info)| weight::subscription(info)).sum();
+        self.target_size = self.members.values().map(|member| member.target.len()).sum();
         self.classic = Protocols::of(infos.filter_map(|(_, info)| Some(&*info.classic()?.protocols)));
+    }
+
+    /// The members' strings count with their stored records.
+    pub(super) fn weight(&self) -> usize {
+        let members = self.len() * weight::CONSUMER + self.subscriptions_weight + self.classic.weight();
+        weight::MEMBERSHIP + members + self.partitions_weight()
+    }
+
+    fn partitions_weight(&self) -> usize {
+        self.target_size.max(self.taken.len()) * weight::ASSIGNED_PARTITION
     }
 
     pub(super) fn check_size(&self, cx: &Context<'_>) -> Result<(), GroupError> {
@@ -214,10 +234,29 @@ impl ConsumerGroup {
         info: MemberValue,
     ) -> Result<(), GroupError> {
         GroupError::RECORD_TOO_LARGE.unless(cx.can_store(&Key::Member(old.to_owned()), &info))?;
+        self.check_memory(cx, (old, id), &info)?;
         self.rename(cx, old, id);
         self.update_member(cx, id, info);
         self.update_target(cx);
         Ok(())
+    }
+
+    fn check_memory(
+        &self,
+        cx: &Context<'_>,
+        (old, id): (&str, &str),
+        info: &MemberValue,
+    ) -> Result<(), GroupError> {
+        let known = self.members.get(old).map(|member| &member.info);
+        if old == id && known == Some(info) {
+            return Ok(());
+        }
+        let weigh = |id: &str, info: &MemberValue| {
+            weight::CONSUMER
+                + weight::subscription(info)
+                + weight::record(&Key::Member(id.to_owned()), &info.encode())
+        };
+        NO_ROOM_FOR_MEMBER.unless(cx.may_grow(known.map_or(0, |known| weigh(old, known)), weigh(id, info)))
     }
 
     /// Renews a member's session and moves it towards its target. Returns whether its assignment changed.
@@ -297,6 +336,7 @@ impl ConsumerGroup {
     }
 
     fn list(&mut self, id: &str, info: &MemberValue) {
+        self.subscriptions_weight += weight::subscription(info);
         self.instances
             .extend(info.instance.clone().map(|instance| (instance, id.to_owned())));
         info.classic()
@@ -304,6 +344,7 @@ impl ConsumerGroup {
     }
 
     fn unlist(&mut self, info: &MemberValue) {
+        self.subscriptions_weight -= weight::subscription(info);
         info.instance
             .as_ref()
             .map(|instance| self.instances.remove(instance));
@@ -370,6 +411,14 @@ impl ConsumerGroup {
         if hash == self.metadata_hash && self.epoch == self.target_epoch {
             return;
         }
+        // A new topic can enlarge many groups at once. Without room, their members keep what they have.
+        let size: usize = topics.values().map(|topic| topic.partitions as usize).sum();
+        if !cx.may_grow(self.partitions_weight(), size * weight::ASSIGNED_PARTITION) {
+            self.next_assignment_at = self.next_assignment_at.max(cx.env.now.after_ms(MEMORY_RETRY_MS));
+            self.topics_version = None;
+            return;
+        }
+        self.target_size = size;
         let previous = ranked
             .iter()
             .enumerate()
@@ -450,6 +499,9 @@ impl ConsumerGroup {
         self.may_downgrade = true;
         for at in self.take(cx, id).iter().flat_map(Member::held) {
             self.taken.remove(at);
+        }
+        if self.is_empty() {
+            self.target_size = 0;
         }
     }
 

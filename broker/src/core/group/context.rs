@@ -1,13 +1,15 @@
 //! What a group sees and may do while it handles one event.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 
 use ringfence_engine::clock::WallTime;
 use ringfence_engine::types::Now;
 
+use super::account::Account;
 use super::records::{BATCH_OVERHEAD, Key, Record, Value};
-use super::{GroupConfig, GroupResult, Term, Ticket};
+use super::stored::Stored;
+use super::{GroupConfig, GroupResult, Term, Ticket, weight};
+use crate::core::budget::Charge;
 use crate::core::coordinator::Producer;
 use crate::core::metadata_cache::MetadataCache;
 use crate::settings::group::ConsumerTiming;
@@ -52,6 +54,7 @@ impl Env<'_> {
 pub(super) struct Effects {
     pub(super) term: Term,
     pub(super) max_batch_bytes: usize,
+    pub(super) charge: Charge,
     pub(super) member_ids: u64,
     pub(super) records: Vec<Record>,
     /// They follow `records`.
@@ -59,12 +62,10 @@ pub(super) struct Effects {
     pub(super) responses: Vec<(Ticket, GroupResult)>,
 }
 
-/// The latest membership records of a group.
-pub(super) type Stored = BTreeMap<Key, Vec<u8>>;
-
 pub(super) struct Context<'a> {
     pub(super) env: Env<'a>,
     pub(super) group: &'a String,
+    pub(super) account: Account,
     pub(super) stored: &'a mut Stored,
     pub(super) effects: &'a mut Effects,
 }
@@ -72,6 +73,17 @@ pub(super) struct Context<'a> {
 impl Context<'_> {
     pub(super) fn respond(&mut self, ticket: Ticket, result: GroupResult) {
         self.effects.responses.push((ticket, result));
+    }
+
+    /// Whether the group may replace something that weighs `before` with something that weighs `after`.
+    pub(super) fn may_grow(&self, before: usize, after: usize) -> bool {
+        let budget = self.effects.charge.budget();
+        (self.account).admits(self.env.now, budget, self.group, after.saturating_sub(before))
+    }
+
+    /// The weight of the record at `key`, if there is one.
+    pub(super) fn stored_weight(&self, key: &Key) -> usize {
+        self.stored.get(key).map_or(0, |value| weight::record(key, value))
     }
 
     /// Whether records of so many bytes fit into one batch.
@@ -117,7 +129,9 @@ impl Context<'_> {
     pub(super) fn erase_all_but(&mut self, kept: &Key) {
         let value = self.stored.remove(kept);
         self.erase_all();
-        self.stored.extend(value.map(|value| (kept.clone(), value)));
+        if let Some(value) = value {
+            self.stored.insert(kept.clone(), value);
+        }
     }
 
     /// The leader epoch and a counter make it unique; the clock covers a restored data directory.

@@ -9,12 +9,15 @@ use ringfence_engine::clock::Correction;
 use ringfence_engine::transactions::Marker;
 use ringfence_engine::types::TopicId;
 
+use super::account::{Account, NO_ROOM_FOR_MEMBER, NO_ROOM_FOR_OFFSETS};
 use super::classic::ClassicGroup;
 use super::consumer::ConsumerGroup;
-use super::context::{Context, Effects, Env, Stored, pause_after};
+use super::context::{Context, Effects, Env, pause_after};
 use super::offsets::Offsets;
 use super::records::{Key, OffsetValue, RecordError, Value};
-use super::{Client, GroupRequest, GroupResponse, GroupResult, Ticket, TransactionalCommit};
+use super::stored::Stored;
+use super::{Client, GroupRequest, GroupResponse, GroupResult, Ticket, TransactionalCommit, weight};
+use crate::core::budget::Charge;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{
     ConsumerHeartbeatRequest, HeartbeatRequest, JoinGroupRequest, LeavingMember, LeftMember, ListedGroup,
@@ -30,6 +33,7 @@ const NOT_CONSUMER: GroupError = GroupError::GROUP_NOT_FOUND.because("the group 
 #[derive(Debug)]
 pub(super) struct Group {
     id: String,
+    account: Account,
     stored: Stored,
     state: State,
     timer: Option<u64>,
@@ -59,7 +63,8 @@ impl Group {
     pub(super) fn new(id: String) -> Group {
         Group {
             id,
-            stored: Stored::new(),
+            account: Account::default(),
+            stored: Stored::default(),
             state: State::default(),
             timer: None,
             rests_until: 0,
@@ -71,12 +76,24 @@ impl Group {
         !self.stored.is_empty() || !self.state.offsets.is_empty()
     }
 
+    /// Called after each event. Its cost does not depend on the size of the group.
+    pub(super) fn update_charge(&mut self, total: &mut Charge) {
+        let members = match &self.state.membership {
+            Membership::Classic(group) => group.weight(),
+            Membership::Consumer(group) => group.weight(),
+        };
+        let id = &self.id;
+        let weight = weight::group(id) + members + self.stored.weight(id) + self.state.offsets.weight(id);
+        self.account.update(if self.exists() { weight } else { 0 }, total);
+    }
+
     fn open<'a>(&'a mut self, env: Env<'a>, effects: &'a mut Effects) -> (&'a mut State, Context<'a>) {
         (
             &mut self.state,
             Context {
                 env,
                 group: &self.id,
+                account: self.account,
                 stored: &mut self.stored,
                 effects,
             },
@@ -101,7 +118,7 @@ impl Group {
                     .insert(topic, index, Value::decode(value)?, producer_id);
             }
             (Key::Offset(topic, index), None) => _ = self.state.offsets.remove(&topic, index),
-            (key, Some(value)) => _ = self.stored.insert(key, value.to_vec()),
+            (key, Some(value)) => self.stored.insert(key, value.to_vec()),
             (key, None) => _ = self.stored.remove(&key),
         }
         Ok(())
@@ -198,13 +215,19 @@ impl Group {
         request: GroupRequest,
         may_create: bool,
     ) {
-        let admitted = if self.exists() {
+        let existed = self.exists();
+        let (state, mut cx) = self.open(env, effects);
+        let admitted = if existed {
             Ok(())
         } else {
-            admit_without_group(&request, client, may_create)
+            admit_without_group(&cx, &request, client, may_create)
         };
-        let (state, mut cx) = self.open(env, effects);
         let result = admitted.and_then(|()| state.handle(&mut cx, ticket, client, request));
+        if !existed && matches!(result, Err(NO_ROOM_FOR_MEMBER | NO_ROOM_FOR_OFFSETS)) {
+            // An empty group would let the client's retry into the reserve.
+            state.delete(&mut cx);
+            cx.effects.records.clear();
+        }
         if let Some(result) = result.transpose() {
             cx.respond(ticket, result);
         }
@@ -257,16 +280,26 @@ impl Group {
 }
 
 /// Whether a request may proceed although its group does not exist.
-fn admit_without_group(request: &GroupRequest, client: &Client, may_create: bool) -> Result<(), GroupError> {
-    let create = GroupError::MAX_SIZE_REACHED.unless(may_create);
+fn admit_without_group(
+    cx: &Context<'_>,
+    request: &GroupRequest,
+    client: &Client,
+    may_create: bool,
+) -> Result<(), GroupError> {
+    let create = |no_room: GroupError| {
+        GroupError::MAX_SIZE_REACHED.unless(may_create)?;
+        no_room.unless(cx.may_grow(0, 0))
+    };
     match request {
-        GroupRequest::Join(join) if join.member.is_empty() => create,
-        GroupRequest::ConsumerHeartbeat(heartbeat) if heartbeat.member_epoch == 0 => create,
+        GroupRequest::Join(join) if join.member.is_empty() => create(NO_ROOM_FOR_MEMBER),
+        GroupRequest::ConsumerHeartbeat(heartbeat) if heartbeat.member_epoch == 0 => {
+            create(NO_ROOM_FOR_MEMBER)
+        }
         GroupRequest::Commit(commit)
         | GroupRequest::CommitInTransaction(TransactionalCommit { commit, .. })
             if commit.generation < 0 =>
         {
-            create
+            create(NO_ROOM_FOR_OFFSETS)
         }
         GroupRequest::Commit(_) if client.version < MODERN_COMMIT => Err(GroupError::ILLEGAL_GENERATION),
         GroupRequest::Join(_) | GroupRequest::Sync(_) => Err(GroupError::UNKNOWN_MEMBER),
@@ -437,12 +470,15 @@ impl Membership {
             return Ok(());
         };
         if classic.is_empty() {
+            NO_ROOM_FOR_MEMBER.unless(cx.may_grow(classic.weight(), weight::MEMBERSHIP))?;
             cx.erase_all();
             *self = Membership::Consumer(ConsumerGroup::create(cx));
             return Ok(());
         }
         let group = ConsumerGroup::from_classic(cx.env, classic.value(), classic.protocols())?;
         group.check_size(cx)?;
+        let keys = 3 * group.len() * cx.group.len();
+        NO_ROOM_FOR_MEMBER.unless(cx.may_grow(classic.weight(), group.weight() + keys))?;
         tracing::info!(group = ?cx.group, "group changes to group.protocol=consumer");
         classic.refuse_parked(cx);
         cx.erase_all_but(&Key::Classic);

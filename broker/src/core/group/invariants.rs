@@ -21,6 +21,7 @@ impl GroupCoordinator {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::budget::Budgets;
     use crate::core::coordinator::Term;
     use crate::core::invariants::assert_each_breaks;
     use crate::settings::BrokerSettings;
@@ -28,7 +29,10 @@ mod tests {
     #[test]
     fn the_check_can_fail() {
         let loading = || {
-            let mut coordinator = GroupCoordinator::new(BrokerSettings::of(&Default::default()).groups);
+            let mut coordinator = GroupCoordinator::new(
+                BrokerSettings::of(&Default::default()).groups,
+                Budgets::default().groups,
+            );
             coordinator.lead(&[Term::default()], 1 << 20);
             coordinator
         };

@@ -4,6 +4,7 @@
 //! requests, time and the results of log operations, and leaves responses and log operations. A response leaves only
 //! when everything that it could reveal is committed in that partition.
 
+mod account;
 mod assignor;
 mod classic;
 mod consumer;
@@ -17,14 +18,17 @@ mod protocols;
 mod records;
 mod request;
 mod sliced;
+mod stored;
 #[cfg(test)]
 mod tests;
+mod weight;
 
 use std::collections::BTreeMap;
 
 use ringfence_engine::clock::Clock;
 use ringfence_engine::types::{Now, PartitionId, TopicId};
 
+use crate::core::budget::Budget;
 use crate::core::coordinator::{LogOperation, LogResult, Term, Ticket};
 use crate::core::metadata_cache::MetadataCache;
 use crate::protocol::group_error::GroupError;
@@ -37,6 +41,7 @@ pub(crate) use request::{Client, GroupCall, GroupRequest, GroupResponse, GroupRe
 #[derive(Debug)]
 pub(crate) struct GroupCoordinator {
     config: GroupConfig,
+    budget: Budget,
     /// From the first event on. The partitions' clocks derive from it.
     clock: Option<Clock>,
     partitions: BTreeMap<u32, OffsetsPartition>,
@@ -46,9 +51,10 @@ pub(crate) struct GroupCoordinator {
 }
 
 impl GroupCoordinator {
-    pub(crate) fn new(config: GroupConfig) -> GroupCoordinator {
+    pub(crate) fn new(config: GroupConfig, budget: Budget) -> GroupCoordinator {
         GroupCoordinator {
             config,
+            budget,
             clock: None,
             partitions: BTreeMap::new(),
             responses: Vec::new(),
@@ -66,7 +72,7 @@ impl GroupCoordinator {
             stays
         });
         for term in terms {
-            let load = || OffsetsPartition::new(*term, max_batch_bytes);
+            let load = || OffsetsPartition::new(*term, max_batch_bytes, &self.budget);
             self.partitions
                 .entry(term.partition.index)
                 .or_insert_with(load)

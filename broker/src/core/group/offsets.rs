@@ -8,13 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringfence_engine::clock::Correction;
 use ringfence_engine::transactions::Marker;
 
+use super::account::NO_ROOM_FOR_OFFSETS;
 use super::context::Context;
 use super::records::{Key, OffsetValue, RECORD_OVERHEAD, Value};
+use super::weight;
 use crate::core::coordinator::Producer;
 use crate::core::metadata_cache::MetadataCache;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{
-    CommittedPartition, CommittedTopic, OffsetCommitRequest, TopicPartitions,
+    CommitTopic, CommittedPartition, CommittedTopic, OffsetCommitRequest, TopicPartitions,
 };
 
 /// Upper bound of an offset's key and value, without their strings.
@@ -26,6 +28,27 @@ pub(super) struct Offsets {
     committed: BTreeMap<String, BTreeMap<i32, OffsetValue>>,
     /// Those that follow the committed one in the log, in order and with their producer ids.
     pending: BTreeMap<(String, i32), Vec<(i64, OffsetValue)>>,
+    committed_total: Total,
+    pending_total: Total,
+}
+
+/// The number and the weight of some offsets.
+#[derive(Debug, Default)]
+struct Total {
+    count: usize,
+    weight: usize,
+}
+
+impl Total {
+    fn add(&mut self, topic: &str, value: &OffsetValue) {
+        self.count += 1;
+        self.weight += weight::offset(topic, &value.metadata);
+    }
+
+    fn remove(&mut self, topic: &str, value: &OffsetValue) {
+        self.count -= 1;
+        self.weight -= weight::offset(topic, &value.metadata);
+    }
 }
 
 impl OffsetValue {
@@ -40,6 +63,57 @@ impl Offsets {
         self.committed.is_empty() && self.pending.is_empty()
     }
 
+    pub(super) fn weight(&self, group: &str) -> usize {
+        let (committed, pending) = (&self.committed_total, &self.pending_total);
+        let maps = self.committed.len() * weight::OFFSET_TOPIC + pending.count * weight::PENDING_OFFSET;
+        maps + committed.weight + pending.weight + (committed.count + pending.count) * group.len()
+    }
+
+    /// A pending offset replaces nothing yet.
+    fn check_memory(
+        &self,
+        cx: &Context<'_>,
+        topics: &[CommitTopic],
+        is_pending: bool,
+    ) -> Result<(), GroupError> {
+        let mut growth = 0;
+        for topic in topics {
+            let weigh = |metadata: &str| weight::offset(&topic.name, metadata) + cx.group.len();
+            let stored = self.committed.get(&topic.name);
+            growth += stored.map_or(weight::OFFSET_TOPIC, |_| 0);
+            for part in &topic.partitions {
+                let after = weigh(part.metadata.as_deref().unwrap_or_default());
+                growth += match stored.and_then(|stored| stored.get(&part.index)) {
+                    _ if is_pending => after + weight::PENDING_OFFSET,
+                    Some(old) => after.saturating_sub(weigh(&old.metadata)),
+                    None => after,
+                };
+            }
+        }
+        NO_ROOM_FOR_OFFSETS.unless(cx.may_grow(0, growth))
+    }
+
+    fn set_committed(&mut self, topic: String, partition: i32, value: OffsetValue) {
+        self.committed_total.add(&topic, &value);
+        match self.committed.get_mut(&topic) {
+            Some(partitions) => {
+                if let Some(old) = partitions.insert(partition, value) {
+                    self.committed_total.remove(&topic, &old);
+                }
+            }
+            None => _ = self.committed.insert(topic, BTreeMap::from([(partition, value)])),
+        }
+    }
+
+    /// Whether there were any.
+    fn remove_pending(&mut self, key: &(String, i32)) -> bool {
+        let pending = self.pending.remove(key).unwrap_or_default();
+        for (_, value) in &pending {
+            self.pending_total.remove(&key.0, value);
+        }
+        !pending.is_empty()
+    }
+
     /// With a producer id, the offset waits for that producer's marker.
     pub(super) fn insert(
         &mut self,
@@ -51,28 +125,37 @@ impl Offsets {
         let key = (topic, partition);
         match producer_id {
             Some(producer_id) => {
-                let pending = self.pending.entry(key).or_default();
-                pending.retain(|(other, _)| *other != producer_id);
+                let mut pending = self.pending.remove(&key).unwrap_or_default();
+                if let Some(at) = pending.iter().position(|(id, _)| *id == producer_id) {
+                    self.pending_total.remove(&key.0, &pending.remove(at).1);
+                }
+                self.pending_total.add(&key.0, &value);
                 pending.push((producer_id, value));
+                self.pending.insert(key, pending);
             }
             None => {
-                self.pending.remove(&key);
-                self.committed.entry(key.0).or_default().insert(partition, value);
+                self.remove_pending(&key);
+                self.set_committed(key.0, partition, value);
             }
         }
     }
 
     pub(super) fn end_transaction(&mut self, marker: &Marker) {
-        self.pending.retain(|(topic, partition), pending| {
+        let mut all = std::mem::take(&mut self.pending);
+        all.retain(|(topic, partition), pending| {
             if let Some(at) = pending.iter().position(|(id, _)| *id == marker.producer_id) {
                 let (_, value) = pending.remove(at);
+                self.pending_total.remove(topic, &value);
                 if marker.is_commit {
-                    pending.drain(..at);
-                    (self.committed.entry(topic.clone()).or_default()).insert(*partition, value);
+                    for (_, earlier) in pending.drain(..at) {
+                        self.pending_total.remove(topic, &earlier);
+                    }
+                    self.set_committed(topic.clone(), *partition, value);
                 }
             }
             !pending.is_empty()
         });
+        self.pending = all;
     }
 
     pub(super) fn refuse_unstable(&self, topics: &mut [CommittedTopic]) {
@@ -88,11 +171,14 @@ impl Offsets {
 
     /// Whether there was an offset.
     pub(super) fn remove(&mut self, topic: &str, partition: i32) -> bool {
-        let was_pending = self.pending.remove(&(topic.to_owned(), partition)).is_some();
+        let was_pending = self.remove_pending(&(topic.to_owned(), partition));
         let Some(partitions) = self.committed.get_mut(topic) else {
             return was_pending;
         };
-        let existed = partitions.remove(&partition).is_some();
+        let existed = partitions
+            .remove(&partition)
+            .inspect(|old| self.committed_total.remove(topic, old))
+            .is_some();
         if partitions.is_empty() {
             self.committed.remove(topic);
         }
@@ -114,6 +200,7 @@ impl Offsets {
                 .map(move |part| fixed + part.metadata.as_ref().map_or(0, String::len))
         });
         GroupError::COMMIT_TOO_LARGE.unless(cx.fits(sizes.sum()))?;
+        self.check_memory(cx, &request.topics, producer.is_some())?;
         let commit_ms = cx.env.time.stamp();
         let expire_ms = match request.retention_ms {
             -1 => -1,

@@ -6,6 +6,7 @@ mod invariants;
 
 use std::cell::Cell;
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::Bound;
 
 use ringfence_engine::clock::Clock;
 use ringfence_engine::types::{Now, TopicId};
@@ -16,6 +17,7 @@ use super::{
     GroupCall, GroupConfig, GroupRequest, GroupResponse, GroupResult, LogOperation, LogResult, Term, Ticket,
 };
 use crate::canary::Mutant;
+use crate::core::budget::{Budget, Charge};
 use crate::core::coordinator::{Loader, LogWriter, Position};
 use crate::core::metadata_cache::MetadataCache;
 use crate::protocol::error::WireError;
@@ -53,13 +55,14 @@ pub(super) struct OffsetsPartition {
 }
 
 impl OffsetsPartition {
-    pub(super) fn new(term: Term, max_batch_bytes: usize) -> OffsetsPartition {
+    pub(super) fn new(term: Term, max_batch_bytes: usize, budget: &Budget) -> OffsetsPartition {
         OffsetsPartition {
             loader: Some(Loader::new(term.partition)),
             groups: Groups::default(),
             effects: Effects {
                 term,
                 max_batch_bytes,
+                charge: Charge::new(budget),
                 member_ids: 0,
                 records: Vec::new(),
                 transactional: None,
@@ -187,6 +190,7 @@ impl OffsetsPartition {
             ..env
         };
         let result = event(group, own, &mut self.effects);
+        group.update_charge(&mut self.effects.charge);
         if group.is_assigning() && !self.assigning.iter().any(|other| other == id) {
             self.assigning.push_back(id.to_owned());
         }
@@ -225,8 +229,16 @@ impl OffsetsPartition {
     }
 
     fn update_all(&mut self, env: Env<'_>, event: impl Fn(&mut Group, Env<'_>, &mut Effects)) {
-        for id in self.groups.by_id.keys().cloned().collect::<Vec<_>>() {
+        let mut after = Bound::Unbounded;
+        while let Some((id, _)) = self
+            .groups
+            .by_id
+            .range::<String, _>((after, Bound::Unbounded))
+            .next()
+        {
+            let id = id.clone();
             self.update(env, &id, &event);
+            after = Bound::Excluded(id);
         }
     }
 
@@ -314,6 +326,7 @@ impl OffsetsPartition {
                     self.loader = None;
                     self.expire_offsets_at = env.now.after_ms(env.config.retention_check_ms);
                     self.update_all(env, |group, env, _| group.renew_sessions(env));
+                    self.effects.charge.budget().on_loaded();
                 }
             }
             (None, LogResult::Appended) => {
@@ -326,7 +339,11 @@ impl OffsetsPartition {
             // The log will never take it: go back to what the log has.
             (None, LogResult::Failed(error @ WireError::MessageTooLarge)) => {
                 self.stall(error, out);
-                *self = OffsetsPartition::new(self.term(), self.effects.max_batch_bytes);
+                *self = OffsetsPartition::new(
+                    self.term(),
+                    self.effects.max_batch_bytes,
+                    self.effects.charge.budget(),
+                );
             }
             (None, LogResult::Failed(error)) => {
                 self.log.refused(env.now);

@@ -2,11 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::weight;
 use crate::protocol::kafka::groups::JoinProtocol;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Protocols {
     members: usize,
+    weight: usize,
     /// How many members offer each.
     offers: BTreeMap<String, usize>,
 }
@@ -26,8 +28,14 @@ impl Protocols {
         self.members
     }
 
+    /// Of the protocols of all members.
+    pub(super) fn weight(&self) -> usize {
+        self.weight
+    }
+
     pub(super) fn add(&mut self, member: &[JoinProtocol]) {
         self.members += 1;
+        self.weight += weight::protocols(member);
         for name in names(member) {
             *self.offers.entry(name.clone()).or_default() += 1;
         }
@@ -35,6 +43,7 @@ impl Protocols {
 
     pub(super) fn remove(&mut self, member: &[JoinProtocol]) {
         self.members -= 1;
+        self.weight -= weight::protocols(member);
         for name in names(member) {
             match self.offers.get_mut(name) {
                 Some(count @ 2..) => *count -= 1,

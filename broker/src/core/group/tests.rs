@@ -1,6 +1,7 @@
 //! The coordinator over a log in memory, without a store.
 
 mod crowds;
+mod memory;
 mod migration;
 
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId};
 
 use super::*;
+use crate::core::budget::Budgets;
 use crate::core::coordinator::topic;
 use crate::core::metadata_cache::NodeInfo;
 use crate::core::shard::tests::rig;
@@ -46,8 +48,9 @@ impl Rig {
             .collect();
         let mut metadata = MetadataCache::new(NodeInfo::default());
         metadata.put_topic(rig::topic(1, 4, &[]));
+        let settings = BrokerSettings::of(&settings);
         let mut rig = Rig {
-            coordinator: GroupCoordinator::new(BrokerSettings::of(&settings).groups),
+            coordinator: GroupCoordinator::new(settings.groups, Budgets::new(settings.memory).groups),
             metadata,
             now: Now::default(),
             term: Term {
@@ -87,7 +90,8 @@ impl Rig {
             LogOperation::Append(records) => {
                 let (mut bytes, base) = (records.to_vec(), self.end);
                 assert!(bytes.len() <= 16 << 10);
-                let mut header = batch::validate(&bytes).unwrap();
+                let mut header = batch::BatchHeader::parse(&bytes).unwrap();
+                assert!(header.is_transactional() || batch::validate(&bytes).is_ok());
                 batch::stamp(&mut bytes, &mut header, base, self.term.epoch, None);
                 self.log.insert(base, BufSlice::copy_of(&bytes));
                 self.end = header.next_offset();
@@ -436,7 +440,7 @@ impl Rig {
 
     /// Another broker takes over, whose clock has been as it is now all along.
     fn replace_broker(&mut self) {
-        self.coordinator = GroupCoordinator::new(self.coordinator.config.clone());
+        self.coordinator = GroupCoordinator::new(self.coordinator.config.clone(), Budgets::default().groups);
         self.fail_over();
     }
 }

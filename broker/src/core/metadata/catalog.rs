@@ -16,6 +16,7 @@ use super::records::{
     topic_id, topic_key,
 };
 use super::topic::Topic;
+use super::topic_memory::{TopicBudget, TopicShape, TopicTotal};
 use super::validation::{TopicError, TopicLimits, authorize_deletion, check_replicas, check_stored_name};
 use super::{Commit, MetadataError, MetadataStore, Transaction, Version};
 use crate::protocol::native::AddPartitions;
@@ -50,6 +51,8 @@ pub struct Catalog<S> {
     epoch: LeaderEpoch,
     defaults: TopicSettings,
     limits: TopicLimits,
+    budget: TopicBudget,
+    total: TopicTotal,
 }
 
 impl<S: MetadataStore> Catalog<S> {
@@ -67,7 +70,34 @@ impl<S: MetadataStore> Catalog<S> {
             epoch,
             defaults,
             limits,
+            budget: TopicBudget::default(),
+            total: TopicTotal::Unknown,
         }
+    }
+
+    pub(crate) fn set_budget(&mut self, budget: TopicBudget) {
+        self.budget = budget;
+    }
+
+    fn check_memory(
+        &mut self,
+        before: Option<TopicShape<'_>>,
+        after: TopicShape<'_>,
+    ) -> Result<(), TopicError> {
+        let growth = after
+            .weight(NODES)
+            .saturating_sub(before.map_or(0, |it| it.weight(NODES)));
+        let measure = || {
+            Ok(self
+                .topics()?
+                .iter()
+                .map(|it| TopicShape::of(it).weight(NODES))
+                .sum())
+        };
+        let mut total = self.total;
+        let result = total.admit(self.budget, growth, measure);
+        self.total = total;
+        result
     }
 
     pub(crate) fn store_mut(&mut self) -> &mut S {
@@ -138,6 +168,13 @@ impl<S: MetadataStore> Catalog<S> {
         if self.store.read(&key)?.is_some() {
             return Err(TopicError::Exists(new.name.to_owned()));
         }
+        let shape = TopicShape {
+            name: new.name,
+            config: &new.config,
+            partitions: new.partitions,
+            factor: NODES,
+        };
+        self.check_memory(None, shape)?;
         let record = TopicRecord {
             id: new.id.to_string(),
             partitions: new.partitions,
@@ -176,6 +213,7 @@ impl<S: MetadataStore> Catalog<S> {
                 found: topic.id,
             });
         }
+        self.total = TopicTotal::Unknown;
         let partitions = topic.partitions.len() as u32;
         let mut transaction = Transaction::default();
         transaction.guard(topic_key(name), version);
@@ -227,6 +265,8 @@ impl<S: MetadataStore> Catalog<S> {
         self.limits.check_change(&stored, &record.settings)?;
         let topic = self.assemble(name, record.clone())?;
         check_replicas(&topic.settings, topic.replication_factor(), NODES)?;
+        let shape = TopicShape::of(&topic);
+        self.check_memory(Some(shape.with_config(&stored)), shape)?;
         let mut transaction = Transaction::default();
         transaction.guard(topic_key(name), version);
         transaction.put(topic_key(name), encode(&record));
@@ -256,6 +296,8 @@ impl<S: MetadataStore> Catalog<S> {
             topic.max_replica_count(),
             &Assignable::only(self.node),
         )?;
+        let shape = TopicShape::of(&topic);
+        self.check_memory(Some(shape), shape.with_partitions(total))?;
         let first_changed = record.partitions / CHUNK;
         if request.validate_only {
             return Ok(Arc::new(topic));

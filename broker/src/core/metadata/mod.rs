@@ -17,6 +17,7 @@ pub(crate) mod shard_load;
 pub(crate) mod stamp;
 mod stored_topic;
 pub(crate) mod topic;
+pub(crate) mod topic_memory;
 pub(crate) mod topic_state;
 pub(crate) mod validation;
 pub(crate) mod view;

@@ -24,6 +24,7 @@ mod messages;
 mod offsets;
 mod partition;
 mod produce;
+mod producer_memory;
 mod repair;
 mod replica_fetcher;
 mod replica_repair;
@@ -47,6 +48,7 @@ use ringfence_engine::store::{Store, StoreEvent};
 use ringfence_engine::types::{LeaderEpoch, Now, PartitionId, ShardId};
 use ringfence_engine::validation::Validator;
 
+use crate::core::budget::Budgets;
 use crate::core::call::CallRef;
 use crate::core::event::{Event, Outbox};
 use crate::core::frontend::{Action, Context, Frontend};
@@ -64,6 +66,7 @@ use crate::settings::{BrokerSettings, Limits, TopicOptions};
 use commands::PendingCommands;
 use follower_session::{FollowerSessions, PendingRequest};
 use partition::Partition;
+use producer_memory::ProducerMemory;
 use replica_fetcher::{LinkId, Links};
 use replica_repair::ReplicaRepairs;
 use shutdown::RunState;
@@ -99,6 +102,8 @@ pub(crate) struct Shard {
     /// (deadline, task).
     deadlines: BTreeSet<(u64, u64)>,
     unknown_producers: UnknownProducers,
+    budgets: Budgets,
+    producer_memory: ProducerMemory,
     validator: Validator,
     validates_compressed: bool,
     compaction_defaults: TopicOptions,
@@ -175,8 +180,21 @@ impl Shard {
         id: ShardId,
         node: NodeInfo,
         limits: Limits,
+        store: Store,
+        stats: Arc<ShardStats>,
+    ) -> Shard {
+        let budgets = Budgets::new(BrokerSettings::of(&node.settings).memory);
+        Shard::with_budgets(id, node, limits, store, stats, budgets)
+    }
+
+    /// Like [`Self::new`], with budgets that other shards use too.
+    pub(crate) fn with_budgets(
+        id: ShardId,
+        node: NodeInfo,
+        limits: Limits,
         mut store: Store,
         stats: Arc<ShardStats>,
+        budgets: Budgets,
     ) -> Shard {
         let settings = BrokerSettings::of(&node.settings);
         if let Some(bytes) = settings.cleaner_memory(node.shards) {
@@ -186,8 +204,8 @@ impl Shard {
             FollowerSessions::new(follower_session::share_of(limits.catch_up_rate, node.shards));
         Shard {
             id,
-            groups: GroupCoordinator::new(settings.groups),
-            transactions: TransactionCoordinator::new(settings.transactions),
+            groups: GroupCoordinator::new(settings.groups, budgets.groups.clone()),
+            transactions: TransactionCoordinator::new(settings.transactions, budgets.transactions.clone()),
             admissions: Admissions::new(),
             held_commits: HeldResponses::new(),
             inquiries: Inquiries::default(),
@@ -196,7 +214,9 @@ impl Shard {
             transaction_calls: Table::default(),
             watches: Watches::default(),
             roles_changed: false,
-            frontend: Frontend::new(id, &node, &limits, &stats),
+            frontend: Frontend::new(id, &node, &limits, &stats, &budgets),
+            producer_memory: ProducerMemory::new(&budgets, &store),
+            budgets,
             // Back-pressure keeps requests below this; only batches that outlive their request can reach it.
             validator: Validator::new(
                 limits

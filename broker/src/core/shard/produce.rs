@@ -216,6 +216,14 @@ impl Shard {
             let response = self.not_appended(request.partition, (&error).into(), error.to_string());
             return self.cancel_append(now, request.token, response, out);
         }
+        if let Err(full) = self.producer_memory.admit(now, &self.store, &request) {
+            let response = self.not_appended(
+                request.partition,
+                WireError::Overloaded,
+                full.refusal().to_owned(),
+            );
+            return self.cancel_append(now, request.token, response, out);
+        }
         let mut rules = self.validation_rules(now, request.partition);
         rules.allows_transaction = allows_transaction;
         if let Some(outcome) = self.validator.submit(request, rules) {

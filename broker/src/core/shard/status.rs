@@ -44,6 +44,10 @@ impl Shard {
         self.stats.clock_step_seconds.set(step_ms / 1000);
         self.stats.groups.set(self.groups.group_count() as u64);
         (self.stats.open_transactions).set(self.transactions.open_transactions() as u64);
+        self.producer_memory.measure(&self.store);
+        if self.id.0 == 0 {
+            self.stats.publish_budgets(&self.budgets);
+        }
         self.publish_stable_offsets(now);
         let (mean, p99) = self
             .sync_latency

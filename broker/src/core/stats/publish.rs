@@ -6,10 +6,25 @@ use ringfence_engine::io::uring::{Injector, RingStats};
 use ringfence_engine::store::{Shortage, Store, StoreGauges};
 
 use super::{ShardStats, TruncationKind};
+use crate::core::budget::Budgets;
 use crate::protocol::error::WireError;
 use crate::protocol::native::Api;
 
 impl ShardStats {
+    pub(crate) fn publish_budgets(&self, budgets: &Budgets) {
+        for (gauge, budget) in [
+            (&self.transaction_memory_bytes, &budgets.transactions),
+            (&self.group_memory_bytes, &budgets.groups),
+            (&self.producer_memory_bytes, &budgets.producers),
+            (&self.aborted_transaction_memory_bytes, &budgets.aborted),
+            (&self.fetch_session_memory_bytes, &budgets.fetch_sessions),
+        ] {
+            gauge.set(budget.used() as u64);
+        }
+        self.budget_used_percent.set(budgets.max_percent() as u64);
+        self.budget_refusals.set(budgets.refusals());
+    }
+
     /// Counts a request.
     pub fn request(&self, api: Api) {
         if let Some(at) = Api::ALL.iter().position(|known| *known == api) {

@@ -172,6 +172,13 @@ define_metrics! {
     Gauge pub(crate) open_transactions "Transactions that this broker coordinates and that have not ended in all their partitions.";
     Gauge pub(crate) stable_offset_lag "Records between the last stable offset and the high watermark, over the partitions that this broker leads.";
     Gauge pub(crate) stuck_stable_offsets "Led partitions whose last stable offset lags, and has not moved for a minute.";
+    Gauge pub(crate) transaction_memory_bytes "Bytes in use of transaction.memory.bytes. Shard 0 reports for the broker.";
+    Gauge pub(crate) group_memory_bytes "Bytes in use of group.memory.bytes. Shard 0 reports for the broker.";
+    Gauge pub(crate) producer_memory_bytes "Bytes in use of producer.memory.bytes. Shard 0 reports for the broker.";
+    Gauge pub(crate) aborted_transaction_memory_bytes "Bytes in use of aborted.transaction.memory.bytes. Shard 0 reports for the broker.";
+    Gauge pub(crate) fetch_session_memory_bytes "Bytes in use of fetch.session.memory.bytes. Shard 0 reports for the broker.";
+    Gauge pub(crate) budget_used_percent "Use of the fullest memory budget for clients' state; refusals begin at 75. Shard 0 reports for the broker.";
+    Counter pub(crate) budget_refusals "Requests that a memory budget for clients' state had no room for. Shard 0 reports for the broker.";
     Gauge pub(crate) groups "Consumer groups that this broker coordinates.";
     Counter pub(crate) group_errors "Group requests that the coordinator refused, rebalances in progress included.";
     Counter pub(crate) quota_throttles "Times that a connection had to wait for its client's quota.";

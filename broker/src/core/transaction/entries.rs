@@ -1,6 +1,7 @@
 //! The transactional ids of one partition in memory, and what each request does to them.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use ringfence_engine::batch::{self, BatchHeader};
 use ringfence_engine::types::{LeaderEpoch, Now, PartitionId, TopicId};
@@ -8,7 +9,9 @@ use ringfence_engine::types::{LeaderEpoch, Now, PartitionId, TopicId};
 use super::entry::{Entry, Fate, NEEDS_ID};
 use super::records::decode_key;
 use super::request::NamedPartition;
+use super::usage::{Footprint, Usage};
 use super::{Context, Stamp, TransactionRequest, TransactionResponse, TransactionResult, UNAVAILABLE};
+use crate::core::budget::Budget;
 use crate::core::coordinator::{Producer, RecordError, Replay, Value};
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::transactions::{DescribedTransaction, ListedTransaction};
@@ -21,10 +24,11 @@ const TOO_MANY_IDS: GroupError = GroupError::INVALID_REQUEST.because(
     "the coordinator has too many transactional ids; reuse them, or lower transactional.id.expiration.ms",
 );
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Entries {
-    by_id: BTreeMap<String, Entry>,
-    by_producer: BTreeMap<i64, String>,
+    by_id: BTreeMap<Rc<str>, Entry>,
+    by_producer: BTreeMap<i64, Rc<str>>,
+    usage: Usage,
     /// An unused producer id that names this partition.
     spare_id: Option<i64>,
     /// Of the next admissions.
@@ -44,8 +48,10 @@ impl Replay for Entries {
             let found = found?;
             let id = decode_key(found.key.unwrap_or_default())?;
             match found.value {
-                Some(value) => self.by_id.insert(id, Entry::restore(Value::decode(value)?)?),
-                None => self.by_id.remove(&id),
+                Some(value) => self
+                    .by_id
+                    .insert(id.into(), Entry::restore(Value::decode(value)?)?),
+                None => self.by_id.remove(&*id),
             };
         }
         Ok(())
@@ -54,8 +60,10 @@ impl Replay for Entries {
     fn finish(&mut self) -> Result<(), RecordError> {
         for (id, entry) in &self.by_id {
             self.by_producer
-                .extend(entry.producer_ids().map(|own| (own, id.clone())));
+                .extend(entry.producer_ids().map(|own| (own, Rc::clone(id))));
+            self.usage.replace(None, Some(Footprint::of(id, entry)));
         }
+        self.usage.budget().on_loaded();
         Ok(())
     }
 }
@@ -71,26 +79,41 @@ fn known_partition(cx: &Context<'_>, topic: TopicId, index: i32) -> Result<Named
 }
 
 impl Entries {
-    pub(super) fn new(epoch: LeaderEpoch) -> Entries {
+    pub(super) fn new(epoch: LeaderEpoch, budget: &Budget) -> Entries {
         let stamp = Stamp {
             coordinator_epoch: epoch.0.cast_signed(),
             count: 0,
         };
+        Entries::empty(stamp, budget)
+    }
+
+    fn empty(stamp: Stamp, budget: &Budget) -> Entries {
         Entries {
+            by_id: BTreeMap::new(),
+            by_producer: BTreeMap::new(),
+            usage: Usage::new(budget),
+            spare_id: None,
             stamp,
-            ..Entries::default()
         }
     }
 
     /// For loading the log again in the same epoch.
     pub(super) fn emptied(&self) -> Entries {
-        Entries {
-            stamp: self.stamp,
-            ..Entries::default()
-        }
+        Entries::empty(self.stamp, self.usage.budget())
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&String, &Entry)> {
+    pub(super) fn usage(&self) -> &Usage {
+        &self.usage
+    }
+
+    /// The one copy of an id that all indexes share, or a new one for an unknown id.
+    pub(super) fn shared(&self, id: &str) -> Rc<str> {
+        self.by_id
+            .get_key_value(id)
+            .map_or_else(|| id.into(), |(id, _)| Rc::clone(id))
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&Rc<str>, &Entry)> {
         self.by_id.iter()
     }
 
@@ -98,6 +121,7 @@ impl Entries {
         self.by_id.get(id)
     }
 
+    /// Not for changes to its producer ids or its [`Footprint`].
     pub(super) fn get_mut(&mut self, id: &str) -> Option<&mut Entry> {
         self.by_id.get_mut(id)
     }
@@ -116,27 +140,32 @@ impl Entries {
     }
 
     /// The transactional id that a request is about; empty if there is none.
-    pub(super) fn subject<'a>(&'a self, request: &'a TransactionRequest) -> &'a str {
+    pub(super) fn subject(&self, request: &TransactionRequest) -> Rc<str> {
         match request {
-            TransactionRequest::Inquire(inquiry) => {
-                self.by_producer.get(&inquiry.producer_id).map_or("", |id| id)
-            }
-            _ => request.transactional_id(),
+            TransactionRequest::Inquire(inquiry) => self
+                .by_producer
+                .get(&inquiry.producer_id)
+                .cloned()
+                .unwrap_or_default(),
+            _ => self.shared(request.transactional_id()),
         }
     }
 
-    /// Makes a change that may affect an entry's producer ids.
+    /// Makes a change that may affect an entry's producer ids or its footprint.
     fn reindexed<T>(&mut self, id: &str, change: impl FnOnce(&mut Entries) -> T) -> T {
-        let before = self.get(id).map(Entry::producer_ids);
+        let indexed = |entry: &Entry| (entry.producer_ids(), Footprint::of(id, entry));
+        let (before, old_footprint) = self.get(id).map(indexed).unzip();
         let result = change(self);
-        let after = self.get(id).map(Entry::producer_ids);
+        let (after, new_footprint) = self.get(id).map(indexed).unzip();
+        self.usage.replace(old_footprint, new_footprint);
         if before != after {
+            let id = self.shared(id);
             before
                 .iter()
                 .flatten()
                 .for_each(|old| _ = self.by_producer.remove(old));
             self.by_producer
-                .extend(after.iter().flatten().map(|new| (*new, id.to_owned())));
+                .extend(after.iter().flatten().map(|new| (*new, Rc::clone(&id))));
         }
         result
     }
@@ -151,36 +180,43 @@ impl Entries {
         self.get(id).is_some_and(|entry| entry.state.is_idle())
     }
 
-    pub(super) fn apply(&mut self, cx: &Context<'_>, request: &TransactionRequest) -> TransactionResult {
-        self.reindexed(request.transactional_id(), |entries| {
-            entries.dispatch(cx, request)
-        })
+    /// `subject` is from [`Self::subject`].
+    pub(super) fn apply(
+        &mut self,
+        cx: &Context<'_>,
+        subject: &Rc<str>,
+        request: &TransactionRequest,
+    ) -> TransactionResult {
+        self.reindexed(subject, |entries| entries.dispatch(cx, subject, request))
     }
 
-    fn dispatch(&mut self, cx: &Context<'_>, request: &TransactionRequest) -> TransactionResult {
+    fn dispatch(
+        &mut self,
+        cx: &Context<'_>,
+        subject: &Rc<str>,
+        request: &TransactionRequest,
+    ) -> TransactionResult {
         use TransactionResponse::{Done, Producer};
         match *request {
             TransactionRequest::Init {
-                ref id,
-                timeout_ms,
-                current,
-            } => self.init(cx, id, timeout_ms, current).map(Producer),
+                timeout_ms, current, ..
+            } => self.init(cx, subject, timeout_ms, current).map(Producer),
             TransactionRequest::Add {
                 ref id,
                 producer,
                 ref partitions,
             } => self
-                .entry(id)?
+                .entry_with_room(cx, id, producer, partitions)?
                 .add(producer, partitions, cx.now.wall_ms)
                 .map(|()| Done),
             TransactionRequest::Admit(ref admission) => self.admit(cx, admission),
             TransactionRequest::Inquire(ref inquiry) => self.inquire(cx, inquiry),
             TransactionRequest::End {
-                ref id,
                 producer,
                 is_commit,
                 bumps_epoch,
-            } => match self.by_id.get_mut(id) {
+                ..
+            } => match self.by_id.get_mut(subject) {
                 Some(entry) if bumps_epoch => entry.end_epoch(producer, is_commit, &mut self.spare_id),
                 Some(entry) => entry.end(producer, is_commit),
                 None => Err(GroupError::INVALID_PRODUCER_ID_MAPPING),
@@ -192,14 +228,25 @@ impl Entries {
         }
     }
 
-    fn entry(&mut self, id: &str) -> Result<&mut Entry, GroupError> {
-        (self.by_id.get_mut(id)).ok_or(GroupError::INVALID_PRODUCER_ID_MAPPING)
+    fn entry_with_room(
+        &mut self,
+        cx: &Context<'_>,
+        id: &str,
+        producer: Producer,
+        added: &[NamedPartition],
+    ) -> Result<&mut Entry, GroupError> {
+        let entry = (self.by_id.get_mut(id)).ok_or(GroupError::INVALID_PRODUCER_ID_MAPPING)?;
+        // Any other producer adds nothing, and must learn that it is fenced.
+        if producer == entry.producer {
+            self.usage.admit_partitions(cx.now, entry, added)?;
+        }
+        Ok(entry)
     }
 
     fn init(
         &mut self,
         cx: &Context<'_>,
-        id: &str,
+        id: &Rc<str>,
         timeout_ms: i32,
         current: Option<Producer>,
     ) -> Result<Producer, GroupError> {
@@ -207,12 +254,13 @@ impl Entries {
             return entry.init(timeout_ms, current, &mut self.spare_id);
         }
         TOO_MANY_IDS.unless(self.by_id.len() < MAX_IDS)?;
+        self.usage.admit_id(cx.now, id)?;
         let producer = Producer {
             id: self.spare_id.take().ok_or(NEEDS_ID)?,
             epoch: cx.config.first_epoch,
         };
         let entry = Entry::new(producer, timeout_ms);
-        Ok(self.by_id.entry(id.to_owned()).or_insert(entry).producer)
+        Ok(self.by_id.entry(Rc::clone(id)).or_insert(entry).producer)
     }
 
     fn admit(&mut self, cx: &Context<'_>, admission: &AdmissionRequest) -> TransactionResult {
@@ -221,7 +269,13 @@ impl Entries {
             id: admission.producer_id,
             epoch: admission.producer_epoch,
         };
-        let entry = self.entry(&admission.transactional_id)?;
+        let added = admission.adds.then_some(std::slice::from_ref(&partition));
+        let entry = self.entry_with_room(
+            cx,
+            &admission.transactional_id,
+            producer,
+            added.unwrap_or_default(),
+        )?;
         let owes_marker = entry
             .previous()
             .is_some_and(|it| it.partitions.contains(&partition));
@@ -289,7 +343,7 @@ impl Entries {
     fn list(&self, now: Now) -> TransactionResponse {
         let listed = self.by_id.iter().map(|(id, entry)| {
             let listed = ListedTransaction {
-                transactional_id: id.clone(),
+                transactional_id: id.to_string(),
                 producer_id: entry.producer.id,
                 state: format!("{:?}", entry.state),
             };

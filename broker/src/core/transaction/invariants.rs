@@ -21,6 +21,7 @@ impl TransactionCoordinator {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::budget::Budgets;
     use crate::core::coordinator::Term;
     use crate::core::invariants::assert_each_breaks;
     use crate::settings::BrokerSettings;
@@ -28,8 +29,10 @@ mod tests {
     #[test]
     fn the_check_can_fail() {
         let loading = || {
-            let mut coordinator =
-                TransactionCoordinator::new(BrokerSettings::of(&Default::default()).transactions);
+            let mut coordinator = TransactionCoordinator::new(
+                BrokerSettings::of(&Default::default()).transactions,
+                Budgets::default().transactions,
+            );
             coordinator.lead(&[Term::default()]);
             coordinator
         };

@@ -19,11 +19,13 @@ mod stuck;
 #[cfg(test)]
 mod tests;
 mod timers;
+mod usage;
 
 use std::collections::BTreeMap;
 
 use ringfence_engine::types::{Now, PartitionId};
 
+use crate::core::budget::Budget;
 use crate::core::coordinator::{LogOperation, LogResult, Term, Ticket, topic};
 use crate::core::metadata_cache::MetadataCache;
 use crate::protocol::group_error::GroupError;
@@ -75,6 +77,7 @@ struct Context<'a> {
 #[derive(Debug)]
 pub(crate) struct TransactionCoordinator {
     config: TransactionConfig,
+    budget: Budget,
     partitions: BTreeMap<u32, StatePartition>,
     outputs: Vec<Output>,
     /// No partition has anything to do before this.
@@ -82,9 +85,10 @@ pub(crate) struct TransactionCoordinator {
 }
 
 impl TransactionCoordinator {
-    pub(crate) fn new(config: TransactionConfig) -> TransactionCoordinator {
+    pub(crate) fn new(config: TransactionConfig, budget: Budget) -> TransactionCoordinator {
         TransactionCoordinator {
             config,
+            budget,
             partitions: BTreeMap::new(),
             outputs: Vec::new(),
             wake_at: None,
@@ -101,7 +105,8 @@ impl TransactionCoordinator {
             stays
         });
         for term in terms {
-            (self.partitions.entry(term.partition.index)).or_insert_with(|| StatePartition::new(*term));
+            (self.partitions.entry(term.partition.index))
+                .or_insert_with(|| StatePartition::new(*term, &self.budget));
             self.wake_at = Some(0);
         }
     }

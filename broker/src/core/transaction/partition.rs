@@ -4,6 +4,7 @@
 mod invariants;
 
 use std::collections::{BTreeSet, VecDeque};
+use std::rc::Rc;
 
 use ringfence_engine::types::Now;
 
@@ -14,6 +15,7 @@ use super::records::record;
 use super::timers::Timers;
 use super::{Context, Output, TransactionRequest, TransactionResponse, TransactionResult, UNAVAILABLE};
 use crate::canary::Mutant;
+use crate::core::budget::Budget;
 use crate::core::coordinator::{Loader, LogOperation, LogResult, LogWriter, Position, Term, Ticket};
 use crate::protocol::error::WireError;
 use crate::protocol::group_error::GroupError;
@@ -74,11 +76,11 @@ fn millis(value: i64) -> u64 {
 }
 
 impl StatePartition {
-    pub(super) fn new(term: Term) -> StatePartition {
+    pub(super) fn new(term: Term, budget: &Budget) -> StatePartition {
         StatePartition {
             term,
             loader: Some(Loader::new(term.partition)),
-            entries: Entries::new(term.epoch),
+            entries: Entries::new(term.epoch, budget),
             log: LogWriter::default(),
             held: VecDeque::new(),
             parked: VecDeque::new(),
@@ -94,7 +96,7 @@ impl StatePartition {
     }
 
     pub(super) fn open_transactions(&self) -> usize {
-        self.entries.iter().filter(|(_, it)| !it.state.is_idle()).count()
+        self.entries.usage().open_transactions()
     }
 
     /// Fails every request that waits. Decisions stay, and take effect once the log has them.
@@ -123,9 +125,9 @@ impl StatePartition {
             };
             return cx.out.push(Output::Respond(ticket, Err(error)));
         }
-        let id = &self.entries.subject(&request).to_owned();
+        let id = &self.entries.subject(&request);
         let before = self.entries.get(id).map(|entry| entry.state);
-        let result = self.entries.apply(cx, &request);
+        let result = self.entries.apply(cx, id, &request);
         self.store(cx, id, before);
         match result {
             Err(cause @ (GroupError::CONCURRENT_TRANSACTIONS | NEEDS_ID)) => {
@@ -171,7 +173,7 @@ impl StatePartition {
     }
 
     /// Writes an entry if it has changed, and starts what its new state calls for.
-    fn store(&mut self, cx: &Context<'_>, id: &str, before: Option<State>) {
+    fn store(&mut self, cx: &Context<'_>, id: &Rc<str>, before: Option<State>) {
         let Some(entry) = self.entries.get_mut(id) else {
             return;
         };
@@ -179,7 +181,7 @@ impl StatePartition {
             return;
         };
         self.log
-            .push(vec![record(&id.to_owned(), Some(&value))], BATCH_BYTES);
+            .push(vec![record(&id.to_string(), Some(&value))], BATCH_BYTES);
         entry.stored_at = self.log.pushed();
         match entry.state {
             State::Ongoing if before == Some(State::Ongoing) => {}
@@ -188,7 +190,7 @@ impl StatePartition {
             }
             State::PrepareCommit | State::PrepareAbort => {
                 self.timers.set(id, None);
-                self.hold(cx.now, self.log.pushed(), Effect::WriteMarkers(id.to_owned()));
+                self.hold(cx.now, self.log.pushed(), Effect::WriteMarkers(id.to_string()));
             }
             _ => (self.timers).set(id, Some(cx.now.after_ms(cx.config.id_expiration_ms))),
         }
@@ -292,7 +294,10 @@ impl StatePartition {
         let completed = self.markers.take_completed();
         for id in &completed {
             if self.entries.complete(id) {
-                self.timers.set(id, Some(cx.now.after_ms(COMPLETION_DELAY_MS)));
+                self.timers.set(
+                    &self.entries.shared(id),
+                    Some(cx.now.after_ms(COMPLETION_DELAY_MS)),
+                );
             }
         }
         let completed = BTreeSet::from_iter(completed);
@@ -317,7 +322,7 @@ impl StatePartition {
                 Some(entry) if entry.is_changed() => self.store(cx, &id, None),
                 _ => {
                     self.entries.remove(&id);
-                    self.log.push(vec![record(&id, None)], BATCH_BYTES);
+                    self.log.push(vec![record(&id.to_string(), None)], BATCH_BYTES);
                 }
             }
         }
@@ -348,7 +353,7 @@ impl StatePartition {
                 self.stall(error, cx.out);
                 *self = StatePartition {
                     entries: self.entries.emptied(),
-                    ..StatePartition::new(self.term)
+                    ..StatePartition::new(self.term, self.entries.usage().budget())
                 };
             }
             (None, LogResult::Failed(error)) => {
@@ -366,14 +371,18 @@ impl StatePartition {
             |total: u64, since: i64| total.saturating_sub(millis(cx.now.wall_ms.saturating_sub(since)));
         let (expiry, mut decided) = (cx.config.id_expiration_ms, Vec::new());
         for (id, entry) in self.entries.iter() {
-            decided.extend(entry.previous().map(|decision| (id.clone(), decision.clone())));
+            decided.extend(
+                entry
+                    .previous()
+                    .map(|decision| (id.to_string(), decision.clone())),
+            );
             let wait_ms = match entry.state {
                 State::Ongoing => left(millis(entry.timeout_ms.into()), entry.started_ms),
                 state if state.is_idle() => {
                     left(expiry, entry.updated_ms).max(expiry.min(MIN_EXPIRY_AFTER_LOAD_MS))
                 }
                 _ => {
-                    decided.push((id.clone(), entry.decision()));
+                    decided.push((id.to_string(), entry.decision()));
                     continue;
                 }
             };

@@ -1,5 +1,7 @@
 //! The orders of events that the simulator rarely reaches: late messages, and epochs that run out.
 
+mod memory;
+
 use std::sync::Arc;
 
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};

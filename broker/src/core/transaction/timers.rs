@@ -1,23 +1,24 @@
 //! One deadline per transactional id: the timeout of its transaction, the record of its completion, or its expiry.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use ringfence_engine::types::Now;
 
 #[derive(Debug, Default)]
 pub(super) struct Timers {
-    by_id: BTreeMap<String, u64>,
-    by_time: BTreeSet<(u64, String)>,
+    by_id: BTreeMap<Rc<str>, u64>,
+    by_time: BTreeSet<(u64, Rc<str>)>,
 }
 
 impl Timers {
-    pub(super) fn set(&mut self, id: &str, deadline: Option<u64>) {
+    pub(super) fn set(&mut self, id: &Rc<str>, deadline: Option<u64>) {
         if let Some((id, old)) = self.by_id.remove_entry(id) {
             self.by_time.remove(&(old, id));
         }
         if let Some(deadline) = deadline {
-            self.by_id.insert(id.to_owned(), deadline);
-            self.by_time.insert((deadline, id.to_owned()));
+            self.by_id.insert(Rc::clone(id), deadline);
+            self.by_time.insert((deadline, Rc::clone(id)));
         }
     }
 
@@ -30,7 +31,7 @@ impl Timers {
         self.by_time.first().map(|(at, _)| *at)
     }
 
-    pub(super) fn pop_due(&mut self, now: Now) -> Option<String> {
+    pub(super) fn pop_due(&mut self, now: Now) -> Option<Rc<str>> {
         let (_, id) = self.by_time.first().filter(|(at, _)| *at <= now.mono)?.clone();
         self.set(&id, None);
         Some(id)

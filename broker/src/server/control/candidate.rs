@@ -22,10 +22,12 @@ use super::random_id;
 use super::reachability::{Reporter, outnumbered};
 use crate::core::controller::{Controller, Effect, Event, Outbox, Settings};
 use crate::core::metadata::records::{CLUSTER, LAST_WRITE};
+use crate::core::metadata::topic_memory::TopicBudget;
 use crate::core::metadata::{Commit, MetadataError, Transaction, Version};
 use crate::protocol::native::{ClusterId, ControllerEpoch, Request, Response};
 use crate::server::console::OwnBroker;
 use crate::server::http::ControllerStatus;
+use crate::server::sizing::Machine;
 use crate::server::store::etcd::{Campaign, Etcd, Leadership, Renewal};
 use crate::settings::live::LiveSettings;
 
@@ -218,6 +220,8 @@ impl ControllerCandidate {
         controller.start_timeouts(now());
         let mut live_settings = self.live_settings.clone();
         controller.configure(&live_settings.borrow_and_update());
+        let memory = live_settings.borrow().config().settings().memory;
+        controller.set_topic_budget(TopicBudget::new(memory.on_host(Machine::detect().memory)));
         controller.set_start_revision(leadership.create_revision);
         let restore_detector = RestoreDetector::default();
         if let Some(node) = former.filter(|node| *node != self.identity.node) {

@@ -2,8 +2,8 @@
 //!
 //! Other brokers hold the log end offsets, so a thread queries them as a client. A scrape shows its last result.
 
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 use std::{fmt, io, thread};
 
 use prometheus_client::collector::Collector;
@@ -15,10 +15,24 @@ use crate::client::executor;
 use crate::client::groups::{GroupClient, GroupLag};
 use crate::core::stats::ShardStats;
 
+/// A measurement visits every offset. Groups of more bytes than this are measured only for a while after each scrape.
+const ALWAYS_MEASURED_BYTES: u64 = 4 << 20;
+const MEASURED_AFTER_SCRAPE: Duration = Duration::from_secs(900);
+
+#[derive(Debug, Default)]
+struct State {
+    lags: Vec<GroupLag>,
+    scraped_at: Option<Instant>,
+}
+
 #[derive(Debug, Clone, Default)]
-pub(super) struct GroupLags(Arc<Mutex<Vec<GroupLag>>>);
+pub(super) struct GroupLags(Arc<Mutex<State>>);
 
 impl GroupLags {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Measures until the process ends.
     pub(super) fn start(
         &self,
@@ -30,14 +44,21 @@ impl GroupLags {
         let measure_for_ever = move || loop {
             thread::sleep(interval);
             let has_groups = stats.iter().any(|shard| shard.groups.get() > 0);
-            let measured = if has_groups {
+            let is_cheap = stats
+                .iter()
+                .all(|shard| shard.group_memory_bytes.get() <= ALWAYS_MEASURED_BYTES);
+            let is_scraped = lags
+                .state()
+                .scraped_at
+                .is_some_and(|at| at.elapsed() < interval + MEASURED_AFTER_SCRAPE);
+            let measured = if has_groups && (is_cheap || is_scraped) {
                 measure(client())
             } else {
                 Ok(Vec::new())
             };
             let measured =
                 measured.inspect_err(|error| tracing::warn!(%error, "cannot measure the lag of groups"));
-            *lags.0.lock().unwrap_or_else(PoisonError::into_inner) = measured.unwrap_or_default();
+            lags.state().lags = measured.unwrap_or_default();
         };
         thread::Builder::new()
             .name("group-lag".to_owned())
@@ -56,7 +77,9 @@ impl Collector for GroupLags {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let help = "Records of a topic behind a group's committed offsets, by group and topic, on the group's coordinator";
         let mut family = encoder.encode_descriptor("group_lag_records", help, None, MetricType::Gauge)?;
-        for listed in self.0.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+        let mut state = self.state();
+        state.scraped_at = Some(Instant::now());
+        for listed in &state.lags {
             for (topic, lag) in listed
                 .topics
                 .iter()

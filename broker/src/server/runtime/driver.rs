@@ -3,6 +3,7 @@
 use super::disk_scenarios::DiskScenarios;
 use super::mailbox::{Outgoing, Post};
 use super::{ServeError, ThreadEvent};
+use crate::core::budget::Budgets;
 use crate::core::command::ShardEvent;
 use crate::core::event::{Event, Outbox};
 use crate::core::fault::Plan;
@@ -37,6 +38,7 @@ pub(super) struct ShardSetup {
     pub(super) ring: RingConfig,
     pub(super) io_driver: ringfence_engine::io::uring::Driver,
     pub(super) store: StoreConfig,
+    pub(super) budgets: Budgets,
     pub(super) node: NodeInfo,
     pub(super) limits: crate::settings::Limits,
     pub(super) endpoint: Endpoint<Post>,
@@ -78,7 +80,14 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
             setup.endpoint.waker(),
             Arc::clone(&setup.stats),
         ),
-        shard: Shard::new(id, setup.node, setup.limits, store, Arc::clone(&setup.stats)),
+        shard: Shard::with_budgets(
+            id,
+            setup.node,
+            setup.limits,
+            store,
+            Arc::clone(&setup.stats),
+            setup.budgets,
+        ),
         id,
         stats: setup.stats,
         faults_published: 0,

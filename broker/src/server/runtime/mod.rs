@@ -46,12 +46,14 @@ use super::recovery;
 use super::scenarios::Restart;
 use super::sizing::{JournalDisk, Machine, Sizes, default_shards, journal_for};
 use super::tls::Gateway;
+use crate::core::budget::Budgets;
 use crate::core::controller;
 use crate::core::fault::{self, Plan};
 use crate::core::listener::ConnectionQuota;
 use crate::core::metadata::MetadataError;
 use crate::core::metadata::boot::{Boot, Start, boot, cluster_id};
 use crate::core::metadata::catalog::Catalog;
+use crate::core::metadata::topic_memory::TopicBudget;
 use crate::core::metadata::validation::TopicLimits;
 use crate::core::metadata_cache::NodeInfo;
 use crate::core::stats::ShardStats;
@@ -206,12 +208,14 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
         journal_bytes: Some(sizes.journal),
         ..config.clone()
     };
+    let memory = config.settings().memory.on_host(machine.memory);
     warn_of_small_journals(config);
     let admin = restart.admin_listener(config.admin)?;
     let mut binder = restart.binder();
     let ports = Ports::claim(config, shards, &mut binder)?;
     let advertised = ports.record(config.node_id)?;
     let (mut catalog, boot, disk) = open_metadata(&data, config, recovers, restart.power_cuts())?;
+    catalog.set_budget(TopicBudget::new(memory));
     if let (true, MetadataChoice::Etcd(etcd)) = (recovers, &config.metadata) {
         recovery::prepare(data.path(), etcd, config.node_id, &mut catalog, &boot)?;
     }
@@ -266,10 +270,12 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
     let ring = RingConfig::new(data.path());
     let device = device_queue(config);
     let connections = ConnectionQuota::new(config.limits.max_connections);
+    let budgets = Budgets::new(memory);
     for (((cores, endpoint), stats), shard) in cores.into_iter().zip(endpoints).zip(stats).zip(0..) {
         let id = ShardId(shard);
         let setup = ShardSetup {
             connections: connections.clone(),
+            budgets: budgets.clone(),
             device: device.clone(),
             gateway: Arc::clone(&gateway),
             id,

@@ -3,7 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Limits of the host and of the process's control groups.
+use rustix::process::{Resource, getrlimit};
+
+/// Limits of the host, of the process and of its control groups.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Machine {
     /// Whole CPUs: the affinity mask, or the CPU quota if that is less.
@@ -16,7 +18,10 @@ impl Machine {
     pub(crate) fn detect() -> Machine {
         Machine {
             cpus: std::thread::available_parallelism().map_or(usize::MAX, usize::from),
-            memory: memory(Path::new("/")),
+            memory: [Resource::Data, Resource::As]
+                .into_iter()
+                .filter_map(|resource| getrlimit(resource).current)
+                .fold(memory(Path::new("/")), u64::min),
         }
     }
 }

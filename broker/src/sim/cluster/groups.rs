@@ -1,6 +1,7 @@
 //! Consumer groups in a simulated cluster: acknowledged commits survive, and a partition has one owner at a time.
 //! With transactions, producers and `read_committed` consumers take the place of the members.
 
+mod hoarder;
 mod ledger;
 mod members;
 mod scenarios;
@@ -19,6 +20,7 @@ use crate::core::coordinator;
 use crate::core::frontend::KAFKA_LISTENER;
 use crate::protocol::native::{CreateTopic, Request};
 use crate::sim::Violation;
+use hoarder::Hoard;
 use members::{Member, Next, Owners};
 pub use scenarios::Transactions;
 pub(super) use transactions::{SMALL_CLEANER_BYTES, first_producer_epoch};
@@ -31,8 +33,10 @@ const OFFSETS: PartitionId = PartitionId {
 const STEP_NS: u64 = 5 * MS;
 const TIMEOUT_NS: u64 = 2 * SECOND;
 
-/// Short sessions.
-pub(super) const SETTINGS: [(&str, &str); 5] = [
+/// Short sessions and small memory budgets.
+pub(super) const SETTINGS: [(&str, &str); 7] = [
+    ("group.memory.bytes", "262144"),
+    ("transaction.memory.bytes", "131072"),
     ("group.min.session.timeout.ms", "100"),
     ("group.initial.rebalance.delay.ms", "50"),
     ("group.consumer.session.timeout.ms", "3000"),
@@ -83,7 +87,8 @@ impl GroupRun<'_> {
         run.create_offsets_topic()?;
         run.begin_environment()?;
         if let Some(scenario) = run.cluster.plan.transactions {
-            return run.run_transactions(scenario);
+            run.run_transactions(scenario)?;
+            return run.fill_budget(Hoard::TransactionalIds);
         }
         for _ in 0..run.cluster.plan.faults {
             for _ in 0..run.cluster.rng.between(20, 300) {
@@ -107,7 +112,7 @@ impl GroupRun<'_> {
             }
             run.step()?;
         }
-        Ok(())
+        run.fill_budget(Hoard::Groups)
     }
 
     fn create_offsets_topic(&mut self) -> Result<(), Violation> {

@@ -10,11 +10,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::{replace, take};
 
 use ringfence_engine::io::ConnId;
-use ringfence_engine::types::{PartitionId, ShardId};
+use ringfence_engine::types::{Now, PartitionId, ShardId};
 
 use super::handler::at_least_0;
 use super::records::FetchLayout;
 use super::{Origin, Output};
+use crate::core::budget::{Budget, Charge, Owner};
 use crate::core::frontend::Context;
 use crate::core::frontend::connections::Listener;
 use crate::core::frontend::operation::{OperationResult, ReplyTo};
@@ -48,6 +49,7 @@ pub(in crate::core::frontend) struct FetchSession {
     /// The version of the ACLs under which its idle partitions were last authorized.
     rights_version: Option<u64>,
     partitions: Partitions,
+    charge: Charge,
     request: Option<InProgress>,
     /// The shards that may have watches of this session.
     owners: BTreeSet<ShardId>,
@@ -73,6 +75,7 @@ pub(in crate::core::frontend) struct FetchSessions {
     max_wait_ms: u64,
     /// How many more partitions the sessions may hold.
     room: usize,
+    budget: Budget,
     last_id: i32,
     /// Deadlines of the requests without a round.
     parked: BTreeSet<(u64, ConnId)>,
@@ -88,12 +91,13 @@ fn successor(number: i32) -> i32 {
 }
 
 impl FetchSessions {
-    pub(super) fn new(shard: ShardId, node: &NodeInfo, limits: &Limits) -> FetchSessions {
+    pub(super) fn new(shard: ShardId, node: &NodeInfo, limits: &Limits, budget: Budget) -> FetchSessions {
         FetchSessions {
             shard,
             shards: node.shards,
             max_wait_ms: limits.max_fetch_wait_ms,
             room: BrokerSettings::of(&node.settings).max_fetch_session_partitions,
+            budget,
             last_id: 0,
             parked: BTreeSet::new(),
             outputs: VecDeque::new(),
@@ -118,14 +122,14 @@ impl FetchSessions {
     ) -> Option<(Origin, FetchRequest)> {
         let (conn, by_topic_id) = (origin.conn, origin.header.shape.version >= BY_TOPIC_ID);
         if matches!(request.session_epoch, FINAL_EPOCH | INITIAL_EPOCH)
-            && !self.reopen(conn, slot, by_topic_id, &mut request)
+            && !self.reopen(cx.now, conn, slot, by_topic_id, &mut request)
         {
             return Some((origin, request));
         }
         let deadline = cx
             .now
             .after_ms(u64::from(at_least_0(request.max_wait_ms)).min(self.max_wait_ms));
-        match self.update(conn, slot, by_topic_id, &mut request) {
+        match self.update(cx.now, conn, slot, by_topic_id, &mut request) {
             Ok(session) => {
                 let rights = Some(cx.metadata.security_version());
                 if origin.access.is_enforced() && replace(&mut session.rights_version, rights) != rights {
@@ -155,6 +159,7 @@ impl FetchSessions {
     /// Handles a full fetch, which ends the connection's session. Returns whether a new session was opened.
     fn reopen(
         &mut self,
+        now: Now,
         conn: ConnId,
         slot: &mut Option<Box<FetchSession>>,
         by_topic_id: bool,
@@ -167,21 +172,26 @@ impl FetchSessions {
             self.close(conn, slot);
         }
         let count: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
+        let weight = Partitions::weight_of(&request.topics);
         if request.session_epoch == FINAL_EPOCH
             || !(1..=self.room).contains(&count)
             || has_long_names(request)
+            || !self.budget.admits(now, Owner::New, weight)
         {
             return false;
         }
         self.last_id = successor(self.last_id);
         request.session = self.last_id;
         request.forgotten.clear();
+        let mut charge = Charge::new(&self.budget);
+        charge.set(weight);
         *slot = Some(Box::new(FetchSession {
             id: self.last_id,
             next_epoch: INITIAL_EPOCH,
             by_topic_id,
             rights_version: None,
             partitions: Partitions::default(),
+            charge,
             request: None,
             owners: BTreeSet::new(),
         }));
@@ -191,6 +201,7 @@ impl FetchSessions {
     /// Moves the request's partitions into its session. A session without partitions is closed with the error code 0.
     fn update<'a>(
         &mut self,
+        now: Now,
         conn: ConnId,
         slot: &'a mut Option<Box<FetchSession>>,
         by_topic_id: bool,
@@ -215,12 +226,15 @@ impl FetchSessions {
             .partitions
             .update(take(&mut request.topics), take(&mut request.forgotten));
         let count = session.partitions.len();
-        if !(1..=self.room).contains(&count) {
+        let weight = session.partitions.weight();
+        let growth = weight.saturating_sub(session.charge.bytes());
+        if !(1..=self.room).contains(&count) || !self.budget.admits(now, Owner::Existing(weight), growth) {
             session.partitions = Partitions::default();
             self.close(conn, slot);
             return Err(if count == 0 { 0 } else { SESSION_NOT_FOUND });
         }
         self.room -= count;
+        session.charge.set(weight);
         slot.as_deref_mut().ok_or(SESSION_NOT_FOUND)
     }
 

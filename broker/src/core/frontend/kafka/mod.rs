@@ -36,6 +36,7 @@ use smallvec::SmallVec;
 use super::Context;
 use super::connections::Listener;
 use super::operation::{Operation, OperationResult, ReplyTo};
+use crate::core::budget::Budgets;
 use crate::core::call::Seq;
 use crate::core::group::GroupConfig;
 use crate::core::listener::Incoming;
@@ -176,12 +177,12 @@ pub(super) struct KafkaApis {
 }
 
 impl KafkaApis {
-    pub(super) fn new(id: ShardId, node: &NodeInfo, limits: &Limits) -> KafkaApis {
+    pub(super) fn new(id: ShardId, node: &NodeInfo, limits: &Limits, budgets: &Budgets) -> KafkaApis {
         KafkaApis {
             shard: id,
             max_timeout_ms: limits.max_request_timeout_ms,
             groups: BrokerSettings::of(&node.settings).groups,
-            sessions: FetchSessions::new(id, node, limits),
+            sessions: FetchSessions::new(id, node, limits, budgets.fetch_sessions.clone()),
             watchdog: OffsetsWatchdog::default(),
             pending: Table::default(),
             deadlines: BTreeSet::new(),

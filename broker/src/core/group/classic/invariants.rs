@@ -1,9 +1,9 @@
 //! The invariants of a classic group.
 
 use super::{ClassicGroup, Phase};
-use crate::core::group::context::Stored;
 use crate::core::group::protocols::Protocols;
 use crate::core::group::records::{ClassicValue, Key, Value};
+use crate::core::group::stored::Stored;
 use crate::core::invariants::{Checked, ensure};
 
 impl ClassicGroup {

@@ -2,7 +2,7 @@
 
 use crate::core::group::context::{Context, Env};
 use crate::core::group::records::ClassicMemberValue;
-use crate::core::group::{Client, Ticket};
+use crate::core::group::{Client, Ticket, weight};
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{JoinGroupRequest, JoinProtocol};
 use crate::protocol::kafka::wire::Blob;
@@ -62,6 +62,11 @@ impl Member {
             subscription: self.metadata(protocol).cloned().unwrap_or_default(),
             assignment: self.assignment.clone(),
         }
+    }
+
+    /// Without its protocols and assignment.
+    pub(super) fn weight(&self, id: &str) -> usize {
+        weight::classic_member(id, self.instance.as_deref(), &self.client_id)
     }
 
     pub(super) fn update(&mut self, env: Env<'_>, request: JoinGroupRequest) {

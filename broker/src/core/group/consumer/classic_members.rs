@@ -56,6 +56,7 @@ fn info_of(
     let mut topics = subscription.topics;
     topics.sort_unstable();
     topics.dedup();
+    topics.shrink_to_fit();
     MemberValue {
         instance: member.instance,
         rack: subscription.rack,

@@ -2,9 +2,9 @@
 
 use super::ConsumerGroup;
 use super::member::Member;
-use crate::core::group::context::Stored;
 use crate::core::group::protocols::Protocols;
 use crate::core::group::records::{CurrentValue, Key, Value};
+use crate::core::group::stored::Stored;
 use crate::core::invariants::{Checked, ensure};
 
 impl ConsumerGroup {

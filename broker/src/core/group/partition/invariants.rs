@@ -50,6 +50,7 @@ mod tests {
     use ringfence_engine::types::ShardId;
 
     use super::*;
+    use crate::core::budget::Budgets;
     use crate::core::coordinator::{Position, Record, Term, Ticket};
     use crate::core::group::GroupResponse;
     use crate::core::group::partition::Held;
@@ -57,7 +58,7 @@ mod tests {
     use crate::core::invariants::assert_each_breaks;
 
     fn loading() -> OffsetsPartition {
-        OffsetsPartition::new(Term::default(), 1 << 20)
+        OffsetsPartition::new(Term::default(), 1 << 20, &Budgets::default().groups)
     }
 
     fn record() -> Record {

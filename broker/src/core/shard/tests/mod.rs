@@ -1,6 +1,7 @@
 //! The shard machine driven by scripted events, on simulated disks.
 
 mod administration;
+mod budgets;
 pub(crate) mod costs;
 mod fetch_sessions;
 mod follower_sessions;

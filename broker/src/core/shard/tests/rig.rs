@@ -89,8 +89,12 @@ impl Rig {
     }
 
     pub(super) fn with(shards: u16, limits: Limits) -> Rig {
+        Rig::with_settings(shards, limits, &[])
+    }
+
+    pub(super) fn with_settings(shards: u16, limits: Limits, settings: &[(&str, &str)]) -> Rig {
         let slots = (0..shards)
-            .map(|shard| slot(ShardId(shard), shards, &limits))
+            .map(|shard| slot(ShardId(shard), shards, &limits, settings))
             .collect();
         let mut rig = Rig {
             slots,
@@ -128,6 +132,15 @@ impl Rig {
 
     pub(super) fn shard(&self, shard: usize) -> &Shard {
         &self.slots[shard].shard
+    }
+
+    /// Writes straight to the store of shard 0.
+    pub(super) fn append_for_coordinator(&mut self, request: ringfence_engine::store::AppendRequest) {
+        let (now, slot) = (self.now(), &mut self.slots[0]);
+        slot.shard
+            .store
+            .append_for_coordinator(now, request, &mut slot.out.disk);
+        self.step(0, Event::Tick);
     }
 
     fn step(&mut self, shard: usize, event: Event<'_>) {
@@ -533,7 +546,7 @@ impl Rig {
     }
 }
 
-fn slot(id: ShardId, shards: u16, limits: &Limits) -> Slot {
+fn slot(id: ShardId, shards: u16, limits: &Limits, settings: &[(&str, &str)]) -> Slot {
     let mut disk = SimDisk::new(u64::from(id.0) + 1, SimConfig::default());
     let config = StoreConfig {
         term: Term(1),
@@ -552,6 +565,12 @@ fn slot(id: ShardId, shards: u16, limits: &Limits) -> Slot {
         generation: 1,
         host: "broker".into(),
         port: 9192,
+        settings: Arc::new(
+            settings
+                .iter()
+                .map(|(key, value)| (key.to_string(), value.to_string()))
+                .collect(),
+        ),
         shards,
         ..NodeInfo::default()
     };

@@ -21,16 +21,16 @@ impl Shard {
             .filter_map(|at| Some((at, self.partitions.get(&at)?.leader()?.epoch())));
         let open = led.flat_map(|(partition, leader_epoch)| {
             self.store
-                .participants(partition)
-                .filter_map(move |(producer_id, it)| {
-                    Some((
+                .open_transactions(partition)
+                .map(move |(first, producer_id)| {
+                    (
                         Participation {
                             partition,
                             leader_epoch,
                             producer_id,
                         },
-                        it.open_since?,
-                    ))
+                        first,
+                    )
                 })
         });
         for key in self

@@ -4,6 +4,7 @@ use super::{Effect, Held, StatePartition};
 use crate::core::invariants::{Checked, Within, ensure};
 use crate::core::transaction::TransactionRequest;
 use crate::core::transaction::entry::Entry;
+use crate::core::transaction::usage::Footprint;
 use crate::protocol::native::transaction::InquiryRequest;
 
 impl StatePartition {
@@ -27,7 +28,12 @@ impl StatePartition {
         self.entries.iter().try_for_each(|(id, entry)| {
             self.check_entry(id, entry)
                 .within(format_args!("id {id}: {entry:?}"))
-        })
+        })?;
+        let footprints = self.entries.iter().map(|(id, entry)| Footprint::of(id, entry));
+        ensure(
+            self.entries.usage().is_sum_of(footprints),
+            "the running totals are those of the ids",
+        )
     }
 
     fn check_entry(&self, id: &str, entry: &Entry) -> Checked {
@@ -38,7 +44,7 @@ impl StatePartition {
                 ..InquiryRequest::default()
             });
             ensure(
-                self.entries.subject(&inquiry) == id,
+                &*self.entries.subject(&inquiry) == id,
                 "an id is found by its producer ids",
             )?;
         }
@@ -66,6 +72,7 @@ mod tests {
     use ringfence_engine::types::{Now, ShardId};
 
     use super::*;
+    use crate::core::budget::Budgets;
     use crate::core::coordinator::{Position, Producer, Term, Ticket};
     use crate::core::invariants::assert_each_breaks;
     use crate::core::metadata_cache::{MetadataCache, NodeInfo};
@@ -80,7 +87,7 @@ mod tests {
             config: BrokerSettings::of(&Default::default()).transactions,
             out: &mut Vec::new(),
         };
-        let mut partition = StatePartition::new(Term::default());
+        let mut partition = StatePartition::new(Term::default(), &Budgets::default().transactions);
         partition.resume_after_load(cx);
         partition.on_producer_id(cx, 7);
         let init = TransactionRequest::Init {
@@ -113,13 +120,22 @@ mod tests {
             deciding,
             StatePartition::check_invariants,
             &[
-                ("is loaded", |it| it.loader = StatePartition::new(it.term).loader),
+                ("is loaded", |it| {
+                    it.loader = StatePartition::new(it.term, it.entries.usage().budget()).loader
+                }),
                 ("log order", |it| it.held.swap(0, 1)),
                 ("uncommitted", |it| it.held[0].position = Position::default()),
                 ("producer ids", |it| {
                     it.entries.get_mut("a").unwrap().producer.id = 8
                 }),
-                ("deadline", |it| it.timers.set("a", Some(1))),
+                ("deadline", |it| it.timers.set(&"a".into(), Some(1))),
+                ("running totals", |it| {
+                    it.entries
+                        .get_mut("a")
+                        .unwrap()
+                        .partitions
+                        .insert(("t".into(), 0));
+                }),
                 ("written once", |it| it.held.clear()),
                 ("committed decision", |it| {
                     it.held.clear();

@@ -17,13 +17,14 @@ use kafka_protocol::protocol::{Request, StrBytes};
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::types::PartitionId;
 
+use super::hoarder::Hoarder;
 use super::ledger::{Ledger, Reader};
 use super::writer::Writer;
 use crate::sim::Violation;
 use crate::sim::cluster::MS;
 use crate::sim::kafka::{self, text, topic_name};
 
-const TOPIC: &str = "simulated";
+pub(super) const TOPIC: &str = "simulated";
 const UNKNOWN_TOPIC: i16 = 3;
 const ILLEGAL_GENERATION: i16 = 22;
 const UNKNOWN_MEMBER: i16 = 25;
@@ -57,6 +58,7 @@ pub(super) enum Member {
     Consumer(Consumer),
     Writer(Writer),
     Reader(Reader),
+    Hoarder(Hoarder),
 }
 
 impl Member {
@@ -83,6 +85,7 @@ impl Member {
         match self {
             Member::Writer(own) => own.target(),
             Member::Reader(own) => own.target(),
+            Member::Hoarder(own) => own.target(),
             _ => super::OFFSETS,
         }
     }
@@ -102,12 +105,14 @@ impl Member {
             Member::Consumer(own) => own.request(rng, owners),
             Member::Writer(own) => own.request(rng, &mut owners.ledger),
             Member::Reader(own) => own.request(rng),
+            Member::Hoarder(own) => own.request(rng),
         }
     }
 
     pub(super) fn receive(&mut self, frame: &[u8], owners: &mut Owners) -> Result<Next, Violation> {
         match self {
             Member::Committer(own) => own.receive(frame),
+            Member::Hoarder(own) => own.receive(frame),
             Member::Classic(own) => own.receive(frame, owners),
             Member::Consumer(own) => own.receive(frame, owners),
             Member::Writer(own) => own.receive(frame, &mut owners.ledger),
@@ -139,7 +144,7 @@ pub(super) fn decode<R: Request>(version: i16, frame: &[u8]) -> Result<R::Respon
         .map_err(|error| Violation(format!("a malformed group response: {error}")))
 }
 
-fn retry(error: i16) -> Result<Next, Violation> {
+pub(super) fn retry(error: i16) -> Result<Next, Violation> {
     match error {
         14..=16 | UNKNOWN_TOPIC => Ok(Next::FindCoordinator),
         _ => Err(Violation(format!("a group request fails with error {error}"))),

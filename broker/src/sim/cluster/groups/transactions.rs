@@ -100,7 +100,11 @@ impl GroupRun<'_> {
         })
     }
 
-    fn run_until(&mut self, what: &str, is_done: impl Fn(&Member) -> bool) -> Result<(), Violation> {
+    pub(super) fn run_until(
+        &mut self,
+        what: &str,
+        is_done: impl Fn(&Member) -> bool,
+    ) -> Result<(), Violation> {
         let deadline = self.cluster.now + CONVERGENCE_NS;
         while let Some(stuck) = self.clients.iter().find(|client| !is_done(&client.member)) {
             if self.cluster.now > deadline {

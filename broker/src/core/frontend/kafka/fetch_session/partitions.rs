@@ -12,6 +12,11 @@ use crate::protocol::kafka::records::{
     FetchResponse, FetchTopic, FetchTopicPartition, PartitionFetched, TopicForgotten,
 };
 
+/// The memory of a partition, with its watch. Each of the three maps may have its own copy of the topic's name.
+fn partition_weight(name_bytes: usize) -> usize {
+    640 + 3 * name_bytes
+}
+
 /// A partition as the client names it: its topic has a name or an id, and need not exist.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
@@ -45,6 +50,7 @@ pub(super) struct Partitions {
     active: BTreeSet<Key>,
     watched: BTreeMap<PartitionId, Key>,
     turns: u64,
+    longest_name: usize,
 }
 
 impl Partitions {
@@ -52,9 +58,21 @@ impl Partitions {
         self.entries.len()
     }
 
+    /// A forgotten partition keeps its watch until that fires.
+    pub(super) fn weight(&self) -> usize {
+        self.len().max(self.watched.len()) * partition_weight(self.longest_name)
+    }
+
+    /// The most that a new session with these topics weighs.
+    pub(super) fn weight_of(topics: &[FetchTopic]) -> usize {
+        let count: usize = topics.iter().map(|topic| topic.partitions.len()).sum();
+        count * partition_weight(topics.iter().map(|topic| topic.name.len()).fold(0, usize::max))
+    }
+
     pub(super) fn update(&mut self, topics: Vec<FetchTopic>, forgotten: Vec<TopicForgotten>) {
         for topic in topics {
             let key = keys(&topic.name, topic.id);
+            self.longest_name = self.longest_name.max(topic.name.len());
             for wanted in topic.partitions {
                 self.turns += 1;
                 self.active.insert(key(wanted.index));

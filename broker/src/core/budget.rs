@@ -1,0 +1,227 @@
+//! Limits in bytes on the state that clients create. The shards of a broker share them.
+//!
+//! A request is admitted before it changes anything, and its owner (a group, a transactional id, a partition or a fetch
+//! session) is charged afterwards. Stored and replicated state is charged without admission, so it always loads.
+//!
+//! The last quarter of a budget is a reserve for owners that already exist. Each gets only a part of it, so the client
+//! that has used up the rest does not stop the others.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+
+use ringfence_engine::types::Now;
+
+use crate::settings::memory::{MemoryLimits, StateKind};
+
+const WARNING_INTERVAL_MS: u64 = 10_000;
+/// One owner may take this fraction of the limit from the reserve.
+const OWNER_FRACTION: usize = 32;
+
+/// Who asks for memory.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Owner {
+    New,
+    /// With the bytes that it will have in the reserve, if it is admitted there.
+    Existing(usize),
+}
+
+#[derive(Debug)]
+struct Shared {
+    kind: StateKind,
+    limit: usize,
+    used: AtomicUsize,
+    /// The end of the reserve: the limit, unless loaded state has left too little below that.
+    ceiling: AtomicUsize,
+    refusals: AtomicU64,
+    warn_at: AtomicU64,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Budget(Arc<Shared>);
+
+impl Budget {
+    pub(crate) fn new(kind: StateKind, limit: usize) -> Budget {
+        Budget(Arc::new(Shared {
+            kind,
+            limit,
+            used: AtomicUsize::new(0),
+            ceiling: AtomicUsize::new(limit),
+            refusals: AtomicU64::new(0),
+            warn_at: AtomicU64::new(0),
+        }))
+    }
+
+    pub(crate) fn used(&self) -> usize {
+        self.0.used.load(Relaxed)
+    }
+
+    /// Whether so many more bytes leave the reserve untouched.
+    pub(crate) fn has_room(&self, bytes: usize) -> bool {
+        self.could_hold(self.used() + bytes)
+    }
+
+    /// The same for an empty budget.
+    pub(crate) fn could_hold(&self, bytes: usize) -> bool {
+        bytes <= self.0.limit / 4 * 3
+    }
+
+    /// Whether an owner may grow by `bytes`. A refusal is counted and logged.
+    pub(crate) fn admits(&self, now: Now, owner: Owner, bytes: usize) -> bool {
+        let fits_reserve = || {
+            matches!(owner, Owner::Existing(own) if own <= self.0.limit / OWNER_FRACTION)
+                && self.used() + bytes <= self.0.ceiling.load(Relaxed)
+        };
+        let is_admitted = bytes == 0 || self.has_room(bytes) || fits_reserve();
+        if !is_admitted {
+            self.report_refusal(now, bytes);
+        }
+        is_admitted
+    }
+
+    #[cold]
+    fn report_refusal(&self, now: Now, requested: usize) {
+        let Shared { kind, limit, .. } = *self.0;
+        self.0.refusals.fetch_add(1, Relaxed);
+        if self.0.warn_at.load(Relaxed) <= now.mono {
+            self.0.warn_at.store(now.after_ms(WARNING_INTERVAL_MS), Relaxed);
+            tracing::warn!(used = self.used(), requested, limit, "{}", kind.refusal());
+        }
+    }
+
+    /// Called after stored state was charged. Its clients keep half of the reserve, however large it is.
+    pub(crate) fn on_loaded(&self) {
+        let limit = self.0.limit;
+        self.0.ceiling.store(limit.max(self.used() + limit / 8), Relaxed);
+    }
+
+    fn release(&self, bytes: usize) {
+        self.0.used.fetch_sub(bytes, Relaxed);
+        if self.has_room(0) {
+            self.0.ceiling.store(self.0.limit, Relaxed);
+        }
+    }
+}
+
+/// Bytes that count against a budget until this is dropped.
+#[derive(Debug)]
+pub(crate) struct Charge {
+    budget: Budget,
+    bytes: usize,
+}
+
+impl Charge {
+    pub(crate) fn new(budget: &Budget) -> Charge {
+        Charge {
+            budget: budget.clone(),
+            bytes: 0,
+        }
+    }
+
+    pub(crate) fn budget(&self) -> &Budget {
+        &self.budget
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) fn set(&mut self, bytes: usize) {
+        self.replace(self.bytes, bytes);
+    }
+
+    /// Records that one of the things that it covers has changed its size.
+    pub(crate) fn replace(&mut self, before: usize, after: usize) {
+        self.bytes = self.bytes + after - before;
+        if after > before {
+            self.budget.0.used.fetch_add(after - before, Relaxed);
+        } else if after < before {
+            self.budget.release(before - after);
+        }
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+/// The budgets of a broker's shards.
+#[derive(Debug, Clone)]
+pub(crate) struct Budgets {
+    pub(crate) transactions: Budget,
+    pub(crate) groups: Budget,
+    pub(crate) producers: Budget,
+    pub(crate) aborted: Budget,
+    pub(crate) fetch_sessions: Budget,
+}
+
+#[cfg(test)]
+impl Default for Budgets {
+    fn default() -> Budgets {
+        Budgets::new(MemoryLimits::default())
+    }
+}
+
+impl Budgets {
+    pub(crate) fn new(limits: MemoryLimits) -> Budgets {
+        let budget = |kind| Budget::new(kind, limits.of(kind));
+        Budgets {
+            transactions: budget(StateKind::Transactions),
+            groups: budget(StateKind::Groups),
+            producers: budget(StateKind::Producers),
+            aborted: budget(StateKind::Aborted),
+            fetch_sessions: budget(StateKind::FetchSessions),
+        }
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Budget> {
+        [
+            &self.transactions,
+            &self.groups,
+            &self.producers,
+            &self.aborted,
+            &self.fetch_sessions,
+        ]
+        .into_iter()
+    }
+
+    pub(crate) fn refusals(&self) -> u64 {
+        self.all().map(|budget| budget.0.refusals.load(Relaxed)).sum()
+    }
+
+    /// The use of the fullest budget.
+    pub(crate) fn max_percent(&self) -> usize {
+        let percents = self
+            .all()
+            .map(|budget| budget.used() * 100 / budget.0.limit.max(1));
+        percents.fold(0, usize::max)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reserve_is_for_existing_owners_even_after_too_much_was_loaded() {
+        let budget = Budget::new(StateKind::Groups, 3_200);
+        let owners = [Owner::New, Owner::Existing(101), Owner::Existing(100)];
+        let admitted = || owners.map(|owner| budget.admits(Now::default(), owner, 100));
+        let mut charge = Charge::new(&budget);
+        charge.set(2_300);
+        assert_eq!(admitted(), [true; 3]);
+        charge.set(2_301);
+        assert_eq!(admitted(), [false, false, true]);
+        charge.set(9_000);
+        assert_eq!(admitted(), [false; 3]);
+        budget.on_loaded();
+        assert_eq!(admitted(), [false, false, true]);
+        charge.set(0);
+        charge.set(3_101);
+        assert_eq!(admitted(), [false; 3]);
+        drop(charge);
+        assert_eq!(budget.used(), 0);
+    }
+}

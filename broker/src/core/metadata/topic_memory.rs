@@ -1,0 +1,121 @@
+//! `topic.memory.bytes`: what topics take of a broker's memory without their records.
+
+use super::topic::Topic;
+use super::validation::TopicError;
+use crate::settings::memory::{MemoryLimits, StateKind};
+use crate::settings::{TopicConfig, TopicConfigError, is_internal_topic};
+
+/// Every broker has the metadata of all topics and partitions.
+const TOPIC_BYTES: usize = 4 << 10;
+const PARTITION_BYTES: usize = 512;
+/// A setting is in the metadata store, the controller, the broker's view and its stored copy, and in messages between them.
+const SETTING_COPIES: usize = 6;
+/// An idle replica, on the broker that hosts it.
+const REPLICA_BYTES: usize = 8 << 10;
+
+/// What the memory of a topic depends on.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct TopicShape<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) config: &'a TopicConfig,
+    pub(crate) partitions: u32,
+    pub(crate) factor: u16,
+}
+
+impl<'a> TopicShape<'a> {
+    pub(crate) fn of(topic: &'a Topic) -> Self {
+        TopicShape {
+            name: &topic.name,
+            config: &topic.config,
+            partitions: topic.partitions.len() as u32,
+            factor: topic
+                .partitions
+                .first()
+                .map_or(1, |first| first.replicas.len() as u16),
+        }
+    }
+
+    pub(crate) fn with_config(self, config: &'a TopicConfig) -> Self {
+        TopicShape { config, ..self }
+    }
+
+    pub(crate) fn with_partitions(self, partitions: u32) -> Self {
+        TopicShape { partitions, ..self }
+    }
+
+    /// Bytes on each of `brokers`, if replicas are spread evenly. The fixed part covers ordinary settings, so they can
+    /// change at the limit. Internal topics are free, so that groups and transactions can start there.
+    pub(crate) fn weight(self, brokers: u16) -> usize {
+        if is_internal_topic(self.name) {
+            return 0;
+        }
+        let settings: usize = self
+            .config
+            .overrides()
+            .map(|(key, value)| key.len() + value.len())
+            .sum();
+        let replicas =
+            REPLICA_BYTES * usize::from(self.factor) / usize::from(brokers.max(self.factor).max(1));
+        TOPIC_BYTES.max(SETTING_COPIES * settings) + self.partitions as usize * (PARTITION_BYTES + replicas)
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct TopicBudget(usize);
+
+impl Default for TopicBudget {
+    fn default() -> TopicBudget {
+        TopicBudget::new(MemoryLimits::default())
+    }
+}
+
+impl TopicBudget {
+    pub(crate) fn new(limits: MemoryLimits) -> TopicBudget {
+        TopicBudget(limits.of(StateKind::Topics))
+    }
+
+    pub(crate) fn check(self, used: usize, growth: usize) -> Result<(), TopicError> {
+        if growth == 0 || used + growth <= self.0 {
+            return Ok(());
+        }
+        Err(TopicError::Config(TopicConfigError::BadValue {
+            key: "topic.memory.bytes".to_owned(),
+            value: self.0.to_string(),
+            reason: format!(
+                "topics use {used} bytes and this needs {growth} more; the broker's {}",
+                StateKind::Topics.refusal()
+            ),
+        }))
+    }
+}
+
+/// The weight of a single node's topics, which takes a pass over its store to find.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) enum TopicTotal {
+    #[default]
+    Unknown,
+    AtMost(usize),
+    Exactly(usize),
+}
+
+impl TopicTotal {
+    /// Admits growth. `measure` is called only if the result depends on it.
+    pub(super) fn admit(
+        &mut self,
+        budget: TopicBudget,
+        growth: usize,
+        measure: impl FnOnce() -> Result<usize, TopicError>,
+    ) -> Result<(), TopicError> {
+        let used = match *self {
+            TopicTotal::Exactly(used) => used,
+            TopicTotal::AtMost(used) if budget.check(used, growth).is_ok() => used,
+            _ => measure()?,
+        };
+        let result = budget.check(used, growth);
+        *self = match result {
+            Ok(()) => TopicTotal::AtMost(used + growth),
+            Err(_) => TopicTotal::Exactly(used),
+        };
+        result
+    }
+}
