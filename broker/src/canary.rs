@@ -191,6 +191,12 @@ pub enum Mutant {
     DecommissionEndsEarly,
     /// A follower serves consumers up to its log end.
     FollowerServesUncommitted,
+    /// A batch whose registration fails after its append gets an error that means "not stored".
+    UnregisteredBatchRefused,
+    /// So does a batch whose leader is deposed or fenced after its append.
+    AppendedBatchRefused,
+    /// So does an offset commit whose coordinator stalls or is deposed after its append.
+    AppendedCommitRefused,
 }
 
 #[cfg(feature = "canary")]

@@ -485,6 +485,19 @@ fn each_scenario_of_transactions_catches_its_bugs() {
 }
 
 #[test]
+fn refusals_after_an_append_are_caught() {
+    let groups = Plan::new(0, 12).with_groups(true);
+    let transactions = groups.with_transactions(Some(Transactions::LostRegistration));
+    for (mutant, mode) in [
+        (Mutant::AppendedBatchRefused, Plan::new(0, 12)),
+        (Mutant::AppendedCommitRefused, groups),
+        (Mutant::UnregisteredBatchRefused, transactions),
+    ] {
+        assert_mode_catches(Canary::Mutant(mutant), mode, "a refused write");
+    }
+}
+
+#[test]
 fn bugs_of_moves_and_follower_reads_are_caught() {
     for (mutant, scenario, symptom) in [
         (

@@ -57,6 +57,7 @@ const BROKER_CORE: Layers = Layers {
         "text",
         "invariants",
         "call",
+        "in_doubt",
         "features",
         "space",
         "budget",

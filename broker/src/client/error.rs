@@ -149,16 +149,7 @@ impl ClientError {
     pub(super) fn leaves_doubt(&self) -> bool {
         match self {
             ClientError::Disconnected { .. } | ClientError::Protocol { .. } => true,
-            // Errors that a broker may return after the append.
-            ClientError::Refused { error, .. } => matches!(
-                error,
-                WireError::UnknownServerError
-                    | WireError::NotLeaderOrFollower
-                    | WireError::RequestTimedOut
-                    | WireError::NotEnoughReplicasAfterAppend
-                    | WireError::StorageError
-                    | WireError::UnknownTopicId
-            ),
+            ClientError::Refused { error, .. } => error.may_follow_append(),
             _ => false,
         }
     }

@@ -50,6 +50,7 @@ impl Convert<Vec<(u32, work::ProduceResult)>> for Vec<(u32, ProducedPartition)> 
             message: part.message,
             invalid_records: Vec::new(),
             not_admitted: None,
+            in_doubt: None,
         };
         self.into_iter()
             .map(|(index, part)| (index, result(part)))

@@ -14,6 +14,7 @@ use ringfence_engine::types::{Offset, PartitionId};
 use ringfence_engine::validation::InvalidRecord;
 
 use crate::core::call::CallRef;
+use crate::core::in_doubt::InDoubt;
 use crate::core::transaction::TransactionRef;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
@@ -220,9 +221,12 @@ pub(crate) struct ProduceResult {
     pub(crate) invalid_records: Vec<InvalidRecord>,
     /// Why its transaction was not admitted. Kafka's clients get this instead of `error`.
     pub(crate) not_admitted: Option<i16>,
+    /// The batch may be stored in spite of `error`.
+    pub(crate) in_doubt: Option<InDoubt>,
 }
 
 impl ProduceResult {
+    /// For a batch that is certainly not stored.
     pub(crate) fn failed(partition: PartitionId, error: WireError) -> ProduceResult {
         ProduceResult {
             partition,
@@ -233,7 +237,21 @@ impl ProduceResult {
             message: String::new(),
             invalid_records: Vec::new(),
             not_admitted: None,
+            in_doubt: None,
         }
+    }
+
+    pub(crate) fn in_doubt(partition: PartitionId, cause: InDoubt) -> ProduceResult {
+        ProduceResult {
+            message: cause.message().to_owned(),
+            in_doubt: Some(cause),
+            ..ProduceResult::failed(partition, cause.native())
+        }
+    }
+
+    /// Whether it says that the batch is not stored.
+    pub(crate) fn is_refusal(&self) -> bool {
+        self.error.is_some() && self.in_doubt.is_none()
     }
 
     /// The native protocol has no errors for single records.

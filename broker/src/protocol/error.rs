@@ -133,6 +133,20 @@ impl WireError {
         }
     }
 
+    /// Whether a batch that fails with this error in the native protocol may be stored. Released clients have this list,
+    /// so it cannot grow.
+    pub(crate) fn may_follow_append(self) -> bool {
+        matches!(
+            self,
+            WireError::UnknownServerError
+                | WireError::NotLeaderOrFollower
+                | WireError::RequestTimedOut
+                | WireError::NotEnoughReplicasAfterAppend
+                | WireError::StorageError
+                | WireError::UnknownTopicId
+        )
+    }
+
     /// The error code on the wire.
     #[must_use]
     pub fn code(self) -> i16 {

@@ -95,6 +95,11 @@ impl GroupError {
         transient.iter().any(|error| error.code == self.code)
     }
 
+    /// Whether a request that fails with this error may have been stored. Kafka's coordinators use the same two codes.
+    pub(crate) fn may_follow_append(self) -> bool {
+        [GroupError::NOT_AVAILABLE.code, GroupError::NOT_COORDINATOR.code].contains(&self.code)
+    }
+
     /// Fails with this error unless `condition` holds.
     pub(crate) fn unless(self, condition: bool) -> Result<(), GroupError> {
         if condition { Ok(()) } else { Err(self) }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use kafka_protocol::ResponseError::{CorruptMessage, KafkaStorageError, NotEnoughReplicas};
+use kafka_protocol::ResponseError::{CorruptMessage, KafkaStorageError, NotEnoughReplicas, RequestTimedOut};
 use ringfence_harness::http;
 use ringfence_harness::process::wait_until;
 
@@ -22,12 +22,24 @@ fn after_one_record(brokers: u32, scenario: &str) -> Sandbox {
     sandbox
 }
 
+/// The record that fences the shard may have reached the disk. A background write can fence it first.
+fn fail_journal_write(sandbox: &Sandbox) {
+    let code = sandbox.produce(T, "in-doubt", ALL).expect("a response");
+    assert!(
+        [RequestTimedOut.code(), KafkaStorageError.code()].contains(&code),
+        "{code}"
+    );
+}
+
 #[test]
 fn a_full_or_failed_disk_refuses_the_next_record() {
     for scenario in ["disk-full", "disk-failure"] {
         for scope in ["", " --topic t", " --topic t --partition 0"] {
             let name = format!("{scenario}{scope}");
             let sandbox = after_one_record(1, &name);
+            if name == "disk-failure" {
+                fail_journal_write(&sandbox);
+            }
             assert_eq!(
                 sandbox.produce(T, "refused", ALL).ok(),
                 Some(KafkaStorageError.code()),
@@ -163,6 +175,7 @@ fn rules_say_why_they_have_not_fired_and_are_undone() {
     sandbox.append("a");
     assert!(sandbox.run("fault list", "").contains("served from memory"));
     sandbox.fault("add enospc");
+    fail_journal_write(&sandbox);
     assert_eq!(
         sandbox.produce(T, "refused", ALL).ok(),
         Some(KafkaStorageError.code())
@@ -180,6 +193,7 @@ fn http_starts_lists_and_clears() {
     ] {
         assert_eq!(sandbox.produce(T, "a", ALL).ok(), Some(0));
         assert_eq!(sandbox.http("POST", &[JSON], fault).0, 200);
+        fail_journal_write(&sandbox);
         assert_eq!(
             sandbox.produce(T, "refused", ALL).ok(),
             Some(KafkaStorageError.code())

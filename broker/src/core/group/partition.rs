@@ -125,6 +125,11 @@ impl OffsetsPartition {
     }
 
     pub(super) fn fail_waiting(&mut self, error: GroupError, out: &mut Responses) {
+        debug_assert!(error.may_follow_append());
+        let error = match Mutant::AppendedCommitRefused.is_on() {
+            true => GroupError::LOAD_IN_PROGRESS,
+            false => error,
+        };
         let parked = self.groups.by_id.values_mut().flat_map(Group::take_parked);
         let tickets = self.held.drain(..).map(|held| held.ticket).chain(parked);
         out.extend(tickets.map(|ticket| (ticket, Err(error))));

@@ -9,8 +9,8 @@ use super::replica_repair::Piece;
 use super::{Shard, StoreCall};
 use crate::canary::Mutant;
 use crate::core::event::Outbox;
+use crate::core::in_doubt::InDoubt;
 use crate::core::replica::resync::ResyncStep;
-use crate::protocol::error::WireError;
 
 /// One control command's deletion of one replica.
 #[derive(Debug, Clone, Copy)]
@@ -94,7 +94,7 @@ impl Shard {
     }
 
     fn begin_drop(&mut self, now: Now, command: u64, id: PartitionId, out: &mut Outbox) {
-        self.fail_parked(now, id, WireError::UnknownTopicId, out);
+        self.fail_parked(now, id, InDoubt::ReplicaDeleted, out);
         // Register an unknown partition too, so that it is not served while it is being deleted.
         let slot = match self.partitions.get(&id) {
             Some(state) => state.slot(),

@@ -9,11 +9,11 @@ use ringfence_engine::store::{AppendRequest, Appended};
 use ringfence_engine::types::{LeaderEpoch, Now, PartitionId};
 use ringfence_engine::validation::{Outcome, Rejection, Rules, Validated};
 
-use super::session::SESSION_EXPIRED;
 use super::transactions::{GatedWrite, HeldWrite};
 use super::{Shard, StoreCall, Task};
 use crate::core::call::CallRef;
 use crate::core::event::Outbox;
+use crate::core::in_doubt::{InDoubt, SESSION_EXPIRED};
 use crate::core::transaction::{Applicant, Participation, TransactionResponse};
 use crate::core::work::{ProduceResult, WorkResult, Writer};
 use crate::protocol::error::WireError;
@@ -68,6 +68,10 @@ impl ProduceTask {
         else {
             return false;
         };
+        debug_assert!(
+            part.appended.is_none() || !result.is_refusal(),
+            "{result:?} follows an append"
+        );
         part.result = Some(result);
         self.left -= 1;
         self.left == 0
@@ -337,7 +341,7 @@ impl Shard {
         &mut self,
         now: Now,
         (key, part): (u64, u32),
-        registration: Result<(), GroupError>,
+        is_registered: bool,
         out: &mut Outbox,
     ) {
         let Some(Task::Produce(task)) = self.tasks.get_mut(key) else {
@@ -346,10 +350,10 @@ impl Shard {
         let part = &mut task.parts[part as usize];
         part.awaits_registration = false;
         task.left -= 1;
-        if let Err(error) = registration
-            && part.result.replace(not_admitted(part.partition, error)).is_none()
-        {
-            task.left -= 1;
+        if !is_registered && !part.result.as_ref().is_some_and(ProduceResult::is_refusal) {
+            // The gate has closed, so a retry gets the coordinator's error before it is appended.
+            let result = ProduceResult::in_doubt(part.partition, InDoubt::Unregistered);
+            task.left -= usize::from(part.result.replace(result).is_none());
         }
         if task.left == 0 {
             self.finish_produce(now, key, out);
@@ -381,9 +385,11 @@ impl Shard {
             state.leader().is_none_or(|leader| leader.epoch() != epoch)
         });
         if deposed {
-            // Leadership changed while the batch was pending in the store. The new leader's log decides whether it
-            // survives.
-            let response = refused(partition, WireError::NotLeaderOrFollower, String::new());
+            // Leadership changed while the batch was pending in the store.
+            let response = match result {
+                Ok(_) => ProduceResult::in_doubt(partition, InDoubt::Deposed),
+                Err(_) => ProduceResult::failed(partition, WireError::NotLeaderOrFollower),
+            };
             self.settle_produce(now, task, part, response, out);
             self.fetch_when_idle(now, partition);
             return;
@@ -462,11 +468,11 @@ impl Shard {
                 if short {
                     // The ISR shrank while the batch was pending in the store. Batches parked earlier have already
                     // failed.
-                    self.fail_uncommitted(now, partition, WireError::NotEnoughReplicasAfterAppend, out);
+                    self.fail_uncommitted(now, partition, InDoubt::IsrShrank, out);
                 }
             }
             None => {
-                let response = refused(partition, WireError::UnknownTopicId, String::new());
+                let response = ProduceResult::in_doubt(partition, InDoubt::ReplicaDeleted);
                 self.settle_produce(now, key, part, response, out);
             }
         }
@@ -490,11 +496,7 @@ impl Shard {
             return;
         };
         if self.is_ack_unsafe(now, partition, acks) {
-            let response = refused(
-                partition,
-                WireError::NotLeaderOrFollower,
-                SESSION_EXPIRED.to_owned(),
-            );
+            let response = ProduceResult::in_doubt(partition, InDoubt::SessionExpired);
             return self.settle_produce(now, key, part, response, out);
         }
         let response = ProduceResult {
@@ -506,29 +508,30 @@ impl Shard {
             message: String::new(),
             invalid_records: Vec::new(),
             not_admitted: None,
+            in_doubt: None,
         };
         self.settle_produce(now, key, part, response, out);
     }
 
-    /// Fails every parked batch of the partition with `error`.
-    pub(super) fn fail_parked(&mut self, now: Now, id: PartitionId, error: WireError, out: &mut Outbox) {
+    /// Fails every parked batch of the partition.
+    pub(super) fn fail_parked(&mut self, now: Now, id: PartitionId, cause: InDoubt, out: &mut Outbox) {
         let Some(partition) = self.partitions.get_mut(&id) else {
             return;
         };
         for (task, part) in partition.take_parked() {
             self.stats.parked_produces.sub(1);
-            self.settle_produce(now, task, part, refused(id, error, String::new()), out);
+            self.settle_produce(now, task, part, ProduceResult::in_doubt(id, cause), out);
         }
     }
 
-    /// Fails every batch that waits for the high watermark with `error`. The batches stay in the log.
-    pub(super) fn fail_uncommitted(&mut self, now: Now, id: PartitionId, error: WireError, out: &mut Outbox) {
+    /// Fails every batch that waits for the high watermark. The batches stay in the log.
+    pub(super) fn fail_uncommitted(&mut self, now: Now, id: PartitionId, cause: InDoubt, out: &mut Outbox) {
         let Some(partition) = self.partitions.get_mut(&id) else {
             return;
         };
         for (task, part) in partition.take_uncommitted() {
             self.stats.parked_produces.sub(1);
-            self.settle_produce(now, task, part, refused(id, error, String::new()), out);
+            self.settle_produce(now, task, part, ProduceResult::in_doubt(id, cause), out);
         }
     }
 
@@ -543,7 +546,7 @@ impl Shard {
             .filter(|part| part.result.is_none() || part.awaits_registration)
         {
             self.stats.timed_out_produces.add(1);
-            part.result = Some(refused(part.partition, WireError::RequestTimedOut, String::new()));
+            part.result = Some(ProduceResult::in_doubt(part.partition, InDoubt::TimedOut));
         }
         self.finish_produce(now, key, out);
     }

@@ -29,13 +29,13 @@ use crate::canary::{self, Canary, Mutant};
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
 use crate::core::frontend::SOFTWARE;
+use crate::core::in_doubt::InDoubt;
 use crate::core::listener::assembler::{self, Assembler};
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::replica::acceptance::ANNOUNCEMENT;
 use crate::core::replica::follower::{Follower, Stage};
 use crate::core::replica::log_start::REPORT_EPOCH;
 use crate::protocol::Protocol;
-use crate::protocol::error::WireError;
 use crate::protocol::native::{
     self, Ack, Api, FetchAck, FetchPartition, FetchRequest, Frame, HelloRequest, Isolation, NodeId, Request,
     Response,
@@ -252,7 +252,7 @@ impl Shard {
         state.follow(follower);
         let slot = state.slot();
         // Parked producers and consumers must find the new leader.
-        self.fail_parked(now, id, WireError::NotLeaderOrFollower, out);
+        self.fail_parked(now, id, InDoubt::Deposed, out);
         self.wake(slot);
         self.queue_fetch(id);
     }

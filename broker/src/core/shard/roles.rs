@@ -8,6 +8,7 @@ use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
 use super::partition::{Partition, Role};
 use super::{Shard, StoreCall};
 use crate::core::event::Outbox;
+use crate::core::in_doubt::InDoubt;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata::topic::Topic;
 use crate::core::replica::leader::Leader;
@@ -243,7 +244,7 @@ impl Shard {
         self.follower_sessions.wake(state.slot());
         self.complete_parked(now, id, moved, out);
         if short {
-            self.fail_uncommitted(now, id, WireError::NotEnoughReplicasAfterAppend, out);
+            self.fail_uncommitted(now, id, InDoubt::IsrShrank, out);
         }
     }
 

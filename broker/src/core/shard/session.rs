@@ -14,10 +14,6 @@ use crate::protocol::native::Acks;
 /// An active follower sends a request within this many nanoseconds.
 const FOLLOWER_CONTACT_NS: u64 = 1_000_000_000;
 
-/// The error message of a leader that may have been replaced.
-pub(super) const SESSION_EXPIRED: &str =
-    "the controller session has expired, so another broker may lead by now";
-
 impl Shard {
     /// The leader state of a partition that this node leads in `epoch`, unless another node may have taken over.
     pub(super) fn undisputed_leader(

@@ -5,9 +5,9 @@ use ringfence_engine::types::{Now, PartitionId};
 
 use super::Shard;
 use super::partition::{Partition, Role};
-use super::session::SESSION_EXPIRED;
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
+use crate::core::in_doubt::SESSION_EXPIRED;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::stats::METRICS;
 use crate::protocol::native::{self, NodeId, PartitionStatus, ShardStatus};

@@ -11,7 +11,7 @@ use super::{Shard, epochs, repair};
 use crate::core::call::CallRef;
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
-use crate::protocol::error::WireError;
+use crate::core::in_doubt::InDoubt;
 
 /// The purpose of a pending store operation, looked up by its token.
 #[derive(Debug)]
@@ -105,7 +105,7 @@ impl Shard {
             StoreEvent::PartitionFenced { partition, reason } => {
                 tracing::error!(%partition, %reason, "partition fenced");
                 out.send_event(ShardEvent::ReplicasFailed(vec![partition]));
-                self.fail_parked(now, partition, WireError::from(reason), out);
+                self.fail_parked(now, partition, InDoubt::Fenced, out);
             }
             StoreEvent::ShardFenced { reason } => self.on_shard_fenced(now, reason, out),
             StoreEvent::StallBegan(wait) => self.on_stall(now, wait),
@@ -159,7 +159,7 @@ impl Shard {
         out.send_event(ShardEvent::Fenced(reason));
         let all: Vec<PartitionId> = self.partitions.keys().copied().collect();
         for partition in all {
-            self.fail_parked(now, partition, WireError::from(reason), out);
+            self.fail_parked(now, partition, InDoubt::Fenced, out);
         }
     }
 }

@@ -101,6 +101,7 @@ impl StatePartition {
 
     /// Fails every request that waits. Decisions stay, and take effect once the log has them.
     pub(super) fn fail_waiting(&mut self, error: GroupError, out: &mut Vec<Output>) {
+        debug_assert!(error.may_follow_append());
         self.held.retain(|held| match held.effect {
             Effect::Respond(ticket, _) => {
                 out.push(Output::Respond(ticket, Err(error)));

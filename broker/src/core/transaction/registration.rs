@@ -2,6 +2,7 @@
 
 use std::hash::Hash;
 
+use super::UNAVAILABLE;
 use crate::core::table::Map;
 use crate::protocol::group_error::GroupError;
 
@@ -37,7 +38,9 @@ impl<K: Hash + Eq, T> HeldResponses<K, T> {
     }
 
     /// Returns what to send now.
-    pub(crate) fn on_registration(&mut self, key: K, result: Outcome<()>) -> Option<Outcome<T>> {
+    pub(crate) fn on_registration(&mut self, key: K, is_stored: bool) -> Option<Outcome<T>> {
+        // The write may be in the log, which the coordinator's own error would deny.
+        let result = UNAVAILABLE.unless(is_stored);
         match self.0.remove(&key)? {
             Arrived::Response(response) => Some(result.and(response)),
             _ => self.0.insert(key, Arrived::Registration(result)).and(None),

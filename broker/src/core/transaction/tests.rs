@@ -274,3 +274,17 @@ fn a_stable_offset_is_stuck_only_while_it_does_not_move() {
         [0, 0, 1, 0]
     );
 }
+
+#[test]
+fn offsets_whose_registration_fails_are_reported_as_possibly_stored() {
+    let mut held = HeldResponses::new();
+    held.hold('a');
+    held.hold('b');
+    assert_eq!(
+        [held.on_response('a', Ok(())), held.on_registration('b', false)],
+        [None; 2]
+    );
+    for response in [held.on_registration('a', false), held.on_response('b', Ok(()))] {
+        assert!(response.unwrap().unwrap_err().may_follow_append());
+    }
+}

@@ -269,6 +269,7 @@ impl Cluster {
             now: self.now,
             plain: self.plan.plain,
             rots: self.rotting.is_some(),
+            speaks_kafka: client.speaks_kafka,
             node: connection.node,
             leads: connection.leads.as_deref()?,
             epoch,

@@ -12,6 +12,7 @@ use ringfence_engine::types::PartitionId;
 use super::clients::number;
 use super::compaction::Keyed;
 use super::recovered::{Log, Recovered};
+use super::refusals::Refusals;
 use super::{Cluster, RETENTION_BYTES, SECOND, SimEvent, TICK_NS};
 use crate::core::metadata::records::PartitionRecord;
 use crate::sim::Violation;
@@ -31,6 +32,7 @@ pub(super) struct Judge {
     /// Present in a run with compacted topics.
     pub(super) keyed: Option<Keyed>,
     producer_ids: BTreeSet<i64>,
+    pub(super) refusals: Refusals<PartitionId>,
     /// Nodes that lost records and are in no ISR, but may still join one through the progress of their previous
     /// incarnation.
     may_join_after_loss: BTreeSet<u32>,
@@ -90,6 +92,7 @@ impl Judge {
                     "{partition}: {record:?} was read at offset {offset}"
                 )));
             };
+            self.refusals.check(partition, record.value)?;
             self.promise(partition, offset, found)?;
         }
         Ok(())
@@ -406,6 +409,7 @@ impl Cluster {
         records.retain(|record| record.offset.0 >= start);
         for (offset, record) in (start..).zip(&records) {
             let found = record.value.and_then(number);
+            self.judge.refusals.check(id, record.value)?;
             // Each record is written once, in order.
             if record.offset.0 != offset || found != Some(self.first + offset) {
                 return Err(Violation(format!(

@@ -25,6 +25,7 @@ mod persisted;
 mod plan;
 mod process;
 mod recovered;
+mod refusals;
 mod rot;
 mod scenarios;
 mod settings;

@@ -51,7 +51,7 @@ const PRODUCE_KNOWS_STORAGE_ERROR: i16 = 4;
 const PRODUCE_KNOWS_ABORTABLE: i16 = 11;
 const FIRST_THAT_ADDS_PARTITIONS: i16 = 12;
 
-/// The error for a batch whose transaction was not admitted.
+/// The error for a batch whose transaction was not admitted, and that was therefore not appended.
 fn admission_error(version: i16, code: i16) -> i16 {
     match (GroupError { code, message: "" }) {
         // Producers retry after this one, and do not look for another leader.
@@ -385,7 +385,11 @@ fn produced(
         };
         PartitionAppended {
             index: found.index,
-            error: (result.not_admitted).map_or(error, |code| admission_error(handler.version, code)),
+            error: match (result.in_doubt, result.not_admitted) {
+                (Some(cause), _) => cause.in_kafka().code(),
+                (None, Some(code)) => admission_error(handler.version, code),
+                (None, None) => error,
+            },
             base_offset: offset_or_minus_1(result.base_offset),
             log_append_time: result.log_append_time,
             log_start: offset_or_minus_1(result.log_start),

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::io::sim::{Fault, FaultKind, OpKind, When};
+use ringfence_engine::io::{DiskError, FileClass};
 use ringfence_engine::types::{LeaderEpoch, TopicId};
 
 use super::rig::{MS, Rig, at, batch, produce, topic};
@@ -74,6 +76,16 @@ fn a_client_hears_in_its_own_time_that_nothing_was_heard() {
 
 /// Produces a batch with the given version of Produce, and returns the result.
 fn produced(rig: &mut Rig, version: i16, topic: TopicId, records: BufSlice) -> PartitionAppended {
+    produced_during(rig, version, topic, records, |_| ())
+}
+
+fn produced_during(
+    rig: &mut Rig,
+    version: i16,
+    topic: TopicId,
+    records: BufSlice,
+    event: impl FnOnce(&mut Rig),
+) -> PartitionAppended {
     let name = rig.shard(0).metadata.topic(topic).unwrap().name.clone();
     let request = ProduceRequest {
         acks: -1,
@@ -88,8 +100,53 @@ fn produced(rig: &mut Rig, version: i16, topic: TopicId, records: BufSlice) -> P
         }],
         ..ProduceRequest::default()
     };
-    let response: ProduceResponse = rig.call_kafka(Api::Produce, version, &request);
+    let sent = rig.send_kafka(Api::Produce, version, &request);
+    event(rig);
+    rig.run(20 * MS);
+    let response: ProduceResponse = rig.receive_kafka(&sent);
     response.topics[0].partitions[0].clone()
+}
+
+#[test]
+fn a_fenced_shard_refuses_only_what_it_has_not_appended() {
+    let mut rig = Rig::new(1);
+    let id = rig.topic(1, 1, &[]);
+    assert_eq!(produced(&mut rig, 13, id, batch(10)).error, 0);
+    let fault = Fault::new(FaultKind::Error(DiskError::Io(5)), When::From(0));
+    rig.disk(0)
+        .add_fault(fault.class(FileClass::Journal).kind(OpKind::Write));
+    for expected in [WireError::RequestTimedOut, WireError::StorageError] {
+        assert_eq!(produced(&mut rig, 13, id, batch(10)).error, expected.code());
+    }
+}
+
+#[test]
+fn a_deposed_leader_refuses_only_what_it_has_not_appended() {
+    let mut rig = Rig::new(1);
+    let ours = topic(1, 1, &[]);
+    let elect = |rig: &mut Rig, leader: u32| {
+        let mut topic = Topic::clone(&ours);
+        let record = &mut topic.partitions[0];
+        (record.replicas, record.isr) = (vec![1, 2], vec![1, 2]);
+        (record.leader, record.leader_epoch) = (Some(leader), leader);
+        rig.command(|token| ControlCommand::Topics {
+            token,
+            epoch: LeaderEpoch(leader),
+            topics: vec![Arc::new(topic.clone())],
+        });
+    };
+    elect(&mut rig, 1);
+    let appended = produced_during(&mut rig, 13, ours.id, batch(10), |rig| {
+        rig.run(50 * MS);
+        elect(rig, 2);
+    });
+    assert_eq!(appended.error, WireError::RequestTimedOut.code());
+    assert_eq!(
+        appended.message.as_deref(),
+        Some(WireError::NotLeaderOrFollower.message())
+    );
+    let retry = produced(&mut rig, 13, ours.id, batch(10));
+    assert_eq!(retry.error, WireError::NotLeaderOrFollower.code());
 }
 
 #[test]

@@ -125,16 +125,15 @@ impl Shard {
         &mut self,
         now: Now,
         write: &HeldWrite,
-        result: Result<(), GroupError>,
+        is_registered: bool,
         out: &mut Outbox,
     ) {
         match *write {
-            HeldWrite::Batch { task, part } => self.release_acknowledgement(now, (task, part), result, out),
+            HeldWrite::Batch { task, part } => {
+                self.release_acknowledgement(now, (task, part), is_registered, out)
+            }
             HeldWrite::Offsets(ticket) => {
-                if let Some(result) = self
-                    .held_commits
-                    .on_registration(ticket, result.map_err(for_group))
-                {
+                if let Some(result) = self.held_commits.on_registration(ticket, is_registered) {
                     self.respond_group(now, ticket, result, out);
                 }
             }

@@ -147,7 +147,7 @@ impl Shard {
             }
             (Some(Purpose::Registration(key, epoch, write)), result) => {
                 self.admissions.on_registration(now, key, epoch, result.is_ok());
-                self.release_write(now, &write, result.map(drop), out);
+                self.release_write(now, &write, result.is_ok(), out);
             }
             (Some(Purpose::Inquiry(key, operator)), result) => {
                 self.on_inquiry_result(now, key, operator, result, out);

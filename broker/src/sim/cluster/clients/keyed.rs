@@ -8,6 +8,7 @@ use super::producer::{Session, Workload};
 use super::role::{Context, Next};
 use crate::sim::Violation;
 use crate::sim::cluster::compaction::{Profile, Written};
+use crate::sim::cluster::refusals::Label;
 use crate::sim::cluster::{EPOCH_MS, MS};
 
 #[derive(Clone)]
@@ -37,8 +38,17 @@ fn key(rng: &mut Rng, profile: &Profile, offset: u64) -> String {
 }
 
 impl Workload for KeyedRecords {
-    fn pending(&self) -> Option<(u64, &[u8])> {
-        self.pending.as_ref().map(|batch| (batch.base, &*batch.bytes))
+    fn pending(&self) -> Option<u64> {
+        self.pending.as_ref().map(|batch| batch.base)
+    }
+
+    fn next_attempt(&mut self) -> Option<Vec<u8>> {
+        self.pending.as_ref().map(|batch| batch.bytes.clone())
+    }
+
+    /// The history of a compacted topic has one value for each offset.
+    fn label(&self) -> Option<Label> {
+        None
     }
 
     fn begin(&mut self, cx: &mut Context<'_>, session: &Session, id: i64) {

@@ -8,19 +8,28 @@ use super::role::{Context, Next, Role, Route, retry};
 use crate::protocol::error::WireError;
 use crate::sim::Violation;
 use crate::sim::cluster::EPOCH_MS;
+use crate::sim::cluster::refusals::{Label, refuses_batch};
 
 /// Derives a record's value, including its length, from its number.
-fn value(number: u64) -> Vec<u8> {
+fn value(label @ Label { number, .. }: Label) -> Vec<u8> {
     let len = 8 + (number * 2_654_435_761 % 1500) as usize;
-    let mut value = number.to_be_bytes().to_vec();
+    let mut value = label.bytes().to_vec();
     value.resize(len, number as u8);
     value
 }
 
 /// Returns the number in a record's value, or `None` if the value differs from what was written.
 pub(in crate::sim::cluster) fn number(found: &[u8]) -> Option<u64> {
-    let number = u64::from_be_bytes(*found.first_chunk()?);
-    (value(number) == found).then_some(number)
+    let label = Label::of(found)?;
+    (value(label) == found).then_some(label.number)
+}
+
+/// Whether a client of this protocol takes its batch as not stored.
+fn is_refusal(cx: &Context<'_>, error: WireError) -> bool {
+    match cx.speaks_kafka {
+        true => refuses_batch(error.code()),
+        false => !error.may_follow_append(),
+    }
 }
 
 /// What a producer needs to address and number its next batch.
@@ -33,8 +42,14 @@ pub(super) struct Session {
 
 /// The batches that a producer writes, one at a time.
 pub(super) trait Workload {
-    /// The batch that is not acknowledged yet: the number of its first record, and its bytes.
-    fn pending(&self) -> Option<(u64, &[u8])>;
+    /// The number of the first record of the batch that is not acknowledged yet.
+    fn pending(&self) -> Option<u64>;
+
+    /// The bytes to send for that batch.
+    fn next_attempt(&mut self) -> Option<Vec<u8>>;
+
+    /// What tells the last attempt from the others.
+    fn label(&self) -> Option<Label>;
 
     fn begin(&mut self, cx: &mut Context<'_>, session: &Session, id: i64);
 
@@ -84,12 +99,17 @@ impl<W: Workload> Role for Producer<W> {
         Some(Call::Produce {
             partition,
             epoch: cx.epoch,
-            batch: self.workload.pending()?.1.to_vec(),
+            batch: self.workload.next_attempt()?,
         })
     }
 
     fn on_reply(&mut self, cx: &mut Context<'_>, reply: Reply) -> Result<Next, Violation> {
         let partition = self.session.partition;
+        if let (Reply::Failed(error), Some(label)) = (&reply, self.workload.label())
+            && is_refusal(cx, *error)
+        {
+            cx.judge.refusals.record(partition, label, error.code());
+        }
         match reply {
             Reply::ProducerId(id) => {
                 cx.judge.producer_id(id)?;
@@ -108,7 +128,7 @@ impl<W: Workload> Role for Producer<W> {
     }
 
     fn unfinished(&self) -> Option<String> {
-        let (first, _) = self.workload.pending()?;
+        let first = self.workload.pending()?;
         Some(format!(
             "record {first} of {} is not acknowledged",
             self.session.partition
@@ -122,7 +142,9 @@ impl<W: Workload> Role for Producer<W> {
 
 struct Batch {
     count: u64,
-    bytes: Vec<u8>,
+    producer_id: i64,
+    sequence: i32,
+    attempt: u16,
 }
 
 /// Records that are numbered in the order of their offsets.
@@ -139,15 +161,37 @@ impl Numbered {
 }
 
 impl Workload for Numbered {
-    fn pending(&self) -> Option<(u64, &[u8])> {
-        Some((self.next, &self.batch.as_ref()?.bytes))
+    fn pending(&self) -> Option<u64> {
+        self.batch.as_ref().map(|_| self.next)
+    }
+
+    fn label(&self) -> Option<Label> {
+        Some(Label {
+            number: self.next,
+            attempt: self.batch.as_ref()?.attempt,
+        })
     }
 
     fn begin(&mut self, cx: &mut Context<'_>, session: &Session, id: i64) {
         let count = cx.rng.between(1, 4) * (1 + cx.judge.extra_records);
+        self.batch = Some(Batch {
+            count,
+            producer_id: id,
+            sequence: session.sequence,
+            attempt: 0,
+        });
+    }
+
+    fn next_attempt(&mut self) -> Option<Vec<u8>> {
+        let batch = self.batch.as_mut()?;
+        batch.attempt += 1;
         let mut builder = BatchBuilder::new();
-        builder.producer(id, 0, session.sequence);
-        for value in (self.next..self.next + count).map(value) {
+        builder.producer(batch.producer_id, 0, batch.sequence);
+        for number in self.next..self.next + batch.count {
+            let value = value(Label {
+                number,
+                attempt: batch.attempt,
+            });
             let record = NewRecord {
                 timestamp: EPOCH_MS,
                 value: Some(&value),
@@ -158,7 +202,7 @@ impl Workload for Numbered {
         let mut bytes = builder.finish().expect("it has records");
         // The leader must overwrite an epoch that a producer states. The CRC does not cover it.
         bytes[field::LEADER_EPOCH..field::MAGIC].fill(0);
-        self.batch = Some(Batch { count, bytes });
+        Some(bytes)
     }
 
     fn acknowledged(

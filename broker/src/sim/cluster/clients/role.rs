@@ -34,6 +34,7 @@ pub(super) struct Context<'a> {
     pub(super) plain: bool,
     /// The run injects bit rot.
     pub(super) rots: bool,
+    pub(super) speaks_kafka: bool,
     /// The connected node, and the partitions that it leads according to its Metadata response, if any.
     pub(super) node: u32,
     pub(super) leads: &'a [Leader],

@@ -14,6 +14,7 @@ use ringfence_engine::types::{PartitionId, TopicId};
 use super::members::{Next, decode, encode};
 use super::writer::is_retriable;
 use crate::sim::Violation;
+use crate::sim::cluster::refusals::{Label, Refusals};
 use crate::sim::kafka::topic_name;
 
 pub(super) const TOPIC: &str = "ledger";
@@ -39,6 +40,8 @@ pub(super) struct Ledger {
     read: BTreeSet<TransactionId>,
     /// Where each transaction's batch was acknowledged, by partition.
     offsets: BTreeMap<(TransactionId, u32), i64>,
+    /// By writer.
+    pub(super) refusals: Refusals<u8>,
     /// Writers begin no further transaction.
     pub(super) is_closing: bool,
     /// A disk suffers bit rot.
@@ -101,6 +104,10 @@ pub(super) fn keys((writer, number): TransactionId) -> [Vec<u8>; 2] {
         [&[writer][..], &number.to_be_bytes()].concat(),
         vec![0, 0, 0, writer],
     ]
+}
+
+fn writer_of(key: &[u8]) -> u8 {
+    if key.len() == 4 { key[3] } else { key[0] }
 }
 
 /// Reads one partition from its start.
@@ -217,15 +224,15 @@ impl Reader {
             aborting.extend(begun.map(|(_, producer)| producer));
             if let Some(marker) = Marker::parse(bytes) {
                 aborting.retain(|producer| marker.is_commit || *producer != marker.producer_id);
-            } else if !(header.is_transactional() && aborting.contains(&header.producer_id)) {
+            } else {
+                let is_aborted = header.is_transactional() && aborting.contains(&header.producer_id);
                 for record in batch::records(bytes).map_err(malformed)? {
                     let record = record.map_err(malformed)?;
-                    self.observe(
-                        header.base_offset.0.cast_signed(),
-                        record.key.unwrap_or_default(),
-                        record.value.unwrap_or_default(),
-                        ledger,
-                    )?;
+                    let (base, key) = (header.base_offset.0.cast_signed(), record.key.unwrap_or_default());
+                    ledger.refusals.check(writer_of(key), record.value)?;
+                    if !is_aborted {
+                        self.observe(base, key, record.value.unwrap_or_default(), ledger)?;
+                    }
                 }
             }
             self.offset = header.next_offset().0;
@@ -234,10 +241,8 @@ impl Reader {
     }
 
     fn observe(&mut self, base: i64, key: &[u8], value: &[u8], ledger: &mut Ledger) -> Result<(), Violation> {
-        let number = value
-            .first_chunk()
-            .map_or(-1, |number| i64::from_be_bytes(*number));
-        let id = (if key.len() == 4 { key[3] } else { key[0] }, number);
+        let number = Label::of(value).map_or(-1, |label| label.number.cast_signed());
+        let id = (writer_of(key), number);
         if !ledger.outcomes.contains_key(&id) {
             return Err(Violation(format!(
                 "an aborted read: transaction {id:?} is not committed"

@@ -22,6 +22,7 @@ use super::ledger::{Ledger, Reader};
 use super::writer::Writer;
 use crate::sim::Violation;
 use crate::sim::cluster::MS;
+use crate::sim::cluster::refusals::refuses_commit;
 use crate::sim::kafka::{self, text, topic_name};
 
 pub(super) const TOPIC: &str = "simulated";
@@ -68,6 +69,7 @@ impl Member {
             Member::Committer(Committer {
                 last,
                 acknowledged: -1,
+                unrefused: BTreeMap::new(),
                 reads: true,
             })
         });
@@ -156,6 +158,8 @@ pub(super) fn retry(error: i16) -> Result<Next, Violation> {
 pub(super) struct Committer {
     last: i64,
     acknowledged: i64,
+    /// The number of commits of each recent offset that may have been stored.
+    unrefused: BTreeMap<i64, u32>,
     reads: bool,
 }
 
@@ -174,6 +178,8 @@ impl Committer {
                     .with_topics(Some(vec![topic])),
             );
         }
+        self.unrefused.remove(&self.acknowledged);
+        *self.unrefused.entry(self.acknowledged + 1).or_default() += 1;
         let partition = OffsetCommitRequestPartition::default().with_committed_offset(self.acknowledged + 1);
         let topic = OffsetCommitRequestTopic::default()
             .with_name(topic_name(TOPIC))
@@ -189,6 +195,7 @@ impl Committer {
     fn receive(&mut self, frame: &[u8]) -> Result<Next, Violation> {
         if !std::mem::take(&mut self.reads) {
             let error = decode::<OffsetCommitRequest>(8, frame)?.topics[0].partitions[0].error_code;
+            *self.unrefused.entry(self.acknowledged + 1).or_default() -= u32::from(refuses_commit(error));
             self.acknowledged += i64::from(error == 0);
             return if error == 0 {
                 Ok(Next::Committed)
@@ -205,6 +212,11 @@ impl Committer {
             return Err(Violation(format!(
                 "offset {} was acknowledged, but the group has {offset}",
                 self.acknowledged
+            )));
+        }
+        if self.unrefused.get(&offset) == Some(&0) {
+            return Err(Violation(format!(
+                "a refused write is stored: the commit of offset {offset}"
             )));
         }
         // An offset that was read must survive too.

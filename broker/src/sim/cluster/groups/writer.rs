@@ -22,6 +22,7 @@ use super::{OFFSETS, Transactions};
 use crate::core::coordinator::topic::index_of;
 use crate::sim::Violation;
 use crate::sim::cluster::EPOCH_MS;
+use crate::sim::cluster::refusals::{Label, refuses_batch};
 use crate::sim::kafka::{text, topic_name};
 
 pub(super) const STATE_ID: TopicId = TopicId([98; 16]);
@@ -71,6 +72,8 @@ pub(super) struct Writer {
     sequences: [i32; ledger::PARTITIONS as usize],
     /// The number of the current or last transaction.
     number: i64,
+    /// Counts its Produce requests.
+    attempt: u16,
     /// Decides how the current transaction ends.
     fate: u64,
     /// The last EndTxn, if this writer sends it again.
@@ -90,6 +93,7 @@ impl Writer {
             producer: (-1, -1),
             sequences: Default::default(),
             number: -1,
+            attempt: 0,
             fate: 0,
             late_end: None,
             gives_up: false,
@@ -166,7 +170,10 @@ impl Writer {
             }
             Stage::AddPartitions => encode(version, &self.add(TOPIC, vec![0, 1])),
             Stage::AddScratch => encode(version, &self.add(SCRATCH, vec![0])),
-            Stage::Produce(_) | Stage::LateBatch => encode(version, &self.produce()),
+            Stage::Produce(_) | Stage::LateBatch => {
+                self.attempt = self.attempt.wrapping_add(1);
+                encode(version, &self.produce())
+            }
             Stage::AddOffsets => {
                 let request = AddOffsetsToTxnRequest::default().with_transactional_id(name.clone().into());
                 encode(
@@ -211,6 +218,13 @@ impl Writer {
             .with_producer_epoch(epoch)
     }
 
+    fn label(&self) -> Label {
+        Label {
+            number: self.number.cast_unsigned(),
+            attempt: self.attempt,
+        }
+    }
+
     fn produce(&self) -> ProduceRequest {
         let (index, (id, epoch)) = (self.target().index, self.producer);
         let mut batch = BatchBuilder::new();
@@ -221,7 +235,7 @@ impl Writer {
             let record = NewRecord {
                 timestamp: EPOCH_MS,
                 key: Some(&key),
-                value: Some(&self.number.to_be_bytes()),
+                value: Some(&self.label().bytes()),
                 headers: &[],
             };
             batch.push(record).expect("a small record");
@@ -298,6 +312,9 @@ impl Writer {
 
     pub(super) fn receive(&mut self, frame: &[u8], ledger: &mut Ledger) -> Result<Next, Violation> {
         let (error, producer, offset) = self.decode(frame)?;
+        if matches!(self.stage, Stage::Produce(_) | Stage::LateBatch) && refuses_batch(error) {
+            ledger.refusals.record(self.writer, self.label(), error);
+        }
         match (self.stage, error) {
             (Stage::LateBatch | Stage::LateOffset | Stage::LateEnd { .. }, _)
             | (Stage::AddScratch, 3)
