@@ -250,22 +250,25 @@ impl ProducerTable {
     }
 
     /// Drops the producers that have been idle for `expiration_ms` at wall time `now_ms`, and returns their number. A
-    /// clock that went back expires nothing.
+    /// clock that went back expires nothing, and no producer expires inside its transaction.
     pub fn expire(&mut self, now_ms: i64, expiration_ms: u64) -> usize {
         self.expire_if(|last_ms| {
             u64::try_from(now_ms.saturating_sub(last_ms)).is_ok_and(|silent| silent >= expiration_ms)
         })
     }
 
-    /// Drops producers by the time of their last batch, and returns their number.
+    /// Drops producers by the time of their last batch, and returns their number. A transactional one stays as long as
+    /// [its transactions](TransactionTable::expire_if) do.
     pub(crate) fn expire_if(&mut self, is_expired: impl Fn(i64) -> bool) -> usize {
         let before = self.producers.len();
         self.transactions.expire_if(&is_expired);
-        self.retain(|_, producer| !is_expired(producer.last_ms));
+        let kept: BTreeSet<i64> = self.transactions.participants().map(|(id, _)| id).collect();
+        self.retain(|id, producer| kept.contains(&id) || !is_expired(producer.last_ms));
         before - self.producers.len()
     }
 
     pub(crate) fn correct_times(&mut self, correction: &Correction) {
+        self.transactions.correct_times(correction);
         for producer in self.producers.values_mut() {
             correction.apply(&mut producer.last_ms);
         }

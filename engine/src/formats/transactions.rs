@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use crate::canary::Mutant;
+use crate::clock::Correction;
 use crate::formats::batch::BatchHeader;
 use crate::formats::batch::marker::Marker;
 use crate::types::Offset;
@@ -216,9 +217,19 @@ impl TransactionTable {
 
     /// Forgets idle producers, by the time of their last batch. One with an undecided transaction stays.
     pub(crate) fn expire_if(&mut self, is_expired: impl Fn(i64) -> bool) {
+        // Any of them may have one.
+        if self.is_stale {
+            return;
+        }
         let unsettled: BTreeSet<i64> = self.unsettled.iter().map(|it| it.producer_id).collect();
         self.participants
             .retain(|id, it| it.open_since.is_some() || unsettled.contains(id) || !is_expired(it.last_ms));
+    }
+
+    pub(crate) fn correct_times(&mut self, correction: &Correction) {
+        for participant in self.participants.values_mut() {
+            correction.apply(&mut participant.last_ms);
+        }
     }
 
     pub(crate) fn participant(&self, producer_id: i64) -> Option<&Participant> {

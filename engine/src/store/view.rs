@@ -241,6 +241,24 @@ impl Store {
         aborted.into_iter().flatten()
     }
 
+    /// Whether a producer's last transaction in the partition was committed. `None` if that transaction is open, has
+    /// another epoch, or is forgotten.
+    #[must_use]
+    pub fn last_outcome(&self, partition: PartitionId, producer_id: i64, epoch: i16) -> Option<bool> {
+        let log = self.find(partition).ok()?;
+        let last = log
+            .producers
+            .get(producer_id)
+            .filter(|it| it.epoch == epoch)?
+            .batches()
+            .last()?;
+        let is_known = self.participant(partition, producer_id)?.open_since.is_none()
+            && self.is_participant_current(partition, producer_id)
+            && last.base >= log.log_start.max(log.compaction.progress.resolved());
+        let mut aborted = self.aborted(partition, last.base..last.end);
+        is_known.then(|| aborted.all(|it| it.producer_id != producer_id))
+    }
+
     /// The transactional producers that a partition knows.
     pub fn participants(&self, partition: PartitionId) -> impl Iterator<Item = (i64, &Participant)> {
         let log = self.find(partition).ok();

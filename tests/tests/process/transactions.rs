@@ -3,6 +3,7 @@
 mod commands;
 mod full_disk;
 mod limits;
+mod rules;
 mod storage;
 
 use std::time::Duration;

@@ -230,8 +230,9 @@ impl Shard {
         }
         let mut rules = self.validation_rules(now, request.partition);
         rules.allows_transaction = allows_transaction;
+        let epoch = request.epoch;
         if let Some(outcome) = self.validator.submit(request, rules) {
-            self.on_validated(now, outcome, out);
+            self.on_validated(now, epoch, outcome, out);
         }
     }
 
@@ -244,7 +245,7 @@ impl Shard {
             // Check leadership again. The store would still take the batch, because a follower's log keeps its epoch
             // until it replicates a newer one.
             if self.leading(outcome.partition, Some(epoch)).is_ok() {
-                self.on_validated(now, outcome, out);
+                self.on_validated(now, epoch, outcome, out);
             } else {
                 let response = refused(outcome.partition, WireError::NotLeaderOrFollower, String::new());
                 self.cancel_append(now, outcome.token, response, out);
@@ -252,12 +253,22 @@ impl Shard {
         }
     }
 
-    fn on_validated(&mut self, now: Now, outcome: Outcome, out: &mut Outbox) {
+    fn on_validated(&mut self, now: Now, epoch: LeaderEpoch, outcome: Outcome, out: &mut Outbox) {
         match outcome.result {
             Ok(validated) if validated.header().is_transactional() => {
                 self.await_admission(now, outcome.token, outcome.partition, validated, out);
             }
             Ok(validated) => {
+                if let Err(error) =
+                    self.check_outside_transaction(outcome.partition, epoch, validated.header())
+                {
+                    return self.cancel_append(
+                        now,
+                        outcome.token,
+                        not_admitted(outcome.partition, error),
+                        out,
+                    );
+                }
                 self.count_pending(outcome.partition);
                 self.store.append_validated(now, validated, &mut out.disk);
             }

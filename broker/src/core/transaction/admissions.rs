@@ -234,6 +234,10 @@ impl<W> Admissions<W> {
         }
     }
 
+    pub(crate) fn is_open(&self, key: Participation) -> bool {
+        self.gates.get(&key).is_some_and(|gate| gate.open_for.is_some())
+    }
+
     pub(crate) fn is_registered(&self, key: Participation) -> bool {
         self.gates.get(&key).is_some_and(|gate| gate.is_registered)
     }

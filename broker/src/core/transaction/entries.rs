@@ -43,7 +43,7 @@ impl Replay for Entries {
     }
 
     fn replay(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), RecordError> {
-        // A client may add any partition to its transaction, even one that it cannot write to.
+        // An operator's abort can put a marker into any partition.
         for found in batch::records(batch)?.filter(|_| !header.is_marker()) {
             let found = found?;
             let id = decode_key(found.key.unwrap_or_default())?;

@@ -2,6 +2,8 @@
 
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 
@@ -155,10 +157,11 @@ pub(super) struct Entry {
     /// -1 before the first transaction of a producer.
     pub(super) started_ms: i64,
     pub(super) updated_ms: i64,
-    /// The ids before and after the one whose epochs ran out.
+    /// The id whose epochs ran out, while its producer may still ask for the current one.
     previous_id: Option<i64>,
+    /// The id that takes over when the markers of the last epoch are committed.
     next_id: Option<i64>,
-    /// The epoch that may still obtain the current one, because no other instance has started since. Not stored.
+    /// The epoch that may still obtain the current one, because no other instance has started since.
     last_epoch: Option<i16>,
     /// Of the last decision since InitProducerId.
     ending: Option<Ending>,
@@ -206,7 +209,7 @@ impl Entry {
             updated_ms: value.updated_ms,
             previous_id: value.previous_producer_id,
             next_id: value.next_producer_id,
-            last_epoch: None,
+            last_epoch: value.last_producer_epoch,
             ending: endings.find(|it| value.transaction_version == Some(*it as i16)),
             overlap: Overlap::Never,
             previous: value.previous.map(|it| Decision::restore(value.producer_id, it)),
@@ -230,6 +233,7 @@ impl Entry {
                 previous_producer_id: self.previous_id,
                 next_producer_id: self.next_id,
                 transaction_version: self.ending.map(|ending| ending as i16),
+                last_producer_epoch: self.last_epoch,
                 previous: self.previous.as_ref().map(Decision::value),
             }
         })
@@ -324,7 +328,7 @@ impl Entry {
         let is_retry = current.is_some_and(|own| {
             (own.id == self.producer.id && Some(own.epoch) == self.last_epoch) || self.has_replaced(own)
         });
-        GroupError::PRODUCER_FENCED.unless(is_retry || current.is_none_or(|own| own == self.producer))?;
+        GroupError::PRODUCER_FENCED.unless(is_retry || current.is_none_or(|own| own == self.successor()))?;
         // A busy producer must not keep its successor waiting.
         self.overlap = Overlap::Never;
         if self.state == State::Ongoing {
@@ -332,11 +336,12 @@ impl Entry {
             self.last_epoch = current.map(|own| own.epoch);
         }
         GroupError::CONCURRENT_TRANSACTIONS.unless(!self.state.is_ending())?;
-        if self.producer.epoch >= LAST_EPOCH {
-            self.replace_id(spare_id.take().ok_or(NEEDS_ID)?);
-        } else if !is_retry {
-            self.producer.epoch += 1;
+        match self.producer.epoch.saturating_add(i16::from(!is_retry)) {
+            epoch @ ..=LAST_EPOCH => self.producer.epoch = epoch,
+            _ => self.replace_id(spare_id.take().ok_or(NEEDS_ID)?),
         }
+        // A new instance fences the old one, whatever its id.
+        self.previous_id = current.and(self.previous_id);
         self.last_epoch = current
             .filter(|own| own.id == self.producer.id)
             .map(|own| own.epoch);
@@ -353,6 +358,7 @@ impl Entry {
     fn replace_id(&mut self, id: i64) {
         self.previous_id = Some(self.producer.id);
         self.producer = Producer { id, epoch: 0 };
+        (self.last_epoch, self.is_changed) = (None, true);
     }
 
     /// Aborts a transaction that has timed out. Its producer may start a new epoch (KIP-588).
@@ -399,7 +405,7 @@ impl Entry {
         TOO_LARGE.unless(all.len() <= MAX_PARTITIONS && name_bytes <= MAX_NAME_BYTES)?;
         self.partitions.extend(partitions.iter().cloned());
         if self.state != State::Ongoing {
-            (self.started_ms, self.last_epoch) = (now_ms, None);
+            (self.started_ms, self.last_epoch, self.previous_id) = (now_ms, None, None);
         }
         self.enter(State::Ongoing);
         Ok(())
@@ -421,8 +427,20 @@ impl Entry {
         self.add(producer, &[partition], now_ms)
     }
 
+    /// Whether the last decision was a commit, if it was that decision which ended this producer's epoch.
+    fn outcome_of_epoch(&self, producer: Producer) -> Option<bool> {
+        let is_previous =
+            producer.id == self.producer.id && producer.epoch.checked_add(1) == Some(self.producer.epoch);
+        let is_own = self.ending == Some(Ending::BumpsEpoch) && (is_previous || self.has_replaced(producer));
+        self.state.outcome().filter(|_| is_own)
+    }
+
     /// Decides the transaction. Its producer keeps its epoch.
     pub(super) fn end(&mut self, producer: Producer, is_commit: bool) -> Result<Producer, GroupError> {
+        // Flink repeats a KIP-890 commit with the older protocol when it restores a checkpoint.
+        if is_commit && self.outcome_of_epoch(producer) == Some(true) {
+            return Ok(producer);
+        }
         GroupError::INVALID_PRODUCER_ID_MAPPING.unless(producer.id == self.producer.id)?;
         GroupError::PRODUCER_FENCED.unless(producer.epoch == self.producer.epoch)?;
         match self.state {
@@ -439,17 +457,15 @@ impl Entry {
         is_commit: bool,
         spare_id: &mut Option<i64>,
     ) -> Result<Producer, GroupError> {
-        let is_previous =
-            producer.id == self.producer.id && producer.epoch.checked_add(1) == Some(self.producer.epoch);
-        match self.state.outcome() {
-            Some(outcome) if is_previous || self.has_replaced(producer) => {
+        match self.outcome_of_epoch(producer) {
+            Some(outcome) => {
                 // The coordinator has aborted what the producer wants to commit.
                 GroupError::PRODUCER_FENCED.unless(outcome || !is_commit)?;
                 GroupError::INVALID_TXN_STATE.unless(outcome == is_commit)?;
-                return Ok(self.successor());
+                return self.usable_successor(spare_id);
             }
-            None if Mutant::EndIgnoresEpoch.is_on() => {}
-            _ => self.check(producer)?,
+            None if Mutant::EndIgnoresEpoch.is_on() && self.state.outcome().is_none() => {}
+            None => self.check(producer)?,
         }
         // A producer that does not know whether its first batch arrived aborts a transaction that never began.
         GroupError::INVALID_TXN_STATE.unless(self.state == State::Ongoing || !is_commit)?;
@@ -462,6 +478,15 @@ impl Entry {
         self.decide(is_commit, Ending::BumpsEpoch);
         if is_epoch_unique {
             self.overlap = Overlap::OnceDecisionIsCommitted;
+        }
+        Ok(self.successor())
+    }
+
+    /// When the coordinator aborts a transaction of the last epoch, it leaves none in which the producer could write.
+    fn usable_successor(&mut self, spare_id: &mut Option<i64>) -> Result<Producer, GroupError> {
+        if self.successor().epoch > LAST_EPOCH {
+            GroupError::CONCURRENT_TRANSACTIONS.unless(!self.state.is_ending())?;
+            self.replace_id(spare_id.take().ok_or(NEEDS_ID)?);
         }
         Ok(self.successor())
     }
@@ -486,7 +511,6 @@ impl Entry {
         self.partitions.clear();
         if let Some(id) = self.next_id.take() {
             self.replace_id(id);
-            self.last_epoch = None;
         }
         self.enter(match self.state {
             State::PrepareCommit => State::CompleteCommit,

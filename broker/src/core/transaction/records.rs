@@ -21,6 +21,7 @@ messages! {
             1 => next_producer_id: i64 [1..],
             2 => transaction_version: i16 [1..],
             1000 => previous: PreviousValue [1..],
+            1001 => last_producer_epoch: i16 [1..],
         }
     }
 

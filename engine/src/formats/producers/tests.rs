@@ -4,7 +4,8 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::formats::batch::{BatchBuilder, NewRecord, validate};
+use crate::formats::batch::marker::Marker;
+use crate::formats::batch::{BatchBuilder, NewRecord, peek, validate};
 use crate::types::{PartitionId, TopicId};
 
 fn header(id: i64, epoch: i16, sequence: i32, records: u32) -> BatchHeader {
@@ -131,6 +132,37 @@ fn silent_producers_expire() {
     assert!(table.is_empty());
     // An expired producer must not be taken for a new one.
     assert_eq!(table.check(&header(7, 2, 10, 1)), Verdict::Unknown);
+}
+
+#[test]
+fn a_transactional_producer_expires_only_after_its_marker() {
+    let mut builder = BatchBuilder::new();
+    builder.producer(7, 0, 0).transactional();
+    builder.push(NewRecord::default()).unwrap();
+    let (batch, mut table) = (
+        peek(&builder.finish().unwrap()).unwrap(),
+        ProducerTable::default(),
+    );
+    table.record(&batch, Offset(0), 0);
+    table.transactions.record(&batch, None, 0);
+    assert_eq!(table.expire(5_000, 1_000), 0);
+    assert!(matches!(table.check(&batch), Verdict::Duplicate { .. }));
+
+    let marker = Marker {
+        producer_id: 7,
+        ..Marker::default()
+    };
+    let header = BatchHeader {
+        base_offset: Offset(1),
+        ..peek(&marker.encode(0)).unwrap()
+    };
+    table.transactions.record(&header, Some(marker), 5_000);
+    assert_eq!(table.expire(9_000, 1_000), 0, "the marker is not committed");
+    table.transactions.settle(Offset(2));
+    let mut reopened = table.clone();
+    reopened.truncate(Offset(1));
+    assert_eq!(reopened.expire(9_000, 1_000), 0);
+    assert_eq!([5_999, 6_000].map(|now| table.expire(now, 1_000)), [0, 1]);
 }
 
 #[test]

@@ -27,7 +27,7 @@ use crate::protocol::kafka::transactions::{
 };
 use crate::protocol::kafka::wire::Field;
 use crate::protocol::native::transaction::MarkerRequest;
-use crate::settings::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use crate::settings::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC, is_internal_topic};
 
 /// From these versions on, InitProducerId and the other requests know PRODUCER_FENCED.
 const INIT_KNOWS_FENCED: i16 = 4;
@@ -180,7 +180,10 @@ impl Handler<'_> {
         let is_denied = coordinator == Err(GroupError::TRANSACTIONAL_ID_DENIED);
         let (mut errors, mut partitions) = (Vec::new(), BTreeSet::new());
         for topic in &topics {
-            let known = self.authorized_topic(right, &topic.name, TopicId::default());
+            let known = match is_internal_topic(&topic.name) {
+                true => Err(WireError::TopicAuthorizationFailed),
+                false => self.authorized_topic(right, &topic.name, TopicId::default()),
+            };
             for index in &topic.partitions {
                 let found = known.and_then(|known| partition(known, *index));
                 errors.push(found.map(|at| partitions.insert(at)).err().filter(|_| !is_denied));
@@ -366,6 +369,11 @@ impl Handler<'_> {
         )
     }
 
+    fn coordinator_epoch(&self, producer_id: i64) -> Option<i32> {
+        let at = topic::partition_of_producer(self.metadata.named(TRANSACTIONS_TOPIC)?, producer_id);
+        Some(self.metadata.partition(at)?.leader_epoch.cast_signed())
+    }
+
     /// An operator's abort, which the leader passes on to the coordinator. Coordinators use the native protocol.
     pub(super) fn write_markers(&self, right: AclOperation, request: WriteMarkersRequest) -> Plan {
         let is_allowed =
@@ -374,11 +382,9 @@ impl Handler<'_> {
             code: CLUSTER_AUTHORIZATION_FAILED,
             message: "",
         };
-        let transactions = self.metadata.named(TRANSACTIONS_TOPIC);
-        let records = transactions.into_iter().flat_map(|topic| &topic.partitions);
-        let reached = records.map(|record| record.leader_epoch.cast_signed()).max();
         let mut calls = Vec::new();
         for marker in &request.markers {
+            let reached = self.coordinator_epoch(marker.producer_id);
             for topic in &marker.topics {
                 let known = self.resolve_topic(&topic.name, TopicId::default());
                 calls.extend(topic.partitions.iter().map(|index| {
@@ -401,7 +407,7 @@ impl Handler<'_> {
     }
 }
 
-/// `reached` is the highest coordinator epoch so far. A marker above it would fence the coordinators from the partition.
+/// `reached` is the epoch of the producer's coordinator. A marker above it would fence that coordinator from the partition.
 fn abort(marker: &WritableMarker, at: PartitionId, reached: Option<i32>) -> Call {
     // A commit in one partition could reveal a part of an aborted transaction.
     GroupError::INVALID_REQUEST

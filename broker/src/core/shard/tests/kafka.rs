@@ -28,8 +28,12 @@ use crate::protocol::kafka::topics::{
     AlterConfigsRequest, AlterConfigsResponse, ConfigResource, CreatableTopic, CreateTopicsRequest,
     CreateTopicsResponse, DescribeConfigsRequest, DescribeConfigsResponse, ResourceToSet,
 };
+use crate::protocol::kafka::transactions::{
+    TxnTopic, WritableMarker, WriteMarkersRequest, WriteMarkersResponse,
+};
 use crate::protocol::kafka::wire::Records;
 use crate::protocol::native::{Acks, BrokerInfo, NodeId};
+use crate::settings::TRANSACTIONS_TOPIC;
 
 /// A broker of the cluster; without a port it does not serve Kafka.
 fn broker(node: u32, kafka_port: u16) -> BrokerInfo {
@@ -585,4 +589,40 @@ fn librdkafka_sees_a_fenced_broker_for_a_while() {
     assert_eq!(listed("confluent-kafka-python", 1), 2);
     assert_eq!(listed("librdkafka", 29_000), 2);
     assert_eq!(listed("librdkafka", 2_000), 1);
+}
+
+/// The partition would refuse that coordinator's markers from then on.
+#[test]
+fn an_operator_cannot_name_an_epoch_above_that_of_the_producers_coordinator() {
+    let mut rig = Rig::new(1);
+    let data = rig.topic(1, 1, &[]);
+    let mut state = Topic::clone(&topic(2, 2, &[]));
+    state.name = TRANSACTIONS_TOPIC.to_owned();
+    state.partitions[1].leader_epoch = 9;
+    rig.command(|token| ControlCommand::Topics {
+        token,
+        epoch: LeaderEpoch(9),
+        topics: vec![Arc::new(state.clone())],
+    });
+    let name = rig.shard(0).metadata.topic(data).unwrap().name.clone();
+    let errors = [0, 1].map(|producer_id| {
+        let marker = WritableMarker {
+            producer_id,
+            coordinator_epoch: 9,
+            topics: vec![TxnTopic {
+                name: name.clone(),
+                partitions: vec![0],
+            }],
+            ..WritableMarker::default()
+        };
+        let response: WriteMarkersResponse = rig.call_kafka(
+            Api::WriteTxnMarkers,
+            1,
+            &WriteMarkersRequest {
+                markers: vec![marker],
+            },
+        );
+        response.markers[0].topics[0].partitions[0].error
+    });
+    assert_eq!(errors, [WireError::InvalidRequest.code(), 0]);
 }

@@ -1,6 +1,7 @@
 //! Holds a producer's writes until it is admitted, and their acknowledgements until it is registered.
 
-use ringfence_engine::types::Now;
+use ringfence_engine::batch::BatchHeader;
+use ringfence_engine::types::{LeaderEpoch, Now, PartitionId};
 use ringfence_engine::validation::Validated;
 
 use super::Purpose;
@@ -11,6 +12,9 @@ use crate::core::shard::Shard;
 use crate::core::transaction::{Applicant, Participation, TransactionRequest, Verdict};
 use crate::protocol::group_error::GroupError;
 use crate::protocol::native::transaction::AdmissionRequest;
+
+const INSIDE_TRANSACTION: GroupError = GroupError::INVALID_TXN_STATE
+    .because("the batch is not transactional, but its producer has an open transaction; end that first");
 
 /// A write that waits for its producer's admission.
 #[derive(Debug)]
@@ -37,6 +41,29 @@ fn for_group(error: GroupError) -> GroupError {
 }
 
 impl Shard {
+    /// Checks a batch that is not transactional against its producer's transactions. It would survive their abort.
+    pub(in crate::core::shard) fn check_outside_transaction(
+        &self,
+        at: PartitionId,
+        leader_epoch: LeaderEpoch,
+        header: &BatchHeader,
+    ) -> Result<(), GroupError> {
+        if !header.has_producer() {
+            return Ok(());
+        }
+        if let Some(known) = self.store.participant(at, header.producer_id) {
+            GroupError::INVALID_PRODUCER_EPOCH.unless(header.producer_epoch >= known.epoch)?;
+            INSIDE_TRANSACTION.unless(known.open_since.is_none())?;
+        }
+        // The transaction's first batch may still wait in the store.
+        let key = Participation {
+            partition: at,
+            leader_epoch,
+            producer_id: header.producer_id,
+        };
+        INSIDE_TRANSACTION.unless(!self.admissions.is_open(key))
+    }
+
     pub(in crate::core::shard) fn seek_admission(
         &mut self,
         now: Now,

@@ -51,6 +51,15 @@ impl Shard {
             producer_id: request.producer_id,
         };
         let (log, is_from_operator) = (self.producer_log(key), epoch.is_none());
+        if is_from_operator
+            && let Some(is_commit) =
+                self.store
+                    .last_outcome(partition, key.producer_id, request.producer_epoch)
+        {
+            GroupError::INVALID_TXN_STATE.unless(!is_commit)?;
+            self.respond_transaction(now, ticket, Ok(TransactionResponse::Done), out);
+            return Ok(());
+        }
         GroupError::COORDINATOR_FENCED.unless(request.stamp.coordinator_epoch >= log.coordinator_epoch)?;
         GroupError::INVALID_PRODUCER_EPOCH
             .unless(!is_from_operator || request.producer_epoch >= log.producer_epoch)?;
