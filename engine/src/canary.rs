@@ -137,6 +137,10 @@ pub enum Mutant {
     CleanerKeepsAborted,
     /// The key of a marker supersedes records.
     CleanerMapsMarkers,
+    /// A synced write that fails is treated as an error of its own file, although its flush may have failed.
+    SyncedWriteFailsAlone,
+    /// A pass that another replica's repair requested also compacts the records after the requested offset.
+    RequestCleansWholeSegments,
 }
 
 #[cfg(any(test, feature = "canary"))]

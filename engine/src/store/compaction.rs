@@ -42,7 +42,7 @@ impl Store {
         }
     }
 
-    /// Has a compacted partition cleaned up to `end` whatever its dirty ratio, if that much is committed.
+    /// Has a partition compacted up to `end` if that much is committed, whatever its policy, and even without one.
     ///
     /// A replica that has purged the tombstones below `end` can be repaired only from a log without their victims.
     pub fn request_cleaning(&mut self, partition: PartitionId, end: Offset) {

@@ -190,7 +190,10 @@ impl Cleaner {
 
     /// Queues a pass over a log, if one is due.
     pub(crate) fn examine(&mut self, now: Now, no: LogNo, cx: &mut Context<'_>) {
-        let Some(log) = cx.log(no).filter(|log| log.compaction.policy.is_some()) else {
+        let Some(log) = cx
+            .log(no)
+            .filter(|log| log.compaction.policy.is_some() || plan::is_requested(log))
+        else {
             self.history.remove(&no);
             return;
         };

@@ -88,6 +88,9 @@ impl Judge {
         if record.offset < self.mapped_from {
             return ControlFlow::Continue(());
         }
+        if record.offset >= self.mapped_to {
+            return ControlFlow::Break(());
+        }
         let added = match record.key {
             Some(key) => self.keys.add(key),
             None => self.keys.add_keyless(record.offset >= self.plan.last),

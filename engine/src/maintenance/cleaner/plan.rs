@@ -12,6 +12,14 @@ use crate::types::{Offset, Pos};
 /// With `retention.ms`, merged segments were written within this fraction of it. Their newest record keeps all of them.
 const MERGED_PER_RETENTION: u64 = 4;
 
+/// Applies to a log that is no longer compacted, while another replica's repair waits for it.
+const NOTHING_DUE: CompactionPolicy = CompactionPolicy {
+    min_dirty_ratio: 1.0,
+    min_lag_ms: u64::MAX,
+    max_lag_ms: u64::MAX,
+    delete_retention_ms: u64::MAX,
+};
+
 /// What one pass may do to a log.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Plan {
@@ -23,6 +31,8 @@ pub(super) struct Plan {
     pub(super) purge_below: Offset,
     /// The last committed record. It stays, so that a consumer's position can reach the end of the log.
     pub(super) last: Offset,
+    /// Another replica's repair needs the pass, so it runs whatever the policy.
+    is_requested: bool,
     revision: u64,
     damage_found: u64,
 }
@@ -32,7 +42,7 @@ impl Plan {
     pub(super) fn holds_for(&self, log: &Log) -> bool {
         let state = &log.compaction;
         is_writable(log)
-            && state.policy.is_some()
+            && (state.policy.is_some() || self.is_requested)
             && state.revision == self.revision
             && !log.producers.transactions.is_stale()
             && (state.damage_found == self.damage_found || Mutant::CleanerSkipsDamage.is_on())
@@ -41,6 +51,11 @@ impl Plan {
 
 pub(super) fn is_writable(log: &Log) -> bool {
     log.served && log.fenced.is_none() && log.state == LogState::Open
+}
+
+/// Whether another replica's repair waits for a pass.
+pub(super) fn is_requested(log: &Log) -> bool {
+    first_dirty(log) < log.compaction.requested
 }
 
 /// What has to happen before a log can be judged.
@@ -58,7 +73,10 @@ pub(super) struct CompactedLog<'a> {
 
 impl<'a> CompactedLog<'a> {
     pub(super) fn of(log: &'a Log, time: WallTime) -> Option<CompactedLog<'a>> {
-        let policy = log.compaction.policy?;
+        let policy = log
+            .compaction
+            .policy
+            .or(is_requested(log).then_some(NOTHING_DUE))?;
         // A partial copy of a cleaned log is completed first.
         let is_whole = log.log_end() >= log.compaction.progress.horizon().removed;
         (is_writable(log) && is_whole && log.log_start < log.log_end()).then_some(CompactedLog {
@@ -71,12 +89,8 @@ impl<'a> CompactedLog<'a> {
     /// Only sealed segments are cleaned, so `max.compaction.lag.ms` or a request rolls the active one.
     pub(super) fn needs_roll(&self) -> bool {
         let active = self.log.active();
-        let is_requested = self.is_requested() && active.base < self.log.compaction.requested;
+        let is_requested = is_requested(self.log) && active.base < self.log.compaction.requested;
         active.next > active.base && (is_requested || self.is_overdue(active))
-    }
-
-    fn is_requested(&self) -> bool {
-        first_dirty(self.log) < self.log.compaction.requested
     }
 
     fn is_overdue(&self, segment: &Segment) -> bool {
@@ -91,11 +105,21 @@ impl<'a> CompactedLog<'a> {
         }
         let dirty_from = first_dirty(log);
         let limit = self.limit(dirty_from)?;
-        let is_dirty = dirty_from < limit
-            && (is_behind || self.is_requested() || self.is_dirty_enough(dirty_from, limit));
+        let is_requested = is_requested(log);
+        let is_dirty =
+            dirty_from < limit && (is_behind || is_requested || self.is_dirty_enough(dirty_from, limit));
+        let map_to = match is_dirty {
+            // The other replica has compacted these records. The policy may protect all later ones.
+            true if is_requested && !Mutant::RequestCleansWholeSegments.is_on() => {
+                limit.min(log.compaction.requested)
+            }
+            true => limit,
+            false => dirty_from.min(limit),
+        };
         let plan = Plan {
             limit,
-            map_to: if is_dirty { limit } else { dirty_from.min(limit) },
+            map_to,
+            is_requested,
             purge_below: self.purge_below().min(limit),
             last: Offset(log.high_watermark.0.saturating_sub(1)),
             revision: log.compaction.revision,
@@ -112,7 +136,8 @@ impl<'a> CompactedLog<'a> {
         let mut limit = Offset(0);
         for segment in &self.log.segments {
             let is_final = segment.state() == SegmentState::Sealed && segment.next <= committed;
-            if !is_final || (segment.next > dirty_from && self.is_too_young(segment)?) {
+            let is_requested = segment.base.max(dirty_from) < self.log.compaction.requested;
+            if !is_final || (segment.next > dirty_from && !is_requested && self.is_too_young(segment)?) {
                 break;
             }
             limit = segment.next;

@@ -244,3 +244,32 @@ fn no_pass_runs_beside_a_splice_whose_damage_has_gone() {
     wanted.retain(|entry| entry.0 >= range.offsets.end);
     assert!(rig.entries() == wanted);
 }
+
+/// The policy has changed since the damaged replica purged a tombstone, and protects the records written after that.
+#[test]
+fn a_source_cleans_on_request_whatever_its_policy_and_no_further() {
+    let keeps_later_records = |policy| {
+        let (mut lender, mut rig) = pair();
+        purge(&mut rig);
+        let purged = rig.store.horizon(P).purged;
+        let mut rig = rig.damaged_by(0, flip);
+        let later = |rig: &mut Rig| rig.entries().iter().filter(|entry| entry.0 >= purged.0).count();
+        let before = later(&mut lender);
+        lender.store.set_compaction(P, policy);
+        lender.store.request_cleaning(P, purged);
+        lender.run_cleaner(2 * RETENTION_MS);
+        assert!(rig.repair_from(&mut lender));
+        assert!(
+            rig.entries().iter().all(|entry| entry.0 != 0),
+            "the key stays deleted"
+        );
+        later(&mut lender) == before && lender.store.horizon(P).clean == purged
+    };
+    let delayed = CompactionPolicy {
+        min_lag_ms: 86_400_000,
+        ..eager()
+    };
+    assert!(keeps_later_records(None) && keeps_later_records(Some(delayed)));
+    Mutant::set(Some(Mutant::RequestCleansWholeSegments));
+    assert!(!keeps_later_records(None), "the canary is caught");
+}
