@@ -100,7 +100,8 @@ pub enum DiskOp {
     /// cut, but file contents may stay in the device's cache until the next file sync. If several devices are written
     /// to, each is flushed.
     ///
-    /// Once a sync has failed on any shard, every later `SyncAll` fails: the data of all shards may have been lost.
+    /// Once a sync or a synced write has failed on any shard, every later `SyncAll` fails: the data of all shards may
+    /// have been lost.
     SyncAll,
     /// Lists a directory. Completes with [`Done::Listed`].
     List { path: String },
@@ -156,6 +157,13 @@ pub enum DiskError {
 impl DiskError {
     /// The file to open is a link whose target is missing, perhaps only until its disk is mounted.
     pub(crate) const DANGLING_LINK: DiskError = DiskError::Io(libc::ENOLINK);
+
+    /// Whether this error of a synced write counts as a failed sync. The kernel does not say whether the write or its
+    /// flush failed, and a failed flush may drop what any file had in the device's cache.
+    pub(crate) fn may_be_failed_flush(self) -> bool {
+        !matches!(self, DiskError::NoSpace | DiskError::TooManyFiles)
+            && !crate::canary::Mutant::SyncedWriteFailsAlone.is_on()
+    }
 }
 
 /// The completion of a disk operation.

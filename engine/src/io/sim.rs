@@ -143,6 +143,8 @@ pub struct SimDisk {
     trace: u64,
     /// Whether a sync has failed since the process started.
     sync_failed: bool,
+    /// A failed flush has dropped data of all files, so the driver fails their syncs too.
+    cache_dropped: bool,
     /// What each `SyncAll` left in a device's cache, as `(device, upto, since)`. Changes up to `upto` become durable
     /// with a file sync that is submitted after `since`.
     cached: Vec<(Device, u64, u64)>,
@@ -175,6 +177,7 @@ impl SimDisk {
             stop_at: None,
             trace: seed,
             sync_failed: false,
+            cache_dropped: false,
             cached: Vec::new(),
             mounts: Mounts::default(),
             reads: None,
@@ -412,6 +415,7 @@ impl SimDisk {
         self.tree.collect(&BTreeSet::new());
         self.stop_at = None;
         self.sync_failed = false;
+        self.cache_dropped = false;
         self.add_to_trace(&[3, kind as u64, seed]);
         self
     }
@@ -648,7 +652,9 @@ impl SimDisk {
                 pos,
                 bufs,
                 sync,
-            } => self.write(seq, file, pos, &join(&bufs), sync, fault),
+            } => self
+                .write(seq, file, pos, &join(&bufs), sync, fault)
+                .inspect_err(|error| self.write_failed(seq, file, sync, *error)),
             DiskOp::Read { pos, len, .. } => {
                 if let Some(reads) = &mut self.reads {
                     let blocks = pos / BLOCK as u64..(pos + len as u64).div_ceil(BLOCK as u64);
@@ -770,6 +776,16 @@ impl SimDisk {
         Ok(Done::Ok)
     }
 
+    /// A write with `sync` fails in its flush, and the device drops the unsynced data of all files.
+    fn write_failed(&mut self, seq: u64, file: FileId, sync: bool, error: DiskError) {
+        if sync && matches!(error, DiskError::Io(_)) {
+            self.tree.sync_all_failed(seq, false, &mut self.rng);
+            self.cache_dropped |= error.may_be_failed_flush();
+        }
+        let is_synced = sync || self.handle(file).class == FileClass::Journal;
+        self.sync_failed |= is_synced && error.may_be_failed_flush();
+    }
+
     /// Applies a failed write: arbitrary sectors of it are visible, and none are durable.
     fn write_some_sectors(&mut self, seq: u64, inode: Inode, pos: u64, mut bytes: Vec<u8>) {
         let file = self.tree.file_mut(inode);
@@ -830,6 +846,7 @@ impl SimDisk {
                 self.sync_failed = true;
                 Err(error)
             }
+            _ if self.cache_dropped => Err(EIO),
             _ => {
                 self.flush(self.tree.device(inode), upto);
                 self.tree.file_mut(inode).sync(upto);

@@ -62,6 +62,11 @@ impl Damage {
         self.offsets.start <= other.offsets.start && other.offsets.end <= self.offsets.end
     }
 
+    /// Whether no file has room for the range: its file is missing, or recovery lost the end of a segment.
+    pub(crate) fn needs_file(&self) -> bool {
+        self.cause == Cause::Missing || (self.cause == Cause::Lost && self.bytes.is_empty())
+    }
+
     /// Whether snapshots store the range. Missing and unreadable ranges are checked again after a restart, since they
     /// may be transient.
     #[must_use]
@@ -123,13 +128,18 @@ impl Log {
     }
 
     /// Records a damaged range. Returns whether it is new.
-    pub fn add_damage(&mut self, damage: Damage) -> bool {
+    pub fn add_damage(&mut self, mut damage: Damage) -> bool {
         let list = match damage.cause {
             Cause::Unreadable => &mut self.unreadable,
             _ => &mut self.damage,
         };
         let is_new = !list.iter().any(|known| known.contains(&damage));
         if is_new {
+            // The producer table still lacks the lost batches.
+            let is_lost = |known: &Damage| known.cause == Cause::Lost && damage.contains(known);
+            if damage.cause == Cause::Rotten && list.iter().any(is_lost) {
+                damage.cause = Cause::Lost;
+            }
             list.retain(|known| !damage.contains(known));
             let at = list.partition_point(|known| known.offsets.start < damage.offsets.start);
             list.insert(at, damage);

@@ -21,7 +21,6 @@ pub(crate) enum Purpose {
     /// The scrub rewrites corrupt bytes from memory.
     ScrubWrite {
         segment: Offset,
-        from: Pos,
     },
     RepairInPlace,
     RepairNewFile,
@@ -52,8 +51,6 @@ pub(crate) enum Task {
     InvalidateIndex(Offset),
     NoteDamage(Damage),
     NoteUnreadable(Damage),
-    /// A write to a segment failed at this position.
-    WriteFailed(Offset, Pos),
     SetAside(String),
     /// A segment lies wholly below the log start now.
     SegmentSuperseded,

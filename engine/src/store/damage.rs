@@ -90,6 +90,32 @@ impl Store {
         log.map_or_else(Vec::new, Log::losses)
     }
 
+    /// The ranges that recovery has lost after a producer's last known batch. They may hold batches of that producer,
+    /// whose retries the store would not recognise before a repair.
+    pub fn sequence_gaps(
+        &self,
+        partition: PartitionId,
+        producer_id: i64,
+    ) -> impl Iterator<Item = Range<u64>> {
+        let log = self.find(partition).ok().filter(|log| !log.damage.is_empty());
+        log.into_iter().flat_map(move |log| {
+            let last = log
+                .producers
+                .get(producer_id)
+                .and_then(|known| known.batches().last());
+            let known_to = last.map_or(Offset(0), |batch| batch.end).max(log.log_start);
+            let is_gap = move |damage: &&Damage| {
+                damage.cause == Cause::Lost
+                    && damage.offsets.end > known_to.0
+                    && log.given_up_at(Offset(damage.offsets.end - 1)).is_none()
+            };
+            log.damage
+                .iter()
+                .filter(is_gap)
+                .map(|damage| damage.offsets.clone())
+        })
+    }
+
     /// For a partition fenced as [`FenceReason::Damaged`], returns the lost journal bytes that may have held records
     /// beyond its log end, or 0 if unknown.
     #[must_use]

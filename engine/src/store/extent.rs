@@ -6,7 +6,8 @@
 //! - An `Extent` record enters the journal only after its write is synced, and only for a file whose name is durable.
 //! - A log's records enter the journal in the order of acceptance, so records after an extent wait for it in
 //!   `Log::held`. Other logs do not wait.
-//! - If an extent fails, its batch falls back to the journal, unless it is [oversized](super::oversized).
+//! - If an extent finds no space, its batch falls back to the journal, unless it is [oversized](super::oversized). Any
+//!   other error may be that of its flush, and fences the shard.
 
 use crate::canary::{Canary, Mutant};
 use crate::error::FenceReason;
@@ -147,7 +148,7 @@ impl Store {
         self.drain_waiting(now, no, out);
     }
 
-    /// Queues the last batch of the active segment as an extent. If the write fails, `body` goes to the journal.
+    /// Queues the last batch of the active segment as an extent. If it finds no space, `body` goes to the journal.
     pub(crate) fn hold_extent(
         &mut self,
         now: Now,
@@ -303,15 +304,14 @@ impl Store {
         if extent.is_oversized && !written {
             return self.fence_shard(FenceReason::JournalFailed, out);
         }
+        if result.is_err_and(DiskError::may_be_failed_flush) {
+            return self.fence_shard(FenceReason::SyncFailed, out);
+        }
         self.unblock(&extent, written);
-        match result {
-            Ok(true) => {
-                self.stats.extents += extent.batches;
-                self.stats.extent_bytes += extent.len();
-            }
-            // The partition was fenced meanwhile, or write-back will hit the same error and handle it.
-            Ok(false) | Err(DiskError::NoSpace | DiskError::TooManyFiles) => {}
-            Err(_) => self.fence_partition(no, FenceReason::SegmentFailed, out),
+        // Otherwise the partition was fenced meanwhile, or write-back will hit the same error and handle it.
+        if written {
+            self.stats.extents += extent.batches;
+            self.stats.extent_bytes += extent.len();
         }
         self.release(now, no);
         self.pass_extents(no, base, out);

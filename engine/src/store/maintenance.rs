@@ -1,6 +1,6 @@
 //! Wires retention, inventory, scrub, repair and the cleaner to the store, and carries out their tasks.
 
-use crate::error::{CommandError, FenceReason};
+use crate::error::CommandError;
 use crate::formats::batch;
 use crate::io::buf::BufSlice;
 use crate::io::{DiskError, Done};
@@ -11,7 +11,6 @@ use crate::maintenance::{Conditions, Context};
 use crate::partition::compaction::Horizon;
 use crate::partition::repair::Repair;
 use crate::partition::repair::in_place::RepairableRange;
-use crate::partition::segment::SegmentState;
 use crate::partition::task::{Purpose, Task};
 use crate::store::{Outbox, Pending, Store, StoreEvent, report_failure};
 use crate::types::{LogNo, Now, Offset, PartitionId};
@@ -238,9 +237,9 @@ impl Store {
                     scrub.read_done((no, segment), (from, to), result, cx);
                 });
             }
-            Purpose::ScrubWrite { segment, from } => {
+            Purpose::ScrubWrite { segment } => {
                 self.with_scrub(now, out, |scrub, cx| {
-                    scrub.write_done((no, segment), from, &result, cx);
+                    scrub.write_done((no, segment), &result, cx);
                 });
             }
             Purpose::Cleaner(job) => {
@@ -344,14 +343,6 @@ impl Store {
             Task::InvalidateIndex(base) => self.invalidate_index(no, base),
             Task::NoteDamage(damage) => self.note_damage(now, no, damage),
             Task::NoteUnreadable(damage) => self.note_unreadable(now, no, damage, out),
-            Task::WriteFailed(base, from) => {
-                self.fence_partition(no, FenceReason::SegmentFailed, out);
-                // So that snapshots carry the bytes from memory.
-                let segment = self.log_mut(no).and_then(|log| log.segment_mut(base));
-                if let Some(segment) = segment.filter(|segment| segment.state() != SegmentState::Sealed) {
-                    segment.written = segment.written.min(from);
-                }
-            }
             Task::SetAside(path) => self.set_aside(no, path, false, None, out),
             Task::SegmentSuperseded => {
                 self.set_aside_below(now, no, out);

@@ -392,7 +392,12 @@ impl Store {
 
     /// Raises the high watermark; lower values are ignored. Bounds what retention may delete.
     pub fn set_high_watermark(&mut self, partition: PartitionId, offset: Offset) {
-        if let Some(log) = self.find_no(partition).and_then(|no| self.log_mut(no)) {
+        if let Some(log) = self
+            .by_id
+            .get(&partition)
+            .copied()
+            .and_then(|no| self.log_mut(no))
+        {
             log.high_watermark = log.high_watermark.max(offset.min(log.log_end()));
             log.producers.transactions.settle(log.high_watermark);
         }

@@ -95,6 +95,15 @@ impl Store {
         self.logs.iter().flatten().map(|log| (log.id, log.served))
     }
 
+    /// Like [`Store::view`] for all partitions, including recovered ones that the owner has not created yet.
+    pub fn views(&self) -> impl Iterator<Item = (PartitionId, PartitionView)> + '_ {
+        let logs = self.logs.iter().flatten().filter(|log| !log.is_dropping());
+        logs.map(|log| {
+            let fenced = self.fenced.or(log.fenced);
+            (log.id, PartitionView { fenced, ..log.view() })
+        })
+    }
+
     /// Partitions that accept no appends, including recovered ones that the owner has not created yet.
     pub fn fenced_partitions(&self) -> impl Iterator<Item = PartitionId> + '_ {
         let logs = self.logs.iter().flatten().filter(|log| !log.is_dropping());

@@ -187,6 +187,8 @@ pub(super) struct DiskDriver {
     depth: usize,
     helper: Helper,
     syncs: Arc<SharedSyncs>,
+    /// The writes in flight that include a flush, by `RWF_DSYNC` or `O_DSYNC`.
+    synced_writes: Vec<OpId>,
     /// Directories used since the last [`DiskOp::SyncAll`], which looks up their file systems on the helper thread.
     directories: BTreeSet<String>,
     /// Operations that completed without the ring. The next turn delivers them.
@@ -208,6 +210,7 @@ impl DiskDriver {
             depth: cfg.disk_depth.max(1),
             helper: Helper::new()?,
             syncs: Arc::clone(&cfg.syncs),
+            synced_writes: Vec::new(),
             directories: BTreeSet::new(),
             ready: VecDeque::new(),
             direct_refused: cfg.plain,
@@ -288,6 +291,9 @@ impl DiskDriver {
 
     /// Starts an operation, applying any injected fault.
     fn start(&mut self, ring: &mut Ring, op: OpId, disk_op: DiskOp) {
+        if matches!(disk_op, DiskOp::Write { .. }) && self.is_urgent(&disk_op) {
+            self.synced_writes.push(op);
+        }
         match self.injection(&disk_op) {
             None => self.begin(ring, op, disk_op),
             Some(injection) => self.begin_with_fault(ring, op, disk_op, injection),
@@ -389,7 +395,18 @@ impl DiskDriver {
 
     /// Completes an operation without the ring.
     fn complete_early(&mut self, op: OpId, result: Result<Done, DiskError>) {
+        self.end_synced_write(op, &result);
         self.ready.push_back(Completion { op, result });
+    }
+
+    fn end_synced_write(&mut self, op: OpId, result: &Result<Done, DiskError>) {
+        let Some(at) = self.synced_writes.iter().position(|write| *write == op) else {
+            return;
+        };
+        self.synced_writes.swap_remove(at);
+        if result.as_ref().is_err_and(|error| error.may_be_failed_flush()) {
+            self.syncs.fail();
+        }
     }
 
     fn submit_step(&mut self, ring: &mut Ring, op: OpId, step: Step) {
@@ -641,6 +658,12 @@ impl DiskDriver {
             // The device may have dropped what other files had in its cache too.
             self.syncs.fail();
         }
+        self.end_synced_write(flight.op, &result);
+        let result = match flight.step {
+            // Another shard's failed flush may have dropped this file's data.
+            Step::Sync(_) => result.and_then(|_| self.syncs.check()),
+            _ => result,
+        };
         self.refill(ring);
         Some(Completion {
             op: flight.op,

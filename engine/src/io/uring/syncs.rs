@@ -97,6 +97,11 @@ impl SharedSyncs {
                 .sync_data()
                 .map_err(|error| self.failed_at(&handle.path, error))?;
         }
+        self.check()
+    }
+
+    /// The result of a sync that the kernel reported as successful.
+    pub(super) fn check(&self) -> Result<Done, DiskError> {
         match self.failed.load(Ordering::SeqCst) {
             true => Err(DiskError::Io(libc::EIO)),
             false => Ok(Done::Ok),

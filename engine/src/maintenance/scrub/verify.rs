@@ -2,6 +2,7 @@
 
 use super::scan::{Failures, Scan, is_worth_rechecking};
 use super::{B, Scrub};
+use crate::error::FenceReason;
 use crate::formats::batch::{self, BatchHeader};
 use crate::io::buf::BufSlice;
 use crate::io::{DiskError, DiskOp, Done};
@@ -125,25 +126,21 @@ impl Scrub {
         };
         segment.readers += 1;
         self.busy = true;
-        cx.push(no, Task::Disk(Purpose::ScrubWrite { segment: base, from }, write));
+        cx.push(no, Task::Disk(Purpose::ScrubWrite { segment: base }, write));
     }
 
-    /// Handles a completed rewrite. A failure fences the partition, because the contents of the blocks are then
-    /// unknown.
+    /// Handles a completed rewrite. The write is synced, so its failure fences the shard.
     pub(crate) fn write_done(
         &mut self,
         (no, base): (LogNo, Offset),
-        from: Pos,
         result: &Result<Done, DiskError>,
         cx: &mut Context<'_>,
     ) {
-        if !self.end_operation(no, base, cx) {
-            return;
+        if result.as_ref().is_err_and(|error| error.may_be_failed_flush()) {
+            cx.push(no, Task::FenceShard(FenceReason::SyncFailed));
         }
-        match result {
-            Ok(_) => cx.stats.scrub_mended += 1,
-            Err(DiskError::NoSpace) => {}
-            Err(_) => cx.push(no, Task::WriteFailed(base, from)),
+        if self.end_operation(no, base, cx) && result.is_ok() {
+            cx.stats.scrub_mended += 1;
         }
     }
 }

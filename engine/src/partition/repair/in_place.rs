@@ -16,7 +16,7 @@
 use std::ops::Range;
 
 use super::Repair;
-use crate::error::CommandError;
+use crate::error::{CommandError, FenceReason};
 use crate::formats::batch;
 use crate::io::buf::BufSlice;
 use crate::io::scheduler::IoClass;
@@ -303,6 +303,9 @@ impl Repair<'_> {
                     .push(Task::Schedule(IoClass::CatchUp, Purpose::RepairInPlace, write));
             }
             (Step::Open, Err(_)) => self.files.release(file),
+            (Step::Write, Err(error)) if error.may_be_failed_flush() => self
+                .tasks
+                .extend([Task::Close(file), Task::FenceShard(FenceReason::SyncFailed)]),
             (Step::Write, _) => self.tasks.push(Task::Close(file)),
         }
         let Restoring {

@@ -15,7 +15,7 @@
 
 use super::Repair;
 use super::in_place::RepairableRange;
-use crate::error::CommandError;
+use crate::error::{CommandError, FenceReason};
 use crate::formats::batch::{self, BatchHeader};
 use crate::io::buf::{AppendBuf, BufSlice};
 use crate::io::scheduler::IoClass;
@@ -121,7 +121,7 @@ impl Refill {
 impl Log {
     /// The segments that need a new file, because theirs is missing or partly unreadable.
     fn lost_segments(&self) -> impl Iterator<Item = LostSegment> {
-        let missing = self.damage.iter().filter(|damage| damage.cause == Cause::Missing);
+        let missing = self.damage.iter().filter(|damage| damage.needs_file());
         let unreadable = self.unreadable.chunk_by(|a, b| a.segment == b.segment);
         let unreadable = unreadable.filter_map(|ranges| self.lost_segment(ranges[0].segment, true));
         let lost = missing
@@ -140,7 +140,7 @@ impl Log {
         let is_whole = segment.state() == SegmentState::Sealed
             && (self.log_start <= base || self.log_start == self.durable_start);
         // The file after its last batch may be missing too.
-        let gap = |d: &&Damage| d.cause == Cause::Missing && d.segment == base && d.offsets.start > base.0;
+        let gap = |d: &&Damage| d.needs_file() && d.segment == base && d.offsets.start > base.0;
         let gap = self
             .damage
             .iter()
@@ -156,6 +156,9 @@ impl Log {
 
     fn missing_segment(&self, damage: &Damage) -> Option<LostSegment> {
         let segment = self.segment(damage.segment)?;
+        if damage.cause == Cause::Lost && segment.state() != SegmentState::Sealed {
+            return None;
+        }
         if damage.offsets.start == segment.base.0
             && damage.bytes == (0..segment.end().0)
             && segment.end() > Pos(0)
@@ -243,9 +246,8 @@ impl Log {
 
     /// Inserts a segment where the listing found none. Offsets after it that are still missing remain damaged.
     fn add_found_segment(&mut self, lost: LostSegment, base: Offset, next: Offset, end: Pos) {
-        let is_match = |d: &Damage| {
-            d.cause == Cause::Missing && d.offsets.end == lost.next.0 && d.offsets.start <= lost.first.0
-        };
+        let is_match =
+            |d: &Damage| d.needs_file() && d.offsets.end == lost.next.0 && d.offsets.start <= lost.first.0;
         let Some(at) = self.damage.iter().position(is_match) else {
             return;
         };
@@ -438,6 +440,12 @@ impl Repair<'_> {
         } else {
             result.map(drop)
         };
+        // A directory that is not found was set aside meanwhile.
+        if matches!(piece.step, Step::Sync | Step::SyncDir)
+            && result.is_err_and(|error| error != DiskError::NotFound)
+        {
+            self.tasks.push(Task::FenceShard(FenceReason::SyncFailed));
+        }
         let next = piece.next_step(*end).filter(|_| result.is_ok());
         match (piece.step, result) {
             (Step::Open, Err(_)) if !is_short => self.files.release(piece.file),

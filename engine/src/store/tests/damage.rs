@@ -113,6 +113,23 @@ pub(super) fn lose_frames_of(batches: impl Iterator<Item = Vec<u8>>, lost: &[(us
     rig.try_restart(Crash::Kill, rot).expect("recovery")
 }
 
+/// A log whose third batch ended a segment and is lost without a trace, and its batches. Each has its own producer.
+pub(super) fn lose_the_end_of_a_segment() -> (Rig, Vec<Vec<u8>>) {
+    let produced = |i: usize| batch_of(&small(i), 5, Some((i as i64, 0)));
+    let (mut rig, before) = frames_of((0..3).map(produced));
+    let no = rig.store.find_no(P).expect("known");
+    rig.call(|store, _, out| store.roll(no, out));
+    append_frames(&mut rig, (3..6).map(produced));
+    rig.settle();
+    let log = super::following::batches(&mut rig, 0);
+    let rot = |disk: &mut SimDisk| {
+        let frames = frames(disk);
+        (2..4).for_each(|index| damage(disk, &frames[before + index], "header"));
+        flip(disk, 2);
+    };
+    (rig.try_restart(Crash::Kill, rot).expect("recovery"), log)
+}
+
 /// A log of ten records whose last one is lost, and with it the frame that repeats what it held.
 pub(super) fn lose_the_last_frames() -> Rig {
     let (mut rig, before) = one_frame_each(10);

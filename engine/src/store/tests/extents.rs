@@ -1,6 +1,7 @@
 //! Large batches that are written directly to their segments.
 
 use super::*;
+use crate::canary::Mutant;
 use crate::io::sim::{Fault, FaultKind, OpKind, When};
 use crate::io::{DiskError, FileClass};
 
@@ -129,24 +130,32 @@ fn the_way_to_the_segments_does_not_grow_long() {
     assert_eq!(rig.store.runs.backlog(), 0);
 }
 
+/// The failed flush drops what another partition has written back, so no checkpoint may release its journal records.
 #[test]
-fn a_batch_whose_blocks_fail_takes_the_journal() {
-    let mut rig = Rig::new_direct();
-    let count = until_direct(&mut rig);
-    let fails = Fault::new(EIO, When::Nth(0)).kind(OpKind::Write);
-    rig.disk.add_fault(fails.class(FileClass::Segment));
-    rig.append(&value(5));
-    rig.append(&small(1));
-    rig.settle();
-    assert_eq!(rig.view(P).fenced, Some(FenceReason::SegmentFailed));
-    assert_eq!(
-        rig.view(P).durable_end,
-        Offset(count as u64 + 2),
-        "nothing accepted is lost"
-    );
-    rig.disk.clear_faults();
-    let mut rig = rig.restart(Crash::Power);
-    assert_eq!(rig.read_all()[count..], [value(5), small(1)]);
+fn a_failed_extent_is_a_failed_sync() {
+    let run = || {
+        let mut rig = Rig::new_direct();
+        let count = until_direct(&mut rig);
+        (0..60).for_each(|i| rig.append_to(Q, &small(i)));
+        rig.settle();
+        let fails = Fault::new(EIO, When::Nth(0)).kind(OpKind::Write);
+        rig.disk.add_fault(fails.class(FileClass::Segment));
+        rig.append(&value(5));
+        for _ in 0..3 {
+            while rig.turn() {}
+            rig.store.request_checkpoint();
+        }
+        let fenced = rig.store.fenced();
+        rig.disk.clear_faults();
+        let mut rig = rig.restart(Crash::Power);
+        (
+            fenced,
+            rig.survey(P).0.len() >= count && rig.survey(Q).0.len() == 60,
+        )
+    };
+    assert_eq!(run(), (Some(FenceReason::SyncFailed), true));
+    Mutant::set(Some(Mutant::SyncedWriteFailsAlone));
+    assert_eq!(run(), (None, false), "the canary is caught");
 }
 
 #[test]
@@ -309,15 +318,28 @@ fn the_batches_of_a_turn_share_one_write_per_partition() {
 }
 
 #[test]
-fn a_run_whose_write_fails_fences_its_partition_and_takes_the_journal() {
+fn a_run_that_finds_no_space_takes_the_journal() {
+    let mut rig = gathering();
+    let fails = Fault::new(FaultKind::Error(DiskError::NoSpace), When::Nth(0)).kind(OpKind::Write);
+    rig.disk.add_fault(fails.class(FileClass::Segment));
+    append_six_each(&mut rig);
+    while rig.turn() {}
+    let fenced = [P, Q].map(|partition| rig.view(partition).fenced);
+    assert_eq!(fenced, [None, None]);
+    assert!(rig.store.fenced.is_none() && rig.store.runs.is_idle());
+    let mut rig = rig.restart(Crash::Power);
+    assert_eq!((rig.survey(P).0.len(), rig.survey(Q).0.len()), (36, 36));
+}
+
+#[test]
+fn a_run_whose_write_fails_is_never_acknowledged() {
     let mut rig = gathering();
     let fails = Fault::new(EIO, When::Nth(0)).kind(OpKind::Write);
     rig.disk.add_fault(fails.class(FileClass::Segment));
     append_six_each(&mut rig);
     while rig.turn() {}
-    let fenced = [P, Q].map(|partition| rig.view(partition).fenced);
-    assert_eq!(fenced, [Some(FenceReason::SegmentFailed), None]);
-    assert!(rig.store.fenced.is_none() && rig.store.runs.is_idle());
-    let mut rig = rig.restart(Crash::Power);
-    assert_eq!((rig.survey(P).0.len(), rig.survey(Q).0.len()), (36, 36));
+    assert_eq!(rig.store.fenced(), Some(FenceReason::SyncFailed));
+    assert_eq!(rig.view(P).durable_end, Offset(30));
+    assert!(rig.store.is_drained());
+    assert_eq!(rig.restart(Crash::Power).read_all().len(), 30);
 }

@@ -191,7 +191,7 @@ fn bytes_that_are_not_what_stood_there_are_refused() {
 }
 
 #[test]
-fn a_write_that_fails_leaves_the_damage() {
+fn a_write_that_fails_fences_the_shard_and_leaves_the_damage() {
     use crate::io::sim::{Fault, FaultKind, OpKind, When};
     let (rig, log, values) = healthy();
     let mut rig = rig.reopen(|disk| flip(disk, 11));
@@ -200,7 +200,10 @@ fn a_write_that_fails_leaves_the_damage() {
     let eio = eio.kind(OpKind::Write).class(crate::io::FileClass::Meta);
     rig.disk.add_fault(eio);
     assert_eq!(rig.restore(&log[11]), Err(CommandError::Disk(DiskError::Io(5))));
+    assert_eq!(rig.store.fenced(), Some(FenceReason::SyncFailed));
     rig.disk.clear_faults();
+    let mut rig = rig.restart(Crash::Power);
+    rig.scrub_round();
     rig.restore_all(&log, 1);
     assert!(rig.read_all() == values);
 }
@@ -724,5 +727,60 @@ fn a_partial_repair_survives_a_power_cut_whatever_becomes_of_the_rest() {
         let (kept, lost) = rig.survey(P);
         assert_eq!(lost, [0u64; 0]);
         assert_eq!(Vec::from_iter(kept.iter().map(|(offset, _)| *offset)), [0, 1]);
+    }
+}
+
+#[test]
+fn a_failed_sync_of_a_new_file_fences_the_shard() {
+    use crate::io::sim::{Fault, FaultKind, OpKind, When};
+    for kind in [OpKind::Sync, OpKind::SyncDir] {
+        let (rig, log, _) = healthy();
+        let (base, next) = segments(&rig)[2];
+        let mut rig = rig.reopen(|disk| unlink(disk, base));
+        rig.scrub_round();
+        let fault = Fault::new(FaultKind::Error(DiskError::Io(5)), When::Nth(0));
+        rig.disk.add_fault(fault.kind(kind).path(&P.dir_name()));
+        assert!(rig.restore(&log[base as usize..next as usize].concat()).is_err());
+        assert_eq!(rig.store.fenced(), Some(FenceReason::SyncFailed), "{kind:?}");
+    }
+}
+
+#[test]
+fn a_lost_range_is_a_gap_for_producers_without_a_later_batch() {
+    let produced = [(7, 0), (7, 1), (8, 0), (8, 1)].map(|producer| batch_of(&small(1), 5, Some(producer)));
+    let mut rig = lose_frames_of(produced.into_iter(), &[(1, "header"), (2, "header")]);
+    let has_gaps = |rig: &Rig| [7, 8, 9].map(|id| rig.store.sequence_gaps(P, id).count() > 0);
+    rig.checkpoint();
+    let mut rig = rig.restart(Crash::Power);
+    assert_eq!(has_gaps(&rig), [true, false, true]);
+    rig.call(|store, now, out| store.give_up(now, 71, P, 1..3, out));
+    assert_eq!(rig.done(71), Ok(()));
+    assert_eq!(has_gaps(&rig), [false; 3]);
+}
+
+/// No later record tells how many bytes the segment had.
+#[test]
+fn the_lost_end_of_a_segment_is_restored() {
+    for restarts in [false, true] {
+        let (mut rig, log) = super::damage::lose_the_end_of_a_segment();
+        if restarts {
+            rig.checkpoint();
+            rig = rig.restart(Crash::Power);
+        }
+        assert!(rig.store.losses(P)[0].bytes.is_empty());
+        assert_eq!(rig.survey(P).1, [2, 3]);
+        assert_eq!(rig.restore_all(&log, 1), 2);
+        // The new file outlives a crash before a snapshot has cleared its damage.
+        rig = rig.restart(Crash::Power);
+        rig.survey(P);
+        rig.restore_all(&log, 1);
+        rig.append_batch(P, &batch_of(&small(2), 5, Some((2, 0))));
+        assert!(rig.appended().expect("a retry").duplicate);
+        for crash in [Crash::Power, Crash::Kill] {
+            assert!(batches(&mut rig, 0) == log);
+            (0..2).for_each(|_| rig.checkpoint());
+            rig = rig.restart(crash);
+        }
+        assert_eq!(rig.store.losses(P), []);
     }
 }

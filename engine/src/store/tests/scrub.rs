@@ -146,6 +146,23 @@ fn wrong_bytes_of_which_memory_has_the_right_ones_are_written_again() {
     assert!(rig.read_all() == values);
 }
 
+#[test]
+fn a_failed_rewrite_is_a_failed_sync() {
+    let mut rig = Rig::scrubbing();
+    (0..30).for_each(|i| rig.append_durably(&value(i)));
+    rig.checkpoint();
+    flip(&mut rig.disk, 2);
+    let fails = Fault::new(FaultKind::Error(DiskError::Io(5)), When::Nth(0));
+    rig.disk
+        .add_fault(fails.class(FileClass::Segment).kind(OpKind::Write));
+    rig.store.scrub(P, rig.now().wall_ms);
+    let reason = rig.wait(|event| match event {
+        StoreEvent::ShardFenced { reason } => Some(*reason),
+        _ => None,
+    });
+    assert_eq!(reason, FenceReason::SyncFailed);
+}
+
 /// As with a bad cable, two reads in a row return wrong bytes and are recorded as damage, although the disk is intact.
 #[test]
 fn damage_is_forgotten_when_the_disk_has_the_right_bytes_after_all() {

@@ -239,3 +239,46 @@ fn no_sync_of_everything_succeeds_after_one_that_failed() {
         ok(&mut unrelated, DiskOp::SyncAll);
     }
 }
+
+#[test]
+fn a_failed_synced_write_fails_the_syncs_of_other_shards() {
+    for (class, sync, what, is_flush) in [
+        (FileClass::Segment, true, FaultKind::Error(EIO), true),
+        (FileClass::Journal, false, FaultKind::TornWrite, true),
+        (FileClass::Segment, false, FaultKind::Error(EIO), false),
+        (
+            FileClass::Segment,
+            true,
+            FaultKind::Error(DiskError::NoSpace),
+            false,
+        ),
+    ] {
+        let dir = TempDir::new().unwrap();
+        let config = RingConfig::new(dir.path());
+        let [mut one, mut other] = [(); 2].map(|()| Reactor::new(&config).unwrap());
+        one.inject(Injector::new(0, 7));
+        opened(&mut one, open("one", class));
+        opened(&mut other, open("other", FileClass::Checkpoint));
+        one.injector()
+            .unwrap()
+            .insert(1, Fault::new(what, When::From(0)).kind(OpKind::Write));
+        let (file, pos, bufs) = (FILE, 0, vec![block(1, BLOCKS)]);
+        assert!(
+            run(
+                &mut one,
+                DiskOp::Write {
+                    file,
+                    pos,
+                    bufs,
+                    sync
+                }
+            )
+            .is_err()
+        );
+        assert_eq!(
+            run(&mut other, DiskOp::Sync { file }).is_err(),
+            is_flush,
+            "{class} {what:?}"
+        );
+    }
+}
