@@ -197,6 +197,14 @@ pub enum Mutant {
     AppendedBatchRefused,
     /// So does an offset commit whose coordinator stalls or is deposed after its append.
     AppendedCommitRefused,
+    /// A leader checks a producer's sequence as if the batches that its recovery lost had never been written.
+    SequenceIgnoresLostBatches,
+    /// A follower truncates committed records once it has left the ISR.
+    StopEndsOutsideIsr,
+    /// After a clean shutdown the logs are trusted, even if they no longer end where they did.
+    ShutdownTrustsAnyLogs,
+    /// A restart takes high watermarks from the last checkpoint, even after a clean shutdown.
+    ShutdownForgetsWatermarks,
 }
 
 #[cfg(feature = "canary")]

@@ -695,6 +695,38 @@ fn elections_that_pick_a_stale_log_are_caught() {
 }
 
 #[test]
+fn ignoring_missing_records_is_caught() {
+    for (mutant, scenario, symptom) in [
+        (
+            Mutant::SequenceIgnoresLostBatches,
+            Scenario::LostFrame,
+            "belongs to",
+        ),
+        (
+            Mutant::ShutdownTrustsAnyLogs,
+            Scenario::PartialRestore,
+            "restored logs",
+        ),
+        (
+            Mutant::ShutdownForgetsWatermarks,
+            Scenario::UndetectedRestore,
+            "are committed",
+        ),
+        (
+            Mutant::StopEndsOutsideIsr,
+            Scenario::UndetectedRestore,
+            "are committed",
+        ),
+    ] {
+        assert_mode_catches(
+            Canary::Mutant(mutant),
+            RECORDS.with_scenario(Some(scenario)),
+            symptom,
+        );
+    }
+}
+
+#[test]
 fn restored_metadata_that_is_believed_is_caught() {
     let retention = RECORDS.with_scenario(Some(Scenario::StaleRetention));
     for mutant in [

@@ -65,6 +65,17 @@ fn a_stale_last_replica_does_not_lead() {
 }
 
 #[test]
+fn a_leader_with_restored_logs_costs_no_record() {
+    told(Scenario::PartialRestore, 2);
+    told(Scenario::UndetectedRestore, 2);
+}
+
+#[test]
+fn a_retry_of_a_lost_batch_is_stored_once() {
+    told(Scenario::LostFrame, 2);
+}
+
+#[test]
 fn restored_settings_delete_nothing() {
     told(Scenario::StaleRetention, 5);
 }

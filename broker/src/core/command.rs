@@ -86,7 +86,7 @@ pub(crate) enum ShardEvent {
     /// The shard needs a connection to `shard` of broker `node`, which leads partitions that it follows.
     Dial { node: u32, shard: ShardId },
     /// Asks the controller to change the ISR that the partition has at `partition_epoch`. A leader proposes a new ISR;
-    /// a follower sends an empty one to remove itself.
+    /// a follower sends an empty one to remove itself, or itself alone to claim the partition.
     AlterIsr {
         partition: PartitionId,
         leader_epoch: LeaderEpoch,

@@ -293,3 +293,22 @@ fn a_snapshot_from_before_a_deletion_does_not_undo_it() {
     reassign(&cluster, "t", &[leader]);
     assert_eq!(log_start(&cluster, at), 8);
 }
+
+#[test]
+fn logs_that_are_restored_without_their_metadata_do_not_lead() {
+    let Some((mut cluster, at)) = cluster("partial_restore", "2") else {
+        return;
+    };
+    let (leader, backup) = snapshot_leader(&mut cluster, at);
+    let followers = || (1..=3).filter(move |node| *node != leader);
+    followers().for_each(|node| cluster.node(node).kill());
+    assert!(cluster.node(leader).stop().success());
+    for part in ["journal", "logs"] {
+        let path = cluster.node(leader).setup.data.join(part);
+        fs::remove_dir_all(&path).expect("the directory can be removed");
+        copy(&backup.0.path().join("data").join(part), &path);
+    }
+    cluster.restart(leader);
+    followers().for_each(|node| cluster.restart(node));
+    assert_stored(&mut cluster, at, 20);
+}

@@ -19,6 +19,7 @@ use crate::core::metadata::copy::MetadataCopy;
 use crate::core::metadata::producer_ids::ProducerIds;
 use crate::core::metadata::records::{FollowedRecord, PartitionRecord};
 use crate::core::metadata::shard_load::ShardLoad;
+use crate::core::metadata::shutdown::StoppedLogs;
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::topic_state::partition_infos;
 use crate::core::metadata::validation::TopicError;
@@ -299,9 +300,9 @@ impl<S: MetadataStore> AdminService<S> {
     }
 
     /// Records that every shard has stopped.
-    pub(crate) fn shut_down(&mut self) {
+    pub(crate) fn shut_down(&mut self, logs: StoppedLogs) {
         if self.records.is_some()
-            && let Err(error) = self.catalog.record_clean_shutdown()
+            && let Err(error) = self.catalog.record_clean_shutdown(logs)
         {
             tracing::warn!(%error, "cannot record the clean shutdown; the next start treats it as a crash");
         }

@@ -5,16 +5,23 @@ use std::collections::BTreeSet;
 use ringfence_engine::types::PartitionId;
 
 use super::brokers::Brokers;
+use super::election::IsrChangeRequest;
 use crate::core::metadata::records::PartitionRecord;
 
-/// `is_requested`: the partition's leader asked for an ISR change.
 pub(super) fn explain(
     before: &PartitionRecord,
     after: &PartitionRecord,
     at: PartitionId,
     brokers: &Brokers,
-    is_requested: bool,
+    request: Option<&IsrChangeRequest>,
 ) -> String {
+    if let Some(claim) = request.filter(|it| it.is_claim(before) && after.leader == Some(it.from)) {
+        return format!(
+            "broker {} had committed records that the leader lacked",
+            claim.from
+        );
+    }
+    let is_requested = request.is_some();
     let replaced = before
         .leader
         .filter(|_| before.leader_epoch != after.leader_epoch);

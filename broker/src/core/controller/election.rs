@@ -39,6 +39,14 @@ impl IsrChangeRequest {
             && (self.leader_epoch.0, self.partition_epoch) == (record.leader_epoch, record.partition_epoch)
     }
 
+    /// Whether a candidate [claims](crate::core::replica::safety_stop) the partition, which an ISR of itself alone denotes.
+    pub(super) fn is_claim(&self, record: &PartitionRecord) -> bool {
+        self.isr == [(self.from, 0)]
+            && self.leader_epoch.0 == record.leader_epoch
+            && record.leader.is_some_and(|leader| leader != self.from)
+            && candidates(record).any(|node| node == self.from)
+    }
+
     /// The requested ISR without the new members that may not join. A new member must be alive in the named generation
     /// and not shutting down.
     fn granted(&self, record: &PartitionRecord, brokers: &Brokers, at: PartitionId) -> Vec<u32> {
@@ -113,6 +121,14 @@ pub(super) fn next_record(
         .filter(|isr_request| isr_request.is_current(record));
     if let Some(isr_request) = isr_request {
         set_isr(&mut next, isr_request.granted(record, brokers, at), min_isr);
+    }
+    if let Some(claim) = inputs
+        .isr_request
+        .filter(|it| it.is_claim(&next) && brokers.may_lead(it.from, at))
+    {
+        // The other candidates may have truncated to the leader's log.
+        (next.isr, next.eligible) = (vec![claim.from], Vec::new());
+        start_epoch(&mut next, Some(claim.from));
     }
     let verdict = inputs
         .verdict

@@ -21,6 +21,7 @@ use crate::core::metadata::records::{
 };
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::{Commit, MetadataError, Transaction, Version};
+use crate::core::replica::safety_stop::{inherits_unclean, stays_unclean};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{ElectionKind, ElectionResult, NodeId, Refusal, Response};
 use crate::protocol::timeline;
@@ -438,14 +439,16 @@ impl Controller {
                     &next,
                     at,
                     &self.brokers,
-                    isr_request.is_some(),
+                    isr_request.as_ref(),
                 ));
                 change.decisions.push((at, decision));
             }
             if !dropped.is_empty() {
                 change.dropped.push((at, dropped));
             }
-            change.records.push(next);
+            // Set last, because the metrics and the timeline report only whether this election is unclean.
+            let unclean = next.unclean || stays_unclean(record, &topic.settings);
+            change.records.push(PartitionRecord { unclean, ..next });
         }
         (change.records != old).then_some(change)
     }
@@ -663,7 +666,7 @@ impl Controller {
             }
             if old.leader_epoch != record.leader_epoch {
                 self.brokers.on_new_epoch(at);
-                log_election(&stored.topic.name, index, &record);
+                log_election(&stored.topic.name, index, old, &record);
             }
             self.preferred.track(self.stepped_at, at, &record);
             *old = record;
@@ -710,9 +713,9 @@ fn illegal_transition(record: &PartitionRecord, next: &PartitionRecord) -> Optio
     })
 }
 
-fn log_election(topic: &str, index: u32, record: &PartitionRecord) {
+fn log_election(topic: &str, index: u32, old: &PartitionRecord, record: &PartitionRecord) {
     match record.leader {
-        Some(leader) if record.unclean => {
+        Some(leader) if record.unclean && !inherits_unclean(old, record) => {
             tracing::warn!(
                 topic,
                 index,

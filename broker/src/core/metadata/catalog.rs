@@ -15,6 +15,7 @@ use super::records::{
     TopicRecord, decode, encode, encode_upgraded, fetch, partitions_key, partitions_prefix, tombstone_key,
     topic_id, topic_key,
 };
+use super::shutdown::{LastShutdown, StoppedLogs};
 use super::topic::Topic;
 use super::topic_memory::{TopicBudget, TopicShape, TopicTotal};
 use super::validation::{TopicError, TopicLimits, authorize_deletion, check_replicas, check_stored_name};
@@ -366,9 +367,20 @@ impl<S: MetadataStore> Catalog<S> {
     }
 
     /// Records that this incarnation acknowledges nothing more: a copy of the directory that has this record is complete.
-    pub(crate) fn record_clean_shutdown(&mut self) -> Result<(), MetadataError> {
+    pub(crate) fn record_clean_shutdown(&mut self, logs: StoppedLogs) -> Result<(), MetadataError> {
         let starts = self.epoch.0;
-        self.put_record(CLEAN_SHUTDOWN, encode(CleanShutdownRecord { starts }))
+        self.put_record(CLEAN_SHUTDOWN, encode(CleanShutdownRecord { starts, logs }))
+    }
+
+    pub(crate) fn last_shutdown(&self) -> Result<LastShutdown, MetadataError> {
+        LastShutdown::load(&self.store, self.epoch.0)
+    }
+
+    /// Records that this node's replicas may lack acknowledged records, although it had shut down cleanly.
+    pub(crate) fn mark_unverified(&mut self) -> Result<(), MetadataError> {
+        let (mut record, _) = fetch::<BootRecord>(&self.store, BOOT)?.unwrap_or_default();
+        record.rebooted = true;
+        self.put_record(BOOT, encode(record))
     }
 
     pub(crate) fn set_defaults(&mut self, defaults: TopicSettings) {

@@ -14,6 +14,7 @@ pub(crate) mod memory;
 pub(crate) mod producer_ids;
 pub(crate) mod records;
 pub(crate) mod shard_load;
+pub(crate) mod shutdown;
 pub(crate) mod stamp;
 mod stored_topic;
 pub(crate) mod topic;

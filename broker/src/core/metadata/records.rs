@@ -141,6 +141,9 @@ impl BootRecord {
 pub(super) struct CleanShutdownRecord {
     /// [`BootRecord::starts`] of the incarnation that shut down.
     pub(super) starts: u32,
+    /// Empty if a release before 0.3.0 wrote the record.
+    #[serde(default)]
+    pub(super) logs: super::shutdown::StoppedLogs,
 }
 
 /// The producer id counter.
@@ -216,7 +219,8 @@ pub struct PartitionRecord {
     /// they have every committed record.
     #[serde(default)]
     pub eligible: Vec<u32>,
-    /// The leader won an unclean election. Only then may an in-sync follower truncate committed records.
+    /// The leader won an unclean election, or some replica had not caught up with one when this epoch began. Followers
+    /// may then truncate committed records.
     #[serde(default)]
     pub unclean: bool,
     /// Replicas that a reassignment adds; they are among `replicas`.

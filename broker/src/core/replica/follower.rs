@@ -3,8 +3,8 @@
 //! The follower fetches from its log end and sends the epoch of its last record, like Kafka's `lastFetchedEpoch` (KIP-595);
 //! it sends no OffsetsForLeaderEpoch request. If the leader reports a divergence,
 //! the follower truncates and fetches again until the logs agree. It truncates only as instructed by the leader of its
-//! current epoch, never to its high watermark (`docs/internals/replication.md`). An ISR member that is told to truncate
-//! committed records stops instead, unless the election was unclean.
+//! current epoch, never to its high watermark (`docs/internals/replication.md`). A follower that is told to truncate
+//! committed records [stops](super::safety_stop) instead, unless someone has accepted that loss.
 
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
@@ -12,16 +12,18 @@ mod invariants;
 use ringfence_engine::store::PartitionView;
 use ringfence_engine::types::{LeaderEpoch, Offset};
 
-use crate::canary::{self, Canary};
+use super::safety_stop;
+use crate::canary::{self, Canary, Mutant};
 use crate::core::metadata::records::PartitionRecord;
 use crate::protocol::error::WireError;
 use crate::protocol::native::FetchedPartition;
+use crate::settings::TopicSettings;
 
 /// The follower's fetch state. Only [`Follower::enter`] changes it.
 ///
 /// | State | Legal predecessors |
 /// |---|---|
-/// | `Ready` | Initial, or any; `Stopped` only after a newer partition record |
+/// | `Ready` | Initial, or any; `Stopped` only once the loss is accepted |
 /// | `Asking` | `Ready` |
 /// | `Busy` | Initial, or `Asking` |
 /// | `Resting` | Any but `Stopped` |
@@ -36,8 +38,8 @@ pub enum Stage {
     Busy,
     /// Backing off until this monotonic time.
     Resting(u64),
-    /// Following would truncate committed records. Replication resumes, and truncates them, once the replica has left the
-    /// ISR or an election was unclean.
+    /// Following would truncate committed records. Within this leader epoch, replication resumes only if an operator
+    /// accepts their loss.
     Stopped,
 }
 
@@ -67,6 +69,10 @@ pub struct Follower {
     in_sync: bool,
     eligible: bool,
     unclean: bool,
+    /// The topic's settings let a replica outside the ISR give up committed records.
+    accepts_loss: bool,
+    /// The follower has stopped, and the leader has also committed records that this log lacks.
+    is_forked: bool,
     high_watermark: Offset,
     /// The leader's high watermark, which may be beyond the local log end.
     leader_high_watermark: Offset,
@@ -88,6 +94,8 @@ impl Follower {
             in_sync: record.isr.contains(&me),
             eligible: record.eligible.contains(&me),
             unclean: record.unclean,
+            accepts_loss: true,
+            is_forked: false,
             high_watermark,
             leader_high_watermark: high_watermark,
             stage: if busy { Stage::Busy } else { Stage::Ready },
@@ -157,15 +165,44 @@ impl Follower {
         self.in_sync = record.isr.contains(&me);
         self.eligible = record.eligible.contains(&me);
         self.unclean = record.unclean;
-        if self.stage == Stage::Stopped && (self.unclean || !self.in_sync) {
+        self.resume_if_allowed();
+    }
+
+    /// Applies the topic's settings.
+    pub(crate) fn configure(&mut self, settings: &TopicSettings) {
+        self.accepts_loss = safety_stop::accepts_loss(settings) || Mutant::StopEndsOutsideIsr.is_on();
+        self.resume_if_allowed();
+    }
+
+    fn may_lose_committed(&self) -> bool {
+        match self.accepts_loss {
+            true => self.unclean || !self.in_sync,
+            // A candidate has caught up since the unclean election, so that does not explain what the leader lacks.
+            false => self.unclean && !self.in_sync && !self.eligible,
+        }
+    }
+
+    fn resume_if_allowed(&mut self) {
+        if self.stage == Stage::Stopped && self.may_lose_committed() {
             self.enter(Stage::Ready);
         }
+    }
+
+    /// Stops because `response` asks for the truncation of committed records.
+    pub(crate) fn stop<B>(&mut self, response: &FetchedPartition<B>) {
+        self.is_forked = response.high_watermark > response.diverging_end;
+        self.enter(Stage::Stopped);
+    }
+
+    /// Whether the follower has stopped, and could replace the leader without the loss of a committed record.
+    pub(crate) fn claims_leadership(&self) -> bool {
+        self.stage == Stage::Stopped && (self.in_sync || self.eligible) && !self.is_forked
     }
 
     /// Moves to `stage`. Panics on an illegal transition.
     pub fn enter(&mut self, stage: Stage) {
         let legal = match stage {
-            Stage::Ready => self.stage != Stage::Stopped || self.unclean || !self.in_sync,
+            Stage::Ready => self.stage != Stage::Stopped || self.may_lose_committed(),
             Stage::Asking(_) => self.stage == Stage::Ready,
             Stage::Busy | Stage::Stopped => matches!(self.stage, Stage::Asking(_)),
             Stage::Resting(_) => self.stage != Stage::Stopped,
@@ -238,7 +275,8 @@ impl Follower {
         };
         let own_end = end_of(epoch).map_or(own.log_start, |(_, end)| end);
         let truncate_to = end.min(own_end);
-        if truncate_to < self.high_watermark && self.in_sync && !self.unclean {
+        let has_committed = self.in_sync || own.log_start < self.high_watermark;
+        if truncate_to < self.high_watermark && has_committed && !self.may_lose_committed() {
             return Step::Stop;
         }
         match truncate_to < own.log_start && !canary::has(Canary::GapBelowStart) {
@@ -334,6 +372,36 @@ mod tests {
             ..in_sync
         };
         assert_eq!(judge(&unclean, 259), Step::Cut(Offset(259)));
+    }
+
+    #[test]
+    fn an_unclean_election_releases_only_followers_that_have_not_caught_up_since() {
+        for (isr, unclean, stops) in [
+            (&[1][..], false, true),
+            (&[1], true, false),
+            (&[1, 2], true, true),
+        ] {
+            let mut follower = Follower {
+                unclean,
+                ..following(isr, 260)
+            };
+            follower.configure(&TopicSettings::default());
+            let step = follower.next_step(&response(Some((2, 259))), &own(0, 300), end_of);
+            assert_eq!(step == Step::Stop, stops, "{isr:?}, unclean: {unclean}");
+        }
+    }
+
+    #[test]
+    fn only_a_candidate_claims_a_partition_and_only_if_nothing_else_was_committed() {
+        for (isr, end, claims) in [
+            (&[1, 2][..], 250, true),
+            (&[1, 2], 249, false),
+            (&[1], 250, false),
+        ] {
+            let mut follower = following(isr, 260);
+            follower.stop(&response(Some((2, end))));
+            assert_eq!(follower.claims_leadership(), claims, "{isr:?}, {end}");
+        }
     }
 
     #[test]

@@ -7,5 +7,6 @@ pub(crate) mod horizon;
 pub(crate) mod leader;
 pub(crate) mod log_start;
 pub(crate) mod resync;
+pub(crate) mod safety_stop;
 pub(crate) mod throttle;
 pub(crate) mod unknown_producers;

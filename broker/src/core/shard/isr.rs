@@ -38,6 +38,24 @@ impl Shard {
         }
         self.repair_from_replicas(now, out);
         self.review_resyncs(now, out);
+        self.send_claims(out);
+    }
+
+    /// Asks the controller to elect the [stopped](crate::core::replica::safety_stop) followers, until it does.
+    fn send_claims(&self, out: &mut Outbox) {
+        if self.stats.replicas_stopped.get() == 0 {
+            return;
+        }
+        for (id, state) in &self.partitions {
+            if let Some(follower) = state.follower().filter(|it| it.claims_leadership()) {
+                out.send_event(ShardEvent::AlterIsr {
+                    partition: *id,
+                    leader_epoch: follower.epoch(),
+                    partition_epoch: follower.partition_epoch(),
+                    isr: vec![(self.metadata.node().node.0, 0)],
+                });
+            }
+        }
     }
 
     fn check_isr(&mut self, now: Now, lag: u64, id: PartitionId, out: &mut Outbox) {

@@ -20,7 +20,8 @@ use crate::protocol::error::WireError;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::native::{Acks, ProduceBatch};
 
-const AWAITS_REPAIR: &str = "the sequence cannot be checked until damaged records are repaired; try again";
+const AWAITS_REPAIR: &str =
+    "the sequence cannot be checked until damaged records are repaired; try again, and start all replicas";
 
 /// Batches of one request that are appended here.
 #[derive(Debug)]
@@ -196,6 +197,9 @@ impl Shard {
         leader.admit(acks).map_err(plain)?;
         if self.may_be_deposed(now, at, leader) {
             return Err((WireError::NotLeaderOrFollower, SESSION_EXPIRED));
+        }
+        if producer_of(&batch.records).is_some_and(|(id, _)| self.may_restore_batches_of(at, id)) {
+            return Err((WireError::Overloaded, AWAITS_REPAIR));
         }
         Ok(leader.epoch())
     }
@@ -408,7 +412,7 @@ impl Shard {
         let appended = match result {
             Ok(appended) => appended,
             // The gap may be the producer's own batches, which the repair brings back. A sequence error is final.
-            Err(AppendError::OutOfOrderSequence { .. }) if self.may_repair(partition) => {
+            Err(AppendError::OutOfOrderSequence { .. }) if self.may_restore_batches(partition) => {
                 let response = self.not_appended(partition, WireError::Overloaded, AWAITS_REPAIR.to_owned());
                 return self.settle_produce(now, task, part, response, out);
             }

@@ -248,7 +248,10 @@ impl Shard {
             let token = self.store_calls.insert(StoreCall::LogChange);
             self.store.truncate(now, token, id, known, &mut out.disk);
         }
-        let follower = Follower::new(me, record, known, state.pending > 0);
+        let mut follower = Follower::new(me, record, known, state.pending > 0);
+        if let Some(topic) = self.metadata.topic(id.topic) {
+            follower.configure(&topic.settings);
+        }
         state.follow(follower);
         let slot = state.slot();
         // Parked producers and consumers must find the new leader.

@@ -20,6 +20,7 @@ use std::ops::Range;
 
 use ringfence_engine::batch;
 use ringfence_engine::compaction::Horizon;
+use ringfence_engine::damage::Cause;
 use ringfence_engine::error::{CommandError, ReadError};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::restore::RepairableRange;
@@ -30,6 +31,7 @@ use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 use super::partition::Partition;
 use super::replica_fetcher::LinkId;
 use super::{Shard, StoreCall};
+use crate::canary::Mutant;
 use crate::core::call::CallRef;
 use crate::core::event::Outbox;
 use crate::core::metadata_cache::NodeInfo;
@@ -82,6 +84,8 @@ struct Attempt {
     /// does not know the high watermark, may still have it. Reporting permanent damage then could make an operator give
     /// up recoverable records.
     denied: BTreeSet<u32>,
+    /// Each replica with the first offsets of the ranges that it cannot supply, because of damage or a shorter log.
+    lacking: BTreeSet<(u32, Offset)>,
     /// The local log has already been tried.
     tried_local: bool,
     /// First offset of the range under repair.
@@ -219,6 +223,29 @@ impl Shard {
         !self.sources(id).iter().all(denied) && self.store.repairable_range(id, 0, Offset(u64::MAX)).is_some()
     }
 
+    /// Whether a repair may bring back batches of a producer that the producer table lacks.
+    pub(super) fn may_restore_batches_of(&self, id: PartitionId, producer_id: i64) -> bool {
+        let mut gaps = self.store.sequence_gaps(id, producer_id);
+        gaps.any(|gap| self.may_be_elsewhere(id, &gap)) && !Mutant::SequenceIgnoresLostBatches.is_on()
+    }
+
+    /// Whether a repair may bring back any damaged batch.
+    pub(super) fn may_restore_batches(&self, id: PartitionId) -> bool {
+        let mut losses = self.store.losses(id).into_iter();
+        losses.any(|loss| loss.cause != Cause::GivenUp && self.may_be_elsewhere(id, &loss.offsets))
+    }
+
+    /// Whether another replica has not confirmed that it lacks these offsets. It counts even while it is down.
+    fn may_be_elsewhere(&self, id: PartitionId, offsets: &Range<u64>) -> bool {
+        let attempt = self.replica_repairs.attempts.get(&id);
+        let lacks = |node: u32| {
+            let within = (node, Offset(offsets.start))..(node, Offset(offsets.end));
+            attempt.is_some_and(|attempt| attempt.lacking.range(within).next().is_some())
+        };
+        let (me, record) = (self.metadata.node().node.0, self.metadata.partition(id));
+        record.is_some_and(|record| record.replicas.iter().any(|node| *node != me && !lacks(*node)))
+    }
+
     /// The other live replicas, in the order in which they are tried.
     fn sources(&self, id: PartitionId) -> Vec<u32> {
         let topic = self.metadata.topic(id.topic);
@@ -245,6 +272,7 @@ impl Shard {
             damage_index: 0,
             failed: 0,
             denied: BTreeSet::new(),
+            lacking: BTreeSet::new(),
             tried_local: false,
             first: Offset(0),
             unavailable: BTreeSet::new(),
@@ -425,10 +453,14 @@ impl Shard {
     fn has_no_copy(&mut self, now: Now, from: u32, part: &FetchedPartition<BufSlice>) {
         let id = part.partition;
         tracing::debug!(partition = %id, from, error = ?part.error, "a replica has no copy of damaged offsets");
-        if part.error.is_none_or(|error| error == WireError::DamagedRange)
-            && let Some(attempt) = self.replica_repairs.attempts.get_mut(&id)
-        {
-            attempt.denied.insert(from);
+        if let Some(attempt) = self.replica_repairs.attempts.get_mut(&id) {
+            let is_denial = part.error.is_none_or(|error| error == WireError::DamagedRange);
+            if is_denial {
+                attempt.denied.insert(from);
+            }
+            if is_denial || part.log_end.is_some_and(|end| end <= attempt.first) {
+                attempt.lacking.insert((from, attempt.first));
+            }
         }
         self.on_repair_failed(now, id);
     }
@@ -553,6 +585,7 @@ impl Shard {
             Err(error @ WireError::OffsetOutOfRange) => FetchedPartition {
                 high_watermark: self.committed(partition),
                 log_start: self.store.view(partition).map(|view| view.log_start),
+                log_end: self.store.view(partition).map(|view| view.log_end),
                 ..FetchedPartition::failed(partition, error)
             },
             Err(error) => FetchedPartition::failed(partition, error),

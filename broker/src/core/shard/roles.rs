@@ -162,15 +162,17 @@ impl Shard {
                     .partitions
                     .get_mut(&id)
                     .and_then(|state| state.follower_mut());
-                if let Some(follower) = follower.filter(|f| f.partition_epoch() < record.partition_epoch) {
+                let Some(follower) = follower else { return };
+                follower.configure(&topic.settings);
+                if follower.partition_epoch() < record.partition_epoch {
                     follower.update(me, record);
                     if self.in_controlled_shutdown && !record.isr.contains(&me) {
                         // Controlled shutdown: stop fetching once out of the ISR, and ignore responses still in flight.
                         self.remove_from_fetchers(id);
                         self.refetch(id);
                     }
-                    self.queue_fetch(id);
                 }
+                self.queue_fetch(id);
                 return;
             }
             Some(_) => {}

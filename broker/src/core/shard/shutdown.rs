@@ -4,6 +4,7 @@ use ringfence_engine::types::Now;
 
 use super::Shard;
 use crate::core::event::Outbox;
+use crate::core::metadata::shutdown::StoppedLogs;
 
 /// Milliseconds that clients get to read their last responses during shutdown.
 const SHUTDOWN_TIMEOUT_MS: u64 = 5_000;
@@ -45,6 +46,11 @@ impl Shard {
     /// Whether new requests are rejected because the process is shutting down.
     pub(super) fn is_stopping(&self) -> bool {
         self.run_state != RunState::Running
+    }
+
+    /// What a clean shutdown records about this shard's logs.
+    pub(crate) fn stopped_logs(&self) -> StoppedLogs {
+        StoppedLogs::of(&self.store)
     }
 
     /// Whether shutdown is complete: all accepted records are durable and all responses are sent.

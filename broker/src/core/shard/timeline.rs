@@ -5,6 +5,7 @@ use ringfence_engine::types::{Now, Offset, PartitionId};
 use super::Shard;
 use super::partition::Partition;
 use crate::core::metadata::topic::Topic;
+use crate::core::replica::safety_stop::inherits_unclean;
 use crate::core::stats::TruncationKind;
 use crate::protocol::timeline::{Change, Truncation, TruncationCause};
 
@@ -16,9 +17,10 @@ impl Shard {
         let count = before.partitions.len().min(after.partitions.len());
         for id in self.owned(after.id, 0..count as u32) {
             let [old, new] = [before, after].map(|topic| &topic.partitions[id.index as usize]);
-            if let Some(change) =
+            if let Some(mut change) =
                 Change::between(old, new, now.wall_ms).filter(|_| new.replicas.contains(&me))
             {
+                change.unclean &= !inherits_unclean(old, new);
                 self.stats.events.observed(&after.name, id, change);
             }
         }

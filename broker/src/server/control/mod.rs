@@ -52,6 +52,7 @@ use crate::core::controller;
 use crate::core::fault::Plan;
 use crate::core::message::{JsonCall, JsonResult, Message, SecurityCall, SecurityEvent};
 use crate::core::metadata::catalog::Catalog;
+use crate::core::metadata::shutdown::StoppedLogs;
 use crate::core::metadata_cache::{NodeInfo, broker_info};
 use crate::core::security::state::ListenersRecord;
 use crate::core::stats::ShardStats;
@@ -107,8 +108,8 @@ pub(crate) struct Setup {
     /// The fault plan that the shards started with; `None` without fault injection.
     pub(crate) faults: Option<Plan>,
     pub(crate) scenarios: Option<ScenarioSetup>,
-    /// Completes when every shard has recovered.
-    pub(crate) recovered: oneshot::Receiver<()>,
+    /// Completes when every shard has recovered, with whether a log has changed since a clean shutdown.
+    pub(crate) recovered: oneshot::Receiver<bool>,
 }
 
 /// What a node needs to be in a cluster.
@@ -225,6 +226,7 @@ struct Control {
     phase: Phase,
     /// Shards whose thread has not ended.
     alive: u16,
+    stopped_logs: StoppedLogs,
     /// Whether to hand over leadership before stopping.
     polite: bool,
     /// Why the cluster rejected this process.
@@ -234,7 +236,7 @@ struct Control {
 }
 
 impl Control {
-    async fn run(setup: Setup) -> Result<(), ServeError> {
+    async fn run(mut setup: Setup) -> Result<(), ServeError> {
         let io = |what: &'static str| move |source| ServeError::Io { what, source };
         let mut terminate = signal(SignalKind::terminate()).map_err(io("waiting for SIGTERM"))?;
         let mut interrupt = signal(SignalKind::interrupt()).map_err(io("waiting for SIGINT"))?;
@@ -278,8 +280,12 @@ impl Control {
         }
         let rung = watch_bell(&setup.endpoint).map_err(io("watching the mailbox"))?;
         // A closed channel means that the process is shutting down.
-        if setup.recovered.await.is_err() {
+        let Ok(logs_changed) = setup.recovered.await else {
             return Ok(());
+        };
+        if let Some(membership) = setup.membership.as_mut().filter(|_| logs_changed) {
+            setup.catalog.mark_unverified()?;
+            membership.rebooted = true;
         }
         let shards = setup.node.shards;
         let mut control = Control {
@@ -314,6 +320,7 @@ impl Control {
             health,
             phase: Phase::Opening,
             alive: shards,
+            stopped_logs: StoppedLogs::default(),
             polite: false,
             expelled: None,
             has_unacked_decisions: Rc::default(),
@@ -353,7 +360,7 @@ impl Control {
             }
             control.turn()?;
         }
-        control.admin_service.shut_down();
+        control.admin_service.shut_down(control.stopped_logs);
         match control.expelled {
             Some(why) => Err(ServeError::Expelled(why)),
             None => Ok(()),
@@ -391,7 +398,10 @@ impl Control {
                     }
                 }
                 Post::Listening { address, result } => self.on_listening(address, result)?,
-                Post::Ended => self.alive -= 1,
+                Post::Ended(logs) => {
+                    self.stopped_logs.merge(logs);
+                    self.alive -= 1;
+                }
                 Post::WithTls(..)
                 | Post::Local(_)
                 | Post::Listen(_)

@@ -9,6 +9,7 @@ use crate::core::event::{Event, Outbox};
 use crate::core::fault::Plan;
 use crate::core::listener::ConnectionQuota;
 use crate::core::message::{Message, Peer};
+use crate::core::metadata::shutdown::LastShutdown;
 use crate::core::metadata_cache::NodeInfo;
 use crate::core::shard::Shard;
 use crate::core::stats::ShardStats;
@@ -39,6 +40,7 @@ pub(super) struct ShardSetup {
     pub(super) io_driver: ringfence_engine::io::uring::Driver,
     pub(super) store: StoreConfig,
     pub(super) budgets: Budgets,
+    pub(super) last_shutdown: Arc<LastShutdown>,
     pub(super) node: NodeInfo,
     pub(super) limits: crate::settings::Limits,
     pub(super) endpoint: Endpoint<Post>,
@@ -70,6 +72,7 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
     }
     let (mut store, report) = Store::recover(&mut reactor, setup.store, now())
         .map_err(|source| ServeError::Recover { shard: id, source })?;
+    let logs_changed = setup.last_shutdown.apply(&mut store, id, setup.node.shards);
     store.check_files();
     store.share_device(setup.device);
     let shards = usize::from(setup.node.shards);
@@ -105,7 +108,10 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
     if !failed.is_empty() {
         driver.out.send_event(ShardEvent::ReplicasFailed(failed));
     }
-    if events.send(ThreadEvent::Recovered(id, report)).is_err() {
+    if events
+        .send(ThreadEvent::Recovered(id, report, logs_changed))
+        .is_err()
+    {
         return Ok(());
     }
     let result = driver.run();
@@ -233,7 +239,7 @@ impl Driver {
                         .set(now(), (armed, receipt), &mut self.shard, &mut self.reactor);
                 }
                 Post::Local(socket) => self.tls.adopt_local(socket),
-                Post::Listening { .. } | Post::FaultCounts { .. } | Post::Ended => {}
+                Post::Listening { .. } | Post::FaultCounts { .. } | Post::Ended(_) => {}
             }
         }
         self.posts = posts;
@@ -281,7 +287,11 @@ impl Driver {
 
     /// Notifies the control thread of this thread's exit, after all other messages.
     fn send_ended(&mut self) {
-        self.outgoing.send(&mut self.endpoint, self.control, Post::Ended);
+        self.outgoing.send(
+            &mut self.endpoint,
+            self.control,
+            Post::Ended(self.shard.stopped_logs()),
+        );
         while self.outgoing.is_waiting() {
             thread::yield_now();
             self.outgoing.flush(&mut self.endpoint);

@@ -8,6 +8,7 @@ use ringfence_engine::io::Socket;
 use ringfence_engine::io::mailbox::{Endpoint, Full};
 
 use crate::core::message::Message;
+use crate::core::metadata::shutdown::StoppedLogs;
 use crate::server::control::faults::{FaultCommand, RuleCount};
 use crate::server::tls::TlsState;
 
@@ -50,7 +51,7 @@ pub(crate) enum Post {
         counts: Vec<RuleCount>,
     },
     /// To control: the sender's thread is exiting.
-    Ended,
+    Ended(StoppedLogs),
 }
 
 impl Post {

@@ -143,7 +143,8 @@ fn list(findings: &[Finding]) -> String {
 
 /// A thread's report to the main thread.
 enum ThreadEvent {
-    Recovered(ShardId, RecoveryReport),
+    /// With whether a log has changed since a clean shutdown.
+    Recovered(ShardId, RecoveryReport, bool),
     Ended(String, Result<(), ServeError>),
     Restart(Restart),
 }
@@ -236,6 +237,7 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
     }
     let (to_main, events) = channel();
     let (recovered, await_recovery) = oneshot::channel();
+    let last_shutdown = Arc::new(catalog.last_shutdown()?);
     let control = control::Setup {
         catalog,
         node: node.clone(),
@@ -289,6 +291,7 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
                 open_files: open_files(descriptors, shards),
                 ..store_config(config, id)
             },
+            last_shutdown: Arc::clone(&last_shutdown),
             node: node.clone(),
             limits: config.limits.clone(),
             endpoint,
@@ -309,14 +312,15 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
 fn supervise(
     events: &Receiver<ThreadEvent>,
     shards: u16,
-    recovered: oneshot::Sender<()>,
+    recovered: oneshot::Sender<bool>,
     data: &DataDir,
 ) -> Result<Option<Restart>, ServeError> {
-    let mut left = shards;
+    let (mut left, mut any_changed) = (shards, false);
     let mut recovered = Some(recovered);
     for item in events {
         match item {
-            ThreadEvent::Recovered(shard, report) => {
+            ThreadEvent::Recovered(shard, report, logs_changed) => {
+                any_changed |= logs_changed;
                 tracing::info!(shard = shard.0, ?report, "shard recovered");
                 left -= 1;
                 if left == 0
@@ -325,7 +329,7 @@ fn supervise(
                     // Before the node serves, so that no client's records take the space.
                     data.keep_reserve();
                     // The send fails only if the control thread failed, which that thread reports itself.
-                    let _ = sender.send(());
+                    let _ = sender.send(any_changed);
                 }
             }
             ThreadEvent::Ended(name, result) => {

@@ -17,10 +17,12 @@ mod faults;
 mod groups;
 mod invariants;
 mod judge;
+mod lost_frame;
 mod mailbox;
 mod moved_back;
 mod network;
 mod operator;
+mod partial_restore;
 mod persisted;
 mod plan;
 mod process;
@@ -433,7 +435,7 @@ impl Cluster {
                 host.clock = -(self.now as i64);
             }
             if process.is_stopped() {
-                process.admin.shut_down();
+                process.shut_down();
             }
             let (closes, generation) = (kind == Crash::Kill || process.is_stopped(), host.generation);
             host.disk = Some(process.disk.crash(kind, seed));

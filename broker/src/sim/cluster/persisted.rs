@@ -3,6 +3,9 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use ringfence_engine::store::Store;
+use ringfence_engine::types::ShardId;
+
 use crate::core::admin::AdminService;
 use crate::core::features::incarnation_id;
 use crate::core::metadata::boot::{Boot, Start, boot};
@@ -66,7 +69,7 @@ impl PersistedState {
     }
 
     /// Starts the incarnation `node.generation`.
-    pub(super) fn boot(&self, node: &NodeInfo, config: &Config) -> (Boot, Admin) {
+    pub(super) fn boot(&self, node: &NodeInfo, config: &Config, stores: &mut [Store]) -> (Boot, Admin) {
         let mut store = LocalStore(Rc::clone(&self.store));
         let start = Start {
             fresh_id: node.cluster.0,
@@ -74,9 +77,16 @@ impl PersistedState {
             machine: &self.machine.to_string(),
             now_ms: super::EPOCH_MS,
         };
-        let boot = boot(&mut store, start).expect("memory does not fail");
+        let mut boot = boot(&mut store, start).expect("memory does not fail");
         let defaults = config.topic_defaults.clone();
-        let catalog = Catalog::new(store, node.node.0, boot.epoch, defaults, TopicLimits::default());
+        let mut catalog = Catalog::new(store, node.node.0, boot.epoch, defaults, TopicLimits::default());
+        let last_shutdown = catalog.last_shutdown().expect("memory does not fail");
+        for (shard, store) in (0..).zip(stores) {
+            if last_shutdown.apply(store, ShardId(shard), node.shards) {
+                catalog.mark_unverified().expect("memory does not fail");
+                boot.rebooted = true;
+            }
+        }
         let admin = AdminService::new(catalog, node.clone(), boot.epoch, 1);
         (boot, admin)
     }

@@ -13,6 +13,7 @@ use ringfence_engine::types::{Now, PartitionId, ShardId};
 use super::persisted::{Admin, PersistedState};
 use crate::core::event::{Event, Outbox};
 use crate::core::metadata::boot::Boot;
+use crate::core::metadata::shutdown::StoppedLogs;
 use crate::core::metadata_cache::NodeInfo;
 use crate::core::shard::Shard;
 use crate::core::stats::ShardStats;
@@ -75,12 +76,12 @@ pub(super) struct Process {
 impl Process {
     pub(super) fn new(
         disk: SimDisk,
-        stores: Vec<Store>,
+        mut stores: Vec<Store>,
         info: &NodeInfo,
         config: &Config,
         persisted: &PersistedState,
     ) -> Process {
-        let (boot, admin) = persisted.boot(info, config);
+        let (boot, admin) = persisted.boot(info, config, &mut stores);
         let cores = (0..).zip(stores).map(|(id, store)| {
             let stats = Arc::new(ShardStats::default());
             Core {
@@ -172,6 +173,15 @@ impl Process {
 
     pub(super) fn is_stopped(&self) -> bool {
         self.cores.iter().all(|core| core.shard.is_stopped())
+    }
+
+    /// Records a clean shutdown.
+    pub(super) fn shut_down(&mut self) {
+        let mut logs = StoppedLogs::default();
+        self.cores
+            .iter()
+            .for_each(|core| logs.merge(core.shard.stopped_logs()));
+        self.admin.shut_down(logs);
     }
 
     pub(super) fn view(&self, at: PartitionId) -> Option<PartitionView> {

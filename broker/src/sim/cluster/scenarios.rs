@@ -63,6 +63,12 @@ pub enum Scenario {
     Balancing,
     /// A partition is moved off a broker, and back while the deletion of the old replica is being repeated.
     MovedBack,
+    /// The next leader loses an unacknowledged batch from its journal. Another replica has it, and the producer retries.
+    LostFrame,
+    /// All nodes stop cleanly, and a leader's logs are restored from a backup without its metadata.
+    PartialRestore,
+    /// The same, but the leader cannot notice. Its followers must keep their records, also if they return late.
+    UndetectedRestore,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -84,6 +90,9 @@ impl Cluster {
             Scenario::ManyShards => self.run_random_faults(6),
             Scenario::Balancing => self.run_random_faults(2),
             Scenario::MovedBack => (0..4).try_for_each(|_| super::moved_back::run(self)),
+            Scenario::LostFrame => super::lost_frame::run(self),
+            Scenario::PartialRestore => super::partial_restore::run(self, true),
+            Scenario::UndetectedRestore => super::partial_restore::run(self, false),
             Scenario::Restored => self.restore_store(),
             Scenario::PastSession => self.outlive_session(),
             Scenario::LoweredMinimum => self.lower_minimum(),
@@ -161,7 +170,7 @@ impl Cluster {
     }
 
     /// Waits until each partition has a leader in a later epoch than in `before`, and a full ISR.
-    fn wait_for_all(&mut self, before: &[u32]) -> Result<(), Violation> {
+    pub(super) fn wait_for_all(&mut self, before: &[u32]) -> Result<(), Violation> {
         let end = self.now + CONVERGENCE_NS;
         while self.now < end {
             self.run_for(50 * MS)?;
@@ -390,7 +399,10 @@ impl Cluster {
                 return Err(Violation(format!("there are never {} in sync", left + 1)));
             }
             // A crashed replica would not be elected on its eligibility alone.
-            self.process(*node).expect("it is in the ISR").admin.shut_down();
+            self.process(*node)
+                .expect("it is in the ISR")
+                .admin
+                .shut_down(Default::default());
             self.crash(*node, Crash::Kill);
         }
         if !self.wait(CONVERGENCE_NS, |cluster| cluster.has_in_sync(1))? {

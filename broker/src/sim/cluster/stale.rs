@@ -12,7 +12,7 @@ const RETENTION_MS: u64 = 60_000;
 
 impl Cluster {
     /// Waits for a healthy cluster; returns the leader of the first partition, and the other nodes.
-    fn await_leader(&mut self) -> Result<(u32, Vec<u32>), Violation> {
+    pub(super) fn await_leader(&mut self) -> Result<(u32, Vec<u32>), Violation> {
         self.healed = true;
         self.expect("all replicas are in sync", |cluster| cluster.has_in_sync(3))?;
         let load = self.rng.between(100, 1_500) * MS;
@@ -28,7 +28,7 @@ impl Cluster {
         ))
     }
 
-    fn await_idle_clients(&mut self) -> Result<(), Violation> {
+    pub(super) fn await_idle_clients(&mut self) -> Result<(), Violation> {
         self.expect("the clients are done", |cluster| {
             cluster.clients.unfinished().is_none()
         })

@@ -243,3 +243,29 @@ fn all_brokers_may_return_at_other_addresses() {
     }
     assert_eq!(leader_after(&mut rig, id, 70), Some((1, false)));
 }
+
+/// Otherwise a replica that returns later would refuse to truncate what the operator has given up.
+#[test]
+fn an_unclean_election_is_remembered_until_all_replicas_have_caught_up() {
+    let (mut rig, id) = killed_in_turn(1);
+    rig.start(3, 3);
+    rig.run(3);
+    rig.response(elect(ElectionKind::Unclean));
+    rig.start(2, 2);
+    rig.run(3);
+    rig.catch_up(id);
+    rig.run(3);
+    rig.kill(3);
+    assert_eq!(leader_after(&mut rig, id, 3), Some((2, true)));
+    assert_eq!(
+        rig.controller.metrics.elections[ElectionCause::Unclean as usize],
+        1
+    );
+    rig.start(1, 1);
+    rig.start(3, 3);
+    rig.run(3);
+    rig.catch_up(id);
+    rig.run(3);
+    rig.kill(2);
+    assert_eq!(leader_after(&mut rig, id, 3), Some((1, false)));
+}

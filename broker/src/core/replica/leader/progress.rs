@@ -98,7 +98,9 @@ impl Leader {
         heard_at: impl Fn(FollowerIdentity) -> Option<u64>,
     ) -> bool {
         let (end, durability) = (self.accepted_end, self.durability);
-        let mut others = self.isr.iter().filter(|node| **node != self.me);
+        // The controller may have granted a proposal, and elected its new member.
+        let members = self.isr.iter().chain(self.proposals.iter().flatten());
+        let mut others = members.filter(|node| **node != self.me);
         others.all(|node| {
             self.followers.get(node).is_some_and(|progress| {
                 progress

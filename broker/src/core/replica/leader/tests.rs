@@ -375,3 +375,36 @@ fn below_the_minimum_the_watermark_is_frozen() {
     assert!(leader.fetched(2, identity(3), Offset(150), Offset(150)));
     assert_eq!(leader.high_watermark(), Offset(150));
 }
+
+#[test]
+fn a_silent_member_of_a_proposed_isr_may_have_been_elected() {
+    let record = PartitionRecord {
+        replicas: vec![1, 2, 3],
+        isr: vec![1, 2],
+        ..PartitionRecord::single(1, LeaderEpoch(3))
+    };
+    let leader = Leader::new(
+        LeaderEpoch(3),
+        Offset(10),
+        Offset(10),
+        &settings(Durability::Sync, 1),
+    );
+    let mut leader = leader.with_replicas(0, 1, &record, Offset(10));
+    for (now, node) in [(1, 3), (9, 2)] {
+        let (generation, session) = (1, node.into());
+        leader.fetched(
+            now,
+            FollowerIdentity {
+                node,
+                generation,
+                session,
+            },
+            Offset(10),
+            Offset(10),
+        );
+    }
+    assert!(leader.has_heard_from_isr(5, |_| None));
+    assert_eq!(leader.propose_isr_without(9, &[]), Some(vec![1, 2, 3]));
+    assert!(!leader.has_heard_from_isr(5, |_| None));
+    assert!(leader.has_heard_from_isr(1, |_| None));
+}

@@ -260,9 +260,15 @@ impl Shard {
                 self.back_off(now, id, pause);
             }
             Step::Stop => {
-                tracing::error!(partition = %id, leader = from, "the leader lacks committed records; refusing to truncate, replication stopped");
+                tracing::error!(
+                    partition = %id, leader = from,
+                    "the leader lacks committed records; refusing to truncate, replication stopped. Unless a replica that has them \
+                     is elected now, see 'A replica has stopped' in docs/troubleshooting.md"
+                );
                 self.stats.replicas_stopped.add(1);
-                follower.enter(Stage::Stopped);
+                follower.stop(&part);
+                // The high watermark must survive a crash, or the follower would truncate after it.
+                self.store.request_checkpoint();
             }
         }
     }

@@ -675,6 +675,7 @@ fn a_follower_that_parted_in_an_old_epoch_comes_back() {
         nodes.run_until("both have it", |n| n.log_end(1) == n.log_end(2));
     }
     // Node 1 leads epoch 20 and 160 more. Node 2 leads one epoch in between, and has records that no other replica has.
+    nodes.record.unclean = true;
     nodes.lead(2, 21, &[2], &[2]);
     nodes.write(2, 5, 2_000);
     for epoch in 22..=180 {
@@ -763,6 +764,7 @@ fn logs_with_many_epochs_of_their_own_come_together() {
     nodes.lead(1, 1, &[1, 2], &[1, 2]);
     nodes.write(1, 3, 100);
     nodes.run_until("both have it", |n| n.log_end(1) == n.log_end(2));
+    nodes.record.unclean = true;
     for epoch in 2..=260 {
         let leader = 1 + epoch % 2;
         nodes.lead(leader, epoch, &[leader], &[leader]);
@@ -810,4 +812,74 @@ fn a_partition_that_recovery_fenced_is_reported_before_it_is_served() {
         }
     }
     assert!(start(1, 2, disk).shard.failed_replicas().contains(&partition()));
+}
+
+#[test]
+fn a_stopped_follower_keeps_its_records_until_their_loss_is_accepted() {
+    let mut nodes = Nodes::new(2);
+    nodes.lead(1, 1, &[1, 2], &[1, 2]);
+    nodes.write(1, 10, 100);
+    nodes.run(1_000 * MS);
+    nodes.lead(1, 2, &[1, 2], &[]);
+    nodes.restart(1, |disk| *disk = SimDisk::new(77, SimConfig::default()));
+    nodes.send_metadata(2);
+    nodes.run_until("it stops", |n| n.stats(2).replicas_stopped.get() == 1);
+    nodes.lead(1, 2, &[1], &[1, 2]);
+    nodes.write(1, 3, 100);
+    nodes.run(500 * MS);
+    nodes.restart(2, |_| ());
+    nodes.run_until("it stops again", |n| n.stats(2).replicas_stopped.get() == 1);
+    nodes.lead(1, 3, &[1], &[1, 2]);
+    nodes.run(500 * MS);
+    assert_eq!(nodes.log_end(2), Offset(10));
+    nodes.settings.push(("unclean.leader.election.enable", "true"));
+    nodes.send_metadata(2);
+    nodes.run_until("it follows", |n| n.log_end(2) == Offset(3));
+}
+
+/// Node 1 loses its only segment file, and cannot tell whose batches were in it.
+#[test]
+fn idempotent_writes_wait_while_a_replica_that_is_down_may_have_lost_batches() {
+    for is_replicated in [true, false] {
+        let mut nodes = Nodes::new(2);
+        nodes.lead(1, 1, &[1], if is_replicated { &[1, 2] } else { &[1] });
+        nodes.write(1, 5, 5_000);
+        nodes.store(1).request_checkpoint();
+        nodes.run(1_000 * MS);
+        nodes.lead(1, 2, &[1], &[]);
+        nodes.restart(1, |disk| {
+            disk.lose_file(&format!("logs/{}/{:020}.log", partition().dir_name(), 0))
+        });
+        let (brokers, controller) = (vec![nodes.at(1).shard.metadata.brokers()[&1].clone()], NodeId(1));
+        nodes.command(1, ControlCommand::Brokers { brokers, controller });
+        nodes.write(1, 1, 100);
+        let produce = |nodes: &mut Nodes| {
+            let (partition, records) = (partition(), batch_of(100, Some((7, 0))));
+            let batches = vec![(
+                0,
+                ProduceBatch {
+                    partition,
+                    epoch: None,
+                    records,
+                },
+            )];
+            match nodes.work(
+                1,
+                WorkKind::Produce {
+                    acks: Acks::Leader,
+                    batches,
+                },
+            ) {
+                WorkResult::Produce(parts) => parts[0].1.error,
+                other => panic!("{other:?}"),
+            }
+        };
+        nodes.run(1_000 * MS);
+        assert_eq!(produce(&mut nodes), Some(WireError::Overloaded));
+        nodes_hear(&mut nodes);
+        nodes.send_metadata(2);
+        nodes.run(2_000 * MS);
+        assert_eq!(produce(&mut nodes), None);
+        assert_eq!(nodes.store(1).losses(partition()).is_empty(), is_replicated);
+    }
 }
