@@ -205,6 +205,8 @@ pub enum Mutant {
     ShutdownTrustsAnyLogs,
     /// A restart takes high watermarks from the last checkpoint, even after a clean shutdown.
     ShutdownForgetsWatermarks,
+    /// The controller shrinks an ISR to one broker without a fresh heartbeat from it.
+    ShrinksToSilentBroker,
 }
 
 #[cfg(feature = "canary")]

@@ -727,6 +727,15 @@ fn ignoring_missing_records_is_caught() {
 }
 
 #[test]
+fn an_isr_that_shrinks_to_a_dead_broker_is_caught() {
+    assert_mode_catches(
+        Canary::Mutant(Mutant::ShrinksToSilentBroker),
+        RECORDS.with_scenario(Some(Scenario::UnnoticedDeath)),
+        "the intact replica is elected",
+    );
+}
+
+#[test]
 fn restored_metadata_that_is_believed_is_caught() {
     let retention = RECORDS.with_scenario(Some(Scenario::StaleRetention));
     for mutant in [

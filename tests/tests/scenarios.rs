@@ -76,6 +76,11 @@ fn a_retry_of_a_lost_batch_is_stored_once() {
 }
 
 #[test]
+fn an_unnoticed_death_leaves_the_intact_replica_electable() {
+    told(Scenario::UnnoticedDeath, 4);
+}
+
+#[test]
 fn restored_settings_delete_nothing() {
     told(Scenario::StaleRetention, 5);
 }

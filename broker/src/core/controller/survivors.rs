@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::ChunkId;
 use super::election::PartitionInputs;
+use crate::canary::Mutant;
 use crate::core::metadata::records::PartitionRecord;
 
 /// The replica that `next` leaves as the only candidate of a larger ISR, if that change can wait.
@@ -18,7 +19,7 @@ pub(super) fn sole_survivor(
     inputs: &PartitionInputs<'_>,
 ) -> Option<u32> {
     // A lowered minimum must clear the eligible set at once, and an input is used only once.
-    let can_wait = record.eligible.is_empty() && inputs.is_empty();
+    let can_wait = record.eligible.is_empty() && inputs.is_empty() && !Mutant::ShrinksToSilentBroker.is_on();
     match next.isr[..] {
         [node] if can_wait && record.isr.len() > 1 && next.eligible.is_empty() => Some(node),
         _ => None,

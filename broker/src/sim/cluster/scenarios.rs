@@ -69,6 +69,8 @@ pub enum Scenario {
     PartialRestore,
     /// The same, but the leader cannot notice. Its followers must keep their records, also if they return late.
     UndetectedRestore,
+    /// One of two ISR members loses its host and disk, and the other restarts before the controller notices.
+    UnnoticedDeath,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -101,6 +103,7 @@ impl Cluster {
             Scenario::CutController => self.cut_controller(),
             Scenario::StaleFork => self.restore_fork(),
             Scenario::StaleStart => self.restore_start(),
+            Scenario::UnnoticedDeath => self.lose_host_unnoticed(),
             Scenario::StaleRetention => self.restore_retention(),
             Scenario::FailedSource => self.fail_source(),
             Scenario::CachedSource => self.fail_cached_source(),
@@ -537,7 +540,7 @@ impl Scenario {
                 ("min.insync.replicas", "1"),
                 ("unclean.leader.election.enable", "true"),
             ],
-            Scenario::StaleFork | Scenario::StaleStart => {
+            Scenario::StaleFork | Scenario::StaleStart | Scenario::UnnoticedDeath => {
                 [("min.insync.replicas", "1"), ("durability", "sync")]
             }
             _ => [("min.insync.replicas", "2"), ("durability", "sync")],

@@ -77,6 +77,25 @@ impl Cluster {
         self.run_for(3 * SECOND)
     }
 
+    pub(super) fn lose_host_unnoticed(&mut self) -> Result<(), Violation> {
+        let (lost, others) = self.await_leader()?;
+        self.crash(others[0], Crash::Kill);
+        self.expect("two replicas are left", |cluster| cluster.has_in_sync(2))?;
+        self.run_for(SECOND)?;
+        self.crash(lost, Crash::Power);
+        self.run_for(100 * MS)?;
+        self.crash(others[1], Crash::Kill);
+        others.iter().for_each(|node| self.start(*node));
+        self.run_for(3 * SECOND)?;
+        self.count("wiped disk");
+        self.wipe(lost);
+        self.start(lost);
+        self.expect("the intact replica is elected", |cluster| {
+            let mut records = cluster.topics().into_iter().flat_map(|topic| topic.partitions);
+            records.all(|record| record.leader.is_some_and(|leader| leader != lost))
+        })
+    }
+
     pub(super) fn restore_retention(&mut self) -> Result<(), Violation> {
         let (last, others) = self.await_leader()?;
         self.set_retention(Some(RETENTION_MS))?;

@@ -120,6 +120,27 @@ fn a_crashed_broker_is_not_admitted_while_its_removal_from_the_isr_is_postponed(
 }
 
 #[test]
+fn a_wiped_broker_whose_removal_was_postponed_never_leads() {
+    for fails_over in [false, true] {
+        let (mut rig, id) = two_in_sync();
+        rig.start(4, 4);
+        rig.vanish(1);
+        rig.kill(2);
+        rig.start(2, 9);
+        rig.run(3);
+        rig.kill(2);
+        rig.run(GRACE);
+        assert_eq!(rig.record(id, 0).eligible, [1, 2]);
+        if fails_over {
+            rig.take_over();
+        }
+        rig.start(2, 9);
+        assert_eq!(leader_after(&mut rig, id, GRACE), None);
+        assert_eq!(rig.record(id, 0).eligible, [1]);
+    }
+}
+
+#[test]
 fn an_operator_can_end_the_wait() {
     let (mut rig, id) = killed_in_turn(2);
     recover(&mut rig, 1, 10);

@@ -22,8 +22,8 @@ impl Follower {
             "a follower's high watermark is within its log",
         )?;
         ensure(
-            self.stage != Stage::Stopped || !self.unclean,
-            "no follower stays stopped after an unclean election",
+            self.stage != Stage::Stopped || !self.may_lose_committed(),
+            "no follower stays stopped once the loss is accepted",
         )
     }
 }
