@@ -207,6 +207,14 @@ pub enum Mutant {
     ShutdownForgetsWatermarks,
     /// The controller shrinks an ISR to one broker without a fresh heartbeat from it.
     ShrinksToSilentBroker,
+    /// The controller adopts stored defaults only now and then, so a later change of a topic overtakes them.
+    TopicChangeOvertakesDefault,
+    /// A change of settings, users or ACLs is acknowledged before the brokers have applied it.
+    ResponsePrecedesEffect,
+    /// One change during a recovery makes a broker discard its newer settings, users and ACLs.
+    HigherSerialReplacesCopy,
+    /// A topic that was changed during a recovery gets none of the settings in a late copy.
+    AlteredTopicIgnoresCopy,
 }
 
 #[cfg(feature = "canary")]

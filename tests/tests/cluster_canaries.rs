@@ -727,6 +727,24 @@ fn ignoring_missing_records_is_caught() {
 }
 
 #[test]
+fn changes_that_are_overtaken_or_discarded_are_caught() {
+    let [overtaken, late] =
+        [Scenario::DefaultOvertaken, Scenario::LateSettings].map(|it| RECORDS.with_scenario(Some(it)));
+    for (mutant, mode, symptom) in [
+        (
+            Mutant::TopicChangeOvertakesDefault,
+            overtaken,
+            "nobody deleted beyond",
+        ),
+        (Mutant::ResponsePrecedesEffect, RECORDS, "precedes its effect"),
+        (Mutant::HigherSerialReplacesCopy, late, "nobody deleted beyond"),
+        (Mutant::AlteredTopicIgnoresCopy, late, "nobody deleted beyond"),
+    ] {
+        assert_mode_catches(Canary::Mutant(mutant), mode, symptom);
+    }
+}
+
+#[test]
 fn an_isr_that_shrinks_to_a_dead_broker_is_caught() {
     assert_mode_catches(
         Canary::Mutant(Mutant::ShrinksToSilentBroker),

@@ -251,3 +251,13 @@ fn a_repair_from_a_cleaner_replica_hides_no_commit() {
     let plan = Plan::new(1_462_887, 40).with_rot(true).with_groups(true);
     run(plan.with_transactions(Some(Transactions::Random))).expect("no violation");
 }
+
+#[test]
+fn no_change_of_a_topic_overtakes_a_default() {
+    told(Scenario::DefaultOvertaken, 2);
+}
+
+#[test]
+fn a_change_during_a_recovery_discards_no_other() {
+    told(Scenario::LateSettings, 4);
+}

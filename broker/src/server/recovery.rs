@@ -14,7 +14,6 @@ use ringfence_engine::names::LOGS;
 use ringfence_engine::types::{LeaderEpoch, PartitionId, TopicId};
 
 use super::control::entry::{OnEmptyEtcd, create_or_join_cluster, other_cluster};
-use super::control::security_copy;
 use super::datadir::io_error;
 use super::runtime::ServeError;
 use crate::core::controller::restored::LEADER_EPOCH_STEP;
@@ -26,6 +25,7 @@ use crate::core::metadata::records::{FOLLOWED, PARTITIONS, PartitionRecord, TOPI
 use crate::core::metadata::stamp::Stamp;
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::{MetadataStore, Transaction};
+use crate::core::security::registry;
 use crate::protocol::native::ClusterId;
 use crate::server::store::embedded::Embedded;
 use crate::settings::etcd::EtcdConfig;
@@ -100,7 +100,7 @@ fn import_single_node(
     for (key, _) in store.list(TOPICS)?.into_iter().chain(store.list(PARTITIONS)?) {
         transaction.remove(key);
     }
-    transaction.writes.extend(security_copy::import(store)?);
+    transaction.writes.extend(registry::import(store)?);
     Ok(transaction)
 }
 

@@ -43,6 +43,10 @@ pub(crate) struct ConsumerTiming {
 /// The settings of one group, by name. Names of a later release are kept, and have no effect.
 pub(crate) type GroupOverrides = BTreeMap<String, String>;
 
+pub(crate) fn is_group_setting(name: &str) -> bool {
+    GROUP_KEYS.iter().any(|key| key.name == name)
+}
+
 impl GroupKey {
     fn parse(&self, config: &GroupConfig, text: &str) -> Result<i32, String> {
         let Bounds { min, max } = (self.bounds)(config);

@@ -74,6 +74,11 @@ pub(crate) fn is_live(name: &str) -> bool {
     Key::find(name).is_some_and(Key::is_live) || INERT.contains(&name)
 }
 
+/// The other spellings of a setting that take precedence over this one.
+pub(crate) fn finer_spellings(name: &str) -> impl Iterator<Item = &'static str> + use<> {
+    Key::find(name).into_iter().flat_map(|key| key.finer_units())
+}
+
 pub(crate) fn is_topic_default(name: &str) -> bool {
     Key::find(name).and_then(Key::topic_key).is_some()
 }

@@ -1,6 +1,7 @@
 //! What the released brokers stored opens whole, and programs written against them keep working.
 
 mod live_settings;
+mod registry;
 mod stored;
 mod transactions;
 
@@ -85,6 +86,11 @@ for_releases! {
     a_cluster_upgrades_one_broker_at_a_time_under_load: upgrade_under_load;
     the_current_consumer_reads_from_a_released_broker: consume_from;
     no_command_flag_setting_or_metric_is_gone: keeps_names;
+}
+
+for_releases! {
+    [third: Third]
+    an_upgrade_keeps_settings_users_and_acls_throughout: registry::upgrade_cluster;
 }
 
 // These releases lack what the tests are about.

@@ -499,8 +499,13 @@ impl<S: MetadataStore> AdminService<S> {
         }
     }
 
+    /// Whether a shard has yet to apply a metadata update.
+    pub(crate) fn is_applying(&self) -> bool {
+        self.open.values().any(|open| matches!(open.job, Job::Records))
+    }
+
     fn respond_to_creations(&mut self, commands: &mut Commands) {
-        let busy = self.open.values().any(|open| matches!(open.job, Job::Records));
+        let busy = self.is_applying();
         let Some(records) = self.records.as_ref().filter(|_| !busy) else {
             return;
         };

@@ -8,11 +8,12 @@ use super::balancer::{Action, ClusterState, GOALS, Goals};
 use super::changes::Item;
 use super::election::RequestedElection;
 use super::jobs::Finish;
+use super::registrar::Registrar;
 use super::writes::Waiter;
 use super::{Controller, Outbox, chunk_of, respond};
 use crate::core::metadata::Transaction;
 use crate::core::metadata::records::{broker_key, encode};
-use crate::core::planner::{Layout, Move};
+use crate::core::planner::Layout;
 use crate::protocol::error::WireError;
 use crate::protocol::native::balance::{BalanceRequest, BalanceStatus};
 use crate::protocol::native::{Refusal, Response};
@@ -20,11 +21,6 @@ use crate::protocol::native::{Refusal, Response};
 const RESTORED: &str = "the metadata was restored, and some brokers have not reported since; start them, or `ringfence cluster forget` them";
 
 impl Controller {
-    /// Queues a request for the next step. Its response is a refusal, or [`Response::Reassign`] once it is stored.
-    pub(crate) fn submit_balance(&mut self, call: u64, request: BalanceRequest) {
-        self.balance_requests.push_back((call, request));
-    }
-
     pub(crate) fn balance_status(&self) -> BalanceStatus {
         let status = self.balancer.status(self.state());
         BalanceStatus {
@@ -33,13 +29,9 @@ impl Controller {
         }
     }
 
-    /// The input of a plan that is due. The driver adds the sizes, and passes the plan to [`Controller::on_plan`].
+    /// The input of a plan that is due. The driver adds the sizes, and returns the plan as [`Event::Planned`](super::Event::Planned).
     pub(crate) fn take_layout(&mut self) -> Option<Layout> {
         self.balancer.take_layout()
-    }
-
-    pub(crate) fn on_plan(&mut self, moves: Vec<Move>) {
-        self.balancer.on_plan(moves);
     }
 
     /// An operator's throttle takes precedence over the balancer's.
@@ -130,6 +122,7 @@ impl Controller {
         transaction.put(GOALS, encode(&goals));
         if let Some(node) = removed {
             transaction.remove(broker_key(node));
+            Registrar::mark_removed(node, &mut transaction);
             self.brokers.set_removing(node, true);
             self.waiters.retain(|waiter| !waiter.admits(node));
         }

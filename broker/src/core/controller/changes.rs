@@ -8,6 +8,7 @@
 //! that it omits.
 
 use std::collections::{BTreeMap, HashMap};
+use std::hash::Hash;
 use std::ops::Bound;
 
 use ringfence_engine::types::{PartitionId, TopicId};
@@ -17,6 +18,8 @@ use ringfence_engine::types::{PartitionId, TopicId};
 pub(super) enum Item {
     /// The live brokers and their addresses.
     Brokers,
+    /// Settings, users, ACLs or quotas. The [registrar](super::registrar) knows which.
+    Registry,
     /// Name, settings and size of a topic.
     Topic(TopicId),
     /// The record of a partition.
@@ -25,12 +28,76 @@ pub(super) enum Item {
     Deleted(TopicId),
 }
 
-/// The index.
+/// The revision of each key's last change.
+#[derive(Debug)]
+pub(super) struct Index<K> {
+    last: u64,
+    by_revision: BTreeMap<u64, K>,
+    by_key: HashMap<K, u64>,
+}
+
+impl<K> Default for Index<K> {
+    fn default() -> Index<K> {
+        Index {
+            last: 0,
+            by_revision: BTreeMap::new(),
+            by_key: HashMap::new(),
+        }
+    }
+}
+
+impl<K: Clone + Eq + Hash> Index<K> {
+    pub(super) fn last(&self) -> u64 {
+        self.last
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.by_key.len()
+    }
+
+    /// Returns a new revision.
+    pub(super) fn advance(&mut self) -> u64 {
+        self.last += 1;
+        self.last
+    }
+
+    pub(super) fn note(&mut self, key: K) {
+        let revision = self.advance();
+        self.by_revision.insert(revision, key.clone());
+        if let Some(old) = self.by_key.insert(key, revision) {
+            self.by_revision.remove(&old);
+        }
+    }
+
+    /// 0 for an unknown key.
+    pub(super) fn revision(&self, key: &K) -> u64 {
+        self.by_key.get(key).copied().unwrap_or(0)
+    }
+
+    fn forget(&mut self, key: &K) {
+        if let Some(revision) = self.by_key.remove(key) {
+            self.by_revision.remove(&revision);
+        }
+    }
+
+    /// Forgets all keys. Revisions keep rising.
+    pub(super) fn clear(&mut self) {
+        *self = Index {
+            last: self.last,
+            ..Index::default()
+        };
+    }
+
+    pub(super) fn since(&self, known: u64) -> impl Iterator<Item = (u64, K)> {
+        let later = self.by_revision.range((Bound::Excluded(known), Bound::Unbounded));
+        later.map(|(revision, key)| (*revision, key.clone()))
+    }
+}
+
+/// The index of all items.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
-    last: u64,
-    by_revision: BTreeMap<u64, Item>,
-    by_item: HashMap<Item, u64>,
+    index: Index<Item>,
     /// The revision of the latest deletion that has left the index.
     last_completed_deletion: u64,
 }
@@ -38,29 +105,23 @@ pub(super) struct Changes {
 impl Changes {
     /// The latest revision; 0 before any.
     pub(super) fn last(&self) -> u64 {
-        self.last
+        self.index.last()
     }
 
     /// Gives an item the next revision.
     pub(super) fn note(&mut self, item: Item) {
-        self.last += 1;
-        self.by_revision.insert(self.last, item);
-        if let Some(old) = self.by_item.insert(item, self.last) {
-            self.by_revision.remove(&old);
-        }
+        self.index.note(item);
     }
 
     /// Removes an item from the index.
     pub(super) fn forget(&mut self, item: Item) {
-        if let Some(revision) = self.by_item.remove(&item) {
-            self.by_revision.remove(&revision);
-        }
+        self.index.forget(&item);
     }
 
     /// Removes a completed deletion from the index.
     pub(super) fn complete_deletion(&mut self, topic: TopicId) {
-        let revision = self.by_item.get(&Item::Deleted(topic));
-        self.last_completed_deletion = self.last_completed_deletion.max(revision.copied().unwrap_or(0));
+        let revision = self.index.revision(&Item::Deleted(topic));
+        self.last_completed_deletion = self.last_completed_deletion.max(revision);
         self.forget(Item::Deleted(topic));
     }
 
@@ -72,8 +133,7 @@ impl Changes {
 
     /// What changed after `known`, the oldest change first.
     pub(super) fn since(&self, known: u64) -> impl Iterator<Item = (u64, Item)> {
-        let later = self.by_revision.range((Bound::Excluded(known), Bound::Unbounded));
-        later.map(|(revision, item)| (*revision, *item))
+        self.index.since(known)
     }
 }
 

@@ -11,6 +11,7 @@ use super::brokers::BrokerState;
 use super::changes::Item;
 use super::defaults::Profile;
 use super::jobs::Finish;
+use super::registrar::Registrar;
 use super::{Controller, Outbox};
 use crate::core::metadata::records::{PartitionRecord, THROTTLE, ThrottleRecord, broker_key, encode};
 use crate::core::metadata::{Transaction, Version};
@@ -72,6 +73,7 @@ impl Controller {
             broker.map_or(Version(0), |broker| broker.version),
         );
         transaction.remove(broker_key(node));
+        Registrar::mark_removed(node, &mut transaction);
         Ok(transaction)
     }
 
@@ -96,6 +98,7 @@ impl Controller {
         self.apply_profile(node, Profile::default());
         self.stop_awaiting(node, out);
         self.exempt_former_members();
+        self.registrar.on_broker_removed(node);
         // Partitions may be waiting for it to delete replicas that were reassigned away.
         self.mark_broker_dirty(node);
     }

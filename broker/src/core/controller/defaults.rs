@@ -157,7 +157,110 @@ impl ClusterDefaults {
         std::mem::replace(&mut self.agreed, agreed) != self.agreed || differs
     }
 
-    fn agree(&self) -> TopicValues {
+    /// Removes a broker, and keeps its retention and durability. Returns whether the settings of topics may have changed.
+    pub(super) fn remove(&mut self, node: u32) -> bool {
+        for key in GUARDED {
+            let own = self.ranks(key).filter(|(other, _)| *other == node);
+            if let Some(rank) = own.map(|(_, rank)| rank).max() {
+                let holder = Holder {
+                    node,
+                    over: self.of_cluster(key),
+                };
+                self.kept.keep(
+                    key,
+                    Kept {
+                        rank,
+                        holder,
+                        is_recovered: false,
+                    },
+                );
+            }
+        }
+        let was_known =
+            self.profiles.remove(&node).is_some() || self.kept.members().any(|other| other == node);
+        self.kept.remove_member(node);
+        self.agree() || was_known
+    }
+
+    /// Adds the stored record. The brokers' records must have been loaded.
+    pub(super) fn load(&mut self, stored: KeptDefaults) {
+        self.written = stored.clone();
+        self.kept.load(stored);
+        self.agree();
+    }
+
+    /// Keeps the defaults that applied according to a broker's copy, because their brokers may never return.
+    pub(super) fn recover(&mut self, copy: &MetadataCopy, transaction: &mut Transaction) {
+        if copy.defaults.is_empty() || copy.head.is_partial {
+            return;
+        }
+        self.kept.drop_recovered();
+        for (key, inherited) in copy.defaults.iter().flatten() {
+            let rank = agreement::rule(key).and_then(|rule| rule.rank_of(&inherited.value));
+            if let Some((rank, holder)) = rank.zip(inherited.source.holder()) {
+                self.kept.keep(
+                    key,
+                    Kept {
+                        rank,
+                        holder,
+                        is_recovered: true,
+                    },
+                );
+            }
+        }
+        transaction.put(KEPT_DEFAULTS, encode(&self.kept));
+    }
+
+    /// Removes the members that an earlier controller has unregistered, and the kept values that have no effect.
+    /// Returns whether the settings of topics may have changed.
+    pub(super) fn settle(&mut self, is_registered: impl Fn(u32) -> bool) -> bool {
+        if self.is_settled {
+            return false;
+        }
+        let gone = Vec::from_iter(self.kept.members().filter(|node| !is_registered(*node)));
+        for node in &gone {
+            self.remove(*node);
+        }
+        for key in GUARDED {
+            let (cluster, strongest) = (self.of_cluster(key), self.ranks(key).map(|(_, rank)| rank).max());
+            self.kept.release(key, cluster, strongest);
+            if let Some((kept, rule)) = self.kept.get(key, cluster).zip(agreement::rule(key)) {
+                tracing::warn!(
+                    setting = key,
+                    value = rule.show_rank(kept.rank),
+                    node = kept.holder.node,
+                    "keeping the topic default of a broker that was removed or rebuilt; choose one with `ringfence config set`"
+                );
+            }
+        }
+        self.is_settled = true;
+        !gone.is_empty()
+    }
+
+    /// The write that is due, if any. Its result goes to [`ClusterDefaults::on_written`].
+    pub(super) fn poll_write(&mut self) -> Option<Transaction> {
+        if self.writing.is_some() || self.kept == self.written {
+            return None;
+        }
+        let mut transaction = Transaction::default();
+        transaction.put(KEPT_DEFAULTS, encode(&self.kept));
+        self.writing = Some(self.kept.clone());
+        Some(transaction)
+    }
+
+    /// Whether the store has the kept defaults.
+    pub(super) fn is_written(&self) -> bool {
+        self.writing.is_none() && self.kept == self.written
+    }
+
+    pub(super) fn on_written(&mut self, is_committed: bool) {
+        if let Some(written) = self.writing.take().filter(|_| is_committed) {
+            self.written = written;
+        }
+    }
+
+    /// Recomputes the agreed defaults. Returns whether they changed.
+    fn agree(&mut self) -> bool {
         let mut agreed = self.own.clone();
         for rule in RULES.iter() {
             if let Some(largest) = self.largest(rule.key).filter(|rank| *rank > rule.get(&agreed)) {

@@ -11,6 +11,7 @@ use super::brokers::BrokerState;
 use super::changes::Item;
 use super::{Controller, MS, Outbox, history, respond};
 use crate::core::metadata::fenced;
+use crate::core::security::registry::wire::Report;
 use crate::protocol::native::{
     BrokerInfo, ControllerEpoch, Response, SessionRequest, SessionResponse, TopicGone, TopicState,
 };
@@ -131,6 +132,8 @@ impl Controller {
             known: (request.controller_epoch == self.epoch).then_some(request.known),
             until: now + u64::from(request.max_wait_ms) * MS,
         };
+        self.registrar
+            .on_report(request.broker.node.0, Report::attached(request));
         if let Some(known) = heartbeat.known {
             self.sessions.acknowledged.insert(request.broker.node.0, known);
         }
@@ -179,7 +182,8 @@ impl Controller {
                 true => self.sessions.due_report_requests(node, now),
                 false => Vec::new(),
             };
-            let has_changes = known != Some(self.changes.last()) && !self.writes.is_group_incomplete(now);
+            let is_behind = known != Some(self.changes.last()) || self.registrar.has_changes_for(node);
+            let has_changes = is_behind && !self.writes.is_group_incomplete(now);
             let response = match admitted && (has_changes || !asked.is_empty()) {
                 true => SessionResponse {
                     asked,
@@ -225,7 +229,7 @@ impl Controller {
             }
             revision = at;
             let (id, index) = match item {
-                Item::Brokers => continue,
+                Item::Brokers | Item::Registry => continue,
                 Item::Topic(id) => (id, None),
                 Item::Partition(partition) => (partition.topic, Some(partition.index)),
                 Item::Deleted(id) => {
@@ -249,15 +253,21 @@ impl Controller {
                 state.add(index, &stored.topic.partitions[index as usize]);
             }
         }
+        // A full update always has a page, by which the broker tells this controller from an older one.
+        let needs_page = known.is_none() || self.registrar.has_changes_for(node);
+        let page = needs_page.then(|| self.registrar.page(node)).flatten();
         SessionResponse {
             controller_epoch: self.epoch,
             store: self.latest_revision.0,
             revision: if complete { self.changes.last() } else { revision },
             anew: known.is_none(),
-            complete,
+            complete: complete && page.as_ref().is_none_or(|page| page.is_last),
             brokers: self.brokers_for(node),
             throttle: self.effective_throttle(),
-            topics: topics.into_values().collect(),
+            topics: topics
+                .into_values()
+                .chain(page.map(|page| page.carrier()))
+                .collect(),
             gone,
             asked: Vec::new(),
         }

@@ -147,6 +147,7 @@ impl Controller {
             }
             Finish::Alter(topic) => {
                 let id = topic.id;
+                self.alterations.on_written(id, true);
                 if let Some(stored) = self.topics.get_mut(&id) {
                     stored.topic.config = topic.config;
                     stored.topic.settings = stored.topic.config.over(self.defaults.agreed());
@@ -198,7 +199,8 @@ impl Controller {
                     .iter()
                     .for_each(|node| self.brokers.set_removing(*node, false));
             }
-            Finish::Alter(_) | Finish::Throttle(_) => {}
+            Finish::Alter(topic) => self.alterations.on_written(topic.id, false),
+            Finish::Throttle(_) => {}
         }
         if let Some(stored) = finish.topic().and_then(|id| self.topics.get_mut(&id)) {
             stored.busy = false;

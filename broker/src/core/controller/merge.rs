@@ -61,7 +61,7 @@ impl<'a> Merge<'a> {
             .filter_map(|(id, copied)| self.create(id, copied, copy.head.is_partial))
             .collect();
         for (id, copied) in known.into_iter().filter(|(id, _)| !renamed.contains(id)) {
-            self.update(&controller.topics[&id], copied, copy.head.is_partial);
+            self.update(&controller.topics[&id], copied, copy);
         }
         self.steps
     }
@@ -135,12 +135,16 @@ impl<'a> Merge<'a> {
         self.steps.push_back(transaction);
     }
 
-    fn update(&mut self, original: &StoredTopic, copied: &CopiedTopic, is_partial: bool) {
+    fn update(&mut self, original: &StoredTopic, copied: &CopiedTopic, copy: &MetadataCopy) {
         let (mut stored, id) = (original.clone(), original.topic.id);
-        if !self.is_altered(id) && !is_partial {
-            stored.topic.config = copied.record.settings.clone();
+        if !copy.head.is_partial {
+            let alterations = &self.controller.alterations;
+            stored.topic.config = alterations.over(&original.topic, &copied.record.settings, copy);
         }
-        self.assign(&mut stored.topic, copied, is_partial);
+        if self.is_altered(id) {
+            stored.topic.config.goal = original.topic.config.goal;
+        }
+        self.assign(&mut stored.topic, copied, copy.head.is_partial);
         let (before, after) = (&original.topic.partitions, &stored.topic.partitions);
         // A chunk that grows changes together with the topic's record.
         let first = match after.len() > before.len() {

@@ -1,6 +1,6 @@
 //! The cluster's controller: it alone decides the leader and ISR of each partition.
 //!
-//! The controller is sans-IO: [`Controller::step`] takes an [`Event`] and emits [`Effect`]s. During its term (one
+//! The controller is sans-IO: [`Controller::handle`] takes an [`Event`] and emits [`Effect`]s. During its term (one
 //! controller epoch) it is the only writer of the cluster metadata in etcd, called the store here; a record is one metadata
 //! value, not a message. The term guards every transaction, so a deposed controller changes nothing.
 //!
@@ -11,6 +11,7 @@
 //! - A commit with an unknown outcome ends the term. The next controller starts from the store.
 
 mod admin;
+mod alterations;
 mod balancer;
 mod balancing;
 mod brokers;
@@ -35,6 +36,7 @@ mod partition_admin;
 pub(crate) mod partition_machine;
 mod placement;
 mod preferred;
+mod registrar;
 pub(crate) mod replica_machine;
 pub(crate) mod restored;
 mod shortfall;
@@ -47,21 +49,26 @@ mod unclean;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{Now, PartitionId, TopicId};
 
-use crate::canary::{self, Canary};
+use crate::canary::{self, Canary, Mutant};
 use crate::core::metadata::records::{CHUNK, PartitionRecord};
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::topic_memory::TopicBudget;
 use crate::core::metadata::validation::TopicLimits;
 use crate::core::metadata::{Commit, MetadataError, Transaction, Version, Versioned};
+use crate::core::planner::Move;
+use crate::core::security::registry::wire::{Position, Proposal};
+use crate::core::security::registry::{Listing, Serial};
 use crate::protocol::native::balance::BalanceRequest;
 use crate::protocol::native::{BrokerInfo, ControllerEpoch, Request, Response};
 use crate::protocol::timeline::Change;
 use crate::settings::TopicSettings;
 use crate::settings::live::LiveSettings;
+use alterations::Alterations;
 use balancer::Balancer;
 use brokers::Brokers;
 use changes::{Changes, Item};
@@ -73,9 +80,10 @@ use heartbeats::Sessions;
 use lineage::Lineage;
 pub use metrics::{ControllerMetrics, ElectionCause};
 use preferred::PreferredLeaders;
+use registrar::Registrar;
 use restored::RestoreState;
 use unclean::LogComparison;
-use writes::{Waiter, Writes};
+use writes::{Waiter, Write, Writes};
 
 const MS: u64 = 1_000_000;
 /// How long a new controller waits for a heartbeat from the previous controller's broker, and from brokers that are no
@@ -117,9 +125,18 @@ impl Default for Settings {
     }
 }
 
+impl Settings {
+    /// The live settings of a node that has only these.
+    fn as_live(&self) -> LiveSettings {
+        let mut config = LiveSettings::of_given(0, &BTreeMap::new()).config().clone();
+        (config.topic_defaults, config.num_partitions) = (self.defaults.clone(), self.partitions);
+        LiveSettings::new(config, Default::default(), usize::MAX)
+    }
+}
+
 /// An input to the controller.
 #[derive(Debug)]
-pub enum Event {
+pub(crate) enum Event {
     /// Time passed. Must be delivered several times per session timeout.
     Tick,
     /// A request from a broker or client. `fresh` is a random id for a topic that it may create.
@@ -140,6 +157,16 @@ pub enum Event {
         write: u64,
         result: Result<Commit, MetadataError>,
     },
+    /// A request for the balancer. Its response is a refusal, or [`Response::Reassign`] once it is stored.
+    Balance { call: u64, request: BalanceRequest },
+    /// The plan for the last [`Controller::take_layout`].
+    Planned(Vec<Move>),
+    /// A change of settings, users, ACLs or quotas. Its response is a refusal or [`Response::AlterTopic`].
+    Proposed { call: u64, proposal: Proposal },
+    /// The stored registry, after a write that bypassed the controller.
+    Listed(Box<Listing>),
+    /// The settings of this node have changed.
+    Configured(Arc<LiveSettings>),
 }
 
 /// What the driver must do.
@@ -193,6 +220,10 @@ pub struct Controller {
     topics: BTreeMap<TopicId, StoredTopic>,
     names: BTreeMap<String, TopicId>,
     deletions: BTreeMap<TopicId, Deletion>,
+    alterations: Alterations,
+    registrar: Registrar,
+    /// The settings of this node, with the registrar's stored ones; `None` until there are any.
+    live: Option<LiveSettings>,
     changes: Changes,
     sessions: Sessions,
     /// Chunks whose records must be recomputed.
@@ -270,6 +301,9 @@ impl Controller {
             topics: BTreeMap::new(),
             names: BTreeMap::new(),
             deletions: BTreeMap::new(),
+            alterations: Alterations::load(&records)?,
+            registrar: Registrar::new(lineage.term(), &records)?,
+            live: None,
             changes: Changes::default(),
             sessions: Sessions::default(),
             dirty: BTreeSet::new(),
@@ -307,6 +341,7 @@ impl Controller {
             decisions: Vec::new(),
             is_term_over: false,
         };
+        controller.adopt_registry();
         controller.load(records, out)?;
         let unheard = controller.brokers.unheard();
         out.extend(unheard.map(|broker| Effect::Probe {
@@ -330,13 +365,65 @@ impl Controller {
         self.topics.insert(id, stored);
     }
 
-    /// Adopts the settings of this node that can change at run time.
-    pub(crate) fn configure(&mut self, live: &LiveSettings) {
-        self.configure_balancer(live.values().balance);
+    /// Adopts the settings of this node that can change at run time. Its view of the stored ones may lag, and is ignored.
+    pub(crate) fn configure(&mut self, node: &LiveSettings) {
+        let live = node.with_stored(self.registrar.settings().clone());
+        if self
+            .live
+            .as_ref()
+            .is_none_or(|old| old.values().balance != live.values().balance)
+        {
+            self.configure_balancer(live.values().balance);
+        }
+        let live = self.live.insert(live);
         self.settings.partitions = live.config().num_partitions;
         if self.defaults.configure(live) {
             self.refresh_topic_settings();
         }
+    }
+
+    /// Applies committed changes of the registry. This precedes every later decision.
+    fn adopt_registry(&mut self) {
+        if self.registrar.take_changed() {
+            self.changes.note(Item::Registry);
+        }
+        let is_late = Mutant::TopicChangeOvertakesDefault.is_on() && self.stepped_at % (1_000 * MS) > 50 * MS;
+        if !is_late && self.registrar.take_new_settings() {
+            let node = self.live.get_or_insert_with(|| self.settings.as_live()).clone();
+            self.configure(&node);
+        }
+    }
+
+    fn drive_registrar(&mut self, now: Now, out: &mut Outbox) {
+        if !self.has_taken_over {
+            return;
+        }
+        // Until then, those settings may be all that keeps a longer retention.
+        if self.defaults.is_written() {
+            self.registrar.drop_removed_settings();
+        }
+        let serial = Serial::at(self.epoch, now.wall_ms.unsigned_abs());
+        if let Some(transaction) = self
+            .registrar
+            .next_write(now.mono, serial, self.unreconciled() == 0, out)
+        {
+            self.writes.commit(transaction, Write::Registry, out);
+        }
+        self.registrar
+            .set_rewriting_topics(self.min_isr_review.has_pending());
+        // A broker that has stopped responding leaves the live ones well before.
+        let overdue = now.mono.saturating_sub(2 * self.session_ns());
+        let is_live = |node| self.brokers.is_alive(node) && !self.brokers.is_arriving(node);
+        self.registrar.respond(overdue, is_live, out);
+    }
+
+    pub(crate) fn registry_position(&self) -> Position {
+        self.registrar.position()
+    }
+
+    /// Whether some broker may write the registry without the controller, because it runs an earlier release.
+    pub(crate) fn may_be_bypassed(&self) -> bool {
+        !self.has_taken_over || self.registrar.has_older_broker()
     }
 
     pub(crate) fn configure_balancer(&mut self, config: crate::settings::BalanceConfig) {
@@ -395,7 +482,7 @@ impl Controller {
     }
 
     /// Handles an event.
-    pub fn step(&mut self, now: Now, event: Event, out: &mut Outbox) {
+    pub(crate) fn handle(&mut self, now: Now, event: Event, out: &mut Outbox) {
         self.decisions.clear();
         if self.is_term_over {
             return;
@@ -411,6 +498,11 @@ impl Controller {
         self.stepped_at = now.mono;
         match event {
             Event::Tick => {}
+            Event::Balance { call, request } => self.balance_requests.push_back((call, request)),
+            Event::Planned(moves) => self.balancer.on_plan(moves),
+            Event::Proposed { call, proposal } => self.registrar.propose(call, proposal, out),
+            Event::Listed(listing) => self.registrar.on_listing(*listing),
+            Event::Configured(node) => self.configure(&node),
             Event::Request { call, request, fresh } => self.on_request(now, call, *request, fresh, out),
             Event::Hung { node, generation } => self.probe(node, generation, out),
             Event::Refused { node, generation } => self.mark_dead(node, generation),
@@ -428,6 +520,7 @@ impl Controller {
         if self.restore.is_reconciling() {
             return self.reconcile(now.mono, out);
         }
+        self.adopt_registry();
         for (call, request, fresh) in std::mem::take(&mut self.delayed) {
             self.on_admin_request(now, call, request, fresh, out);
         }
@@ -445,6 +538,7 @@ impl Controller {
         self.finish_waiters(out);
         self.remove_tombstones(out);
         self.try_complete_recovery(out);
+        self.drive_registrar(now, out);
         self.count_reconciled(out);
         if self.changed.0 != self.changes.last() {
             self.changed = (self.changes.last(), now.mono);

@@ -319,6 +319,7 @@ impl Controller {
             let holders = partition.replicas.iter().chain(&partition.dropping);
             recovery.pending.extend(holders);
         }
+        recovery.pending.extend(copy.brokers());
         recovery.floor = recovery.floor.max(floor_above(copy.head.leader_epoch));
         recovery.is_manual &= copy.head.is_partial || !copy.exists();
         recovery.merged_at = MERGING;
@@ -397,7 +398,9 @@ impl Controller {
         if self.restore.recovery.pending.is_empty() || !self.has_taken_over {
             return;
         }
-        let is_missing = |node: &u32| self.brokers.first_heartbeat_at(*node).is_none();
+        let is_missing = |node: &u32| {
+            self.brokers.first_heartbeat_at(*node).is_none() || self.registrar.awaits_copy(*node)
+        };
         let missing = self
             .restore
             .recovery

@@ -8,6 +8,7 @@ mod invariants;
 mod isolation;
 mod memory;
 mod moves;
+mod registry;
 mod restores;
 mod rig;
 mod shortfalls;
@@ -699,7 +700,7 @@ fn a_controller_that_was_replaced_gives_up() {
     let mut out = Vec::new();
     let leader = rig.record(id, 0).leader.unwrap();
     for node in 1..=3 {
-        old.step(rig.now, Event::Refused { node, generation: 1 }, &mut out);
+        old.handle(rig.now, Event::Refused { node, generation: 1 }, &mut out);
     }
     let commit = out.into_iter().find_map(|effect| match effect {
         Effect::Commit { write, transaction } => Some((write, transaction)),
@@ -708,7 +709,7 @@ fn a_controller_that_was_replaced_gives_up() {
     let (write, transaction) = commit.expect("it thinks that all are gone");
     let result = crate::core::metadata::MetadataStore::commit(&mut rig.store, transaction);
     let mut out = Vec::new();
-    old.step(rig.now, Event::Committed { write, result }, &mut out);
+    old.handle(rig.now, Event::Committed { write, result }, &mut out);
     assert!(matches!(&out[..], [Effect::Resign { .. }]));
     assert_eq!(rig.record(id, 0).leader, Some(leader));
 }

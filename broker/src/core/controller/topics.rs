@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use ringfence_engine::types::{Now, PartitionId, TopicId};
 
 use super::admin::{Outcome, Result, nodes, numbers, refuse};
+use super::alterations::Term;
 use super::election::{PartitionInputs, next_record};
 use super::jobs::{Finish, put_topic, steps_of};
 use super::placement::{Candidate, Placement};
@@ -293,6 +294,11 @@ impl Controller {
             .map_err(refused)?;
         check_replicas(&topic.settings, factor, u16::MAX).map_err(refused)?;
         self.check_memory(Some(TopicShape::of(&stored.topic)), TopicShape::of(topic))?;
+        let term = Term {
+            epoch: self.epoch.0,
+            id: self.lineage.term(),
+        };
+        self.alterations.note(topic.id, request, term);
         Ok(
             match self.store_config(Some(call), changed.topic.id, changed.topic.config, out) {
                 true => Outcome::Started,
@@ -319,6 +325,7 @@ impl Controller {
         let (mut changed, mut transaction) = (stored.clone(), Transaction::default());
         changed.topic.config = config;
         put_topic(&mut transaction, &changed);
+        self.alterations.store(id, &mut transaction);
         let steps = VecDeque::from([(transaction, Vec::new())]);
         self.begin(call, steps, Finish::Alter(Box::new(changed.topic)), out);
         true

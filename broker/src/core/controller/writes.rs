@@ -72,6 +72,8 @@ pub(super) enum Write {
     Lineage(Vec<ChunkId>),
     /// A step of the [reconciliation](super::restored) of restored metadata.
     Reconcile,
+    /// A write of the [registrar](super::registrar).
+    Registry,
 }
 
 /// How long metadata updates are held back for the rest of a decision.
@@ -545,6 +547,10 @@ impl Controller {
                 self.latest_revision = self.latest_revision.max(version);
                 version
             }
+            // Brokers of earlier releases write the registry too.
+            Ok(Commit::Conflict { .. }) if matches!(write, Write::Registry) => {
+                return self.registrar.on_written(now.mono, result, out);
+            }
             Ok(Commit::Conflict { key }) => {
                 return self.resign(format!("conflicting write to metadata record '{key}'"), out);
             }
@@ -567,6 +573,9 @@ impl Controller {
                 self.writes.sweep(orphans.into_iter(), out);
             }
             Write::Reconcile => {}
+            Write::Registry => self
+                .registrar
+                .on_written(now.mono, Ok(Commit::Applied(version)), out),
         }
     }
 
@@ -589,6 +598,7 @@ impl Controller {
             Write::Step(job) => self.abort_job(*job, error, out),
             // The next controller repeats the cleanup.
             Write::Sweep => {}
+            Write::Registry => self.registrar.on_written(now.mono, Err(error.clone()), out),
             Write::Lineage(_) | Write::Reconcile => self.resign(error.to_string(), out),
         }
     }
@@ -691,6 +701,7 @@ impl Controller {
             self.writes.sweep(chunks, out);
             let mut last = Transaction::default();
             last.remove(tombstone_key(id));
+            self.alterations.remove(id, &mut last);
             self.writes.commit(last, Write::TombstoneRemoved(id), out);
         }
     }

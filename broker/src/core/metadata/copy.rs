@@ -3,7 +3,7 @@
 //! The copy is written before the broker applies an update. It omits leaders and ISRs, because logs are compared after
 //! a restore. A failover therefore rewrites only the stamp.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ringfence_engine::types::TopicId;
 use serde::{Deserialize, Serialize};
@@ -18,6 +18,7 @@ use crate::protocol::native::{PartitionsDropped, SessionRequest};
 
 const HEAD: &str = "copy/head";
 const DELETED: &str = "copy/deleted";
+const BROKERS: &str = "copy/brokers";
 const TOPICS: &str = "copy/topics/";
 /// Marks the entry of a heartbeat's `dropped` that holds a compressed copy.
 const CARRIER: [u8; 8] = *b"rf-copy.";
@@ -105,10 +106,19 @@ struct Deleted {
     ids: VecDeque<String>,
 }
 
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+struct Brokers {
+    nodes: BTreeSet<u32>,
+    /// The highest id of a term in which one of them was the controller.
+    latest_term: u64,
+}
+
 /// A broker's copy of the cluster's topics; see the module documentation.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct MetadataCopy {
     pub(crate) head: Head,
+    #[serde(default)]
+    brokers: Brokers,
     /// By id.
     topics: BTreeMap<String, CopiedTopic>,
     deleted: Deleted,
@@ -128,6 +138,7 @@ impl MetadataCopy {
     pub(crate) fn load(store: &impl MetadataStore) -> Result<MetadataCopy, MetadataError> {
         let mut copy = MetadataCopy {
             head: fetch(store, HEAD)?.unwrap_or_default().0,
+            brokers: fetch(store, BROKERS)?.unwrap_or_default().0,
             deleted: fetch(store, DELETED)?.unwrap_or_default().0,
             ..MetadataCopy::default()
         };
@@ -174,6 +185,17 @@ impl MetadataCopy {
         for id in absent.map(|id| id.to_string()).collect::<Vec<_>>() {
             self.topics.remove(&id);
             self.unsaved.insert(format!("{TOPICS}{id}"), None);
+        }
+        let nodes = records
+            .registered_brokers()
+            .iter()
+            .map(|broker| broker.node.0)
+            .collect();
+        let latest_term = self.brokers.latest_term.max(records.stamp().term);
+        if (&self.brokers.nodes, self.brokers.latest_term) != (&nodes, latest_term) {
+            self.brokers = Brokers { nodes, latest_term };
+            self.unsaved
+                .insert(BROKERS.to_owned(), Some(encode(&self.brokers)));
         }
         (self.head.stamp, self.head.is_partial) = (records.stamp(), false);
         if self.head != before {
@@ -223,6 +245,16 @@ impl MetadataCopy {
     pub(crate) fn topics(&self) -> impl Iterator<Item = (TopicId, &CopiedTopic)> {
         let topics = self.topics.iter();
         topics.filter_map(|(id, topic)| Some((TopicId::parse(id)?, topic)))
+    }
+
+    /// The registered brokers. Even one without replicas may have a newer copy.
+    pub(crate) fn brokers(&self) -> &BTreeSet<u32> {
+        &self.brokers.nodes
+    }
+
+    /// The highest id of a term that the broker has followed, unless an earlier release wrote the copy last.
+    pub(crate) fn latest_term(&self) -> Option<u64> {
+        Some(self.brokers.latest_term).filter(|latest| (1..=*latest).contains(&self.head.stamp.term))
     }
 
     pub(crate) fn is_deleted(&self, id: TopicId) -> bool {

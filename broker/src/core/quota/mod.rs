@@ -5,6 +5,7 @@ mod bucket;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use rpds::RedBlackTreeMapSync;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use bucket::Bucket;
@@ -83,7 +84,7 @@ pub(crate) type Buckets = [Option<Arc<Bucket>>; 3];
 
 #[derive(Debug, Default)]
 pub(crate) struct Quotas {
-    entries: BTreeMap<Entity, Limits>,
+    entries: RedBlackTreeMapSync<Entity, Limits>,
     /// Locked when a connection names its client, not per request.
     in_use: Mutex<InUse>,
 }
@@ -94,12 +95,26 @@ struct InUse {
     sweep_at_len: usize,
 }
 
+/// A clone is about to change, so it starts without buckets, which have the old rates.
+impl Clone for Quotas {
+    fn clone(&self) -> Quotas {
+        Quotas {
+            entries: self.entries.clone(),
+            in_use: Mutex::default(),
+        }
+    }
+}
+
 impl Quotas {
     pub(crate) fn insert(&mut self, entity: Entity, limits: Limits) {
-        self.entries.insert(entity, limits);
+        self.entries.insert_mut(entity, limits);
     }
 
-    pub(crate) fn entries(&self) -> &BTreeMap<Entity, Limits> {
+    pub(crate) fn remove(&mut self, entity: &Entity) {
+        self.entries.remove_mut(entity);
+    }
+
+    pub(crate) fn entries(&self) -> &RedBlackTreeMapSync<Entity, Limits> {
         &self.entries
     }
 
@@ -169,9 +184,9 @@ mod tests {
                 client_id,
             })
         });
-        let mut entries = BTreeMap::new();
+        let mut entries = RedBlackTreeMapSync::default();
         for (rate, entity) in (1..).map(|rank| rank * 1_000).zip(weakest_first.skip(1)) {
-            entries.insert(
+            entries.insert_mut(
                 entity.clone(),
                 Limits::from([("producer_byte_rate".into(), f64::from(rate))]),
             );

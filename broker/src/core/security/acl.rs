@@ -41,7 +41,7 @@ impl ResourceType {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Acl {
     pub(crate) resource_type: i8,
     pub(crate) name: String,
@@ -154,6 +154,19 @@ impl AclFilter {
                 "the filter has an unknown type, operation or permission",
             )
         }))
+    }
+
+    /// A lower bound of the ACLs of its resource, if the filter names just one.
+    pub(super) fn first_candidate(&self) -> Option<Acl> {
+        let name = self
+            .name
+            .clone()
+            .filter(|_| self.resource_type != ANY && self.pattern_type != MATCH)?;
+        Some(Acl {
+            resource_type: self.resource_type,
+            name,
+            ..Acl::default()
+        })
     }
 
     pub(super) fn selects(&self, acl: &Acl) -> bool {

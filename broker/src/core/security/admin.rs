@@ -1,8 +1,11 @@
 //! The ACL and credential APIs: what a request writes, and its response once that is durable.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Arc;
 
 use super::acl::{Acl, MAX_TEXT_BYTES};
+use super::registry::Edit;
 use super::sasl::Mechanism;
 use super::scram::{Hash, ITERATIONS, Verifier};
 use super::state::{Write, write_acl, write_user};
@@ -12,7 +15,7 @@ use crate::protocol::kafka::security::*;
 use crate::protocol::kafka::wire::Field;
 
 const INVALID_REQUEST: i16 = 42;
-/// Each filter is compared with every ACL.
+/// A filter that names no single resource is compared with every ACL.
 const MAX_FILTERS: usize = 10_000;
 
 /// Kafka's error code, and a message.
@@ -27,7 +30,7 @@ impl Failure {
 
 pub(crate) const STORE_FAILED: Failure = Failure(
     7,
-    "the metadata store failed, see the broker's log; the change may be partly applied, so repeat it",
+    "the controller or the metadata store failed, see the broker's log; the change may be partly applied, so repeat it",
 );
 const DISABLED: Failure = Failure(
     54,
@@ -100,7 +103,14 @@ impl AdminRequest {
         }
     }
 
-    pub(crate) fn execute(&self, state: Given<'_>, writes: &mut Vec<Write>) -> Box<dyn Field> {
+    pub(crate) fn is_read(&self) -> bool {
+        matches!(
+            self,
+            AdminRequest::DescribeAcls(_) | AdminRequest::DescribeUsers(_) | AdminRequest::DescribeQuotas(_)
+        )
+    }
+
+    pub(crate) fn execute(&self, state: Given<'_>, writes: &mut Vec<Edit>) -> Box<dyn Field> {
         match self {
             AdminRequest::DescribeAcls(filter) => Box::new(describe_acls(state, filter)),
             AdminRequest::CreateAcls(request) => Box::new(create_acls(state, request, writes)),
@@ -132,7 +142,20 @@ impl AdminRequest {
 }
 
 fn select<'a>(state: Given<'a>, filter: &AclFilter) -> Result<Vec<&'a Acl>, Failure> {
-    let acls = state?.acls().iter().map(|acl| &**acl);
+    let first = filter.first_candidate();
+    let from = first
+        .clone()
+        .map_or(Bound::Unbounded, |first| Bound::Included(Arc::new(first)));
+    let is_candidate = |acl: &&Acl| {
+        first
+            .as_ref()
+            .is_none_or(|first| (first.resource_type, &first.name) == (acl.resource_type, &acl.name))
+    };
+    let acls = state?
+        .acls()
+        .range::<Arc<Acl>, _>((from, Bound::Unbounded))
+        .map(|acl| &**acl)
+        .take_while(is_candidate);
     filter.check().map_err(invalid)?;
     Ok(acls.filter(|acl| filter.selects(acl)).collect())
 }
@@ -167,16 +190,16 @@ fn describe_acls(state: Given<'_>, filter: &AclFilter) -> DescribeAclsResponse {
 
 pub(super) fn push(
     state: &SecurityState,
-    writes: &mut Vec<Write>,
-    write: Write,
+    writes: &mut Vec<Edit>,
+    write: impl Into<Edit>,
     is_new: bool,
 ) -> Result<(), Failure> {
     (!is_new || writes.len() < state.room())
-        .then(|| writes.push(write))
+        .then(|| writes.push(write.into()))
         .ok_or(FULL)
 }
 
-fn create_acls(state: Given<'_>, request: &CreateAclsRequest, writes: &mut Vec<Write>) -> CreateAclsResponse {
+fn create_acls(state: Given<'_>, request: &CreateAclsRequest, writes: &mut Vec<Edit>) -> CreateAclsResponse {
     let results = request.acls.iter().map(|binding| {
         let (error, message) = status(&state.and_then(|state| {
             let acl = Acl::try_from(binding.clone()).map_err(invalid)?;
@@ -190,7 +213,7 @@ fn create_acls(state: Given<'_>, request: &CreateAclsRequest, writes: &mut Vec<W
     }
 }
 
-fn delete_acls(state: Given<'_>, request: &DeleteAclsRequest, writes: &mut Vec<Write>) -> DeleteAclsResponse {
+fn delete_acls(state: Given<'_>, request: &DeleteAclsRequest, writes: &mut Vec<Edit>) -> DeleteAclsResponse {
     let (mut deleted, mut room) = (BTreeSet::new(), super::state::MAX_RECORDS);
     let results = request.filters.iter().map(|filter| {
         let selected = select(state, filter).and_then(|acls| {
@@ -230,7 +253,7 @@ fn delete_acls(state: Given<'_>, request: &DeleteAclsRequest, writes: &mut Vec<W
         }
     });
     let results = results.collect();
-    writes.extend(deleted.into_iter().map(|acl| write_acl(acl, false)));
+    writes.extend(deleted.into_iter().map(|acl| write_acl(acl, false).into()));
     DeleteAclsResponse {
         throttle_ms: 0,
         results,
@@ -282,7 +305,7 @@ fn describe_users(state: Given<'_>, request: &DescribeUsersRequest) -> DescribeU
     }
 }
 
-fn alter_users(state: Given<'_>, request: &AlterUsersRequest, writes: &mut Vec<Write>) -> AlterUsersResponse {
+fn alter_users(state: Given<'_>, request: &AlterUsersRequest, writes: &mut Vec<Edit>) -> AlterUsersResponse {
     let deletions = request
         .deletions
         .iter()
@@ -300,7 +323,7 @@ fn alter_users(state: Given<'_>, request: &AlterUsersRequest, writes: &mut Vec<W
             let (mechanism, new) = change?;
             push(state, writes, write, !state.users().contains_key(name))?;
             let set = Hash::from_code(mechanism).filter(|_| new.is_some());
-            writes.extend(set.and_then(|hash| state.supersede(name, hash)));
+            writes.extend(set.and_then(|hash| state.supersede(name, hash)).map(Edit::from));
             Ok(())
         }));
         AlteredUser {

@@ -1,10 +1,13 @@
 //! The one authorizer of all ports. A decision costs a few lookups, however many ACLs there are.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use rpds::{HashTrieMapSync, RedBlackTreeMapSync, RedBlackTreeSetSync};
+
 use super::acl::Acl;
+use super::state::{set, set_member};
 use super::{LogBudget, SecurityState};
 use crate::core::stats::ShardStats;
 use crate::protocol::acl::{ALLOW, AclOperation, CLUSTER_NAME, LITERAL, PREFIXED, ResourceType, WILDCARD};
@@ -46,52 +49,80 @@ impl Caller {
     }
 }
 
-/// ACLs by principal.
-#[derive(Debug, Default)]
-struct Rules(HashMap<String, Vec<Arc<Acl>>>);
+/// The ACLs of one pattern, by principal. Reading them allocates nothing, unlike iterating over a persistent map.
+#[derive(Debug, Clone, Default)]
+struct Rules(RedBlackTreeMapSync<String, Vec<Arc<Acl>>>);
 
 impl Rules {
-    fn add(&mut self, acl: &Arc<Acl>) {
-        self.0
-            .entry(acl.principal.clone())
-            .or_default()
-            .push(Arc::clone(acl));
+    fn set(&mut self, acl: &Arc<Acl>, exists: bool) {
+        let others = self
+            .0
+            .get(&acl.principal)
+            .into_iter()
+            .flatten()
+            .filter(|other| *other != acl);
+        let own: Vec<_> = others.chain(exists.then_some(acl)).cloned().collect();
+        set(
+            &mut self.0,
+            acl.principal.clone(),
+            Some(own).filter(|own| !own.is_empty()),
+        );
     }
+}
 
-    fn deciding<'a>(
-        &'a self,
-        caller: &'a Caller,
-        operation: AclOperation,
-    ) -> impl Iterator<Item = &'a Arc<Acl>> {
-        let own = caller
-            .principals()
-            .chain([EVERYBODY])
-            .filter_map(|principal| self.0.get(principal));
-        own.flatten()
-            .filter(move |acl| acl.covers(operation) && caller.is_at(&acl.host))
-    }
+/// The ACLs that apply to a caller and an operation.
+fn deciding<'a, T>(
+    by_principal: &'a RedBlackTreeMapSync<String, T>,
+    caller: &'a Caller,
+    operation: AclOperation,
+) -> impl Iterator<Item = &'a Arc<Acl>>
+where
+    &'a T: IntoIterator<Item = &'a Arc<Acl>>,
+{
+    let own = caller
+        .principals()
+        .chain([EVERYBODY])
+        .filter_map(|principal| by_principal.get(principal));
+    own.flatten()
+        .filter(move |acl| acl.covers(operation) && caller.is_at(&acl.host))
 }
 
 /// The ACLs of one resource type.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Patterns {
-    literal: HashMap<String, Rules>,
-    prefixed: HashMap<String, Rules>,
-    prefix_lengths: BTreeSet<usize>,
-    all: Rules,
+    literal: HashTrieMapSync<String, Rules>,
+    prefixed: HashTrieMapSync<String, Rules>,
+    /// How many prefixed ACLs have each length.
+    prefix_lengths: BTreeMap<usize, usize>,
+    by_principal: RedBlackTreeMapSync<String, RedBlackTreeSetSync<Arc<Acl>>>,
 }
 
 impl Patterns {
-    pub(super) fn add(&mut self, acl: &Arc<Acl>) {
-        self.all.add(acl);
-        self.prefix_lengths
-            .extend((acl.pattern_type == PREFIXED).then_some(acl.name.len()));
+    /// Adds an ACL that is absent, or removes one that is present.
+    pub(super) fn set(&mut self, acl: &Arc<Acl>, exists: bool) {
+        let mut own = self.by_principal.get(&acl.principal).cloned().unwrap_or_default();
+        set_member(&mut own, Arc::clone(acl), exists);
+        set(
+            &mut self.by_principal,
+            acl.principal.clone(),
+            Some(own).filter(|own| !own.is_empty()),
+        );
         let names = if acl.pattern_type == PREFIXED {
+            let count = self.prefix_lengths.remove(&acl.name.len()).unwrap_or(0);
+            let count = if exists { count + 1 } else { count - 1 };
+            self.prefix_lengths
+                .extend((count > 0).then_some((acl.name.len(), count)));
             &mut self.prefixed
         } else {
             &mut self.literal
         };
-        names.entry(acl.name.clone()).or_default().add(acl);
+        let mut rules = names.get(&acl.name).cloned().unwrap_or_default();
+        rules.set(acl, exists);
+        // A resource without ACLs must not count as listed.
+        match rules.0.is_empty() {
+            true => _ = names.remove_mut(&acl.name),
+            false => names.insert_mut(acl.name.clone(), rules),
+        }
     }
 
     /// The prefixed and wildcard rules that match every name starting with `name`.
@@ -99,7 +130,7 @@ impl Patterns {
         let prefixes = self
             .prefix_lengths
             .range(..=name.len())
-            .filter_map(|length| self.prefixed.get(name.get(..*length)?));
+            .filter_map(|(length, _)| self.prefixed.get(name.get(..*length)?));
         prefixes.chain(self.literal.get(WILDCARD))
     }
 }
@@ -176,7 +207,7 @@ impl Authorizer {
             .chain(patterns.literal.get(name).filter(|_| pattern == LITERAL))
         {
             is_listed = true;
-            for acl in rules.deciding(caller, operation) {
+            for acl in deciding(&rules.0, caller, operation) {
                 if acl.permission != ALLOW {
                     return false;
                 }
@@ -296,7 +327,7 @@ impl Access {
             .and_then(|state| state.patterns(ResourceType::Topic));
         let own = patterns
             .into_iter()
-            .flat_map(|patterns| patterns.all.deciding(&self.caller, AclOperation::Write));
+            .flat_map(|patterns| deciding(&patterns.by_principal, &self.caller, AclOperation::Write));
         let mut candidates =
             std::iter::once((PREFIXED, "")).chain(own.map(|acl| (acl.pattern_type, &*acl.name)));
         candidates

@@ -1,4 +1,4 @@
-//! Changes of the settings of brokers. They are stored with users and ACLs, because a broker needs them without a controller.
+//! Changes of the settings of brokers.
 
 use std::sync::Arc;
 
@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::SecurityState;
 use super::group_settings::GroupChange;
+use super::registry::Edit;
 use super::state::{SETTINGS, Write};
 use crate::core::metadata::records::encode;
 use crate::protocol::error::WireError;
@@ -33,13 +34,29 @@ impl SettingsChange {
         matches!(self, SettingsChange::Broker(change) if change.set.iter().any(is_default))
     }
 
-    /// Returns the write that applies the change to `state`, if it changes anything.
-    pub(crate) fn plan(&self, state: &SecurityState, groups: &GroupConfig) -> Result<Option<Write>, Refusal> {
-        match self {
-            SettingsChange::Group(change) => change.plan(state, groups),
-            SettingsChange::Broker(change) => change.plan(state),
-        }
+    /// Returns the edit that applies the change to `state`.
+    pub(crate) fn plan(&self, state: &SecurityState, groups: &GroupConfig) -> Result<Edit, Refusal> {
+        let (write, named) = match self {
+            SettingsChange::Group(change) => (change.plan(state, groups)?, change.named()),
+            SettingsChange::Broker(change) => (change.plan(state)?, change.named()),
+        };
+        Ok(Edit {
+            named,
+            ..write.into()
+        })
     }
+}
+
+/// The key of a broker's settings, or with `None` of the cluster's.
+pub(crate) fn settings_key(node: Option<u32>) -> String {
+    node.map_or(format!("{SETTINGS}cluster"), |node| format!("{SETTINGS}{node}"))
+}
+
+pub(crate) fn write_settings(node: Option<u32>, settings: Overrides) -> Write {
+    (
+        settings_key(node),
+        (!settings.is_empty()).then(|| encode(SettingsRecord { node, settings })),
+    )
 }
 
 #[derive(Debug)]
@@ -54,7 +71,7 @@ pub(crate) struct BrokerChange {
 }
 
 impl BrokerChange {
-    pub(crate) fn plan(&self, state: &SecurityState) -> Result<Option<Write>, Refusal> {
+    pub(crate) fn plan(&self, state: &SecurityState) -> Result<Write, Refusal> {
         let invalid = |why: String| Refusal::because(WireError::InvalidRequest, why);
         let (node, mut stored) = (self.node, state.settings().clone());
         let scope = node.map_or(Scope::Cluster, Scope::Broker);
@@ -64,17 +81,29 @@ impl BrokerChange {
             settings.insert(key.clone(), live::validate(key, value).map_err(invalid)?);
         }
         if settings == *stored.of(scope) {
-            return Ok(None);
+            return Ok(write_settings(node, settings));
         }
         stored.set(scope, settings.clone());
         self.current
             .with_stored(stored)
             .check(&self.current)
             .map_err(invalid)?;
-        let key = node.map_or(format!("{SETTINGS}cluster"), |node| format!("{SETTINGS}{node}"));
-        Ok(Some((
-            key,
-            (!settings.is_empty()).then(|| encode(SettingsRecord { node, settings })),
-        )))
+        Ok(write_settings(node, settings))
+    }
+
+    /// The settings that the request decides, including the spellings that would take precedence over its values.
+    fn named(&self) -> Vec<String> {
+        let set = self.set.iter().map(|it| it.key.as_str());
+        let finer = set.clone().flat_map(live::finer_spellings);
+        let unset = self
+            .unset
+            .iter()
+            .flatten()
+            .filter(|name| live::is_live(name))
+            .cloned();
+        set.map(str::to_owned)
+            .chain(finer.map(str::to_owned))
+            .chain(unset)
+            .collect()
     }
 }

@@ -8,7 +8,7 @@ use crate::core::metadata::records::encode;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{Refusal, Setting};
 use crate::settings::GroupConfig;
-use crate::settings::group::GroupOverrides;
+use crate::settings::group::{GroupOverrides, is_group_setting};
 
 /// The longest id of a group that can have settings.
 pub(crate) const MAX_GROUP_BYTES: usize = super::acl::MAX_TEXT_BYTES;
@@ -29,8 +29,8 @@ pub(crate) struct GroupChange {
 }
 
 impl GroupChange {
-    /// Returns the write that applies the change to `state`, if it changes anything.
-    pub(crate) fn plan(&self, state: &SecurityState, config: &GroupConfig) -> Result<Option<Write>, Refusal> {
+    /// Returns the write that applies the change to `state`.
+    pub(crate) fn plan(&self, state: &SecurityState, config: &GroupConfig) -> Result<Write, Refusal> {
         let old = state.group_settings(&self.group);
         let mut settings = old.cloned().unwrap_or_default();
         settings.retain(|name, _| self.unset.as_ref().is_some_and(|unset| !unset.contains(name)));
@@ -42,16 +42,22 @@ impl GroupChange {
         config
             .check_overrides(&settings)
             .map_err(|why| Refusal::because(WireError::InvalidConfig, why))?;
-        let new = Some(&settings).filter(|settings| !settings.is_empty());
-        if new == old {
-            return Ok(None);
-        }
-        if old.is_none() && state.room() == 0 {
+        if old.is_none() && !settings.is_empty() && state.room() == 0 {
             let message = "there can be at most 100000 users, ACLs and groups with settings; remove some";
             return Err(Refusal::because(WireError::InvalidRequest, message));
         }
         let (key, group) = (format!("{GROUPS}{}", self.group), self.group.clone());
         let record = (!settings.is_empty()).then(|| encode(GroupRecord { group, settings }));
-        Ok(Some((key, record)))
+        Ok((key, record))
+    }
+
+    /// The settings that the request decides.
+    pub(super) fn named(&self) -> Vec<String> {
+        let names = self
+            .set
+            .iter()
+            .map(|it| &it.key)
+            .chain(self.unset.iter().flatten());
+        names.filter(|name| is_group_setting(name)).cloned().collect()
     }
 }

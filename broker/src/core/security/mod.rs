@@ -6,6 +6,7 @@ pub(crate) mod authorizer;
 pub(crate) mod broker_settings;
 pub(crate) mod group_settings;
 mod quotas;
+pub(crate) mod registry;
 pub(crate) mod sasl;
 pub(crate) mod scram;
 pub(crate) mod state;

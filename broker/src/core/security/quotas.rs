@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::acl::MAX_TEXT_BYTES;
 use super::admin::{Failure, Given, UNKNOWN_ENTITY_TYPE, invalid, push, status};
+use super::registry::Edit;
 use super::state::{QUOTAS, Write};
 use crate::core::metadata::records::encode;
 use crate::core::quota::{Entity, Limits, Name, Resource};
@@ -174,7 +175,7 @@ fn record(entity: Entity, limits: Limits) -> Write {
 pub(super) fn alter(
     state: Given<'_>,
     request: &AlterQuotasRequest,
-    writes: &mut Vec<Write>,
+    writes: &mut Vec<Edit>,
 ) -> AlterQuotasResponse {
     let mut counts = BTreeMap::<Entity, usize>::new();
     for entity in request.entries.iter().flat_map(|entry| from_wire(&entry.entity)) {
@@ -185,10 +186,18 @@ pub(super) fn alter(
             let entity = Some(from_wire(&entry.entity)?).filter(|entity| counts[entity] == 1);
             let entity = entity.ok_or(invalid("the entity is named twice in this request"))?;
             let old = state.quotas().entries().get(&entity).cloned().unwrap_or_default();
-            match changed(old.clone(), &entry.operations)? {
-                new if new == old || request.validate_only => Ok(()),
-                new => push(state, writes, record(entity, new), old.is_empty()),
+            let new = changed(old.clone(), &entry.operations)?;
+            if request.validate_only {
+                return Ok(());
             }
+            let is_new = old.is_empty() && !new.is_empty();
+            let keys = Resource::ALL.map(Resource::key).into_iter();
+            let named = keys.filter(|key| entry.operations.iter().any(|it| it.key == *key));
+            let edit = Edit {
+                named: named.map(str::to_owned).collect(),
+                ..record(entity, new).into()
+            };
+            push(state, writes, edit, is_new)
         }));
         QuotaAltered {
             error,

@@ -34,7 +34,7 @@ impl Hash {
         }
     }
 
-    pub(super) fn output_len(self) -> usize {
+    pub(crate) fn output_len(self) -> usize {
         self.algorithms().0.digest_algorithm().output_len()
     }
 
@@ -94,7 +94,7 @@ impl fmt::Debug for Verifier {
 }
 
 impl Verifier {
-    pub(super) fn new(hash: Hash, salt: Vec<u8>, iterations: u32, salted: &[u8]) -> Verifier {
+    pub(crate) fn new(hash: Hash, salt: Vec<u8>, iterations: u32, salted: &[u8]) -> Verifier {
         Verifier {
             hash,
             salt,

@@ -1,11 +1,11 @@
 //! Users, ACLs, quotas, stored settings and the addresses of further listeners: their records, and an immutable index of them.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use ring::digest;
+use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use serde::{Deserialize, Serialize};
 
 use super::acl::Acl;
@@ -15,7 +15,7 @@ use super::group_settings::GroupRecord;
 use super::quotas::QuotaRecord;
 use super::scram::{Hash, Verifier};
 use crate::core::metadata::records::{decode, encode};
-use crate::core::metadata::{MetadataError, Version, Versioned};
+use crate::core::metadata::{MetadataError, Versioned};
 use crate::core::quota::Quotas;
 use crate::protocol::acl::ResourceType;
 use crate::settings::group::GroupOverrides;
@@ -25,7 +25,7 @@ use crate::settings::security::{Settings, bootstrap_user, has_authorizer};
 /// Keys below are relative to this.
 pub(crate) const PREFIX: &str = "security/";
 const ACLS: &str = "acls/";
-const USERS: &str = "users/";
+pub(super) const USERS: &str = "users/";
 pub(super) const GROUPS: &str = "groups/";
 pub(super) const SETTINGS: &str = "settings/";
 pub(super) const QUOTAS: &str = "quotas/";
@@ -99,81 +99,124 @@ fn user_record(name: &str, hash: Hash, verifier: Option<Verifier>, superseded: b
     )
 }
 
-/// Orders a user's credentials, newest first. `superseded` survives a rebuild of the metadata, which `version` does
-/// not.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Age {
-    superseded: bool,
-    version: Reverse<Version>,
-    hash: Hash,
+/// Marks the older credential of each user whose records are ordered only by their versions, which no copy preserves.
+/// A release without `superseded` wrote those.
+pub(super) fn superseded_by_version<'a>(
+    records: impl Iterator<Item = (&'a str, &'a Versioned)>,
+) -> Vec<Write> {
+    let mut first = BTreeMap::new();
+    let marked = records.filter_map(|(key, found)| {
+        let (_, name) = key.strip_prefix(USERS)?.split_once('/')?;
+        let mut pair = [
+            first
+                .insert(name, found)
+                .filter(|other| other.version != found.version)?,
+            found,
+        ];
+        pair.sort_by_key(|record| record.version);
+        let unmarked = |record: &Versioned| {
+            decode::<UserRecord>(key, &record.value)
+                .ok()
+                .filter(|user| !user.superseded)
+        };
+        let older = unmarked(pair[0])
+            .filter(|_| unmarked(pair[1]).is_some())?
+            .verifier;
+        Some(user_record(name, older.hash, Some(older), true))
+    });
+    marked.collect()
 }
 
-#[derive(Debug, Default)]
+type Credentials = BTreeMap<Hash, Verifier>;
+
+/// A clone shares the users, ACLs, quotas and groups, so a change does not copy them.
+#[derive(Debug, Clone, Default)]
 pub(crate) struct SecurityState {
-    acls: BTreeSet<Arc<Acl>>,
+    acls: RedBlackTreeSetSync<Arc<Acl>>,
     patterns: BTreeMap<i8, Patterns>,
-    users: BTreeMap<String, BTreeMap<Hash, Verifier>>,
-    /// Which credential of each user was set last.
-    latest: BTreeMap<String, Age>,
-    listeners: BTreeMap<u32, ListenersRecord>,
-    groups: BTreeMap<String, GroupOverrides>,
-    settings: StoredSettings,
+    users: RedBlackTreeMapSync<String, Credentials>,
+    superseded: RedBlackTreeSetSync<(String, Hash)>,
+    listeners: RedBlackTreeMapSync<u32, ListenersRecord>,
+    groups: RedBlackTreeMapSync<String, GroupOverrides>,
+    settings: Arc<StoredSettings>,
     quotas: Quotas,
 }
 
 impl SecurityState {
-    /// Fails if any record is unreadable, because that record may be a DENY.
+    #[cfg(test)]
     pub(crate) fn from_records(records: &[(String, Versioned)]) -> Result<SecurityState, MetadataError> {
-        let mut state = SecurityState::default();
-        for (key, Versioned { value, version }) in records {
-            let name = key.strip_prefix(PREFIX).unwrap_or(key);
-            if name.starts_with(ACLS) {
-                let acl: Arc<Acl> = Arc::new(decode(key, value)?);
-                state.patterns.entry(acl.resource_type).or_default().add(&acl);
-                state.acls.insert(acl);
-            } else if name.starts_with(USERS) {
-                let UserRecord {
-                    name,
-                    verifier,
-                    superseded,
-                } = decode(key, value)?;
-                let age = Age {
-                    superseded,
-                    version: Reverse(*version),
-                    hash: verifier.hash,
-                };
-                let latest = state.latest.entry(name.clone()).or_insert(age);
-                *latest = age.min(*latest);
-                state
-                    .users
-                    .entry(name)
-                    .or_default()
-                    .insert(verifier.hash, verifier);
-            } else if name.starts_with(LISTENERS) {
+        let mut mirror = super::registry::Mirror::default();
+        mirror.on_listing(&super::registry::Listing::of("", records)?.registry);
+        Ok(SecurityState::clone(mirror.state()?))
+    }
+
+    /// Replaces the record `old` with `new`. Records of a later release are ignored.
+    pub(super) fn replace(
+        &mut self,
+        key: &str,
+        old: Option<&[u8]>,
+        new: Option<&[u8]>,
+    ) -> Result<(), MetadataError> {
+        let Some(value) = new.or(old).filter(|_| old != new) else {
+            return Ok(());
+        };
+        let exists = new.is_some();
+        match key.split_inclusive('/').next() {
+            Some(ACLS) => self.set_acl(Arc::new(decode(key, value)?), exists),
+            Some(USERS) => self.set_user(decode(key, value)?, exists),
+            Some(LISTENERS) => {
                 let record: ListenersRecord = decode(key, value)?;
-                state.listeners.insert(record.node, record);
-            } else if name.starts_with(GROUPS) {
-                let record: GroupRecord = decode(key, value)?;
-                state.groups.insert(record.group, record.settings);
-            } else if name.starts_with(SETTINGS) {
-                let record: SettingsRecord = decode(key, value)?;
-                state
-                    .settings
-                    .set(record.node.map_or(Scope::Cluster, Scope::Broker), record.settings);
-            } else if name.starts_with(QUOTAS) {
-                let record: QuotaRecord = decode(key, value)?;
-                state.quotas.insert(record.entity, record.limits);
+                set(&mut self.listeners, record.node, exists.then_some(record));
             }
+            Some(GROUPS) => {
+                let record: GroupRecord = decode(key, value)?;
+                set(&mut self.groups, record.group, exists.then_some(record.settings));
+            }
+            Some(SETTINGS) => {
+                let SettingsRecord { node, mut settings } = decode(key, value)?;
+                settings.retain(|_, _| exists);
+                Arc::make_mut(&mut self.settings).set(node.map_or(Scope::Cluster, Scope::Broker), settings);
+            }
+            Some(QUOTAS) => match decode(key, value)? {
+                QuotaRecord { entity, limits } if exists => self.quotas.insert(entity, limits),
+                QuotaRecord { entity, .. } => self.quotas.remove(&entity),
+            },
+            _ => {}
         }
-        Ok(state)
+        Ok(())
     }
 
-    /// Whether there are neither users nor ACLs.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.users.is_empty() && self.acls.is_empty()
+    fn set_acl(&mut self, acl: Arc<Acl>, exists: bool) {
+        if self.acls.contains(&acl) == exists {
+            return;
+        }
+        self.patterns
+            .entry(acl.resource_type)
+            .or_default()
+            .set(&acl, exists);
+        set_member(&mut self.acls, acl, exists);
     }
 
-    pub(super) fn acls(&self) -> &BTreeSet<Arc<Acl>> {
+    fn set_user(&mut self, record: UserRecord, exists: bool) {
+        let UserRecord {
+            name,
+            verifier,
+            superseded,
+        } = record;
+        set_member(
+            &mut self.superseded,
+            (name.clone(), verifier.hash),
+            exists && superseded,
+        );
+        let mut own = self.users.get(&name).cloned().unwrap_or_default();
+        match exists {
+            true => own.insert(verifier.hash, verifier),
+            false => own.remove(&verifier.hash),
+        };
+        set(&mut self.users, name, Some(own).filter(|own| !own.is_empty()));
+    }
+
+    pub(super) fn acls(&self) -> &RedBlackTreeSetSync<Arc<Acl>> {
         &self.acls
     }
 
@@ -181,19 +224,23 @@ impl SecurityState {
         self.patterns.get(&(kind as i8))
     }
 
-    pub(crate) fn users(&self) -> &BTreeMap<String, BTreeMap<Hash, Verifier>> {
+    pub(crate) fn users(&self) -> &RedBlackTreeMapSync<String, Credentials> {
         &self.users
     }
 
     /// Returns the user's credential for `hash`, or the newest one. An unknown user gets a decoy, so that the exchange
     /// and its cost look the same.
     pub(crate) fn verifier(&self, user: &str, hash: Option<Hash>) -> Verifier {
-        let hash = hash
-            .or_else(|| Some(self.latest.get(user)?.hash))
-            .unwrap_or(Hash::Sha256);
+        let hash = hash.or_else(|| self.latest_hash(user)).unwrap_or(Hash::Sha256);
         let decoy = Verifier::decoy(hash, user);
         let own = self.users.get(user).and_then(|own| own.get(&hash));
         own.cloned().unwrap_or(decoy)
+    }
+
+    /// Which credential of a user was set last.
+    fn latest_hash(&self, user: &str) -> Option<Hash> {
+        let hashes = self.users.get(user)?.keys().copied();
+        hashes.min_by_key(|hash| self.superseded.contains(&(user.to_owned(), *hash)))
     }
 
     /// The credential that a user keeps when the one with `hash` is set.
@@ -246,7 +293,21 @@ impl SecurityState {
 
     pub(super) fn room(&self) -> usize {
         MAX_RECORDS.saturating_sub(
-            self.acls.len() + self.users.len() + self.groups.len() + self.quotas.entries().len(),
+            self.acls.size() + self.users.size() + self.groups.size() + self.quotas.entries().size(),
         )
+    }
+}
+
+pub(super) fn set<K: Ord + Clone, V>(map: &mut RedBlackTreeMapSync<K, V>, key: K, value: Option<V>) {
+    match value {
+        Some(value) => map.insert_mut(key, value),
+        None => _ = map.remove_mut(&key),
+    }
+}
+
+pub(super) fn set_member<T: Ord + Clone>(set: &mut RedBlackTreeSetSync<T>, item: T, is_member: bool) {
+    match is_member {
+        true => set.insert_mut(item),
+        false => _ = set.remove_mut(&item),
     }
 }

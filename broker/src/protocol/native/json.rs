@@ -8,10 +8,9 @@ use super::envelope::wrap_as;
 use super::{Api, ApiVersions, FLAG_RESPONSE, Header, Refusal, Response};
 use crate::protocol::error::WireError;
 
-const MAX_REQUEST_BYTES: usize = 4096;
-
 pub(crate) trait JsonRequest: Serialize + DeserializeOwned {
     const API: ApiVersions;
+    const MAX_BYTES: usize = 4096;
     type Response: Serialize + DeserializeOwned;
 
     fn is_in(header: &Header) -> bool {
@@ -24,10 +23,11 @@ pub(crate) trait JsonRequest: Serialize + DeserializeOwned {
 
     fn decode(tail: &[u8]) -> Result<Self, Refusal> {
         let invalid = |message: String| Refusal::because(WireError::InvalidRequest, message);
-        match tail.len() {
-            ..=MAX_REQUEST_BYTES => serde_json::from_slice(tail).map_err(|error| invalid(error.to_string())),
-            _ => Err(invalid(format!(
-                "this request has at most {MAX_REQUEST_BYTES} bytes"
+        match tail.len() <= Self::MAX_BYTES {
+            true => serde_json::from_slice(tail).map_err(|error| invalid(error.to_string())),
+            false => Err(invalid(format!(
+                "this request has at most {} bytes",
+                Self::MAX_BYTES
             ))),
         }
     }

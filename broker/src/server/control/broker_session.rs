@@ -36,8 +36,10 @@ use crate::server::store::etcd::Etcd;
 use crate::server::tls::{Gateway, TlsState};
 use crate::settings::live::LiveSettings;
 use crate::settings::{HostPort, TopicSettings};
+pub(super) use forward::ControllerLink;
 use forward::is_for_controller;
 use heartbeat::HeartbeatTask;
+pub(super) use heartbeat::profile_of;
 
 /// The timeout of a connection to another broker.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -83,6 +85,8 @@ pub(super) enum SessionEvent {
 struct PendingHeartbeat {
     reports: RefCell<HeartbeatReports>,
     send_now: Notify,
+    /// See [`BrokerSession::request_full_update`].
+    wants_full_update: Cell<bool>,
 }
 
 #[derive(Debug, Default, Clone)]
@@ -107,6 +111,7 @@ pub(super) struct SessionSetup {
     /// The controller epoch and store revision that this data directory last followed.
     pub(super) followed: FollowedRecord,
     pub(super) copy: Rc<RefCell<MetadataCopy>>,
+    pub(super) mirror: super::security::SharedMirror,
     /// See [`Boot`](crate::core::metadata::boot::Boot).
     pub(super) rebooted: bool,
     pub(super) lives: Vec<u64>,
@@ -206,6 +211,16 @@ impl BrokerSession {
         if self.pending.reports.borrow().suspect != copies {
             self.update_reports(|reports| reports.suspect = copies);
         }
+    }
+
+    /// Sends the next heartbeat at once.
+    pub(super) fn report_now(&self) {
+        self.pending.send_now.notify_one();
+    }
+
+    /// Reports this broker's defaults and asks for all topics again. [`SessionEvent::Defaults`] precedes them.
+    pub(super) fn request_full_update(&self) {
+        self.pending.wants_full_update.set(true);
     }
 
     fn update_reports(&self, change: impl FnOnce(&mut HeartbeatReports)) {

@@ -17,13 +17,17 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use super::controller_watch::{ControllerIdentity, ControllerWatch, has_ended};
 use super::entry::cluster;
-use super::port::{BalanceReply, ControllerInbox, PortEvent};
+use super::port::{ControllerInbox, JsonReply, PortEvent};
 use super::random_id;
 use super::reachability::{Reporter, outnumbered};
+use super::registry_watch::RegistryWatch;
 use crate::core::controller::{Controller, Effect, Event, Outbox, Settings};
 use crate::core::metadata::records::{CLUSTER, LAST_WRITE};
 use crate::core::metadata::topic_memory::TopicBudget;
-use crate::core::metadata::{Commit, MetadataError, Transaction, Version};
+use crate::core::metadata::{Commit, MetadataError, Transaction, Version, Versioned};
+use crate::core::security::registry::VERSION;
+use crate::core::security::registry::wire::Proposal;
+use crate::protocol::native::balance::BalanceRequest;
 use crate::protocol::native::{ClusterId, ControllerEpoch, Request, Response};
 use crate::server::console::OwnBroker;
 use crate::server::http::ControllerStatus;
@@ -200,11 +204,23 @@ impl ControllerCandidate {
     }
 
     /// Reads the records. Another thread decodes them, which may take longer than the lease that this one renews.
-    async fn load(&self, epoch: ControllerEpoch) -> Result<(Controller, Outbox), MetadataError> {
+    /// Also returns the registry's version key.
+    async fn load(
+        &self,
+        epoch: ControllerEpoch,
+    ) -> Result<(Controller, Outbox, Option<Versioned>), MetadataError> {
         let (settings, records) = (self.settings.clone(), self.store.snapshot().await?.records);
         let loading = tokio::task::spawn_blocking(move || {
             let mut out = Outbox::new();
-            Ok((Controller::new(settings, epoch, records, now(), &mut out)?, out))
+            let version = records
+                .iter()
+                .find(|(key, _)| key == VERSION)
+                .map(|(_, found)| found.clone());
+            Ok((
+                Controller::new(settings, epoch, records, now(), &mut out)?,
+                out,
+                version,
+            ))
         });
         loading
             .await
@@ -213,7 +229,7 @@ impl ControllerCandidate {
 
     async fn run_controller(&self, leadership: &Leadership, lease: &Lease, former: Option<u32>) -> String {
         let began = now().mono;
-        let (mut controller, out) = match self.load(leadership.epoch).await {
+        let (mut controller, out, seen) = match self.load(leadership.epoch).await {
             Ok(loaded) => loaded,
             Err(error) => return error.to_string(),
         };
@@ -230,13 +246,21 @@ impl ControllerCandidate {
         let (inbox, port_events) = mpsc::unbounded_channel();
         let (events, completions) = mpsc::unbounded_channel();
         *self.inbox.borrow_mut() = Some(inbox);
+        let (via_registry_watch, requests) = mpsc::unbounded_channel();
+        let registry_watch = RegistryWatch {
+            store: self.store.clone(),
+            term: controller.registry_position().term,
+            seen,
+            events: events.clone(),
+        };
+        tokio::task::spawn_local(registry_watch.run(requests));
         let term = Term {
             controller,
             store: self.store.clone(),
             leadership: leadership.clone(),
             lease: lease.clone(),
             calls: HashMap::new(),
-            balance_calls: HashMap::new(),
+            via_registry_watch,
             live_settings,
             own_broker: self.own_broker.clone(),
             next_call: 0,
@@ -362,14 +386,34 @@ impl RestoreDetector {
     }
 }
 
+/// Where the response to a call goes.
+enum Reply {
+    Native(oneshot::Sender<Response<BufSlice>>),
+    Balance(JsonReply<BalanceRequest>),
+    Proposal(JsonReply<Proposal>),
+}
+
+impl Reply {
+    /// The requester may have disconnected.
+    fn send(self, response: Response<BufSlice>, controller: &Controller) {
+        match (self, response) {
+            (Reply::Native(reply), response) => _ = reply.send(response),
+            (Reply::Balance(reply), Response::Refused(refusal)) => _ = reply.send(Err(refusal)),
+            (Reply::Proposal(reply), Response::Refused(refusal)) => _ = reply.send(Err(refusal)),
+            (Reply::Balance(reply), _) => _ = reply.send(Ok(controller.balance_status())),
+            (Reply::Proposal(reply), _) => _ = reply.send(Ok(controller.registry_position())),
+        }
+    }
+}
+
 /// The driver of the controller during one term.
 struct Term {
     controller: Controller,
     store: Etcd,
     leadership: Leadership,
     lease: Lease,
-    calls: HashMap<u64, oneshot::Sender<Response<BufSlice>>>,
-    balance_calls: HashMap<u64, BalanceReply>,
+    calls: HashMap<u64, Reply>,
+    via_registry_watch: mpsc::UnboundedSender<Event>,
     live_settings: watch::Receiver<Arc<LiveSettings>>,
     own_broker: OwnBroker,
     next_call: u64,
@@ -414,15 +458,16 @@ impl Term {
             }
             let event = tokio::select! {
                 Some(event) = completions.recv() => event,
-                Some(moves) = plans.recv() => {
-                    self.controller.on_plan(moves);
-                    Event::Tick
-                }
+                Some(moves) = plans.recv() => Event::Planned(moves),
                 Ok(()) = self.live_settings.changed() => {
-                    self.controller.configure(&self.live_settings.borrow_and_update());
-                    Event::Tick
+                    Event::Configured(Arc::clone(&self.live_settings.borrow_and_update()))
                 }
                 Some(port_event) = port_events.recv() => match self.event(port_event) {
+                    Ok(event) if self.may_follow_bypass(&event) => {
+                        // The watch runs for as long as the term.
+                        let _ = self.via_registry_watch.send(event);
+                        continue;
+                    }
                     Ok(event) => event,
                     Err(error) => return error.to_string(),
                 },
@@ -444,7 +489,7 @@ impl Term {
             if self.lease.left().is_zero() {
                 return "its lease expired before it was renewed".to_owned();
             }
-            self.controller.step(began, event, &mut out);
+            self.controller.handle(began, event, &mut out);
             self.metrics
                 .record(began.wall_ms, self.controller.take_decisions());
             self.has_unacked_decisions
@@ -461,24 +506,39 @@ impl Term {
         }
     }
 
+    /// Whether an event is an admin request that may follow a change which an older broker wrote to etcd.
+    fn may_follow_bypass(&self, event: &Event) -> bool {
+        let is_admin = match event {
+            Event::Request { request, .. } => !matches!(**request, Request::Session(_)),
+            other => matches!(other, Event::Balance { .. } | Event::Proposed { .. }),
+        };
+        is_admin && self.controller.may_be_bypassed()
+    }
+
+    fn open_call(&mut self, reply: Reply) -> u64 {
+        self.next_call += 1;
+        self.calls.insert(self.next_call, reply);
+        self.next_call
+    }
+
     fn event(&mut self, port_event: PortEvent) -> std::io::Result<Event> {
         Ok(match port_event {
             PortEvent::Disconnected { node, generation } => Event::Hung { node, generation },
-            PortEvent::Balance { request, reply } => {
-                self.next_call += 1;
-                self.balance_calls.insert(self.next_call, reply);
-                self.controller.submit_balance(self.next_call, request);
-                Event::Tick
-            }
+            PortEvent::Balance { request, reply } => Event::Balance {
+                call: self.open_call(Reply::Balance(reply)),
+                request,
+            },
+            PortEvent::Proposal { proposal, reply } => Event::Proposed {
+                call: self.open_call(Reply::Proposal(reply)),
+                proposal,
+            },
             PortEvent::Request { request, reply } => {
-                self.next_call += 1;
-                self.calls.insert(self.next_call, reply);
                 let mut fresh = TopicId(random_id()?);
                 if matches!(*request, Request::CreateTopic(_)) {
                     fresh = self.controller.new_topic_id(fresh);
                 }
                 Event::Request {
-                    call: self.next_call,
+                    call: self.open_call(Reply::Native(reply)),
                     request,
                     fresh,
                 }
@@ -491,13 +551,7 @@ impl Term {
         match effect {
             Effect::Answer { call, response } => {
                 if let Some(reply) = self.calls.remove(&call) {
-                    // The requester may have disconnected.
-                    let _ = reply.send(*response);
-                } else if let Some(reply) = self.balance_calls.remove(&call) {
-                    let _ = reply.send(match *response {
-                        Response::Refused(refusal) => Err(refusal),
-                        _ => Ok(self.controller.balance_status()),
-                    });
+                    reply.send(*response, &self.controller);
                 }
             }
             Effect::Commit { write, transaction } => {

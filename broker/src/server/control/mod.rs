@@ -12,12 +12,12 @@ mod monitor;
 mod planning;
 mod port;
 mod reachability;
+mod registry_watch;
 mod scenarios;
 mod security;
-pub(crate) mod security_copy;
 pub(crate) mod settings;
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell, RefCell};
 use std::fs::File;
 use std::io::Read;
 use std::net::SocketAddr;
@@ -54,25 +54,30 @@ use crate::core::message::{JsonCall, JsonResult, Message, SecurityCall, Security
 use crate::core::metadata::catalog::Catalog;
 use crate::core::metadata::shutdown::StoppedLogs;
 use crate::core::metadata_cache::{NodeInfo, broker_info};
+use crate::core::security::SecurityState;
+use crate::core::security::registry::Mirror;
 use crate::core::security::state::ListenersRecord;
 use crate::core::stats::ShardStats;
 use crate::protocol::error::WireError;
-use crate::protocol::native::{DiskId, InSync, IsrProposal, NodeId, Refusal, Response};
+use crate::protocol::native::{
+    ControllerEpoch, DiskId, InSync, IsrProposal, NodeId, Refusal, Response, SessionResponse,
+};
 use crate::server::scenarios::ScenarioSetup;
 use crate::server::store::embedded::Embedded;
 use crate::server::store::etcd::Etcd;
 use crate::settings::etcd::EtcdConfig;
+use crate::settings::live::LiveSettings;
 use scenarios::Scenarios;
 
 use crate::protocol::native::balance::BalanceRequest;
 use crate::settings::{BrokerSettings, HostPort};
-use broker_session::{BrokerSession, SessionEvent, SessionSetup};
+use broker_session::{BrokerSession, ControllerLink, SessionEvent, SessionSetup, profile_of};
 use candidate::ControllerCandidate;
 use controller_watch::{ControllerIdentity, own_loopback};
 use faults::{FaultEffect, FaultService};
 use monitor::Monitor;
 use port::Port;
-use security::{SecurityService, Task};
+use security::{SecurityService, SharedMirror, Task, WaitingCall};
 use settings::SettingsService;
 use tokio::sync::mpsc;
 
@@ -158,6 +163,14 @@ enum Phase {
     Stopping,
 }
 
+/// A change of this broker's defaults holds topics back: only updates after its next profile say where they are overruled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum TopicUpdates {
+    Current,
+    AwaitingProfile,
+    AwaitingFullUpdate,
+}
+
 /// Measures the data directory's free space periodically.
 async fn watch_space(node: NodeInfo) {
     loop {
@@ -202,8 +215,13 @@ struct Control {
     gateway: Arc<Gateway>,
     guard: Rc<http::Guard>,
     /// Held until the metadata store is available.
-    security: Option<(SecurityService, mpsc::Receiver<(ShardId, SecurityCall)>)>,
-    security_calls: mpsc::Sender<(ShardId, SecurityCall)>,
+    security: Option<(UnboundedSender<Task>, mpsc::Receiver<WaitingCall>)>,
+    security_calls: mpsc::Sender<WaitingCall>,
+    controller_link: Rc<OnceCell<ControllerLink>>,
+    mirror: SharedMirror,
+    /// The mirror's state as the shards have it.
+    published: Arc<SecurityState>,
+    topics: TopicUpdates,
 
     settings: SettingsService,
     /// No topic is opened before the stored settings are loaded: they may keep records that the file's retention deletes.
@@ -288,15 +306,19 @@ impl Control {
             membership.rebooted = true;
         }
         let shards = setup.node.shards;
+        let mirror = match setup.membership {
+            Some(_) => Mirror::load(setup.catalog.store_mut(), &setup.advertised)?,
+            None => Mirror::of_single_node(&setup.advertised),
+        };
         let mut control = Control {
             gateway: setup.gateway,
             guard,
-            security: Some((
-                SecurityService::new(to_loop, Arc::clone(&setup.node.settings), setup.advertised),
-                calls,
-            )),
+            security: Some((to_loop, calls)),
             security_calls,
-
+            controller_link: Rc::default(),
+            mirror: Rc::new(RefCell::new(mirror)),
+            published: Arc::default(),
+            topics: TopicUpdates::Current,
             admin_service: AdminService::new(
                 setup.catalog,
                 setup.node.clone(),
@@ -474,28 +496,25 @@ impl Control {
     }
 
     fn on_security_call(&mut self, shard: ShardId, call: SecurityCall) {
-        if let Err(refused) = self.security_calls.try_send((shard, call)) {
-            let (_, call) = refused.into_inner();
+        if let Err(refused) = self.security_calls.try_send((shard, call, Instant::now())) {
+            let (_, call, _) = refused.into_inner();
             self.send_message(shard, security::failure(&call));
         }
     }
 
     fn start_security(&mut self, etcd: Option<Etcd>) {
-        if let Some((service, calls)) = self.security.take() {
-            tokio::task::spawn_local(service.run(etcd, calls));
+        if let Some((tasks, calls)) = self.security.take() {
+            let (mirror, link) = (Rc::clone(&self.mirror), Rc::clone(&self.controller_link));
+            let service = SecurityService::new(etcd, tasks, Arc::clone(&self.node.settings), mirror, link);
+            tokio::task::spawn_local(service.run(calls));
         }
     }
 
     fn on_task(&mut self, task: Task) -> Result<(), ServeError> {
         match task {
-            Task::Publish(state) => {
-                self.guard.update(&state);
-                for shard in (0..self.node.shards).map(ShardId) {
-                    self.send_message(shard, SecurityEvent::State(Arc::clone(&state)).into());
-                }
-                if self.settings.set_stored(state.settings()) || !self.has_settings {
-                    self.apply_settings();
-                }
+            Task::Publish if self.mirror.borrow().state().is_err() => {}
+            Task::Publish => {
+                self.publish_mirror();
                 if !std::mem::replace(&mut self.has_settings, true) && self.phase != Phase::Stopping {
                     match self.etcd.take() {
                         Some(store) => self.enter(store)?,
@@ -509,6 +528,40 @@ impl Control {
             Task::Connect(socket) => self.outgoing.send(&mut self.endpoint, 0, Post::Local(socket)),
         }
         Ok(())
+    }
+
+    /// Saves the mirror and passes it to the shards. Returns the previous settings if they have changed.
+    fn publish_mirror(&mut self) -> Option<Arc<LiveSettings>> {
+        self.mirror.borrow_mut().save(self.admin_service.store_mut());
+        let state = self.mirror.borrow().state().ok().cloned();
+        let state = state.filter(|state| !Arc::ptr_eq(state, &self.published))?;
+        self.published = Arc::clone(&state);
+        self.guard.update(&state);
+        for shard in (0..self.node.shards).map(ShardId) {
+            self.send_message(shard, SecurityEvent::State(Arc::clone(&state)).into());
+        }
+        let previous = self.settings.current();
+        (self.settings.set_stored(state.settings()) || !self.has_settings).then(|| {
+            self.apply_settings();
+            previous
+        })
+    }
+
+    /// Applies the settings, users, ACLs and quotas in a metadata update, ahead of its topics.
+    fn apply_registry(&mut self, response: &mut SessionResponse) {
+        let followed = ControllerEpoch(self.admin_service.followed().epoch);
+        self.mirror.borrow_mut().on_response(response, followed);
+        if let Some(previous) = self.publish_mirror()
+            && profile_of(&previous) != profile_of(&self.settings.current())
+            && let Some(member) = &self.member
+        {
+            member.request_full_update();
+            self.topics = TopicUpdates::AwaitingProfile;
+        }
+        response.complete &= self.topics != TopicUpdates::AwaitingProfile;
+        if response.complete {
+            self.topics = TopicUpdates::Current;
+        }
     }
 
     fn open_own_topics(&mut self) -> Result<(), ServeError> {
@@ -666,6 +719,7 @@ impl Control {
             disk: membership.disk,
             followed: self.admin_service.followed(),
             copy: self.admin_service.copy(),
+            mirror: Rc::clone(&self.mirror),
             rebooted: membership.rebooted,
             lives: membership.lives,
             live_settings: self.settings.subscribe(),
@@ -673,7 +727,10 @@ impl Control {
             last_response_at,
         };
         self.polite = membership.polite;
-        self.member = Some(BrokerSession::join(session_setup, self.session_events.0.clone()));
+        let member = self
+            .member
+            .insert(BrokerSession::join(session_setup, self.session_events.0.clone()));
+        self.controller_link.get_or_init(|| member.link());
         Ok(())
     }
 
@@ -683,6 +740,10 @@ impl Control {
         if let Some(member) = &self.member {
             if self.admin_service.is_verified() {
                 member.verified();
+            }
+            let is_applied = self.topics == TopicUpdates::Current && !self.admin_service.is_applying();
+            if is_applied && self.mirror.borrow_mut().confirm() {
+                member.report_now();
             }
             member.dropped(dropped);
             member.suspect(self.admin_service.suspects());
@@ -745,9 +806,16 @@ impl Control {
                 self.etcd = Some(store.map_err(ServeError::Cluster)?);
                 self.start_security(self.etcd.clone());
             }
-            SessionEvent::Defaults(defaults) => self.admin_service.set_defaults(defaults, &mut commands),
+            SessionEvent::Defaults(defaults) => {
+                self.topics = TopicUpdates::AwaitingFullUpdate;
+                self.admin_service.set_defaults(defaults, &mut commands);
+            }
             SessionEvent::ForShard(shard, message) => self.send_message(shard, message),
-            SessionEvent::Metadata { controller, response } => {
+            SessionEvent::Metadata {
+                controller,
+                mut response,
+            } => {
+                self.apply_registry(&mut response);
                 if let Some(member) = &mut self.member {
                     member.set_brokers(&response.brokers);
                 }

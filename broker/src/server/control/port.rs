@@ -18,9 +18,10 @@ use super::controller_watch::ControllerWatch;
 use crate::client::channel::Stream;
 use crate::core::listener::address::PerAddress;
 use crate::core::metadata_cache::NodeInfo;
+use crate::core::security::registry::wire::Proposal;
 use crate::core::security::{Identity, UNPROVEN_BROKER};
 use crate::protocol::error::WireError;
-use crate::protocol::native::balance::{BalanceRequest, BalanceStatus};
+use crate::protocol::native::balance::BalanceRequest;
 use crate::protocol::native::json::JsonRequest;
 use crate::protocol::native::{
     ApiVersions, DecodeError, Frame, HELLO_MAX_FRAME, Header, HelloRequest, HelloResponse, Refusal, Request,
@@ -52,13 +53,18 @@ pub(super) enum PortEvent {
     /// The same for the balancer.
     Balance {
         request: BalanceRequest,
-        reply: BalanceReply,
+        reply: JsonReply<BalanceRequest>,
+    },
+    /// The same for a change of the registry.
+    Proposal {
+        proposal: Proposal,
+        reply: JsonReply<Proposal>,
     },
     /// The connection of a broker's session ended.
     Disconnected { node: u32, generation: u64 },
 }
 
-pub(super) type BalanceReply = oneshot::Sender<Result<BalanceStatus, Refusal>>;
+pub(super) type JsonReply<R> = oneshot::Sender<Result<<R as JsonRequest>::Response, Refusal>>;
 
 /// The channel to the controller, while this node is the controller.
 pub(super) type ControllerInbox = Rc<RefCell<Option<mpsc::UnboundedSender<PortEvent>>>>;
@@ -161,7 +167,7 @@ impl Port {
             shards: self.node.shards,
             max_frame: MAX_FRAME as u32,
             max_in_flight: MAX_IN_FLIGHT as u16,
-            apis: [ApiVersions::ours(), vec![BalanceRequest::API]].concat(),
+            apis: [ApiVersions::ours(), vec![BalanceRequest::API, Proposal::API]].concat(),
             software: concat!("ringfence/", env!("CARGO_PKG_VERSION")).to_owned(),
         })
     }
@@ -174,9 +180,18 @@ impl Port {
         responses: &mpsc::Sender<Pending>,
     ) -> Result<(), String> {
         while let Some(frame) = incoming.frame().await? {
-            let pending = match BalanceRequest::is_in(&frame.header) {
-                true => self.on_balance_request(&frame),
-                false => self.on_request(hello, &frame)?,
+            let pending = if BalanceRequest::is_in(&frame.header) {
+                self.on_json_request::<BalanceRequest>(&frame, |request, reply| PortEvent::Balance {
+                    request,
+                    reply,
+                })
+            } else if Proposal::is_in(&frame.header) {
+                self.on_json_request::<Proposal>(&frame, |proposal, reply| PortEvent::Proposal {
+                    proposal,
+                    reply,
+                })
+            } else {
+                self.on_request(hello, &frame)?
             };
             if responses.send(pending).await.is_err() {
                 return Err("cannot write responses".to_owned());
@@ -202,15 +217,19 @@ impl Port {
         }))
     }
 
-    fn on_balance_request(&self, frame: &Frame<BufSlice>) -> Pending {
+    fn on_json_request<R: JsonRequest + 'static>(
+        &self,
+        frame: &Frame<BufSlice>,
+        event: fn(R, JsonReply<R>) -> PortEvent,
+    ) -> Pending {
         let (reply, receiver) = oneshot::channel();
-        match BalanceRequest::decode(&frame.tail()) {
-            Ok(request) => self.hand_over(PortEvent::Balance { request, reply }),
+        match R::decode(&frame.tail()) {
+            Ok(request) => self.hand_over(event(request, reply)),
             Err(refusal) => _ = reply.send(Err(refusal)),
         }
         let (correlation, fallback) = (frame.header.correlation, Err(self.not_controller()));
         Box::pin(async move {
-            let pieces = BalanceRequest::encode_result(correlation, receiver.await.unwrap_or(fallback));
+            let pieces = R::encode_result(correlation, receiver.await.unwrap_or(fallback));
             pieces.iter().flat_map(|piece| piece.iter().copied()).collect()
         })
     }

@@ -1,69 +1,73 @@
-//! Keeps the node's users, ACLs, quotas and stored settings equal to the metadata store's, and carries out changes.
+//! Serves requests about users, ACLs, quotas and stored settings.
 //!
-//! Each broker reads and writes these records itself: they do not depend on the controller's, and must be at hand
-//! without one. Every write is guarded by, and changes, one version key.
+//! A request is planned on this broker's [`Mirror`], and its edits are proposed to the controller. Where no controller
+//! takes proposals, the broker uses the store [directly](direct).
 
+pub(super) mod direct;
+
+use std::cell::{OnceCell, RefCell};
+use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ringfence_engine::types::ShardId;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
-use super::security_copy::{SecurityRecords, VERSION, first_serial, raise_serial};
+use super::broker_session::ControllerLink;
 use crate::client::transport::CLIENT_ID;
 use crate::core::command::ControlCommand;
 use crate::core::features::{self, FeatureLevel};
 use crate::core::message::{AdminCall, Message, SecurityCall, SecurityEvent};
-use crate::core::metadata::records::encode;
-use crate::core::metadata::{Commit, MetadataError, MetadataStore, Transaction, Versioned};
+use crate::core::metadata::MetadataError;
 use crate::core::security::SecurityState;
 use crate::core::security::admin::STORE_FAILED;
 use crate::core::security::broker_settings::SettingsChange;
-use crate::core::security::scram::{self, Hash, Verifier};
-use crate::core::security::state::{ListenersRecord, PREFIX, Write, write_user};
+use crate::core::security::registry::wire::{Position, Proposal};
+use crate::core::security::registry::{Budget, Edit, Mirror, Source};
+use crate::core::security::scram::{Hash, Verifier};
+use crate::core::security::state::write_user;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{Refusal, Response};
 use crate::server::store::embedded::Embedded;
 use crate::server::store::etcd::Etcd;
 use crate::settings::BrokerSettings;
-use crate::settings::security::{Settings, bootstrap_user, needs_state};
+use crate::settings::security::{Settings, bootstrap_user};
+use direct::DirectAccess;
 
+/// How often etcd is read while no controller sends the changes.
 const POLL: Duration = Duration::from_millis(100);
-/// For a broker that enforces neither users nor ACLs.
-const SLOW_POLL: Duration = Duration::from_millis(250);
 const RETRY: Duration = Duration::from_millis(500);
-/// Within the limits of an etcd transaction.
-const WRITES_AT_ONCE: usize = 100;
+/// How long a change waits for a controller.
+const CHANGE_PATIENCE: Duration = Duration::from_secs(10);
+/// A listing then shows what this broker has.
+const READ_PATIENCE: Duration = Duration::from_secs(1);
+/// The controller responds earlier, unless its host has failed.
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(30);
+const CATCH_UP_POLL: Duration = Duration::from_millis(2);
 const MAX_CONFLICTS: usize = 50;
 pub(super) const MAX_WAITING_CALLS: usize = 256;
 
+pub(super) type SharedMirror = Rc<RefCell<Mirror>>;
+/// A shard's call, and when it arrived.
+pub(super) type WaitingCall = (ShardId, SecurityCall, Instant);
+
 /// Work for the control loop.
 pub(crate) enum Task {
-    Publish(Arc<SecurityState>),
+    /// The mirror has been merged with the store.
+    Publish,
     Respond(ShardId, Message),
     WithStore(Box<dyn FnOnce(&mut Embedded) + Send>),
     Connect(ringfence_engine::io::Socket),
     Post(ShardId, crate::server::runtime::mailbox::Post),
 }
 
-#[derive(serde::Serialize)]
-struct VersionRecord {
-    /// After a restore, etcd repeats its revisions.
-    nonce: Vec<u8>,
-}
-
 pub(super) struct SecurityService {
-    /// `None` on a single node.
-    etcd: Option<Etcd>,
+    direct: DirectAccess,
+    mirror: SharedMirror,
+    /// Set when the broker opens its session.
+    link: Rc<OnceCell<ControllerLink>>,
     tasks: mpsc::UnboundedSender<Task>,
     settings: Arc<Settings>,
-    listeners: ListenersRecord,
-    /// The version key as of `state`; `None` before the first load.
-    version: Option<Option<Versioned>>,
-    state: Arc<SecurityState>,
-    /// See [`super::security_copy`].
-    serial: u64,
-    is_published: bool,
     /// The store has been maintained once. A bootstrap user that is deleted after that stays deleted.
     has_started: bool,
 }
@@ -109,264 +113,262 @@ fn ended<E>(_: E) -> MetadataError {
     MetadataError::Storage("the broker is stopping".to_owned())
 }
 
+fn failed(error: MetadataError) -> Refusal {
+    Refusal::because(WireError::StorageError, error.to_string())
+}
+
+fn no_session() -> Refusal {
+    Refusal::because(
+        WireError::NotController,
+        "this broker is not in sync with a controller",
+    )
+}
+
+/// Creates the bootstrap user if there is no other.
+fn bootstrap(settings: &Settings, state: &SecurityState, edits: &mut Vec<Edit>) {
+    state.warn_of_idle_settings(settings);
+    if let Some((user, password)) = bootstrap_user(settings).filter(|_| state.users().is_empty()) {
+        edits.extend(Hash::ALL.map(|hash| Edit {
+            is_provisional: true,
+            ..write_user(user, hash, Some(Verifier::of_password(hash, password))).into()
+        }));
+    }
+}
+
 impl SecurityService {
     pub(super) fn new(
+        etcd: Option<Etcd>,
         tasks: mpsc::UnboundedSender<Task>,
         settings: Arc<Settings>,
-        listeners: ListenersRecord,
+        mirror: SharedMirror,
+        link: Rc<OnceCell<ControllerLink>>,
     ) -> SecurityService {
         SecurityService {
-            etcd: None,
+            direct: DirectAccess::new(etcd, tasks.clone(), Rc::clone(&mirror)),
+            mirror,
+            link,
             tasks,
             settings,
-            listeners,
-            version: None,
-            state: Arc::default(),
-            serial: 0,
-            is_published: false,
             has_started: false,
         }
     }
 
-    pub(super) async fn run(
-        mut self,
-        etcd: Option<Etcd>,
-        mut calls: mpsc::Receiver<(ShardId, SecurityCall)>,
-    ) {
-        self.etcd = etcd;
-        let poll = if needs_state(&self.settings) {
-            POLL
-        } else {
-            SLOW_POLL
-        };
+    pub(super) async fn run(mut self, mut calls: mpsc::Receiver<WaitingCall>) {
         let mut has_failed = false;
         loop {
             let result = self.maintain().await;
-            if let (Err(error), false) = (&result, has_failed) {
-                tracing::warn!(%error, "cannot refresh users and ACLs; retrying");
+            self.publish();
+            if let (Err(refusal), false) = (&result, has_failed) {
+                tracing::warn!(error = refusal.message, "cannot refresh users and ACLs; retrying");
             }
             has_failed = result.is_err();
+            let polls = has_failed || self.direct.etcd().is_some();
             tokio::select! {
-                Some((shard, call)) = calls.recv() => self.serve(shard, call).await,
-                () = tokio::time::sleep(if has_failed { RETRY } else { poll }), if has_failed || self.etcd.is_some() => {}
+                Some(call) = calls.recv() => self.serve(call).await,
+                () = tokio::time::sleep(if has_failed { RETRY } else { POLL }), if polls => {}
                 else => return,
             }
         }
     }
 
-    /// Loads what has changed, and adds this node's listeners and the first user where they are missing.
-    async fn maintain(&mut self) -> Result<(), MetadataError> {
-        let (listeners, settings) = (self.listeners.clone(), Arc::clone(&self.settings));
-        let (is_starting, is_shared) = (!self.has_started, self.etcd.is_some());
-        self.update(move |state, writes| {
-            if is_starting {
-                state.warn_of_idle_settings(&settings);
+    async fn maintain(&mut self) -> Result<(), Refusal> {
+        if !self.direct.is_superseded() {
+            self.direct.refresh().await.map_err(failed)?;
+        }
+        while !self.has_started {
+            let settings = Arc::clone(&self.settings);
+            let done = self
+                .attempt(move |state, edits| bootstrap(&settings, state, edits))
+                .await?;
+            self.has_started = done.is_some();
+            if !self.has_started {
+                self.catch_up(Instant::now() + READ_PATIENCE).await?;
             }
-            let first_user = bootstrap_user(&settings).filter(|_| is_starting);
-            if state
-                .listeners(listeners.node)
-                .map_or(!listeners.addresses.is_empty(), |known| *known != listeners)
-            {
-                writes.push(listeners.write());
-            }
-            if let Some((user, password)) = first_user.filter(|_| state.users().is_empty()) {
-                writes.extend(
-                    Hash::ALL.map(|hash| write_user(user, hash, Some(Verifier::of_password(hash, password)))),
-                );
-            }
-            if is_shared {
-                writes.extend(first_serial(state, writes));
-            }
-        })
-        .await
-        .inspect(|()| self.has_started = true)
+        }
+        Ok(())
     }
 
-    async fn serve(&mut self, shard: ShardId, call: SecurityCall) {
+    /// Has the control loop apply what was read or written directly.
+    fn publish(&self) {
+        if self.direct.has_listed() {
+            // Fails only when the control loop has ended.
+            let _ = self.tasks.send(Task::Publish);
+        }
+    }
+
+    async fn serve(&mut self, (shard, call, arrived): WaitingCall) {
         let response = match call {
-            SecurityCall::Admin(call) => self.administer(call.into()).await.into(),
+            SecurityCall::Admin(call) => self.administer(call.into(), arrived).await.into(),
             SecurityCall::AlterSettings(call, change) => {
-                settings_response(call, self.alter_settings(change.into()).await)
+                settings_response(call, self.alter_settings(change.into(), arrived).await)
             }
         };
-        // Fails only when the control loop has ended.
+        self.publish();
         let _ = self.tasks.send(Task::Respond(shard, response));
     }
 
-    async fn alter_settings(&mut self, change: Arc<SettingsChange>) -> Result<(), Refusal> {
-        if let Some(etcd) = self.etcd.as_ref().filter(|_| change.sets_topic_default()) {
+    async fn alter_settings(&mut self, change: Arc<SettingsChange>, arrived: Instant) -> Result<(), Refusal> {
+        if let Some(etcd) = self.direct.etcd().filter(|_| change.sets_topic_default()) {
             check_upgraded(etcd).await?;
         }
         let config = BrokerSettings::of(&self.settings).groups;
         let result = self
-            .update(move |state, writes| change.plan(state, &config).map(|write| writes.extend(write)))
+            .change(arrived, move |state, edits| {
+                change.plan(state, &config).map(|edit| edits.push(edit))
+            })
             .await;
-        result
-            .inspect_err(|error| tracing::warn!(%error, "cannot store settings"))
-            .map_err(|_| store_failed())?
+        result.map_err(|Refusal { message, .. }| {
+            tracing::warn!(error = message, "cannot store settings");
+            Refusal::because(
+                WireError::RequestTimedOut,
+                format!("the change is not confirmed, so repeat it: {message}"),
+            )
+        })?
     }
 
-    async fn administer(&mut self, call: Arc<AdminCall>) -> SecurityEvent {
+    async fn administer(&mut self, call: Arc<AdminCall>, arrived: Instant) -> SecurityEvent {
         let planned = Arc::clone(&call);
-        match self
-            .update(move |state, writes| {
-                (
-                    response(&planned, &*planned.request.execute(Ok(state), writes)),
-                    writes.len(),
-                )
-            })
-            .await
-        {
+        let plan = move |state: &SecurityState, edits: &mut Vec<Edit>| {
+            (
+                response(&planned, &*planned.request.execute(Ok(state), edits)),
+                edits.len(),
+            )
+        };
+        let result = match call.request.is_read() {
+            true => self.read(arrived, plan).await,
+            false => self.change(arrived, plan).await,
+        };
+        match result {
             Ok((event, 0)) => event,
             Ok((event, records)) => {
                 tracing::info!(principal = ?call.principal, api = call.header.api.key(), records, "users, ACLs or quotas changed");
                 // The `ringfence` command sets the credentials of both mechanisms.
-                if call.header.client.as_deref() != Some(CLIENT_ID) {
-                    call.request.warn_of_remaining_credentials(&self.state);
+                if call.header.client.as_deref() != Some(CLIENT_ID)
+                    && let Ok(state) = self.mirror.borrow().state()
+                {
+                    call.request.warn_of_remaining_credentials(state);
                 }
                 event
             }
-            Err(error) => {
-                tracing::warn!(%error, "a request about users or ACLs failed");
+            Err(refusal) => {
+                tracing::warn!(error = refusal.message, "a request about users or ACLs failed");
                 response(&call, &*call.request.refuse(STORE_FAILED))
             }
         }
     }
 
-    /// Runs `plan` on the newest state, commits its writes and publishes the result. Retries after a conflict.
-    async fn update<T: Send + 'static>(
+    async fn read<T: Send + 'static>(
         &mut self,
-        plan: impl Fn(&SecurityState, &mut Vec<Write>) -> T + Clone + Send + 'static,
-    ) -> Result<T, MetadataError> {
-        for _ in 0..MAX_CONFLICTS {
-            self.refresh().await?;
-            let (plan, state, mut writes) = (plan.clone(), Arc::clone(&self.state), Vec::new());
-            let (outcome, mut writes) =
-                tokio::task::spawn_blocking(move || (plan(&state, &mut writes), writes))
-                    .await
-                    .map_err(ended)?;
-            raise_serial(self.serial, &mut writes);
-            let version = self.version.clone().flatten();
-            let written = self.write(version.as_ref(), &writes).await;
-            if written == Ok(false) {
-                continue;
-            }
-            if !writes.is_empty() {
-                self.refresh().await?;
-            }
-            if !std::mem::replace(&mut self.is_published, true) {
-                self.tasks
-                    .send(Task::Publish(Arc::clone(&self.state)))
-                    .map_err(ended)?;
-            }
-            return written.map(|_| outcome);
-        }
-        Err(MetadataError::Storage(
-            "other brokers keep changing users and ACLs".to_owned(),
-        ))
-    }
-
-    async fn local<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&mut Embedded) -> Result<T, MetadataError> + Send + 'static,
-    ) -> Result<T, MetadataError> {
-        let (sender, result) = oneshot::channel();
-        self.tasks
-            .send(Task::WithStore(Box::new(|store| drop(sender.send(work(store))))))
-            .map_err(ended)?;
-        result.await.map_err(ended)?
-    }
-
-    async fn refresh(&mut self) -> Result<(), MetadataError> {
-        for _ in 0..MAX_CONFLICTS {
-            if self.try_refresh().await? {
-                return Ok(());
-            }
-        }
-        Err(MetadataError::Storage(
-            "cannot write users and ACLs back to etcd".to_owned(),
-        ))
-    }
-
-    /// False if etcd had older records than this broker's copy, which it has then tried to replace.
-    async fn try_refresh(&mut self) -> Result<bool, MetadataError> {
-        let key = format!("{PREFIX}{VERSION}");
-        let version = match &self.etcd {
-            Some(etcd) => etcd.read(&key).await?,
-            None => self.local(move |store| store.read(&key)).await?,
-        };
-        if self.version.as_ref() == Some(&version) {
-            return Ok(true);
-        }
-        let records = match &self.etcd {
-            _ if version.is_none() => Vec::new(),
-            Some(etcd) => etcd.below(PREFIX).snapshot().await?.records,
-            None => self.local(|store| store.list(PREFIX)).await?,
-        };
-        // Heartbeats share this thread.
-        let (state, found) = tokio::task::spawn_blocking(move || {
-            (
-                SecurityState::from_records(&records),
-                SecurityRecords::of(PREFIX, &records),
-            )
-        })
-        .await
-        .map_err(ended)?;
-        let (state, serial) = (state?, found.serial());
-        let newer = self.keep_copy(found).await;
-        if !newer.is_empty() {
-            tracing::warn!("etcd has older users and ACLs than this broker; writing them back");
-            return self.write(version.as_ref(), &newer).await.map(|_| false);
-        }
-        (self.state, self.version, self.is_published) = (Arc::new(state), Some(version), false);
-        self.serial = serial;
-        Ok(true)
-    }
-
-    /// See [`SecurityRecords::reconcile`]. A revoked right takes effect even if the local disk fails.
-    async fn keep_copy(&self, found: SecurityRecords) -> Vec<Write> {
-        if self.etcd.is_none() {
-            return Vec::new();
-        }
-        let newer = self.local(move |store| found.reconcile(store)).await;
-        newer
-            .inspect_err(|error| tracing::warn!(%error, "cannot update the local copy of users and ACLs"))
-            .unwrap_or_default()
-    }
-
-    /// False if another broker wrote since `version`. Once the first part is written, the rest follows regardless.
-    async fn write(&self, version: Option<&Versioned>, writes: &[Write]) -> Result<bool, MetadataError> {
-        let key = format!("{PREFIX}{VERSION}");
-        let mut guard = Some((
-            key.clone(),
-            version.map(|found| found.version).unwrap_or_default(),
-        ));
-        for part in writes.chunks(if self.etcd.is_some() {
-            WRITES_AT_ONCE
-        } else {
-            usize::MAX
-        }) {
-            let writes = part
-                .iter()
-                .map(|(key, value)| (format!("{PREFIX}{key}"), value.clone()))
-                .collect();
-            let mut transaction = Transaction {
-                guards: guard.take().into_iter().collect(),
-                writes,
-            };
-            transaction.put(
-                &key,
-                encode(VersionRecord {
-                    nonce: scram::random().into(),
-                }),
+        arrived: Instant,
+        plan: impl FnOnce(&SecurityState, &mut Vec<Edit>) -> T + Send + 'static,
+    ) -> Result<T, Refusal> {
+        if let Err(refusal) = self.catch_up(arrived + READ_PATIENCE).await {
+            tracing::debug!(
+                error = refusal.message,
+                "listing users, ACLs or quotas as this broker knows them"
             );
-            let commit = match &self.etcd {
-                Some(etcd) => etcd.commit(transaction, None).await?,
-                None => self.local(|store| store.commit(transaction)).await?,
+        }
+        Ok(self.plan(plan).await?.0)
+    }
+
+    /// Runs `plan` on the newest state and commits its edits. Plans again after a conflict, but not after an unknown outcome.
+    async fn change<T: Send + 'static>(
+        &mut self,
+        arrived: Instant,
+        plan: impl Fn(&SecurityState, &mut Vec<Edit>) -> T + Clone + Send + 'static,
+    ) -> Result<T, Refusal> {
+        let deadline = arrived + CHANGE_PATIENCE;
+        let mut refusal = Refusal::because(WireError::RequestTimedOut, "too many other changes came first");
+        while Instant::now() < deadline {
+            let caught_up = self.catch_up(deadline).await;
+            let source = self.mirror.borrow().source();
+            refusal = match caught_up {
+                Ok(()) if source == Source::Unknown => no_session(),
+                Ok(()) => match self.attempt(plan.clone()).await? {
+                    Some(outcome) => return Ok(outcome),
+                    None => continue,
+                },
+                Err(refusal) if source == Source::Store => return Err(refusal),
+                Err(refusal) => refusal,
             };
-            if let Commit::Conflict { .. } = commit {
-                return Ok(false);
+            tokio::time::sleep(POLL).await;
+        }
+        Err(refusal)
+    }
+
+    /// Waits until the mirror has every change that was acknowledged before this call.
+    async fn catch_up(&mut self, deadline: Instant) -> Result<(), Refusal> {
+        if !self.direct.is_superseded() {
+            return self.direct.refresh().await.map_err(failed);
+        }
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let position = self.propose(&Proposal::default(), timeout).await?;
+        self.reach(position).await
+    }
+
+    async fn propose(&self, proposal: &Proposal, timeout: Duration) -> Result<Position, Refusal> {
+        self.link
+            .get()
+            .ok_or_else(no_session)?
+            .call(proposal, timeout)
+            .await
+    }
+
+    /// Waits briefly for the mirror. The controller does not if it considers this broker dead.
+    async fn reach(&self, position: Position) -> Result<(), Refusal> {
+        let deadline = Instant::now() + READ_PATIENCE;
+        while !self
+            .mirror
+            .borrow()
+            .position()
+            .is_some_and(|own| own.includes(position))
+        {
+            if Instant::now() >= deadline {
+                return Err(no_session());
             }
+            tokio::time::sleep(CATCH_UP_POLL).await;
+        }
+        Ok(())
+    }
+
+    /// Plans on another thread, because heartbeats share this one.
+    async fn plan<T: Send + 'static>(
+        &self,
+        plan: impl FnOnce(&SecurityState, &mut Vec<Edit>) -> T + Send + 'static,
+    ) -> Result<(T, Vec<Edit>), Refusal> {
+        let (state, mut edits) = (self.mirror.borrow().state().cloned().map_err(failed)?, Vec::new());
+        let planned = tokio::task::spawn_blocking(move || (plan(&state, &mut edits), edits));
+        planned.await.map_err(|error| failed(ended(error)))
+    }
+
+    /// `None` after a conflict.
+    async fn attempt<T: Send + 'static>(
+        &mut self,
+        plan: impl FnOnce(&SecurityState, &mut Vec<Edit>) -> T + Send + 'static,
+    ) -> Result<Option<T>, Refusal> {
+        let base = self.mirror.borrow().position();
+        let (outcome, edits) = self.plan(plan).await?;
+        let is_written = match base {
+            Some(base) => self.commit(base, &edits).await?,
+            None => self.direct.write(&edits).await.map_err(failed)?,
+        };
+        Ok(is_written.then_some(outcome))
+    }
+
+    /// False after a conflict. Once the first part is committed, the rest follows regardless.
+    async fn commit(&self, base: Position, mut edits: &[Edit]) -> Result<bool, Refusal> {
+        let mut base = Some(base);
+        while !edits.is_empty() {
+            let part = Budget::MESSAGE.first_of(edits);
+            let proposal = Proposal {
+                base: base.take(),
+                edits: part.to_vec(),
+            };
+            match self.propose(&proposal, PROPOSAL_TIMEOUT).await {
+                Err(refusal) if refusal.error == Some(Proposal::CONFLICT) => return Ok(false),
+                result => self.reach(result?).await?,
+            }
+            edits = &edits[part.len()..];
         }
         Ok(true)
     }

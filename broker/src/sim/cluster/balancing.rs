@@ -85,7 +85,7 @@ impl BalancingOperator<'_> {
 
     fn submit(&mut self, request: BalanceRequest) {
         tracing::debug!(us = self.cluster.now / 1000, ?request, "balance");
-        self.cluster.control.balance(request);
+        self.cluster.control.balance(self.cluster.now_at(0), request);
     }
 
     fn act_amid_faults(&mut self) -> Result<(), Violation> {

@@ -2,11 +2,15 @@
 //! lost or reordered.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::persisted::Admin;
 use super::{MS, SESSION_MS};
 use crate::core::metadata::boot::Boot;
 use crate::core::metadata::records::FollowedRecord;
+use crate::core::security::SecurityState;
+use crate::core::security::registry::Mirror;
+use crate::core::security::state::ListenersRecord;
 use crate::protocol::native::{
     BrokerInfo, ControllerEpoch, DiskId, IsrProposal, PartitionsDropped, ReplicaEnd, SessionRequest,
     SessionResponse,
@@ -32,6 +36,9 @@ pub(super) struct BrokerSession {
     /// The controller epoch that the node had followed at its start, and the latest store revision that it has seen.
     followed: FollowedRecord,
     pub(super) is_copy_wanted: bool,
+    pub(super) mirror: Mirror,
+    /// The mirror's state as the shards have it.
+    published: Arc<SecurityState>,
     /// The store's revision and its number of restores, as of the last update that the node applied.
     pub(super) applied: (u64, u32),
     epoch: ControllerEpoch,
@@ -57,6 +64,8 @@ impl BrokerSession {
             rebooted: boot.rebooted,
             lives: boot.lives.clone(),
             followed: admin.followed(),
+            mirror: Mirror::load(admin.store_mut(), &ListenersRecord::default())
+                .expect("it wrote the records itself"),
             ..BrokerSession::default()
         }
     }
@@ -73,7 +82,8 @@ impl BrokerSession {
             .extend(admin.take_dropped().into_iter().map(|dropped| (0, dropped)));
         let is_waiting = self.sent_at.is_some_and(|at| now < at + HEARTBEAT_RETRY_NS);
         let all_reported = self.dropped.iter().all(|(sequence, _)| *sequence > 0);
-        if is_waiting && self.wanted.is_empty() && all_reported && self.ends.is_empty() {
+        let has_applied = !admin.is_applying() && self.mirror.confirm();
+        if is_waiting && !has_applied && self.wanted.is_empty() && all_reported && self.ends.is_empty() {
             return None;
         }
         self.last_sequence += 1;
@@ -105,7 +115,22 @@ impl BrokerSession {
             .copy()
             .borrow()
             .attach(&mut request, std::mem::take(&mut self.is_copy_wanted));
+        self.mirror.report().attach(&mut request);
         Some((self.last_sequence, request))
+    }
+
+    /// Applies the registry's part of a metadata update. Returns the state for the shards if it has changed.
+    pub(super) fn apply_registry(
+        &mut self,
+        response: &mut SessionResponse,
+        admin: &mut Admin,
+    ) -> Option<Arc<SecurityState>> {
+        self.mirror
+            .on_response(response, ControllerEpoch(admin.followed().epoch));
+        self.mirror.save(admin.store_mut());
+        let state = self.mirror.state().expect("valid records");
+        let previous = std::mem::replace(&mut self.published, Arc::clone(state));
+        (!Arc::ptr_eq(&previous, state)).then(|| Arc::clone(state))
     }
 
     /// Returns the time until which the session is valid, given that the controller received this heartbeat.

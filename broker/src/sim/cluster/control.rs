@@ -22,6 +22,7 @@ use crate::core::metadata::records::{
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::{Commit, MetadataError, MetadataStore, Transaction, Version};
 use crate::core::planner;
+use crate::core::security::registry::wire::Proposal;
 use crate::protocol::native::balance::{BalanceRequest, BalanceStatus};
 use crate::protocol::native::{
     BrokerInfo, ControllerEpoch, Request, Response, SessionRequest, SessionResponse,
@@ -47,6 +48,15 @@ pub(super) enum ControllerOutput {
     Probe { broker: BrokerInfo },
 }
 
+/// The end of an awaited request.
+pub(super) enum Outcome {
+    Acknowledged {
+        live: Vec<BrokerInfo>,
+    },
+    /// It may have been applied, but no longer will be.
+    Unknown,
+}
+
 pub(super) struct Control {
     store: Memory,
     /// The store's topics, decoded on demand while there is no controller.
@@ -57,6 +67,8 @@ pub(super) struct Control {
     /// The revision of the term's last write; `u64::MAX` once the store has lost that write.
     latest: Version,
     controller: Option<Controller>,
+    awaited: Option<u64>,
+    outcome: Option<Outcome>,
     calls: BTreeMap<u64, HeartbeatId>,
     next_call: u64,
     balance_config: BalanceConfig,
@@ -82,6 +94,8 @@ impl Control {
             term: 0,
             latest: Version(0),
             controller: None,
+            awaited: None,
+            outcome: None,
             calls: BTreeMap::new(),
             next_call: 0,
             balance_config: BalanceConfig::default(),
@@ -139,6 +153,9 @@ impl Control {
             panic!("nothing guards it");
         };
         self.calls.clear();
+        if self.awaited.take().is_some() {
+            self.outcome = Some(Outcome::Unknown);
+        }
         (self.term, self.latest) = (self.term + 1, Version(0));
         let mut out = Vec::new();
         let records = self.store.snapshot();
@@ -180,7 +197,7 @@ impl Control {
     pub(super) fn step(&mut self, now: Now, event: Event) {
         let mut out = Vec::new();
         if let Some(controller) = &mut self.controller {
-            controller.step(now, event, &mut out);
+            controller.handle(now, event, &mut out);
         }
         self.execute(out);
     }
@@ -215,12 +232,47 @@ impl Control {
         }
     }
 
-    /// Queues a request for the balancer and ignores the response.
-    pub(super) fn balance(&mut self, request: BalanceRequest) {
+    /// Sends a request to the balancer and ignores the response.
+    pub(super) fn balance(&mut self, now: Now, request: BalanceRequest) {
         self.next_call += 1;
-        if let Some(controller) = &mut self.controller {
-            controller.submit_balance(self.next_call, request);
-        }
+        let call = self.next_call;
+        self.step(now, Event::Balance { call, request });
+    }
+
+    /// Sends an admin request whose [outcome](Control::take_outcome) is awaited.
+    pub(super) fn request(&mut self, now: Now, request: Request<BufSlice>) {
+        self.open_awaited_call();
+        self.send_request(now, request, TopicId::default());
+    }
+
+    /// The same for a change of the registry.
+    pub(super) fn propose(&mut self, now: Now, proposal: Proposal) {
+        let call = self.open_awaited_call();
+        self.step(now, Event::Proposed { call, proposal });
+    }
+
+    fn open_awaited_call(&mut self) -> u64 {
+        self.next_call += 1;
+        *self.awaited.insert(self.next_call)
+    }
+
+    pub(super) fn take_outcome(&mut self) -> Option<Outcome> {
+        self.outcome.take()
+    }
+
+    fn on_awaited_response(&mut self, response: &Response<BufSlice>) {
+        let live = self
+            .controller
+            .iter()
+            .flat_map(Controller::live)
+            .cloned()
+            .collect();
+        self.awaited = None;
+        self.outcome = Some(match response {
+            // The store may have been restored between the commit and this response.
+            Response::AlterTopic if self.last_write() >= self.latest => Outcome::Acknowledged { live },
+            _ => Outcome::Unknown,
+        });
     }
 
     pub(super) fn balance_status(&self) -> Option<BalanceStatus> {
@@ -228,13 +280,13 @@ impl Control {
     }
 
     /// Simulated logs are too small to be worth exchanging, so the planner is given larger sizes.
-    pub(super) fn run_planner(&mut self) {
+    pub(super) fn run_planner(&mut self, now: Now) {
+        if let Some(moves) = self.plan.take() {
+            self.step(now, Event::Planned(moves));
+        }
         let Some(controller) = &mut self.controller else {
             return;
         };
-        if let Some(moves) = self.plan.take() {
-            controller.on_plan(moves);
-        }
         self.plan = controller.take_layout().map(|mut layout| {
             for partition in &mut layout.partitions {
                 partition.bytes = u64::from(partition.id.index) << 26;
@@ -246,6 +298,9 @@ impl Control {
     fn execute(&mut self, out: Vec<Effect>) {
         for effect in out {
             match effect {
+                Effect::Answer { call, response } if self.awaited == Some(call) => {
+                    self.on_awaited_response(&response)
+                }
                 Effect::Answer { call, response } => match (self.calls.remove(&call), *response) {
                     (Some(to), Response::Session(response)) => {
                         let response = Box::new(response);

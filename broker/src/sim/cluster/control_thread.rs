@@ -10,6 +10,7 @@ use super::persisted::Admin;
 use super::{Cluster, MS, Process, SECOND, SimEvent};
 use crate::core::admin::Commands;
 use crate::core::command::{ControlCommand, ShardEvent};
+use crate::core::message::SecurityEvent;
 use crate::protocol::native::{InSync, IsrProposal, NodeId, SessionResponse};
 
 /// The delay of a command to a shard. It is constant, so commands stay in order.
@@ -143,9 +144,10 @@ impl Cluster {
         }
     }
 
-    fn apply_update(&mut self, node: u32, response: SessionResponse) {
+    fn apply_update(&mut self, node: u32, mut response: SessionResponse) {
         let applied = (response.store, self.store_operator.restores());
         let (session, admin) = self.joined(node).expect("it has a response");
+        let state = session.apply_registry(&mut response, admin);
         let mut commands = Commands::new();
         admin
             .on_metadata_update(NodeId(0), response, &mut commands)
@@ -156,6 +158,13 @@ impl Cluster {
             .any(|(_, command)| matches!(command, ControlCommand::Topics { .. }))
         {
             session.applied = applied;
+        }
+        for (shard, state) in self.shards(node).zip(state.into_iter().cycle()) {
+            self.post(
+                COMMAND_DELAY_NS,
+                node,
+                Delivery::from_control(shard, SecurityEvent::State(state).into()),
+            );
         }
         self.summary.renewed += count_resyncs(node, &commands);
         self.send_commands(node, commands);

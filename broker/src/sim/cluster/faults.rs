@@ -122,6 +122,7 @@ impl Cluster {
     pub(super) fn wipe(&mut self, node: u32) {
         let seed = self.rng.bits();
         self.data_lost.insert(node);
+        self.judge.requests.on_directory_lost(node);
         if let Some(host) = self.hosts.get_mut(&node) {
             let mut disk = SimDisk::new(seed, SimConfig::default());
             disk.pass_time(self.now);

@@ -2,6 +2,7 @@
 //! changes, and all replicas end up identical.
 
 mod deletions;
+mod requests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +19,7 @@ use crate::core::metadata::records::PartitionRecord;
 use crate::sim::Violation;
 use crate::sim::batch;
 use deletions::Deletions;
+use requests::Requests;
 
 /// The guarantees that the cluster has given so far, and the state needed to check them.
 #[derive(Debug, Default)]
@@ -29,6 +31,7 @@ pub(super) struct Judge {
     /// The latest leader epoch, partition epoch and leader of each partition.
     epochs: BTreeMap<PartitionId, (u32, u32, Option<u32>)>,
     pub(super) deletions: Deletions,
+    pub(super) requests: Requests,
     /// Present in a run with compacted topics.
     pub(super) keyed: Option<Keyed>,
     producer_ids: BTreeSet<i64>,
@@ -116,6 +119,7 @@ impl Judge {
     /// Suspends the checks of epochs and ISRs after a restore of the store.
     pub(super) fn suspend(&mut self) {
         self.epochs.clear();
+        self.requests.on_store_restored();
         (self.is_suspended, self.expects_strays) = (true, true);
     }
 
@@ -298,7 +302,8 @@ impl Cluster {
     }
 
     pub(super) fn check_start(&self, id: PartitionId, node: u32, start: u64) -> Result<(), Violation> {
-        let checked = self.judge.deletions.get(id).check(start, self.plan.retains());
+        let has_retention = self.plan.retains() || self.judge.requests.allows_expiry();
+        let checked = self.judge.deletions.get(id).check(start, has_retention);
         checked.map_err(|what| Violation(format!("{id}: node {node} is in sync and {what}")))
     }
 

@@ -16,10 +16,14 @@ pub(super) struct Delivery {
 
 impl Delivery {
     pub(super) fn command(to: ShardId, command: ControlCommand) -> Delivery {
+        Delivery::from_control(to, Message::Command(command))
+    }
+
+    pub(super) fn from_control(to: ShardId, message: Message) -> Delivery {
         Delivery {
             from: Peer::Control,
             to: Peer::Shard(to),
-            message: Message::Command(command),
+            message,
         }
     }
 }

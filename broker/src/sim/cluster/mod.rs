@@ -6,6 +6,7 @@
 //! and then requires the cluster to converge: every partition has a leader, and all replicas are in sync, identical,
 //! and hold every acknowledged record. The seed determines the whole run.
 
+mod administrator;
 mod balancing;
 mod broker_session;
 mod clients;
@@ -53,6 +54,7 @@ pub use plan::Canary;
 pub use plan::{Plan, Summary};
 pub use scenarios::Scenario;
 
+use administrator::Administrator;
 use broker_session::{BrokerSession, HeartbeatId};
 use clients::Clients;
 use control::{Control, ControllerOutput};
@@ -174,6 +176,7 @@ struct Cluster {
     network: Network,
     control: Control,
     store_operator: StoreOperator,
+    administrator: Administrator,
     /// The definition of the clients' topic.
     wanted: CreateTopic,
     /// The topic's current id, whether it existed at the last tick, and the number of its first record.
@@ -286,6 +289,7 @@ impl Cluster {
             network: Network::new(rng.fork()),
             control: Control::new(),
             store_operator: StoreOperator::new(plan),
+            administrator: Administrator::new(plan),
             wanted,
             topic: TOPIC,
             topic_exists: false,
@@ -492,7 +496,7 @@ impl Cluster {
         self.vary_environment();
         let now = self.now_at(0);
         self.control.step(now, ControlEvent::Tick);
-        self.control.run_planner();
+        self.control.run_planner(now);
         if self.now % (500 * MS) < TICK_NS {
             self.control.check_store(now);
         }
@@ -514,6 +518,7 @@ impl Cluster {
         // The topic may have been created and deleted between two ticks, and its id must not be reused.
         if (self.topic_exists && !is_there) || self.control.is_deleted(topic) {
             self.switch_topic();
+            self.judge.requests.on_new_topic();
         }
         self.topic_exists = is_there;
         if !is_there {
@@ -740,6 +745,7 @@ impl Cluster {
                 self.invariants.after_event(self.now, &self.control, is_commit)?;
             }
         }
+        self.drive_administrator()?;
         self.note_watermarks();
         self.deliver()?;
         self.note_watermarks();
@@ -830,6 +836,7 @@ impl Cluster {
                 0 => None,
                 count => Some(format!("{count} deletions are not over")),
             });
+            let problem = problem.or_else(|| self.unsettled_change());
             match problem.or_else(|| self.clients.unfinished()) {
                 None if self.control.illegal() > 0 => {
                     return Err(Violation(

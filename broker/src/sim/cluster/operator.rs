@@ -126,6 +126,7 @@ impl Cluster {
         let replaced = std::mem::replace(&mut host.persisted, backup.persisted);
         host.persisted.machine = replaced.machine;
         self.data_lost.insert(node);
+        self.judge.requests.on_directory_lost(node);
     }
 }
 

@@ -71,6 +71,10 @@ pub enum Scenario {
     UndetectedRestore,
     /// One of two ISR members loses its host and disk, and the other restarts before the controller notices.
     UnnoticedDeath,
+    /// The default retention is raised, and the topic's own is removed as soon as that is acknowledged.
+    DefaultOvertaken,
+    /// The store is restored or lost, and the operator makes changes before the broker with the newest settings returns.
+    LateSettings,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -105,6 +109,8 @@ impl Cluster {
             Scenario::StaleStart => self.restore_start(),
             Scenario::UnnoticedDeath => self.lose_host_unnoticed(),
             Scenario::StaleRetention => self.restore_retention(),
+            Scenario::DefaultOvertaken => super::administrator::scenarios::overtake_default(self),
+            Scenario::LateSettings => super::administrator::scenarios::merge_late_settings(self),
             Scenario::FailedSource => self.fail_source(),
             Scenario::CachedSource => self.fail_cached_source(),
             Scenario::ElectedInBackoff => (0..3).try_for_each(|_| self.elect_in_backoff()),

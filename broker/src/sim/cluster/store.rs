@@ -41,6 +41,10 @@ impl StoreOperator {
         }
     }
 
+    pub(super) fn is_enabled(&self) -> bool {
+        self.is_enabled
+    }
+
     pub(super) fn restores(&self) -> u32 {
         self.restores
     }

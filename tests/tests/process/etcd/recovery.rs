@@ -23,10 +23,6 @@ fn populate(brokers: &[Broker], ca: &Authority, replicas: u32) -> Identity {
     broker.add_user("alice");
     broker.run("acls add --allow User:alice --operation read --topic t", "");
     broker.run("acls add --allow User:alice --operation read --group g", "");
-    // The other brokers poll for changes, but load them before they list them.
-    for broker in brokers {
-        broker.run("acls list", "");
-    }
     let alice = Identity::user(ca, "alice");
     assert_eq!(consume_next(broker, &alice), "a\n");
     alice
@@ -105,6 +101,55 @@ fn a_lost_etcd_is_rebuilt_from_the_brokers() {
     cluster.restart(3);
     assert_eq!(consume_next(&cluster.brokers[2], &alice), "c\n");
     assert_eq!(recoveries(&cluster), first);
+}
+
+#[test]
+fn a_change_during_a_recovery_merges_with_a_late_copy() {
+    let Some(mut cluster) = Members::start("change_during_a_recovery", 2, |setup| setup) else {
+        return;
+    };
+    cluster.node(1).add_user("dismissed");
+    assert!(cluster.node(2).stop().success());
+    cluster.node(1).run("users delete dismissed", "");
+    cluster.node(1).run("config set log.retention.ms=123456789", "");
+    cluster.node(1).kill();
+    cluster.etcd.wipe();
+    cluster.node(2).setup.args.push(RECOVER.into());
+    cluster.restart(2);
+    cluster.node(2).add_user("hired");
+    cluster
+        .node(2)
+        .run("config set log.retention.bytes=987654321", "");
+    cluster.restart(1);
+    for broker in &cluster.brokers {
+        wait_until("the changes of both brokers", || {
+            let shown = broker.run("users list", "") + &broker.run("config list --json", "");
+            ["hired", "123456789", "987654321", "dismissed"].map(|text| shown.contains(text))
+                == [true, true, true, false]
+        });
+    }
+}
+
+#[test]
+fn users_that_are_deleted_in_etcd_make_way_for_the_bootstrap_user() {
+    let ca = Authority::new("tests");
+    let Some(mut cluster) = Members::start("users_deleted_in_etcd", 2, |setup| setup.secure(&ca)) else {
+        return;
+    };
+    let users = cluster.node(1).run("users list", "");
+    cluster.node(1).add_user("forgetful");
+    super::operate(&cluster.etcd, None, async |mut client| {
+        let all = etcd_client::DeleteOptions::new().with_prefix();
+        client.delete("ringfence/security/users/", Some(all)).await
+    });
+    let other = 3 - crate::pair::controller(&cluster);
+    assert!(cluster.node(other).stop().success());
+    cluster.restart(other);
+    for broker in &cluster.brokers {
+        wait_until("the bootstrap user alone", || {
+            broker.cli(&["users", "list"], b"").stdout == users.as_bytes()
+        });
+    }
 }
 
 #[test]

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::core::features::incarnation_id;
+use crate::core::security::broker_settings::write_settings;
 use crate::protocol::native::{AlterTopic, Setting};
-use crate::settings::live::{LiveSettings, Overrides, Scope, StoredSettings};
 
 /// The rig's brokers announce no feature unless they are upgraded.
 fn restart(rig: &mut Rig, node: u32, is_upgraded: bool) {
@@ -38,10 +38,9 @@ fn assert_keeps_out(rig: &mut Rig, node: u32, cause: &str) {
 fn stored_topic_defaults_keep_old_brokers_out() {
     let mut rig = Rig::new(3);
     (1..=3).for_each(|node| restart(&mut rig, node, true));
-    let mut stored = StoredSettings::default();
-    stored.set(Scope::Cluster, [("log.retention.ms".into(), "-1".into())].into());
-    rig.controller
-        .configure(&LiveSettings::of_given(1, &Overrides::new()).with_stored(stored));
+    rig.edit(vec![
+        write_settings(None, [("log.retention.ms".into(), "-1".into())].into()).into(),
+    ]);
     assert_keeps_out(&mut rig, 3, "uses stored topic defaults");
 }
 

@@ -5,7 +5,7 @@ use super::*;
 use crate::core::metadata::memory::Memory;
 use crate::protocol::native::{AddPartitions, AlterTopic, DeleteTopic, Setting};
 
-fn cluster(count: u32) -> Rig {
+pub(super) fn cluster(count: u32) -> Rig {
     let mut rig = Rig::new(count);
     rig.keepers = (1..=count).map(|node| (node, Keeper::default())).collect();
     rig.take_over();
@@ -23,7 +23,7 @@ fn run_terms(rig: &mut Rig) {
     }
 }
 
-fn restore(rig: &mut Rig, backup: Memory) {
+pub(super) fn restore(rig: &mut Rig, backup: Memory) {
     rig.run(3);
     rig.store = backup;
     rig.take_over();
@@ -126,6 +126,28 @@ fn a_late_copy_is_waited_for_and_does_not_undo_the_operators_changes() {
     run_terms(&mut rig);
     assert_eq!(retentions(&rig), [Some(70), Some(900)]);
     assert!(!is_suspended(&rig, 1));
+}
+
+#[test]
+fn a_change_before_the_restore_is_noticed_outranks_a_copy_of_a_higher_epoch() {
+    let mut rig = cluster(2);
+    rig.create_on("t", &[&[1]]);
+    rig.run(3);
+    rig.kill(1);
+    let (backup, epoch) = (rig.store.clone(), rig.controller.epoch);
+    (0..3).for_each(|_| drop(rig.take_over()));
+    set_retention(&mut rig, "t", "5");
+    rig.run(3);
+    rig.kill(2);
+    rig.now.wall_ms += 1_000;
+    (rig.store, rig.controller.epoch) = (backup, epoch);
+    rig.take_over();
+    rig.start(1, 1);
+    set_retention(&mut rig, "t", "-1");
+    rig.start(2, 2);
+    run_terms(&mut rig);
+    assert!(rig.controller.epoch.0 > 1_000, "the restore was noticed");
+    assert_eq!(topics(&rig)[0].2, None);
 }
 
 /// Broker 3 alone has the newest copy, and is down while the metadata is restored.

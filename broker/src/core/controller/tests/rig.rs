@@ -7,6 +7,7 @@ use crate::core::metadata::MetadataStore;
 use crate::core::metadata::copy::MetadataCopy;
 use crate::core::metadata::memory::Memory;
 use crate::core::metadata::records::{CONTROLLER_EPOCH, ControllerEpochRecord, fetch};
+use crate::core::security::registry::{Edit, Mirror};
 use crate::protocol::native::{
     CreateTopic, DiskId, FailedReplica, IsrProposal, NodeId, PartitionsDropped, ReplicaEnd, SessionResponse,
     Setting,
@@ -50,7 +51,7 @@ pub(super) struct FakeBroker {
 #[derive(Debug, Default)]
 pub(super) struct Keeper {
     pub(super) records: crate::core::metadata::view::Records,
-    copy: MetadataCopy,
+    pub(super) copy: MetadataCopy,
     is_wanted: bool,
 }
 
@@ -61,6 +62,8 @@ pub(super) struct Rig {
     pub(super) brokers: BTreeMap<u32, FakeBroker>,
     pub(super) keepers: BTreeMap<u32, Keeper>,
     pub(super) responses: BTreeMap<u64, Response<BufSlice>>,
+    /// The brokers that get the registry, each with its own store.
+    pub(super) mirrors: BTreeMap<u32, (Mirror, Memory)>,
     pub(super) resigned: Option<String>,
     /// The store is full.
     pub(super) full: bool,
@@ -95,6 +98,7 @@ impl Rig {
             brokers: BTreeMap::new(),
             keepers: BTreeMap::new(),
             responses: BTreeMap::new(),
+            mirrors: BTreeMap::new(),
             resigned: None,
             full: false,
             commits_left: usize::MAX,
@@ -125,7 +129,10 @@ impl Rig {
         if fake.disk != disk {
             lives.clear();
         }
-        lives.push(fake.generation + 1);
+        lives.push(match self.mirrors.contains_key(&node) {
+            true => crate::core::features::incarnation_id(fake.generation + 1),
+            false => fake.generation + 1,
+        });
         *fake = FakeBroker {
             lives,
             generation: fake.generation + 1,
@@ -187,6 +194,24 @@ impl Rig {
     /// Sends a request, and runs until its response arrives.
     pub(super) fn response(&mut self, request: Request<BufSlice>) -> Response<BufSlice> {
         let call = self.call(request);
+        self.await_response(call)
+    }
+
+    pub(super) fn propose(&mut self, base: Option<Position>, edits: Vec<Edit>) -> u64 {
+        self.calls += 1;
+        let (call, proposal) = (self.calls, Proposal { base, edits });
+        self.step(Event::Proposed { call, proposal });
+        call
+    }
+
+    /// Changes the registry, and runs until that is acknowledged.
+    pub(super) fn edit(&mut self, edits: Vec<Edit>) {
+        let call = self.propose(None, edits);
+        let response = self.await_response(call);
+        assert!(matches!(response, Response::AlterTopic), "{response:?}");
+    }
+
+    pub(super) fn await_response(&mut self, call: u64) -> Response<BufSlice> {
         for _ in 0..200 {
             if let Some(answer) = self.responses.remove(&call) {
                 return answer;
@@ -213,7 +238,7 @@ impl Rig {
 
     pub(super) fn step(&mut self, event: Event) {
         let mut out = Vec::new();
-        self.controller.step(self.now, event, &mut out);
+        self.controller.handle(self.now, event, &mut out);
         self.execute(out);
     }
 
@@ -246,6 +271,11 @@ impl Rig {
         let fake = self.brokers.get_mut(&node).unwrap();
         if !fake.up || fake.deaf || answer.controller_epoch == ControllerEpoch(0) {
             return;
+        }
+        if let Some((mirror, local)) = self.mirrors.get_mut(&node) {
+            mirror.on_response(&mut answer, fake.followed);
+            mirror.save(local);
+            mirror.confirm();
         }
         if let Some(Keeper { records, copy, .. }) = self.keepers.get_mut(&node) {
             if let Some(update) = records.apply(answer.clone(), &TopicSettings::default()) {
@@ -353,6 +383,9 @@ impl Rig {
             keeper
                 .copy
                 .attach(&mut request, std::mem::take(&mut keeper.is_wanted));
+        }
+        if let Some((mirror, _)) = self.mirrors.get(&node) {
+            mirror.report().attach(&mut request);
         }
         self.asked.insert(self.calls + 1, node);
         self.call(Request::Session(Box::new(request)));

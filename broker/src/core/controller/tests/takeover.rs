@@ -49,8 +49,8 @@ const STORIES: [Story; 9] = [
                 key.contains(&text) || String::from_utf8_lossy(&found.value).contains(&text)
             };
             let left = rig.store.snapshot().iter().filter(|record| named(record)).count();
-            // The topic and its partitions, or nothing at all.
-            rig.controller.deletions.is_empty() && left == if count(rig, "t").is_some() { 2 } else { 0 }
+            // The topic, its partitions and the record of its altered settings, or nothing at all.
+            rig.controller.deletions.is_empty() && left == if count(rig, "t").is_some() { 3 } else { 0 }
         },
     },
     // Node 4 is added and catches up; node 1, the leader, is removed.

@@ -136,7 +136,7 @@ fn a_group_has_its_own_session_timeout() {
         unset: None,
     };
     let write = change.plan(&SecurityState::default(), rig.metadata.group_config());
-    let (key, value) = write.unwrap().unwrap();
+    let (key, value) = write.unwrap();
     let record = Versioned {
         value: value.unwrap(),
         version: Default::default(),

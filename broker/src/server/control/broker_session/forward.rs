@@ -13,8 +13,9 @@ use crate::core::admin::RequestOrigin;
 use crate::core::message::{JsonResult, Message};
 use crate::protocol::error::WireError;
 use crate::protocol::native::balance::BalanceRequest;
+use crate::protocol::native::json::JsonRequest;
 use crate::protocol::native::{Refusal, Request, Response};
-use crate::server::control::controller_watch::ControllerIdentity;
+use crate::server::control::controller_watch::{ControllerIdentity, ControllerWatch};
 use crate::server::tls::Gateway;
 
 /// The timeout of a forwarded admin request, since the controller's host may fail silently.
@@ -22,7 +23,43 @@ const FORWARD_TIMEOUT: Duration = Duration::from_secs(60);
 /// Shorter, because these requests may be repeated.
 const BALANCE_TIMEOUT: Duration = Duration::from_secs(8);
 
+/// Sends JSON requests to whichever node is the controller.
+pub(in crate::server::control) struct ControllerLink {
+    gateway: Arc<Gateway>,
+    controller_watch: ControllerWatch,
+}
+
+impl ControllerLink {
+    pub(in crate::server::control) async fn call<R: JsonRequest>(
+        &self,
+        request: &R,
+        timeout: Duration,
+    ) -> Result<R::Response, Refusal> {
+        let mut controller_watch = self.controller_watch.clone();
+        let active = controller_watch.borrow().clone();
+        let active =
+            active.ok_or_else(|| refusal(not_controller("there is no controller at the moment; retry")))?;
+        let credentials = self.gateway.credentials(Some(active.identity.node));
+        let call =
+            crate::client::json::call((&active.identity.address, None), &credentials, request, timeout);
+        let replaced = controller_watch.wait_for(|now| now.as_ref() != Some(&active));
+        let result = tokio::select! {
+            biased;
+            result = call => result,
+            _ = replaced => Err(not_controller("the controller has changed; retry")),
+        };
+        result.map_err(refusal)
+    }
+}
+
 impl BrokerSession {
+    pub(in crate::server::control) fn link(&self) -> ControllerLink {
+        ControllerLink {
+            gateway: Arc::clone(&self.gateway),
+            controller_watch: self.controller_watch.clone(),
+        }
+    }
+
     /// Forwards a request to the balancer.
     pub(in crate::server::control) fn forward_balance(
         &self,
@@ -30,22 +67,10 @@ impl BrokerSession {
         call: u64,
         request: BalanceRequest,
     ) {
-        let active = self.controller_watch.borrow().clone();
-        let (gateway, session_events) = (Arc::clone(&self.gateway), self.session_events.clone());
+        let (link, session_events) = (self.link(), self.session_events.clone());
         tokio::task::spawn_local(async move {
-            let result = match active.map(|active| active.identity) {
-                Some(ControllerIdentity { node, address, .. }) => {
-                    crate::client::json::call(
-                        (&address, None),
-                        &gateway.credentials(Some(node)),
-                        &request,
-                        BALANCE_TIMEOUT,
-                    )
-                    .await
-                }
-                None => Err(not_controller("there is no controller at the moment; retry")),
-            };
-            let response = Message::JsonDone(call, Box::new(JsonResult::Balance(result.map_err(refusal))));
+            let result = link.call(&request, BALANCE_TIMEOUT).await;
+            let response = Message::JsonDone(call, Box::new(JsonResult::Balance(result)));
             let _ = session_events.send(SessionEvent::ForShard(shard, response));
         });
     }

@@ -12,12 +12,14 @@ use super::{DIAL_TIMEOUT, PendingHeartbeat, SessionEvent, SessionSetup, not_cont
 use crate::client::{Bytes, ClientConfig, ClientError, Connection};
 use crate::core::controller::{SHORT_SESSION_NS, defaults};
 use crate::core::metadata::copy::MetadataCopy;
+use crate::core::security::registry::wire::Page;
 use crate::protocol::error::WireError;
 use crate::protocol::native::cause::RefusalCause;
 use crate::protocol::native::{
-    ControllerEpoch, HelloRequest, PartitionsDropped, Request, Response, Role, SessionRequest,
+    ControllerEpoch, HelloRequest, PartitionsDropped, ReplicaEnd, Request, Response, Role, SessionRequest,
 };
 use crate::server::control::controller_watch::{ActiveController, ControllerWatch, is_refused};
+use crate::settings::live::LiveSettings;
 
 /// How long the controller may park a heartbeat, and so the heartbeat interval.
 const WAIT_MS: u32 = 300;
@@ -46,7 +48,7 @@ pub(super) struct HeartbeatTask {
     /// Since when the controller has refused this node id as a duplicate.
     refused_since: Option<Instant>,
     is_copy_wanted: bool,
-    profile: Vec<crate::protocol::native::ReplicaEnd>,
+    profile: Vec<ReplicaEnd>,
 }
 
 type HeartbeatResult = Result<Response<Bytes>, ClientError>;
@@ -225,7 +227,7 @@ impl HeartbeatTask {
             let response = tokio::select! {
                 response = tokio::time::timeout_at(deadline.into(), responses.recv()) => response,
                 () = &mut replaced => break replaced_error(),
-                () = self.pending.send_now.notified() => {
+                () = self.pending.send_now.notified(), if !self.pending.wants_full_update.get() => {
                     unconfirmed.extend(self.send_heartbeat(connection, &sender));
                     open += 1;
                     continue;
@@ -233,6 +235,7 @@ impl HeartbeatTask {
             };
             open -= 1;
             deadline = Instant::now() + HEARTBEAT_TIMEOUT;
+            let has_page = matches!(&response, Ok(Some(Ok(Response::Session(it)))) if Page::is_in(it));
             let result = match response {
                 Ok(Some(response)) => self.on_response(connection, response),
                 Ok(None) | Err(_) => Err(timeout_error(connection.address(), HEARTBEAT_TIMEOUT)),
@@ -240,6 +243,10 @@ impl HeartbeatTask {
             match result {
                 Ok(()) => last_error.clear(),
                 Err(error) => break error,
+            }
+            if has_page {
+                // The control loop takes the page first, or the next heartbeat would ask for it again.
+                tokio::task::yield_now().await;
             }
         };
         self.pending.reports.borrow_mut().dropped.extend(unconfirmed);
@@ -250,13 +257,12 @@ impl HeartbeatTask {
     /// lack what the controller adds where the new defaults are overruled.
     fn update_profile(&mut self) {
         let live = self.setup.live_settings.borrow_and_update();
-        if !live.has_changed() && !self.profile.is_empty() {
+        let is_wanted = self.pending.wants_full_update.take();
+        if !is_wanted && !live.has_changed() && !self.profile.is_empty() {
             return;
         }
         let config = live.config();
-        let mut profile = defaults::report(&config.topic_defaults, live.max_batch_bytes());
-        profile.extend(defaults::report_extras(&config.given));
-        if std::mem::replace(&mut self.profile, profile) != self.profile {
+        if std::mem::replace(&mut self.profile, profile_of(&live)) != self.profile || is_wanted {
             self.setup.followed.epoch = self.setup.followed.epoch.max(self.epoch.0);
             (self.epoch, self.known) = (ControllerEpoch(0), 0);
             // Fails only while the thread shuts down.
@@ -302,6 +308,7 @@ impl HeartbeatTask {
             .copy
             .borrow()
             .attach(&mut request, std::mem::take(&mut self.is_copy_wanted));
+        self.setup.mirror.borrow().report().attach(&mut request);
         let request = Request::Session(request);
         let responses = responses.clone();
         connection.send(
@@ -368,6 +375,13 @@ impl HeartbeatTask {
         }
         Ok(())
     }
+}
+
+/// A broker's [profile](crate::core::controller::defaults).
+pub(in crate::server::control) fn profile_of(live: &LiveSettings) -> Vec<ReplicaEnd> {
+    let mut profile = defaults::report(&live.config().topic_defaults, live.max_batch_bytes());
+    profile.extend(defaults::report_extras(&live.config().given));
+    profile
 }
 
 /// Completes when a controller other than `active` is elected.

@@ -1,0 +1,173 @@
+//! Reads and writes the registry in the metadata store itself: on a single node, while a broker starts, and under a
+//! controller of an earlier release.
+
+use ringfence_engine::io::uring::now;
+use tokio::sync::{mpsc, oneshot};
+
+use super::{MAX_CONFLICTS, SharedMirror, Task, ended};
+use crate::core::metadata::{Commit, MetadataError, MetadataStore, Versioned};
+use crate::core::security::registry::{Batch, Budget, Edit, Listing, Source, VERSION, Writer};
+use crate::core::security::scram;
+use crate::core::security::state::PREFIX;
+use crate::server::store::embedded::Embedded;
+use crate::server::store::etcd::Etcd;
+
+/// Reads the whole registry. Another thread decodes it, because heartbeats share this one.
+pub(in crate::server::control) async fn list(etcd: &Etcd) -> Result<Listing, MetadataError> {
+    let records = etcd.below(PREFIX).snapshot().await?.records;
+    tokio::task::spawn_blocking(move || Listing::of("", &records))
+        .await
+        .map_err(ended)?
+}
+
+pub(super) struct DirectAccess {
+    /// `None` on a single node.
+    etcd: Option<Etcd>,
+    tasks: mpsc::UnboundedSender<Task>,
+    mirror: SharedMirror,
+    /// The version key as of the mirror; `None` if that is not known.
+    version: Option<Option<Versioned>>,
+    lacks_head: bool,
+}
+
+impl DirectAccess {
+    pub(super) fn new(
+        etcd: Option<Etcd>,
+        tasks: mpsc::UnboundedSender<Task>,
+        mirror: SharedMirror,
+    ) -> DirectAccess {
+        DirectAccess {
+            etcd,
+            tasks,
+            mirror,
+            version: None,
+            lacks_head: false,
+        }
+    }
+
+    pub(super) fn etcd(&self) -> Option<&Etcd> {
+        self.etcd.as_ref()
+    }
+
+    /// Whether the mirror has been merged with the store.
+    pub(super) fn has_listed(&self) -> bool {
+        self.version.is_some()
+    }
+
+    /// Whether the controller feeds the mirror. The next direct access then starts with a listing.
+    pub(super) fn is_superseded(&mut self) -> bool {
+        let is_superseded = self.mirror.borrow().source() == Source::Controller;
+        self.version.take_if(|_| is_superseded);
+        is_superseded
+    }
+
+    /// Loads what has changed, and writes back what the store lacks.
+    pub(super) async fn refresh(&mut self) -> Result<(), MetadataError> {
+        for _ in 0..MAX_CONFLICTS {
+            self.load().await?;
+            if self.write_back().await? {
+                return Ok(());
+            }
+        }
+        Err(MetadataError::Storage(
+            "other brokers keep changing settings, users or ACLs".to_owned(),
+        ))
+    }
+
+    async fn load(&mut self) -> Result<(), MetadataError> {
+        let version = match &self.etcd {
+            Some(etcd) => etcd.read(VERSION).await?,
+            None => self.local(|store| store.read(VERSION)).await?,
+        };
+        if self.version == Some(version) {
+            return Ok(());
+        }
+        let listing = match &self.etcd {
+            Some(etcd) => list(etcd).await?,
+            None => {
+                self.local(|store| Listing::of(PREFIX, &store.list(PREFIX)?))
+                    .await?
+            }
+        };
+        self.mirror.borrow_mut().on_listing(&listing.registry);
+        (self.version, self.lacks_head) = (Some(listing.version), listing.lacks_head);
+        Ok(())
+    }
+
+    /// False after a conflict.
+    async fn write_back(&mut self) -> Result<bool, MetadataError> {
+        while let Some(batch) = self.next_maintenance() {
+            if !self.commit(batch).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn next_maintenance(&mut self) -> Option<Batch> {
+        if self.is_superseded() {
+            return None;
+        }
+        let mirror = self.mirror.borrow();
+        mirror.offer().or_else(|| match self.etcd {
+            _ if self.lacks_head => Some(mirror.registry().batch()),
+            // Only the controller knows whether a copy is outstanding.
+            Some(_) => None,
+            None => mirror.registry().prune(),
+        })
+    }
+
+    /// False if someone else has written since the last refresh. Once the first part is written, the rest follows regardless.
+    pub(super) async fn write(&mut self, edits: &[Edit]) -> Result<bool, MetadataError> {
+        let budget = if self.etcd.is_some() {
+            Budget::TRANSACTION
+        } else {
+            Budget::UNLIMITED
+        };
+        let mut rest = edits;
+        while !rest.is_empty() {
+            let (part, serial) = (
+                budget.first_of(rest),
+                self.mirror.borrow().serial_at(now().wall_ms.unsigned_abs()),
+            );
+            let batch = self.mirror.borrow().registry().edit(part, serial);
+            match !self.is_superseded() && self.commit(batch).await? {
+                true => rest = &rest[part.len()..],
+                false if rest.len() == edits.len() || self.is_superseded() => return Ok(false),
+                false => self.refresh().await?,
+            }
+        }
+        Ok(true)
+    }
+
+    async fn commit(&mut self, batch: Batch) -> Result<bool, MetadataError> {
+        let guard = self.version.iter().flatten().next().map(|found| found.version);
+        let writer = Writer {
+            term: 0,
+            nonce: u64::from_le_bytes(scram::random().as_chunks().0[0]),
+        };
+        let transaction = batch.transaction(guard.unwrap_or_default(), &writer);
+        let commit = match &self.etcd {
+            Some(etcd) => etcd.commit(transaction, None).await?,
+            None => self.local(|store| store.commit(transaction)).await?,
+        };
+        let Commit::Applied(version) = commit else {
+            return Ok(false);
+        };
+        let value = crate::core::metadata::records::encode(writer);
+        (self.version, self.lacks_head) = (Some(Some(Versioned { version, value })), false);
+        self.mirror.borrow_mut().on_stored(batch);
+        Ok(true)
+    }
+
+    async fn local<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Embedded) -> Result<T, MetadataError> + Send + 'static,
+    ) -> Result<T, MetadataError> {
+        let (sender, result) = oneshot::channel();
+        self.tasks
+            .send(Task::WithStore(Box::new(|store| drop(sender.send(work(store))))))
+            .map_err(ended)?;
+        result.await.map_err(ended)?
+    }
+}

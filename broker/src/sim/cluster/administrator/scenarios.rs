@@ -1,0 +1,113 @@
+//! Scenarios in which the topic's retention is unlimited after every request, so that no record may expire.
+
+use ringfence_engine::io::sim::Crash;
+
+use super::{FOREVER, Subject, Value};
+use crate::core::quota::Resource;
+use crate::core::security::scram::Hash;
+use crate::sim::Violation;
+use crate::sim::cluster::{CONVERGENCE_NS, Cluster, MS, SECOND, environment, store};
+
+type Change = (Subject, Value);
+
+/// Afterwards only the topic's own setting keeps its records.
+const TOPIC_KEEPS: [Change; 2] = [
+    (Subject::TopicRetention, FOREVER),
+    (Subject::DefaultRetention, Some(1)),
+];
+/// Afterwards only the default does.
+const DEFAULT_KEEPS: [Change; 2] = [
+    (Subject::DefaultRetention, FOREVER),
+    (Subject::TopicRetention, None),
+];
+
+/// Repeats each change until it is acknowledged.
+fn insist(cluster: &mut Cluster, changes: &[Change]) -> Result<(), Violation> {
+    let deadline = cluster.now + CONVERGENCE_NS;
+    for (subject, value) in changes {
+        let before = cluster.administrator.acknowledged;
+        while cluster.administrator.acknowledged == before {
+            if cluster.now > deadline {
+                return Err(Violation(format!(
+                    "the change of {subject:?} is never acknowledged"
+                )));
+            }
+            if cluster.administrator.pending.is_none() {
+                cluster.request_change(*subject, *value);
+            }
+            cluster.run_for(5 * MS)?;
+        }
+    }
+    assert!(
+        !cluster.judge.requests.allows_expiry(),
+        "the script keeps all records"
+    );
+    Ok(())
+}
+
+/// Writes records, and lets them grow older than the clocks' skew.
+fn write_old_records(cluster: &mut Cluster) -> Result<(), Violation> {
+    cluster.healed = true;
+    cluster.expect("all replicas are in sync", |cluster| cluster.has_in_sync(3))?;
+    cluster.run_for(SECOND)?;
+    cluster.clients.finish();
+    cluster.run_for(25 * SECOND)
+}
+
+pub(in crate::sim::cluster) fn overtake_default(cluster: &mut Cluster) -> Result<(), Violation> {
+    write_old_records(cluster)?;
+    cluster.healed = false;
+    for changes in [TOPIC_KEEPS, DEFAULT_KEEPS].iter().cycle().take(24) {
+        insist(cluster, changes)?;
+        let pause = cluster.rng.between(1, 1_500) * MS;
+        cluster.run_for(pause)?;
+    }
+    Ok(())
+}
+
+pub(in crate::sim::cluster) fn merge_late_settings(cluster: &mut Cluster) -> Result<(), Violation> {
+    let [sha256, sha512] = Hash::ALL.map(Subject::Credential);
+    let [produced, fetched, _] = Resource::ALL.map(Subject::Quota);
+    let mut retentions = [TOPIC_KEEPS, DEFAULT_KEEPS];
+    retentions.rotate_left(cluster.plan.seed as usize % 2);
+    write_old_records(cluster)?;
+    insist(
+        cluster,
+        &[(Subject::Acl, Some(1)), (sha256, Some(5_000)), (fetched, Some(1))],
+    )?;
+    let backup = match cluster.plan.seed % 4 {
+        0 | 1 => cluster.back_up_store(),
+        _ => store::Backup::default(),
+    };
+    insist(cluster, &retentions[0])?;
+    cluster.run_for(SECOND)?;
+
+    (1..=2).for_each(|node| cluster.crash(node, Crash::Kill));
+    insist(cluster, &retentions[1])?;
+    insist(
+        cluster,
+        &[
+            (Subject::Acl, None),
+            (sha256, None),
+            (produced, Some(2)),
+            (fetched, Some(2)),
+        ],
+    )?;
+    cluster.crash(3, Crash::Kill);
+
+    (1..=2).for_each(|node| cluster.start(node));
+    store::restore(&mut environment::Clients(cluster), backup)?;
+    // Each shares its record with a change that only broker 3 knows.
+    insist(
+        cluster,
+        &[
+            (Subject::Setting("num.io.threads"), Some(3)),
+            (Subject::TopicSetting, Some(50_000)),
+            (sha512, Some(6_000)),
+            (fetched, Some(1)),
+        ],
+    )?;
+    cluster.run_for(6 * SECOND)?;
+    cluster.start(3);
+    cluster.run_for(20 * SECOND)
+}
