@@ -11,6 +11,7 @@ pub(crate) enum StateKind {
     Aborted,
     FetchSessions,
     Topics,
+    Security,
 }
 
 impl StateKind {
@@ -32,6 +33,9 @@ impl StateKind {
             StateKind::FetchSessions => {
                 "fetch.session.memory.bytes has no room for more fetch sessions, so some consumers send full fetches; raise the limit"
             }
+            StateKind::Security => {
+                "security.memory.bytes has no room for more users, ACLs, quotas or stored settings; remove some, or raise the limit"
+            }
             StateKind::Topics => {
                 "topic.memory.bytes has no room for more topics, partitions or topic settings; delete unused topics, or raise the limit"
             }
@@ -48,6 +52,7 @@ pub(crate) struct MemoryLimits {
     pub(super) aborted: Option<u64>,
     pub(super) fetch_sessions: Option<u64>,
     pub(super) topics: Option<u64>,
+    pub(super) security: Option<u64>,
     host: Option<u64>,
 }
 
@@ -68,6 +73,7 @@ impl MemoryLimits {
             StateKind::Aborted => (self.aborted, 32),
             StateKind::FetchSessions => (self.fetch_sessions, 32),
             StateKind::Topics => (self.topics, 4),
+            StateKind::Security => (self.security, 8),
         };
         let bytes = chosen.unwrap_or(self.host.unwrap_or(ASSUMED_MEMORY) / fraction);
         usize::try_from(bytes).unwrap_or(usize::MAX)

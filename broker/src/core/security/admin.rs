@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::acl::{Acl, MAX_TEXT_BYTES};
 use super::registry::Edit;
+use super::room::Room;
 use super::sasl::Mechanism;
 use super::scram::{Hash, ITERATIONS, Verifier};
 use super::state::{Write, write_acl, write_user};
@@ -13,6 +14,7 @@ use super::{Access, SecurityState};
 use crate::protocol::acl::{AclOperation, CLUSTER_AUTHORIZATION_FAILED};
 use crate::protocol::kafka::security::*;
 use crate::protocol::kafka::wire::Field;
+use crate::settings::memory::{MemoryLimits, StateKind};
 
 const INVALID_REQUEST: i16 = 42;
 /// A filter that names no single resource is compared with every ACL.
@@ -40,6 +42,7 @@ const FULL: Failure = Failure(
     44,
     "there can be at most 100000 users, ACLs, quotas and groups with settings; remove some, or use prefixed patterns",
 );
+const NO_MEMORY: Failure = Failure(44, StateKind::Security.refusal());
 pub(super) const UNKNOWN_ENTITY_TYPE: Failure = Failure(35, "the entity types are user, client-id and ip");
 const NOT_FOUND: Failure = Failure(91, "the user has no such credential");
 const DUPLICATE: Failure = Failure(92, "the user is named twice in this request");
@@ -87,6 +90,12 @@ pub(crate) enum AdminRequest {
 /// The current state, or why the whole request fails.
 pub(super) type Given<'a> = Result<&'a SecurityState, Failure>;
 
+/// What a request has changed so far.
+pub(super) struct Edits<'a> {
+    list: &'a mut Vec<Edit>,
+    room: Room,
+}
+
 impl AdminRequest {
     pub(crate) fn authorize(&self, access: &Access, right: AclOperation) -> Result<(), Failure> {
         require_cluster(access, right)?;
@@ -110,7 +119,14 @@ impl AdminRequest {
         )
     }
 
-    pub(crate) fn execute(&self, state: Given<'_>, writes: &mut Vec<Edit>) -> Box<dyn Field> {
+    pub(crate) fn execute(
+        &self,
+        state: Given<'_>,
+        limits: MemoryLimits,
+        list: &mut Vec<Edit>,
+    ) -> Box<dyn Field> {
+        let room = state.map(|state| Room::new(state, limits)).unwrap_or_default();
+        let writes = &mut Edits { list, room };
         match self {
             AdminRequest::DescribeAcls(filter) => Box::new(describe_acls(state, filter)),
             AdminRequest::CreateAcls(request) => Box::new(create_acls(state, request, writes)),
@@ -137,7 +153,7 @@ impl AdminRequest {
     }
 
     pub(crate) fn refuse(&self, failure: Failure) -> Box<dyn Field> {
-        self.execute(Err(failure), &mut Vec::new())
+        self.execute(Err(failure), MemoryLimits::default(), &mut Vec::new())
     }
 }
 
@@ -190,16 +206,22 @@ fn describe_acls(state: Given<'_>, filter: &AclFilter) -> DescribeAclsResponse {
 
 pub(super) fn push(
     state: &SecurityState,
-    writes: &mut Vec<Edit>,
+    writes: &mut Edits<'_>,
     write: impl Into<Edit>,
     is_new: bool,
 ) -> Result<(), Failure> {
-    (!is_new || writes.len() < state.room())
-        .then(|| writes.push(write.into()))
-        .ok_or(FULL)
+    if is_new && writes.list.len() >= state.room() {
+        return Err(FULL);
+    }
+    let edit = write.into();
+    writes
+        .room
+        .take(&edit, is_new)
+        .then(|| writes.list.push(edit))
+        .ok_or(NO_MEMORY)
 }
 
-fn create_acls(state: Given<'_>, request: &CreateAclsRequest, writes: &mut Vec<Edit>) -> CreateAclsResponse {
+fn create_acls(state: Given<'_>, request: &CreateAclsRequest, writes: &mut Edits<'_>) -> CreateAclsResponse {
     let results = request.acls.iter().map(|binding| {
         let (error, message) = status(&state.and_then(|state| {
             let acl = Acl::try_from(binding.clone()).map_err(invalid)?;
@@ -213,7 +235,7 @@ fn create_acls(state: Given<'_>, request: &CreateAclsRequest, writes: &mut Vec<E
     }
 }
 
-fn delete_acls(state: Given<'_>, request: &DeleteAclsRequest, writes: &mut Vec<Edit>) -> DeleteAclsResponse {
+fn delete_acls(state: Given<'_>, request: &DeleteAclsRequest, writes: &mut Edits<'_>) -> DeleteAclsResponse {
     let (mut deleted, mut room) = (BTreeSet::new(), super::state::MAX_RECORDS);
     let results = request.filters.iter().map(|filter| {
         let selected = select(state, filter).and_then(|acls| {
@@ -253,7 +275,9 @@ fn delete_acls(state: Given<'_>, request: &DeleteAclsRequest, writes: &mut Vec<E
         }
     });
     let results = results.collect();
-    writes.extend(deleted.into_iter().map(|acl| write_acl(acl, false).into()));
+    writes
+        .list
+        .extend(deleted.into_iter().map(|acl| write_acl(acl, false).into()));
     DeleteAclsResponse {
         throttle_ms: 0,
         results,
@@ -305,7 +329,7 @@ fn describe_users(state: Given<'_>, request: &DescribeUsersRequest) -> DescribeU
     }
 }
 
-fn alter_users(state: Given<'_>, request: &AlterUsersRequest, writes: &mut Vec<Edit>) -> AlterUsersResponse {
+fn alter_users(state: Given<'_>, request: &AlterUsersRequest, writes: &mut Edits<'_>) -> AlterUsersResponse {
     let deletions = request
         .deletions
         .iter()
@@ -323,7 +347,9 @@ fn alter_users(state: Given<'_>, request: &AlterUsersRequest, writes: &mut Vec<E
             let (mechanism, new) = change?;
             push(state, writes, write, !state.users().contains_key(name))?;
             let set = Hash::from_code(mechanism).filter(|_| new.is_some());
-            writes.extend(set.and_then(|hash| state.supersede(name, hash)).map(Edit::from));
+            writes
+                .list
+                .extend(set.and_then(|hash| state.supersede(name, hash)).map(Edit::from));
             Ok(())
         }));
         AlteredUser {

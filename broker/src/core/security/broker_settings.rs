@@ -7,12 +7,14 @@ use serde::{Deserialize, Serialize};
 use super::SecurityState;
 use super::group_settings::GroupChange;
 use super::registry::Edit;
+use super::room::Room;
 use super::state::{SETTINGS, Write};
 use crate::core::metadata::records::encode;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{Refusal, Setting};
 use crate::settings::GroupConfig;
 use crate::settings::live::{self, LiveSettings, Overrides, Scope};
+use crate::settings::memory::{MemoryLimits, StateKind};
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct SettingsRecord {
@@ -32,6 +34,25 @@ impl SettingsChange {
     pub(crate) fn sets_topic_default(&self) -> bool {
         let is_default = |setting: &Setting| live::is_topic_default(&setting.key);
         matches!(self, SettingsChange::Broker(change) if change.set.iter().any(is_default))
+    }
+
+    /// Brokers are few, so their settings are never refused.
+    pub(crate) fn check_memory(
+        &self,
+        state: &SecurityState,
+        limits: MemoryLimits,
+        edit: &Edit,
+    ) -> Result<(), Refusal> {
+        let SettingsChange::Group(change) = self else {
+            return Ok(());
+        };
+        match Room::new(state, limits).take(edit, state.group_settings(&change.group).is_none()) {
+            true => Ok(()),
+            false => Err(Refusal::because(
+                WireError::InvalidRequest,
+                StateKind::Security.refusal(),
+            )),
+        }
     }
 
     /// Returns the edit that applies the change to `state`.

@@ -7,6 +7,7 @@ pub(crate) mod broker_settings;
 pub(crate) mod group_settings;
 mod quotas;
 pub(crate) mod registry;
+mod room;
 pub(crate) mod sasl;
 pub(crate) mod scram;
 pub(crate) mod state;

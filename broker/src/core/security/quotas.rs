@@ -7,7 +7,7 @@ use ring::digest;
 use serde::{Deserialize, Serialize};
 
 use super::acl::MAX_TEXT_BYTES;
-use super::admin::{Failure, Given, UNKNOWN_ENTITY_TYPE, invalid, push, status};
+use super::admin::{Edits, Failure, Given, UNKNOWN_ENTITY_TYPE, invalid, push, status};
 use super::registry::Edit;
 use super::state::{QUOTAS, Write};
 use crate::core::metadata::records::encode;
@@ -175,7 +175,7 @@ fn record(entity: Entity, limits: Limits) -> Write {
 pub(super) fn alter(
     state: Given<'_>,
     request: &AlterQuotasRequest,
-    writes: &mut Vec<Edit>,
+    writes: &mut Edits<'_>,
 ) -> AlterQuotasResponse {
     let mut counts = BTreeMap::<Entity, usize>::new();
     for entity in request.entries.iter().flat_map(|entry| from_wire(&entry.entity)) {

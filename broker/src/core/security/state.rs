@@ -140,6 +140,8 @@ pub(crate) struct SecurityState {
     groups: RedBlackTreeMapSync<String, GroupOverrides>,
     settings: Arc<StoredSettings>,
     quotas: Quotas,
+    /// Of all records.
+    weight: usize,
 }
 
 impl SecurityState {
@@ -160,6 +162,8 @@ impl SecurityState {
         let Some(value) = new.or(old).filter(|_| old != new) else {
             return Ok(());
         };
+        let weigh = |value: &[u8]| super::room::weight(key.len() + value.len());
+        self.weight = self.weight + new.map_or(0, weigh) - old.map_or(0, weigh);
         let exists = new.is_some();
         match key.split_inclusive('/').next() {
             Some(ACLS) => self.set_acl(Arc::new(decode(key, value)?), exists),
@@ -289,6 +293,10 @@ impl SecurityState {
 
     pub(crate) fn quotas(&self) -> &Quotas {
         &self.quotas
+    }
+
+    pub(super) fn weight(&self) -> usize {
+        self.weight
     }
 
     pub(super) fn room(&self) -> usize {

@@ -28,9 +28,11 @@ use crate::core::security::scram::{Hash, Verifier};
 use crate::core::security::state::write_user;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{Refusal, Response};
+use crate::server::sizing::Machine;
 use crate::server::store::embedded::Embedded;
 use crate::server::store::etcd::Etcd;
 use crate::settings::BrokerSettings;
+use crate::settings::memory::MemoryLimits;
 use crate::settings::security::{Settings, bootstrap_user};
 use direct::DirectAccess;
 
@@ -68,6 +70,7 @@ pub(super) struct SecurityService {
     link: Rc<OnceCell<ControllerLink>>,
     tasks: mpsc::UnboundedSender<Task>,
     settings: Arc<Settings>,
+    memory: MemoryLimits,
     /// The store has been maintained once. A bootstrap user that is deleted after that stays deleted.
     has_started: bool,
 }
@@ -148,6 +151,9 @@ impl SecurityService {
             mirror,
             link,
             tasks,
+            memory: BrokerSettings::of(&settings)
+                .memory
+                .on_host(Machine::detect().memory),
             settings,
             has_started: false,
         }
@@ -211,10 +217,13 @@ impl SecurityService {
         if let Some(etcd) = self.direct.etcd().filter(|_| change.sets_topic_default()) {
             check_upgraded(etcd).await?;
         }
-        let config = BrokerSettings::of(&self.settings).groups;
+        let (config, memory) = (BrokerSettings::of(&self.settings).groups, self.memory);
         let result = self
             .change(arrived, move |state, edits| {
-                change.plan(state, &config).map(|edit| edits.push(edit))
+                let edit = change.plan(state, &config)?;
+                change
+                    .check_memory(state, memory, &edit)
+                    .map(|()| edits.push(edit))
             })
             .await;
         result.map_err(|Refusal { message, .. }| {
@@ -227,10 +236,10 @@ impl SecurityService {
     }
 
     async fn administer(&mut self, call: Arc<AdminCall>, arrived: Instant) -> SecurityEvent {
-        let planned = Arc::clone(&call);
+        let (planned, memory) = (Arc::clone(&call), self.memory);
         let plan = move |state: &SecurityState, edits: &mut Vec<Edit>| {
             (
-                response(&planned, &*planned.request.execute(Ok(state), edits)),
+                response(&planned, &*planned.request.execute(Ok(state), memory, edits)),
                 edits.len(),
             )
         };

@@ -65,7 +65,7 @@ impl Subject {
             Subject::Acl => alter_acl(value.is_some()),
         };
         let mut edits = Vec::new();
-        request.execute(Ok(state), &mut edits);
+        request.execute(Ok(state), Default::default(), &mut edits);
         edits
     }
 
