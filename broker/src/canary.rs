@@ -215,6 +215,10 @@ pub enum Mutant {
     HigherSerialReplacesCopy,
     /// A topic that was changed during a recovery gets none of the settings in a late copy.
     AlteredTopicIgnoresCopy,
+    /// A broker's retention and durability stop applying when it is removed or rebuilt.
+    DefaultsLeaveWithBroker,
+    /// A `min.insync.replicas` that nobody chose stays as it was when the default changes.
+    MinIsrIgnoresDefault,
 }
 
 #[cfg(feature = "canary")]

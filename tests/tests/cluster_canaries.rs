@@ -357,6 +357,17 @@ fn assert_caught(mutant: Mutant) {
 }
 
 #[test]
+fn defaults_that_stop_applying_are_caught() {
+    let rebuilt = RECORDS.with_scenario(Some(Scenario::RebuiltHost));
+    for (mutant, symptom) in [
+        (Mutant::DefaultsLeaveWithBroker, "nobody deleted beyond"),
+        (Mutant::MinIsrIgnoresDefault, "min.insync.replicas"),
+    ] {
+        assert_mode_catches(Canary::Mutant(mutant), rebuilt, symptom);
+    }
+}
+
+#[test]
 fn random_seeds_find_brokers_that_apply_their_own_defaults() {
     assert_caught(Mutant::BrokersKeepOwnDefaults);
 }

@@ -24,6 +24,11 @@ fn a_run_depends_only_on_its_seed() {
 }
 
 #[test]
+fn a_rebuilt_host_weakens_no_default() {
+    told(Scenario::RebuiltHost, 2);
+}
+
+#[test]
 fn an_outage_costs_nothing_that_was_acknowledged() {
     told(Scenario::Outage, 20);
 }

@@ -33,6 +33,11 @@ pub(crate) static EXTRAS: LazyLock<Vec<Extra>> = LazyLock::new(|| {
     extras
 });
 
+/// The rule for the default of a topic setting.
+pub(crate) fn rule(key: &str) -> Option<Rule> {
+    topic_rules().find(|rule| rule.key == key)
+}
+
 fn topic_rules() -> impl Iterator<Item = Rule> {
     TOPIC_KEYS.iter().filter_map(|row| {
         Some(Rule {
@@ -66,6 +71,19 @@ impl Rule {
     pub(crate) fn show(&self, defaults: &TopicValues) -> String {
         self.row.show(defaults)
     }
+
+    /// `None` for an invalid value.
+    pub(crate) fn rank_of(&self, text: &str) -> Option<u64> {
+        let mut values = TopicValues::default();
+        self.row.set(&mut values, text).ok()?;
+        Some(self.get(&values))
+    }
+
+    pub(crate) fn show_rank(&self, rank: u64) -> String {
+        let mut values = TopicValues::default();
+        self.set(&mut values, rank);
+        self.show(&values)
+    }
 }
 
 /// A setting outside [`super::TopicSettings`]. The controller knows it only from the brokers' profiles.
@@ -89,12 +107,10 @@ impl Extra {
     }
 
     pub(crate) fn show(&self, rank: u64) -> String {
-        let Kind::Topic(rule) = &self.kind else {
-            return rank.to_string();
-        };
-        let mut values = TopicValues::default();
-        rule.set(&mut values, rank);
-        rule.show(&values)
+        match &self.kind {
+            Kind::Topic(rule) => rule.show_rank(rank),
+            Kind::Broker(_) => rank.to_string(),
+        }
     }
 
     /// Whether it is a topic setting that has an effect on this topic.

@@ -6,7 +6,7 @@ use super::group::{GROUP_KEYS, GroupOverrides};
 pub(crate) use super::key::ValueType;
 use super::live::{LiveSettings, Overrides};
 use super::topic::{INERT_KEYS, InertKey, TOPIC_KEYS, TopicKey};
-use super::{KEYS, Key, TopicConfig, TopicSettings};
+use super::{Inherited, KEYS, Key, TopicConfig, TopicSettings, ValueSource};
 
 /// Where a value comes from, with Kafka's numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,6 +27,32 @@ pub(crate) struct Candidate {
     /// `None` for a password.
     pub(crate) value: Option<String>,
     pub(crate) origin: Origin,
+}
+
+impl Candidate {
+    /// Kafka has no number for most of these sources, so the name has a [remark].
+    fn inherited(topic_key: &str, inherited: &Inherited) -> Option<Candidate> {
+        let (origin, remark) = match inherited.source {
+            ValueSource::Default => return None,
+            ValueSource::Cluster => (Origin::DynamicCluster, "cluster".to_owned()),
+            ValueSource::Static(it) => (Origin::Broker, format!("static on broker {}", it.node)),
+            ValueSource::Broker(it) => (Origin::DynamicBroker, format!("broker {}", it.node)),
+            ValueSource::Kept(it) => (Origin::Broker, format!("kept from broker {}", it.node)),
+            ValueSource::ReplicationFactor => (Origin::Default, "replication factor".to_owned()),
+            ValueSource::Journal => (Origin::Broker, "smallest journal".to_owned()),
+            ValueSource::InternalTopic => (Origin::Default, "built in".to_owned()),
+        };
+        Some(Candidate {
+            name: format!("{} ({remark})", Key::defaults_of(topic_key).next()?.name),
+            value: Some(inherited.value.clone()),
+            origin,
+        })
+    }
+}
+
+/// The source that a synonym's name gives in parentheses, for display.
+pub(crate) fn remark(synonym: &str) -> Option<&str> {
+    synonym.split_once(" (")?.1.strip_suffix(')')
 }
 
 /// One setting of a topic, group or broker.
@@ -180,7 +206,7 @@ impl<'a> Describer<'a> {
     ) -> BTreeMap<&'c str, String> {
         let mut values = config.describe(settings);
         for key in TOPIC_KEYS.iter().filter(|key| key.field.is_option) {
-            if config.overrides().all(|(name, _)| name != key.name) {
+            if config.applied().all(|(name, _)| name != key.name) {
                 let given = self
                     .layers
                     .iter()
@@ -198,17 +224,25 @@ impl<'a> Describer<'a> {
             values.entry(key.name).or_insert_with(|| key.default.to_owned());
         }
         let described = values.into_iter().map(|(name, value)| {
-            let own = config.overrides().any(|(key, _)| key == name).then(|| Candidate {
-                name: name.to_owned(),
-                value: Some(value.clone()),
-                origin: Origin::Topic,
-            });
+            let inherited = config
+                .inherited()
+                .get(name)
+                .and_then(|it| Candidate::inherited(name, it));
+            let own = config
+                .overrides()
+                .find(|(key, _)| *key == name)
+                .map(|(_, chosen)| Candidate {
+                    name: name.to_owned(),
+                    value: Some(if inherited.is_some() { chosen } else { &value }.to_owned()),
+                    origin: Origin::Topic,
+                });
             Described {
                 name: name.to_owned(),
                 value: Some(value),
                 value_type: topic_value_type(name),
-                candidates: own
+                candidates: inherited
                     .into_iter()
+                    .chain(own)
                     .chain(self.candidates(&BrokerEntry::inherited_by(name)))
                     .collect(),
                 doc: TopicKey::find(name).map(|key| key.doc),

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use super::etcd::{EtcdTls, EtcdUser};
 use super::{
-    BrokerSettings, Config, ConfigError, HostPort, KEYS, Key, Layer, MetadataChoice, Source, foreign,
-    is_loopback, layering, listeners, security, units,
+    BrokerSettings, Config, ConfigError, HostPort, KEYS, Key, Layer, MetadataChoice, Source, conflicts,
+    foreign, is_loopback, layering, listeners, security, units,
 };
 
 impl Config {
@@ -171,6 +171,9 @@ impl Draft {
             .map_err(ConfigError::Contradiction)?;
         check_addresses(&config)?;
         check_limits(&config)?;
+        for conflict in conflicts::of(&config) {
+            tracing::warn!("{conflict}");
+        }
         Ok(config)
     }
 }

@@ -131,6 +131,11 @@ impl Key {
         }
     }
 
+    /// The name that all spellings of this setting share.
+    pub(super) fn meaning(&self) -> &'static str {
+        self.topic_key().unwrap_or(self.name)
+    }
+
     /// The settings that give the default of a topic setting, in order of precedence.
     pub(super) fn defaults_of(topic_key: &str) -> impl DoubleEndedIterator<Item = &'static Key> {
         KEYS.iter().filter(move |key| key.topic_key() == Some(topic_key))

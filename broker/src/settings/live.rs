@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::agreement::{EXTRAS, RULES};
 use super::draft::check_limits;
+use super::goal::MIN_ISR;
+use super::min_isr::MinIsrDefault;
 use super::topic::TOPIC_KEYS;
-use super::{BrokerSettings, Config, Draft, KEYS, Key, foreign, suggestion, units};
+use super::{BrokerSettings, Config, Draft, KEYS, Key, conflicts, foreign, suggestion, units};
 
 const MAX_VALUE_BYTES: usize = 16 << 10;
 /// Kafka changes these at run time. They tune what does not exist here, so they are stored without any effect.
@@ -55,9 +57,7 @@ impl StoredSettings {
             let values = BrokerSettings::of(overrides);
             let rules = RULES.iter().map(|rule| (rule.key, rule.get(&values.topic)));
             let all = rules.chain(EXTRAS.iter().map(|extra| (extra.key, extra.get(&values))));
-            let set = all.filter(|(name, _)| {
-                rows(overrides).any(|(key, _)| key.topic_key().unwrap_or(key.name) == *name)
-            });
+            let set = all.filter(|(name, _)| rows(overrides).any(|(key, _)| key.meaning() == *name));
             ranks.extend(set.map(|(name, rank)| ((*scope, name), rank)));
         }
         ranks
@@ -93,9 +93,15 @@ pub(crate) fn validate(name: &str, value: &str) -> Result<String, String> {
             Err(invalid(format!("it is longer than {MAX_VALUE_BYTES} bytes")))
         }
         Some(key) if key.is_live() => {
-            let value =
-                units::normalize(name, foreign::unlimited(key, value).unwrap_or(value)).map_err(invalid)?;
-            key.set(&mut Draft::default(), &value).map_err(invalid)?;
+            let value = match (name, value) {
+                // Kafka's "unlimited". In a file it stands for the default, which here could lower the limit.
+                ("max.connections", "2147483647") => "10000000",
+                _ => value,
+            };
+            let value = units::normalize(name, value).map_err(invalid)?;
+            let mut draft = Draft::default();
+            key.set(&mut draft, &value).map_err(invalid)?;
+            check_intent(key, &value, &draft.settings).map_err(|why| invalid(why.to_owned()))?;
             Ok(value)
         }
         Some(_) => Err(format!(
@@ -106,6 +112,47 @@ pub(crate) fn validate(name: &str, value: &str) -> Result<String, String> {
             .map_err(invalid),
         None => Err(why_unknown(name)),
     }
+}
+
+/// Refuses values that a file may have, but that would not do what their user expects.
+fn check_intent(key: &Key, value: &str, parsed: &BrokerSettings) -> Result<(), &'static str> {
+    let is_leader_selector = matches!(value.rsplit('.').next(), Some("LeaderSelector" | ""));
+    match key.name {
+        "replica.selector.class" if !parsed.selects_by_rack && !is_leader_selector => {
+            Err("plugins are not supported; expected RackAwareReplicaSelector or LeaderSelector")
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The stored settings of one scope after a request. With `unset` as `None`, `set` replaces all of them.
+///
+/// A value removes the stored spellings that would take precedence over it.
+pub(crate) fn changed<'a>(
+    stored: &Overrides,
+    set: impl IntoIterator<Item = (&'a str, &'a str)>,
+    unset: Option<&[String]>,
+) -> Result<Overrides, String> {
+    let valid = set
+        .into_iter()
+        .map(|(name, value)| Ok((name.to_owned(), validate(name, value)?)));
+    let set = valid.collect::<Result<Overrides, String>>()?;
+    let alone = |name: &str| BrokerSettings::of(&[(name.to_owned(), set[name].clone())].into()).topic;
+    let mut settings = stored.clone();
+    settings.retain(|name, _| unset.is_some_and(|unset| !unset.contains(name)));
+    for (key, _) in rows(&set) {
+        for finer in key.finer_units() {
+            if set.contains_key(finer) && alone(finer) != alone(key.name) {
+                return Err(format!(
+                    "'{finer}' and '{}' are the same setting; give only one of them",
+                    key.name
+                ));
+            }
+            settings.remove(finer);
+        }
+    }
+    settings.extend(set);
+    Ok(settings)
 }
 
 fn why_unknown(name: &str) -> String {
@@ -213,6 +260,13 @@ impl LiveSettings {
         &self.stored
     }
 
+    pub(crate) fn min_isr(&self) -> MinIsrDefault {
+        MinIsrDefault {
+            replicas: self.values.topic.settings.min_insync_replicas,
+            is_stored: self.stored.of(Scope::Cluster).contains_key(MIN_ISR),
+        }
+    }
+
     pub(crate) fn max_batch_bytes(&self) -> usize {
         self.max_batch_bytes
     }
@@ -228,8 +282,28 @@ impl LiveSettings {
 
     /// Checks the rules between settings that a change from `before` could break.
     pub(crate) fn check(&self, before: &LiveSettings) -> Result<(), String> {
-        let (bytes, most) = (self.config.topic_defaults.max_message_bytes, self.max_batch_bytes);
-        if bytes <= before.config.topic_defaults.max_message_bytes {
+        // This broker's stored settings must not hide what the change means for the others.
+        let scopes = self.stored.0.keys().copied();
+        let mut scopes = scopes.chain([Scope::Cluster, Scope::Broker(self.base.node_id)]);
+        scopes.try_for_each(|scope| self.check_scope(before, scope))
+    }
+
+    /// The settings of a broker that has this one's file, and the stored settings of `scope`.
+    fn config_of(&self, scope: Scope) -> Config {
+        overlay(
+            &overlay(&self.base, self.stored.of(Scope::Cluster)),
+            self.stored.of(scope),
+        )
+    }
+
+    fn check_scope(&self, before: &LiveSettings, scope: Scope) -> Result<(), String> {
+        let (old, new) = (before.config_of(scope), self.config_of(scope));
+        let known = conflicts::of(&old);
+        if let Some(conflict) = conflicts::of(&new).into_iter().find(|it| !known.contains(it)) {
+            return Err(conflict);
+        }
+        let (bytes, most) = (new.topic_defaults.max_message_bytes, self.max_batch_bytes);
+        if bytes <= old.topic_defaults.max_message_bytes {
             return Ok(());
         }
         if bytes > most.max(before.base.topic_defaults.max_message_bytes) {
@@ -237,7 +311,7 @@ impl LiveSettings {
                 "message.max.bytes ({bytes}) is more than the journal takes ({most}); restart with a larger log.journal.bytes first"
             ));
         }
-        check_limits(&self.config).map_err(|error| error.to_string())
+        check_limits(&new).map_err(|error| error.to_string())
     }
 
     /// Takes the live settings from `fresh`, a new reading of file, environment and flags.
@@ -269,11 +343,10 @@ impl LiveSettings {
 
     /// Whether a setting or a synonym is stored for this broker.
     fn is_stored(&self, name: &str) -> bool {
-        let meaning = |key: &Key| key.topic_key().unwrap_or(key.name);
         let [own, cluster, _] = self.layers();
         rows(own)
             .chain(rows(cluster))
-            .any(|(key, _)| Some(meaning(key)) == Key::find(name).map(meaning))
+            .any(|(key, _)| Some(key.meaning()) == Key::find(name).map(Key::meaning))
     }
 }
 
@@ -353,10 +426,78 @@ mod tests {
     }
 
     #[test]
+    fn the_last_spelling_applies() {
+        let after = |stored, set| {
+            let set = overrides(set);
+            changed(
+                &overrides(stored),
+                set.iter().map(|(key, value)| (&**key, &**value)),
+                Some(&[]),
+            )
+        };
+        for (stored, set) in [
+            (
+                "log.retention.ms=5 log.retention.minutes=1",
+                "log.retention.hours=720",
+            ),
+            ("log.retention.ms=5", "log.retention.minutes=-1"),
+            ("log.roll.ms=5", "log.roll.hours=1"),
+            ("", "log.roll.ms=3600000 log.roll.hours=1"),
+        ] {
+            assert_eq!(after(stored, set), Ok(overrides(set)));
+        }
+        assert!(
+            after("", "log.retention.ms=5 log.retention.hours=720")
+                .unwrap_err()
+                .contains("only one")
+        );
+    }
+
+    #[test]
+    fn a_change_may_not_add_a_conflict_on_any_broker() {
+        for (base, own, cluster, cause) in [
+            ("", "", "num.partitions=100001", "max.partitions.per.topic"),
+            (
+                "",
+                "num.partitions=1",
+                "num.partitions=100001",
+                "max.partitions.per.topic",
+            ),
+            (
+                "",
+                "message.max.bytes=100",
+                "message.max.bytes=5000000",
+                "journal",
+            ),
+            ("", "", "max.connections.per.ip=0", "overrides"),
+            (
+                "log.cleaner.min.compaction.lag.ms=9",
+                "",
+                "log.cleaner.max.compaction.lag.ms=8",
+                "is above",
+            ),
+        ] {
+            let refused = live(base, cluster, own);
+            assert!(
+                refused.check(&live(base, "", own)).unwrap_err().contains(cause),
+                "{cluster}"
+            );
+            // An earlier release may have stored it.
+            assert_eq!(
+                live(base, &format!("{cluster} log.level=info"), own).check(&refused),
+                Ok(())
+            );
+        }
+    }
+
+    #[test]
     fn values_are_validated_and_normalized() {
+        assert_eq!(validate("max.connections", "2147483647").unwrap(), "10000000");
         assert_eq!(validate("log.retention.ms", " 2h").unwrap(), "7200000");
         for (name, value, cause) in [
             ("log.retention.ms", "soon", "invalid value"),
+            ("log.retention.hours", "9223372036854775807", "too large"),
+            ("replica.selector.class", "com.example.Nearest", "plugins"),
             ("log.level", "loud", "a level is one of"),
             ("broker.rack", "a", "restart"),
             ("log.cleanup.policy", "compact", "cleanup.policy per topic"),

@@ -71,6 +71,11 @@ pub(super) struct Broker {
     suspect: BTreeMap<PartitionId, LeaderEpoch>,
 }
 
+/// The id of a data directory as records have it.
+pub(super) fn disk_name(disk: DiskId) -> String {
+    format!("{:032x}", u128::from_be_bytes(disk.0))
+}
+
 impl Broker {
     fn enter(&mut self, state: BrokerState) {
         tracing::info!(node = %self.info.node, from = ?self.state, to = ?state, "broker");
@@ -120,7 +125,7 @@ impl Broker {
         BrokerRecord {
             generation: self.info.generation,
             life: self.incarnation,
-            disk: format!("{:032x}", u128::from_be_bytes(self.disk.0)),
+            disk: disk_name(self.disk),
             host: self.info.host.clone(),
             port: self.info.port,
             shards: self.info.shards,

@@ -9,7 +9,6 @@ use std::collections::VecDeque;
 use super::admin::Outcome;
 use super::brokers::BrokerState;
 use super::changes::Item;
-use super::defaults::Profile;
 use super::jobs::Finish;
 use super::registrar::Registrar;
 use super::{Controller, Outbox};
@@ -95,7 +94,9 @@ impl Controller {
         tracing::info!(node, "broker forgotten");
         self.brokers.forget(node);
         self.changes.note(Item::Brokers);
-        self.apply_profile(node, Profile::default());
+        if self.defaults.remove(node) {
+            self.refresh_topic_settings();
+        }
         self.stop_awaiting(node, out);
         self.exempt_former_members();
         self.registrar.on_broker_removed(node);

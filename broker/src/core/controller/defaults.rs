@@ -2,8 +2,8 @@
 //!
 //! Every broker reports its topic defaults and the largest batch that its journal takes: its profile. Where defaults differ, the value
 //! that keeps or accepts more data wins. So a longer retention applies as soon as one broker has it, and a shorter one when all have. A broker
-//! whose own default lost is sent the winner as if the topic had set it. Profiles are stored with the brokers' records, so a broker counts while it
-//! is down, until it is forgotten.
+//! whose own default lost is sent the winner with each topic, as an inherited value. Profiles are stored, so a broker counts while it is down. When it
+//! leaves, its retention and durability are [kept](super::kept_defaults).
 //!
 //! Protocol version 1 has no field for a profile. It travels in a heartbeat's `ends`, as partitions of a reserved topic id, which older controllers
 //! ignore. Older brokers report none and keep their own defaults.
@@ -13,28 +13,41 @@ use std::collections::BTreeMap;
 use ringfence_engine::types::{Offset, PartitionId, TopicId};
 use serde::{Deserialize, Serialize};
 
+use super::kept_defaults::{GUARDED, KEPT_DEFAULTS, Kept, KeptDefaults};
 use crate::canary::Mutant;
+use crate::core::metadata::Transaction;
+use crate::core::metadata::copy::MetadataCopy;
+use crate::core::metadata::records::encode;
 use crate::core::metadata::topic::Topic;
-use crate::core::metadata::topic_state::GOAL;
+use crate::core::metadata::topic_state::{GOAL, INHERITED};
 use crate::protocol::native::{ReplicaEnd, Setting};
-use crate::settings::agreement::{EXTRAS, Extra, RULES, Rule};
-use crate::settings::goal::{DEFAULT_FACTOR, Factors, OFFSETS_FACTOR};
+use crate::settings::agreement::{self, EXTRAS, Extra, RULES, Rule};
+use crate::settings::goal::{DEFAULT_FACTOR, Factors, MIN_ISR, OFFSETS_FACTOR};
 use crate::settings::live::{LiveSettings, Scope};
-use crate::settings::{BrokerSettings, TopicSettings, TopicValues};
+use crate::settings::min_isr::MinIsrDefault;
+use crate::settings::{
+    BrokerSettings, Holder, MAX_MESSAGE_BYTES, TopicConfig, TopicSettings, TopicValues, ValueSource,
+};
 
 const CARRIER: TopicId = TopicId(*b"broker-defaults.");
-const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 const MAX_BATCH_BYTES: &str = "journal.max.batch.bytes";
 const BATCH_POSITION: u32 = 0;
+/// Reported by a broker that tells inherited values from chosen ones. Others get both as settings of the topic.
+const KNOWS_SOURCES: &str = "knows.sources";
+const SOURCES_POSITION: u32 = 99;
 const DIFFERENT: &str = "brokers differ in a topic default, and all use this value; configure them alike";
 const PARTITIONS: &str = "num.partitions";
 
 fn key_at(index: u32) -> Option<&'static str> {
     let rules = RULES.iter().map(|rule| (rule.position(), rule.key));
     let extras = EXTRAS.iter().map(|extra| (extra.position, extra.key));
-    let mut all = std::iter::once((BATCH_POSITION, MAX_BATCH_BYTES))
-        .chain(rules)
-        .chain(extras);
+    let mut all = [
+        (BATCH_POSITION, MAX_BATCH_BYTES),
+        (SOURCES_POSITION, KNOWS_SOURCES),
+    ]
+    .into_iter()
+    .chain(rules)
+    .chain(extras);
     all.find_map(|(position, key)| (position == index).then_some(key))
 }
 
@@ -63,7 +76,11 @@ pub fn report(defaults: &TopicSettings, max_batch_bytes: usize) -> Vec<ReplicaEn
     let defaults = TopicValues::new(defaults.clone());
     let rules = RULES.iter().map(|rule| (rule.position(), rule.get(&defaults)));
     let batch = (BATCH_POSITION, max_batch_bytes as u64);
-    std::iter::once(batch).chain(rules).map(entry).collect()
+    std::iter::once(batch)
+        .chain(rules)
+        .chain([(SOURCES_POSITION, 1)])
+        .map(entry)
+        .collect()
 }
 
 /// What one broker reported; empty for an older one. Its field is part of the broker's record.
@@ -108,6 +125,13 @@ pub(super) struct ClusterDefaults {
     profiles: BTreeMap<u32, Profile>,
     /// Defaults that were set at run time. They replace what a broker reported, which is outdated while it is down.
     stored: BTreeMap<(Scope, &'static str), u64>,
+    kept: KeptDefaults,
+    /// `kept` as the store has it.
+    written: KeptDefaults,
+    /// The same for the write in flight.
+    writing: Option<KeptDefaults>,
+    /// Nothing has changed since [`ClusterDefaults::settle`].
+    is_settled: bool,
 }
 
 impl ClusterDefaults {
@@ -118,6 +142,10 @@ impl ClusterDefaults {
             own,
             profiles: BTreeMap::new(),
             stored: BTreeMap::new(),
+            kept: KeptDefaults::default(),
+            written: KeptDefaults::default(),
+            writing: None,
+            is_settled: true,
         }
     }
 
@@ -137,24 +165,27 @@ impl ClusterDefaults {
         );
         let has_changed = (&own, &stored) != (&self.own, &self.stored);
         (self.own, self.stored) = (own, stored);
-        self.agreed = self.agree();
+        self.agree();
         has_changed
     }
 
-    /// Sets a broker's profile. Returns whether the settings of topics may have changed.
-    pub(super) fn set(&mut self, node: u32, profile: Profile) -> bool {
-        if self.profiles.get(&node).unwrap_or(&Profile::default()) == &profile
-            || Mutant::BrokersKeepOwnDefaults.is_on()
-        {
+    /// Sets the profile of a broker with this data directory. Returns whether the settings of topics may have changed.
+    pub(super) fn set(&mut self, node: u32, disk: &str, profile: Profile) -> bool {
+        if Mutant::BrokersKeepOwnDefaults.is_on() {
             return false;
         }
-        let differs = self.profiles.values().any(|other| *other != profile);
+        let is_rebuilt = self.kept.is_rebuilt(node, disk) && self.remove(node);
+        let has_new_ranks = self.kept.set_member(node, disk, |key| profile.get(key));
+        let known = self.profiles.get(&node);
+        if !is_rebuilt && !has_new_ranks && known.unwrap_or(&Profile::default()) == &profile {
+            return false;
+        }
+        let differs = known.is_some() || self.profiles.values().any(|other| *other != profile);
         match profile.profile.is_empty() {
             true => self.profiles.remove(&node),
             false => self.profiles.insert(node, profile),
         };
-        let agreed = self.agree();
-        std::mem::replace(&mut self.agreed, agreed) != self.agreed || differs
+        self.agree() || differs || is_rebuilt
     }
 
     /// Removes a broker, and keeps its retention and durability. Returns whether the settings of topics may have changed.
@@ -267,17 +298,50 @@ impl ClusterDefaults {
                 rule.set(&mut agreed, largest);
             }
         }
-        agreed
+        self.is_settled = false;
+        std::mem::replace(&mut self.agreed, agreed) != self.agreed
+    }
+
+    fn of_cluster(&self, key: &'static str) -> Option<u64> {
+        self.stored.get(&(Scope::Cluster, key)).copied()
+    }
+
+    /// The members' defaults. One that has not reported in this term may have two.
+    fn ranks(&self, key: &'static str) -> impl Iterator<Item = (u32, u64)> {
+        let reported = self
+            .profiles
+            .iter()
+            .map(move |(node, profile)| (*node, profile.get(key)));
+        let recorded = self.kept.ranks(key).map(|(node, rank)| (node, Some(rank)));
+        reported.chain(recorded).filter_map(move |(node, rank)| {
+            let stored = self.stored.get(&(Scope::Broker(node), key)).copied();
+            Some((node, stored.or(self.of_cluster(key)).or(rank)?))
+        })
     }
 
     fn largest(&self, key: &'static str) -> Option<u64> {
-        let stored = |scope| self.stored.get(&(scope, key)).copied();
-        let rank = |(node, profile): (&u32, &Profile)| {
-            stored(Scope::Broker(*node))
-                .or(stored(Scope::Cluster))
-                .or(profile.get(key))
-        };
-        self.profiles.iter().filter_map(rank).max()
+        let kept = self.kept.get(key, self.of_cluster(key)).map(|kept| kept.rank);
+        self.ranks(key).map(|(_, rank)| rank).chain(kept).max()
+    }
+
+    /// Where the agreed default of this rank comes from.
+    fn source(&self, key: &'static str, rank: Option<u64>) -> ValueSource {
+        let over = self.of_cluster(key);
+        let member = self.ranks(key).find(|(_, own)| Some(*own) == rank);
+        let kept = self.kept.get(key, over).filter(|kept| Some(kept.rank) == rank);
+        match member.map(|(node, _)| Holder { node, over }) {
+            _ if over == rank => ValueSource::Cluster,
+            Some(it) if self.stored.contains_key(&(Scope::Broker(it.node), key)) => ValueSource::Broker(it),
+            Some(it) => ValueSource::Static(it),
+            None => kept.map_or(ValueSource::Default, |kept| ValueSource::Kept(kept.holder)),
+        }
+    }
+
+    pub(super) fn min_isr(&self) -> MinIsrDefault {
+        MinIsrDefault {
+            replicas: self.agreed().min_insync_replicas,
+            is_stored: self.of_cluster(MIN_ISR).is_some(),
+        }
     }
 
     /// The agreed value of one of the [`EXTRAS`], if this profile has another.
@@ -338,41 +402,57 @@ impl ClusterDefaults {
         let Some(profile) = self.profiles.get(&node) else {
             return;
         };
-        let setting = |key: &str, value| Setting {
+        let setting = |(key, value): (&str, &str)| Setting {
             key: key.to_owned(),
-            value,
+            value: value.to_owned(),
         };
-        for rule in RULES
-            .iter()
-            .filter(|rule| profile.is_overruled(rule, &self.agreed))
-        {
-            if settings.iter().all(|own| own.key != rule.key) {
-                settings.push(setting(rule.key, rule.show(&self.agreed)));
+        let config = self.config_for(profile, topic);
+        let inherited = config.inherited().iter().map(|(key, inherited)| Setting {
+            key: format!("{INHERITED}{key}"),
+            value: serde_json::json!(inherited).to_string(),
+        });
+        *settings = match profile.get(KNOWS_SOURCES) {
+            Some(_) => config.overrides().map(setting).chain(inherited).collect(),
+            None => config.applied().map(setting).collect(),
+        };
+        let goal = config.goal.filter(|_| profile.get(DEFAULT_FACTOR).is_some());
+        if let Some(goal) = goal.and_then(|goal| serde_json::to_string(&goal).ok()) {
+            settings.push(setting((GOAL, &goal)));
+        }
+    }
+
+    /// A topic's settings with all that it inherits on a broker with this profile.
+    fn config_for(&self, profile: &Profile, topic: &Topic) -> TopicConfig {
+        let mut config = topic.config.clone();
+        for rule in RULES.iter().filter(|rule| !topic.config.is_chosen(rule.key)) {
+            if profile.is_overruled(rule, &self.agreed) {
+                let source = self.source(rule.key, Some(rule.get(&self.agreed)));
+                config.inherit(rule.key, rule.show(&self.agreed), source);
             }
         }
         for extra in EXTRAS.iter().filter(|extra| extra.applies_to(&topic.config)) {
-            if settings.iter().all(|own| own.key != extra.key) {
-                settings.extend(
-                    self.overruling(profile, extra)
-                        .map(|value| setting(extra.key, value)),
-                );
+            if let Some(value) = self
+                .overruling(profile, extra)
+                .filter(|_| !config.is_chosen(extra.key))
+            {
+                config.inherit(extra.key, value, self.source(extra.key, self.largest(extra.key)));
             }
         }
-        if let Some(goal) = topic
-            .config
-            .goal
-            .filter(|_| profile.get(DEFAULT_FACTOR).is_some())
+        // The value in the topic's record is in force, whatever the default is by now.
+        let (min_isr, default) = (
+            topic.settings.min_insync_replicas,
+            self.agreed().min_insync_replicas,
+        );
+        if let Some(source) = config.inherited().get(MIN_ISR).map(|it| it.source)
+            && min_isr != default
         {
-            settings.extend(
-                serde_json::to_string(&goal)
-                    .ok()
-                    .map(|value| setting(GOAL, value)),
-            );
+            let source = Some(source).filter(|it| min_isr < default && it.holder().is_some());
+            config.inherit(MIN_ISR, min_isr, source.unwrap_or(ValueSource::ReplicationFactor));
         }
         if let Some(limit) = self.replica_limit(profile, topic) {
-            settings.retain(|own| own.key != MAX_MESSAGE_BYTES);
-            settings.push(setting(MAX_MESSAGE_BYTES, limit.to_string()));
+            config.inherit(MAX_MESSAGE_BYTES, limit, ValueSource::Journal);
         }
+        config
     }
 
     /// The largest batch that all replicas of a topic can store, if a leader with this profile would accept larger ones.
@@ -397,9 +477,9 @@ mod tests {
     use ringfence_engine::batch::TimestampType;
 
     use super::*;
-    use crate::core::metadata::records::{PartitionRecord, ThrottleRecord, decode, encode};
+    use crate::core::metadata::records::{PartitionRecord, ThrottleRecord, decode};
     use crate::protocol::native::TopicState;
-    use crate::settings::{Durability, TopicConfig};
+    use crate::settings::Durability;
 
     const LARGE: usize = 8 << 20;
 
@@ -428,8 +508,12 @@ mod tests {
 
     fn cluster(batch_limit_of_2: usize) -> ClusterDefaults {
         let mut cluster = ClusterDefaults::new(careless());
-        cluster.set(1, Profile::reported(&report(&careless(), LARGE)));
-        assert!(cluster.set(2, Profile::reported(&report(&careful(), batch_limit_of_2))));
+        cluster.set(1, "disk", Profile::reported(&report(&careless(), LARGE)));
+        assert!(cluster.set(
+            2,
+            "disk",
+            Profile::reported(&report(&careful(), batch_limit_of_2))
+        ));
         cluster
     }
 
@@ -456,7 +540,7 @@ mod tests {
             applied(&cluster, &[("retention.ms", "5")], &[1]).retention_ms,
             Some(5)
         );
-        assert!(cluster.set(2, Profile::reported(&report(&careless(), LARGE))));
+        assert!(cluster.set(2, "disk", Profile::reported(&report(&careless(), LARGE))));
         assert_eq!(applied(&cluster, &[], &[1]), careless());
     }
 
@@ -475,10 +559,12 @@ mod tests {
         let mut cluster = cluster(LARGE);
         cluster.set(
             3,
+            "disk",
             with_extras(&[("log.cleaner.delete.retention.ms", "5"), (DEFAULT_FACTOR, "4")]),
         );
         assert!(cluster.set(
             4,
+            "disk",
             with_extras(&[("log.cleaner.min.cleanable.ratio", "0.75"), (PARTITIONS, "6")])
         ));
         assert_eq!((cluster.factors(2).default, cluster.partitions(1)), (4, 6));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use ringfence_engine::types::PartitionId;
 
-use super::brokers::HeartbeatOutcome;
+use super::brokers::{HeartbeatOutcome, disk_name};
 use super::changes::Item;
 use super::comparison::is_candidate;
 use super::defaults::Profile;
@@ -16,7 +16,7 @@ use crate::core::features::FeatureLevel;
 use crate::core::metadata::records::{CHUNK, PartitionRecord};
 use crate::protocol::error::WireError;
 use crate::protocol::native::cause::RefusalCause;
-use crate::protocol::native::{Refusal, Response, SessionRequest};
+use crate::protocol::native::{DiskId, Refusal, Response, SessionRequest};
 use crate::settings::compaction::Cleanup;
 
 impl Controller {
@@ -74,7 +74,7 @@ impl Controller {
                 }
             }
         }
-        self.apply_profile(node, Profile::reported(&request.ends));
+        self.apply_profile(node, request.disk, Profile::reported(&request.ends));
         self.dirty.extend(self.survivors.confirm(node));
         for wanted in &request.wanted {
             let isr_request = IsrChangeRequest {
@@ -114,8 +114,8 @@ impl Controller {
     }
 
     /// Applies a broker's defaults and limits to all topics, if they change anything.
-    pub(super) fn apply_profile(&mut self, node: u32, profile: Profile) {
-        if self.defaults.set(node, profile) {
+    fn apply_profile(&mut self, node: u32, disk: DiskId, profile: Profile) {
+        if self.defaults.set(node, &disk_name(disk), profile) {
             self.refresh_topic_settings();
         }
     }

@@ -28,10 +28,12 @@ pub(crate) mod history;
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
 mod jobs;
+mod kept_defaults;
 mod lineage;
 mod membership;
 mod merge;
 mod metrics;
+mod min_isr;
 mod partition_admin;
 pub(crate) mod partition_machine;
 mod placement;
@@ -217,6 +219,7 @@ pub struct Controller {
     epoch: ControllerEpoch,
     brokers: Brokers,
     defaults: ClusterDefaults,
+    min_isr_review: min_isr::MinIsrReview,
     topics: BTreeMap<TopicId, StoredTopic>,
     names: BTreeMap<String, TopicId>,
     deletions: BTreeMap<TopicId, Deletion>,
@@ -294,6 +297,7 @@ impl Controller {
         let lineage = Lineage::begin(&records, epoch, now.wall_ms)?;
         let mut controller = Controller {
             defaults: ClusterDefaults::new(settings.defaults.clone()),
+            min_isr_review: min_isr::MinIsrReview::default(),
             settings,
             topic_budget: TopicBudget::default(),
             epoch,
@@ -535,6 +539,7 @@ impl Controller {
         self.survey_leaderless(now.mono);
         self.end_surveys(now.mono);
         self.write_records(out);
+        self.follow_defaults(out);
         self.finish_waiters(out);
         self.remove_tombstones(out);
         self.try_complete_recovery(out);

@@ -11,6 +11,7 @@ use super::{Controller, Outbox, chunk_of};
 use crate::core::metadata::assignment::check_brokers;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{ElectRequest, ElectionKind, ReassignRequest, Refusal};
+use crate::settings::goal::MIN_ISR;
 
 impl Controller {
     /// The partitions that a request names; all when it names none.
@@ -64,7 +65,13 @@ impl Controller {
             return Ok(Outcome::Busy);
         }
         let topic = &stored.topic;
-        let (id, least) = (topic.id, topic.settings.min_insync_replicas as usize);
+        let id = topic.id;
+        let mut counts = Vec::from_iter(
+            topic
+                .partitions
+                .iter()
+                .map(|record| record.target_replica_count()),
+        );
         let usable_brokers = nodes(&self.usable_brokers());
         let mut moves = Vec::new();
         for wanted in &request.moves {
@@ -78,7 +85,7 @@ impl Controller {
                 0 => record.replicas.len() - record.adding.len(),
                 copies => copies,
             };
-            check_count(copies, least)?;
+            counts[wanted.partition as usize] = u16::try_from(copies).unwrap_or(u16::MAX);
             // An existing replica may stay even if its broker is down.
             let able = [&usable_brokers[..], &record.replicas].concat();
             check_brokers(&wanted.replicas, &able).map_err(|error| refuse(&error))?;
@@ -91,10 +98,21 @@ impl Controller {
         let reduces = |(at, target): &(PartitionId, Vec<u32>)| {
             target.len() < topic.partitions[at.index as usize].target_replica_count().into()
         };
-        if moves.iter().any(reduces) && topic.config.goal != shortfall::overruled(topic) {
-            // Store the goal first, or the replicas would be added again.
-            let mut config = topic.config.clone();
+        let (mut config, mut least) = (topic.config.clone(), topic.settings.min_insync_replicas);
+        // An inherited minimum falls with the factor, but not for partitions that keep their replicas.
+        let most = counts.iter().max().map_or(least, |most| u32::from(*most).max(1));
+        if most < least && !config.is_chosen(MIN_ISR) {
+            least = most;
+            config.derive_min_isr(least);
+        }
+        indexes
+            .iter()
+            .try_for_each(|index| check_count(counts[*index as usize].into(), least))?;
+        if moves.iter().any(reduces) {
+            // Otherwise the replicas would be added again.
             config.goal = shortfall::overruled(topic);
+        }
+        if config != topic.config {
             self.store_config(None, id, config, out);
             return Ok(Outcome::Busy);
         }
@@ -107,7 +125,7 @@ impl Controller {
 }
 
 /// With fewer replicas than `min.insync.replicas`, every `acks=all` write would be refused.
-fn check_count(replicas: usize, least: usize) -> Result<()> {
+fn check_count(replicas: u32, least: u32) -> Result<()> {
     if replicas >= least {
         return Ok(());
     }

@@ -328,6 +328,7 @@ impl Controller {
         self.restore.recovery.merged_at = 0;
         let mut last = self.lineage.transaction();
         last.put(RECOVERY, encode(&self.restore.recovery));
+        self.defaults.recover(copy, &mut last);
         steps.push_back(last);
         steps
     }

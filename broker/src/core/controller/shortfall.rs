@@ -38,8 +38,8 @@ fn settled_factor(topic: &Topic) -> u16 {
     let counts = topic
         .partitions
         .iter()
-        .map(|record| record.replicas.len() - record.adding.len());
-    (counts.min().unwrap_or(0) as u16).min(topic.replication_factor())
+        .map(|record| record.settled_replica_count());
+    counts.min().unwrap_or(0)
 }
 
 /// The goal of a topic after an operator has reduced its replicas, or has cancelled a move.
@@ -74,7 +74,10 @@ impl Controller {
                 config.set(key, value).expect("these settings are valid");
             }
         }
-        let (min_isr, derived) = (topic.settings.min_insync_replicas, self.derived_min_isr(factor));
+        let (min_isr, derived) = (
+            topic.settings.min_insync_replicas,
+            self.defaults.min_isr().for_factor(&topic.name, factor),
+        );
         let goal = match config.goal {
             Some(goal) if goal.replicas == 0 => return config,
             Some(goal) if !is_internal_topic(&topic.name) => goal,
@@ -84,6 +87,7 @@ impl Controller {
                 ..self.factors().goal(&topic.name)
             },
         };
+        // Earlier releases stored the value as an override, and noted in the goal that nobody chose it.
         if goal.derives_min_isr && min_isr < derived {
             config.derive_min_isr(derived);
         }

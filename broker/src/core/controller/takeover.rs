@@ -7,6 +7,7 @@ use ringfence_engine::types::{Now, TopicId};
 use super::balancer::{GOALS, Goals};
 use super::changes::Item;
 use super::deletion::Deletion;
+use super::kept_defaults::KEPT_DEFAULTS;
 use super::restored::RestoreState;
 use super::writes::Write;
 use super::{ChunkId, Controller, Outbox, SHORT_SESSION_NS, StoredTopic};
@@ -32,7 +33,7 @@ impl Controller {
             if let Some(node) = key.strip_prefix(BROKERS) {
                 let record: BrokerRecord = decode(key, value)?;
                 if let Ok(node) = node.parse() {
-                    self.defaults.set(node, decode(key, value)?);
+                    self.defaults.set(node, &record.disk, decode(key, value)?);
                     self.brokers.load(node, record, found.version);
                 }
             } else if let Some(id) = key.strip_prefix(TOMBSTONES) {
@@ -47,6 +48,9 @@ impl Controller {
             } else if key == THROTTLE {
                 self.throttle = decode::<ThrottleRecord>(key, value)?.bytes_per_second;
             }
+        }
+        if let Some((key, found)) = records.iter().find(|(key, _)| key == KEPT_DEFAULTS) {
+            self.defaults.load(decode(key, &found.value)?);
         }
         self.balancer.load(goals);
         self.brokers.set_drained(self.balancer.goals().drained.clone());

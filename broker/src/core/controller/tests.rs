@@ -4,6 +4,7 @@ mod cluster_admin;
 mod deletion;
 mod exhausted;
 mod features;
+mod inherited;
 mod invariants;
 mod isolation;
 mod memory;

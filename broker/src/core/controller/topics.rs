@@ -9,7 +9,9 @@ use super::alterations::Term;
 use super::election::{PartitionInputs, next_record};
 use super::jobs::{Finish, put_topic, steps_of};
 use super::placement::{Candidate, Placement};
-use super::{ChunkId, Controller, Outbox, StoredTopic};
+use super::writes::Write;
+use super::{ChunkId, Controller, Outbox, StoredTopic, min_isr};
+use crate::canary::Mutant;
 use crate::core::features::{self, FeatureLevel};
 use crate::core::metadata::assignment::{check_added, of_new};
 use crate::core::metadata::records::{CHUNK, PartitionRecord, Tombstone, encode, tombstone_key, topic_key};
@@ -114,7 +116,10 @@ impl Controller {
         }
         let chosen = of_new(request, &self.assignable()).map_err(refused)?;
         let (count, factor) = chosen.unwrap_or_else(|| self.resolve_size(request));
-        self.settings.limits.check_partitions(count).map_err(refused)?;
+        self.settings
+            .limits
+            .check_new(&request.name, count)
+            .map_err(refused)?;
         let pairs = request
             .settings
             .iter()
@@ -122,7 +127,9 @@ impl Controller {
         let mut config = TopicConfig::new(pairs).map_err(|error| refused(error.into()))?;
         self.check_cleanup(&config)?;
         config.goal = self.factors().shortfall(request, factor);
-        self.pin_min_isr(&mut config, factor);
+        if !config.is_chosen(MIN_ISR) {
+            config.derive_min_isr(self.defaults.min_isr().for_factor(&request.name, factor));
+        }
         let settings = config.over(self.defaults.agreed());
         self.settings.limits.check_settings(&config).map_err(refused)?;
         check_replicas(&settings, factor, self.size()).map_err(refused)?;
@@ -194,17 +201,37 @@ impl Controller {
         (count, factor)
     }
 
-    /// The `min.insync.replicas` of a topic that chooses none.
-    pub(super) fn derived_min_isr(&self, factor: u16) -> u32 {
-        let usual = if factor >= 3 { 2 } else { 1 };
-        let configured = self.defaults.agreed().min_insync_replicas;
-        configured.max(usual).min(u32::from(factor).max(1))
+    /// Stores what follows from changed defaults, members and replicas.
+    pub(super) fn follow_defaults(&mut self, out: &mut Outbox) {
+        if !self.has_taken_over || self.is_term_over || self.stepped_at < self.paused_until {
+            return;
+        }
+        // Until every broker has reported after a restore, the defaults may be outdated.
+        let may_weaken = self.unreconciled() == 0;
+        if may_weaken && self.defaults.settle(|node| self.brokers.get(node).is_some()) {
+            self.refresh_topic_settings();
+        }
+        self.review_min_isr(may_weaken, out);
+        if let Some(transaction) = self.defaults.poll_write() {
+            self.writes.commit(transaction, Write::Defaults, out);
+        }
     }
 
-    /// Stores `min.insync.replicas` with the topic, so that all brokers use the same value whatever their defaults.
-    fn pin_min_isr(&self, config: &mut TopicConfig, factor: u16) {
-        if config.overrides().all(|(key, _)| key != MIN_ISR) {
-            config.derive_min_isr(self.derived_min_isr(factor));
+    fn review_min_isr(&mut self, may_lower: bool, out: &mut Outbox) {
+        let outdated = |id| {
+            let topic = &self.topics.get(&id)?.topic;
+            if topic.config.is_chosen(MIN_ISR) || Mutant::MinIsrIgnoresDefault.is_on() {
+                return None;
+            }
+            let due = min_isr::derive(topic, self.defaults.min_isr());
+            let is_stored = topic.config.inherited().contains_key(MIN_ISR);
+            let current = topic.settings.min_insync_replicas;
+            (!is_stored || due > current || (due < current && may_lower)).then_some(due)
+        };
+        for (id, replicas) in self.min_isr_review.poll(&self.changes, may_lower, outdated) {
+            let mut config = self.topics[&id].topic.config.clone();
+            config.derive_min_isr(replicas);
+            self.store_config(None, id, config, out);
         }
     }
 
@@ -286,7 +313,10 @@ impl Controller {
         }
         let factor = topic.replication_factor();
         self.check_cleanup(&topic.config)?;
-        self.pin_min_isr(&mut topic.config, factor);
+        if topic.config.applied().all(|(key, _)| key != MIN_ISR) {
+            let replicas = min_isr::derive(topic, self.defaults.min_isr());
+            topic.config.derive_min_isr(replicas);
+        }
         topic.settings = topic.config.over(self.defaults.agreed());
         self.settings
             .limits

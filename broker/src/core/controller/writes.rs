@@ -65,6 +65,8 @@ pub(super) enum Write {
     Step(Box<Job>),
     /// The tombstone of a completed deletion is removed.
     TombstoneRemoved(TopicId),
+    /// The [kept defaults](super::kept_defaults) are stored.
+    Defaults,
     /// Nothing: the write was only housekeeping.
     Sweep,
     /// This term is in the [lineage](super::lineage). These orphaned chunks are removed only afterwards, because an earlier
@@ -567,6 +569,7 @@ impl Controller {
             Write::TombstoneRemoved(id) => self.on_tombstone_removed(id),
             Write::Broker { node, generation } => self.admit(node, generation, version),
             Write::Step(job) => self.on_step(*job, version, out),
+            Write::Defaults => self.defaults.on_written(true),
             Write::Sweep => {}
             Write::Lineage(orphans) => {
                 self.lineage.mark_stored();
@@ -596,6 +599,7 @@ impl Controller {
             Write::TombstoneRemoved(id) => self.retry_tombstone_removal(id),
             Write::Broker { node, .. } => self.waiters.push(Waiter::admission(node, BTreeSet::new())),
             Write::Step(job) => self.abort_job(*job, error, out),
+            Write::Defaults => self.defaults.on_written(false),
             // The next controller repeats the cleanup.
             Write::Sweep => {}
             Write::Registry => self.registrar.on_written(now.mono, Err(error.clone()), out),

@@ -16,6 +16,7 @@ use crate::protocol::native::{
     Ack, FLAG_RESPONSE, FetchPartition, FetchRequest, Frame, FrameError, Isolation, MetadataRequest,
     MetadataResponse, READS_SPARSE_BATCHES, Refusal, Request, Response, Scope, Setting, TopicInfo,
 };
+use crate::settings::ValueSource;
 
 const NOT_A_BROKER: &str = "the replica id does not match this connection's Hello";
 const JOINING: &str = "this broker is still joining its cluster; retry, or use another broker";
@@ -164,13 +165,22 @@ pub(super) fn open_request(frame: &Frame<BufSlice>) -> Result<Request<BufSlice>,
         .map_err(|error| Refusal::because(WireError::InvalidRequest, error.to_string()))
 }
 
-/// A topic's config overrides in wire form.
+/// The values that replace this broker's defaults for a topic, in wire form.
 fn own_settings(topic: &Topic) -> Vec<Setting> {
     let setting = |(key, value): (&str, &str)| Setting {
         key: key.to_owned(),
         value: value.to_owned(),
     };
-    topic.config.overrides().map(setting).collect()
+    let is_default = |key: &str| {
+        let source = topic.config.inherited().get(key).map(|it| it.source);
+        matches!(source, Some(ValueSource::Default | ValueSource::InternalTopic))
+    };
+    topic
+        .config
+        .applied()
+        .filter(|(key, _)| !is_default(key))
+        .map(setting)
+        .collect()
 }
 
 fn topic_info(topic: &Topic, cache: &MetadataCache) -> TopicInfo {

@@ -21,6 +21,7 @@ use super::topic_memory::{TopicBudget, TopicShape, TopicTotal};
 use super::validation::{TopicError, TopicLimits, authorize_deletion, check_replicas, check_stored_name};
 use super::{Commit, MetadataError, MetadataStore, Transaction, Version};
 use crate::protocol::native::AddPartitions;
+use crate::settings::min_isr::MinIsrDefault;
 use crate::settings::{TopicConfig, TopicSettings};
 
 /// The broker count of a single node.
@@ -161,8 +162,8 @@ impl<S: MetadataStore> Catalog<S> {
         validate_only: bool,
     ) -> Result<Arc<Topic>, TopicError> {
         check_stored_name(new.name)?;
-        self.limits.check_partitions(new.partitions)?;
-        let settings = new.config.over(&self.defaults);
+        self.limits.check_new(new.name, new.partitions)?;
+        let settings = self.resolve(new.name, &mut new.config.clone());
         self.limits.check_settings(&new.config)?;
         check_replicas(&settings, new.replication_factor, NODES)?;
         let key = topic_key(new.name);
@@ -436,14 +437,30 @@ impl<S: MetadataStore> Catalog<S> {
         Ok(self.build(name, id, record, states))
     }
 
-    fn build(&self, name: &str, id: TopicId, record: TopicRecord, mut states: Vec<PartitionRecord>) -> Topic {
+    /// A topic's settings on this node, which holds its only replica.
+    fn resolve(&self, name: &str, config: &mut TopicConfig) -> TopicSettings {
+        let min_isr = MinIsrDefault {
+            replicas: self.defaults.min_insync_replicas,
+            is_stored: false,
+        };
+        min_isr.apply(name, NODES, config);
+        config.resolve(name, &self.defaults)
+    }
+
+    fn build(
+        &self,
+        name: &str,
+        id: TopicId,
+        mut record: TopicRecord,
+        mut states: Vec<PartitionRecord>,
+    ) -> Topic {
         for state in states.iter_mut().filter(|state| state.leader == Some(self.node)) {
             state.leader_epoch = state.leader_epoch.max(self.epoch.0);
         }
         Topic {
             id,
             name: name.to_owned(),
-            settings: record.settings.over(&self.defaults),
+            settings: self.resolve(name, &mut record.settings),
             config: record.settings,
             partitions: states,
         }

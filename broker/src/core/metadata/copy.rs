@@ -15,6 +15,8 @@ use crate::core::metadata::topic::Topic;
 use crate::core::metadata::view::{Records, Update};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{PartitionsDropped, SessionRequest};
+use crate::settings::goal::MIN_ISR;
+use crate::settings::{Inheritance, ValueSource};
 
 const HEAD: &str = "copy/head";
 const DELETED: &str = "copy/deleted";
@@ -87,6 +89,7 @@ impl CopiedTopic {
         let own = &self.record.settings;
         self.name == topic.name
             && (own.goal == topic.config.goal && own.overrides().eq(topic.config.overrides()))
+            && own.inherited() == topic.config.inherited()
             && self.partitions.len() == topic.partitions.len()
             && std::iter::zip(&self.partitions, &topic.partitions).all(|(own, record)| own.matches(record))
     }
@@ -122,6 +125,9 @@ pub(crate) struct MetadataCopy {
     /// By id.
     topics: BTreeMap<String, CopiedTopic>,
     deleted: Deleted,
+    /// On the controller: the defaults of other brokers that applied to the topics.
+    #[serde(skip)]
+    pub(crate) defaults: Vec<Inheritance>,
     /// Writes that are not committed to the store yet.
     #[serde(skip)]
     unsaved: BTreeMap<String, Option<Vec<u8>>>,
@@ -292,6 +298,24 @@ impl MetadataCopy {
         snap::raw::decompress_len(packed)
             .ok()
             .filter(|len| *len <= MAX_UNPACKED_BYTES)?;
-        decode(HEAD, &snap::raw::Decoder::new().decompress_vec(packed).ok()?).ok()
+        let mut copy: MetadataCopy =
+            decode(HEAD, &snap::raw::Decoder::new().decompress_vec(packed).ok()?).ok()?;
+        copy.separate_defaults();
+        Some(copy)
+    }
+
+    /// Leaves each topic with what its record in etcd had, so that a recovery does not turn defaults into overrides.
+    fn separate_defaults(&mut self) {
+        for topic in self.topics.values_mut() {
+            let config = &mut topic.record.settings;
+            let mut inherited = config.replace_inherited(Inheritance::new());
+            if let Some(min_isr) = inherited.get(MIN_ISR) {
+                config.inherit(MIN_ISR, &min_isr.value, ValueSource::Default);
+            }
+            inherited.retain(|_, it| it.source.holder().is_some());
+            if self.defaults.last() != Some(&inherited) {
+                self.defaults.push(inherited);
+            }
+        }
     }
 }

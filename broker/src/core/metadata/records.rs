@@ -238,6 +238,11 @@ pub struct PartitionRecord {
 }
 
 impl PartitionRecord {
+    /// The number of replicas that it has both before and after its reassignment.
+    pub(crate) fn settled_replica_count(&self) -> u16 {
+        ((self.replicas.len() - self.adding.len()) as u16).min(self.target_replica_count())
+    }
+
     /// The replica count once any ongoing reassignment completes.
     #[must_use]
     pub(crate) fn target_replica_count(&self) -> u16 {

@@ -1,10 +1,10 @@
-//! The stored form of a [`TopicRecord`]. It has a field that the public struct cannot get, and that older releases ignore.
+//! The stored form of a [`TopicRecord`]. It has fields that the public struct cannot get, and that older releases ignore.
 
 use serde::{Deserialize, Serialize};
 
 use super::records::TopicRecord;
-use crate::settings::TopicConfig;
 use crate::settings::goal::ReplicaGoal;
+use crate::settings::{Inheritance, TopicConfig};
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct StoredTopic {
@@ -14,15 +14,19 @@ pub(super) struct StoredTopic {
     created_ms: i64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     replica_goal: Option<ReplicaGoal>,
+    #[serde(default, skip_serializing_if = "Inheritance::is_empty")]
+    inherited: Inheritance,
 }
 
 impl From<TopicRecord> for StoredTopic {
     fn from(record: TopicRecord) -> StoredTopic {
+        let (settings, inherited) = record.settings.into_stored();
         StoredTopic {
             id: record.id,
             partitions: record.partitions,
-            replica_goal: record.settings.goal,
-            settings: record.settings,
+            replica_goal: settings.goal,
+            settings,
+            inherited,
             created_ms: record.created_ms,
         }
     }
@@ -31,6 +35,7 @@ impl From<TopicRecord> for StoredTopic {
 impl From<StoredTopic> for TopicRecord {
     fn from(mut stored: StoredTopic) -> TopicRecord {
         stored.settings.goal = stored.replica_goal;
+        stored.settings.replace_inherited(stored.inherited);
         TopicRecord {
             id: stored.id,
             partitions: stored.partitions,

@@ -7,16 +7,18 @@ use crate::core::metadata::topic::Topic;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{NodeId, PartitionInfo, PartitionState, Setting, TopicState};
 use crate::settings::goal::ReplicaGoal;
-use crate::settings::{TopicConfig, TopicSettings};
+use crate::settings::{Inheritance, TopicConfig, TopicSettings};
 
 /// Carries a topic's [`ReplicaGoal`] among its settings, to brokers that report the extras.
 pub(crate) const GOAL: &str = "replica.goal";
+/// The prefix of the settings that carry one inherited value each, to brokers that report that they tell them from chosen ones.
+pub(crate) const INHERITED: &str = "inherited.";
 
 impl TopicState {
     /// The wire form of a topic, without its partitions.
     #[must_use]
     pub fn of(topic: &Topic) -> TopicState {
-        let settings = topic.config.overrides().map(|(key, value)| Setting {
+        let settings = topic.config.applied().map(|(key, value)| Setting {
             key: key.to_owned(),
             value: value.to_owned(),
         });
@@ -51,6 +53,7 @@ impl TopicState {
     #[must_use]
     pub fn into_topic(mut self, known: Option<&Topic>, defaults: &TopicSettings) -> Topic {
         let goal = take_goal(&mut self.settings);
+        let inherited = take_inherited(&mut self.settings);
         let pairs = self
             .settings
             .iter()
@@ -61,6 +64,7 @@ impl TopicState {
             TopicConfig::default()
         });
         config.goal = goal;
+        config.replace_inherited(inherited);
         let mut partitions = known.map_or_else(Vec::new, |known| known.partitions.clone());
         partitions.resize_with(
             self.count as usize,
@@ -73,8 +77,8 @@ impl TopicState {
         }
         Topic {
             id: self.id,
+            settings: config.resolve(&self.name, defaults),
             name: self.name,
-            settings: config.over(defaults),
             config,
             partitions,
         }
@@ -100,8 +104,19 @@ impl From<PartitionState> for PartitionRecord {
     }
 }
 
+fn take_inherited(settings: &mut Vec<Setting>) -> Inheritance {
+    let carriers = settings.extract_if(.., |setting| setting.key.starts_with(INHERITED));
+    let entry = |it: Setting| {
+        Some((
+            it.key.strip_prefix(INHERITED)?.to_owned(),
+            serde_json::from_str(&it.value).ok()?,
+        ))
+    };
+    carriers.filter_map(entry).collect()
+}
+
 /// Removes and returns the goal that the controller has added to a topic's settings.
-pub(crate) fn take_goal(settings: &mut Vec<Setting>) -> Option<ReplicaGoal> {
+fn take_goal(settings: &mut Vec<Setting>) -> Option<ReplicaGoal> {
     let at = settings.iter().position(|setting| setting.key == GOAL)?;
     serde_json::from_str(&settings.remove(at).value).ok()
 }

@@ -41,6 +41,16 @@ impl TopicLimits {
         }
     }
 
+    /// The limit is for users' topics: nobody can choose the size of an internal one.
+    pub(crate) fn check_new(self, name: &str, partitions: u32) -> Result<(), TopicError> {
+        let limits = if is_internal_topic(name) {
+            TopicLimits::default()
+        } else {
+            self
+        };
+        limits.check_partitions(partitions)
+    }
+
     pub(crate) fn check_deletion(self) -> Result<(), TopicError> {
         match self.deletion {
             true => Ok(()),

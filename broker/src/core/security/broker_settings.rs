@@ -96,11 +96,8 @@ impl BrokerChange {
         let invalid = |why: String| Refusal::because(WireError::InvalidRequest, why);
         let (node, mut stored) = (self.node, state.settings().clone());
         let scope = node.map_or(Scope::Cluster, Scope::Broker);
-        let mut settings = stored.of(scope).clone();
-        settings.retain(|name, _| self.unset.as_ref().is_some_and(|unset| !unset.contains(name)));
-        for Setting { key, value } in &self.set {
-            settings.insert(key.clone(), live::validate(key, value).map_err(invalid)?);
-        }
+        let set = self.set.iter().map(|it| (&*it.key, &*it.value));
+        let settings = live::changed(stored.of(scope), set, self.unset.as_deref()).map_err(invalid)?;
         if settings == *stored.of(scope) {
             return Ok(write_settings(node, settings));
         }

@@ -6,7 +6,10 @@ use std::fmt;
 use serde::{Deserialize, Deserializer, Serialize};
 use thiserror::Error;
 
-use super::{InertKey, TOPIC_KEYS, TopicKey, TopicOptions, TopicSettings, TopicValues};
+use super::{
+    InertKey, Inheritance, Inherited, TOPIC_KEYS, TopicKey, TopicOptions, TopicSettings, TopicValues,
+    ValueSource,
+};
 use crate::settings::goal::{MIN_ISR, ReplicaGoal};
 use crate::settings::suggestion;
 
@@ -30,7 +33,10 @@ pub enum TopicConfigError {
 #[serde(transparent)]
 pub struct TopicConfig {
     overrides: BTreeMap<String, String>,
-    /// Parsed from `overrides` whenever they change.
+    /// They take precedence, because a limit may cap an override. Stored and sent apart from the overrides.
+    #[serde(skip)]
+    inherited: Inheritance,
+    /// Parsed from both whenever they change.
     #[serde(skip)]
     options: TopicOptions,
     /// Stored and sent apart from the settings: older brokers discard all of them when one is unknown.
@@ -57,6 +63,7 @@ impl fmt::Debug for TopicConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TopicConfig")
             .field("overrides", &self.overrides)
+            .field("inherited", &self.inherited)
             .field("goal", &self.goal)
             .field("is_suspended", &self.is_suspended)
             .finish()
@@ -104,6 +111,7 @@ impl TopicConfig {
             reason,
         })?;
         self.overrides.insert(key.to_owned(), stored);
+        self.inherited.remove(key);
         self.options = values.options;
         self.note_min_isr(key, false);
         Ok(())
@@ -131,7 +139,54 @@ impl TopicConfig {
 
     /// Stores a derived `min.insync.replicas`, which does not count as the user's choice.
     pub(crate) fn derive_min_isr(&mut self, replicas: u32) {
-        self.overrides.insert(MIN_ISR.to_owned(), replicas.to_string());
+        self.overrides.remove(MIN_ISR);
+        self.inherit(MIN_ISR, replicas, ValueSource::Default);
+    }
+
+    pub(crate) fn is_chosen(&self, key: &str) -> bool {
+        self.overrides.contains_key(key)
+    }
+
+    pub(crate) fn inherit(&mut self, key: &str, value: impl ToString, source: ValueSource) {
+        let value = value.to_string();
+        self.inherited.insert(key.to_owned(), Inherited { value, source });
+        self.parse_options();
+    }
+
+    pub(crate) fn inherited(&self) -> &Inheritance {
+        &self.inherited
+    }
+
+    /// Replaces the inherited values, and returns the previous ones.
+    pub(crate) fn replace_inherited(&mut self, inherited: Inheritance) -> Inheritance {
+        if inherited.contains_key(MIN_ISR) {
+            // Records repeat it among the overrides, where earlier releases look for it.
+            self.overrides.remove(MIN_ISR);
+        }
+        let previous = std::mem::replace(&mut self.inherited, inherited);
+        self.parse_options();
+        previous
+    }
+
+    /// The overrides as a record has them, and the inherited values. [`Self::replace_inherited`] joins them again.
+    pub(crate) fn into_stored(mut self) -> (TopicConfig, Inheritance) {
+        let inherited = std::mem::take(&mut self.inherited);
+        if let Some(min_isr) = inherited.get(MIN_ISR) {
+            self.overrides.insert(MIN_ISR.to_owned(), min_isr.value.clone());
+        }
+        (self, inherited)
+    }
+
+    /// Every value that replaces the broker's default, whether chosen or inherited.
+    pub(crate) fn applied(&self) -> impl Iterator<Item = (&str, &str)> {
+        let chosen = self
+            .overrides()
+            .filter(|(key, _)| !self.inherited.contains_key(*key));
+        chosen.chain(
+            self.inherited
+                .iter()
+                .map(|(key, it)| (key.as_str(), it.value.as_str())),
+        )
     }
 
     /// The settings that this topic overrides.
@@ -183,7 +238,7 @@ impl TopicConfig {
     }
 
     fn apply(&self, mut values: TopicValues) -> TopicValues {
-        for (key, value) in self.overrides() {
+        for (key, value) in self.applied() {
             // A record written by another version may hold a key or value unknown here: the default stays.
             if let Some(known) = TopicKey::find(key) {
                 let _ = known.set(&mut values, value);

@@ -28,7 +28,7 @@ pub(in crate::settings) const TOPIC_KEYS: &[TopicKey] = &[
         "Maximum size of a record batch.",
         field!(settings.max_message_bytes, |v| number::<usize>(v, 61, MAX_BATCH_BYTES as u64), agreed = 5)),
     key("min.insync.replicas", Int, "1",
-        "Smallest ISR that accepts acks=all. Topics created with three or more replicas get 2.",
+        "Smallest ISR that accepts acks=all. Unless set, it follows the default and the replication factor: 2 for three replicas.",
         field!(settings.min_insync_replicas, |v| number::<u32>(v, 1, 1000), agreed = 6)),
     key("message.timestamp.type", Text, "CreateTime",
         "CreateTime, or LogAppendTime to stamp records with the broker's clock.",

@@ -5,6 +5,7 @@
 
 mod config;
 mod inert;
+mod inherited;
 mod key;
 mod keys;
 mod name;
@@ -13,6 +14,7 @@ mod values;
 
 pub use config::{TopicConfig, TopicConfigError};
 pub(super) use inert::{INERT_KEYS, InertKey};
+pub(crate) use inherited::{Holder, Inheritance, Inherited, MAX_MESSAGE_BYTES, ValueSource};
 pub(super) use key::{Ranking, TopicKey};
 pub(super) use keys::TOPIC_KEYS;
 pub(crate) use name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC, is_internal_topic};

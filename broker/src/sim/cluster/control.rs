@@ -72,6 +72,8 @@ pub(super) struct Control {
     calls: BTreeMap<u64, HeartbeatId>,
     next_call: u64,
     balance_config: BalanceConfig,
+    /// The topic defaults of the next controller's own broker.
+    pub(super) defaults: crate::settings::TopicSettings,
     /// Delivered at the next tick, so that it is stale like a real one.
     plan: Option<Vec<planner::Move>>,
     pub(super) out: Vec<ControllerOutput>,
@@ -99,6 +101,7 @@ impl Control {
             calls: BTreeMap::new(),
             next_call: 0,
             balance_config: BalanceConfig::default(),
+            defaults: settings().defaults,
             plan: None,
             out: Vec::new(),
         }
@@ -159,7 +162,11 @@ impl Control {
         (self.term, self.latest) = (self.term + 1, Version(0));
         let mut out = Vec::new();
         let records = self.store.snapshot();
-        let controller = Controller::new(settings(), self.epoch, records, now, &mut out);
+        let settings = Settings {
+            defaults: self.defaults.clone(),
+            ..settings()
+        };
+        let controller = Controller::new(settings, self.epoch, records, now, &mut out);
         let mut controller = controller.expect("the store loses nothing");
         controller.set_start_revision(since);
         controller.configure_balancer(self.balance_config);

@@ -27,6 +27,7 @@ mod partial_restore;
 mod persisted;
 mod plan;
 mod process;
+mod rebuilt_host;
 mod recovered;
 mod refusals;
 mod rot;

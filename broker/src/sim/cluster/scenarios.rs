@@ -75,6 +75,8 @@ pub enum Scenario {
     DefaultOvertaken,
     /// The store is restored or lost, and the operator makes changes before the broker with the newest settings returns.
     LateSettings,
+    /// The only broker with a long retention and a high minimum ISR is rebuilt without them, and the store is lost.
+    RebuiltHost,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -99,6 +101,7 @@ impl Cluster {
             Scenario::LostFrame => super::lost_frame::run(self),
             Scenario::PartialRestore => super::partial_restore::run(self, true),
             Scenario::UndetectedRestore => super::partial_restore::run(self, false),
+            Scenario::RebuiltHost => super::rebuilt_host::run(self),
             Scenario::Restored => self.restore_store(),
             Scenario::PastSession => self.outlive_session(),
             Scenario::LoweredMinimum => self.lower_minimum(),

@@ -107,7 +107,7 @@ impl Variety {
 
     /// Sometimes changes a broker's settings before it starts, as an operator might.
     pub(super) fn reconfigure(&mut self, settings: &mut NodeSettings) {
-        if self.rng.odds(1, 4) {
+        if self.rng.odds(1, 4) && self.plan.scenario != Some(Scenario::RebuiltHost) {
             *settings = self.settings();
         }
     }

@@ -279,9 +279,12 @@ pub(crate) const INTENDED: &[Intended] = &[
         }),
     },
     Intended {
-        reason: "In a cluster min.insync.replicas is stored with the topic, so all brokers apply the same value",
-        evidence: Evidence::Matches(|_, d| {
-            d.path.contains("/min.insync.replicas/") && d.path.ends_with("Source") && d.ringfence == 1
+        reason: "min.insync.replicas defaults to 2 with three replicas",
+        evidence: Evidence::Replicated(|e, d| {
+            e.request.api == "CreateTopics"
+                && d.path.ends_with("/min.insync.replicas/Value")
+                && d.kafka == "1"
+                && d.ringfence == "2"
         }),
     },
     Intended {

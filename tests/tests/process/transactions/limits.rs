@@ -42,6 +42,24 @@ fn the_timeout_and_the_length_of_an_id() {
 }
 
 #[test]
+fn no_default_stops_transactions() {
+    let f = start(|setup| setup);
+    f.broker.run(
+        "config set message.max.bytes=100 min.insync.replicas=1000 log.roll.ms=1",
+        "",
+    );
+    for protocol in PROTOCOLS {
+        begin(&f.broker, "kept", protocol).commit().unwrap();
+        crate::assert_refused(
+            &f.broker,
+            "config set log.durability=memory",
+            "transactions are in use",
+        );
+    }
+    assert_eq!(settled(&f.broker, 0), ["kept"; 2]);
+}
+
+#[test]
 fn weak_durability() {
     let f = start(|setup| setup);
     f.broker

@@ -61,6 +61,8 @@ pub(super) struct Rig {
     pub(super) store: Memory,
     pub(super) brokers: BTreeMap<u32, FakeBroker>,
     pub(super) keepers: BTreeMap<u32, Keeper>,
+    /// What brokers report of their defaults.
+    pub(super) profiles: BTreeMap<u32, Vec<ReplicaEnd>>,
     pub(super) responses: BTreeMap<u64, Response<BufSlice>>,
     /// The brokers that get the registry, each with its own store.
     pub(super) mirrors: BTreeMap<u32, (Mirror, Memory)>,
@@ -97,6 +99,7 @@ impl Rig {
             store: Memory::default(),
             brokers: BTreeMap::new(),
             keepers: BTreeMap::new(),
+            profiles: BTreeMap::new(),
             responses: BTreeMap::new(),
             mirrors: BTreeMap::new(),
             resigned: None,
@@ -379,6 +382,9 @@ impl Rig {
             dropped: std::mem::take(&mut fake.dropped),
             ends: std::mem::take(&mut fake.ends),
         };
+        request
+            .ends
+            .extend(self.profiles.get(&node).cloned().unwrap_or_default());
         if let Some(keeper) = self.keepers.get_mut(&node) {
             keeper
                 .copy
@@ -466,8 +472,11 @@ impl Rig {
         for (node, fake) in self.brokers.iter().filter(|(_, fake)| fake.up) {
             let told: Vec<Topic> = fake.topics.values().cloned().collect();
             let mut true_ones: Vec<Topic> = self.controller.topics().cloned().collect();
-            // These brokers report no profile, so they are told no goal.
-            true_ones.iter_mut().for_each(|topic| topic.config.goal = None);
+            // These brokers report no profile, so they get no goal, and inherited values as overrides.
+            for topic in &mut true_ones {
+                topic.config = crate::settings::TopicConfig::new(topic.config.applied()).unwrap();
+                topic.settings = topic.config.resolve(&topic.name, &TopicSettings::default());
+            }
             assert_eq!(told, true_ones, "broker {node}");
         }
         let mut out = Vec::new();

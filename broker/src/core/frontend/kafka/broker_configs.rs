@@ -12,6 +12,7 @@ use crate::protocol::native::{Refusal, Request, Setting, ThrottleRequest};
 use crate::settings::describe::{Described, Describer, Origin, ValueType};
 use crate::settings::live::{self, is_live};
 use crate::settings::log_levels::{LOG_LEVEL, LogLevels, ROOT};
+use crate::settings::{Durability, TRANSACTIONS_TOPIC};
 
 /// Kafka's reassignment tool sets these on every broker. Here they are one throttle for the whole cluster.
 const THROTTLES: [&str; 2] = [
@@ -103,6 +104,7 @@ impl Handler<'_> {
                 "the replication throttle applies to the whole cluster; change it in an incremental request of its own",
             ));
         }
+        self.check_durability(&set)?;
         let node = (!name.is_empty()).then(|| self.own_node(name)).transpose()?;
         let change = BrokerChange {
             node,
@@ -118,6 +120,18 @@ impl Handler<'_> {
         Ok(Some(Operation::AlterSettings(Box::new(SettingsChange::Broker(
             change,
         )))))
+    }
+
+    /// Topics with `durability=memory` refuse transactions, so that default would stop running applications.
+    fn check_durability(&self, set: &[Setting]) -> Result<(), Refusal> {
+        let is_memory = |it: &Setting| it.key == "log.durability" && it.value.trim() == "memory";
+        let is_sync = self.metadata.settings().topic.settings.durability == Durability::Sync;
+        if is_sync && set.iter().any(is_memory) && self.metadata.named(TRANSACTIONS_TOPIC).is_some() {
+            return Err(invalid(
+                "transactions are in use, and log.durability=memory would make topics refuse them; set durability=memory per topic",
+            ));
+        }
+        Ok(())
     }
 
     fn log_levels(&self, name: &str) -> Result<LogLevels, Refusal> {

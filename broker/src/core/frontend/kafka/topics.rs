@@ -120,9 +120,11 @@ impl Handler<'_> {
             Some(topic) => describer.topic(&topic.config, &topic.settings),
             None if omits_settings => Vec::new(),
             None => {
-                let config = settings(&requested)
+                let mut config = settings(&requested)
                     .and_then(|given| parse_settings(&given))
                     .unwrap_or_default();
+                let min_isr = self.metadata.live_settings().min_isr();
+                min_isr.apply(&requested.name, shape.replication_factor, &mut config);
                 describer.topic(&config, &config.over(&self.metadata.settings().topic.settings))
             }
         });

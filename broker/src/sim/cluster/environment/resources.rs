@@ -82,7 +82,7 @@ impl Cluster {
         }
     }
 
-    fn high_watermark(&self, at: PartitionId) -> u64 {
+    pub(in crate::sim::cluster) fn high_watermark(&self, at: PartitionId) -> u64 {
         self.leader_view(at).map_or(0, |view| view.high_watermark.0)
     }
 

@@ -1,0 +1,83 @@
+//! Settings that are valid alone, but defeat each other.
+
+use super::Config;
+use super::broker::Bounds;
+
+/// A change at run time that adds one is refused. At startup they are warnings, because earlier releases ran with them.
+pub(super) fn of(config: &Config) -> Vec<String> {
+    let (values, mut found) = (config.settings(), among_groups(config));
+    let (count, most) = (config.num_partitions, config.max_partitions_per_topic);
+    if count > most {
+        found.push(format!(
+            "num.partitions ({count}) is above max.partitions.per.topic ({most}), so topics could not be created \
+             with it; lower it, or restart with a higher limit"
+        ));
+    }
+    let options = values.topic.options;
+    let [min, max] = [options.min_lag_ms, options.max_lag_ms].map(|lag| lag.over(lag));
+    if min > max {
+        found.push(format!(
+            "log.cleaner.min.compaction.lag.ms ({min}) is above log.cleaner.max.compaction.lag.ms ({max}); change one of them"
+        ));
+    }
+    if values.max_connections_per_ip == Some(0) && values.max_connections_overrides.is_empty() {
+        found.push(
+            "max.connections.per.ip=0 admits no client; name the allowed ones in max.connections.per.ip.overrides".to_owned(),
+        );
+    }
+    found
+}
+
+/// Group settings that no member could meet.
+fn among_groups(config: &Config) -> Vec<String> {
+    let (groups, mut found) = (config.settings().groups, Vec::new());
+    for (prefix, name, Bounds { min, max }) in [
+        ("group", "session.timeout.ms", groups.session_timeout_ms),
+        (
+            "group.consumer",
+            "session.timeout.ms",
+            groups.consumer_session_bounds,
+        ),
+        (
+            "group.consumer",
+            "heartbeat.interval.ms",
+            groups.consumer_heartbeat_bounds,
+        ),
+    ] {
+        if min > max {
+            found.push(format!(
+                "{prefix}.min.{name} ({min}) is above {prefix}.max.{name} ({max}), so every value is refused; change one of them"
+            ));
+        }
+    }
+    let (heartbeat, session) = (
+        groups.consumer.heartbeat_interval_ms,
+        groups.consumer.session_timeout_ms,
+    );
+    if heartbeat >= session && config.given.contains_key("group.consumer.heartbeat.interval.ms") {
+        found.push(format!(
+            "group.consumer.heartbeat.interval.ms ({heartbeat}) must be below group.consumer.session.timeout.ms ({session})"
+        ));
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::settings::{Config, Layer};
+
+    #[test]
+    fn group_bounds_that_nobody_can_meet_are_reported() {
+        for (key, value) in [
+            ("group.min.session.timeout.ms", "1800001"),
+            ("group.max.session.timeout.ms", "5999"),
+            ("group.consumer.min.session.timeout.ms", "60001"),
+            ("group.consumer.max.heartbeat.interval.ms", "4999"),
+            ("group.consumer.heartbeat.interval.ms", "45000"),
+        ] {
+            let flags = vec![("log.dirs".into(), "d".into()), (key.into(), value.into())];
+            let error = super::of(&Config::from_layers(&[Layer::flags(flags)]).unwrap()).concat();
+            assert!(error.contains(&format!("{key} ({value})")), "{error}");
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! The scenario `rebuilt-host`. One broker's file has the defaults that the operator relies on; the others would delete
+//! records after a second. Nobody ever lowers them, so the judge allows no deletion.
+
+use ringfence_engine::config::StoreConfig;
+use ringfence_engine::io::sim::Crash;
+use ringfence_engine::types::{PartitionId, ShardId, TopicId};
+
+use super::{Cluster, SECOND, environment, store};
+use crate::core::controller::defaults;
+use crate::protocol::native::{AlterTopic, Request};
+use crate::settings::TopicSettings;
+use crate::settings::goal::MIN_ISR;
+use crate::sim::Violation;
+
+/// Longer than the interval at which retention runs.
+const RETENTION_NS: u64 = 7 * SECOND;
+
+fn file(retention_ms: Option<u64>, min_insync_replicas: u32) -> TopicSettings {
+    TopicSettings {
+        retention_ms,
+        min_insync_replicas,
+        ..TopicSettings::default()
+    }
+}
+
+pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
+    let (nodes, plain) = (cluster.nodes(), file(Some(1_000), 1));
+    let holder = *cluster.rng.pick(&nodes);
+    cluster.healed = true;
+    cluster.control.defaults = plain.clone();
+    cluster.control.kill();
+    for node in nodes {
+        restart(
+            cluster,
+            node,
+            if node == holder {
+                file(None, 1)
+            } else {
+                plain.clone()
+            },
+        )?;
+    }
+    leave_to_defaults(cluster)?;
+    restart(cluster, holder, file(None, 3))?;
+    check_commits_wait_for(cluster, holder)?;
+
+    cluster.wipe(holder);
+    restart(cluster, holder, plain)?;
+    cluster.data_lost.remove(&holder);
+    cluster.control.kill();
+    cluster.run_for(RETENTION_NS)?;
+    store::restore(&mut environment::Clients(cluster), store::Backup::default())?;
+    cluster.run_for(RETENTION_NS)?;
+    check_commits_wait_for(cluster, holder)?;
+    cluster.start(holder);
+    Ok(())
+}
+
+fn restart(cluster: &mut Cluster, node: u32, file: TopicSettings) -> Result<(), Violation> {
+    cluster.crash(node, Crash::Kill);
+    let settings = &mut cluster.hosts.get_mut(&node).expect("it is a member").settings;
+    let store = StoreConfig {
+        journal_file_bytes: settings.journal_file_bytes,
+        ..StoreConfig::new(node, ShardId(0))
+    };
+    settings.profile = defaults::report(&file, store.max_batch_bytes(4096));
+    settings.config.topic_defaults = file;
+    cluster.start(node);
+    cluster.expect("the broker is back in sync", |cluster| {
+        cluster.control.is_live(&cluster.info(node)) && cluster.has_in_sync(3)
+    })
+}
+
+fn leave_to_defaults(cluster: &mut Cluster) -> Result<(), Violation> {
+    let request = Request::AlterTopic(AlterTopic {
+        name: cluster.wanted.name.clone(),
+        set: Vec::new(),
+        unset: vec!["retention.ms".to_owned(), MIN_ISR.to_owned()],
+    });
+    cluster
+        .control
+        .administer(cluster.now_at(0), request, TopicId::default());
+    cluster.flush_controller();
+    cluster.expect("the topic follows the defaults", |cluster| {
+        cluster
+            .topics()
+            .iter()
+            .all(|topic| !topic.config.is_chosen(MIN_ISR))
+    })
+}
+
+/// Stops a broker, and checks that the other two commit nothing.
+fn check_commits_wait_for(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
+    cluster.expect("all replicas are in sync", |cluster| cluster.has_in_sync(3))?;
+    cluster.crash(node, Crash::Kill);
+    cluster.expect("the broker has left the ISR", |cluster| cluster.has_in_sync(2))?;
+    cluster.run_for(SECOND)?;
+    let at = PartitionId {
+        topic: cluster.topic,
+        index: 0,
+    };
+    let before = cluster.high_watermark(at);
+    cluster.run_for(2 * SECOND)?;
+    match cluster.high_watermark(at) > before {
+        true => Err(Violation(
+            "two replicas commit records, though the default min.insync.replicas is 3".to_owned(),
+        )),
+        false => Ok(()),
+    }
+}
