@@ -6,30 +6,22 @@ use serde_json::json;
 use super::Remote;
 use super::groups::printable;
 use super::output::{self, CliError, Table, line, or_dash};
-use crate::client::Client;
-use crate::protocol::kafka::Api;
-use crate::protocol::kafka::topics::{
-    AlterConfigsResponse, ConfigResource, DescribeConfigsRequest, DescribeConfigsResponse,
-    IncrementalAlterConfigsRequest, SettingChange, SettingDescribed,
-};
+use super::preview::{Endpoint, Preview, Resource, source};
+use crate::protocol::kafka::topics::SettingDescribed;
 use crate::protocol::native::NodeId;
-use crate::settings::describe::Origin;
+use crate::settings::forecast::{Edit, meaning};
 use crate::settings::{live, suggestion};
-
-/// Kafka's numbers for the kind of resource, and for the operations.
-const BROKER: i8 = 4;
-const SET: i8 = 0;
-const DELETE: i8 = 1;
 
 /// Show and change the settings of running brokers
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence config list
-  ringfence config set log.retention.ms=3d
+  ringfence config set log.retention.ms=3d --dry-run
   ringfence config set log.level=debug --broker 2
   ringfence config unset log.level --broker 2
 
-Changes are stored. Those for one broker override those for the cluster, and both override file, environment and flags.")]
+Changes are stored. Those for one broker override those for the cluster, and both override file, environment and flags.
+On a terminal, a change that would delete records asks first.")]
 pub(super) struct Config {
     #[command(subcommand)]
     action: Action,
@@ -56,6 +48,8 @@ enum Action {
         #[arg(value_name = "KEY=VALUE", required = true, value_parser = super::key_value)]
         settings: Vec<(String, String)>,
         #[command(flatten)]
+        preview: Preview,
+        #[command(flatten)]
         target: Target,
     },
     /// Remove stored settings
@@ -64,6 +58,8 @@ enum Action {
         /// The settings
         #[arg(value_name = "KEY", required = true)]
         keys: Vec<String>,
+        #[command(flatten)]
+        preview: Preview,
         #[command(flatten)]
         target: Target,
     },
@@ -80,24 +76,28 @@ struct Target {
 
 impl Config {
     pub(super) async fn run(self) -> Result<(), CliError> {
-        let change = |name, operation, value| SettingChange {
-            name,
-            operation,
-            value,
-        };
         match self.action {
             Action::List { keys, all, target } => target.list(&keys, all).await,
-            Action::Set { settings, target } => {
+            Action::Set {
+                settings,
+                preview,
+                target,
+            } => {
                 target
                     .alter(
-                        settings
-                            .into_iter()
-                            .map(|(key, value)| change(key, SET, Some(value)))
-                            .collect(),
+                        &Edit {
+                            set: settings,
+                            unset: Vec::new(),
+                        },
+                        &preview,
                     )
                     .await
             }
-            Action::Unset { keys, target } => {
+            Action::Unset {
+                keys,
+                preview,
+                target,
+            } => {
                 // Brokers let a mistyped key pass, as Kafka does.
                 for key in keys
                     .iter()
@@ -106,62 +106,49 @@ impl Config {
                     live::validate(key, "").map_err(CliError::Failed)?;
                 }
                 target
-                    .alter(keys.into_iter().map(|key| change(key, DELETE, None)).collect())
+                    .alter(
+                        &Edit {
+                            set: Vec::new(),
+                            unset: keys,
+                        },
+                        &preview,
+                    )
                     .await
             }
         }
     }
 }
 
-fn source(setting: &SettingDescribed) -> &'static str {
-    let sources = [
-        (Origin::DynamicBroker, "broker"),
-        (Origin::DynamicCluster, "cluster"),
-        (Origin::Broker, "static"),
-    ];
-    sources
-        .into_iter()
-        .find(|(origin, _)| *origin as i8 == setting.source)
-        .map_or("default", |(_, name)| name)
+/// The other spelling that applies instead of a setting. `all` has the finer units first.
+fn overridden_by<'a>(setting: &SettingDescribed, all: &'a [SettingDescribed]) -> Option<&'a str> {
+    let spellings = all
+        .iter()
+        .filter(|it| it.value.is_some() && meaning(&it.name) == meaning(&setting.name));
+    let strongest = spellings.min_by_key(|it| it.source)?;
+    (strongest.name != setting.name && setting.value.is_some()).then_some(&strongest.name)
 }
 
 impl Target {
-    /// The id and address of the broker that takes the request.
-    async fn resolve(&self, client: &Client) -> Result<(u32, String), CliError> {
-        let any = client.any_connection().await?;
-        let Some(node) = self.broker.filter(|node| *node != any.hello().node.0) else {
-            return Ok((any.hello().node.0, any.address().to_owned()));
+    /// The broker that takes the request, and its id.
+    async fn resolve(&self) -> Result<(u32, Endpoint), CliError> {
+        let client = self.remote.connect().await?;
+        let first = client.any_connection().await?.hello().node.0;
+        let Some(node) = self.broker.filter(|node| *node != first) else {
+            return Ok((first, Endpoint::any(&client).await?));
         };
         let unknown = || {
             CliError::failed(format!(
                 "broker {node} is not in the cluster, or is down; see `ringfence cluster`"
             ))
         };
-        Ok((node, client.topology().address(NodeId(node)).ok_or_else(unknown)?))
-    }
-
-    async fn describe(&self) -> Result<(u32, Vec<SettingDescribed>), CliError> {
-        let client = self.remote.connect().await?;
-        let (node, address) = self.resolve(&client).await?;
-        let resources = vec![ConfigResource {
-            kind: BROKER,
-            name: node.to_string(),
-            keys: None,
-        }];
-        let request = DescribeConfigsRequest {
-            resources,
-            ..Default::default()
-        };
-        let mut response: DescribeConfigsResponse = client
-            .transport()
-            .call(&address, Api::DescribeConfigs.header(4), &request)
-            .await?;
-        let described = response.resources.pop().unwrap_or_default();
-        CliError::check(described.error, described.message.as_ref()).map(|()| (node, described.settings))
+        let address = client.topology().address(NodeId(node)).ok_or_else(unknown)?;
+        Ok((node, Endpoint { client, address }))
     }
 
     async fn list(&self, keys: &[String], all: bool) -> Result<(), CliError> {
-        let (node, mut settings) = self.describe().await?;
+        let (node, endpoint) = self.resolve().await?;
+        let described = endpoint.describe_broker(node).await?;
+        let mut settings = Vec::from_iter(&described);
         if let Some(key) = keys.iter().find(|key| settings.iter().all(|it| it.name != **key)) {
             let hint = suggestion(key, crate::settings::KEYS.iter().map(|known| known.name));
             return Err(CliError::failed(format!(
@@ -171,6 +158,11 @@ impl Target {
         }
         settings.retain(|it| all || keys.contains(&it.name) || (keys.is_empty() && source(it) != "default"));
         settings.sort_by(|a, b| a.name.cmp(&b.name));
+        for it in &settings {
+            if let Some(other) = overridden_by(it, &described) {
+                eprintln!("note: {other} applies instead of {}", it.name);
+            }
+        }
         if self.remote.json {
             let objects = settings.iter().map(
                 |it| json!({"key": it.name, "value": it.value, "source": source(it), "live": !it.read_only}),
@@ -194,28 +186,18 @@ impl Target {
         table.print()
     }
 
-    async fn alter(&self, changes: Vec<SettingChange>) -> Result<(), CliError> {
-        let client = self.remote.connect().await?;
-        let (_, address) = self.resolve(&client).await?;
-        let keys: Vec<String> = changes.iter().map(|it| it.name.clone()).collect();
-        let mut request = IncrementalAlterConfigsRequest {
-            resources: vec![Default::default()],
-            validate_only: false,
+    async fn alter(&self, edit: &Edit, preview: &Preview) -> Result<(), CliError> {
+        let ((_, endpoint), resource) = (self.resolve().await?, Resource::Brokers(self.broker));
+        let apply = async {
+            endpoint.alter(resource, edit).await?;
+            self.report(&Vec::from_iter(edit.keys()))
         };
-        let resource = &mut request.resources[0];
-        (resource.kind, resource.name, resource.changes) = (
-            BROKER,
-            self.broker.map(|it| it.to_string()).unwrap_or_default(),
-            changes,
-        );
-        let response: AlterConfigsResponse = client
-            .transport()
-            .call(&address, Api::IncrementalAlterConfigs.header(1), &request)
-            .await?;
-        response
-            .resources
-            .iter()
-            .try_for_each(|it| CliError::check(it.error, it.message.as_ref()))?;
+        preview
+            .guard(&endpoint, resource, edit, self.remote.json, apply)
+            .await
+    }
+
+    fn report(&self, keys: &[&str]) -> Result<(), CliError> {
         let scope = self
             .broker
             .map_or("the cluster".to_owned(), |node| format!("broker {node}"));

@@ -20,6 +20,7 @@ mod followers;
 mod groups;
 mod man;
 mod output;
+mod preview;
 mod produce;
 mod quotas;
 mod reassign;

@@ -9,13 +9,17 @@ use serde_json::{Value, json};
 use super::cluster::{self, state};
 use super::damage::{self, Named};
 use super::output::{CliError, Table, line, or_dash};
+use super::preview::{Endpoint, Preview, Resource, source};
 use super::{Remote, deletions, key_value, output};
 use crate::client::{Client, ClientError, ClusterView, NewTopic};
 use crate::core::text::joined;
 use crate::protocol::error::WireError;
+use crate::protocol::kafka::topics::SettingDescribed;
 use crate::protocol::native::{
     Inspected, Inspection, NodeId, PartitionInfo, PartitionStatus, TopicDescription, TopicListed,
+    TopicSetting,
 };
+use crate::settings::forecast::Edit;
 
 /// Create, list, describe, change and delete topics
 #[derive(Debug, Args)]
@@ -103,6 +107,8 @@ struct Alter {
     /// A setting to reset to its default
     #[arg(long, value_name = "KEY")]
     delete_config: Vec<String>,
+    #[command(flatten)]
+    preview: Preview,
     #[command(flatten)]
     remote: Remote,
 }
@@ -236,6 +242,10 @@ impl Describe {
             }
             None => describe_all(&client).await?,
         };
+        let resources = Vec::from_iter(topics.iter().map(|topic| Resource::Topic(&topic.name)));
+        // Earlier releases do not serve this, and a topic may be deleted meanwhile.
+        let sources = Endpoint::any(&client).await?.describe(&resources, None).await;
+        let mut sources = sources.unwrap_or_default().into_iter();
         // A topic description lacks offline brokers and reassignments.
         let look = cluster::look_if_allowed(&client).await?;
         let mut described = Vec::with_capacity(topics.len());
@@ -253,6 +263,7 @@ impl Describe {
                 topic,
                 found,
                 standings,
+                sources: sources.next().unwrap_or_default(),
             });
         }
         if self.remote.json {
@@ -294,6 +305,14 @@ struct Described {
     found: Vec<(Named, Inspected)>,
     /// The state of its partitions, by index.
     standings: BTreeMap<u32, PartitionStatus>,
+    sources: Vec<SettingDescribed>,
+}
+
+impl Described {
+    fn source(&self, setting: &TopicSetting) -> &str {
+        let described = self.sources.iter().find(|it| it.name == setting.key);
+        described.map_or(if setting.own { "topic" } else { "default" }, source)
+    }
 }
 
 fn standings(look: &ClusterView, topic: &TopicDescription) -> BTreeMap<u32, PartitionStatus> {
@@ -321,12 +340,14 @@ fn topic_object(described: &Described) -> Value {
         topic,
         found,
         standings,
+        ..
     } = described;
     let settings: serde_json::Map<String, Value> = topic
         .settings
         .iter()
         .map(|setting| {
-            let value = json!({"value": setting.value, "default": !setting.own});
+            let value =
+                json!({"value": setting.value, "default": !setting.own, "source": described.source(setting)});
             (setting.key.clone(), value)
         })
         .collect();
@@ -367,6 +388,7 @@ fn print_topic(described: &Described) -> Result<(), CliError> {
         topic,
         found,
         standings,
+        ..
     } = described;
     line(&format!(
         "topic {}  id {}  partitions {}  replication factor {}",
@@ -377,7 +399,7 @@ fn print_topic(described: &Described) -> Result<(), CliError> {
     ))?;
     let mut settings = Table::new(&["SETTING", "VALUE", "FROM"]);
     for setting in &topic.settings {
-        let from = if setting.own { "topic" } else { "default" };
+        let from = described.source(setting);
         settings.row(vec![setting.key.clone(), setting.value.clone(), from.to_owned()]);
     }
     settings.print()?;
@@ -412,11 +434,21 @@ fn print_topic(described: &Described) -> Result<(), CliError> {
 impl Alter {
     async fn run(self) -> Result<(), CliError> {
         let client = self.remote.connect().await?;
-        client
-            .alter_topic(&self.name, self.config, self.delete_config)
-            .await?;
-        let object = json!({"name": self.name, "altered": true});
-        done(&self.remote, &format!("altered topic {}", self.name), &object)
+        let edit = Edit {
+            set: self.config,
+            unset: self.delete_config,
+        };
+        let apply = async {
+            client
+                .alter_topic(&self.name, edit.set.clone(), edit.unset.clone())
+                .await?;
+            let object = json!({"name": self.name, "altered": true});
+            done(&self.remote, &format!("altered topic {}", self.name), &object)
+        };
+        let (endpoint, topic) = (Endpoint::any(&client).await?, Resource::Topic(&self.name));
+        self.preview
+            .guard(&endpoint, topic, &edit, self.remote.json, apply)
+            .await
     }
 }
 

@@ -104,6 +104,13 @@ impl Topology {
         self.brokers.values().map(address).collect()
     }
 
+    /// The id and address of each broker.
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = (u32, String)> {
+        self.brokers
+            .values()
+            .map(|broker| (broker.node.0, address(broker)))
+    }
+
     /// Applies a metadata response. Returns whether any partition is new or has a higher partition epoch.
     pub fn learn(&mut self, response: MetadataResponse) -> bool {
         self.version += 1;

@@ -18,6 +18,7 @@ mod error;
 pub(crate) mod etcd;
 mod exposure;
 pub(crate) mod file;
+pub(crate) mod forecast;
 mod foreign;
 pub(crate) mod goal;
 pub(crate) mod group;

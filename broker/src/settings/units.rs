@@ -79,6 +79,37 @@ pub fn normalize(key: &str, value: &str) -> Result<String, String> {
     Ok(convert(value.trim())?.to_string())
 }
 
+/// The value of a setting for people: with its unit, and exact.
+pub(crate) fn readable(key: &str, value: &str) -> String {
+    let (is_time, is_size) = (key.ends_with(".ms"), key.ends_with(".bytes"));
+    let units: &[(i64, &str)] = match is_time {
+        true => &[
+            (86_400_000, "day"),
+            (3_600_000, "hour"),
+            (60_000, "minute"),
+            (1_000, "second"),
+        ],
+        false => &[
+            (1 << 40, "TiB"),
+            (1 << 30, "GiB"),
+            (1 << 20, "MiB"),
+            (1 << 10, "KiB"),
+        ],
+    };
+    let amount = match value.trim().parse().ok().filter(|_| is_time || is_size) {
+        None => return value.to_owned(),
+        Some(-1 | i64::MAX) => return "unlimited".to_owned(),
+        Some(amount) => amount,
+    };
+    let exact = format!("{amount} {}", if is_time { "ms" } else { "bytes" });
+    let Some((unit, name)) = units.iter().find(|(unit, _)| amount >= *unit) else {
+        return exact;
+    };
+    let (count, decimals) = (amount as f64 / *unit as f64, usize::from(amount % unit != 0));
+    let plural = if is_time && amount > *unit { "s" } else { "" };
+    format!("{count:.decimals$} {name}{plural} ({exact})")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

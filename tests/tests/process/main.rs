@@ -31,6 +31,7 @@ mod monitoring;
 mod pair;
 mod scenarios;
 mod security;
+mod setting_effects;
 mod shard_aware;
 mod shortfall;
 mod stale;

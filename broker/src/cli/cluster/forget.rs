@@ -14,7 +14,8 @@ use crate::protocol::native::NodeId;
 
 The broker must be offline and have no replicas; `ringfence cluster decommission` empties it first.
 Deletions stop waiting for it, and new topics avoid it. If it returns,
-it registers as a new broker; its files of deleted topics are neither served nor removed.")]
+it registers as a new broker; its files of deleted topics are neither served nor removed.
+If topics had their retention or durability from it, they keep them until `ringfence config set` chooses others.")]
 pub(super) struct Forget {
     /// Broker id
     #[arg(value_name = "ID", value_parser = super::node_id())]

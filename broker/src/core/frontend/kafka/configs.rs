@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use super::handler::{AdminItem, Handler, Outcome, code_and_message};
 use super::plan::Plan;
 use super::topics::{check_name, dedup_by_name};
+use crate::core::frontend::internal_topics;
 use crate::core::frontend::native_access::{DENIED, denial, require_cluster, require_topic};
 use crate::core::frontend::operation::Operation;
 use crate::core::metadata::topic::Topic;
-use crate::core::metadata::validation::check_replicas;
+use crate::core::metadata::validation::{TopicError, check_replicas};
 use crate::core::security::broker_settings::SettingsChange;
 use crate::core::security::group_settings::GroupChange;
 use crate::protocol::acl::{AclOperation, CLUSTER_AUTHORIZATION_FAILED, ResourceType};
@@ -204,14 +205,20 @@ impl Handler<'_> {
         )))))
     }
 
-    /// The controller's check of `min.insync.replicas`, for a change that is only validated and so never reaches it.
-    fn check_min_insync(&self, change: &AlterTopic) -> Result<(), Refusal> {
-        let settings = parse_settings(&change.set)?.over(&TopicSettings::default());
-        let factor = self
-            .metadata
-            .named(&change.name)
-            .map_or(0, |topic| topic.replication_factor());
-        check_replicas(&settings, factor, factor).map_err(|error| error.refusal())
+    /// The controller's checks, for a change that is only validated and so never reaches it.
+    fn check_topic_change(&self, change: &AlterTopic) -> Result<(), TopicError> {
+        let topic = self.metadata.named(&change.name);
+        let topic = topic.ok_or_else(|| TopicError::Unknown(change.name.clone()))?;
+        let mut config = TopicConfig::new(topic.config.overrides())?;
+        for key in &change.unset {
+            config.unset(key)?;
+        }
+        for Setting { key, value } in &change.set {
+            config.set(key, value)?;
+        }
+        config.check_lags()?;
+        let factor = topic.replication_factor();
+        check_replicas(&config.over(&TopicSettings::default()), factor, factor)
     }
 
     fn alter(
@@ -228,12 +235,16 @@ impl Handler<'_> {
                 true => Err(Refusal::because(WireError::InvalidRequest, RESOURCE_TWICE)),
                 false => self.authorize(right, kind, &resource.1).and(change),
             };
-            admin_items.push(change.and_then(|change| match change {
-                Some(Operation::Admin(request)) if validate_only => match &*request {
-                    Request::AlterTopic(change) => self.check_min_insync(change).map(|()| None),
-                    _ => Ok(None),
-                },
-                change => Ok(change.filter(|_| !validate_only)),
+            admin_items.push(change.and_then(|change| {
+                match change {
+                    Some(Operation::Admin(request)) if validate_only => match &*request {
+                        Request::AlterTopic(change) => internal_topics::admit(&request)
+                            .and_then(|()| self.check_topic_change(change).map_err(|error| error.refusal()))
+                            .map(|()| None),
+                        _ => Ok(None),
+                    },
+                    change => Ok(change.filter(|_| !validate_only)),
+                }
             }));
             resources.push(resource);
         }

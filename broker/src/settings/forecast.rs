@@ -1,0 +1,478 @@
+//! What a change of settings would do, worked out from what the brokers describe.
+
+use std::collections::BTreeSet;
+
+use super::agreement::{self, Rule};
+use super::goal::MIN_ISR;
+use super::live::{self, Overrides};
+use super::topic::{InertKey, TopicKey};
+use super::{BrokerSettings, Key, TopicConfig, TopicOptions, TopicSettings, units};
+
+/// The topic settings that decide which records are deleted.
+pub(crate) const DELETING: [&str; 5] = [
+    "retention.ms",
+    "retention.bytes",
+    "cleanup.policy",
+    "min.compaction.lag.ms",
+    "delete.retention.ms",
+];
+
+/// The name of the topic setting that a broker setting is the default of, or else its own.
+pub(crate) fn meaning(name: &str) -> &str {
+    Key::find(name).map_or(name, |key| key.meaning())
+}
+
+/// A requested change.
+#[derive(Debug, Default)]
+pub(crate) struct Edit {
+    pub(crate) set: Vec<(String, String)>,
+    pub(crate) unset: Vec<String>,
+}
+
+impl Edit {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &str> {
+        self.set
+            .iter()
+            .map(|(key, _)| key)
+            .chain(&self.unset)
+            .map(String::as_str)
+    }
+
+    fn sets(&self, setting: &str) -> bool {
+        self.set.iter().any(|(key, _)| meaning(key) == setting)
+    }
+}
+
+/// The explicit settings of a running broker.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct BrokerLayers {
+    pub(crate) node: u32,
+    pub(crate) own: Overrides,
+    pub(crate) cluster: Overrides,
+    pub(crate) file: Overrides,
+}
+
+/// The key under which a layer has a setting.
+fn spelling<'a>(layer: &'a Overrides, setting: &str) -> Option<&'a String> {
+    layer.keys().find(|name| meaning(name) == setting)
+}
+
+impl BrokerLayers {
+    fn deciding(&self, setting: &str) -> &Overrides {
+        let mut stored = [&self.own, &self.cluster].into_iter();
+        stored
+            .find(|layer| spelling(layer, setting).is_some())
+            .unwrap_or(&self.file)
+    }
+
+    fn rank(&self, rule: &Rule) -> u64 {
+        rule.get(&BrokerSettings::of(self.deciding(rule.key)).topic)
+    }
+
+    fn value(&self, name: &str) -> Option<String> {
+        let given = self.deciding(name).get(name).cloned();
+        given.or_else(|| Key::find(name)?.default_value())
+    }
+
+    fn after(&self, node: Option<u32>, edit: &Edit) -> Result<BrokerLayers, String> {
+        let mut after = self.clone();
+        let layer = match node {
+            None => &mut after.cluster,
+            Some(node) if node == self.node => &mut after.own,
+            Some(_) => return Ok(after),
+        };
+        let set = edit.set.iter().map(|(key, value)| (&**key, &**value));
+        *layer = live::changed(
+            layer,
+            set.filter(|(key, _)| live::is_live(key)),
+            Some(&edit.unset),
+        )?;
+        // The replication throttle is stored apart.
+        layer.extend(edit.set.iter().filter(|(key, _)| !live::is_live(key)).cloned());
+        Ok(after)
+    }
+}
+
+fn agreed(brokers: &[BrokerLayers], rule: &Rule) -> u64 {
+    brokers.iter().map(|broker| broker.rank(rule)).max().unwrap_or(0)
+}
+
+/// A user's topic, with the values that apply to it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct TopicView {
+    pub(crate) name: String,
+    pub(crate) factor: u16,
+    pub(crate) values: Overrides,
+    pub(crate) chosen: BTreeSet<String>,
+}
+
+/// The limits of a topic that a change tightens.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Tightening {
+    pub(crate) topic: String,
+    pub(crate) retention_ms: Option<u64>,
+    pub(crate) retention_bytes: Option<u64>,
+    /// Compaction may remove records or tombstones that it had to keep.
+    pub(crate) compacts: bool,
+}
+
+impl Tightening {
+    fn between(before: &TopicView, after: &TopicView) -> Option<Tightening> {
+        let limits = |topic: &TopicView| {
+            let pairs = DELETING
+                .into_iter()
+                .filter_map(|key| Some((key, &**topic.values.get(key)?)));
+            let config = TopicConfig::new(pairs).ok()?;
+            Some((
+                config.log(&config.over(&TopicSettings::default())),
+                config.compaction(*TopicOptions::built_in()),
+            ))
+        };
+        let ((old, old_policy), (new, new_policy)) = (limits(before)?, limits(after)?);
+        let lower = |old: Option<u64>, new: Option<u64>| new.filter(|new| old.is_none_or(|old| *new < old));
+        let it = Tightening {
+            topic: before.name.clone(),
+            retention_ms: lower(old.retention_ms, new.retention_ms),
+            retention_bytes: lower(old.retention_bytes, new.retention_bytes),
+            compacts: new_policy.is_some_and(|new| {
+                old_policy.is_none_or(|old| {
+                    new.min_lag_ms < old.min_lag_ms || new.delete_retention_ms < old.delete_retention_ms
+                })
+            }),
+        };
+        (it.retention_ms.is_some() || it.retention_bytes.is_some() || it.compacts).then_some(it)
+    }
+}
+
+/// The value that applies before and after; `None` is a default that is not a constant.
+#[derive(Debug, serde::Serialize)]
+pub(crate) struct ValueChange {
+    pub(crate) key: String,
+    pub(crate) old: Option<String>,
+    pub(crate) new: Option<String>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Forecast {
+    pub(crate) changes: Vec<ValueChange>,
+    /// Where the effect is not what the command suggests.
+    pub(crate) notes: Vec<String>,
+    pub(crate) tightenings: Vec<Tightening>,
+}
+
+impl Forecast {
+    /// For a change of one topic.
+    pub(crate) fn of_topic(
+        edit: &Edit,
+        brokers: &[BrokerLayers],
+        topic: &TopicView,
+    ) -> Result<Forecast, String> {
+        let (mut forecast, mut after) = (Forecast::default(), topic.clone());
+        for key in &edit.unset {
+            TopicConfig::default()
+                .unset(key)
+                .map_err(|error| error.to_string())?;
+            if topic.chosen.contains(key) {
+                let default = match agreement::rule(key) {
+                    Some(_) if key == MIN_ISR => None,
+                    Some(rule) => Some(rule.show_rank(agreed(brokers, &rule))),
+                    None => TopicKey::find(key).map(|row| row.default.to_owned()),
+                };
+                after.values.remove(key);
+                after.values.extend(default.map(|value| (key.clone(), value)));
+            }
+        }
+        after.values.extend(edit.set.iter().cloned());
+        for key in edit.keys() {
+            forecast.change(
+                key,
+                topic.values.get(key).cloned(),
+                after.values.get(key).cloned(),
+            );
+        }
+        for (key, _) in edit.set.iter().filter(|(key, _)| InertKey::find(key).is_some()) {
+            forecast.note_inert(key);
+        }
+        forecast.tightenings.extend(Tightening::between(topic, &after));
+        Ok(forecast)
+    }
+
+    /// For a change of the settings that are stored for `node`, or for the cluster.
+    pub(crate) fn of_brokers(
+        edit: &Edit,
+        node: Option<u32>,
+        before: &[BrokerLayers],
+        topics: &[TopicView],
+    ) -> Result<Forecast, String> {
+        let after = before
+            .iter()
+            .map(|broker| broker.after(node, edit))
+            .collect::<Result<Vec<_>, _>>()?;
+        let target = before
+            .iter()
+            .position(|broker| node.is_none_or(|node| node == broker.node));
+        let target = target.ok_or("the broker has not described its settings")?;
+        let (mut forecast, mut changed) = (Forecast::default(), topics.to_vec());
+        for setting in BTreeSet::from_iter(edit.keys().map(meaning)) {
+            let Some(rule) = agreement::rule(setting) else {
+                forecast.change(
+                    setting,
+                    before[target].value(setting),
+                    after[target].value(setting),
+                );
+                continue;
+            };
+            let running = agreed(before, &rule);
+            // Topics show the default of a broker that is down or gone. Only a value for the cluster replaces it.
+            let absent = followed_rank(topics, &rule).filter(|rank| *rank > running);
+            let floor = absent.filter(|_| node.is_some() || !edit.sets(setting));
+            let new = agreed(&after, &rule).max(floor.unwrap_or(0));
+            let name = Key::defaults_of(setting).next().map_or(setting, |key| key.name);
+            let value = rule.show_rank(new);
+            if new != after[target].rank(&rule) {
+                forecast.notes.push(format!(
+                    "topics use {name} = {}, because another broker's default prevails; `ringfence topics describe` names it",
+                    units::readable(name, &value)
+                ));
+            }
+            forecast.note_topics(setting, &value, topics);
+            for topic in changed.iter_mut().filter(|topic| !topic.chosen.contains(setting)) {
+                topic.values.insert(setting.to_owned(), value.clone());
+            }
+            forecast.change(name, Some(rule.show_rank(absent.unwrap_or(running))), Some(value));
+        }
+        edit.set
+            .iter()
+            .for_each(|(key, _)| forecast.note_set(key, node, &after));
+        let stored = if node.is_some() {
+            &after[target].own
+        } else {
+            &after[target].cluster
+        };
+        for other in edit.unset.iter().filter_map(|key| spelling(stored, meaning(key))) {
+            forecast
+                .notes
+                .push(format!("{other} is stored too, and stays in effect"));
+        }
+        let pairs = topics.iter().zip(&changed);
+        forecast.tightenings = pairs
+            .filter_map(|(old, new)| Tightening::between(old, new))
+            .collect();
+        Ok(forecast)
+    }
+
+    fn change(&mut self, key: &str, old: Option<String>, new: Option<String>) {
+        if meaning(key) == "durability" && new.as_deref() == Some("memory") {
+            self.notes
+                .push("topics with durability=memory refuse transactions".to_owned());
+        }
+        if meaning(key).starts_with("retention.") && new.as_deref() == Some("0") {
+            self.notes
+                .push(format!("{key}=0 keeps as little as possible; -1 is unlimited"));
+        }
+        let key = key.to_owned();
+        self.changes.push(ValueChange { key, old, new });
+    }
+
+    fn note_inert(&mut self, key: &str) {
+        self.notes.push(format!(
+            "{key} is stored for Kafka's tools, and has no effect here"
+        ));
+    }
+
+    fn note_set(&mut self, key: &str, node: Option<u32>, brokers: &[BrokerLayers]) {
+        if !live::is_live(key) {
+            self.notes
+                .extend(node.map(|_| format!("{key} applies to all brokers")));
+        } else if Key::find(key).is_none() {
+            self.note_inert(key);
+        } else if let Some(node) = node {
+            if key.contains("balance.") {
+                self.notes.push(format!(
+                    "{key} applies only while broker {node} is the controller"
+                ));
+            } else if key == "num.partitions" && brokers.len() > 1 {
+                self.notes
+                    .push(format!("new topics get the largest {key} of any broker"));
+            }
+        } else {
+            self.notes.extend(brokers.iter().filter_map(|broker| {
+                let (own, node) = (spelling(&broker.own, meaning(key))?, broker.node);
+                Some(format!("broker {node} keeps its own value; remove it with `ringfence config unset {own} --broker {node}`"))
+            }));
+        }
+    }
+
+    fn note_topics(&mut self, setting: &str, value: &str, topics: &[TopicView]) {
+        let (own, mut capped): (Vec<_>, Vec<_>) =
+            topics.iter().partition(|topic| topic.chosen.contains(setting));
+        if let Some(TopicView { name, .. }) = own.first() {
+            self.notes.push(format!(
+                "{} topic(s) keep their own value; to follow the default: `ringfence topics alter {name} --delete-config {setting}`",
+                own.len()
+            ));
+        }
+        capped
+            .retain(|topic| setting == MIN_ISR && value.parse().is_ok_and(|least: u16| least > topic.factor));
+        if let Some(TopicView { name, .. }) = capped.first() {
+            self.notes.push(format!(
+                "{} topic(s), such as {name}, have fewer than {value} replicas, and use their replication factor instead",
+                capped.len()
+            ));
+        }
+    }
+}
+
+/// The strongest default that a topic follows. The minimum ISR does not show it, as it depends on the factor.
+fn followed_rank(topics: &[TopicView], rule: &Rule) -> Option<u64> {
+    let following = topics
+        .iter()
+        .filter(|topic| rule.key != MIN_ISR && !topic.chosen.contains(rule.key));
+    following
+        .filter_map(|topic| rule.rank_of(topic.values.get(rule.key)?))
+        .max()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pairs(text: &str) -> Overrides {
+        let pairs = text.split(' ').filter_map(|pair| pair.split_once('='));
+        pairs.map(|(key, value)| (key.into(), value.into())).collect()
+    }
+
+    /// A key without a value is removed.
+    fn edit(text: &str) -> Edit {
+        Edit {
+            set: pairs(text).into_iter().collect(),
+            unset: text
+                .split(' ')
+                .filter(|it| !it.contains('='))
+                .map(str::to_owned)
+                .collect(),
+        }
+    }
+
+    fn topic(followed: &str, own: &str) -> TopicView {
+        TopicView {
+            name: "t".to_owned(),
+            factor: 1,
+            values: pairs(&format!("{followed} {own}")),
+            chosen: pairs(own).into_keys().collect(),
+        }
+    }
+
+    fn brokers(cluster: &str, own_of_2: &str) -> [BrokerLayers; 2] {
+        [(1, ""), (2, own_of_2)].map(|(node, own)| BrokerLayers {
+            node,
+            own: pairs(own),
+            cluster: pairs(cluster),
+            file: pairs("log.retention.minutes=1"),
+        })
+    }
+
+    #[test]
+    fn a_default_deletes_only_where_it_takes_effect() {
+        const FOREVER: &str = "log.retention.ms=-1";
+        for (cluster, own_of_2, change, node, retention_ms, note) in [
+            (FOREVER, "", "log.retention.hours=1", None, Some(3_600_000), None),
+            (FOREVER, "", "log.retention.ms", None, Some(60_000), None),
+            (
+                FOREVER,
+                "",
+                "log.retention.hours",
+                None,
+                None,
+                Some("stays in effect"),
+            ),
+            (FOREVER, "", "log.retention.ms=5", Some(1), None, Some("prevails")),
+            (
+                "",
+                FOREVER,
+                "log.retention.ms=5",
+                None,
+                None,
+                Some("broker 2 keeps"),
+            ),
+            ("", FOREVER, "log.retention.ms", Some(2), Some(60_000), None),
+            // The topic's retention is that of an absent broker.
+            ("", "", "log.retention.ms=5", Some(1), None, Some("prevails")),
+            ("", "", "log.retention.hours=1", None, Some(3_600_000), None),
+            (
+                "",
+                "",
+                "log.retention.ms=0",
+                None,
+                Some(0),
+                Some("-1 is unlimited"),
+            ),
+            ("", "", "num.io.threads=4", None, None, Some("no effect")),
+            ("", "", "min.insync.replicas=2", None, None, Some("fewer than 2")),
+            (
+                "",
+                "",
+                "log.durability=memory",
+                None,
+                None,
+                Some("refuse transactions"),
+            ),
+            (
+                "",
+                "",
+                "log.retention.bytes=1",
+                None,
+                None,
+                Some("keep their own"),
+            ),
+        ] {
+            let topics = [topic("retention.ms=-1", "retention.bytes=9")];
+            let found =
+                Forecast::of_brokers(&edit(change), node, &brokers(cluster, own_of_2), &topics).unwrap();
+            assert_eq!(
+                found.tightenings.first().map(|it| it.retention_ms),
+                retention_ms.map(Some),
+                "{change}"
+            );
+            let notes = found.notes.concat();
+            assert!(
+                note.map_or(notes.is_empty(), |note| notes.contains(note)),
+                "{change}: {notes}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_cleanup_policy_decides_what_a_topic_loses() {
+        for (own, change, expected) in [
+            (
+                "retention.ms=-1",
+                "retention.ms",
+                Some((Some(60_000), None, false)),
+            ),
+            ("retention.ms=5", "retention.ms", None),
+            ("", "retention.bytes=7", Some((None, Some(7), false))),
+            ("", "cleanup.policy=compact", Some((None, None, true))),
+            ("cleanup.policy=compact", "retention.ms=5", None),
+            (
+                "cleanup.policy=compact",
+                "cleanup.policy",
+                Some((Some(60_000), None, false)),
+            ),
+            (
+                "cleanup.policy=compact",
+                "delete.retention.ms=5",
+                Some((None, None, true)),
+            ),
+        ] {
+            let found =
+                Forecast::of_topic(&edit(change), &brokers("", ""), &topic("retention.ms=60000", own))
+                    .unwrap();
+            let limits = found
+                .tightenings
+                .first()
+                .map(|it| (it.retention_ms, it.retention_bytes, it.compacts));
+            assert_eq!(limits, expected, "{own}: {change}");
+        }
+    }
+}
