@@ -66,7 +66,8 @@ impl Guard {
         self.policy.needs_login(identity.is_encrypted) || identity.subject.is_some()
     }
 
-    /// Whether anonymous requests may get records if they are local. A proxy on this host makes any request look local.
+    /// Whether anonymous requests may get records and change faults if they are local. A proxy on this host makes any
+    /// request look local.
     pub(super) fn trusts_loopback(&self) -> bool {
         !self.records_need_login
     }

@@ -19,6 +19,8 @@ const JSON: &str = "application/json";
 /// Forbids external resources and inline scripts, so that markup injected through a record cannot run.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
                       connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+const ANONYMOUS_CHANGE: &str = "without authentication, faults can be changed on loopback only, and only while no data \
+    listener authenticates its clients; use `ringfence fault`, or require a login on the admin listener";
 
 /// Status, content type and body.
 type Page = (u16, &'static str, String);
@@ -79,11 +81,19 @@ impl Site {
         match self.guard.access(address, identity, &request.0.headers).await {
             None => failure(401, "this needs a valid user name and password"),
             Some(_) if !self.guard.serves_host(identity, &request.0.headers) => unknown_host(),
+            Some(_) if !is_read(request.0) && !self.is_trusted(request.0, (address, identity)) => {
+                failure(403, ANONYMOUS_CHANGE)
+            }
             Some(access) => match faults::respond(service, request, &access).await {
                 Ok(body) => (200, JSON, body.to_string()),
                 Err(faults::Failure(status, why)) => failure(status, &why),
             },
         }
+    }
+
+    /// Whether a request that has its [`Access`] may read records or change something, as far as its ACLs allow.
+    fn is_trusted(&self, request: &Parts, (address, identity): (IpAddr, &Identity)) -> bool {
+        self.guard.authenticates(identity) || (self.guard.trusts_loopback() && is_local(address, request))
     }
 
     /// Returns once the process is about to be replaced by one that inherits the listener.
@@ -98,7 +108,7 @@ impl Site {
         let (path, text) = (request.uri.path(), |status, text: &str| {
             (status, TEXT, text.to_owned())
         });
-        if ![Method::GET, Method::HEAD].contains(&request.method) {
+        if !is_read(request) {
             return text(405, "only GET and HEAD are served\n");
         }
         if ["/livez", "/readyz"].contains(&path) {
@@ -114,8 +124,7 @@ impl Site {
             if !self.guard.serves_host(identity, &request.headers) {
                 return unknown_host();
             }
-            let may_view_records = self.guard.authenticates(identity)
-                || (self.guard.trusts_loopback() && is_local(address, request));
+            let may_view_records = self.is_trusted(request, (address, identity));
             return self.api(route, request, access, may_view_records).await;
         }
         match access.cluster(AclOperation::Describe) {
@@ -139,6 +148,10 @@ impl Site {
             Err(error) => failure(error.status(), &error.to_string()),
         }
     }
+}
+
+fn is_read(request: &Parts) -> bool {
+    [Method::GET, Method::HEAD].contains(&request.method)
 }
 
 fn unknown_host() -> Page {
