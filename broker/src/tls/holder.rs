@@ -5,6 +5,7 @@ use rustls::sign::{CertifiedKey, SigningKey};
 use std::sync::Arc;
 use x509_cert::der::Encode;
 
+use super::certificate::Certificate;
 use super::{TlsError, parse, provider};
 
 const UNSUPPORTED_KEY: &str = "the private key is not RSA of 2048 bits or more, P-256, P-384 or Ed25519. Only peers may have P-521 keys. \
@@ -38,10 +39,10 @@ pub(super) fn sorted_chain(
     };
     let own = bundle.iter().position(is_own);
     let mut chain = vec![bundle.remove(own.ok_or_else(|| TlsError::Setting(MISMATCH.to_owned()))?)];
-    while let Some(last) = chain.last().and_then(parse)
+    while let Some(last) = chain.last().and_then(Certificate::parse)
         && let Some(at) = bundle
             .iter()
-            .position(|der| parse(der).is_some_and(|next| next.subject == last.issuer))
+            .position(|der| Certificate::parse(der).is_some_and(|next| next.subject == last.issuer))
     {
         chain.push(bundle.remove(at));
     }

@@ -1,14 +1,19 @@
 //! Certificates and rustls configurations from `ssl.*` settings, for brokers and clients.
 
+mod certificate;
+mod constraints;
 mod files;
 mod holder;
 mod identity;
+mod name;
+mod path;
 mod principal;
 mod revocation;
 mod signatures;
 #[cfg(test)]
 mod tests;
 mod trust;
+mod violation;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -22,17 +27,18 @@ use rustls::{
     AlertDescription, CertificateError, ClientConfig, ServerConfig, SupportedCipherSuite,
     SupportedProtocolVersion,
 };
-use x509_cert::Certificate;
 use x509_cert::certificate::TbsCertificate;
 use x509_cert::der::Decode;
 use x509_cert::time::Time;
 
 use crate::settings::etcd::EtcdTls;
 use crate::settings::security::{ClientAuth, Settings, list};
+use certificate::Certificate;
 use files::{Source, to_pem};
 pub(crate) use identity::BrokerNames;
 use revocation::Revocations;
 use trust::Truststore;
+use violation::Violation;
 
 /// How often certificate files are checked for changes.
 pub(crate) const RELOAD_EVERY: Duration = Duration::from_secs(1);
@@ -43,11 +49,6 @@ pub(crate) const NOT_TLS_ALERT: [u8; 7] = [0x15, 3, 3, 0, 2, 2, 70];
 pub(crate) const PLAINTEXT_ON_TLS: &str = "this port requires TLS, but the client sent plaintext; set security.protocol=SSL or SASL_SSL in the client";
 pub(crate) const TLS_ON_PLAINTEXT: &str =
     "this port is plaintext, but the client began a TLS handshake; check its security.protocol";
-
-const CA_AS_HOLDER: &str = "the peer's certificate is a CA's; put it into the truststore itself, or reissue it with \
-    `-addext basicConstraints=critical,CA:FALSE`";
-const VERSION_1: &str = "a certificate of X.509 version 1 works only for a client whose issuer is in the truststore; reissue it with \
-    `openssl x509 -req -extfile <(echo subjectAltName=DNS:HOST)`";
 
 /// Whether `start` begins a TLS handshake. The third byte is the minor version, which varies between clients.
 pub(crate) fn is_handshake(start: &[u8]) -> bool {
@@ -62,8 +63,12 @@ pub(crate) enum TlsError {
     Missing { path: String, what: &'static str },
     #[error("the TLS settings cannot be used: {0}")]
     Rustls(#[from] rustls::Error),
-    #[error("the truststore or the revocation list cannot be used: {0}")]
-    Verifier(#[from] rustls::client::VerifierBuilderError),
+    #[error("{0}")]
+    Violation(#[from] Violation),
+    #[error(
+        "a revocation list is not supported ({0}); put the complete lists of each CA into ssl.crl.location, not delta or indirect ones"
+    )]
+    UnsupportedList(webpki::Error),
     #[error("a revocation list cannot be read; it must be a CRL of version 2: {0}")]
     Revocation(x509_cert::der::Error),
     #[error("{0}")]
@@ -97,7 +102,7 @@ fn seconds(time: Time) -> u64 {
 }
 
 fn parse(der: &CertificateDer<'_>) -> Option<TbsCertificate> {
-    Some(Certificate::from_der(der).ok()?.tbs_certificate)
+    Some(x509_cert::Certificate::from_der(der).ok()?.tbs_certificate)
 }
 
 /// The first of these settings that is set.
@@ -240,8 +245,14 @@ impl Material {
         })
     }
 
+    fn entries(&self) -> Vec<Certificate> {
+        self.authorities.iter().filter_map(Certificate::parse).collect()
+    }
+
     pub(crate) fn truststore(&self) -> Result<Truststore, TlsError> {
-        Truststore::new(&self.authorities, Revocations::new(&self.revoked)?)
+        let entries = self.entries();
+        let revocations = Revocations::new(&self.revoked, &entries)?;
+        Truststore::new(entries, revocations)
     }
 
     fn provider(&self) -> Arc<CryptoProvider> {
@@ -307,6 +318,17 @@ impl Material {
         }
     }
 
+    /// An immediate warning if our own certificate may not sign handshakes. Some peers accept it nevertheless.
+    fn unfit_leaf(&self) -> Option<Deadline> {
+        let violation = Certificate::parse(self.chain.first()?)?
+            .check_handshake_use()
+            .err()?;
+        Some(Deadline {
+            at: 0,
+            warning: format!("peers may refuse this broker: {violation}"),
+        })
+    }
+
     /// The expiry times of the chain, the truststore and the revocation lists.
     pub(crate) fn deadlines(&self) -> Result<Vec<Deadline>, TlsError> {
         let expiry = |der, consequence| match parse(der) {
@@ -328,7 +350,8 @@ impl Material {
             .map(|der| expiry(der, "but is in the truststore; replace or remove it"));
         Ok(own
             .chain(trusted)
-            .chain(Revocations::new(&self.revoked)?.deadlines())
+            .chain(self.unfit_leaf())
+            .chain(Revocations::new(&self.revoked, &self.entries())?.deadlines())
             .collect())
     }
 }
@@ -342,15 +365,8 @@ pub(crate) fn explain(error: &std::io::Error) -> Option<String> {
         InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
             "its issuer is an unknown CA; check ssl.truststore.location, where an issuer needs CA:TRUE"
         }
-        InvalidCertificate(CertificateError::Other(cause))
-            if cause.to_string().contains("CaUsedAsEndEntity") =>
-        {
-            return Some(format!("TLS failed: {CA_AS_HOLDER}"));
-        }
-        InvalidCertificate(CertificateError::Other(cause))
-            if cause.to_string().contains("UnsupportedCertVersion") =>
-        {
-            return Some(format!("TLS failed: {VERSION_1}"));
+        InvalidCertificate(CertificateError::Other(cause)) if cause.0.is::<Violation>() => {
+            return Some(format!("TLS failed: {}", cause.0));
         }
         InvalidCertificate(CertificateError::Revoked) => "it is in ssl.crl.location; issue a new one",
         InvalidCertificate(CertificateError::ExpiredContext { .. }) => "renew it, or check the clock",

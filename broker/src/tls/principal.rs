@@ -38,7 +38,7 @@ fn attribute(attribute: &AttributeTypeAndValue) -> String {
     format!("{}={value}", keyword.unwrap_or(&oid))
 }
 
-fn text(value: &Any) -> Option<String> {
+pub(super) fn text(value: &Any) -> Option<String> {
     let bytes = value.value();
     match value.tag() {
         Tag::Utf8String | Tag::PrintableString | Tag::Ia5String => String::from_utf8(bytes.to_vec()).ok(),

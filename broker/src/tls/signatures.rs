@@ -1,4 +1,4 @@
-//! Signature checks that Java does and rustls with ring does not: P-521 keys, and certificates of X.509 version 1.
+//! Signature checks beyond those of rustls with ring: P-521 keys, certificates of X.509 version 1, and revocation lists.
 
 use std::sync::OnceLock;
 
@@ -8,8 +8,8 @@ use ring::digest;
 use rustls::SignatureScheme;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{AlgorithmIdentifier, InvalidSignature, SignatureVerificationAlgorithm, alg_id};
-use x509_cert::Certificate;
-use x509_cert::der::{Any, Encode};
+use x509_cert::der::asn1::BitStringRef;
+use x509_cert::der::{Any, AnyRef, Decode, Reader};
 use x509_cert::spki::{AlgorithmIdentifierOwned, SubjectPublicKeyInfoOwned};
 
 type Algorithm = &'static dyn SignatureVerificationAlgorithm;
@@ -64,6 +64,10 @@ pub(super) fn with_p521(provided: WebPkiSupportedAlgorithms) -> WebPkiSupportedA
     })
 }
 
+pub(super) fn algorithms() -> WebPkiSupportedAlgorithms {
+    super::provider().signature_verification_algorithms
+}
+
 fn is(id: &AlgorithmIdentifierOwned, wanted: AlgorithmIdentifier) -> bool {
     Any::encode_from(id).is_ok_and(|sequence| sequence.value() == &*wanted)
 }
@@ -84,17 +88,23 @@ pub(super) fn verifies(
     })
 }
 
+/// The signed bytes, the algorithm and the signature of a certificate or a revocation list.
+fn split_signed(der: &[u8]) -> x509_cert::der::Result<(&[u8], AlgorithmIdentifierOwned, BitStringRef<'_>)> {
+    AnyRef::from_der(der)?.sequence(|parts| Ok((parts.tlv_bytes()?, parts.decode()?, parts.decode()?)))
+}
+
+/// Verifies a certificate or a revocation list whose signed part names the algorithm `stated`.
 pub(super) fn is_signed_by(
-    algorithms: &[Algorithm],
-    certificate: &Certificate,
+    der: &[u8],
+    stated: &AlgorithmIdentifierOwned,
     key: &SubjectPublicKeyInfoOwned,
 ) -> bool {
-    let stated = &certificate.tbs_certificate.signature;
-    let fitting = algorithms
+    let fitting = algorithms()
+        .all
         .iter()
         .copied()
         .filter(|it| is(stated, it.signature_alg_id()));
-    let signed = certificate.tbs_certificate.to_der();
-    *stated == certificate.signature_algorithm
-        && signed.is_ok_and(|signed| verifies(fitting, key, &signed, certificate.signature.raw_bytes()))
+    split_signed(der).is_ok_and(|(signed, algorithm, signature)| {
+        algorithm == *stated && verifies(fitting, key, signed, signature.raw_bytes())
+    })
 }

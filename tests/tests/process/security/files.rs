@@ -164,6 +164,31 @@ fn clients_get_in_with_the_certificates_that_kafka_takes() {
 }
 
 #[test]
+fn a_certificate_for_encryption_only_is_refused_on_both_sides() {
+    let pki = Pki::new();
+    fs::write(pki.path("usage"), "keyUsage=critical,keyEncipherment").expect("a scratch file");
+    let options = format!("{VERSION_3} -extfile usage");
+    pki.issue("unfit", "/CN=unfit", ("rsa:2048", &options), "ca");
+    let keystore = pki.bundle("unfit.pem", &["unfit.crt", "unfit.key"], String::into_bytes);
+    let broker = pki
+        .plain_setup()
+        .text("listener.name.native.ssl.keystore.location", keystore.display())
+        .start();
+    assert!(broker.output().contains("peers may refuse this broker"));
+    for version in ["-tls1_2", "-tls1_3"] {
+        assert_eq!(
+            ["broker", "unfit"].map(|name| pki.admits(&broker, name, version)),
+            [true, false]
+        );
+    }
+    let output = pki.cli_as(&broker, "broker", "topics list");
+    assert!(
+        output.code == 1 && output.stderr.contains("CN=unfit lacks digitalSignature"),
+        "{output:?}"
+    );
+}
+
+#[test]
 fn acls_match_kafkas_spelling_of_a_subject_and_the_earlier_one() {
     let pki = Pki::new();
     pki.issue("client", "/CN=d/emailAddress=d@b", (P256, VERSION_1), "ca");
