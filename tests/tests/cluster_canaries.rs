@@ -4,6 +4,9 @@
 //! the election alone.
 //! `cargo test -p ringfence-tests --features canary --test cluster_canaries -- --nocapture` prints what caught what.
 
+#[path = "cluster_canaries/seeds.rs"]
+mod seeds;
+
 use std::sync::{Arc, Mutex};
 
 use ringfence_broker::canary::{self, Canary as Replica, Mutant};
@@ -43,7 +46,7 @@ fn simulated(canary: Canary) -> Option<String> {
         Canary::Mutant(Mutant::NewLeaderKeepsFetching) => Some(Scenario::ElectedInBackoff),
         _ => None,
     };
-    (1..=SEEDS).find_map(|seed| {
+    seeds::search(canary, SEEDS, |seed| {
         let plan = Plan::new(seed, FAULTS).with_scenario(scenario);
         let broken = plan.with_canary(Some(canary));
         let found = match std::panic::catch_unwind(|| run(broken)) {
@@ -422,14 +425,7 @@ fn bugs_of_the_group_coordinator_are_caught() {
         (Mutant::GroupForgetsGeneration, "two owners in generation"),
         (Mutant::GroupAssignsUnreleased, "before it was revoked"),
     ] {
-        let mut plans = (1..100).map(|seed| Plan::new(seed, 12).with_groups(true));
-        let canary = Some(Canary::Mutant(mutant));
-        let found = plans.find(|plan| {
-            run(plan.with_canary(canary)).is_err_and(|violation| violation.to_string().contains(symptom))
-        });
-        let plan = found.unwrap_or_else(|| panic!("no seed catches {mutant:?}"));
-        println!("{mutant:?}: seed {}", plan.seed);
-        run(plan).expect("the seed passes without the bug");
+        assert_mode_catches(Canary::Mutant(mutant), GROUPS, symptom);
     }
 }
 
@@ -476,12 +472,8 @@ fn each_scenario_of_transactions_catches_its_bugs() {
             "its group has offset",
         ),
     ] {
-        let mut plans = (1..100).map(|seed| {
-            Plan::new(seed, 12)
-                .with_groups(true)
-                .with_transactions(Some(scenario))
-        });
-        let found = plans.find_map(|plan| {
+        let found = seeds::search(canary, 99, |seed| {
+            let plan = GROUPS.with_seed(seed).with_transactions(Some(scenario));
             let violation = run(plan.with_canary(Some(canary))).err()?.to_string();
             violation.contains(symptom).then_some((plan, violation))
         });
@@ -504,6 +496,7 @@ fn refusals_after_an_append_are_caught() {
         (Mutant::AppendedCommitRefused, groups),
         (Mutant::UnregisteredBatchRefused, transactions),
     ] {
+        let mode = Plan::new(0, FAULTS).with_groups(has_groups);
         assert_mode_catches(Canary::Mutant(mutant), mode, "a refused write");
     }
 }
@@ -601,9 +594,10 @@ fn compaction_that_passes_over_damage_is_caught() {
 
 /// Some random seed of the mode must fail with the symptom, and pass without the bug.
 fn assert_mode_catches(canary: Canary, mode: Plan, symptom: &str) {
-    let canary = Some(canary);
-    let found = (1..100).map(|seed| mode.with_seed(seed)).find(|plan| {
-        run(plan.with_canary(canary)).is_err_and(|violation| violation.to_string().contains(symptom))
+    let found = seeds::search(canary, 200, |seed| {
+        let plan = mode.with_seed(seed);
+        let violation = run(plan.with_canary(Some(canary))).err()?;
+        violation.to_string().contains(symptom).then_some(plan)
     });
     let plan = found.unwrap_or_else(|| panic!("no seed shows '{symptom}' with {canary:?}"));
     println!("{canary:?}: seed {}", plan.seed);
