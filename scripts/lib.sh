@@ -6,6 +6,11 @@ need() {
     command -v "$1" >/dev/null || install_for "$@"
 }
 
+# apt_get ARGUMENT...: waits for the other stages of scripts/test, where apt-get itself would fail.
+apt_get() {
+    flock --close /var/lib/apt apt-get "$@"
+}
+
 # install_for COMMAND PACKAGE...: the same, when it is known that something is missing.
 install_for() {
     local command=$1
@@ -15,8 +20,8 @@ install_for() {
         return 1
     fi
     echo "installing $*" >&2
-    apt-get update -qq >/dev/null
-    DEBIAN_FRONTEND=noninteractive apt-get install -y -qq "$@" >/dev/null
+    apt_get update -qq >/dev/null
+    DEBIAN_FRONTEND=noninteractive apt_get install -y -qq "$@" >/dev/null
 }
 
 # provide NAME FILE...: calls install_NAME, unless that was done in the same way for the same files; whether all is there.
@@ -65,11 +70,6 @@ cargo_test() {
     RUSTC_WRAPPER=${RUSTC_WRAPPER:-$PWD/scripts/rustc-for-tests} cargo test "${test_build[@]}" --no-fail-fast "$@"
 }
 
-# process_test ARGUMENT...: the same for tests of real brokers. They mostly wait, so a small host runs more of them than it has cores.
-process_test() {
-    RUST_TEST_THREADS=${RUST_TEST_THREADS:-$(($(nproc) > 4 ? $(nproc) : 4))} cargo_test "$@"
-}
-
 # need_rust: cargo in reach, and what it runs besides: a linker, and protoc with its own files for the client of etcd.
 need_rust() {
     PATH=$PATH:${CARGO_HOME:-$HOME/.cargo}/bin
@@ -88,9 +88,9 @@ unpack() {
     shift
     echo "fetching $package into target/tools" >&2
     mkdir -p "$tools"
-    [[ $(id -u) != 0 ]] || apt-get update -qq >/dev/null
+    [[ $(id -u) != 0 ]] || apt_get update -qq >/dev/null
     (cd "$tools" &&
-        apt-get download -qq -o APT::Sandbox::User=root "$package" >/dev/null &&
+        apt_get download -qq -o APT::Sandbox::User=root "$package" >/dev/null &&
         dpkg-deb --fsys-tarfile "$package"_*.deb | tar -x "${@/#/./usr/bin/}" &&
         rm "$package"_*.deb)
 }

@@ -67,7 +67,7 @@ integration() {
     done
     # Doctests first: later on, they would wait for the cargo of a background stage.
     cargo_test --doc || status=$?
-    process_test "${targets[@]}" && return "$status"
+    cargo_test "${targets[@]}" && return "$status"
 }
 
 # simulate_storage FIRST LAST
