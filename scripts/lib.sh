@@ -77,6 +77,8 @@ need_rust() {
         echo "Rust 1.90 or newer is needed and cargo is not in PATH; install it with rustup" >&2
         return 1
     fi
+    # For the allocator of rustc, which is faster on huge pages.
+    export MALLOC_CONF=${MALLOC_CONF:-thp:always,metadata_thp:always}
     need cc gcc libc6-dev
     protoc -o /dev/null google/protobuf/descriptor.proto 2>/dev/null ||
         install_for protoc protobuf-compiler libprotobuf-dev
