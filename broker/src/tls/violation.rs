@@ -1,12 +1,13 @@
 //! Reasons to refuse a certificate or a revocation list that rustls has no error for.
 
+use std::fmt;
 use std::sync::Arc;
 
 use rustls::{CertificateError, OtherError};
 use x509_cert::der::oid::ObjectIdentifier;
 
 /// A `String` is the subject of the certificate concerned.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 pub(crate) enum Violation {
     #[error("a certificate of the peer does not conform to RFC 5280; reissue it")]
     Malformed,
@@ -49,6 +50,13 @@ pub(crate) enum Violation {
     Version1,
     #[error("the peer's chain is invalid ({0}); examine it with `openssl verify`, and reissue it")]
     Chain(webpki::Error),
+}
+
+/// rustls puts this form into its own messages, which are logged for connections to etcd.
+impl fmt::Debug for Violation {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, formatter)
+    }
 }
 
 impl From<Violation> for CertificateError {

@@ -4,7 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use ringfence_harness::process::{Broker, CliOutput, Setup, scratch};
+use ringfence_harness::etcd::Etcd;
+use ringfence_harness::process::{Broker, CliOutput, Setup, scratch, wait_until};
 use tempfile::TempDir;
 
 use crate::bad_days::assert_refused;
@@ -69,6 +70,14 @@ impl Pki {
         let read = |part: &&str| fs::read_to_string(self.path(part)).expect("a text file");
         fs::write(self.path(name), encode(parts.iter().map(read).collect())).expect("a scratch file");
         self.path(name)
+    }
+
+    /// The keystore of `CN=unfit`, whose key may not sign.
+    fn encryption_only(&self) -> PathBuf {
+        fs::write(self.path("usage"), "keyUsage=critical,keyEncipherment").expect("a scratch file");
+        let options = format!("{VERSION_3} -extfile usage");
+        self.issue("unfit", "/CN=unfit", ("rsa:2048", &options), "ca");
+        self.bundle("unfit.pem", &["unfit.crt", "unfit.key"], String::into_bytes)
     }
 
     fn setup(&self, keystore: &Path) -> Setup {
@@ -166,10 +175,7 @@ fn clients_get_in_with_the_certificates_that_kafka_takes() {
 #[test]
 fn a_certificate_for_encryption_only_is_refused_on_both_sides() {
     let pki = Pki::new();
-    fs::write(pki.path("usage"), "keyUsage=critical,keyEncipherment").expect("a scratch file");
-    let options = format!("{VERSION_3} -extfile usage");
-    pki.issue("unfit", "/CN=unfit", ("rsa:2048", &options), "ca");
-    let keystore = pki.bundle("unfit.pem", &["unfit.crt", "unfit.key"], String::into_bytes);
+    let keystore = pki.encryption_only();
     let broker = pki
         .plain_setup()
         .text("listener.name.native.ssl.keystore.location", keystore.display())
@@ -186,6 +192,24 @@ fn a_certificate_for_encryption_only_is_refused_on_both_sides() {
         output.code == 1 && output.stderr.contains("CN=unfit lacks digitalSignature"),
         "{output:?}"
     );
+}
+
+#[test]
+fn the_same_rules_hold_for_etcds_certificate() {
+    let pki = Pki::new();
+    let keystore = pki.encryption_only().display().to_string();
+    let args = ["--cert-file", &keystore, "--key-file", &keystore];
+    let Some(etcd) = Etcd::with("the_same_rules_hold_for_etcds_certificate", "https", &args) else {
+        return;
+    };
+    let setup = Setup::new(pki.0.path())
+        .small()
+        .text("metadata.store", format!("etcd://{}", etcd.address))
+        .text("etcd.ssl.ca", pki.path("ca.crt").display());
+    let broker = setup.spawn().expect("the broker runs");
+    wait_until("the refusal", || {
+        broker.output().contains("CN=unfit lacks digitalSignature")
+    });
 }
 
 #[test]
