@@ -105,7 +105,11 @@ perform() {
             tests/clients/transactions/copier.sh
         ;;
     fmt) need_component rustfmt rustfmt && cargo fmt --all --check ;;
-    clippy) need_component cargo-clippy clippy && cargo clippy "${test_build[@]}" --all-targets --test compat -- -D warnings ;;
+    clippy)
+        # --all-targets leaves out a target with `test = false`, even if it is named.
+        need_component cargo-clippy clippy && cargo clippy "${test_build[@]}" --all-targets -- -D warnings &&
+            cargo clippy "${test_build[@]}" --test compat -- -D warnings
+        ;;
     rustdoc)
         # Private items are documented too, so links to them are valid.
         RUSTDOCFLAGS="-D warnings -A rustdoc::private-intra-doc-links" cargo doc --workspace --no-deps --document-private-items --locked
