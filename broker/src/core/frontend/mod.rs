@@ -569,6 +569,7 @@ impl Frontend {
         cx: &mut Context<'_>,
         incoming: &Incoming,
     ) -> Result<(), crate::protocol::kafka::RequestError> {
+        let free_bytes = self.listener.free_bytes();
         let Incoming { conn, seq, .. } = *incoming;
         let Some(state) = self.listener.state_mut(conn) else {
             debug_assert!(false, "only an open connection has frames to dispatch");
@@ -584,9 +585,9 @@ impl Frontend {
             let account = self
                 .metering
                 .on_kafka_request(cx, &mut state.account, caller, &incoming.frame);
-            let memory = self
-                .kafka
-                .on_frame(cx, incoming, (access, account), &mut state.kafka)?;
+            let memory =
+                self.kafka
+                    .on_frame(cx, incoming, free_bytes, (access, account), &mut state.kafka)?;
             self.listener.charge(conn, seq, memory);
             self.metering.enforce(cx, &mut self.listener, conn);
         } else if let Some(security) = cx.metadata.security() {

@@ -11,6 +11,7 @@ mod group_configs;
 mod group_offsets;
 mod groups;
 mod handler;
+mod listings;
 mod metadata;
 mod offsets;
 mod offsets_watchdog;
@@ -54,6 +55,7 @@ use crate::protocol::native::scenario::Kind;
 use crate::settings::{BrokerSettings, Limits};
 use fetch_session::{FetchSession, FetchSessions};
 use handler::Handler;
+use listings::Listings;
 use offsets_watchdog::OffsetsWatchdog;
 use plan::{Finish, Plan, Results};
 
@@ -168,6 +170,7 @@ pub(super) struct KafkaApis {
     max_timeout_ms: u64,
     groups: GroupConfig,
     sessions: FetchSessions,
+    listings: Listings,
     watchdog: OffsetsWatchdog,
     pending: Table<Pending>,
     deadlines: BTreeSet<(u64, u64)>,
@@ -183,6 +186,7 @@ impl KafkaApis {
             max_timeout_ms: limits.max_request_timeout_ms,
             groups: BrokerSettings::of(&node.settings).groups,
             sessions: FetchSessions::new(id, node, limits, budgets.fetch_sessions.clone()),
+            listings: Listings::new(budgets.clone(), limits.max_shard_bytes),
             watchdog: OffsetsWatchdog::default(),
             pending: Table::default(),
             deadlines: BTreeSet::new(),
@@ -196,6 +200,7 @@ impl KafkaApis {
         &mut self,
         cx: &Context<'_>,
         incoming: &Incoming,
+        free_bytes: usize,
         (access, account): (Access, Arc<Account>),
         connection: &mut KafkaConnection,
     ) -> Result<usize, RequestError> {
@@ -238,11 +243,17 @@ impl KafkaApis {
             self.run(cx, origin, plan, &mut connection.fetch_session);
             return Ok(0);
         }
-        let plan = origin
-            .handler(cx)
-            .dispatch(frame, &origin.header, body, &self.groups);
+        let (plan, reserved) = match self.listings.admit(origin.header.api, free_bytes) {
+            Ok(reserved) => (
+                origin
+                    .handler(cx)
+                    .dispatch(frame, &origin.header, body, &self.groups),
+                reserved,
+            ),
+            Err(refusal) => (refusal, 0),
+        };
         self.run(cx, origin, plan, &mut connection.fetch_session);
-        Ok(items * ITEM_BYTES)
+        Ok(items * ITEM_BYTES + reserved)
     }
 
     fn run(&mut self, cx: &Context<'_>, origin: Origin, plan: Plan, session: &mut Option<Box<FetchSession>>) {

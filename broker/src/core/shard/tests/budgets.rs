@@ -7,8 +7,10 @@ use ringfence_engine::transactions::Marker;
 use ringfence_engine::types::{LeaderEpoch, PartitionId};
 
 use super::rig::{MS, Rig, at, batch_of, limits, produce, produced};
+use crate::core::budget::Charge;
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::Api;
+use crate::protocol::kafka::groups::{ListGroupsRequest, ListGroupsResponse};
 use crate::protocol::kafka::records::{FetchRequest, FetchResponse, FetchTopic, FetchTopicPartition};
 use crate::protocol::native::Acks;
 use crate::settings::memory::StateKind;
@@ -105,4 +107,22 @@ fn consumers_get_full_fetches_until_a_session_ends() {
     rig.hang_up(clients[0]);
     rig.run(MS);
     assert!(gets_session(&mut rig, clients[1]));
+}
+
+#[test]
+fn a_large_listing_is_refused_while_requests_hold_much_memory() {
+    let mut rig = limited("group.memory.bytes");
+    let error = |rig: &mut Rig| {
+        rig.call_kafka::<ListGroupsResponse>(Api::ListGroups, 0, &ListGroupsRequest::default())
+            .error
+    };
+    let slow = rig.dial_kafka();
+    rig.send_bytes(slow, &[&60_000u32.to_be_bytes()[..], &vec![0; 55_000]].concat());
+    assert_eq!(error(&mut rig), 0);
+    let mut groups = Charge::new(&rig.shard(0).budgets.groups);
+    groups.set(40_000);
+    assert_eq!(error(&mut rig), 14);
+    rig.hang_up(slow);
+    rig.run(MS);
+    assert_eq!(error(&mut rig), 0);
 }
