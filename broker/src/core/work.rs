@@ -96,6 +96,13 @@ pub(crate) enum Writer {
     Marker,
 }
 
+impl Writer {
+    /// With KIP-890 each transaction starts at sequence 0. One that starts later would commit without its first records.
+    pub(crate) fn starts_at_zero(&self) -> bool {
+        matches!(self, Writer::Transaction(transaction) if transaction.adds)
+    }
+}
+
 /// How a consumer reads.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Reader {

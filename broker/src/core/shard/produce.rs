@@ -163,9 +163,10 @@ impl Shard {
                     partition,
                     epoch,
                     batch: batch.records,
-                    begins_anywhere: producer.is_some_and(|producer| {
-                        self.unknown_producers.may_start_at(now.mono, partition, producer)
-                    }),
+                    begins_anywhere: !writer.starts_at_zero()
+                        && producer.is_some_and(|producer| {
+                            self.unknown_producers.may_start_at(now.mono, partition, producer)
+                        }),
                     is_awaited: true,
                 };
                 match writer {
@@ -409,7 +410,7 @@ impl Shard {
             self.fetch_when_idle(now, partition);
             return;
         }
-        let appended = match result {
+        let appended = match result.map_err(|error| self.error_for_writer(task, error)) {
             Ok(appended) => appended,
             // The gap may be the producer's own batches, which the repair brings back. A sequence error is final.
             Err(AppendError::OutOfOrderSequence { .. }) if self.may_restore_batches(partition) => {
@@ -431,6 +432,25 @@ impl Shard {
         self.await_ack(now, task, part, partition, appended, out);
         self.complete_parked(now, partition, moved, out);
         self.wake_followers(partition);
+    }
+
+    /// An unknown producer that may not start in the middle gains nothing by retrying.
+    fn error_for_writer(&self, task: u64, error: AppendError) -> AppendError {
+        match (error, self.tasks.get(task)) {
+            (
+                AppendError::UnknownProducer {
+                    producer_id,
+                    found,
+                    full: false,
+                },
+                Some(Task::Produce(task)),
+            ) if task.writer.starts_at_zero() => AppendError::OutOfOrderSequence {
+                producer_id,
+                found,
+                expected: 0,
+            },
+            (error, _) => error,
+        }
     }
 
     fn not_appended(&self, partition: PartitionId, error: WireError, message: String) -> ProduceResult {

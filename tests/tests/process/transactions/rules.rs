@@ -1,6 +1,8 @@
 //! What a partition allows during a transaction, and after it.
 
-use kafka_protocol::ResponseError::{InvalidProducerEpoch, InvalidTxnState, TopicAuthorizationFailed};
+use kafka_protocol::ResponseError::{
+    InvalidProducerEpoch, InvalidTxnState, OutOfOrderSequenceNumber, TopicAuthorizationFailed,
+};
 use ringfence_harness::batch;
 use ringfence_harness::transactions::Error;
 
@@ -45,6 +47,18 @@ fn an_operator_who_aborts_too_late_learns_the_outcome() {
         );
     }
     assert_eq!(settled(&f.broker, 1), ["V1", "V2"]);
+}
+
+#[test]
+fn a_transaction_does_not_continue_in_a_partition_that_lacks_its_start() {
+    let f = start(|setup| setup);
+    let mut producer = begin(&f.broker, "p", Protocol::V2);
+    f.broker.run("topics delete orders", "");
+    f.broker.run("topics create orders", "");
+    assert_eq!(
+        producer.send(TOPIC, 0, "second"),
+        Err(Error::Broker(OutOfOrderSequenceNumber))
+    );
 }
 
 #[test]
