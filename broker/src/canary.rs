@@ -205,6 +205,8 @@ pub enum Mutant {
     ShutdownTrustsAnyLogs,
     /// A restart takes high watermarks from the last checkpoint, even after a clean shutdown.
     ShutdownForgetsWatermarks,
+    /// A restarted leader is verified and repaired only up to the high watermark of its last checkpoint.
+    RepairEndsAtStaleWatermark,
     /// The controller shrinks an ISR to one broker without a fresh heartbeat from it.
     ShrinksToSilentBroker,
     /// The controller adopts stored defaults only now and then, so a later change of a topic overtakes them.

@@ -182,6 +182,14 @@ impl Leader {
         self.high_watermark >= self.epoch_start
     }
 
+    /// The end of the records that this leader or an earlier one may have committed.
+    pub(crate) fn possibly_committed_end(&self) -> Offset {
+        match canary::Mutant::RepairEndsAtStaleWatermark.is_on() {
+            true => self.high_watermark,
+            false => self.high_watermark.max(self.epoch_start),
+        }
+    }
+
     /// The log end offset, including records that are not yet synced.
     #[must_use]
     pub fn accepted_end(&self) -> Offset {

@@ -6,6 +6,7 @@
 //!
 //! **Why any replica may be the source.** A leader epoch and an offset identify a record, because one leader wrote it
 //! once. Both sides exchange only offsets below their own high watermark, which only an unclean election can truncate.
+//! A leader adds the records of earlier epochs, because its high watermark may not show that they are committed.
 //! The store also accepts only batches with the epoch that its log has at that offset. The source therefore needs
 //! neither a controller session nor the current leader epoch: a deposed leader or a stale follower supplies the right
 //! bytes or none.
@@ -204,14 +205,14 @@ impl Shard {
             .attempts
             .get(&id)
             .map_or(0, |attempt| attempt.damage_index);
-        // Other replicas need not have records above the high watermark.
-        self.store.repairable_range(id, nth, self.committed(id)?)
+        // Other replicas need not have uncommitted records.
+        self.store.repairable_range(id, nth, self.repair_limit(id)?)
     }
 
-    /// This replica's high watermark, as leader or follower.
-    fn committed(&self, id: PartitionId) -> Option<Offset> {
+    /// The end of what this replica repairs and supplies: its high watermark, or all that a leader may have to keep.
+    fn repair_limit(&self, id: PartitionId) -> Option<Offset> {
         let state = self.partitions.get(&id)?;
-        let leading = state.leader().map(|leader| leader.high_watermark());
+        let leading = state.leader().map(|leader| leader.possibly_committed_end());
         leading.or(state.follower().map(|follower| follower.high_watermark()))
     }
 
@@ -518,7 +519,7 @@ impl Shard {
         if let Some(end) = request.durable_end {
             self.store.request_cleaning(partition, end);
         }
-        let limit = match (self.committed(partition), self.store.view(partition)) {
+        let limit = match (self.repair_limit(partition), self.store.view(partition)) {
             (None, _) | (_, None) => Err(WireError::NotLeaderOrFollower),
             _ if request.last_fetched_epoch.is_some() && !self.scrub_for_resync(now, partition) => {
                 Err(WireError::Overloaded)
@@ -583,7 +584,7 @@ impl Shard {
     ) {
         let response = match result {
             Err(error @ WireError::OffsetOutOfRange) => FetchedPartition {
-                high_watermark: self.committed(partition),
+                high_watermark: self.repair_limit(partition),
                 log_start: self.store.view(partition).map(|view| view.log_start),
                 log_end: self.store.view(partition).map(|view| view.log_end),
                 ..FetchedPartition::failed(partition, error)
@@ -595,7 +596,7 @@ impl Shard {
                     partition,
                     error: None,
                     epoch: None,
-                    high_watermark: self.committed(partition),
+                    high_watermark: self.repair_limit(partition),
                     log_start: view.map(|view| view.log_start),
                     log_end: view.map(|view| view.log_end),
                     diverging_epoch: None,

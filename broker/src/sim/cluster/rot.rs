@@ -14,6 +14,7 @@ use ringfence_engine::types::PartitionId;
 
 use super::recovered::Recovered;
 use super::{CONVERGENCE_NS, Cluster, MS, SECOND};
+use crate::core::stats::TruncationKind;
 use crate::sim::Violation;
 
 /// A batch in a segment file, and its position.
@@ -201,6 +202,13 @@ impl Cluster {
     pub(super) fn fail_cached_source(&mut self) -> Result<(), Violation> {
         self.leave_two_replicas()?;
         self.damage_one_and_fail_other(1)?;
+        // With the other seeds, the leader crashes while it is being read, and returns with a stale high watermark.
+        if self.plan.seed % 2 == 1 {
+            self.expect("a failed replica is deleted", |cluster| {
+                let mut running = cluster.hosts[&1].process.iter();
+                running.any(|it| it.total(|stats| stats.cuts[TruncationKind::Suspect as usize].get()) > 0)
+            })?;
+        }
         self.crash(2, Crash::Kill);
         self.set_minimum(2);
         Ok(())
@@ -214,7 +222,7 @@ impl Cluster {
         self.run_for(3 * SECOND)
     }
 
-    /// Damages node 2 unnoticed, fails node 1's writes, and waits until `resyncs` of node 1's replicas are deleted.
+    /// Damages node 2 unnoticed, fails node 1's writes, and waits until `resyncs` of node 1's replicas ask for a resync.
     fn damage_one_and_fail_other(&mut self, resyncs: u64) -> Result<(), Violation> {
         self.set_minimum(1);
         self.run_for(500 * MS)?;

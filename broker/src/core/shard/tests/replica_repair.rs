@@ -305,3 +305,33 @@ fn the_committed_part_of_a_damaged_tail_is_repaired() {
     nodes.scrub(1);
     nodes.run_until("only the uncommitted record is damaged", |n| n.damaged(1) == [62]);
 }
+
+/// Below `min.insync.replicas`, a restarted leader's high watermark stays at its last checkpoint. A failed replica would
+/// be deleted after it has verified only that much.
+#[test]
+fn a_leader_repairs_and_supplies_records_above_a_stale_high_watermark() {
+    let mut nodes = Nodes::new(2);
+    nodes.lead(1, 1, &[1, 2], &[1]);
+    nodes.write(1, 60, 5_000);
+    nodes.store(1).request_checkpoint();
+    nodes.run(500 * MS);
+    nodes.send_metadata(2);
+    nodes.run_until("it is committed", |n| {
+        n.store(2)
+            .view(partition())
+            .is_some_and(|view| view.high_watermark == Offset(60))
+    });
+    nodes.store(2).request_checkpoint();
+    nodes.run(500 * MS);
+    nodes.settings[0] = ("min.insync.replicas", "2");
+    nodes.lead(1, 2, &[1], &[]);
+    for (node, offset) in [(1, 25), (2, 40)] {
+        nodes.restart(node, |disk| rot(disk, offset));
+        nodes.scrub(node);
+        nodes.run_until("it is repaired", |n| n.restored(node) == 1);
+    }
+    assert_eq!(
+        nodes.store(1).view(partition()).unwrap().high_watermark,
+        Offset(0)
+    );
+}
