@@ -174,7 +174,7 @@ impl Follower {
         self.resume_if_allowed();
     }
 
-    fn may_lose_committed(&self) -> bool {
+    pub(crate) fn may_lose_committed(&self) -> bool {
         match self.accepts_loss {
             true => self.unclean || !self.in_sync,
             // A candidate has caught up since the unclean election, so that does not explain what the leader lacks.

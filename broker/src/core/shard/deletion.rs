@@ -3,7 +3,7 @@
 use ringfence_engine::error::CommandError;
 use ringfence_engine::types::{Now, PartitionId, TopicId};
 
-use super::partition::Role;
+use super::partition::{Partition, Role};
 use super::replica_fetcher::LinkId;
 use super::replica_repair::Piece;
 use super::{Shard, StoreCall};
@@ -65,6 +65,10 @@ impl Shard {
         let me = self.metadata.node().node.0;
         let topic = self.metadata.topic(id.topic);
         let record = topic.and_then(|topic| topic.partitions.get(id.index as usize));
+        let is_assigned = record.is_some_and(|record| record.replicas.contains(&me));
+        if is_assigned && self.partitions.get(&id).is_some_and(Partition::must_keep_log) {
+            return;
+        }
         match self.resync_guard.poll(now, (id, me), record, self.store.view(id)) {
             ResyncStep::Wait => {}
             ResyncStep::Read {

@@ -55,6 +55,8 @@ pub(super) struct Partition {
     pub(super) failed: bool,
     /// The last truncation failed because the log was unreadable at the truncation point.
     pub(super) truncation_unreadable: bool,
+    /// The follower has stopped, and no leader's log has matched its own since.
+    pub(super) has_stopped: bool,
     /// The log start last reported to the leader.
     pub(super) last_report: LastReport,
     /// The backoff after the next rejected fetch.
@@ -77,6 +79,7 @@ impl Partition {
             pending: 0,
             failed: false,
             truncation_unreadable: false,
+            has_stopped: false,
             last_report: LastReport::default(),
             backoff_ms: MIN_BACKOFF_MS,
             parked_acks_one: VecDeque::new(),
@@ -99,6 +102,11 @@ impl Partition {
 
     pub(super) fn leader_mut(&mut self) -> Option<&mut Leader> {
         self.leader.as_mut()
+    }
+
+    /// Whether the log may hold committed records that the leader lacks, and nobody has accepted their loss.
+    pub(super) fn must_keep_log(&self) -> bool {
+        self.has_stopped && self.follower.as_ref().is_some_and(|it| !it.may_lose_committed())
     }
 
     /// Moves to another role.
@@ -138,6 +146,7 @@ impl Partition {
         self.enter(Role::Leading);
         self.leader = Some(leader);
         self.follower = None;
+        self.has_stopped = false;
     }
 
     /// Becomes a follower, possibly without a leader.

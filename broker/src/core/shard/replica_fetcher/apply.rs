@@ -186,6 +186,9 @@ impl Shard {
         let (Some(view), Some(state)) = (self.store.view(id), self.partitions.get_mut(&id)) else {
             return;
         };
+        if matches!(step, Step::Take | Step::Stop) {
+            state.has_stopped = step == Step::Stop;
+        }
         if step != Step::Take {
             state.last_report.invalidate();
         }

@@ -883,3 +883,41 @@ fn idempotent_writes_wait_while_a_replica_that_is_down_may_have_lost_batches() {
         assert_eq!(nodes.store(1).losses(partition()).is_empty(), is_replicated);
     }
 }
+
+#[test]
+fn a_stopped_follower_that_fails_is_not_resynced_until_the_loss_is_accepted() {
+    use ringfence_engine::io::sim::{Fault, FaultKind, OpKind, When};
+    use ringfence_engine::io::{DiskError, FileClass};
+    let mut nodes = Nodes::new(2);
+    nodes.lead(1, 1, &[1, 2], &[1, 2]);
+    // The checkpoint at the stop is the first to write to the segment.
+    let fails = Fault::new(FaultKind::Error(DiskError::Io(5)), When::Nth(0));
+    nodes
+        .disk(2)
+        .add_fault(fails.class(FileClass::Segment).kind(OpKind::Write));
+    nodes.write(1, 5, 1_000);
+    nodes.run_until("it is committed", |n| {
+        n.store(2).view(partition()).unwrap().high_watermark > Offset(0)
+    });
+    nodes.lead(1, 2, &[1], &[]);
+    nodes.restart(1, |disk| *disk = SimDisk::new(77, SimConfig::default()));
+    nodes.send_metadata(2);
+    nodes.run_until("it fails", |n| n.store(2).fenced_partitions().count() == 1);
+    assert_eq!(nodes.stats(2).replicas_stopped.get(), 1);
+    let (token, topic) = (2, partition().topic);
+    nodes.command(
+        2,
+        ControlCommand::Drop {
+            token,
+            topic,
+            partitions: vec![0],
+            forget: false,
+        },
+    );
+    nodes.lead(1, 3, &[1], &[1, 2]);
+    nodes.run(2_000 * MS);
+    assert_eq!(nodes.cuts(2, TruncationKind::Suspect), 0);
+    nodes.settings.push(("unclean.leader.election.enable", "true"));
+    nodes.send_metadata(2);
+    nodes.run_until("it is deleted", |n| n.cuts(2, TruncationKind::Suspect) == 1);
+}

@@ -273,3 +273,24 @@ fn a_source_cleans_on_request_whatever_its_policy_and_no_further() {
     Mutant::set(Some(Mutant::RequestCleansWholeSegments));
     assert!(!keeps_later_records(None), "the canary is caught");
 }
+
+#[test]
+fn a_source_with_damage_after_the_purged_tombstones_is_repaired_first() {
+    let (lender, mut rig) = pair();
+    purge(&mut rig);
+    let purged = rig.store.horizon(P).purged;
+    let nth = lender
+        .segment_names()
+        .iter()
+        .position(|name| name.base() >= purged)
+        .unwrap();
+    let (mut lender, mut rig) = (lender.damaged_by(nth, flip), rig.damaged_by(0, flip));
+    lender.store.request_cleaning(P, purged);
+    assert!(lender.repair_from(&mut rig));
+    lender.run_cleaner(1_000);
+    assert!(rig.repair_from(&mut lender));
+    assert!(
+        rig.entries().iter().all(|entry| entry.0 != 0),
+        "the key stays deleted"
+    );
+}
