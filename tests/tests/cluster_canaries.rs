@@ -295,12 +295,14 @@ fn anew_where_it_spoke() -> Result<(), String> {
     }
 }
 
+type Timeline = fn() -> Result<(), String>;
+
 /// The timelines that are told.
-fn timeline(canary: Canary) -> Option<(Replica, fn() -> Result<(), String>)> {
+fn timeline(canary: Canary) -> Option<(Replica, Timeline)> {
     let Canary::Replica(canary) = canary else {
         return None;
     };
-    let timeline: fn() -> Result<(), String> = match canary {
+    let timeline: Timeline = match canary {
         Replica::UnfencedFetch => late_answer,
         Replica::JoinsBelowEpochStart => joins_below_epoch_start,
         Replica::ForgottenProposal => forgotten_proposal,
@@ -318,7 +320,7 @@ fn timeline(canary: Canary) -> Option<(Replica, fn() -> Result<(), String>)> {
 }
 
 /// Whether the timeline fails with the canary, and only with it.
-fn told(canary: Replica, timeline: fn() -> Result<(), String>) -> Option<String> {
+fn told(canary: Replica, timeline: Timeline) -> Option<String> {
     canary::set(None);
     timeline().expect("nothing is wrong without any bug");
     canary::set(Some(canary));

@@ -100,7 +100,7 @@ fn confirm(report: Result<Report, CliError>) -> Result<Vec<String>, CliError> {
         }
         Ok(report) => eprint!("{}", report.text()),
         Err(CliError::Failed(why)) => {
-            eprintln!("This change may delete records, which cannot be counted: {why}")
+            eprintln!("This change may delete records, which cannot be counted: {why}");
         }
         Err(other) => return Err(other),
     }

@@ -162,7 +162,10 @@ impl ClassicGroup {
 
     /// The assignments count with the stored record.
     pub(super) fn weight(&self) -> usize {
-        let maps = if self.len() == 0 { 0 } else { weight::MEMBERSHIP };
+        let maps = match self.len() {
+            0 => 0,
+            _ => weight::MEMBERSHIP,
+        };
         let names = self.protocol_type.len() + self.protocol.len();
         maps + names
             + self.members_weight

@@ -35,7 +35,7 @@ impl RegistryWatch {
                     .for_each(|request| _ = self.events.send(request)),
                 Err(_) if has_failed => {}
                 Err(error) => {
-                    tracing::warn!(%error, "cannot check etcd for changed settings, users and ACLs; retrying")
+                    tracing::warn!(%error, "cannot check etcd for changed settings, users and ACLs; retrying");
                 }
             }
             has_failed = result.is_err();

@@ -306,7 +306,7 @@ impl Control {
         for effect in out {
             match effect {
                 Effect::Answer { call, response } if self.awaited == Some(call) => {
-                    self.on_awaited_response(&response)
+                    self.on_awaited_response(&response);
                 }
                 Effect::Answer { call, response } => match (self.calls.remove(&call), *response) {
                     (Some(to), Response::Session(response)) => {

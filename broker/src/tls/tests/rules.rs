@@ -218,7 +218,7 @@ fn a_root_keeps_its_constraints_but_not_its_dates() {
 fn a_renewed_ca_counts_beside_its_expired_certificate() {
     let root = ca("root", None, unchanged);
     let old = ca("middle", Some(&root), |it| {
-        it.not_after = date_time_ymd(2001, 1, 1)
+        it.not_after = date_time_ymd(2001, 1, 1);
     });
     let key = KeyPair::from_pem(&old.key().serialize_pem()).unwrap();
     let new = CertifiedIssuer::signed_by(params("middle", 2, CA), key, &root).unwrap();
@@ -246,7 +246,7 @@ fn name_constraints_cover_an_email_address_in_the_subject() {
             (ca("root", None, |it| constrain(it, &[], &subtree)), !is_covered),
         ] {
             let alice = leaf(&root, |it| {
-                it.distinguished_name.push(email.clone(), "alice@shop.example")
+                it.distinguished_name.push(email.clone(), "alice@shop.example");
             });
             assert_eq!(admits(&[&root], &[], &alice), is_admitted, "{base}");
         }

@@ -63,7 +63,7 @@ fn each_check_of_a_partition_can_fail() {
             ("former replicas", |it| record(it).dropping.push(2)),
             ("are alive", |it| _ = it.brokers.mark_dead(2, 1)),
             ("below its minimum", |it| {
-                record(it).eligible = record(it).isr.split_off(2)
+                record(it).eligible = record(it).isr.split_off(2);
             }),
             ("is elected", |it| record(it).leader = None),
             ("log comparison", |it| {

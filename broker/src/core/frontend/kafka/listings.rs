@@ -23,7 +23,7 @@ impl Listings {
 
     /// Returns the bytes to reserve for a request's response, or a retriable refusal if it is a large listing and the
     /// shard's requests and unsent responses already hold much memory.
-    pub(super) fn admit(&self, api: Api, free_bytes: usize) -> Result<usize, Plan> {
+    pub(super) fn admit(&self, api: Api, free_bytes: usize) -> Result<usize, Box<Plan>> {
         let budget = match api {
             Api::ListGroups => &self.budgets.groups,
             Api::ListTransactions => &self.budgets.transactions,
@@ -35,7 +35,7 @@ impl Listings {
             return Ok(budget.used().min(self.max_shard_bytes / 4));
         }
         let error = GroupError::LOAD_IN_PROGRESS.code;
-        Err(match api {
+        Err(Box::new(match api {
             Api::ListGroups => Plan::respond(ListGroupsResponse {
                 error,
                 ..Default::default()
@@ -44,6 +44,6 @@ impl Listings {
                 error,
                 ..Default::default()
             }),
-        })
+        }))
     }
 }

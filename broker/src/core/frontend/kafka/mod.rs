@@ -250,7 +250,7 @@ impl KafkaApis {
                     .dispatch(frame, &origin.header, body, &self.groups),
                 reserved,
             ),
-            Err(refusal) => (refusal, 0),
+            Err(refusal) => (*refusal, 0),
         };
         self.run(cx, origin, plan, &mut connection.fetch_session);
         Ok(items * ITEM_BYTES + reserved)

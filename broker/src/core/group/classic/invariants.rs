@@ -87,7 +87,7 @@ mod tests {
             |it| it.check_invariants(&stored),
             &[
                 ("instance id", |it| {
-                    _ = it.instances.insert("a".into(), "b".into())
+                    _ = it.instances.insert("a".into(), "b".into());
                 }),
                 ("protocol counts", |it| it.protocols.add(&[])),
                 ("no members", |it| it.phase = Phase::Empty),
@@ -102,7 +102,7 @@ mod tests {
                     it.members.get_mut("").unwrap().parked = Some(Ticket {
                         home: ShardId(0),
                         call: 1,
-                    })
+                    });
                 }),
                 ("is stored", |it| it.generation += 1),
             ],

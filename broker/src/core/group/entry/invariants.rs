@@ -56,7 +56,7 @@ mod tests {
             &[
                 ("live record", |it| it.stored = Default::default()),
                 ("no classic record", |it| {
-                    it.state.membership = Membership::Consumer(Default::default())
+                    it.state.membership = Membership::Consumer(Default::default());
                 }),
                 ("timer", |it| it.timer = Some(1)),
             ],

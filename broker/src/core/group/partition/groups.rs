@@ -1,6 +1,5 @@
 //! The groups of one partition, as its log builds them.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::batch::{self, BatchHeader};
@@ -50,17 +49,12 @@ impl Replay for Groups {
             let record = record?;
             let (id, key) = Key::decode(record.key.unwrap_or_default())?;
             producer_id.inspect(|producer_id| self.join_transaction(*producer_id, &id));
-            let mut group = match self.by_id.entry(id) {
-                Entry::Occupied(known) => known,
-                Entry::Vacant(place) => {
-                    let group = Group::new(place.key().clone());
-                    place.insert_entry(group)
-                }
-            };
-            group.get_mut().replay(key, record.value, producer_id)?;
+            let place = self.by_id.entry(id.clone());
+            let group = place.or_insert_with_key(|id| Group::new(id.clone()));
+            group.replay(key, record.value, producer_id)?;
             // Until it is compacted, the log may have far more deleted groups than fit into memory.
-            if !group.get().exists() {
-                group.remove();
+            if !group.exists() {
+                self.by_id.remove(&id);
             }
         }
         Ok(())

@@ -46,10 +46,10 @@ mod tests {
                 ("outside the ISR", |it| (it.in_sync, it.eligible) = (true, true)),
                 ("the leader's", |it| it.high_watermark = Offset(6)),
                 ("within its log", |it| {
-                    it.on_leader_high_watermark(Offset(11), Offset(11))
+                    it.on_leader_high_watermark(Offset(11), Offset(11));
                 }),
                 ("stays stopped", |it| {
-                    (it.stage, it.unclean) = (Stage::Stopped, true)
+                    (it.stage, it.unclean) = (Stage::Stopped, true);
                 }),
             ],
         );

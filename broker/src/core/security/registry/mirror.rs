@@ -170,7 +170,7 @@ impl Mirror {
                 self.staged = Some(Staged {
                     is_full: true,
                     ..Staged::default()
-                })
+                });
             }
             Start::Digest(digest) if digest == self.own.digest => {
                 self.staged = None;
@@ -322,7 +322,7 @@ impl Mirror {
         }) {
             Ok(_) => (self.unsaved, self.saved_head) = (BTreeSet::new(), batch.head),
             Err(error) => {
-                tracing::warn!(%error, "cannot update the local copy of settings, users and ACLs; retrying with the next change")
+                tracing::warn!(%error, "cannot update the local copy of settings, users and ACLs; retrying with the next change");
             }
         }
     }

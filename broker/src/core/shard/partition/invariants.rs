@@ -78,7 +78,7 @@ mod tests {
             |it| it.check_invariants(&log),
             &[
                 ("ordered", |it| {
-                    it.parked_acks_all = [(Offset(2), 0, 0), (Offset(1), 0, 0)].into()
+                    it.parked_acks_all = [(Offset(2), 0, 0), (Offset(1), 0, 0)].into();
                 }),
                 ("assigned epoch", |it| lead(it, 1, 10)),
                 ("never truncated", |it| lead(it, 2, 11)),

@@ -848,7 +848,7 @@ fn idempotent_writes_wait_while_a_replica_that_is_down_may_have_lost_batches() {
         nodes.run(1_000 * MS);
         nodes.lead(1, 2, &[1], &[]);
         nodes.restart(1, |disk| {
-            disk.lose_file(&format!("logs/{}/{:020}.log", partition().dir_name(), 0))
+            disk.lose_file(&format!("logs/{}/{:020}.log", partition().dir_name(), 0));
         });
         let (brokers, controller) = (vec![nodes.at(1).shard.metadata.brokers()[&1].clone()], NodeId(1));
         nodes.command(1, ControlCommand::Brokers { brokers, controller });

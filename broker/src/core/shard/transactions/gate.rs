@@ -157,7 +157,7 @@ impl Shard {
     ) {
         match *write {
             HeldWrite::Batch { task, part } => {
-                self.release_acknowledgement(now, (task, part), is_registered, out)
+                self.release_acknowledgement(now, (task, part), is_registered, out);
             }
             HeldWrite::Offsets(ticket) => {
                 if let Some(result) = self.held_commits.on_registration(ticket, is_registered) {

@@ -121,12 +121,12 @@ mod tests {
             StatePartition::check_invariants,
             &[
                 ("is loaded", |it| {
-                    it.loader = StatePartition::new(it.term, it.entries.usage().budget()).loader
+                    it.loader = StatePartition::new(it.term, it.entries.usage().budget()).loader;
                 }),
                 ("log order", |it| it.held.swap(0, 1)),
                 ("uncommitted", |it| it.held[0].position = Position::default()),
                 ("producer ids", |it| {
-                    it.entries.get_mut("a").unwrap().producer.id = 8
+                    it.entries.get_mut("a").unwrap().producer.id = 8;
                 }),
                 ("deadline", |it| it.timers.set(&"a".into(), Some(1))),
                 ("running totals", |it| {
