@@ -9,6 +9,7 @@ use ringfence_broker::metadata::{MetadataStore, Transaction};
 use ringfence_engine::types::TopicId;
 use ringfence_tests::faulty_dir::fault::{Effect, Fault, Operation};
 use ringfence_tests::process::{http_get, scratch, wait_until};
+use ringfence_tests::stream::Stop;
 use ringfence_tests::volume::{FileSystem, Volume};
 use ringfence_tests::writer::new_producer;
 
@@ -86,4 +87,26 @@ fn a_node_is_not_ready_until_its_failed_metadata_file_is_replaced() {
         // The refused deletion stays undone, though the failed file held it.
         f.check();
     }
+}
+
+/// The device may have dropped what the shards had written back, so no checkpoint may release their journal records.
+#[test]
+fn a_failed_flush_of_the_metadata_file_fences_the_shards_at_a_checkpoint() {
+    let Some(mut f) = faulty("a_failed_flush_of_the_metadata_file_fences_the_shards_at_a_checkpoint") else {
+        return;
+    };
+    let mut native = f.connect();
+    f.ground.board().add(Fault::always(
+        Operation::Sync,
+        "metadata.",
+        Effect::Fail(libc::EIO),
+    ));
+    native.delete_topic("kept").unwrap_err();
+    f.ground.board().clear();
+    assert_eq!(
+        f.stream.work(&mut native, 50_000),
+        Err(Stop::Refused(WireError::StorageError))
+    );
+    f.broker.kill_and_restart();
+    f.check();
 }

@@ -237,6 +237,8 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
     }
     let (to_main, events) = channel();
     let (recovered, await_recovery) = oneshot::channel();
+    let mut ring = RingConfig::new(data.path());
+    ring.syncs = catalog.store_mut().syncs();
     let last_shutdown = Arc::new(catalog.last_shutdown()?);
     let control = control::Setup {
         catalog,
@@ -269,7 +271,6 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
     })?;
     let buffers = store_config(config, ShardId(0)).buffer_bytes() * u64::from(shards);
     limit_memory(usize::try_from(buffers).unwrap_or(usize::MAX));
-    let ring = RingConfig::new(data.path());
     let device = device_queue(config);
     let connections = ConnectionQuota::new(config.limits.max_connections);
     let budgets = Budgets::new(memory);

@@ -18,8 +18,10 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use redb::{Database, DatabaseError, ReadableDatabase, ReadableTable, TableDefinition, TableError};
+use ringfence_engine::io::uring::SharedSyncs;
 
 use crate::core::metadata::memory::Memory;
 use crate::core::metadata::records::PARTITIONS;
@@ -41,6 +43,7 @@ pub struct Embedded {
     database: Result<Database, MetadataError>,
     /// The second copy, if one exists and is up to date.
     copy: Option<Database>,
+    syncs: Arc<SharedSyncs>,
 }
 
 /// redb's cache only serves commits.
@@ -81,7 +84,7 @@ impl Embedded {
     /// When another process holds it, or neither file can be read and written.
     pub fn open(path: &Path) -> Result<Embedded, MetadataError> {
         if !Embedded::exists(path) {
-            write_new(path, &Memory::default())?;
+            write_new(path, &Memory::default(), &SharedSyncs::default())?;
         }
         let (main, copy) = (open_checked(path), open_checked(&copy_of(path)));
         let (main, copy) = match (main, copy) {
@@ -105,7 +108,13 @@ impl Embedded {
             committed: main.contents,
             database: Ok(main.database),
             copy: same.map(|copy| copy.database),
+            syncs: Arc::default(),
         })
+    }
+
+    /// For the shards' rings, whose syncs must fail after a flush of these files has failed.
+    pub(crate) fn syncs(&self) -> Arc<SharedSyncs> {
+        Arc::clone(&self.syncs)
     }
 
     /// Creates the second copy if it is missing and there is space. This is separate from opening, so that the caller
@@ -119,7 +128,7 @@ impl Embedded {
         }
         let path = copy_of(&self.path);
         remove(&path)?;
-        match rewrite(&path, &self.committed) {
+        match rewrite(&path, &self.committed, &self.syncs) {
             Ok(copy) => self.copy = Some(copy),
             Err(error) => {
                 tracing::warn!(%error, "there is no second copy of the metadata until the next start");
@@ -139,7 +148,7 @@ impl Embedded {
         if self.database.is_ok() {
             return;
         }
-        self.database = rewrite(&self.path, &self.committed).and_then(|database| {
+        self.database = rewrite(&self.path, &self.committed, &self.syncs).and_then(|database| {
 self.keep_copy()?;
 tracing::info!(path = %self.path.display(), "the metadata file was rewritten and is writable again");
 Ok(database)
@@ -169,7 +178,7 @@ Ok(database)
 
     fn commit_to_files(&mut self, transaction: &Transaction) -> Result<Commit, MetadataError> {
         let database = self.database.as_ref().map_err(Clone::clone)?;
-        let outcome = commit_to(database, transaction)?;
+        let outcome = commit_to(database, transaction, &self.syncs)?;
         if matches!(outcome, Commit::Applied(_)) {
             self.apply_to_copy(transaction, &outcome)?;
         }
@@ -180,7 +189,7 @@ Ok(database)
     /// Applies to the copy a transaction that the main file has applied with `outcome`.
     fn apply_to_copy(&mut self, transaction: &Transaction, outcome: &Commit) -> Result<(), MetadataError> {
         let Some(copy) = &self.copy else { return Ok(()) };
-        let found = match commit_to(copy, transaction) {
+        let found = match commit_to(copy, transaction, &self.syncs) {
             Ok(found) if found == *outcome => return Ok(()),
             Ok(found) => format!("{found:?} instead of {outcome:?}"),
             Err(error) => error.to_string(),
@@ -253,7 +262,7 @@ fn replace(path: &Path, source: &Memory, reason: &str) -> Result<Opened, Metadat
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(named(path)(error.to_string())),
         _ => {}
     }
-    write_new(path, source)?;
+    write_new(path, source, &SharedSyncs::default())?;
     open_checked(path).map_err(|error| match error {
         Unusable::InUse => MetadataError::InUse,
         Unusable::Because(reason) => named(path)(reason),
@@ -261,18 +270,18 @@ fn replace(path: &Path, source: &Memory, reason: &str) -> Result<Opened, Metadat
 }
 
 /// Puts a new file with `contents` at `path` and opens it.
-fn rewrite(path: &Path, contents: &Memory) -> Result<Database, MetadataError> {
-    write_new(path, contents)?;
+fn rewrite(path: &Path, contents: &Memory, syncs: &SharedSyncs) -> Result<Database, MetadataError> {
+    write_new(path, contents, syncs)?;
     reserve::renew(path);
     create(path).map_err(storage)
 }
 
 /// Writes `source` to a temporary file, syncs it and renames it. Otherwise a power failure could leave a file without
 /// redb's header, which no later start could open.
-fn write_new(path: &Path, source: &Memory) -> Result<(), MetadataError> {
+fn write_new(path: &Path, source: &Memory, syncs: &SharedSyncs) -> Result<(), MetadataError> {
     let temporary = path.with_extension("redb.tmp");
     remove(&temporary)?;
-    if let Err(error) = fill(&temporary, source) {
+    if let Err(error) = fill(&temporary, source).map_err(|error| reported(error, syncs)) {
         // The temporary file may hold the last free blocks of the disk.
         remove(&temporary)?;
         return Err(named(path)(error.to_string()));
@@ -282,7 +291,7 @@ fn write_new(path: &Path, source: &Memory) -> Result<(), MetadataError> {
         fs::rename(&temporary, path)?;
         sync_parent(path)
     };
-    name().map_err(|error| named(path)(error.to_string()))
+    name().map_err(|error| named(path)(reported(redb::Error::Io(error), syncs).to_string()))
 }
 
 fn fill(path: &Path, source: &Memory) -> Result<(), redb::Error> {
@@ -338,11 +347,26 @@ impl MetadataStore for Embedded {
     }
 }
 
-fn commit_to(database: &Database, transaction: &Transaction) -> Result<Commit, MetadataError> {
+/// Reports a device error to the shards: a failed flush may have dropped their unsynced data too.
+fn reported(error: redb::Error, syncs: &SharedSyncs) -> redb::Error {
+    if matches!(&error, redb::Error::Io(cause) if cause.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()))
+    {
+        syncs.fail();
+    }
+    error
+}
+
+fn commit_to(
+    database: &Database,
+    transaction: &Transaction,
+    syncs: &SharedSyncs,
+) -> Result<Commit, MetadataError> {
     let write = database.begin_write().map_err(storage)?;
     let outcome = apply(&write, transaction)?;
     match outcome {
-        Commit::Applied(_) => write.commit().map_err(storage)?,
+        Commit::Applied(_) => write
+            .commit()
+            .map_err(|error| storage(reported(error.into(), syncs)))?,
         Commit::Conflict { .. } => write.abort().map_err(storage)?,
     }
     Ok(outcome)
@@ -516,7 +540,7 @@ mod tests {
         store.keep_copy().unwrap();
         let _ = store.commit(put("a", 0, "1")).unwrap();
         // This write to the copy alone makes the next transaction conflict there.
-        let _ = commit_to(store.copy.as_ref().unwrap(), &put("a", 1, "x")).unwrap();
+        let _ = commit_to(store.copy.as_ref().unwrap(), &put("a", 1, "x"), &store.syncs).unwrap();
         let _ = store.commit(put("a", 1, "2")).unwrap();
         assert!(store.copy.is_none() && !copy_of(&path).exists());
         drop(store);

@@ -90,6 +90,8 @@ struct OpenFile {
     /// Whether this name awaits deletion but the file has another link, such as in a backup. It must not be shrunk
     /// then.
     outlives_deletion: bool,
+    /// A segment under its final name. The journal keeps its new bytes until a checkpoint, so only that relies on a sync.
+    is_live_segment: bool,
     /// The path, for matching fault rules; `None` without an injector.
     path: Option<Rc<str>>,
 }
@@ -659,9 +661,11 @@ impl DiskDriver {
             self.syncs.fail();
         }
         self.end_synced_write(flight.op, &result);
-        let result = match flight.step {
+        let result = match &flight.step {
             // Another shard's failed flush may have dropped this file's data.
-            Step::Sync(_) => result.and_then(|_| self.syncs.check()),
+            Step::Sync(fd) if self.syncs.check().is_err() && !self.is_live_segment(fd) => {
+                result.and(self.syncs.check())
+            }
             _ => result,
         };
         self.refill(ring);
@@ -669,6 +673,12 @@ impl DiskDriver {
             op: flight.op,
             result,
         })
+    }
+
+    fn is_live_segment(&self, fd: &Rc<OwnedFd>) -> bool {
+        self.files
+            .values()
+            .any(|open| open.is_live_segment && Rc::ptr_eq(&open.fd, fd))
     }
 
     /// Starts queued operations, up to the queue depth.
@@ -728,6 +738,7 @@ impl DiskDriver {
             fd: Rc::new(fd),
             class: how.class,
             direct: *direct,
+            is_live_segment: path.rsplit('.').next() == Some("log"),
             outlives_deletion: is_deleted && (*is_link || stat.st_nlink > 1),
             path: self.faults.as_ref().map(|_| Rc::from(path)),
         };

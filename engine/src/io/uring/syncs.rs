@@ -43,8 +43,8 @@ pub struct SharedSyncs {
 }
 
 impl SharedSyncs {
-    /// Records that a sync failed.
-    pub(super) fn fail(&self) {
+    /// Records that a sync failed. Call it also for files that are synced without a ring on the same devices.
+    pub fn fail(&self) {
         self.failed.store(true, Ordering::SeqCst);
     }
 
