@@ -42,9 +42,7 @@ fn simulated(canary: Canary) -> Option<String> {
         Canary::Replica(Replica::DecidesAlone) => Some(Scenario::CutController),
         Canary::Mutant(Mutant::DamagedStaysEligible) => Some(Scenario::DamagedEligible),
         Canary::Mutant(Mutant::ResyncTrustsLoneLeader) => Some(Scenario::FailedSource),
-        Canary::Mutant(Mutant::ResyncTrustsLeaderCache | Mutant::RepairEndsAtStaleWatermark) => {
-            Some(Scenario::CachedSource)
-        }
+        Canary::Mutant(Mutant::ResyncTrustsLeaderCache) => Some(Scenario::CachedSource),
         Canary::Mutant(Mutant::NewLeaderKeepsFetching) => Some(Scenario::ElectedInBackoff),
         _ => None,
     };
@@ -388,7 +386,6 @@ fn a_damaged_replica_that_stays_eligible_is_noticed() {
 fn a_resync_that_deletes_the_only_intact_copy_is_noticed() {
     assert_caught(Mutant::ResyncTrustsLoneLeader);
     assert_caught(Mutant::ResyncTrustsLeaderCache);
-    assert_caught(Mutant::RepairEndsAtStaleWatermark);
 }
 
 #[test]
@@ -501,7 +498,6 @@ fn refusals_after_an_append_are_caught() {
         (Mutant::AppendedCommitRefused, groups),
         (Mutant::UnregisteredBatchRefused, transactions),
     ] {
-        let mode = Plan::new(0, FAULTS).with_groups(has_groups);
         assert_mode_catches(Canary::Mutant(mutant), mode, "a refused write");
     }
 }

@@ -1,7 +1,7 @@
 //! Deletes replicas: those of deleted topics, reassigned ones, and failed ones for a resync.
 
 use ringfence_engine::error::CommandError;
-use ringfence_engine::types::{Now, PartitionId, TopicId};
+use ringfence_engine::types::{Now, Offset, PartitionId, TopicId};
 
 use super::partition::{Partition, Role};
 use super::replica_fetcher::LinkId;
@@ -58,6 +58,22 @@ impl Shard {
     pub(super) fn review_resyncs(&mut self, now: Now, out: &mut Outbox) {
         for id in self.resync_guard.partitions() {
             self.review_resync(now, id, out);
+        }
+    }
+
+    /// A failed replica does not fetch, so only its reads before a resync show that the leader lacks committed records.
+    pub(super) fn keep_if_leader_is_short(&mut self, from: u32, id: PartitionId, leader_end: Option<Offset>) {
+        let (Some(state), Some(end)) = (self.partitions.get_mut(&id), leader_end) else {
+            return;
+        };
+        let is_short = state.follower().is_some_and(|it| {
+            it.leader() == Some(from) && end < it.high_watermark() && !it.may_lose_committed()
+        });
+        if is_short && !std::mem::replace(&mut state.has_stopped, true) {
+            tracing::error!(
+                partition = %id, leader = from,
+                "the leader lacks committed records; keeping a failed replica, see 'A replica has stopped' in docs/troubleshooting.md"
+            );
         }
     }
 

@@ -328,10 +328,20 @@ fn a_leader_repairs_and_supplies_records_above_a_stale_high_watermark() {
     for (node, offset) in [(1, 25), (2, 40)] {
         nodes.restart(node, |disk| rot(disk, offset));
         nodes.scrub(node);
-        nodes.run_until("it is repaired", |n| n.restored(node) == 1);
+        nodes.run(1_500 * MS);
+        assert_eq!(nodes.restored(node), 1, "the damage stays");
     }
     assert_eq!(
         nodes.store(1).view(partition()).unwrap().high_watermark,
         Offset(0)
     );
+}
+
+#[cfg(feature = "canary")]
+#[test]
+#[should_panic(expected = "the damage stays")]
+fn a_repair_that_ends_at_a_stale_high_watermark_is_caught() {
+    use crate::canary::Mutant;
+    Mutant::set(Some(Mutant::RepairEndsAtStaleWatermark));
+    a_leader_repairs_and_supplies_records_above_a_stale_high_watermark();
 }

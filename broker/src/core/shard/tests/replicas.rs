@@ -885,12 +885,19 @@ fn idempotent_writes_wait_while_a_replica_that_is_down_may_have_lost_batches() {
 }
 
 #[test]
-fn a_stopped_follower_that_fails_is_not_resynced_until_the_loss_is_accepted() {
+fn a_failed_replica_with_records_that_its_leader_lacks_is_not_resynced() {
+    [false, true]
+        .into_iter()
+        .for_each(assert_kept_until_the_loss_is_accepted);
+}
+
+/// With `fails_first`, the replica never fetches from the new leader.
+fn assert_kept_until_the_loss_is_accepted(fails_first: bool) {
     use ringfence_engine::io::sim::{Fault, FaultKind, OpKind, When};
     use ringfence_engine::io::{DiskError, FileClass};
     let mut nodes = Nodes::new(2);
     nodes.lead(1, 1, &[1, 2], &[1, 2]);
-    // The checkpoint at the stop is the first to write to the segment.
+    // A checkpoint, as at the stop, is the first to write to the segment.
     let fails = Fault::new(FaultKind::Error(DiskError::Io(5)), When::Nth(0));
     nodes
         .disk(2)
@@ -899,11 +906,15 @@ fn a_stopped_follower_that_fails_is_not_resynced_until_the_loss_is_accepted() {
     nodes.run_until("it is committed", |n| {
         n.store(2).view(partition()).unwrap().high_watermark > Offset(0)
     });
+    if fails_first {
+        nodes.store(2).request_checkpoint();
+        nodes.run(200 * MS);
+    }
     nodes.lead(1, 2, &[1], &[]);
     nodes.restart(1, |disk| *disk = SimDisk::new(77, SimConfig::default()));
     nodes.send_metadata(2);
     nodes.run_until("it fails", |n| n.store(2).fenced_partitions().count() == 1);
-    assert_eq!(nodes.stats(2).replicas_stopped.get(), 1);
+    assert_eq!(nodes.stats(2).replicas_stopped.get(), u64::from(!fails_first));
     let (token, topic) = (2, partition().topic);
     nodes.command(
         2,
