@@ -159,6 +159,10 @@ impl BalancingOperator<'_> {
     }
 
     fn drain(&mut self, node: u32) -> Result<(), Violation> {
+        // A shortage outlasts a full disk, and the controller refuses to drain onto such a replica.
+        self.expect("every shortage has ended", |cluster| {
+            !cluster.control.has_exhausted_replica()
+        })?;
         self.submit(BalanceRequest::Drain { node, force: false });
         self.expect_status("a drained broker leads nothing", |status| {
             status
