@@ -133,7 +133,12 @@ impl Log {
             Cause::Unreadable => &mut self.unreadable,
             _ => &mut self.damage,
         };
-        let is_new = !list.iter().any(|known| known.contains(&damage));
+        // A range whose file has gone can no longer be repaired in place.
+        let is_outdated =
+            |known: &Damage| damage.needs_file() && !known.needs_file() && damage.contains(known);
+        let is_new = !list
+            .iter()
+            .any(|known| known.contains(&damage) && !is_outdated(known));
         if is_new {
             // The producer table still lacks the lost batches.
             let is_lost = |known: &Damage| known.cause == Cause::Lost && damage.contains(known);

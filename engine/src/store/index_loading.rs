@@ -490,7 +490,9 @@ impl Store {
             return;
         };
         let (from, end) = (builder.next_offset(), builder.end().0);
-        if from < segment.next && log.damage_at(from).is_none() {
+        // Damage that a snapshot remembers in the missing file does not explain the gap.
+        let is_known = |damage: &Damage| damage.segment == base || damage.needs_file();
+        if from < segment.next && !log.damage_at(from).is_some_and(is_known) {
             let missing = Damage {
                 offsets: from.0..segment.next.0,
                 segment: base,

@@ -784,3 +784,19 @@ fn the_lost_end_of_a_segment_is_restored() {
         assert_eq!(rig.store.losses(P), []);
     }
 }
+
+#[test]
+fn remembered_damage_does_not_hide_that_its_file_is_missing() {
+    for is_whole in [false, true] {
+        let (rig, log, values) = healthy();
+        let (base, next) = segments(&rig)[2];
+        let end = if is_whole { next } else { base + 1 };
+        let mut rig = rig.reopen(|disk| (base..end).for_each(|offset| flip(disk, offset)));
+        rig.scrub_round();
+        rig.checkpoint();
+        let mut rig = rig.reopen(|disk| unlink(disk, base));
+        rig.scrub_round();
+        rig.restore_all(&log, 2);
+        assert!(rig.read_all() == values, "{is_whole}");
+    }
+}
