@@ -221,6 +221,8 @@ pub enum Mutant {
     DefaultsLeaveWithBroker,
     /// A `min.insync.replicas` that nobody chose stays as it was when the default changes.
     MinIsrIgnoresDefault,
+    /// A broker without a session goes on deleting by the retention that it knows.
+    RetentionOutlivesSession,
 }
 
 #[cfg(feature = "canary")]

@@ -362,6 +362,16 @@ fn assert_caught(mutant: Mutant) {
 }
 
 #[test]
+fn retention_without_a_session_is_caught() {
+    let mode = RECORDS.with_scenario(Some(Scenario::MissedRetention));
+    assert_mode_catches(
+        Canary::Mutant(Mutant::RetentionOutlivesSession),
+        mode,
+        "nobody deleted beyond",
+    );
+}
+
+#[test]
 fn defaults_that_stop_applying_are_caught() {
     let rebuilt = RECORDS.with_scenario(Some(Scenario::RebuiltHost));
     for (mutant, symptom) in [

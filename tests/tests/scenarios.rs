@@ -263,6 +263,11 @@ fn no_change_of_a_topic_overtakes_a_default() {
 }
 
 #[test]
+fn a_broker_without_a_session_deletes_nothing() {
+    told(Scenario::MissedRetention, 2);
+}
+
+#[test]
 fn a_change_during_a_recovery_discards_no_other() {
     told(Scenario::LateSettings, 4);
 }

@@ -20,6 +20,8 @@ pub(crate) struct Retention {
     /// Whether this round expires producers, which scans every table, and when that is next due.
     expires_producers: bool,
     producers_due: u64,
+    /// The monotonic times at which the logs' settings are known to be current; `None` for always.
+    lease: Option<Range<u64>>,
 }
 
 /// The logs to examine now.
@@ -31,6 +33,20 @@ pub(crate) struct Slice {
 impl Retention {
     pub(crate) fn next_wake(&self) -> Option<u64> {
         Some(self.due)
+    }
+
+    /// After a lapse, the changes that were missed have the length of the new lease to arrive.
+    pub(crate) fn renew_lease(&mut self, now: Now, until: u64) {
+        let from = match &self.lease {
+            None => 0,
+            Some(lease) if now.mono < lease.end => lease.start,
+            Some(_) => until,
+        };
+        self.lease = Some(from..until);
+    }
+
+    pub(crate) fn may_delete(&self, now: Now) -> bool {
+        self.lease.as_ref().is_none_or(|lease| lease.contains(&now.mono))
     }
 
     /// The next slice of `count` logs, if one is due.

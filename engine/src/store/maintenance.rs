@@ -124,6 +124,12 @@ impl Store {
         report_failure(token, partition, result, out);
     }
 
+    /// Declares the partitions' settings current until this monotonic time. Unless the call is repeated by then, retention
+    /// and compaction pause, because someone may have asked to keep the records.
+    pub fn lease_settings(&mut self, now: Now, until: u64) {
+        self.retention.renew_lease(now, until);
+    }
+
     pub(super) fn run_retention(&mut self, now: Now, out: &mut Outbox) {
         if self.fenced.is_some() {
             return;
@@ -141,9 +147,11 @@ impl Store {
             self.apply_retention(now, no, out);
             self.maintain_transactions(now, no, out);
         }
-        self.with_cleaner(now, out, |cleaner, cx| {
-            logs.clone().for_each(|no| cleaner.examine(now, no, cx));
-        });
+        if self.retention.may_delete(now) {
+            self.with_cleaner(now, out, |cleaner, cx| {
+                logs.clone().for_each(|no| cleaner.examine(now, no, cx));
+            });
+        }
         let unloaded = logs.filter_map(|no| Some((no, self.retained(no)?.needs_active_index(time)?)));
         for (no, NeedsIndex(base)) in unloaded.take(LOADS_PER_SLICE).collect::<Vec<_>>() {
             self.load_index(no, base, out);
@@ -192,7 +200,7 @@ impl Store {
         }
         match self.retained(no).map(|log| log.new_start(time)) {
             Some(Err(NeedsIndex(base))) => self.load_index(no, base, out),
-            Some(Ok(Some(start))) if self.commit.has_command_room() => {
+            Some(Ok(Some(start))) if self.retention.may_delete(now) && self.commit.has_command_room() => {
                 self.raise_log_start(now, no, start, None);
             }
             _ => {}

@@ -4,6 +4,7 @@ use ringfence_engine::error::CommandError;
 use ringfence_engine::types::{Now, PartitionId};
 
 use super::{Map, Shard};
+use crate::canary::Mutant;
 use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::event::Outbox;
 
@@ -82,6 +83,10 @@ impl Shard {
             ControlCommand::Throttle(granted) => self.throttle(granted),
             ControlCommand::InSession { until } => {
                 self.session_expires_at = Some(until);
+                // 0 precedes the first session, when there are no settings that could be outdated.
+                if until > 0 && !Mutant::RetentionOutlivesSession.is_on() {
+                    self.store.lease_settings(now, until);
+                }
                 self.metadata.set_clustered();
             }
             ControlCommand::Dialed { node, shard, socket } if self.peers.is_dialing(node, shard) => {

@@ -77,6 +77,8 @@ pub enum Scenario {
     LateSettings,
     /// The only broker with a long retention and a high minimum ISR is rebuilt without them, and the store is lost.
     RebuiltHost,
+    /// Retention is raised while a broker is cut off from the controller for longer than the old value.
+    MissedRetention,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -113,6 +115,7 @@ impl Cluster {
             Scenario::UnnoticedDeath => self.lose_host_unnoticed(),
             Scenario::StaleRetention => self.restore_retention(),
             Scenario::DefaultOvertaken => super::administrator::scenarios::overtake_default(self),
+            Scenario::MissedRetention => super::administrator::scenarios::miss_retention(self),
             Scenario::LateSettings => super::administrator::scenarios::merge_late_settings(self),
             Scenario::FailedSource => self.fail_source(),
             Scenario::CachedSource => self.fail_cached_source(),

@@ -1,4 +1,4 @@
-//! Scenarios in which the topic's retention is unlimited after every request, so that no record may expire.
+//! Scenarios in which no record outlives the retention that was requested, so that none may expire.
 
 use ringfence_engine::io::sim::Crash;
 
@@ -22,7 +22,7 @@ const DEFAULT_KEEPS: [Change; 2] = [
 ];
 
 /// Repeats each change until it is acknowledged.
-fn insist(cluster: &mut Cluster, changes: &[Change]) -> Result<(), Violation> {
+fn acknowledge(cluster: &mut Cluster, changes: &[Change]) -> Result<(), Violation> {
     let deadline = cluster.now + CONVERGENCE_NS;
     for (subject, value) in changes {
         let before = cluster.administrator.acknowledged;
@@ -38,6 +38,12 @@ fn insist(cluster: &mut Cluster, changes: &[Change]) -> Result<(), Violation> {
             cluster.run_for(5 * MS)?;
         }
     }
+    Ok(())
+}
+
+/// The same for changes that leave the retention unlimited.
+fn insist(cluster: &mut Cluster, changes: &[Change]) -> Result<(), Violation> {
+    acknowledge(cluster, changes)?;
     assert!(
         !cluster.judge.requests.allows_expiry(),
         "the script keeps all records"
@@ -63,6 +69,24 @@ pub(in crate::sim::cluster) fn overtake_default(cluster: &mut Cluster) -> Result
         cluster.run_for(pause)?;
     }
     Ok(())
+}
+
+pub(in crate::sim::cluster) fn miss_retention(cluster: &mut Cluster) -> Result<(), Violation> {
+    write_old_records(cluster)?;
+    acknowledge(
+        cluster,
+        &[
+            (Subject::DefaultRetention, Some(90_000)),
+            (Subject::TopicRetention, None),
+        ],
+    )?;
+    cluster.run_for(2 * SECOND)?;
+    cluster.isolated.insert(3);
+    acknowledge(cluster, &[(Subject::DefaultRetention, FOREVER)])?;
+    cluster.judge.requests.on_nothing_expired();
+    cluster.run_for(100 * SECOND)?;
+    cluster.isolated.clear();
+    cluster.run_for(10 * SECOND)
 }
 
 pub(in crate::sim::cluster) fn merge_late_settings(cluster: &mut Cluster) -> Result<(), Violation> {

@@ -73,6 +73,11 @@ impl Requests {
 
     pub(in crate::sim::cluster) fn on_new_topic(&mut self) {
         self.history.remove(&Subject::TopicRetention);
+        self.on_nothing_expired();
+    }
+
+    /// No record was old enough for the earlier retentions, so they justify no deletion.
+    pub(in crate::sim::cluster) fn on_nothing_expired(&mut self) {
         self.allows_expiry = self.would_expire(Subject::TopicRetention, None);
     }
 
