@@ -119,7 +119,8 @@ fn hops(broker: &Broker) -> f64 {
 }
 
 fn with_topic(change: impl FnOnce(Setup) -> Setup) -> Fixture {
-    let f = Fixture::with(|setup| change(setup.small().cores("2")));
+    // The broker's own requests for the lag of groups would count as hops.
+    let f = Fixture::with(|setup| change(setup.small().cores("2").config("group.lag.interval.ms", "0")));
     let topic = ["topics", "create", "t", "--partitions", "8"];
     assert_eq!(f.broker.cli(&topic, b"").code, 0);
     f
