@@ -14,3 +14,7 @@ pub mod writer;
 use ringfence_broker::sim::shared_disk;
 pub use ringfence_broker::sim::{self as cluster, model};
 pub use ringfence_harness::{batch, etcd, faulty_dir, kafka, members, native, process, relay, volume};
+
+/// For every simulator and model: they allocate all the time.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

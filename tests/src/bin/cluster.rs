@@ -13,9 +13,6 @@ use ringfence_tests::cluster::{Compaction, EXERCISED, Plan, Scenario, Transactio
 /// A sample of at least this many random `--compaction` runs must exercise everything in `EXERCISED`.
 const SAMPLE: u64 = 30;
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 /// Simulates whole clusters on faulty disks and a faulty network.
 ///
 /// Exit status 1 when one broke a promise.
