@@ -31,8 +31,10 @@ struct Shared {
     kind: StateKind,
     limit: usize,
     used: AtomicUsize,
-    /// The end of the reserve: the limit, unless loaded state has left too little below that.
-    ceiling: AtomicUsize,
+    /// The size of loaded state if that exceeds the limit, or else 0. The reserve then begins there.
+    loaded: AtomicUsize,
+    /// The highest use since `loaded` was set. State up to this is not new when it loads again.
+    peak: AtomicUsize,
     refusals: AtomicU64,
     warn_at: AtomicU64,
 }
@@ -46,7 +48,8 @@ impl Budget {
             kind,
             limit,
             used: AtomicUsize::new(0),
-            ceiling: AtomicUsize::new(limit),
+            loaded: AtomicUsize::new(0),
+            peak: AtomicUsize::new(0),
             refusals: AtomicU64::new(0),
             warn_at: AtomicU64::new(0),
         }))
@@ -68,15 +71,22 @@ impl Budget {
 
     /// Whether an owner may grow by `bytes`. A refusal is counted and logged.
     pub(crate) fn admits(&self, now: Now, owner: Owner, bytes: usize) -> bool {
-        let fits_reserve = || {
-            matches!(owner, Owner::Existing(own) if own <= self.0.limit / OWNER_FRACTION)
-                && self.used() + bytes <= self.0.ceiling.load(Relaxed)
-        };
-        let is_admitted = bytes == 0 || self.has_room(bytes) || fits_reserve();
+        let total = self.used() + bytes;
+        let is_admitted = bytes == 0 || self.allows(owner, total);
         if !is_admitted {
             self.report_refusal(now, bytes);
+        } else if bytes > 0 && self.0.loaded.load(Relaxed) > 0 {
+            self.0.peak.fetch_max(total, Relaxed);
         }
         is_admitted
+    }
+
+    /// Whether an owner may bring the use to `total`.
+    fn allows(&self, owner: Owner, total: usize) -> bool {
+        let limit = self.0.limit;
+        let may_use_reserve = matches!(owner, Owner::Existing(own) if own <= limit / OWNER_FRACTION);
+        self.could_hold(total)
+            || (may_use_reserve && total <= limit.max(self.0.loaded.load(Relaxed) + limit / 8))
     }
 
     #[cold]
@@ -89,16 +99,21 @@ impl Budget {
         }
     }
 
-    /// Called after stored state was charged. Its clients keep half of the reserve, however large it is.
+    /// Called after stored state was charged. If it exceeds the limit, its clients get an eighth of the limit as their
+    /// reserve. Loading the same state again does not renew that.
     pub(crate) fn on_loaded(&self) {
-        let limit = self.0.limit;
-        self.0.ceiling.store(limit.max(self.used() + limit / 8), Relaxed);
+        let used = self.used();
+        if used > self.0.limit {
+            let known = self.0.peak.fetch_max(used, Relaxed);
+            self.0.loaded.fetch_add(used.saturating_sub(known), Relaxed);
+        }
     }
 
     fn release(&self, bytes: usize) {
         self.0.used.fetch_sub(bytes, Relaxed);
         if self.has_room(0) {
-            self.0.ceiling.store(self.0.limit, Relaxed);
+            self.0.loaded.store(0, Relaxed);
+            self.0.peak.store(0, Relaxed);
         }
     }
 }
@@ -223,5 +238,23 @@ mod tests {
         assert_eq!(admitted(), [false; 3]);
         drop(charge);
         assert_eq!(budget.used(), 0);
+    }
+
+    #[test]
+    fn loading_the_same_state_again_grants_no_more_memory() {
+        for (stored, ceiling) in [(3_000, 3_200), (9_000, 9_400)] {
+            let budget = Budget::new(StateKind::Groups, 3_200);
+            let mut charge = Charge::new(&budget);
+            charge.set(stored);
+            for _ in 0..3 {
+                charge.replace(500, 0);
+                charge.replace(0, 500);
+                budget.on_loaded();
+                while budget.admits(Now::default(), Owner::Existing(100), 100) {
+                    charge.replace(0, 100);
+                }
+                assert_eq!(budget.used(), ceiling);
+            }
+        }
     }
 }
