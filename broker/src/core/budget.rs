@@ -35,6 +35,8 @@ struct Shared {
     loaded: AtomicUsize,
     /// The highest use since `loaded` was set. State up to this is not new when it loads again.
     peak: AtomicUsize,
+    /// The part of `used` that returns soon, without anyone deleting anything.
+    short_lived: AtomicUsize,
     refusals: AtomicU64,
     warn_at: AtomicU64,
 }
@@ -50,6 +52,7 @@ impl Budget {
             used: AtomicUsize::new(0),
             loaded: AtomicUsize::new(0),
             peak: AtomicUsize::new(0),
+            short_lived: AtomicUsize::new(0),
             refusals: AtomicU64::new(0),
             warn_at: AtomicU64::new(0),
         }))
@@ -79,6 +82,12 @@ impl Budget {
             self.0.peak.fetch_max(total, Relaxed);
         }
         is_admitted
+    }
+
+    /// Whether an existing owner could have so many short-lived bytes once all others have returned.
+    pub(crate) fn could_admit_soon(&self, bytes: usize) -> bool {
+        let lasting = self.used().saturating_sub(self.0.short_lived.load(Relaxed));
+        self.allows(Owner::Existing(bytes), lasting + bytes)
     }
 
     /// Whether an owner may bring the use to `total`.
@@ -123,6 +132,7 @@ impl Budget {
 pub(crate) struct Charge {
     budget: Budget,
     bytes: usize,
+    is_short_lived: bool,
 }
 
 impl Charge {
@@ -130,6 +140,16 @@ impl Charge {
         Charge {
             budget: budget.clone(),
             bytes: 0,
+            is_short_lived: false,
+        }
+    }
+
+    /// For bytes that are worth waiting for.
+    pub(crate) fn short_lived(budget: &Budget) -> Charge {
+        Charge {
+            budget: budget.clone(),
+            bytes: 0,
+            is_short_lived: true,
         }
     }
 
@@ -149,9 +169,15 @@ impl Charge {
     pub(crate) fn replace(&mut self, before: usize, after: usize) {
         self.bytes = self.bytes + after - before;
         if after > before {
+            if self.is_short_lived {
+                self.budget.0.short_lived.fetch_add(after - before, Relaxed);
+            }
             self.budget.0.used.fetch_add(after - before, Relaxed);
         } else if after < before {
             self.budget.release(before - after);
+            if self.is_short_lived {
+                self.budget.0.short_lived.fetch_sub(before - after, Relaxed);
+            }
         }
     }
 }

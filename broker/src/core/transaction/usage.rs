@@ -27,14 +27,16 @@ fn partition_bytes(entry: &Entry) -> usize {
 /// What one id adds to the totals.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Footprint {
-    bytes: usize,
+    id_bytes: usize,
+    partition_bytes: usize,
     is_open: bool,
 }
 
 impl Footprint {
     pub(super) fn of(id: &str, entry: &Entry) -> Footprint {
         Footprint {
-            bytes: id_bytes(id) + partition_bytes(entry),
+            id_bytes: id_bytes(id),
+            partition_bytes: partition_bytes(entry),
             is_open: !entry.state.is_idle(),
         }
     }
@@ -42,20 +44,22 @@ impl Footprint {
 
 #[derive(Debug)]
 pub(super) struct Usage {
-    charge: Charge,
+    ids: Charge,
+    partitions: Charge,
     open: usize,
 }
 
 impl Usage {
     pub(super) fn new(budget: &Budget) -> Usage {
         Usage {
-            charge: Charge::new(budget),
+            ids: Charge::new(budget),
+            partitions: Charge::short_lived(budget),
             open: 0,
         }
     }
 
     pub(super) fn budget(&self) -> &Budget {
-        self.charge.budget()
+        self.ids.budget()
     }
 
     pub(super) fn open_transactions(&self) -> usize {
@@ -64,16 +68,21 @@ impl Usage {
 
     pub(super) fn replace(&mut self, before: Option<Footprint>, after: Option<Footprint>) {
         let (before, after) = (before.unwrap_or_default(), after.unwrap_or_default());
-        self.charge.replace(before.bytes, after.bytes);
+        self.ids.replace(before.id_bytes, after.id_bytes);
+        self.partitions
+            .replace(before.partition_bytes, after.partition_bytes);
         self.open = self.open + usize::from(after.is_open) - usize::from(before.is_open);
     }
 
     #[cfg(any(test, feature = "sim"))]
     pub(super) fn is_sum_of(&self, all: impl Iterator<Item = Footprint>) -> bool {
         let sum = all.fold((0, 0), |(bytes, open), it| {
-            (bytes + it.bytes, open + usize::from(it.is_open))
+            (
+                bytes + it.id_bytes + it.partition_bytes,
+                open + usize::from(it.is_open),
+            )
         });
-        sum == (self.charge.bytes(), self.open)
+        sum == (self.ids.bytes() + self.partitions.bytes(), self.open)
     }
 
     pub(super) fn admit_id(&self, now: Now, id: &str) -> Result<(), GroupError> {
@@ -90,7 +99,7 @@ impl Usage {
         let growth = PARTITION_BYTES * partitions.iter().filter(is_new).count();
         let own = partition_bytes(entry) + growth;
         let may_fit_later =
-            entry.state.is_ending() || entry.previous().is_some() || self.budget().could_hold(own);
+            entry.state.is_ending() || entry.previous().is_some() || self.budget().could_admit_soon(own);
         let error = if may_fit_later { NO_ROOM_YET } else { NO_ROOM };
         error.unless(self.budget().admits(now, Owner::Existing(own), growth))
     }

@@ -190,3 +190,12 @@ fn stored_ids_beyond_the_budget_load_and_work_until_they_expire() {
     assert_eq!(rig.coordinator.budget.used(), 0);
     rig.init("new").unwrap();
 }
+
+#[test]
+fn a_transaction_does_not_wait_for_the_room_of_idle_ids() {
+    let mut rig = Rig::new(LIMIT);
+    rig.init("old").unwrap();
+    rig.fill(3_000);
+    assert!(!rig.begin("old", 100).unwrap_err().is_transient());
+    rig.begin("old", 20).unwrap();
+}
