@@ -17,6 +17,8 @@ use crate::settings::memory::{MemoryLimits, StateKind};
 const WARNING_INTERVAL_MS: u64 = 10_000;
 /// One owner may take this fraction of the limit from the reserve.
 const OWNER_FRACTION: usize = 32;
+/// Responses may copy this much at a time, however little state there is.
+const MIN_LENDABLE: usize = 4 << 20;
 
 /// Who asks for memory.
 #[derive(Debug, Clone, Copy)]
@@ -37,6 +39,8 @@ struct Shared {
     peak: AtomicUsize,
     /// The part of `used` that returns soon, without anyone deleting anything.
     short_lived: AtomicUsize,
+    /// The bytes of all [`Loan`]s, which are not part of `used`.
+    lent: AtomicUsize,
     refusals: AtomicU64,
     warn_at: AtomicU64,
 }
@@ -53,6 +57,7 @@ impl Budget {
             loaded: AtomicUsize::new(0),
             peak: AtomicUsize::new(0),
             short_lived: AtomicUsize::new(0),
+            lent: AtomicUsize::new(0),
             refusals: AtomicU64::new(0),
             warn_at: AtomicU64::new(0),
         }))
@@ -96,6 +101,16 @@ impl Budget {
         let may_use_reserve = matches!(owner, Owner::Existing(own) if own <= limit / OWNER_FRACTION);
         self.could_hold(total)
             || (may_use_reserve && total <= limit.max(self.0.loaded.load(Relaxed) + limit / 8))
+    }
+
+    /// Admits a copy of state for a response. A copy of everything takes about half of its weight, so that always fits.
+    pub(crate) fn lend(&self, bytes: usize) -> Option<Loan> {
+        let lent = self.0.lent.fetch_add(bytes, Relaxed);
+        let loan = Loan {
+            budget: self.clone(),
+            bytes,
+        };
+        (lent < MIN_LENDABLE.max(self.used() / 2)).then_some(loan)
     }
 
     #[cold]
@@ -188,7 +203,20 @@ impl Drop for Charge {
     }
 }
 
-/// The budgets of a broker's shards.
+/// The memory of a response on its way to a connection, until this is dropped.
+#[derive(Debug)]
+pub(crate) struct Loan {
+    budget: Budget,
+    bytes: usize,
+}
+
+impl Drop for Loan {
+    fn drop(&mut self) {
+        self.budget.0.lent.fetch_sub(self.bytes, Relaxed);
+    }
+}
+
+/// The budgets of a broker.
 #[derive(Debug, Clone)]
 pub(crate) struct Budgets {
     pub(crate) transactions: Budget,

@@ -877,6 +877,10 @@ impl Frontend {
                 }
             }
             ReplyTo::Kafka { request, part, .. } => {
+                let result = match self.listener.is_full_of_responses() {
+                    true => result.without_large_response(),
+                    false => result,
+                };
                 match &result {
                     OperationResult::Group(result) => {
                         self.stats.group_errors.add(result.is_err().into());

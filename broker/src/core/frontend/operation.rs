@@ -6,7 +6,7 @@ use ringfence_engine::types::PartitionId;
 
 use crate::core::call::Seq;
 use crate::core::coordinator::{Producer, Term};
-use crate::core::group::{GroupCall, GroupResult};
+use crate::core::group::{GroupCall, GroupResponse, GroupResult};
 use crate::core::security::broker_settings::SettingsChange;
 use crate::core::transaction::{TransactionCall, TransactionResponse, TransactionResult};
 use crate::core::work::{FetchResult, ProduceResult, ProducersResult, Writer};
@@ -120,9 +120,20 @@ impl OperationResult {
         }
     }
 
+    /// Replaces a group's large response with a retriable error.
+    pub(super) fn without_large_response(mut self) -> OperationResult {
+        if let OperationResult::Group(result) = &mut self
+            && let Ok(response) = &**result
+            && let Some(error) = response.refusal_if_large()
+        {
+            **result = Err(error);
+        }
+        self
+    }
+
     pub(super) fn into_group(self) -> GroupResult {
         match self {
-            OperationResult::Group(result) => *result,
+            OperationResult::Group(result) => (*result).map(GroupResponse::into_plain),
             // The shard is stopping.
             _ => Err(GroupError::NOT_COORDINATOR),
         }

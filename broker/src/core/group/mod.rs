@@ -12,6 +12,7 @@ mod context;
 mod entry;
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
+mod large_response;
 mod offsets;
 mod partition;
 mod protocols;

@@ -224,12 +224,13 @@ impl OffsetsPartition {
 
     fn hold_responses(&mut self, env: Env<'_>) {
         let (position, deadline) = (self.log.pushed(), env.now.after_ms(env.config.commit_timeout_ms));
+        let budget = self.effects.charge.budget();
         let responses = self.effects.responses.drain(..);
         self.held.extend(responses.map(|(ticket, result)| Held {
             position,
             deadline,
             ticket,
-            result,
+            result: result.and_then(|response| response.admit(budget)),
         }));
     }
 

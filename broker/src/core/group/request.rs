@@ -5,6 +5,7 @@ use std::sync::Arc;
 use ringfence_engine::transactions::Marker;
 use ringfence_engine::types::PartitionId;
 
+use crate::core::budget::Loan;
 use crate::core::coordinator::Producer;
 use crate::core::transaction::TransactionRef;
 use crate::protocol::group_error::GroupError;
@@ -80,6 +81,11 @@ pub(crate) enum GroupResponse {
     Described(DescribedGroup),
     DescribedConsumer(DescribedConsumerGroup),
     Listed(Vec<ListedGroup>),
+    /// Any of the above, while its memory is counted. [`Self::into_plain`] unwraps it.
+    Large {
+        response: Box<GroupResponse>,
+        _loan: Loan,
+    },
 }
 
 pub(crate) type GroupResult = Result<GroupResponse, GroupError>;

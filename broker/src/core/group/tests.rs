@@ -124,6 +124,7 @@ impl Rig {
             assert_eq!(self.coordinator.check_invariants(), Ok(()));
         }
         for (ticket, result) in self.coordinator.take_responses() {
+            let result = result.map(GroupResponse::into_plain);
             assert!(self.responses.insert(ticket.call, result).is_none());
         }
     }

@@ -27,6 +27,11 @@ impl<S> Listener<S> {
             .min(self.free_bytes())
     }
 
+    /// Whether unsent responses alone exceed the shard's budget.
+    pub(crate) fn is_full_of_responses(&self) -> bool {
+        self.response_bytes > self.limits.max_shard_bytes
+    }
+
     /// Sets how many of the requests in progress are fetches.
     pub fn note_fetches(&mut self, fetches: usize) {
         self.fetches = fetches;

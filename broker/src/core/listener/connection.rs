@@ -73,6 +73,8 @@ pub(super) struct Connection<S> {
     pub(super) is_broker: bool,
     /// The part of `held` used by requests in progress and by unsent responses.
     pub(super) busy: usize,
+    /// The part of `busy` in responses.
+    pub(super) response_bytes: usize,
     /// Dispatch is suspended because `busy` exceeds the connection's budget, or because it is muted.
     pub(super) dispatch_paused: bool,
     pub(super) muted_until: Option<u64>,
@@ -112,6 +114,7 @@ impl<S> Connection<S> {
             starved: false,
             is_broker: false,
             busy: 0,
+            response_bytes: 0,
             dispatch_paused: false,
             muted_until: None,
             eof: false,

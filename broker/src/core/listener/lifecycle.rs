@@ -183,6 +183,7 @@ impl<S> Listener<S> {
                 self.stats.paused_connections.sub(1);
             }
             self.backlog_bytes -= conn.assembler.backlog_len();
+            self.response_bytes -= conn.response_bytes;
             self.release(conn.held.own());
             self.count(self.in_flight - conn.in_flight);
             self.stats.connections.set(self.conns.len() as u64);

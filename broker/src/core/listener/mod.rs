@@ -66,6 +66,8 @@ pub struct Listener<S = ()> {
     conns: foldhash::HashMap<ConnId, Connection<S>>,
     /// Connections with complete frames to dispatch.
     runnable: VecDeque<ConnId>,
+    /// Connections whose frames wait until the shard has sent some of its responses.
+    deferred: VecDeque<ConnId>,
     /// Connections whose frame may be worth filling in place.
     large: Vec<ConnId>,
     /// Connections waiting for the shard's budget.
@@ -80,6 +82,8 @@ pub struct Listener<S = ()> {
     /// Bytes held by all connections, and how many of those are in backlogs.
     held: usize,
     backlog_bytes: usize,
+    /// The part of `held` in responses.
+    response_bytes: usize,
     /// Requests without a response on all connections, and how many of those are fetches, which may be parked.
     in_flight: usize,
     fetches: usize,
@@ -97,6 +101,7 @@ impl<S> Listener<S> {
             addresses: PerAddress::default(),
             conns: foldhash::HashMap::default(),
             runnable: VecDeque::new(),
+            deferred: VecDeque::new(),
             large: Vec::new(),
             starved: VecDeque::new(),
             malformed_muted_until: 0,
@@ -105,6 +110,7 @@ impl<S> Listener<S> {
             muted: BTreeSet::new(),
             held: 0,
             backlog_bytes: 0,
+            response_bytes: 0,
             in_flight: 0,
             fetches: 0,
             accepting: true,

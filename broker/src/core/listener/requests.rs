@@ -192,15 +192,28 @@ impl<S> Listener<S> {
         }
     }
 
+    fn next_runnable(&mut self) -> Option<ConnId> {
+        match self.deferred.is_empty() || self.is_full_of_responses() {
+            true => self.runnable.pop_front(),
+            false => self.deferred.pop_front(),
+        }
+    }
+
     /// Dispatches the next complete frame, round-robin over the connections.
     pub fn next_frame(&mut self) -> Option<Incoming> {
-        while let Some(id) = self.runnable.pop_front() {
+        let is_full = self.is_full_of_responses();
+        while let Some(id) = self.next_runnable() {
             let Some(conn) = self.conns.get_mut(&id) else {
                 continue;
             };
             if conn.busy > self.limits.max_connection_bytes || conn.muted_until.is_some() {
                 // Stop serving a peer that does not read its responses, or it would exhaust the shard's budget.
                 conn.dispatch_paused = true;
+                continue;
+            }
+            if is_full && !conn.is_broker && conn.stage == Stage::Open {
+                // Small requests that were read together may each have a large response.
+                self.deferred.push_back(id);
                 continue;
             }
             let Some((frame, timer)) = conn.frames.pop_front() else {

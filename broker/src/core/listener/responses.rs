@@ -38,6 +38,8 @@ impl<S> Listener<S> {
         conn.held += bytes;
         conn.held -= reserved;
         conn.busy = conn.busy - reserved + bytes;
+        conn.response_bytes += bytes;
+        self.response_bytes += bytes;
         conn.last_activity = now.mono;
         let mut ready = Vec::new();
         while let Some(Slot::Ready(_) | Slot::NoResponse) = conn.slots.front() {
@@ -78,6 +80,9 @@ impl<S> Listener<S> {
         conn.unsent = (conn.unsent.0.saturating_sub(bytes), now.mono);
         conn.held -= freed;
         conn.busy = conn.busy.saturating_sub(freed);
+        let of_responses = bytes.min(conn.response_bytes);
+        conn.response_bytes -= of_responses;
+        self.response_bytes -= of_responses;
         conn.last_activity = now.mono;
         self.resume_dispatch(id);
         self.stats.sent_bytes.add(bytes as u64);

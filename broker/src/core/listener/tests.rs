@@ -653,3 +653,24 @@ fn a_request_is_timed_from_its_last_byte_to_its_response() {
         .collect();
     assert_eq!(used, [("native", "ListTopics".to_owned(), 1_000_000)]);
 }
+
+#[test]
+fn requests_wait_while_responses_fill_the_shard() {
+    for is_read in [true, false] {
+        let mut bench = bench(limits());
+        for id in [CONN, OTHER] {
+            bench.open(id);
+            bench.receive(id, &request(0));
+        }
+        let seq = bench.listener.next_frame().unwrap().seq;
+        let response = vec![BufSlice::copy_of(&vec![0; 3 << 20])];
+        bench.listener.answer(at(2), CONN, seq, response, &mut bench.net);
+        assert!(bench.frames().is_empty());
+        if is_read {
+            bench.listener.sent(at(3), CONN, 1 << 20, &mut bench.net);
+        } else {
+            bench.closed(CONN);
+        }
+        assert_eq!(bench.frames().len(), 1);
+    }
+}

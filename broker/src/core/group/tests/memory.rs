@@ -199,3 +199,35 @@ fn a_larger_assignment_waits_for_room() {
     rig.run(1_000);
     assert_eq!(rig.beat("a", epoch, &[]).unwrap().1.len(), 504);
 }
+
+#[test]
+fn large_responses_are_refused_until_earlier_ones_have_left() {
+    let reads: [fn() -> GroupRequest; 2] = [
+        || {
+            GroupRequest::FetchOffsets(OffsetFetchGroup {
+                topics: None,
+                ..Default::default()
+            })
+        },
+        || GroupRequest::Describe,
+    ];
+    let mut rig = limited();
+    rig.commit("small", OUTSIDER, 7).unwrap();
+    for index in 0..4 {
+        rig.call("g", offset(index, 4_000)).unwrap();
+    }
+    rig.send("g", 9, classic(Some("i".repeat(3_000)), 0));
+    rig.run(0);
+    for read in reads {
+        let memory = allocation_counter::measure(|| {
+            for _ in 0..3_000 {
+                rig.send("g", 9, read());
+            }
+        });
+        assert!(memory.bytes_max < 8 << 20, "{memory:?}");
+        let last = rig.calls;
+        assert_eq!(rig.committed("small"), 7);
+        assert!(rig.result(last).unwrap_err().is_transient());
+        assert!(rig.call("g", read()).is_ok());
+    }
+}
