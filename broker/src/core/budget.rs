@@ -63,6 +63,19 @@ impl Budget {
         }))
     }
 
+    pub(crate) fn limit(&self) -> usize {
+        self.0.limit
+    }
+
+    /// Sets the use of a budget that has no [`Charge`]s, because its state is weighed as a whole.
+    pub(crate) fn observe(&self, used: usize) {
+        self.0.used.store(used, Relaxed);
+    }
+
+    pub(crate) fn count_refusal(&self) {
+        self.0.refusals.fetch_add(1, Relaxed);
+    }
+
     pub(crate) fn used(&self) -> usize {
         self.0.used.load(Relaxed)
     }
@@ -116,7 +129,7 @@ impl Budget {
     #[cold]
     fn report_refusal(&self, now: Now, requested: usize) {
         let Shared { kind, limit, .. } = *self.0;
-        self.0.refusals.fetch_add(1, Relaxed);
+        self.count_refusal();
         if self.0.warn_at.load(Relaxed) <= now.mono {
             self.0.warn_at.store(now.after_ms(WARNING_INTERVAL_MS), Relaxed);
             tracing::warn!(used = self.used(), requested, limit, "{}", kind.refusal());
@@ -224,9 +237,10 @@ pub(crate) struct Budgets {
     pub(crate) producers: Budget,
     pub(crate) aborted: Budget,
     pub(crate) fetch_sessions: Budget,
+    pub(crate) topics: Budget,
+    pub(crate) security: Budget,
 }
 
-#[cfg(test)]
 impl Default for Budgets {
     fn default() -> Budgets {
         Budgets::new(MemoryLimits::default())
@@ -242,6 +256,8 @@ impl Budgets {
             producers: budget(StateKind::Producers),
             aborted: budget(StateKind::Aborted),
             fetch_sessions: budget(StateKind::FetchSessions),
+            topics: budget(StateKind::Topics),
+            security: budget(StateKind::Security),
         }
     }
 
@@ -252,6 +268,8 @@ impl Budgets {
             &self.producers,
             &self.aborted,
             &self.fetch_sessions,
+            &self.topics,
+            &self.security,
         ]
         .into_iter()
     }

@@ -8,6 +8,7 @@ use ringfence_engine::types::{Now, PartitionId, TopicId};
 use crate::core::metadata::fenced::FencedBrokers;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata::topic::Topic;
+use crate::core::metadata::topic_memory::TopicShape;
 use crate::core::scenario::ArmedScenarios;
 use crate::core::security::SecurityState;
 use crate::core::space::DiskSpace;
@@ -79,6 +80,8 @@ pub(crate) struct MetadataCache {
     /// Clients choose the names, so the hash is keyed. Its order is random, and is never used.
     by_name: std::collections::HashMap<String, TopicId>,
     topics_version: u64,
+    /// A number of brokers and the weight of the topics on each, until a topic changes.
+    topic_weight: Option<(u16, usize)>,
     brokers: BTreeMap<u32, BrokerInfo>,
     brokers_changed_at: u64,
     fenced_brokers: FencedBrokers,
@@ -103,6 +106,7 @@ impl MetadataCache {
             by_id: Map::default(),
             by_name: Default::default(),
             topics_version: 0,
+            topic_weight: None,
             brokers: BTreeMap::new(),
             brokers_changed_at: 0,
             fenced_brokers: FencedBrokers::default(),
@@ -214,6 +218,17 @@ impl MetadataCache {
         self.topics_version
     }
 
+    /// What the topics use of `topic.memory.bytes`.
+    pub(crate) fn topic_weight(&mut self) -> usize {
+        let brokers = (self.brokers.len() + self.fenced_brokers.iter().count()) as u16;
+        let weight = match self.topic_weight {
+            Some((count, weight)) if count == brokers => weight,
+            _ => self.topics().map(|it| TopicShape::of(it).weight(brokers)).sum(),
+        };
+        self.topic_weight = Some((brokers, weight));
+        weight
+    }
+
     /// Inserts or replaces a topic. Each partition keeps its newest record, even if updates arrive out of order.
     pub(crate) fn put_topic(&mut self, mut topic: Arc<Topic>) {
         let version = |record: &PartitionRecord| (record.leader_epoch, record.partition_epoch);
@@ -227,12 +242,14 @@ impl MetadataCache {
             }
         }
         self.topics_version += u64::from(known.len() != topic.partitions.len());
+        self.topic_weight = None;
         self.by_name.insert(topic.name.clone(), topic.id);
         self.by_id.insert(topic.id, topic);
     }
 
     pub(crate) fn remove_topic(&mut self, id: TopicId) {
         self.topics_version += 1;
+        self.topic_weight = None;
         if let Some(topic) = self.by_id.remove(&id)
             && self.by_name.get(&topic.name) == Some(&id)
         {

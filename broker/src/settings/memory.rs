@@ -3,6 +3,8 @@
 /// The memory that the defaults assume where no host is known, as in a simulation.
 const ASSUMED_MEMORY: u64 = 16 << 30;
 
+pub(crate) const TOPIC_MEMORY: &str = "topic.memory.bytes";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StateKind {
     Transactions,

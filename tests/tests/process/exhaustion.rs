@@ -125,6 +125,11 @@ fn deleting_a_topic_makes_room_for_another() {
     ] {
         super::assert_refused(&f.broker, command, "topic.memory.bytes");
     }
+    let metric = |name: &str| f.broker.metric(&format!("ringfence_{name}")) as u64;
+    wait_until("the metrics show the budget", || {
+        metric("budget_refusals_total") >= 2 && metric("budget_used_percent") == 83
+    });
     native.delete_topic("a").expect("deletion works");
+    wait_until("the topic is not counted", || metric("topic_memory_bytes") == 0);
     native.create_topic("b", 100, &[]).expect("it fits now");
 }

@@ -97,7 +97,7 @@ impl<S: MetadataStore> Catalog<S> {
                 .sum())
         };
         let mut total = self.total;
-        let result = total.admit(self.budget, growth, measure);
+        let result = total.admit(&self.budget, growth, measure);
         self.total = total;
         result
     }

@@ -2,7 +2,8 @@
 
 use super::topic::Topic;
 use super::validation::TopicError;
-use crate::settings::memory::{MemoryLimits, StateKind};
+use crate::core::budget::{Budget, Budgets};
+use crate::settings::memory::{StateKind, TOPIC_MEMORY};
 use crate::settings::{TopicConfig, TopicConfigError, is_internal_topic};
 
 /// Every broker has the metadata of all topics and partitions.
@@ -60,29 +61,34 @@ impl<'a> TopicShape<'a> {
     }
 }
 
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct TopicBudget(usize);
+#[derive(Debug, Clone)]
+pub(crate) struct TopicBudget(Budget);
 
 impl Default for TopicBudget {
     fn default() -> TopicBudget {
-        TopicBudget::new(MemoryLimits::default())
+        TopicBudget::new(&Budgets::default())
     }
 }
 
 impl TopicBudget {
-    pub(crate) fn new(limits: MemoryLimits) -> TopicBudget {
-        TopicBudget(limits.of(StateKind::Topics))
+    pub(crate) fn new(budgets: &Budgets) -> TopicBudget {
+        TopicBudget(budgets.topics.clone())
     }
 
-    pub(crate) fn check(self, used: usize, growth: usize) -> Result<(), TopicError> {
-        if growth == 0 || used + growth <= self.0 {
+    fn fits(&self, used: usize, growth: usize) -> bool {
+        growth == 0 || used + growth <= self.0.limit()
+    }
+
+    pub(crate) fn check(&self, used: usize, growth: usize) -> Result<(), TopicError> {
+        if self.fits(used, growth) {
             return Ok(());
         }
+        self.0.count_refusal();
         Err(TopicError::Config(TopicConfigError::BadValue {
-            key: "topic.memory.bytes".to_owned(),
-            value: self.0.to_string(),
+            key: TOPIC_MEMORY.to_owned(),
+            value: self.0.limit().to_string(),
             reason: format!(
-                "topics use {used} bytes and this needs {growth} more; the broker's {}",
+                "topics use {used} bytes and this needs {growth} more; {}",
                 StateKind::Topics.refusal()
             ),
         }))
@@ -102,13 +108,13 @@ impl TopicTotal {
     /// Admits growth. `measure` is called only if the result depends on it.
     pub(super) fn admit(
         &mut self,
-        budget: TopicBudget,
+        budget: &TopicBudget,
         growth: usize,
         measure: impl FnOnce() -> Result<usize, TopicError>,
     ) -> Result<(), TopicError> {
         let used = match *self {
             TopicTotal::Exactly(used) => used,
-            TopicTotal::AtMost(used) if budget.check(used, growth).is_ok() => used,
+            TopicTotal::AtMost(used) if budget.fits(used, growth) => used,
             _ => measure()?,
         };
         let result = budget.check(used, growth);

@@ -11,10 +11,11 @@ use super::sasl::Mechanism;
 use super::scram::{Hash, ITERATIONS, Verifier};
 use super::state::{Write, write_acl, write_user};
 use super::{Access, SecurityState};
+use crate::core::budget::Budget;
 use crate::protocol::acl::{AclOperation, CLUSTER_AUTHORIZATION_FAILED};
 use crate::protocol::kafka::security::*;
 use crate::protocol::kafka::wire::Field;
-use crate::settings::memory::{MemoryLimits, StateKind};
+use crate::settings::memory::StateKind;
 
 const INVALID_REQUEST: i16 = 42;
 /// A filter that names no single resource is compared with every ACL.
@@ -119,13 +120,8 @@ impl AdminRequest {
         )
     }
 
-    pub(crate) fn execute(
-        &self,
-        state: Given<'_>,
-        limits: MemoryLimits,
-        list: &mut Vec<Edit>,
-    ) -> Box<dyn Field> {
-        let room = state.map(|state| Room::new(state, limits)).unwrap_or_default();
+    pub(crate) fn execute(&self, state: Given<'_>, budget: &Budget, list: &mut Vec<Edit>) -> Box<dyn Field> {
+        let room = state.map(|state| Room::new(state, budget)).unwrap_or_default();
         let writes = &mut Edits { list, room };
         match self {
             AdminRequest::DescribeAcls(filter) => Box::new(describe_acls(state, filter)),
@@ -153,7 +149,11 @@ impl AdminRequest {
     }
 
     pub(crate) fn refuse(&self, failure: Failure) -> Box<dyn Field> {
-        self.execute(Err(failure), MemoryLimits::default(), &mut Vec::new())
+        self.execute(
+            Err(failure),
+            &Budget::new(StateKind::Security, 0),
+            &mut Vec::new(),
+        )
     }
 }
 

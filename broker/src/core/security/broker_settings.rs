@@ -9,12 +9,13 @@ use super::group_settings::GroupChange;
 use super::registry::Edit;
 use super::room::Room;
 use super::state::{SETTINGS, Write};
+use crate::core::budget::Budget;
 use crate::core::metadata::records::encode;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{Refusal, Setting};
 use crate::settings::GroupConfig;
 use crate::settings::live::{self, LiveSettings, Overrides, Scope};
-use crate::settings::memory::{MemoryLimits, StateKind};
+use crate::settings::memory::StateKind;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct SettingsRecord {
@@ -40,13 +41,13 @@ impl SettingsChange {
     pub(crate) fn check_memory(
         &self,
         state: &SecurityState,
-        limits: MemoryLimits,
+        budget: &Budget,
         edit: &Edit,
     ) -> Result<(), Refusal> {
         let SettingsChange::Group(change) = self else {
             return Ok(());
         };
-        match Room::new(state, limits).take(edit, state.group_settings(&change.group).is_none()) {
+        match Room::new(state, budget).take(edit, state.group_settings(&change.group).is_none()) {
             true => Ok(()),
             false => Err(Refusal::because(
                 WireError::InvalidRequest,

@@ -2,7 +2,8 @@
 
 use super::registry::Edit;
 use super::state::SecurityState;
-use crate::settings::memory::{MemoryLimits, StateKind};
+use crate::core::budget::Budget;
+use crate::settings::memory::StateKind;
 
 /// An existing record of up to this size can always change, so a full budget blocks no new password.
 const ORDINARY_BYTES: usize = 1_024;
@@ -16,14 +17,15 @@ pub(super) fn weight(record_bytes: usize) -> usize {
 #[derive(Debug, Default)]
 pub(super) struct Room {
     bytes: usize,
-    has_warned: bool,
+    /// Taken by the request's first refusal, which is counted and logged.
+    budget: Option<Budget>,
 }
 
 impl Room {
-    pub(super) fn new(state: &SecurityState, limits: MemoryLimits) -> Room {
+    pub(super) fn new(state: &SecurityState, budget: &Budget) -> Room {
         Room {
-            bytes: limits.of(StateKind::Security).saturating_sub(state.weight()),
-            has_warned: false,
+            bytes: budget.limit().saturating_sub(state.weight()),
+            budget: Some(budget.clone()),
         }
     }
 
@@ -33,7 +35,10 @@ impl Room {
             return true;
         }
         let left = self.bytes.checked_sub(weight(edit.bytes()));
-        if left.is_none() && !std::mem::replace(&mut self.has_warned, true) {
+        if left.is_none()
+            && let Some(budget) = self.budget.take()
+        {
+            budget.count_refusal();
             tracing::warn!("{}", StateKind::Security.refusal());
         }
         self.bytes = left.unwrap_or(self.bytes);
@@ -44,6 +49,7 @@ impl Room {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::budget::Budgets;
     use crate::core::security::broker_settings::SettingsChange;
     use crate::core::security::group_settings::GroupChange;
     use crate::protocol::native::Setting;
@@ -52,6 +58,7 @@ mod tests {
     #[test]
     fn a_full_budget_refuses_new_records_until_one_is_removed() {
         let settings = BrokerSettings::of(&[("security.memory.bytes".into(), "65536".into())].into());
+        let budgets = Budgets::new(settings.memory);
         let plan = |state: &SecurityState, number: usize| {
             let change = SettingsChange::Group(GroupChange {
                 group: format!("{number:400}"),
@@ -63,7 +70,7 @@ mod tests {
             });
             let edit = change.plan(state, &settings.groups).unwrap();
             change
-                .check_memory(state, settings.memory, &edit)
+                .check_memory(state, &budgets.security, &edit)
                 .map(|()| (edit.key, edit.value.unwrap()))
         };
         let mut state = SecurityState::default();
@@ -80,5 +87,6 @@ mod tests {
         let (key, value) = plan(&state, 0).unwrap();
         state.replace(&key, Some(value.as_bytes()), None).unwrap();
         assert!(plan(&state, 7).is_ok());
+        assert_eq!(budgets.refusals(), 1);
     }
 }

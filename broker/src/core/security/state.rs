@@ -295,7 +295,7 @@ impl SecurityState {
         &self.quotas
     }
 
-    pub(super) fn weight(&self) -> usize {
+    pub(crate) fn weight(&self) -> usize {
         self.weight
     }
 

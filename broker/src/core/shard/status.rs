@@ -9,6 +9,7 @@ use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
 use crate::core::in_doubt::SESSION_EXPIRED;
 use crate::core::metadata::records::PartitionRecord;
+use crate::core::security::SecurityState;
 use crate::core::stats::METRICS;
 use crate::protocol::native::{self, NodeId, PartitionStatus, ShardStatus};
 
@@ -46,6 +47,9 @@ impl Shard {
         (self.stats.open_transactions).set(self.transactions.open_transactions() as u64);
         self.producer_memory.measure(&self.store);
         if self.id.0 == 0 {
+            let security = self.metadata.security().map_or(0, SecurityState::weight);
+            self.budgets.security.observe(security);
+            self.budgets.topics.observe(self.metadata.topic_weight());
             self.stats.publish_budgets(&self.budgets);
         }
         self.publish_stable_offsets(now);

@@ -18,6 +18,8 @@ impl ShardStats {
             (&self.producer_memory_bytes, &budgets.producers),
             (&self.aborted_transaction_memory_bytes, &budgets.aborted),
             (&self.fetch_session_memory_bytes, &budgets.fetch_sessions),
+            (&self.topic_memory_bytes, &budgets.topics),
+            (&self.security_memory_bytes, &budgets.security),
         ] {
             gauge.set(budget.used() as u64);
         }

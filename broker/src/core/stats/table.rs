@@ -177,7 +177,9 @@ define_metrics! {
     Gauge pub(crate) producer_memory_bytes "Bytes in use of producer.memory.bytes. Shard 0 reports for the broker.";
     Gauge pub(crate) aborted_transaction_memory_bytes "Bytes in use of aborted.transaction.memory.bytes. Shard 0 reports for the broker.";
     Gauge pub(crate) fetch_session_memory_bytes "Bytes in use of fetch.session.memory.bytes. Shard 0 reports for the broker.";
-    Gauge pub(crate) budget_used_percent "Use of the fullest memory budget for clients' state; refusals begin at 75. Shard 0 reports for the broker.";
+    Gauge pub(crate) topic_memory_bytes "Bytes in use of topic.memory.bytes. Shard 0 reports for the broker.";
+    Gauge pub(crate) security_memory_bytes "Bytes in use of security.memory.bytes. Shard 0 reports for the broker.";
+    Gauge pub(crate) budget_used_percent "Use of the fullest memory budget for clients' state; refusals can begin at 75. Shard 0 reports for the broker.";
     Counter pub(crate) budget_refusals "Requests that a memory budget for clients' state had no room for. Shard 0 reports for the broker.";
     Gauge pub(crate) groups "Consumer groups that this broker coordinates.";
     Counter pub(crate) group_errors "Group requests that the coordinator refused, rebalances in progress included.";

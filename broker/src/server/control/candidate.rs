@@ -31,7 +31,6 @@ use crate::protocol::native::balance::BalanceRequest;
 use crate::protocol::native::{ClusterId, ControllerEpoch, Request, Response};
 use crate::server::console::OwnBroker;
 use crate::server::http::ControllerStatus;
-use crate::server::sizing::Machine;
 use crate::server::store::etcd::{Campaign, Etcd, Leadership, Renewal};
 use crate::settings::live::LiveSettings;
 
@@ -60,6 +59,7 @@ pub(super) struct ControllerCandidate {
     pub(super) cluster: ClusterId,
     pub(super) settings: Settings,
     pub(super) live_settings: watch::Receiver<Arc<LiveSettings>>,
+    pub(super) topic_budget: TopicBudget,
     pub(super) own_broker: OwnBroker,
     /// For /metrics.
     pub(super) metrics: Arc<ControllerStatus>,
@@ -236,8 +236,7 @@ impl ControllerCandidate {
         controller.start_timeouts(now());
         let mut live_settings = self.live_settings.clone();
         controller.configure(&live_settings.borrow_and_update());
-        let memory = live_settings.borrow().config().settings().memory;
-        controller.set_topic_budget(TopicBudget::new(memory.on_host(Machine::detect().memory)));
+        controller.set_topic_budget(self.topic_budget.clone());
         controller.set_start_revision(leadership.create_revision);
         let restore_detector = RestoreDetector::default();
         if let Some(node) = former.filter(|node| *node != self.identity.node) {

@@ -47,12 +47,14 @@ use crate::client::executor;
 use crate::client::groups::GroupClient;
 use crate::client::transport::Transport;
 use crate::core::admin::{AdminService, Commands, RequestOrigin};
+use crate::core::budget::Budgets;
 use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::controller;
 use crate::core::fault::Plan;
 use crate::core::message::{JsonCall, JsonResult, Message, SecurityCall, SecurityEvent};
 use crate::core::metadata::catalog::Catalog;
 use crate::core::metadata::shutdown::StoppedLogs;
+use crate::core::metadata::topic_memory::TopicBudget;
 use crate::core::metadata_cache::{NodeInfo, broker_info};
 use crate::core::security::SecurityState;
 use crate::core::security::registry::Mirror;
@@ -97,6 +99,7 @@ const NO_ETCD: &str = "etcd does not respond yet; retry";
 /// What the control thread starts with.
 pub(crate) struct Setup {
     pub(crate) catalog: Catalog<Embedded>,
+    pub(crate) budgets: Budgets,
     pub(crate) node: NodeInfo,
     pub(crate) epoch: LeaderEpoch,
     pub(crate) settings: SettingsService,
@@ -249,6 +252,7 @@ struct Control {
     polite: bool,
     /// Why the cluster rejected this process.
     expelled: Option<String>,
+    budgets: Budgets,
     /// See [`ControllerCandidate::has_unacked_decisions`].
     has_unacked_decisions: Rc<Cell<bool>>,
 }
@@ -336,6 +340,7 @@ impl Control {
             scenarios,
             node: setup.node,
             listeners: setup.listeners,
+            budgets: setup.budgets,
             admin,
             outgoing: Outgoing::default(),
             endpoint: setup.endpoint,
@@ -505,7 +510,8 @@ impl Control {
     fn start_security(&mut self, etcd: Option<Etcd>) {
         if let Some((tasks, calls)) = self.security.take() {
             let (mirror, link) = (Rc::clone(&self.mirror), Rc::clone(&self.controller_link));
-            let service = SecurityService::new(etcd, tasks, Arc::clone(&self.node.settings), mirror, link);
+            let (settings, budget) = (Arc::clone(&self.node.settings), self.budgets.security.clone());
+            let service = SecurityService::new(etcd, tasks, settings, mirror, link, budget);
             tokio::task::spawn_local(service.run(calls));
         }
     }
@@ -701,6 +707,7 @@ impl Control {
                 loopback: own_loopback(),
             },
             settings: membership.settings,
+            topic_budget: TopicBudget::new(&self.budgets),
             live_settings: self.settings.subscribe(),
             own_broker: self.own_broker.clone(),
             cluster: self.node.cluster,

@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 
 use super::broker_session::ControllerLink;
 use crate::client::transport::CLIENT_ID;
+use crate::core::budget;
 use crate::core::command::ControlCommand;
 use crate::core::features::{self, FeatureLevel};
 use crate::core::message::{AdminCall, Message, SecurityCall, SecurityEvent};
@@ -28,11 +29,9 @@ use crate::core::security::scram::{Hash, Verifier};
 use crate::core::security::state::write_user;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{Refusal, Response};
-use crate::server::sizing::Machine;
 use crate::server::store::embedded::Embedded;
 use crate::server::store::etcd::Etcd;
 use crate::settings::BrokerSettings;
-use crate::settings::memory::MemoryLimits;
 use crate::settings::security::{Settings, bootstrap_user};
 use direct::DirectAccess;
 
@@ -70,7 +69,7 @@ pub(super) struct SecurityService {
     link: Rc<OnceCell<ControllerLink>>,
     tasks: mpsc::UnboundedSender<Task>,
     settings: Arc<Settings>,
-    memory: MemoryLimits,
+    memory: budget::Budget,
     /// The store has been maintained once. A bootstrap user that is deleted after that stays deleted.
     has_started: bool,
 }
@@ -145,15 +144,14 @@ impl SecurityService {
         settings: Arc<Settings>,
         mirror: SharedMirror,
         link: Rc<OnceCell<ControllerLink>>,
+        memory: budget::Budget,
     ) -> SecurityService {
         SecurityService {
             direct: DirectAccess::new(etcd, tasks.clone(), Rc::clone(&mirror)),
             mirror,
             link,
             tasks,
-            memory: BrokerSettings::of(&settings)
-                .memory
-                .on_host(Machine::detect().memory),
+            memory,
             settings,
             has_started: false,
         }
@@ -217,12 +215,12 @@ impl SecurityService {
         if let Some(etcd) = self.direct.etcd().filter(|_| change.sets_topic_default()) {
             check_upgraded(etcd).await?;
         }
-        let (config, memory) = (BrokerSettings::of(&self.settings).groups, self.memory);
+        let (config, memory) = (BrokerSettings::of(&self.settings).groups, self.memory.clone());
         let result = self
             .change(arrived, move |state, edits| {
                 let edit = change.plan(state, &config)?;
                 change
-                    .check_memory(state, memory, &edit)
+                    .check_memory(state, &memory, &edit)
                     .map(|()| edits.push(edit))
             })
             .await;
@@ -236,10 +234,10 @@ impl SecurityService {
     }
 
     async fn administer(&mut self, call: Arc<AdminCall>, arrived: Instant) -> SecurityEvent {
-        let (planned, memory) = (Arc::clone(&call), self.memory);
+        let (planned, memory) = (Arc::clone(&call), self.memory.clone());
         let plan = move |state: &SecurityState, edits: &mut Vec<Edit>| {
             (
-                response(&planned, &*planned.request.execute(Ok(state), memory, edits)),
+                response(&planned, &*planned.request.execute(Ok(state), &memory, edits)),
                 edits.len(),
             )
         };

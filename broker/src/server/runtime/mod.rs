@@ -209,14 +209,14 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
         journal_bytes: Some(sizes.journal),
         ..config.clone()
     };
-    let memory = config.settings().memory.on_host(machine.memory);
+    let budgets = Budgets::new(config.settings().memory.on_host(machine.memory));
     warn_of_small_journals(config);
     let admin = restart.admin_listener(config.admin)?;
     let mut binder = restart.binder();
     let ports = Ports::claim(config, shards, &mut binder)?;
     let advertised = ports.record(config.node_id)?;
     let (mut catalog, boot, disk) = open_metadata(&data, config, recovers, restart.power_cuts())?;
-    catalog.set_budget(TopicBudget::new(memory));
+    catalog.set_budget(TopicBudget::new(&budgets));
     if let (true, MetadataChoice::Etcd(etcd)) = (recovers, &config.metadata) {
         recovery::prepare(data.path(), etcd, config.node_id, &mut catalog, &boot)?;
     }
@@ -242,6 +242,7 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
     let last_shutdown = Arc::new(catalog.last_shutdown()?);
     let control = control::Setup {
         catalog,
+        budgets: budgets.clone(),
         node: node.clone(),
         epoch: boot.epoch,
         settings: SettingsService::new(
@@ -273,7 +274,6 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
     limit_memory(usize::try_from(buffers).unwrap_or(usize::MAX));
     let device = device_queue(config);
     let connections = ConnectionQuota::new(config.limits.max_connections);
-    let budgets = Budgets::new(memory);
     for (((cores, endpoint), stats), shard) in cores.into_iter().zip(endpoints).zip(stats).zip(0..) {
         let id = ShardId(shard);
         let setup = ShardSetup {

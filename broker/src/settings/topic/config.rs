@@ -11,6 +11,7 @@ use super::{
     ValueSource,
 };
 use crate::settings::goal::{MIN_ISR, ReplicaGoal};
+use crate::settings::memory::TOPIC_MEMORY;
 use crate::settings::suggestion;
 
 /// Why a topic setting is refused.
@@ -18,7 +19,7 @@ use crate::settings::suggestion;
 pub enum TopicConfigError {
     #[error("unknown topic setting '{0}'{suggestion}", suggestion = suggestion(.0, TOPIC_KEYS.iter().map(|key| key.name)))]
     UnknownKey(String),
-    #[error("topic setting '{key}' = '{value}': {reason}")]
+    #[error("{scope} setting '{key}' = '{value}': {reason}", scope = scope_of(.key))]
     BadValue {
         key: String,
         value: String,
@@ -26,6 +27,11 @@ pub enum TopicConfigError {
     },
     #[error("'{0}' is set twice")]
     Twice(String),
+}
+
+/// A topic can also be refused by the broker's budget for topics.
+fn scope_of(key: &str) -> &'static str {
+    if key == TOPIC_MEMORY { "broker" } else { "topic" }
 }
 
 /// A topic's overrides, as validated text.

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
+use crate::core::budget::Budgets;
 use crate::core::quota::{Entity, Name, Resource};
 use crate::core::security::SecurityState;
 use crate::core::security::admin::AdminRequest;
@@ -65,7 +66,7 @@ impl Subject {
             Subject::Acl => alter_acl(value.is_some()),
         };
         let mut edits = Vec::new();
-        request.execute(Ok(state), Default::default(), &mut edits);
+        request.execute(Ok(state), &Budgets::default().security, &mut edits);
         edits
     }
 
