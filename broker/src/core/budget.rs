@@ -274,6 +274,10 @@ impl Budgets {
         .into_iter()
     }
 
+    pub(crate) fn limits(&self) -> Vec<(StateKind, usize)> {
+        self.all().map(|budget| (budget.0.kind, budget.0.limit)).collect()
+    }
+
     pub(crate) fn refusals(&self) -> u64 {
         self.all().map(|budget| budget.0.refusals.load(Relaxed)).sum()
     }

@@ -178,7 +178,7 @@ impl Draft {
     }
 }
 
-pub(super) fn check_limits(config: &Config) -> Result<(), ConfigError> {
+fn check_limits(config: &Config) -> Result<(), ConfigError> {
     let limits = &config.limits;
     if limits.max_connection_bytes < limits.max_request_bytes {
         return Err(ConfigError::Contradiction(format!(
@@ -192,6 +192,11 @@ pub(super) fn check_limits(config: &Config) -> Result<(), ConfigError> {
             limits.max_shard_bytes, limits.max_connection_bytes
         )));
     }
+    check_message_size(config)
+}
+
+pub(super) fn check_message_size(config: &Config) -> Result<(), ConfigError> {
+    let limits = &config.limits;
     if config.topic_defaults.max_message_bytes + 4096 > limits.max_request_bytes {
         return Err(ConfigError::Contradiction(format!(
             "message.max.bytes ({}) does not fit a request of socket.request.max.bytes ({})",

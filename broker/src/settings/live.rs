@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::agreement::{EXTRAS, RULES};
-use super::draft::check_limits;
+use super::draft::check_message_size;
 use super::goal::MIN_ISR;
 use super::min_isr::MinIsrDefault;
 use super::topic::TOPIC_KEYS;
@@ -311,7 +311,7 @@ impl LiveSettings {
                 "message.max.bytes ({bytes}) is more than the journal takes ({most}); restart with a larger log.journal.bytes first"
             ));
         }
-        check_limits(&new).map_err(|error| error.to_string())
+        check_message_size(&new).map_err(|error| error.to_string())
     }
 
     /// Takes the live settings from `fresh`, a new reading of file, environment and flags.

@@ -2,6 +2,8 @@
 
 /// The memory that the defaults assume where no host is known, as in a simulation.
 const ASSUMED_MEMORY: u64 = 16 << 30;
+/// The sum of the fractions in [`MemoryLimits::of`].
+const DEFAULT_SIXTEENTHS: u64 = 11;
 
 pub(crate) const TOPIC_MEMORY: &str = "topic.memory.bytes";
 
@@ -59,10 +61,10 @@ pub(crate) struct MemoryLimits {
 }
 
 impl MemoryLimits {
-    /// With the defaults for a process that may use so many bytes.
-    pub(crate) fn on_host(self, memory: u64) -> MemoryLimits {
+    /// With the defaults for a process that may use `memory` bytes. They shrink in proportion if their sum exceeds `room`.
+    pub(crate) fn on_host(self, memory: u64, room: u64) -> MemoryLimits {
         MemoryLimits {
-            host: Some(memory),
+            host: Some(memory.min((room / DEFAULT_SIXTEENTHS).saturating_mul(16))),
             ..self
         }
     }

@@ -154,8 +154,10 @@ impl<S> Listener<S> {
 }
 
 /// Whether a frame of `len` bytes may be reserved with `free` of `budget` bytes left. A large frame must leave a
-/// quarter of the budget free.
+/// quarter of the budget free. It counts as half of the budget at most, or it might never get its turn.
 pub(super) fn fits(len: usize, free: usize, budget: usize) -> bool {
-    let keep = if len > LARGE_FRAME { budget / 4 } else { 0 };
-    len.saturating_add(keep) <= free
+    match len > LARGE_FRAME {
+        true => len.min(budget / 2) + budget / 4 <= free,
+        false => len <= free,
+    }
 }

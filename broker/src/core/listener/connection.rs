@@ -167,6 +167,15 @@ impl<S> Connection<S> {
         }
     }
 
+    /// Whether its requests and responses hold too much for another request to be dispatched.
+    pub(super) fn is_too_busy(&self, limits: &Limits) -> bool {
+        // On a small host, the shard's default budget is below that of a connection.
+        match limits.max_shard_bytes < limits.max_connection_bytes {
+            true => self.busy > limits.max_shard_bytes / 2,
+            false => self.busy > limits.max_connection_bytes,
+        }
+    }
+
     /// The limit on requests in flight. A follower's acknowledgements queue behind its parked fetches, so a low limit
     /// meant for clients would delay every produce.
     pub(super) fn max_in_flight(&self, limits: &Limits) -> usize {

@@ -206,7 +206,7 @@ impl<S> Listener<S> {
             let Some(conn) = self.conns.get_mut(&id) else {
                 continue;
             };
-            if conn.busy > self.limits.max_connection_bytes || conn.muted_until.is_some() {
+            if conn.is_too_busy(&self.limits) || conn.muted_until.is_some() {
                 // Stop serving a peer that does not read its responses, or it would exhaust the shard's budget.
                 conn.dispatch_paused = true;
                 continue;

@@ -94,7 +94,7 @@ impl<S> Listener<S> {
     pub(super) fn resume_dispatch(&mut self, id: ConnId) {
         if let Some(conn) = self.conns.get_mut(&id)
             && conn.dispatch_paused
-            && conn.busy <= self.limits.max_connection_bytes
+            && !conn.is_too_busy(&self.limits)
         {
             conn.dispatch_paused = false;
             self.runnable.push_back(id);

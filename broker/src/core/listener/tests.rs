@@ -674,3 +674,17 @@ fn requests_wait_while_responses_fill_the_shard() {
         assert_eq!(bench.frames().len(), 1);
     }
 }
+
+#[test]
+fn a_request_above_the_shards_budget_is_served_beside_a_parked_one() {
+    let mut bench = bench(Limits {
+        max_request_bytes: 4 << 20,
+        max_connection_bytes: 4 << 20,
+        ..limits()
+    });
+    bench.open(CONN);
+    bench.open(OTHER);
+    bench.receive(OTHER, &request(1));
+    bench.receive(CONN, &frame_of(3 << 20));
+    assert_eq!(bench.frames().len(), 2);
+}

@@ -44,7 +44,7 @@ use super::datadir::layout::{self, Journals, LayoutError, Ownership};
 use super::datadir::{DataDir, DataDirError};
 use super::recovery;
 use super::scenarios::Restart;
-use super::sizing::{JournalDisk, Machine, Sizes, default_shards, journal_for};
+use super::sizing::{JournalDisk, Machine, Sizes, default_shards, journal_for, request_limits, state_limits};
 use super::tls::Gateway;
 use crate::core::budget::Budgets;
 use crate::core::controller;
@@ -207,9 +207,12 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
     let config = &Config {
         memory_bytes: sizes.memory,
         journal_bytes: Some(sizes.journal),
+        limits: request_limits(config, machine, shards),
         ..config.clone()
     };
-    let budgets = Budgets::new(config.settings().memory.on_host(machine.memory));
+    let buffers = store_config(config, ShardId(0)).buffer_bytes() * u64::from(shards);
+    let budgets = Budgets::new(state_limits(config, machine, shards, buffers));
+    tracing::info!(requests_per_shard = config.limits.max_shard_bytes, state = ?budgets.limits(), "memory budgets");
     warn_of_small_journals(config);
     let admin = restart.admin_listener(config.admin)?;
     let mut binder = restart.binder();
@@ -270,7 +273,6 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
         raise_thread_priority();
         control::run(control)
     })?;
-    let buffers = store_config(config, ShardId(0)).buffer_bytes() * u64::from(shards);
     limit_memory(usize::try_from(buffers).unwrap_or(usize::MAX));
     let device = device_queue(config);
     let connections = ConnectionQuota::new(config.limits.max_connections);

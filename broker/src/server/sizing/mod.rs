@@ -8,7 +8,8 @@ use ringfence_engine::names::{JOURNAL, LOGS};
 use thiserror::Error;
 
 use super::datadir::layout::{self, Journals};
-use crate::settings::Config;
+use crate::settings::memory::MemoryLimits;
+use crate::settings::{Config, Limits};
 pub(crate) use machine::{Machine, cgroup_directories};
 
 /// Peak buffer memory of a shard with the engine's defaults.
@@ -20,6 +21,10 @@ const FULL_JOURNAL: u64 = 1 << 30;
 const MIN_JOURNAL: u64 = 64 << 20;
 /// The three snapshot files of a shard.
 const SNAPSHOT_BYTES: u64 = 6 << 20;
+/// The smallest default of `queued.max.request.bytes`.
+const MIN_REQUEST_MEMORY: u64 = 32 << 20;
+/// What an empty broker takes.
+const BASE_MEMORY: u64 = 32 << 20;
 
 /// New journals do not fit.
 #[derive(Debug, Error)]
@@ -117,6 +122,27 @@ impl Sizes {
     }
 }
 
+/// The limits of each shard. By default, the requests and responses of all shards take at most an eighth of the memory.
+pub(crate) fn request_limits(config: &Config, machine: Machine, shards: u16) -> Limits {
+    let mut limits = config.limits.clone();
+    if !config.given.contains_key("queued.max.request.bytes") {
+        let share = (machine.memory / 8 / u64::from(shards)).max(MIN_REQUEST_MEMORY);
+        limits.max_shard_bytes = share.min(limits.max_shard_bytes as u64) as usize;
+    }
+    limits
+}
+
+/// The limits on clients' state. Their defaults share what records (`buffers`, on all shards) and requests leave.
+pub(crate) fn state_limits(config: &Config, machine: Machine, shards: u16, buffers: u64) -> MemoryLimits {
+    let requests = config.limits.max_shard_bytes as u64 * u64::from(shards);
+    let left = machine.memory.saturating_sub(BASE_MEMORY + buffers + requests);
+    // Explicit settings may leave nothing, but their memory is seldom all in use.
+    config
+        .settings()
+        .memory
+        .on_host(machine.memory, left.max(machine.memory / 4))
+}
+
 /// The number of shards when none is configured.
 pub(crate) fn default_shards(machine: Machine) -> u16 {
     // On two cores, a second shard takes more from the kernel and from local clients than it adds.
@@ -149,6 +175,7 @@ fn round_down(bytes: u64) -> u64 {
 mod tests {
     use super::*;
     use crate::settings::Layer;
+    use crate::settings::memory::StateKind::*;
 
     const MIB: u64 = 1 << 20;
     const GIB: u64 = 1 << 30;
@@ -230,5 +257,40 @@ mod tests {
             let error = choose(&[], 64 * GIB, 111 * MIB, existing).unwrap_err();
             assert!(error.to_string().contains("need 140 MiB"), "{error}");
         }
+    }
+
+    fn config_with(key: &str, value: &str) -> Config {
+        let flags = vec![("log.dirs".into(), "data".into()), (key.into(), value.into())];
+        Config::from_layers(&[Layer::flags(flags)]).unwrap()
+    }
+
+    #[test]
+    fn all_defaults_together_fit_the_memory() {
+        for (cpus, memory) in [(2, 256 * MIB), (8, GIB), (64, 4 * GIB), (8, 64 * GIB)] {
+            let (machine, mut config) = (Machine { cpus, memory }, config_with("node.id", "1"));
+            let (shards, buffers) = (default_shards(machine), buffer_budget(machine));
+            config.limits = request_limits(&config, machine, shards);
+            let limits = state_limits(&config, machine, shards, buffers);
+            let kinds = [
+                Transactions,
+                Groups,
+                Producers,
+                Aborted,
+                FetchSessions,
+                Topics,
+                Security,
+            ];
+            let state: usize = kinds.into_iter().map(|kind| limits.of(kind)).sum();
+            let requests = config.limits.max_shard_bytes * usize::from(shards);
+            let total = BASE_MEMORY + buffers + (state + requests) as u64;
+            assert!((memory - MIB..=memory).contains(&total), "{total} of {memory}");
+        }
+    }
+
+    #[test]
+    fn explicit_request_memory_wins() {
+        let config = config_with("queued.max.request.bytes", "268435456");
+        let limits = request_limits(&config, Machine { cpus: 2, memory: GIB }, 2);
+        assert_eq!(limits.max_shard_bytes, 256 << 20);
     }
 }
