@@ -20,6 +20,8 @@ pub(crate) struct Conditions {
     pub(crate) time: WallTime,
     /// The shard is fenced or stopping.
     pub(crate) is_halted: bool,
+    /// The logs' settings are known to be current.
+    pub(crate) may_delete: bool,
     pub(crate) has_journal_room: bool,
     /// Producers are waiting for the device and the core.
     pub(crate) is_contended: bool,

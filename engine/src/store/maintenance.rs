@@ -302,6 +302,7 @@ impl Store {
         Conditions {
             time: self.wall_time(now),
             is_halted: self.fenced.is_some() || self.is_stopping(),
+            may_delete: self.retention.may_delete(now),
             has_journal_room: self.commit.has_command_room(),
             is_contended: self.io.is_contended(),
             write_bytes: self.io.piece().min(if self.io.is_pacing() {

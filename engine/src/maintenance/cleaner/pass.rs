@@ -235,6 +235,10 @@ impl Pass {
         if !is_valid && !is_committing {
             return Poll::Ready(Err(Failure::Stale));
         }
+        // It pauses instead of ending, or brief lapses of the lease could keep a long pass from ever completing.
+        if !cx.store.may_delete && !is_committing {
+            return Poll::Pending;
+        }
         let oldest = cx.log(self.log).map_or(Offset(0), |log| log.oldest);
         match self.phase {
             _ if self.is_overtaken(oldest) => ready!(self.skip_to(oldest, cx)),

@@ -33,6 +33,7 @@ pub(super) struct Plan {
     pub(super) last: Offset,
     /// Another replica's repair needs the pass, so it runs whatever the policy.
     is_requested: bool,
+    policy: CompactionPolicy,
     revision: u64,
     damage_found: u64,
 }
@@ -41,8 +42,12 @@ impl Plan {
     /// Whether nothing has happened to the log that the pass must not miss.
     pub(super) fn holds_for(&self, log: &Log) -> bool {
         let state = &log.compaction;
+        let keeps_no_more = |policy: CompactionPolicy| {
+            policy.min_lag_ms <= self.policy.min_lag_ms
+                && policy.delete_retention_ms <= self.policy.delete_retention_ms
+        };
         is_writable(log)
-            && (state.policy.is_some() || self.is_requested)
+            && (state.policy.is_some_and(keeps_no_more) || self.is_requested)
             && state.revision == self.revision
             && !log.producers.transactions.is_stale()
             && (state.damage_found == self.damage_found || Mutant::CleanerSkipsDamage.is_on())
@@ -120,6 +125,7 @@ impl<'a> CompactedLog<'a> {
             limit,
             map_to,
             is_requested,
+            policy: self.policy,
             purge_below: self.purge_below().min(limit),
             last: Offset(log.high_watermark.0.saturating_sub(1)),
             revision: log.compaction.revision,

@@ -552,3 +552,48 @@ fn a_pass_ends_beside_producers_whatever_the_device_takes_at_once() {
     }
     assert_eq!(rig.store.cleaner_stats().passes, 1);
 }
+
+fn with_a_pass_under_way() -> (Rig, Vec<Entry>) {
+    let mut rig = new_rig(1);
+    rig.churn(P, 60, 150);
+    rig.commit_all(P);
+    let written = rig.entries();
+    rig.store.set_compaction(P, Some(eager()));
+    let has_begun = (0..1_000).any(|_| {
+        rig.turn();
+        rig.disk.pass_time(rig.disk.now() + 200_000_000);
+        rig.call(|store, now, out| store.tick(now, out));
+        !rig.store.cleaner.is_idle()
+    });
+    assert!(has_begun);
+    (rig, written)
+}
+
+#[test]
+fn a_pass_pauses_while_the_settings_may_be_outdated() {
+    let (mut rig, written) = with_a_pass_under_way();
+    rig.call(|store, now, _| store.lease_settings(now, now.mono));
+    for _ in 0..2_000 {
+        rig.call(|store, now, out| store.tick(now, out));
+        rig.turn();
+    }
+    assert!(rig.entries() == written);
+    rig.call(|store, now, _| {
+        store.lease_settings(now, now.mono + 1);
+        store.lease_settings(now, u64::MAX);
+    });
+    rig.run_cleaner(500);
+    assert!(rig.entries() == latest(&written));
+}
+
+#[test]
+fn a_pass_ends_when_the_minimum_lag_is_raised() {
+    let (mut rig, written) = with_a_pass_under_way();
+    let policy = CompactionPolicy {
+        min_lag_ms: 86_400_000,
+        ..eager()
+    };
+    rig.store.set_compaction(P, Some(policy));
+    rig.run_cleaner(500);
+    assert!(rig.entries() == written);
+}
