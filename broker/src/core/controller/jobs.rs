@@ -40,7 +40,7 @@ impl Job {
     /// The topic that this job creates or changes, as it will be.
     pub(super) fn changed_topic(&self) -> Option<&Topic> {
         match &self.finish {
-            Finish::Grow(topic) | Finish::Alter(topic) => Some(topic),
+            Finish::Grow(topic) | Finish::Alter { topic, .. } => Some(topic),
             _ => self.new_topic(),
         }
     }
@@ -57,7 +57,11 @@ impl Job {
 #[derive(Debug)]
 pub(super) enum Finish {
     Create(Box<StoredTopic>),
-    Alter(Box<Topic>),
+    Alter {
+        topic: Box<Topic>,
+        /// The response waits until the brokers have applied the change.
+        awaits_brokers: bool,
+    },
     Grow(Box<Topic>),
     Delete {
         id: TopicId,
@@ -76,7 +80,7 @@ impl Finish {
     fn topic(&self) -> Option<TopicId> {
         match self {
             Finish::Create(stored) => Some(stored.topic.id),
-            Finish::Alter(topic) | Finish::Grow(topic) => Some(topic.id),
+            Finish::Alter { topic, .. } | Finish::Grow(topic) => Some(topic.id),
             Finish::Delete { id, .. } => Some(*id),
             Finish::Forget(_) | Finish::Throttle(_) | Finish::Goals(..) => None,
         }
@@ -145,7 +149,10 @@ impl Controller {
                 self.mark_topic_dirty(id);
                 Response::CreateTopic(created)
             }
-            Finish::Alter(topic) => {
+            Finish::Alter {
+                topic,
+                awaits_brokers,
+            } => {
                 let id = topic.id;
                 self.alterations.on_written(id, true);
                 if let Some(stored) = self.topics.get_mut(&id) {
@@ -155,6 +162,9 @@ impl Controller {
                 }
                 self.changes.note(Item::Topic(id));
                 self.mark_topic_dirty(id);
+                if let Some(call) = call.filter(|_| awaits_brokers) {
+                    return self.registrar.respond_when_applied(self.stepped_at, call);
+                }
                 Response::AlterTopic
             }
             Finish::Grow(topic) => {
@@ -199,7 +209,7 @@ impl Controller {
                     .iter()
                     .for_each(|node| self.brokers.set_removing(*node, false));
             }
-            Finish::Alter(topic) => self.alterations.on_written(topic.id, false),
+            Finish::Alter { topic, .. } => self.alterations.on_written(topic.id, false),
             Finish::Throttle(_) => {}
         }
         if let Some(stored) = finish.topic().and_then(|id| self.topics.get_mut(&id)) {

@@ -49,7 +49,7 @@ struct InFlight {
     edits: usize,
 }
 
-/// A committed proposal whose response waits for the brokers.
+/// A committed change whose response waits for the brokers.
 #[derive(Debug)]
 struct Committed {
     call: u64,
@@ -179,6 +179,18 @@ impl Registrar {
                 .iter_mut()
                 .for_each(|committed| committed.position.sequence = sequence);
         }
+    }
+
+    /// Responds to a committed change of a topic once the brokers have applied it. A broker confirms a position only
+    /// with all earlier changes of topics.
+    pub(super) fn respond_when_applied(&mut self, now: u64, call: u64) {
+        self.index.advance();
+        let position = self.position();
+        self.committed.push(Committed {
+            call,
+            position,
+            at: now,
+        });
     }
 
     pub(super) fn on_report(&mut self, node: u32, report: Option<Report>) {

@@ -29,6 +29,14 @@ use crate::settings::compaction::Cleanup;
 use crate::settings::goal::{Factors, MIN_ISR};
 use crate::settings::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC, is_internal_topic};
 
+const RETENTION_KEYS: [&str; 5] = [
+    "retention.ms",
+    "retention.bytes",
+    "cleanup.policy",
+    "min.compaction.lag.ms",
+    "delete.retention.ms",
+];
+
 impl Controller {
     /// The placement of further replicas of a topic.
     pub(super) fn placement(&self, topic: &Topic) -> Placement<'_> {
@@ -324,13 +332,8 @@ impl Controller {
             .map_err(refused)?;
         check_replicas(&topic.settings, factor, u16::MAX).map_err(refused)?;
         self.check_memory(Some(TopicShape::of(&stored.topic)), TopicShape::of(topic))?;
-        let term = Term {
-            epoch: self.epoch.0,
-            id: self.lineage.term(),
-        };
-        self.alterations.note(topic.id, request, term);
         Ok(
-            match self.store_config(Some(call), changed.topic.id, changed.topic.config, out) {
+            match self.store_config(Some((call, request)), changed.topic.id, changed.topic.config, out) {
                 true => Outcome::Started,
                 false => Outcome::Busy,
             },
@@ -340,7 +343,7 @@ impl Controller {
     /// Starts to write a topic's settings, unless another write of the topic is pending. Returns whether it started.
     pub(super) fn store_config(
         &mut self,
-        call: Option<u64>,
+        requested: Option<(u64, &AlterTopic)>,
         id: TopicId,
         config: TopicConfig,
         out: &mut Outbox,
@@ -355,9 +358,20 @@ impl Controller {
         let (mut changed, mut transaction) = (stored.clone(), Transaction::default());
         changed.topic.config = config;
         put_topic(&mut transaction, &changed);
+        if let Some((_, request)) = requested {
+            let term = Term {
+                epoch: self.epoch.0,
+                id: self.lineage.term(),
+            };
+            self.alterations.note(id, request, term);
+        }
         self.alterations.store(id, &mut transaction);
         let steps = VecDeque::from([(transaction, Vec::new())]);
-        self.begin(call, steps, Finish::Alter(Box::new(changed.topic)), out);
+        let finish = Finish::Alter {
+            topic: Box::new(changed.topic),
+            awaits_brokers: requested.is_some_and(|(_, request)| concerns_retention(request)),
+        };
+        self.begin(requested.map(|(call, _)| call), steps, finish, out);
         true
     }
 
@@ -401,6 +415,14 @@ impl Controller {
         self.begin(call, steps, Finish::Delete { id, tombstone }, out);
         Ok(Outcome::Started)
     }
+}
+
+/// Whether a broker that misses the change may delete records that it keeps. The old values do not tell, because the
+/// request may repeat one that timed out.
+fn concerns_retention(request: &AlterTopic) -> bool {
+    let set = request.set.iter().map(|setting| &setting.key);
+    set.chain(&request.unset)
+        .any(|key| RETENTION_KEYS.contains(&key.as_str()))
 }
 
 pub(super) fn tombstone_of(topic: &Topic, deleted_ms: i64) -> Tombstone {

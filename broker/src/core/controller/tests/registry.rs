@@ -1,6 +1,6 @@
 //! Settings, users, ACLs and quotas on their way through the controller to the brokers.
 
-use super::restores::{cluster, restore};
+use super::restores::{alter, cluster, restore};
 use super::*;
 use crate::core::metadata::memory::Memory;
 use crate::core::metadata::records::encode;
@@ -266,4 +266,24 @@ fn a_recovery_waits_for_the_settings_of_a_broker_without_replicas() {
         ),
         (0, Some("-1"))
     );
+}
+
+#[test]
+fn a_topics_retention_is_acknowledged_when_no_live_broker_has_the_old_one() {
+    let mut rig = mirrored(3);
+    let id = rig.create("t", 1, &[]);
+    rig.run(3);
+    rig.brokers.get_mut(&3).unwrap().deaf = true;
+    let unlimited = || alter("t", "retention.ms", Some("-1"));
+    for _ in 0..2 {
+        let call = rig.call(unlimited());
+        assert_eq!(error(&mut rig, call), Some(WireError::RequestTimedOut));
+    }
+    let call = rig.call(alter("t", "min.insync.replicas", Some("1")));
+    assert_eq!(error(&mut rig, call), None);
+    rig.vanish(3);
+    let call = rig.call(unlimited());
+    assert_eq!(error(&mut rig, call), None);
+    assert!(!rig.controller.brokers.is_alive(3));
+    assert_eq!(rig.brokers[&2].topics[&id].settings.retention_ms, None);
 }

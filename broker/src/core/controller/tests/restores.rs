@@ -30,14 +30,22 @@ pub(super) fn restore(rig: &mut Rig, backup: Memory) {
     run_terms(rig);
 }
 
+/// `None` removes the setting.
+pub(super) fn alter(name: &str, key: &str, value: Option<&str>) -> Request<BufSlice> {
+    let set = value.map(|value| Setting {
+        key: key.into(),
+        value: value.into(),
+    });
+    Request::AlterTopic(AlterTopic {
+        name: name.into(),
+        set: Vec::from_iter(set),
+        unset: Vec::from_iter(value.is_none().then(|| key.to_owned())),
+    })
+}
+
 fn set_retention(rig: &mut Rig, name: &str, ms: &str) {
-    let set = vec![Setting {
-        key: "retention.ms".into(),
-        value: ms.into(),
-    }];
-    let (name, unset) = (name.into(), Vec::new());
     assert!(matches!(
-        rig.response(Request::AlterTopic(AlterTopic { name, set, unset })),
+        rig.response(alter(name, "retention.ms", Some(ms))),
         Response::AlterTopic
     ));
 }
