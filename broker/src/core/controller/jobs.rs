@@ -201,7 +201,10 @@ impl Controller {
                 // Its last chunk may have been reserved.
                 self.writes.release((topic.id, self.count_of(topic.id) / CHUNK));
             }
-            Finish::Delete { id, .. } => self.writes.release_topic(*id),
+            Finish::Delete { id, .. } => {
+                self.writes.release_topic(*id);
+                self.restore.on_deletion_refused(*id);
+            }
             Finish::Forget(node) => self.brokers.set_removing(*node, false),
             Finish::Goals(_, removed) => {
                 self.is_storing_goals = false;

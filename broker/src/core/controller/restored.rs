@@ -172,6 +172,11 @@ impl RestoreState {
         }
     }
 
+    pub(super) fn on_deletion_refused(&mut self, id: TopicId) {
+        let id = id.to_string();
+        self.recovery.deleted.retain(|other| *other != id);
+    }
+
     pub(super) fn is_deleted(&self, id: TopicId) -> bool {
         self.recovery.deleted.contains(&id.to_string())
     }

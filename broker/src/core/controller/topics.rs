@@ -283,6 +283,14 @@ impl Controller {
             let asked = request.total;
             return Err(refuse(&TopicError::FewerPartitions { present, asked }));
         }
+        // Two logs of one partition cannot be merged.
+        if let Some(node) = self.restore.awaited().first() {
+            let message = format!(
+                "the metadata was restored, and broker {node} may know more partitions of this topic; start it, or \
+                 remove it with `ringfence cluster forget`, and retry"
+            );
+            return Err(Refusal::because(WireError::InvalidRequest, message));
+        }
         let (added, factor) = (request.total - present, stored.topic.max_replica_count());
         check_replicas(&stored.topic.settings, factor, self.size())
             .and_then(|()| check_added(&request.assignment, added, factor, &self.assignable()))

@@ -268,3 +268,58 @@ fn a_deletion_waits_for_a_broker_whose_record_was_lost_with_the_store() {
         assert_eq!(rig.controller.unreconciled(), 0);
     }
 }
+
+#[test]
+fn a_late_copy_yields_to_a_removed_setting_whatever_the_clock_says() {
+    let (mut rig, _) = restore_without_the_newest_copy();
+    let before = topics(&rig);
+    rig.now.wall_ms -= 3_600_000;
+    rig.take_over();
+    let response = rig.response(alter("topic", "retention.ms", None));
+    assert!(matches!(response, Response::AlterTopic), "{response:?}");
+    rig.take_over();
+    rig.start(3, 3);
+    run_terms(&mut rig);
+    assert_eq!((topics(&rig), rig.controller.unreconciled()), (before, 0));
+}
+
+#[test]
+fn refused_changes_do_not_outrank_a_late_copy() {
+    let (mut rig, id) = restore_without_the_newest_copy();
+    rig.full = true;
+    for request in [
+        alter("topic", "retention.ms", Some("never")),
+        alter("topic", "retention.ms", Some("900")),
+        Request::DeleteTopic(DeleteTopic {
+            name: "topic".into(),
+            id,
+        }),
+    ] {
+        assert!(matches!(rig.response(request), Response::Refused(_)));
+    }
+    assert!(!rig.controller.restore.is_deleted(id));
+    rig.full = false;
+    let response = rig.response(alter("topic", "segment.ms", Some("900")));
+    assert!(matches!(response, Response::AlterTopic), "{response:?}");
+    rig.start(3, 3);
+    run_terms(&mut rig);
+    let settings = &rig.controller.topics[&id].topic.settings;
+    assert_eq!((settings.retention_ms, settings.segment_ms), (Some(70), 900));
+}
+
+#[test]
+fn no_partition_is_added_that_a_late_copy_may_have() {
+    let (mut rig, _) = restore_without_the_newest_copy();
+    let grow = || {
+        Request::AddPartitions(AddPartitions {
+            name: "topic".into(),
+            total: 2,
+            assignment: Vec::new(),
+            validate_only: false,
+        })
+    };
+    assert!(matches!(rig.response(grow()), Response::Refused(it) if it.message.contains("broker 3")));
+    rig.start(3, 3);
+    run_terms(&mut rig);
+    assert!(matches!(rig.response(grow()), Response::AddPartitions));
+}
