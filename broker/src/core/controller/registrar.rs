@@ -335,7 +335,11 @@ impl Registrar {
         }
         match self.lacks_head {
             true => Some(self.registry.batch()),
-            false => is_reconciled.then(|| self.registry.prune()).flatten(),
+            false if is_reconciled => self
+                .registry
+                .retire_revocations()
+                .or_else(|| self.registry.prune()),
+            false => None,
         }
     }
 

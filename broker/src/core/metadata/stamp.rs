@@ -88,10 +88,18 @@ impl Notice {
 
     /// Removes the notice from a response's `gone` and returns it.
     pub(crate) fn take(gone: &mut Vec<TopicGone>) -> Notice {
-        let Some(term) = gone.first().and_then(|first| carried(NOTICE, first.id)) else {
+        let Some(notice) = Notice::of(gone) else {
             return Notice::default();
         };
-        let unreconciled = gone.remove(0).partitions;
-        Notice { term, unreconciled }
+        gone.remove(0);
+        notice
+    }
+
+    pub(crate) fn of(gone: &[TopicGone]) -> Option<Notice> {
+        let first = gone.first()?;
+        Some(Notice {
+            term: carried(NOTICE, first.id)?,
+            unreconciled: first.partitions,
+        })
     }
 }

@@ -5,7 +5,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use super::acl::{Acl, MAX_TEXT_BYTES};
-use super::registry::Edit;
+use super::registry::{Edit, write_revocation};
 use super::room::Room;
 use super::sasl::Mechanism;
 use super::scram::{Hash, ITERATIONS, Verifier};
@@ -122,6 +122,9 @@ impl AdminRequest {
 
     pub(crate) fn execute(&self, state: Given<'_>, budget: &Budget, list: &mut Vec<Edit>) -> Box<dyn Field> {
         let room = state.map(|state| Room::new(state, budget)).unwrap_or_default();
+        if let Some(state) = state.ok().filter(|state| state.is_recovering) {
+            list.extend(self.revocations(state));
+        }
         let writes = &mut Edits { list, room };
         match self {
             AdminRequest::DescribeAcls(filter) => Box::new(describe_acls(state, filter)),
@@ -131,6 +134,30 @@ impl AdminRequest {
             AdminRequest::AlterUsers(request) => Box::new(alter_users(state, request, writes)),
             AdminRequest::DescribeQuotas(filter) => Box::new(super::quotas::describe(state, filter)),
             AdminRequest::AlterQuotas(request) => Box::new(super::quotas::alter(state, request, writes)),
+        }
+    }
+
+    /// The further edits of a deletion during a recovery, which keep what only a late copy has from returning.
+    fn revocations(&self, state: &SecurityState) -> Vec<Edit> {
+        match self {
+            AdminRequest::DeleteAcls(request) => {
+                let valid = request.filters.iter().filter(|filter| {
+                    let mut texts = [&filter.name, &filter.principal, &filter.host]
+                        .into_iter()
+                        .flatten();
+                    filter.check().is_ok() && texts.all(|text| text.len() <= MAX_TEXT_BYTES)
+                });
+                valid.cloned().map(write_revocation).collect()
+            }
+            AdminRequest::AlterUsers(request) => {
+                let absent = request.deletions.iter().filter_map(|item| {
+                    let hash = Hash::from_code(item.mechanism)?;
+                    let failure = alter_user(state, &item.name, (item.mechanism, None)).err()?;
+                    (failure.0 == NOT_FOUND.0).then(|| write_user(&item.name, hash, None))
+                });
+                absent.map(Edit::of_absent_credential).collect()
+            }
+            _ => Vec::new(),
         }
     }
 

@@ -24,7 +24,7 @@ use crate::settings::security::{Settings, bootstrap_user, has_authorizer};
 
 /// Keys below are relative to this.
 pub(crate) const PREFIX: &str = "security/";
-const ACLS: &str = "acls/";
+pub(super) const ACLS: &str = "acls/";
 pub(super) const USERS: &str = "users/";
 pub(super) const GROUPS: &str = "groups/";
 pub(super) const SETTINGS: &str = "settings/";
@@ -132,6 +132,8 @@ type Credentials = BTreeMap<Hash, Verifier>;
 /// A clone shares the users, ACLs, quotas and groups, so a change does not copy them.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SecurityState {
+    /// The controller awaits a broker's copy, which may have more records.
+    pub(super) is_recovering: bool,
     acls: RedBlackTreeSetSync<Arc<Acl>>,
     patterns: BTreeMap<i8, Patterns>,
     users: RedBlackTreeMapSync<String, Credentials>,

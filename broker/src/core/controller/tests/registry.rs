@@ -1,14 +1,18 @@
 //! Settings, users, ACLs and quotas on their way through the controller to the brokers.
 
-use super::restores::{alter, cluster, restore};
+use super::restores::{alter, cluster, restore, run_terms};
 use super::*;
+use crate::core::budget::Budgets;
 use crate::core::metadata::memory::Memory;
 use crate::core::metadata::records::encode;
+use crate::core::security::admin::AdminRequest;
 use crate::core::security::broker_settings::write_settings;
 use crate::core::security::registry::wire::Start;
 use crate::core::security::registry::{Edit, Mirror, Registry, VERSION, Writer};
 use crate::core::security::scram::{Hash, Verifier};
 use crate::core::security::state::{ListenersRecord, PREFIX, write_user};
+use crate::protocol::acl::ANY;
+use crate::protocol::kafka::security::{AclFilter, AlterUsersRequest, CredentialDeletion, DeleteAclsRequest};
 use crate::protocol::native::ForgetBroker;
 use crate::settings::live::Scope;
 
@@ -286,4 +290,67 @@ fn a_topics_retention_is_acknowledged_when_no_live_broker_has_the_old_one() {
     assert_eq!(error(&mut rig, call), None);
     assert!(!rig.controller.brokers.is_alive(3));
     assert_eq!(rig.brokers[&2].topics[&id].settings.retention_ms, None);
+}
+
+#[test]
+fn users_and_acls_that_only_a_late_copy_has_can_be_revoked() {
+    let mut rig = mirrored(2);
+    rig.create_on("t", &[&[1]]);
+    rig.run(3);
+    rig.kill(1);
+    // Two users, two prefixed ACLs and a literal one.
+    let records = [0, 10, 1, 3, 2].map(numbered);
+    rig.edit(records.to_vec());
+    rig.kill(2);
+    rig.start(1, 1);
+    rig.store = Memory::default();
+    rig.take_over();
+    run_terms(&mut rig);
+    let present = |rig: &Rig, node: u32| {
+        let registry = rig.mirrors[&node].0.registry();
+        records
+            .each_ref()
+            .map(|edit| registry.get(&edit.key).value().is_some())
+    };
+    assert_eq!(present(&rig, 1), [false; 5]);
+    let user = CredentialDeletion {
+        name: "é000000".into(),
+        mechanism: Hash::Sha256 as i8,
+    };
+    let prefixed = AclFilter {
+        resource_type: ANY,
+        name: None,
+        pattern_type: 4,
+        principal: None,
+        host: None,
+        operation: ANY,
+        permission: ANY,
+    };
+    for request in [
+        AdminRequest::AlterUsers(AlterUsersRequest {
+            deletions: vec![user],
+            upsertions: Vec::new(),
+        }),
+        AdminRequest::DeleteAcls(DeleteAclsRequest {
+            filters: vec![prefixed],
+        }),
+    ] {
+        let (state, mut edits) = (Arc::clone(rig.mirrors[&1].0.state().unwrap()), Vec::new());
+        request.execute(Ok(&*state), &Budgets::default().security, &mut edits);
+        rig.edit(edits);
+    }
+    rig.edit(vec![numbered(3)]);
+    rig.start(2, 2);
+    for _ in 0..300 {
+        rig.run(1);
+        if rig.resigned.is_some() {
+            rig.take_over();
+        }
+        assert!(matches!(present(&rig, 1), [false, _, false, true, _]));
+    }
+    assert_eq!(
+        [1, 2].map(|node| present(&rig, node)),
+        [[false, true, false, true, true]; 2]
+    );
+    assert_eq!(rig.store.list("security/revocations/").unwrap(), []);
 }

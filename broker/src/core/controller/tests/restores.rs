@@ -14,7 +14,7 @@ pub(super) fn cluster(count: u32) -> Rig {
 }
 
 /// Runs for longer than a session, with a new controller whenever one resigns.
-fn run_terms(rig: &mut Rig) {
+pub(super) fn run_terms(rig: &mut Rig) {
     for _ in 0..300 {
         rig.run(1);
         if rig.resigned.is_some() {

@@ -48,6 +48,14 @@ pub(crate) struct Edit {
 }
 
 impl Edit {
+    /// The removal of a credential that only a late copy may have.
+    pub(crate) fn of_absent_credential(removal: Write) -> Edit {
+        Edit {
+            named: CREDENTIAL_FIELDS.map(str::to_owned).into(),
+            ..removal.into()
+        }
+    }
+
     pub(crate) fn check(&self) -> Result<(), MetadataError> {
         super::check(&self.key, self.value.as_deref().map(str::as_bytes))
     }

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::revocation::{REVOCATIONS, Revocations};
 use super::wire::{Page, Position, Report, Start};
 use super::{Batch, Budget, Edit, Entry, Head, Listing, Registry, Serial, below};
 use crate::canary::Mutant;
@@ -152,6 +153,10 @@ impl Mirror {
         response.complete &= !self.lacks_pages;
         if response.complete && self.source == Source::Controller {
             self.merge_staged();
+            let is_recovering = Notice::of(&response.gone).is_some_and(|notice| notice.unreconciled > 0);
+            if self.state.is_recovering != is_recovering {
+                Arc::make_mut(&mut self.state).is_recovering = is_recovering;
+            }
             self.suspend_if_ahead(response);
         }
     }
@@ -220,6 +225,8 @@ impl Mirror {
         let mut changes = Batch::after(self.own.head);
         changes.raise_baseline(head.baseline);
         changes.head.serial = changes.head.serial.max(head.serial);
+        let revocations =
+            Revocations::of(below(&entries, REVOCATIONS).chain(below(&self.own.entries, REVOCATIONS)));
         for (key, entry) in entries {
             let own = self.own.get(&key);
             let merged = match key == self.listeners {
@@ -229,6 +236,7 @@ impl Mirror {
                 }
                 false => entry.merged(head.baseline, &key, (own, self.own.head.baseline)),
             };
+            let merged = revocations.revoke(&key, &merged).unwrap_or(merged);
             match merged == entry {
                 true => self.outdated.remove(&key),
                 false => self.outdated.insert(key.clone(), entry),

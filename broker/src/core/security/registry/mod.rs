@@ -5,6 +5,7 @@
 
 mod entry;
 mod mirror;
+mod revocation;
 #[cfg(test)]
 mod tests;
 pub(crate) mod wire;
@@ -13,12 +14,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::state::{LISTENERS, PREFIX, SETTINGS, SecurityState, Write, superseded_by_version};
+use super::state::{ACLS, LISTENERS, PREFIX, SETTINGS, SecurityState, Write, superseded_by_version};
 use crate::core::metadata::records::{decode, encode};
 use crate::core::metadata::{MetadataError, Transaction, Version, Versioned};
 use crate::settings::live::StoredSettings;
 pub(crate) use entry::{Edit, Entry, Serial};
 pub(crate) use mirror::{Mirror, Source, import};
+pub(crate) use revocation::write_revocation;
+use revocation::{REVOCATIONS, Revocations};
 
 /// Every write of every release changes this key and is guarded by it.
 pub(crate) const VERSION: &str = "security/version";
@@ -328,6 +331,23 @@ impl Registry {
             }
         }
         (!batch.entries.is_empty() || batch.head != self.head).then_some(batch)
+    }
+
+    /// The next batch that removes the [`Revocations`], after any ACLs that were merged just as they were stored. No copy
+    /// may be outstanding.
+    pub(crate) fn retire_revocations(&self) -> Option<Batch> {
+        let stored = || below(&self.entries, REVOCATIONS).filter(|(_, entry)| entry.value.is_some());
+        stored().next()?;
+        let revocations = Revocations::of(stored());
+        let revoked =
+            below(&self.entries, ACLS).filter(|(key, entry)| revocations.revoke(key, entry).is_some());
+        let removals = revoked
+            .chain(stored())
+            .map(|(key, _)| Edit::from((key.clone(), None)));
+        Some(self.edit(
+            &Vec::from_iter(removals.take(Budget::TRANSACTION.entries)),
+            self.head.serial,
+        ))
     }
 
     /// The batch that replaces the oldest deletions with a higher baseline, if there are too many. No copy may be

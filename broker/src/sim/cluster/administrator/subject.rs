@@ -88,7 +88,11 @@ impl Subject {
             Subject::Credential(hash) => {
                 serde_json::to_value(state.users().get(NAME)?.get(&hash)?).ok()?["iterations"].as_i64()
             }
-            Subject::Acl => self.plan(retention, None, state).first().map(|_| 1),
+            Subject::Acl => self
+                .plan(retention, None, state)
+                .iter()
+                .any(|edit| edit.value.is_none())
+                .then_some(1),
         }
     }
 
