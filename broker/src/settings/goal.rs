@@ -6,7 +6,7 @@ use super::{BrokerSettings, is_internal_topic};
 use crate::protocol::native::CreateTopic;
 
 /// The meaning of factor 0, given enough brokers.
-const DEFAULT_REPLICAS: u16 = 3;
+pub(crate) const DEFAULT_REPLICAS: u16 = 3;
 pub(crate) const MIN_ISR: &str = "min.insync.replicas";
 pub(crate) const DEFAULT_FACTOR: &str = "default.replication.factor";
 pub(crate) const OFFSETS_FACTOR: &str = "offsets.topic.replication.factor";

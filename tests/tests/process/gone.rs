@@ -113,13 +113,27 @@ fn unregister(cluster: &Members, node: i32) -> i16 {
 }
 
 #[test]
-fn kafkas_request_unregisters_a_stopped_broker() {
-    let Some(mut cluster) = Members::start("kafkas_request_unregisters", 3, |setup| setup) else {
+fn kafkas_request_unregisters_a_stopped_broker_and_keeps_its_defaults() {
+    let Some(mut cluster) = Members::start("kafkas_request_unregisters", 3, |setup| {
+        setup.config("log.retention.ms", "86400000")
+    }) else {
         return;
     };
     assert!(cluster.node(3).stop().success());
+    let setup = cluster.node(3).setup.clone();
+    cluster.node(3).setup = setup
+        .config("log.retention.ms", "-1")
+        .config("min.insync.replicas", "2");
+    cluster.restart(3);
+    assert!(cluster.node(3).stop().success());
     wait_until("the broker is unregistered", || unregister(&cluster, 3) == 0);
     assert_eq!(unregister(&cluster, 3), 102);
+    run(&cluster, &["topics", "create", "t"], "");
+    let text = run(&cluster, &["topics", "describe", "t"], "");
+    for key in ["retention.ms", "min.insync.replicas"] {
+        let is_kept = |line: &str| line.contains(key) && line.contains("kept from broker 3");
+        assert!(text.lines().any(is_kept), "{text}");
+    }
 }
 
 /// And comes back.

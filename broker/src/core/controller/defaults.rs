@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use ringfence_engine::types::{Offset, PartitionId, TopicId};
 use serde::{Deserialize, Serialize};
 
-use super::kept_defaults::{GUARDED, KEPT_DEFAULTS, Kept, KeptDefaults};
+use super::kept_defaults::{KEPT_DEFAULTS, Kept, KeptDefaults, kept_keys};
 use crate::canary::Mutant;
 use crate::core::metadata::Transaction;
 use crate::core::metadata::copy::MetadataCopy;
@@ -22,7 +22,7 @@ use crate::core::metadata::topic::Topic;
 use crate::core::metadata::topic_state::{GOAL, INHERITED};
 use crate::protocol::native::{ReplicaEnd, Setting};
 use crate::settings::agreement::{self, EXTRAS, Extra, RULES, Rule};
-use crate::settings::goal::{DEFAULT_FACTOR, Factors, MIN_ISR, OFFSETS_FACTOR};
+use crate::settings::goal::{DEFAULT_FACTOR, DEFAULT_REPLICAS, Factors, MIN_ISR, OFFSETS_FACTOR};
 use crate::settings::live::{LiveSettings, Scope};
 use crate::settings::min_isr::MinIsrDefault;
 use crate::settings::{
@@ -190,7 +190,7 @@ impl ClusterDefaults {
 
     /// Removes a broker, and keeps its retention and durability. Returns whether the settings of topics may have changed.
     pub(super) fn remove(&mut self, node: u32) -> bool {
-        for key in GUARDED {
+        for key in kept_keys() {
             let own = self.ranks(key).filter(|(other, _)| *other == node);
             if let Some(rank) = own.map(|(_, rank)| rank).max() {
                 let holder = Holder {
@@ -252,7 +252,7 @@ impl ClusterDefaults {
         for node in &gone {
             self.remove(*node);
         }
-        for key in GUARDED {
+        for key in kept_keys() {
             let (cluster, strongest) = (self.of_cluster(key), self.ranks(key).map(|(_, rank)| rank).max());
             self.kept.release(key, cluster, strongest);
             if let Some((kept, rule)) = self.kept.get(key, cluster).zip(agreement::rule(key)) {
@@ -351,9 +351,17 @@ impl ClusterDefaults {
     }
 
     /// The default replication factors, which must not depend on which broker is the controller. `own` is this broker's
-    /// default.
-    pub(super) fn factors(&self, own: u16) -> Factors {
-        let agreed = |key| self.largest(key).unwrap_or(0) as u16;
+    /// default. A kept factor applies as far as there are `brokers`, so that a smaller cluster can still create topics.
+    pub(super) fn factors(&self, own: u16, brokers: impl Fn() -> u16) -> Factors {
+        let agreed = |key: &'static str| {
+            let members = self.ranks(key).map(|(_, rank)| rank).max().unwrap_or(0) as u16;
+            let replicas = if members == 0 { DEFAULT_REPLICAS } else { members };
+            let kept = self
+                .kept
+                .get(key, None)
+                .map(|kept| brokers().min(kept.rank as u16));
+            kept.filter(|kept| *kept > replicas).unwrap_or(members)
+        };
         Factors {
             default: agreed(DEFAULT_FACTOR).max(own),
             offsets: agreed(OFFSETS_FACTOR),
@@ -567,9 +575,9 @@ mod tests {
             "disk",
             with_extras(&[("log.cleaner.min.cleanable.ratio", "0.75"), (PARTITIONS, "6")])
         ));
-        assert_eq!((cluster.factors(2).default, cluster.partitions(1)), (4, 6));
+        assert_eq!((cluster.factors(2, || 4).default, cluster.partitions(1)), (4, 6));
         let mut config = TopicConfig::new([("cleanup.policy", "compact")]).unwrap();
-        config.goal = Some(cluster.factors(0).goal("t"));
+        config.goal = Some(cluster.factors(0, || 4).goal("t"));
         let topic = Topic {
             id: TopicId([1; 16]),
             name: "t".to_owned(),

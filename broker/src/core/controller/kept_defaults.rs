@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::canary::Mutant;
 use crate::settings::Holder;
+use crate::settings::goal::{DEFAULT_FACTOR, OFFSETS_FACTOR};
 
 /// Key of [`KeptDefaults`].
 pub(super) const KEPT_DEFAULTS: &str = "defaults";
@@ -28,6 +29,11 @@ pub(super) const GUARDED: [&str; 8] = [
     "unclean.leader.election.enable",
     "durability",
 ];
+
+/// All settings that are kept.
+pub(super) fn kept_keys() -> impl Iterator<Item = &'static str> {
+    GUARDED.into_iter().chain([DEFAULT_FACTOR, OFFSETS_FACTOR])
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Member {
@@ -79,13 +85,11 @@ impl KeptDefaults {
         rank_of: impl Fn(&str) -> Option<u64>,
     ) -> bool {
         let known = self.members.get(&node);
-        let is_known = |key: &&str| known.and_then(|it| it.ranks.get(*key).copied()) == rank_of(key);
-        if GUARDED.iter().all(is_known) {
+        let is_known = |key: &str| known.and_then(|it| it.ranks.get(key).copied()) == rank_of(key);
+        if kept_keys().all(is_known) {
             return false;
         }
-        let ranks = GUARDED
-            .into_iter()
-            .filter_map(|key| Some((key.to_owned(), rank_of(key)?)));
+        let ranks = kept_keys().filter_map(|key| Some((key.to_owned(), rank_of(key)?)));
         let (disk, ranks) = (disk.to_owned(), ranks.collect());
         self.members.insert(node, Member { disk, ranks });
         true
@@ -105,7 +109,7 @@ impl KeptDefaults {
         let is_stronger = self
             .get(key, kept.holder.over)
             .is_none_or(|known| known.rank < kept.rank);
-        if is_stronger && GUARDED.contains(&key) && !Mutant::DefaultsLeaveWithBroker.is_on() {
+        if is_stronger && kept_keys().any(|other| other == key) && !Mutant::DefaultsLeaveWithBroker.is_on() {
             self.kept.insert(key.to_owned(), kept);
         }
     }

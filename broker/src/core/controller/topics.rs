@@ -96,7 +96,8 @@ impl Controller {
     }
 
     pub(super) fn factors(&self) -> Factors {
-        self.defaults.factors(self.settings.replication_factor)
+        self.defaults
+            .factors(self.settings.replication_factor, || self.size())
     }
 
     pub(super) fn create(

@@ -238,3 +238,22 @@ fn earlier_releases_read_the_minimum_and_what_they_store_stays() {
     reload(&mut rig, 3, "min.insync.replicas=3");
     assert_eq!(shown(&rig, MIN_ISR), "2, Topic");
 }
+
+#[test]
+fn the_default_factor_outlasts_its_broker_as_far_as_there_are_brokers() {
+    let [low, high] = ["default.replication.factor=1", "default.replication.factor=3"];
+    let replicas = |rig: &mut Rig, name: &str| {
+        let id = rig.create(name, 1, &[]);
+        rig.record(id, 0).replicas.len()
+    };
+    let mut rig = brokers(low);
+    reload(&mut rig, 3, high);
+    forget(&mut rig);
+    rig.take_over();
+    assert_eq!(replicas(&mut rig, "a"), 2);
+    start(&mut rig, 4, 4, low);
+    assert_eq!(replicas(&mut rig, "b"), 3);
+    reload(&mut rig, 4, high);
+    reload(&mut rig, 4, low);
+    assert_eq!(replicas(&mut rig, "c"), 1);
+}
