@@ -64,10 +64,10 @@ fn among_groups(config: &Config) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use crate::settings::{Config, Layer};
+    use crate::settings::{Config, Layer, live};
 
     #[test]
-    fn group_bounds_that_nobody_can_meet_are_reported() {
+    fn group_bounds_that_nobody_can_meet_are_reported_at_startup_and_refused_later() {
         for (key, value) in [
             ("group.min.session.timeout.ms", "1800001"),
             ("group.max.session.timeout.ms", "5999"),
@@ -78,6 +78,7 @@ mod tests {
             let flags = vec![("log.dirs".into(), "d".into()), (key.into(), value.into())];
             let error = super::of(&Config::from_layers(&[Layer::flags(flags)]).unwrap()).concat();
             assert!(error.contains(&format!("{key} ({value})")), "{error}");
+            assert!(live::changed(&live::Overrides::new(), [(key, value)], None).is_err());
         }
     }
 }
