@@ -1,8 +1,8 @@
 //! DeleteRecords and DescribeProducers on the owning shard.
 //!
 //! As in Kafka (KIP-107), a deletion is acknowledged when the low watermark, the lowest log start of the live replicas,
-//! has reached its offset. Replicas that a clean election may choose count even while they are down. A timeout leaves
-//! the outcome open.
+//! has reached its offset. Replicas that a clean election may choose count even while they are down. A retriable
+//! error leaves the outcome open.
 
 use ringfence_engine::error::CommandError;
 use ringfence_engine::types::{Now, Offset, PartitionId};
@@ -141,6 +141,10 @@ impl Shard {
             Ok(low) if low < target => return,
             result => result,
         };
+        debug_assert!(
+            result.err().is_none_or(WireError::retriable),
+            "the leader has deleted the records"
+        );
         if self.follower_sessions.parked_deletions.remove(&(id, task, part)) {
             self.settle_deletion(now, task, part, result, out);
         }

@@ -203,6 +203,10 @@ impl Port {
     fn on_request(&self, hello: &HelloRequest, frame: &Frame<BufSlice>) -> Result<Pending, String> {
         let (reply, receiver) = oneshot::channel();
         let request = Box::new(decode(frame)?);
+        let fallback = match *request {
+            Request::Session(_) => self.not_controller(),
+            _ => self.fallback(),
+        };
         if is_impersonation(hello, &request) {
             let why = "a heartbeat must come from the broker named in this connection's Hello";
             let refusal = Refusal::because(WireError::InvalidRequest, why.to_owned());
@@ -211,7 +215,7 @@ impl Port {
         } else {
             self.hand_over(PortEvent::Request { request, reply });
         }
-        let (header, fallback) = (frame.header, Response::Refused(self.not_controller()));
+        let (header, fallback) = (frame.header, Response::Refused(fallback));
         Ok(Box::pin(async move {
             encode(receiver.await.unwrap_or(fallback), &header)
         }))
@@ -227,7 +231,7 @@ impl Port {
             Ok(request) => self.hand_over(event(request, reply)),
             Err(refusal) => _ = reply.send(Err(refusal)),
         }
-        let (correlation, fallback) = (frame.header.correlation, Err(self.not_controller()));
+        let (correlation, fallback) = (frame.header.correlation, Err(self.fallback()));
         Box::pin(async move {
             let pieces = R::encode_result(correlation, receiver.await.unwrap_or(fallback));
             pieces.iter().flat_map(|piece| piece.iter().copied()).collect()
@@ -238,6 +242,14 @@ impl Port {
     fn hand_over(&self, event: PortEvent) {
         if let Some(inbox) = &*self.inbox.borrow() {
             let _ = inbox.send(event);
+        }
+    }
+
+    /// The response to an admin request that gets none from a controller.
+    fn fallback(&self) -> Refusal {
+        match *self.inbox.borrow() {
+            Some(_) => unconfirmed("the controller has resigned"),
+            None => self.not_controller(),
         }
     }
 
@@ -255,6 +267,12 @@ impl Port {
         };
         Refusal::because(WireError::NotController, message)
     }
+}
+
+/// The error for a request that a controller may have carried out. The code is Kafka's, on which clients retry.
+pub(super) fn unconfirmed(cause: &str) -> Refusal {
+    let message = format!("{cause}; the request may have been carried out, so check or repeat it");
+    Refusal::because(WireError::NotController, message)
 }
 
 /// Whether a heartbeat names another broker than the connection's `Hello`. An impostor could otherwise shrink an ISR to
@@ -434,7 +452,7 @@ mod tests {
                     gateway: std::sync::Arc::default(),
                     node,
                     controller_watch,
-                    inbox,
+                    inbox: inbox.clone(),
                 },
             ));
             let connection = Connection::open(&address, None, &ClientConfig::new(&address))
@@ -470,6 +488,16 @@ mod tests {
                 assert_eq!(error, WireError::NotController);
                 assert!(message.contains(expected), "{message}");
             }
+            // A controller takes the request and resigns.
+            let (sender, mut events) = mpsc::unbounded_channel();
+            *inbox.borrow_mut() = Some(sender);
+            tokio::task::spawn_local(async move { drop(events.recv().await) });
+            let request = Request::DeleteTopic(DeleteTopic {
+                name: "t".into(),
+                id: TopicId::default(),
+            });
+            let error = connection.request(&request).await.unwrap_err().to_string();
+            assert!(error.contains("may have been carried out"), "{error}");
         })
         .unwrap();
     }

@@ -159,3 +159,20 @@ fn a_followers_lag_is_reported() {
     );
     assert!((500..2_000).contains(&lag.max_ms), "{lag:?}");
 }
+
+#[test]
+fn a_deletion_that_has_begun_fails_only_with_a_retriable_error() {
+    let mut nodes = Nodes::new(2);
+    nodes.lead(1, 1, &[1, 2], &[1, 2]);
+    let deletion = crate::protocol::native::RecordDeletion {
+        partition: partition(),
+        before: None,
+    };
+    nodes.begin(1, WorkKind::DeleteRecords(vec![(0, deletion)]));
+    nodes.lead(2, 2, &[1, 2], &[1]);
+    nodes.run(200 * MS);
+    match nodes.response() {
+        Some(WorkResult::DeleteRecords(parts)) => assert!(parts[0].1.error.is_some_and(WireError::retriable)),
+        other => panic!("{other:?}"),
+    }
+}

@@ -16,6 +16,7 @@ use crate::protocol::native::balance::BalanceRequest;
 use crate::protocol::native::json::JsonRequest;
 use crate::protocol::native::{Refusal, Request, Response};
 use crate::server::control::controller_watch::{ControllerIdentity, ControllerWatch};
+use crate::server::control::port::unconfirmed;
 use crate::server::tls::Gateway;
 
 /// The timeout of a forwarded admin request, since the controller's host may fail silently.
@@ -46,7 +47,7 @@ impl ControllerLink {
         let result = tokio::select! {
             biased;
             result = call => result,
-            _ = replaced => Err(not_controller("the controller has changed; retry")),
+            _ = replaced => Err(replaced_error()),
         };
         result.map_err(refusal)
     }
@@ -90,7 +91,7 @@ impl BrokerSession {
                     tokio::select! {
                         biased;
                         response = send_to_controller(&gateway, &active.identity, &request) => response,
-                        _ = replaced => Err(not_controller("the controller has changed; retry")),
+                        _ = replaced => Err(replaced_error()),
                     }
                 }
                 (_, _) => Err(not_controller("there is no controller at the moment; retry")),
@@ -177,12 +178,13 @@ fn from_client_response(response: Response<Bytes>) -> Response<BufSlice> {
     }
 }
 
+fn replaced_error() -> ClientError {
+    not_controller(&unconfirmed("the controller has changed").message)
+}
+
 fn refusal(error: ClientError) -> Refusal {
     match error {
         ClientError::Refused { error, message } => Refusal::because(error, message),
-        error => Refusal::because(
-            WireError::NotController,
-            format!("no response from the controller: {error}"),
-        ),
+        error => unconfirmed(&format!("no response from the controller: {error}")),
     }
 }

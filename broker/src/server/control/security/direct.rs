@@ -133,7 +133,13 @@ impl DirectAccess {
             let batch = self.mirror.borrow().registry().edit(part, serial);
             match !self.is_superseded() && self.commit(batch).await? {
                 true => rest = &rest[part.len()..],
-                false if rest.len() == edits.len() || self.is_superseded() => return Ok(false),
+                false if rest.len() == edits.len() => return Ok(false),
+                // Planned again, the request would report what it has deleted as not found.
+                false if self.is_superseded() => {
+                    return Err(MetadataError::Storage(
+                        "a controller took over during the change".to_owned(),
+                    ));
+                }
                 false => self.refresh().await?,
             }
         }
