@@ -506,6 +506,7 @@ fn refusals_after_an_append_are_caught() {
     for (mutant, mode) in [
         (Mutant::AppendedBatchRefused, Plan::new(0, 12)),
         (Mutant::AppendedCommitRefused, groups),
+        (Mutant::AppendedCommitRefused, transactions),
         (Mutant::UnregisteredBatchRefused, transactions),
     ] {
         assert_mode_catches(Canary::Mutant(mutant), mode, "a refused write");

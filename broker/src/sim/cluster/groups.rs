@@ -1,6 +1,7 @@
 //! Consumer groups in a simulated cluster: acknowledged commits survive, and a partition has one owner at a time.
 //! With transactions, producers and `read_committed` consumers take the place of the members.
 
+mod auditor;
 mod hoarder;
 mod ledger;
 mod members;

@@ -8,16 +8,41 @@ use super::producer::{Session, Workload};
 use super::role::{Context, Next};
 use crate::sim::Violation;
 use crate::sim::cluster::compaction::{Profile, Written};
-use crate::sim::cluster::refusals::Label;
 use crate::sim::cluster::{EPOCH_MS, MS};
 
 #[derive(Clone)]
 struct Batch {
     base: u64,
     count: u64,
-    bytes: Vec<u8>,
+    records: Vec<Written>,
+    codec: u16,
+    attempt: u32,
     /// The batch was acknowledged before.
     is_duplicate: bool,
+}
+
+impl Batch {
+    /// The key of each header is the number of the attempt.
+    fn encode(&self) -> Vec<u8> {
+        let (mut builder, attempt) = (BatchBuilder::new(), self.attempt.to_string());
+        let (id, sequence) = self.records[0].producer;
+        builder.producer(id, 0, sequence);
+        for record in &self.records {
+            let header = record
+                .header
+                .as_deref()
+                .map(|value| (attempt.as_bytes(), Some(value)));
+            let new = NewRecord {
+                timestamp: record.timestamp,
+                key: record.key.as_deref().map(str::as_bytes),
+                value: record.value.as_deref(),
+                headers: header.as_slice(),
+            };
+            builder.push(new).expect("the batch is small");
+        }
+        let plain = builder.finish().expect("it has records");
+        batch::compress(&plain, self.codec).expect("a known codec")
+    }
 }
 
 #[derive(Default)]
@@ -43,12 +68,16 @@ impl Workload for KeyedRecords {
     }
 
     fn next_attempt(&mut self) -> Option<Vec<u8>> {
-        self.pending.as_ref().map(|batch| batch.bytes.clone())
+        let batch = self.pending.as_mut()?;
+        batch.attempt += 1;
+        Some(batch.encode())
     }
 
-    /// The history of a compacted topic has one value for each offset.
-    fn label(&self) -> Option<Label> {
-        None
+    fn refused(&self, cx: &mut Context<'_>, partition: PartitionId, code: i16) {
+        if let Some(batch) = self.pending.as_ref().filter(|batch| !batch.is_duplicate) {
+            let keyed = cx.judge.keyed.as_mut().expect("this run compacts");
+            keyed.history(partition).refuse(batch.base, batch.attempt, code);
+        }
     }
 
     fn begin(&mut self, cx: &mut Context<'_>, session: &Session, id: i64) {
@@ -56,38 +85,28 @@ impl Workload for KeyedRecords {
         let (profile, keyless) = (keyed.profile, keyed.keyless(session.partition));
         let history = keyed.history(session.partition);
         let (base, count) = (history.end(), rng.between(1, 6) * (1 + cx.judge.extra_records));
-        let mut builder = BatchBuilder::new();
-        builder.producer(id, 0, session.sequence);
+        let mut records = Vec::new();
         for offset in base..base + count {
             let mut value = rng.bits().to_be_bytes().to_vec();
             value.resize(rng.below(profile.max_value_bytes) as usize, offset as u8);
             let record = Written {
                 key: (offset >= keyless || rng.odds(2, 3)).then(|| key(rng, &profile, offset)),
                 value: rng.odds(2, 3).then_some(value),
-                header: rng.odds(1, 4).then(|| offset.to_be_bytes().to_vec()),
+                header: (rng.odds(1, 4) || offset == base).then(|| offset.to_be_bytes().to_vec()),
                 timestamp: EPOCH_MS + (cx.now / MS) as i64 - rng.below(50) as i64,
                 producer: (id, session.sequence + (offset - base) as i32),
                 sent_at: cx.now,
             };
-            let header = record
-                .header
-                .as_deref()
-                .map(|value| (&b"offset"[..], Some(value)));
-            let new = NewRecord {
-                timestamp: record.timestamp,
-                key: record.key.as_deref().map(str::as_bytes),
-                value: record.value.as_deref(),
-                headers: header.as_slice(),
-            };
-            builder.push(new).expect("the batch is small");
+            records.push(record.clone());
             history.push(record);
         }
-        let plain = builder.finish().expect("it has records");
         let codec = *rng.pick(&[0, 0, 0, 0, 1, 2, 2, 3, 3, 4]);
         self.pending = Some(Batch {
             base,
             count,
-            bytes: batch::compress(&plain, codec).expect("a known codec"),
+            records,
+            codec,
+            attempt: 0,
             is_duplicate: false,
         });
     }

@@ -48,8 +48,8 @@ pub(super) trait Workload {
     /// The bytes to send for that batch.
     fn next_attempt(&mut self) -> Option<Vec<u8>>;
 
-    /// What tells the last attempt from the others.
-    fn label(&self) -> Option<Label>;
+    /// The last attempt got an error that says that it is not stored.
+    fn refused(&self, cx: &mut Context<'_>, partition: PartitionId, code: i16);
 
     fn begin(&mut self, cx: &mut Context<'_>, session: &Session, id: i64);
 
@@ -105,10 +105,10 @@ impl<W: Workload> Role for Producer<W> {
 
     fn on_reply(&mut self, cx: &mut Context<'_>, reply: Reply) -> Result<Next, Violation> {
         let partition = self.session.partition;
-        if let (Reply::Failed(error), Some(label)) = (&reply, self.workload.label())
+        if let Reply::Failed(error) = &reply
             && is_refusal(cx, *error)
         {
-            cx.judge.refusals.record(partition, label, error.code());
+            self.workload.refused(cx, partition, error.code());
         }
         match reply {
             Reply::ProducerId(id) => {
@@ -165,11 +165,14 @@ impl Workload for Numbered {
         self.batch.as_ref().map(|_| self.next)
     }
 
-    fn label(&self) -> Option<Label> {
-        Some(Label {
-            number: self.next,
-            attempt: self.batch.as_ref()?.attempt,
-        })
+    fn refused(&self, cx: &mut Context<'_>, partition: PartitionId, code: i16) {
+        if let Some(Batch { attempt, .. }) = self.batch {
+            let label = Label {
+                number: self.next,
+                attempt,
+            };
+            cx.judge.refusals.record(partition, label, code);
+        }
     }
 
     fn begin(&mut self, cx: &mut Context<'_>, session: &Session, id: i64) {

@@ -42,6 +42,8 @@ pub(in crate::sim::cluster) struct History {
     forfeited: BTreeSet<u64>,
     /// The highest high watermark that any replica has had.
     committed: u64,
+    /// The error codes of refused batches, by base offset and attempt.
+    refusals: BTreeMap<(u64, u32), i16>,
 }
 
 impl History {
@@ -57,6 +59,16 @@ impl History {
             self.successors.insert(previous, offset);
         }
         self.records.push(record);
+    }
+
+    pub(in crate::sim::cluster) fn refuse(&mut self, base: u64, attempt: u32, code: i16) {
+        self.refusals.insert((base, attempt), code);
+    }
+
+    /// The error code, if the record is the first of a refused attempt.
+    pub(super) fn refusal_of(&self, found: &Record) -> Option<i16> {
+        let attempt: u32 = found.headers.keys().next()?.parse().ok()?;
+        self.refusals.get(&(found.offset as u64, attempt)).copied()
     }
 
     pub(super) fn get(&self, offset: u64) -> Option<&Written> {

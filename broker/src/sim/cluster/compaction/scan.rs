@@ -131,6 +131,11 @@ impl Scan {
                 (found.producer_id, found.sequence)
             ));
         }
+        if let Some(code) = history.refusal_of(found) {
+            return Err(format!(
+                "a refused write is stored: offset {offset} got error {code}"
+            ));
+        }
         if history.is_obsolete(offset) {
             self.obsolete.get_or_insert(offset);
         }

@@ -11,6 +11,7 @@ use ringfence_engine::io::rng::Rng;
 use ringfence_engine::transactions::Marker;
 use ringfence_engine::types::{PartitionId, TopicId};
 
+use super::auditor::Commits;
 use super::members::{Next, decode, encode};
 use super::writer::is_retriable;
 use crate::sim::Violation;
@@ -42,6 +43,7 @@ pub(super) struct Ledger {
     offsets: BTreeMap<(TransactionId, u32), i64>,
     /// By writer.
     pub(super) refusals: Refusals<u8>,
+    pub(super) commits: Commits,
     /// Writers begin no further transaction.
     pub(super) is_closing: bool,
     /// A disk suffers bit rot.

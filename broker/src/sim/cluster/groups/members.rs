@@ -17,6 +17,7 @@ use kafka_protocol::protocol::{Request, StrBytes};
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::types::PartitionId;
 
+use super::auditor::Auditor;
 use super::hoarder::Hoarder;
 use super::ledger::{Ledger, Reader};
 use super::writer::Writer;
@@ -59,6 +60,7 @@ pub(super) enum Member {
     Consumer(Consumer),
     Writer(Writer),
     Reader(Reader),
+    Auditor(Auditor),
     Hoarder(Hoarder),
 }
 
@@ -107,6 +109,7 @@ impl Member {
             Member::Consumer(own) => own.request(rng, owners),
             Member::Writer(own) => own.request(rng, &mut owners.ledger),
             Member::Reader(own) => own.request(rng),
+            Member::Auditor(own) => own.request(),
             Member::Hoarder(own) => own.request(rng),
         }
     }
@@ -119,6 +122,7 @@ impl Member {
             Member::Consumer(own) => own.receive(frame, owners),
             Member::Writer(own) => own.receive(frame, &mut owners.ledger),
             Member::Reader(own) => own.receive(frame, &mut owners.ledger),
+            Member::Auditor(own) => own.receive(frame, &mut owners.ledger.commits),
         }
     }
 

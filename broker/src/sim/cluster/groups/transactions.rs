@@ -1,5 +1,6 @@
 //! The course of a run with transactions.
 
+use super::auditor::Auditor;
 use super::ledger::{self, Reader};
 use super::members::Member;
 use super::writer::{STATE_ID, STATE_PARTITIONS, Writer};
@@ -70,6 +71,7 @@ impl GroupRun<'_> {
         self.create_topic(topic, ledger::TOPIC_ID)?;
         let members = Writer::all(scenario)
             .map(Member::Writer)
+            .chain([Member::Auditor(Auditor::default())])
             .chain(Reader::all().map(Member::Reader));
         self.clients = members.map(Client::new).collect();
         Ok(())

@@ -16,13 +16,14 @@ use ringfence_engine::batch::{BatchBuilder, NewRecord};
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::types::{PartitionId, TopicId};
 
+use super::auditor::commit_label;
 use super::ledger::{self, Ledger, Outcome, SCRATCH, TOPIC};
 use super::members::{Next, decode, encode};
 use super::{OFFSETS, Transactions};
 use crate::core::coordinator::topic::index_of;
 use crate::sim::Violation;
 use crate::sim::cluster::EPOCH_MS;
-use crate::sim::cluster::refusals::{Label, refuses_batch};
+use crate::sim::cluster::refusals::{Label, refuses_batch, refuses_commit};
 use crate::sim::kafka::{text, topic_name};
 
 pub(super) const STATE_ID: TopicId = TopicId([98; 16]);
@@ -72,7 +73,7 @@ pub(super) struct Writer {
     sequences: [i32; ledger::PARTITIONS as usize],
     /// The number of the current or last transaction.
     number: i64,
-    /// Counts its Produce requests.
+    /// Counts its Produce and TxnOffsetCommit requests.
     attempt: u16,
     /// Decides how the current transaction ends.
     fate: u64,
@@ -253,8 +254,11 @@ impl Writer {
             .with_topic_data(vec![topic])
     }
 
-    fn commit_offset(&self) -> TxnOffsetCommitRequest {
-        let partition = TxnOffsetCommitRequestPartition::default().with_committed_offset(self.number);
+    fn commit_offset(&mut self) -> TxnOffsetCommitRequest {
+        self.attempt = self.attempt.wrapping_add(1);
+        let partition = TxnOffsetCommitRequestPartition::default()
+            .with_committed_offset(self.number)
+            .with_committed_metadata(Some(text(&commit_label(self.writer, self.attempt))));
         let topic = TxnOffsetCommitRequestTopic::default()
             .with_name(topic_name(TOPIC))
             .with_partitions(vec![partition]);
@@ -314,6 +318,11 @@ impl Writer {
         let (error, producer, offset) = self.decode(frame)?;
         if matches!(self.stage, Stage::Produce(_) | Stage::LateBatch) && refuses_batch(error) {
             ledger.refusals.record(self.writer, self.label(), error);
+        }
+        if matches!(self.stage, Stage::CommitOffset | Stage::LateOffset) && refuses_commit(error) {
+            ledger
+                .commits
+                .on_refused(&commit_label(self.writer, self.attempt), error)?;
         }
         match (self.stage, error) {
             (Stage::LateBatch | Stage::LateOffset | Stage::LateEnd { .. }, _)
