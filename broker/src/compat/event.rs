@@ -17,6 +17,7 @@ use super::native::{
     ShardStanding,
 };
 pub use crate::core::call::CallRef;
+use crate::core::in_doubt::InDoubt;
 use crate::core::message::Message;
 pub use crate::core::message::{Handover, Peer};
 use crate::core::{command, event, work};
@@ -35,7 +36,7 @@ impl<T> Convert<T> for T {
 impl Convert<Vec<(u32, ProducedPartition)>> for Vec<(u32, work::ProduceResult)> {
     fn convert(self) -> Vec<(u32, ProducedPartition)> {
         let parts = self.into_iter();
-        parts.map(|(index, part)| (index, part.into_native())).collect()
+        parts.map(|(index, part)| (index, into_released(part))).collect()
     }
 }
 
@@ -72,6 +73,12 @@ impl<T, X: Default> Convert<Vec<(u32, work::Extended<T, X>)>> for Vec<(u32, T)> 
             .map(|(index, part)| (index, part.into()))
             .collect()
     }
+}
+
+/// The released result has no field for [`InDoubt`], so it gets an error that leaves the outcome open in both protocols.
+fn into_released(mut part: work::ProduceResult) -> ProducedPartition {
+    part.error = part.in_doubt.map(InDoubt::in_kafka).or(part.error);
+    part.into_native()
 }
 
 /// Whether the released form of a result would lack something about transactions.

@@ -124,6 +124,40 @@ mod tests {
 
     use super::super::event::{CallRef, News, Order, Work, WorkDone, WorkKind, WorkResult};
     use super::*;
+    use crate::core::in_doubt::InDoubt;
+    use crate::core::work;
+    use crate::protocol::error::WireError;
+
+    #[test]
+    fn mail_tells_a_batch_in_doubt_from_a_refused_one() {
+        let partition = PartitionId {
+            topic: TopicId([1; 16]),
+            index: 0,
+        };
+        let message = Message::WorkDone(Box::new(work::WorkDone {
+            call: CallRef {
+                home: ShardId(0),
+                call: 7,
+            },
+            result: work::WorkResult::Produce(vec![
+                (0, work::ProduceResult::in_doubt(partition, InDoubt::Deposed)),
+                (
+                    1,
+                    work::ProduceResult::failed(partition, InDoubt::Deposed.native()),
+                ),
+            ]),
+        }));
+        let Ok(Mail::Done(done)) = Mail::from_internal(message) else {
+            panic!("it is not mail")
+        };
+        let WorkResult::Produce(parts) = &done.result else {
+            panic!("{done:?}")
+        };
+        assert_eq!(
+            [parts[0].1.error, parts[1].1.error],
+            [WireError::RequestTimedOut, WireError::NotLeaderOrFollower].map(Some)
+        );
+    }
 
     #[test]
     fn released_messages_stay_mail_and_others_become_envelopes() {
