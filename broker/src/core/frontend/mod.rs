@@ -327,7 +327,13 @@ impl Frontend {
                     self.on_login_step(cx, conn, seq, step);
                 }
             }
-            SecurityEvent::AdminDone { conn, seq, response } => self.respond_kafka(cx, conn, seq, response),
+            SecurityEvent::AdminDone { conn, seq, response } => {
+                // Clients retry a listing of ACLs, users or quotas after a disconnect, but not after an error.
+                match self.listener.has_room_for_response(fetch_plan::length(&response)) {
+                    true => self.respond_kafka(cx, conn, seq, response),
+                    false => self.listener.close(conn, true, &mut cx.out.net),
+                }
+            }
         }
     }
 

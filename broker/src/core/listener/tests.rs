@@ -666,6 +666,10 @@ fn requests_wait_while_responses_fill_the_shard() {
         let response = vec![BufSlice::copy_of(&vec![0; 3 << 20])];
         bench.listener.answer(at(2), CONN, seq, response, &mut bench.net);
         assert!(bench.frames().is_empty());
+        assert_eq!(
+            [100, 100_000].map(|bytes| bench.listener.has_room_for_response(bytes)),
+            [true, false]
+        );
         if is_read {
             bench.listener.sent(at(3), CONN, 1 << 20, &mut bench.net);
         } else {
