@@ -12,8 +12,8 @@ use std::mem::{replace, take};
 use ringfence_engine::io::ConnId;
 use ringfence_engine::types::{Now, PartitionId, ShardId};
 
+use super::fetch::FetchLayout;
 use super::handler::at_least_0;
-use super::records::FetchLayout;
 use super::{Origin, Output};
 use crate::core::budget::{Budget, Charge, Owner};
 use crate::core::frontend::Context;

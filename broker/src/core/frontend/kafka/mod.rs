@@ -6,6 +6,7 @@ mod configs;
 mod coordinator;
 mod dispatch;
 mod empty_batches;
+mod fetch;
 mod fetch_session;
 mod group_configs;
 mod group_offsets;
