@@ -48,8 +48,7 @@ impl Convert<Vec<(u32, work::ProduceResult)>> for Vec<(u32, ProducedPartition)> 
             base_offset: part.base_offset,
             log_append_time: part.log_append_time,
             log_start: part.log_start,
-            message: part.message,
-            invalid_records: Vec::new(),
+            details: work::ErrorDetails::of(part.message),
             not_admitted: None,
             in_doubt: None,
         };

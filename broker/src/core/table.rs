@@ -26,16 +26,25 @@ impl<T> Default for Table<T> {
 
 impl<T> Table<T> {
     /// Stores an item and returns its id.
+    #[inline]
     pub(crate) fn insert(&mut self, item: T) -> u64 {
-        if let Some(slot) = self.free.pop() {
-            let (generation, entry) = &mut self.slots[slot as usize];
-            *entry = Some(item);
-            return number(slot, *generation);
-        }
-        let slot =
-            u32::try_from(self.slots.len()).expect("requests are bounded far below 2^32 by memory limits");
-        self.slots.push((0, Some(item)));
-        number(slot, 0)
+        self.insert_with(|_| item)
+    }
+
+    /// Stores an item that is made from its id.
+    #[inline]
+    pub(crate) fn insert_with(&mut self, item: impl FnOnce(u64) -> T) -> u64 {
+        let slot = self.free.pop().unwrap_or_else(|| self.grow());
+        let (generation, entry) = &mut self.slots[slot as usize];
+        let key = number(slot, *generation);
+        *entry = Some(item(key));
+        key
+    }
+
+    #[cold]
+    fn grow(&mut self) -> u32 {
+        self.slots.push((0, None));
+        u32::try_from(self.slots.len() - 1).expect("requests are bounded far below 2^32 by memory limits")
     }
 
     fn slot_of(&self, key: u64) -> Option<usize> {
@@ -53,6 +62,7 @@ impl<T> Table<T> {
     }
 
     /// Removes an item and invalidates its id.
+    #[inline]
     pub(crate) fn remove(&mut self, key: u64) -> Option<T> {
         let slot = self.slot_of(key)?;
         let (generation, entry) = &mut self.slots[slot];
@@ -60,6 +70,10 @@ impl<T> Table<T> {
         *generation = generation.wrapping_add(1);
         self.free.push(slot as u32);
         Some(item)
+    }
+
+    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.slots.iter_mut().filter_map(|(_, item)| item.as_mut())
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -222,14 +222,32 @@ pub(crate) struct ProduceResult {
     /// -1 if the producer's timestamps were kept.
     pub(crate) log_append_time: i64,
     pub(crate) log_start: Option<Offset>,
-    /// Details of the error; may be empty.
-    pub(crate) message: String,
-    /// The records that caused the error, if only some did.
-    pub(crate) invalid_records: Vec<InvalidRecord>,
+    /// Only an error has any.
+    pub(crate) details: Option<Box<ErrorDetails>>,
     /// Why its transaction was not admitted. Kafka's clients get this instead of `error`.
     pub(crate) not_admitted: Option<i16>,
     /// The batch may be stored in spite of `error`.
     pub(crate) in_doubt: Option<InDoubt>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct ErrorDetails {
+    /// May be empty.
+    pub(crate) message: String,
+    /// The records that caused the error, if only some did.
+    pub(crate) invalid_records: Vec<InvalidRecord>,
+}
+
+impl ErrorDetails {
+    pub(crate) fn of(message: String) -> Option<Box<ErrorDetails>> {
+        let invalid_records = Vec::new();
+        (!message.is_empty()).then(|| {
+            Box::new(ErrorDetails {
+                message,
+                invalid_records,
+            })
+        })
+    }
 }
 
 impl ProduceResult {
@@ -241,8 +259,7 @@ impl ProduceResult {
             base_offset: None,
             log_append_time: -1,
             log_start: None,
-            message: String::new(),
-            invalid_records: Vec::new(),
+            details: None,
             not_admitted: None,
             in_doubt: None,
         }
@@ -250,7 +267,7 @@ impl ProduceResult {
 
     pub(crate) fn in_doubt(partition: PartitionId, cause: InDoubt) -> ProduceResult {
         ProduceResult {
-            message: cause.message().to_owned(),
+            details: ErrorDetails::of(cause.message().to_owned()),
             in_doubt: Some(cause),
             ..ProduceResult::failed(partition, cause.native())
         }
@@ -269,7 +286,7 @@ impl ProduceResult {
             base_offset: self.base_offset,
             log_append_time: self.log_append_time,
             log_start: self.log_start,
-            message: self.message,
+            message: self.details.map(|it| it.message).unwrap_or_default(),
         }
     }
 }

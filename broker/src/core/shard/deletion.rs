@@ -4,6 +4,7 @@ use ringfence_engine::error::CommandError;
 use ringfence_engine::types::{Now, Offset, PartitionId, TopicId};
 
 use super::partition::{Partition, Role};
+use super::partitions::Slot;
 use super::replica_fetcher::LinkId;
 use super::replica_repair::Piece;
 use super::{Shard, StoreCall};
@@ -17,7 +18,7 @@ use crate::core::replica::resync::ResyncStep;
 pub(super) struct ReplicaDeletion {
     command: u64,
     /// Tells the replica from a later one of the same partition.
-    slot: u32,
+    slot: Slot,
 }
 
 impl Shard {
@@ -116,10 +117,7 @@ impl Shard {
     fn begin_drop(&mut self, now: Now, command: u64, id: PartitionId, out: &mut Outbox) {
         self.fail_parked(now, id, InDoubt::ReplicaDeleted, out);
         // Register an unknown partition too, so that it is not served while it is being deleted.
-        let slot = match self.partitions.get(&id) {
-            Some(state) => state.slot(),
-            None => self.add_partition(id),
-        };
+        let slot = self.partitions.add(id);
         if let Some(state) = self.partitions.get_mut(&id) {
             state.enter(Role::Deleting);
         }

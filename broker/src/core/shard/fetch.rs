@@ -14,6 +14,7 @@ use ringfence_engine::store::{ReadBytes, ReadRequest, Unread};
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
 use super::epochs::EpochLookupWaiter;
+use super::partitions::Slot;
 use super::{Shard, StoreCall, Task};
 use crate::canary::{self, Canary, Mutant};
 use crate::core::call::CallRef;
@@ -59,7 +60,7 @@ pub(super) struct FetchPart {
     pub(super) partition: PartitionId,
     pub(super) epoch: Option<LeaderEpoch>,
     /// The partition's slot, or `None` after an error or divergence.
-    pub(super) slot: Option<u32>,
+    pub(super) slot: Option<Slot>,
     pub(super) next: Offset,
     /// The follower's synced offset.
     durable_end: Option<Offset>,
@@ -378,7 +379,7 @@ impl Shard {
     }
 
     /// Starts the possible reads, then responds or parks. With `moved`, only the partition in that slot is checked.
-    pub(super) fn pump_fetch(&mut self, now: Now, key: u64, moved: Option<u32>, out: &mut Outbox) {
+    pub(super) fn pump_fetch(&mut self, now: Now, key: u64, moved: Option<Slot>, out: &mut Outbox) {
         let Some(Task::Fetch(task)) = self.tasks.get_mut(key) else {
             return;
         };
@@ -402,7 +403,7 @@ impl Shard {
     }
 
     /// Starts a read for one partition, if it has records and the limits allow.
-    fn pump_part(&mut self, now: Now, key: u64, at: usize, moved: Option<u32>, out: &mut Outbox) {
+    fn pump_part(&mut self, now: Now, key: u64, at: usize, moved: Option<Slot>, out: &mut Outbox) {
         let Some(Task::Fetch(task)) = self.tasks.get_mut(key) else {
             return;
         };

@@ -21,6 +21,7 @@ use ringfence_engine::types::{Now, Offset, PartitionId};
 
 use super::epochs::EpochLookupWaiter;
 use super::fetch::FetchPart;
+use super::partitions::Slot;
 use super::replica_fetcher::FETCHES_PER_LAG;
 use super::{RunState, Shard, StoreCall};
 use crate::core::event::Outbox;
@@ -50,7 +51,7 @@ pub(super) struct PendingRequest {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FollowerRead {
     session: u64,
-    slot: u32,
+    slot: Slot,
     max_bytes: usize,
     outside_isr: bool,
     /// The log's `Horizon::purged` when the read began.
@@ -114,17 +115,17 @@ struct FollowerSession {
     heard_at: u64,
     requests: VecDeque<PendingRequest>,
     /// Parked fetches by partition slot.
-    fetches: BTreeMap<u32, ParkedFetch>,
+    fetches: BTreeMap<Slot, ParkedFetch>,
     /// Slots in the order in which they became ready.
-    ready: VecDeque<u32>,
+    ready: VecDeque<Slot>,
     /// Fetches whose divergence check waits for old epochs, with the token of the store call.
     comparing: BTreeMap<PartitionId, u64>,
     /// Fetches that are not parked because they get an error or a divergence.
     refused: Vec<FetchPart>,
     /// Slots to check again because their partition changed.
-    woken: Vec<u32>,
+    woken: Vec<Slot>,
     /// Slots to check again, in order, when the response has room.
-    no_room: Vec<u32>,
+    no_room: Vec<Slot>,
     buffered: BufferedBytes,
     /// The follower reports its log starts; see [`crate::core::replica::log_start`].
     reports_starts: bool,
@@ -154,7 +155,7 @@ impl FollowerSession {
     }
 
     /// Drops a partition's parked fetch, which a new one replaces.
-    fn forget(&mut self, partition: PartitionId, slot: u32) {
+    fn forget(&mut self, partition: PartitionId, slot: Slot) {
         self.comparing.remove(&partition);
         if let Some(parked) = self.fetches.remove(&slot) {
             self.buffered.sub(parked.buffered);
@@ -227,7 +228,7 @@ pub(super) struct FollowerSessions {
     by_session: BTreeMap<u64, FollowerSession>,
     throttle: Throttle,
     /// The queue of throttled fetches, as (session, slot).
-    throttled: VecDeque<(u64, u32)>,
+    throttled: VecDeque<(u64, Slot)>,
     /// (partition, trim task, part) of deletions that wait for the followers' log starts.
     pub(super) parked_deletions: BTreeSet<(PartitionId, u64, u32)>,
 }
@@ -254,7 +255,7 @@ impl FollowerSessions {
     }
 
     /// Takes the (session, slot) of every fetch that needs another check.
-    fn take_woken(&mut self) -> Vec<(u64, u32)> {
+    fn take_woken(&mut self) -> Vec<(u64, Slot)> {
         let mut all = Vec::new();
         for (session, fetch_session) in &mut self.by_session {
             all.extend(fetch_session.woken.drain(..).map(|slot| (*session, slot)));
@@ -268,7 +269,7 @@ impl FollowerSessions {
     }
 
     /// Dequeues the next throttled fetch, if the throttle is open.
-    fn release(&mut self, now: Now) -> Option<(u64, u32)> {
+    fn release(&mut self, now: Now) -> Option<(u64, Slot)> {
         match self.throttle.is_open(now.mono) {
             true => self.throttled.pop_front(),
             false => None,
@@ -276,7 +277,7 @@ impl FollowerSessions {
     }
 
     /// Changes the state of a fetch that has no read in flight.
-    fn enter(&mut self, session: u64, slot: u32, state: FetchState) {
+    fn enter(&mut self, session: u64, slot: Slot, state: FetchState) {
         let Some(fetch_session) = self.by_session.get_mut(&session) else {
             return;
         };
@@ -308,7 +309,7 @@ impl FollowerSessions {
     }
 
     /// Schedules a check of every fetch that is parked on this partition.
-    pub(super) fn wake(&mut self, slot: u32) {
+    pub(super) fn wake(&mut self, slot: Slot) {
         for fetch_session in self.by_session.values_mut() {
             if fetch_session.fetches.contains_key(&slot) {
                 fetch_session.woken.push(slot);
@@ -549,7 +550,7 @@ impl Shard {
 
     /// Checks a parked fetch: starts a read if there are records, or marks it ready if there is anything else to
     /// report. `released` means that it has already waited for the throttle.
-    fn check_fetch(&mut self, now: Now, (session, slot): (u64, u32), released: bool, out: &mut Outbox) {
+    fn check_fetch(&mut self, now: Now, (session, slot): (u64, Slot), released: bool, out: &mut Outbox) {
         let Some(fetch_session) = self.follower_sessions.by_session.get(&session) else {
             return;
         };
@@ -775,7 +776,7 @@ mod tests {
             durable_end: None,
         };
         let mut fetch_session = FollowerSession::new(follower_id);
-        for slot in [3, 1] {
+        for slot in [3, 1].map(Slot::at) {
             let parked = ParkedFetch {
                 part: FetchPart::failed(&requested, WireError::OffsetOutOfRange),
                 state: FetchState::Parked,

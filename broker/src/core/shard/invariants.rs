@@ -5,7 +5,7 @@ use crate::core::invariants::{Checked, Within};
 
 impl Shard {
     pub(crate) fn check_invariants(&self) -> Checked {
-        for (id, partition) in &self.partitions {
+        for (id, partition) in self.partitions.iter() {
             if let Some(view) = self.store.view(*id) {
                 let checked = partition.check_invariants(&view);
                 checked.within(format_args!("partition {id}: {view:?}, {partition:?}"))?;

@@ -46,7 +46,7 @@ impl Shard {
         if self.stats.replicas_stopped.get() == 0 {
             return;
         }
-        for (id, state) in &self.partitions {
+        for (id, state) in self.partitions.iter() {
             if let Some(follower) = state.follower().filter(|it| it.claims_leadership()) {
                 out.send_event(ShardEvent::AlterIsr {
                     partition: *id,

@@ -18,7 +18,7 @@ impl Shard {
         let mut nodes: BTreeMap<u32, FollowerLag> = BTreeMap::new();
         let (mut leading, mut memory, mut under_replicated, mut under_min) = (0, 0, 0, 0);
         let mut short = 0;
-        for (id, state) in &self.partitions {
+        for (id, state) in self.partitions.iter() {
             let Some(leader) = state.leader() else { continue };
             let topic = self.metadata.topic(id.topic);
             short += u64::from(

@@ -23,6 +23,7 @@ mod log_ends;
 mod messages;
 mod offsets;
 mod partition;
+mod partitions;
 mod produce;
 mod producer_memory;
 mod repair;
@@ -66,6 +67,7 @@ use crate::settings::{BrokerSettings, Limits, TopicOptions};
 use commands::PendingCommands;
 use follower_session::{FollowerSessions, PendingRequest};
 use partition::Partition;
+use partitions::{Partitions, Slot};
 use producer_memory::ProducerMemory;
 use replica_fetcher::{LinkId, Links};
 use replica_repair::ReplicaRepairs;
@@ -92,9 +94,7 @@ pub(crate) struct Shard {
     metadata: MetadataCache,
     limits: Limits,
     store: Store,
-    partitions: Map<PartitionId, Partition>,
-    /// The slot for the next new partition. Parked fetches refer to partitions by slot.
-    next_slot: u32,
+    partitions: Partitions,
     tasks: Table<Task>,
     /// Fetch tasks by call, for `CompleteNow`.
     fetches: Map<CallRef, u64>,
@@ -110,9 +110,9 @@ pub(crate) struct Shard {
     /// Consumers wait at these offsets while a fault scenario takes the batches there out of memory.
     held_reads: std::collections::BTreeMap<PartitionId, ringfence_engine::types::Offset>,
     /// (partition slot, fetch task), of parked fetches.
-    waiters: BTreeSet<(u32, u64)>,
+    waiters: BTreeSet<(Slot, u64)>,
     /// (fetch task, partition slot) to check again in this step.
-    woken: VecDeque<(u64, u32)>,
+    woken: VecDeque<(u64, Slot)>,
     frontend: Frontend,
     groups: GroupCoordinator,
     transactions: TransactionCoordinator,
@@ -158,10 +158,10 @@ pub(crate) struct Shard {
 
 /// Wakes every consumer and follower fetch that is parked on a partition.
 fn wake(
-    waiters: &BTreeSet<(u32, u64)>,
-    woken: &mut VecDeque<(u64, u32)>,
+    waiters: &BTreeSet<(Slot, u64)>,
+    woken: &mut VecDeque<(u64, Slot)>,
     follower_sessions: &mut FollowerSessions,
-    slot: u32,
+    slot: Slot,
 ) {
     let waiting = waiters.range((slot, 0)..=(slot, u64::MAX));
     woken.extend(waiting.map(|(_, task)| (*task, slot)));
@@ -170,7 +170,7 @@ fn wake(
 
 impl Shard {
     /// Wakes every consumer and follower fetch that is parked on a partition.
-    fn wake(&mut self, slot: u32) {
+    fn wake(&mut self, slot: Slot) {
         wake(&self.waiters, &mut self.woken, &mut self.follower_sessions, slot);
     }
 
@@ -231,8 +231,7 @@ impl Shard {
             metadata: MetadataCache::new(node),
             limits,
             store,
-            partitions: Map::default(),
-            next_slot: 0,
+            partitions: Partitions::default(),
             tasks: Table::default(),
             fetches: Map::default(),
             store_calls: Table::default(),

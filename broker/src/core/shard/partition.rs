@@ -5,13 +5,16 @@ mod invariants;
 
 use std::collections::VecDeque;
 
-use ringfence_engine::types::{LeaderEpoch, Offset};
+use ringfence_engine::store::LogHandle;
+use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 use smallvec::SmallVec;
 
+use super::partitions::Slot;
 use crate::canary::Mutant;
 use crate::core::replica::follower::Follower;
 use crate::core::replica::leader::Leader;
 use crate::core::replica::log_start::LastReport;
+use crate::protocol::error::WireError;
 use crate::protocol::native::Acks;
 
 /// The shard's role for a partition. Only [`Partition::enter`] changes it.
@@ -43,7 +46,9 @@ type Parked = (Offset, u64, u32);
 /// A partition of this shard.
 #[derive(Debug)]
 pub(super) struct Partition {
-    slot: u32,
+    id: PartitionId,
+    slot: Slot,
+    log: Option<LogHandle>,
     role: Role,
     /// The newest leader epoch assigned by the controller.
     assigned_epoch: LeaderEpoch,
@@ -69,9 +74,11 @@ pub(super) struct Partition {
 
 impl Partition {
     /// Creates a partition whose leader epoch is not yet durable.
-    pub(super) fn opening(slot: u32) -> Partition {
+    pub(super) fn opening(id: PartitionId, slot: Slot) -> Partition {
         Partition {
+            id,
             slot,
+            log: None,
             role: Role::BecomingLeader,
             assigned_epoch: LeaderEpoch(0),
             leader: None,
@@ -87,9 +94,33 @@ impl Partition {
         }
     }
 
-    /// The number by which parked fetches refer to this partition.
-    pub(super) fn slot(&self) -> u32 {
+    pub(super) fn id(&self) -> PartitionId {
+        self.id
+    }
+
+    pub(super) fn slot(&self) -> Slot {
         self.slot
+    }
+
+    /// Its log in the store. Only a replica that is being deleted may lack one.
+    pub(super) fn log(&self) -> Option<LogHandle> {
+        self.log
+    }
+
+    pub(super) fn set_log(&mut self, log: Option<LogHandle>) {
+        self.log = log;
+    }
+
+    /// Returns the leader if the partition is served and the request's epoch, if any, is the current one.
+    #[inline]
+    pub(super) fn leading(&self, epoch: Option<LeaderEpoch>) -> Result<&Leader, WireError> {
+        match (self.role, &self.leader) {
+            (Role::Leading, Some(leader)) => leader.check_epoch(epoch).map(|()| leader),
+            (Role::Leading | Role::BecomingLeader, _) => Err(WireError::LeaderNotAvailable),
+            (Role::Failed, _) => Err(WireError::StorageError),
+            (Role::Following, _) => Err(WireError::NotLeaderOrFollower),
+            (Role::Deleting, _) => Err(WireError::UnknownTopicId),
+        }
     }
 
     pub(super) fn role(&self) -> Role {
@@ -232,7 +263,7 @@ mod tests {
 
     #[test]
     fn batches_are_acknowledged_by_their_end_not_by_their_arrival() {
-        let mut partition = Partition::opening(0);
+        let mut partition = Partition::opening(PartitionId::default(), Slot::at(0));
         partition.lead(Leader::new(
             LeaderEpoch(1),
             Offset(0),
@@ -254,7 +285,7 @@ mod tests {
     #[test]
     #[should_panic(expected = "may not go")]
     fn a_dropped_partition_never_leads_again() {
-        let mut partition = Partition::opening(0);
+        let mut partition = Partition::opening(PartitionId::default(), Slot::at(0));
         partition.enter(Role::Deleting);
         partition.enter(Role::Leading);
     }

@@ -15,7 +15,7 @@ use crate::core::call::CallRef;
 use crate::core::event::Outbox;
 use crate::core::in_doubt::{InDoubt, SESSION_EXPIRED};
 use crate::core::transaction::{Applicant, Participation, TransactionResponse};
-use crate::core::work::{ProduceResult, WorkResult, Writer};
+use crate::core::work::{ErrorDetails, ProduceResult, WorkResult, Writer};
 use crate::protocol::error::WireError;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::native::{Acks, ProduceBatch};
@@ -91,7 +91,7 @@ fn is_transactional(records: &[u8]) -> bool {
 
 fn refused(partition: PartitionId, error: WireError, message: String) -> ProduceResult {
     ProduceResult {
-        message,
+        details: ErrorDetails::of(message),
         ..ProduceResult::failed(partition, error)
     }
 }
@@ -278,10 +278,9 @@ impl Shard {
                 self.store.append_validated(now, validated, &mut out.disk);
             }
             Err(why) => {
-                let response = ProduceResult {
-                    invalid_records: outcome.invalid_records,
-                    ..self.not_appended(outcome.partition, rejection_code(&why), why.to_string())
-                };
+                let mut response =
+                    self.not_appended(outcome.partition, rejection_code(&why), why.to_string());
+                response.details.get_or_insert_default().invalid_records = outcome.invalid_records;
                 self.cancel_append(now, outcome.token, response, out);
             }
         }
@@ -540,8 +539,7 @@ impl Shard {
             base_offset: Some(appended.base),
             log_append_time: appended.log_append_time,
             log_start: self.store.view(partition).map(|view| view.log_start),
-            message: String::new(),
-            invalid_records: Vec::new(),
+            details: None,
             not_admitted: None,
             in_doubt: None,
         };

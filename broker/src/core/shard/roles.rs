@@ -36,22 +36,7 @@ impl Shard {
         id: PartitionId,
         epoch: Option<LeaderEpoch>,
     ) -> Result<&Partition, WireError> {
-        let Some(partition) = self.partitions.get(&id) else {
-            return Err(match self.metadata.topic(id.topic).is_some() {
-                true => WireError::UnknownTopicOrPartition,
-                false => WireError::UnknownTopicId,
-            });
-        };
-        match partition.role() {
-            Role::Leading => {}
-            Role::BecomingLeader => return Err(WireError::LeaderNotAvailable),
-            Role::Failed => return Err(WireError::StorageError),
-            Role::Following => return Err(WireError::NotLeaderOrFollower),
-            Role::Deleting => return Err(WireError::UnknownTopicId),
-        }
-        let leader = partition.leader().ok_or(WireError::LeaderNotAvailable)?;
-        leader.check_epoch(epoch)?;
-        Ok(partition)
+        self.partitions.leading(&self.metadata, id, epoch)
     }
 
     pub(super) fn apply_topic_metadata(
@@ -177,7 +162,7 @@ impl Shard {
             }
             Some(_) => {}
             None => {
-                self.add_partition(id);
+                self.partitions.add(id);
             }
         }
         self.configure_log(id, topic);
@@ -201,19 +186,14 @@ impl Shard {
     fn configure_log(&mut self, id: PartitionId, topic: &Topic) {
         self.store
             .create(id, &topic.name, topic.config.log(&topic.settings));
+        if let Some(state) = self.partitions.get_mut(&id) {
+            state.set_log(self.store.handle_of(id));
+        }
         self.store
             .set_compaction(id, topic.config.compaction(self.compaction_defaults));
         if crate::core::coordinator::topic::limits_itself(topic) {
             self.store.lift_batch_limit(id);
         }
-    }
-
-    /// Adds a new partition and returns its slot.
-    pub(super) fn add_partition(&mut self, id: PartitionId) -> u32 {
-        let slot = self.next_slot;
-        self.partitions.insert(id, Partition::opening(slot));
-        self.next_slot += 1;
-        slot
     }
 
     /// Applies new settings or a new ISR within the epoch that this node already leads.

@@ -266,6 +266,7 @@ fn produced(
                 ..PartitionAppended::default()
             };
         };
+        let details = result.details.map(|it| *it).unwrap_or_default();
         PartitionAppended {
             index: found.index,
             error: match (result.in_doubt, result.not_admitted) {
@@ -276,10 +277,10 @@ fn produced(
             base_offset: offset_or_minus_1(result.base_offset),
             log_append_time: result.log_append_time,
             log_start: offset_or_minus_1(result.log_start),
-            record_errors: result.invalid_records.into_iter().map(record_error).collect(),
-            message: result.error.map(|error| match result.message.is_empty() {
+            record_errors: details.invalid_records.into_iter().map(record_error).collect(),
+            message: result.error.map(|error| match details.message.is_empty() {
                 true => error.message().to_owned(),
-                false => result.message,
+                false => details.message,
             }),
             leader,
         }

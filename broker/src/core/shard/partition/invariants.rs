@@ -41,17 +41,18 @@ impl Partition {
 
 #[cfg(test)]
 mod tests {
-    use ringfence_engine::types::{LeaderEpoch, Offset};
+    use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 
     use super::*;
     use crate::core::invariants::assert_each_breaks;
     use crate::core::metadata::records::PartitionRecord;
     use crate::core::replica::follower::Follower;
     use crate::core::replica::leader::Leader;
+    use crate::core::shard::Slot;
     use crate::settings::TopicSettings;
 
     fn following() -> Partition {
-        let mut partition = Partition::opening(0);
+        let mut partition = Partition::opening(PartitionId::default(), Slot::at(0));
         let record = PartitionRecord::single(1, LeaderEpoch(1));
         partition.follow(Follower::new(2, &record, Offset(0), false));
         partition
