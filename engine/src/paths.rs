@@ -63,7 +63,7 @@ pub mod truncate {
 /// Validation of batches from clients, before [`crate::store::Store::append_validated`].
 pub mod validation {
     pub use crate::store::validation::{
-        InvalidRecord, Outcome, Rejection, Rules, Validated, Validator, Violation,
+        Checked, InvalidRecord, Outcome, Rejected, Rejection, Rules, Validated, Validator, Violation,
     };
 }
 

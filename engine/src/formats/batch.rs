@@ -405,6 +405,16 @@ pub fn peek(bytes: &[u8]) -> Option<BatchHeader> {
     parse_head(bytes).ok()
 }
 
+/// The producer id and base sequence of an idempotent batch. Nothing else is read, so the batch may still be invalid.
+#[inline]
+#[must_use]
+pub fn peek_producer(bytes: &[u8]) -> Option<(i64, i32)> {
+    let raw = bytes.first_chunk::<HEADER_BYTES>()?;
+    let id = i64::from_be_bytes(take(raw, field::PRODUCER_ID));
+    let sequence = i32::from_be_bytes(take(raw, field::BASE_SEQUENCE));
+    (raw[field::MAGIC] == MAGIC && id >= 0 && sequence >= 0).then_some((id, sequence))
+}
+
 /// Whether `batch`, exactly one whole batch, has the CRC-32C its header states.
 #[must_use]
 pub fn verify_crc(batch: &[u8]) -> bool {

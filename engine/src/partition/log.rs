@@ -271,11 +271,13 @@ impl Log {
 
     /// The active segment.
     #[must_use]
+    #[inline]
     pub fn active(&self) -> &Segment {
         self.segments.back().expect("a log always has its active segment")
     }
 
     /// The active segment.
+    #[inline]
     pub fn active_mut(&mut self) -> &mut Segment {
         self.segments
             .back_mut()
@@ -284,18 +286,21 @@ impl Log {
 
     /// Next offset to assign.
     #[must_use]
+    #[inline]
     pub fn log_end(&self) -> Offset {
         self.active().next
     }
 
     /// Current leader epoch; 0 before the first.
     #[must_use]
+    #[inline]
     pub fn epoch(&self) -> LeaderEpoch {
         self.epochs.last().map(|entry| entry.epoch).unwrap_or_default()
     }
 
     /// The state that the owner can see.
     #[must_use]
+    #[inline]
     pub fn view(&self) -> PartitionView {
         PartitionView {
             log_start: self.log_start,

@@ -7,6 +7,8 @@
 //! - The appends of a partition are accepted in request order.
 //! - An accepted append is never withdrawn, so every check that can reject it runs first.
 
+use std::task::Poll;
+
 use crate::canary::Canary;
 use crate::error::AppendError;
 use crate::extents::policy::Route;
@@ -22,8 +24,8 @@ use crate::partition::log::{Log, LogState};
 use crate::partition::requests::Waiting;
 use crate::partition::requests::{AppendRequest, Appended};
 use crate::partition::segment::{FileState, Tail};
-use crate::store::validation::Validated;
-use crate::store::{Outbox, Store, StoreEvent};
+use crate::store::validation::{Checked, Validated};
+use crate::store::{LogHandle, Outbox, Store, StoreEvent};
 use crate::types::LogNo;
 use crate::types::{LeaderEpoch, Now, Offset, PartitionId, Pos};
 
@@ -92,6 +94,30 @@ impl Store {
             .map_err(AppendError::from)
             .and_then(|header| Ok((self.check_target(&request, true)?, header)));
         self.take(now, request, true, checked, out);
+    }
+
+    /// Appends one batch. If the result is pending, it follows in an `Appended` event with the request's token.
+    pub fn append_at(
+        &mut self,
+        now: Now,
+        log: LogHandle,
+        batch: &Checked<'_>,
+        out: &mut Outbox,
+    ) -> Poll<Result<Appended, AppendError>> {
+        let waiting = batch.to_waiting(now.mono);
+        self.check_target(&waiting.request, waiting.copied)?;
+        self.append_or_wait(now, log.0, waiting, out)?;
+        Poll::Pending
+    }
+
+    /// [`Store::check_append`] by handle.
+    ///
+    /// # Errors
+    /// The error that the append would fail with now.
+    pub fn check_append_at(&self, log: LogHandle, request: &AppendRequest) -> Result<(), AppendError> {
+        self.served(log)
+            .ok_or(AppendError::UnknownPartition(request.partition))?;
+        self.check_append(request)
     }
 
     fn take(

@@ -136,6 +136,11 @@ pub enum StoreEvent {
 #[error("the epoch has to be read from the segments")]
 pub struct Unread;
 
+/// Identifies a partition's log in the store that issued it, without a lookup. Once the partition is dropped the handle is
+/// stale: it acts like an unknown partition, even if the partition is created again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LogHandle(pub(crate) LogNo);
+
 /// One shard's storage.
 #[derive(Debug)]
 pub struct Store {
@@ -221,22 +226,33 @@ impl Store {
 
     pub(crate) fn find(&self, partition: PartitionId) -> Result<&Log, PartitionId> {
         let no = self.by_id.get(&partition).ok_or(partition)?;
-        self.logs[no.0 as usize]
-            .as_deref()
-            .filter(|log| log.served && !log.is_dropping())
-            .ok_or(partition)
+        self.served(LogHandle(*no)).ok_or(partition)
     }
 
     /// Returns the log number of a partition that the owner may use.
     pub(crate) fn find_no(&self, partition: PartitionId) -> Option<LogNo> {
-        self.find(partition).ok()?;
-        self.by_id.get(&partition).copied()
+        let no = *self.by_id.get(&partition)?;
+        self.served(LogHandle(no)).and(Some(no))
     }
 
+    /// Returns the handle of a partition that was [created](Store::create) in this run and is not being dropped.
+    #[must_use]
+    pub fn handle_of(&self, partition: PartitionId) -> Option<LogHandle> {
+        self.find_no(partition).map(LogHandle)
+    }
+
+    /// Returns a log that the owner may use.
+    #[inline]
+    pub(crate) fn served(&self, log: LogHandle) -> Option<&Log> {
+        self.log(log.0).filter(|log| log.served && !log.is_dropping())
+    }
+
+    #[inline]
     pub(crate) fn log(&self, no: LogNo) -> Option<&Log> {
         self.logs.get(no.0 as usize)?.as_deref()
     }
 
+    #[inline]
     pub(crate) fn log_mut(&mut self, no: LogNo) -> Option<&mut Log> {
         self.logs.get_mut(no.0 as usize)?.as_deref_mut()
     }
@@ -392,12 +408,15 @@ impl Store {
 
     /// Raises the high watermark; lower values are ignored. Bounds what retention may delete.
     pub fn set_high_watermark(&mut self, partition: PartitionId, offset: Offset) {
-        if let Some(log) = self
-            .by_id
-            .get(&partition)
-            .copied()
-            .and_then(|no| self.log_mut(no))
-        {
+        if let Some(no) = self.by_id.get(&partition).copied() {
+            self.set_high_watermark_at(LogHandle(no), offset);
+        }
+    }
+
+    /// [`Store::set_high_watermark`] by handle.
+    #[inline]
+    pub fn set_high_watermark_at(&mut self, log: LogHandle, offset: Offset) {
+        if let Some(log) = self.log_mut(log.0) {
             log.high_watermark = log.high_watermark.max(offset.min(log.log_end()));
             log.producers.transactions.settle(log.high_watermark);
         }

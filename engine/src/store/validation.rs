@@ -3,6 +3,7 @@
 //! Compressed batches are read in slices between other work. The valid batches of a partition leave in the order in which
 //! they were submitted; partitions take turns.
 
+mod checked;
 mod invalid_records;
 #[cfg(test)]
 mod tests;
@@ -21,6 +22,7 @@ use crate::io::buf::BufSlice;
 use crate::limits::MAX_BATCH_BYTES;
 use crate::partition::requests::AppendRequest;
 use crate::types::PartitionId;
+pub use checked::Checked;
 use invalid_records::InvalidRecords;
 pub use invalid_records::{InvalidRecord, Violation};
 
@@ -113,6 +115,31 @@ impl Validated {
     pub fn header(&self) -> &BatchHeader {
         &self.header
     }
+
+    /// The borrowed form, for [`crate::store::Store::append_at`].
+    #[must_use]
+    pub fn as_checked(&self) -> Checked<'_> {
+        Checked::new(&self.request, self.header)
+    }
+}
+
+/// A batch that did not pass.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Rejected {
+    /// The first rule that it breaks.
+    pub reason: Rejection,
+    /// See [`Outcome::invalid_records`].
+    pub invalid_records: Vec<InvalidRecord>,
+}
+
+impl From<Rejection> for Rejected {
+    fn from(reason: Rejection) -> Rejected {
+        Rejected {
+            reason,
+            invalid_records: Vec::new(),
+        }
+    }
 }
 
 /// The result for one request.
@@ -127,6 +154,22 @@ pub struct Outcome {
     pub result: Result<Validated, Rejection>,
     /// The records that caused a rejection for keys or timestamps, up to 10,000. The others could be sent again.
     pub invalid_records: Vec<InvalidRecord>,
+}
+
+impl Outcome {
+    fn of(request: AppendRequest, verdict: Result<BatchHeader, Rejected>) -> Outcome {
+        let (token, partition) = (request.token, request.partition);
+        let (result, invalid_records) = match verdict {
+            Ok(header) => (Ok(Validated { request, header }), Vec::new()),
+            Err(rejected) => (Err(rejected.reason), rejected.invalid_records),
+        };
+        Outcome {
+            token,
+            partition,
+            result,
+            invalid_records,
+        }
+    }
 }
 
 /// The batches of one shard that are being validated.
@@ -156,33 +199,40 @@ impl Validator {
     /// returns it later.
     #[must_use]
     pub fn submit(&mut self, request: AppendRequest, rules: Rules) -> Option<Outcome> {
-        let (token, partition) = (request.token, request.partition);
-        let rejected = |why| {
-            Some(Outcome {
-                token,
-                partition,
-                result: Err(why),
-                invalid_records: Vec::new(),
-            })
-        };
-        let validation = match Validation::new(request, rules) {
-            Ok(validation) => validation,
-            Err(why) => return rejected(why),
-        };
-        let is_full = self.running.bytes() + self.queued_bytes > self.max_bytes;
-        match self.queued.get_mut(&partition) {
-            None if validation.is_immediate() => return Some(validation.finish(Ok(()))),
-            _ if is_full => return rejected(Rejection::Busy),
-            None => {
-                self.queued.insert(partition, VecDeque::new());
-                self.running.push(validation);
-            }
-            Some(queue) => {
-                self.queued_bytes += validation.compressed_bytes();
-                queue.push_back(validation);
-            }
+        match self.check(&request, &rules).map_ok(|checked| checked.header) {
+            Poll::Ready(verdict) => Some(Outcome::of(request, verdict)),
+            Poll::Pending => None,
         }
-        None
+    }
+
+    /// Like [`Validator::submit`], but copies its arguments only if the result is pending.
+    #[inline]
+    pub fn check<'a>(
+        &mut self,
+        request: &'a AppendRequest,
+        rules: &Rules,
+    ) -> Poll<Result<Checked<'a>, Rejected>> {
+        let found = Findings::of(&request.batch, rules)?;
+        if !found.are_final(rules) || self.queued.contains_key(&request.partition) {
+            self.enqueue(request, rules, found)?;
+            return Poll::Pending;
+        }
+        Poll::Ready(found.verdict(rules).map(|header| Checked::new(request, header)))
+    }
+
+    fn enqueue(&mut self, request: &AppendRequest, rules: &Rules, found: Findings) -> Result<(), Rejection> {
+        if self.running.bytes() + self.queued_bytes > self.max_bytes {
+            return Err(Rejection::Busy);
+        }
+        let validation = Validation::new(request.clone(), rules.clone(), found);
+        if let Some(queue) = self.queued.get_mut(&request.partition) {
+            self.queued_bytes += validation.compressed_bytes();
+            queue.push_back(validation);
+        } else {
+            self.queued.insert(request.partition, VecDeque::new());
+            self.running.push(validation);
+        }
+        Ok(())
     }
 
     /// Whether [`Validator::run`] has nothing to do.
@@ -213,29 +263,23 @@ impl Validator {
     }
 }
 
-/// One batch whose header and checksum are good.
+/// What is known so far of a batch whose header and checksum are good.
 #[derive(Debug)]
-struct Validation {
-    request: AppendRequest,
-    rules: Rules,
+struct Findings {
     header: BatchHeader,
     times: TimeRange,
     invalid: InvalidRecords,
     needs_scan: bool,
-    stream: Option<Box<RecordStream>>,
-    /// Bytes of the records without compression; known after the scan.
-    expanded: usize,
-    recompressor: Option<Box<Recompressor>>,
-    recompressed: Option<(BatchHeader, BufSlice)>,
 }
 
-impl Validation {
-    fn new(request: AppendRequest, rules: Rules) -> Result<Validation, Rejection> {
-        let (header, mut times) = batch::inspect(&request.batch, rules.allows_transaction)?;
+impl Findings {
+    #[inline]
+    fn of(bytes: &[u8], rules: &Rules) -> Result<Findings, Rejection> {
+        let (header, mut times) = batch::inspect(bytes, rules.allows_transaction)?;
         let mut invalid = InvalidRecords::default();
         if header.codec() == 0 && (rules.is_compacted || times.outside(&rules.timestamps).is_some()) {
-            for record in batch::records(&request.batch)?.flatten() {
-                invalid.check(&rules, record.key.is_some(), record.timestamp);
+            for record in batch::records(bytes)?.flatten() {
+                invalid.check(rules, record.key.is_some(), record.timestamp);
             }
         }
         let is_trusted = !rules.decompress
@@ -244,32 +288,93 @@ impl Validation {
             && rules.target(&header).is_none();
         let needs_scan = header.codec() != 0 && !is_trusted;
         if needs_scan {
-            batch::check_framing(&header, &request.batch)?;
+            batch::check_framing(&header, bytes)?;
             times = TimeRange::EMPTY;
         }
-        Ok(Validation {
-            request,
-            rules,
+        Ok(Findings {
             header,
             times,
             invalid,
             needs_scan,
-            stream: None,
-            expanded: header.size - batch::HEADER_BYTES,
-            recompressor: None,
-            recompressed: None,
         })
     }
 
-    fn is_immediate(&self) -> bool {
-        !self.needs_scan && self.rules.target(&self.header).is_none()
+    #[inline]
+    fn are_final(&self, rules: &Rules) -> bool {
+        !self.needs_scan && rules.target(&self.header).is_none()
+    }
+
+    /// As in Kafka, a bad timestamp takes precedence, unless its record has no key either.
+    #[inline]
+    fn check_records(&self, rules: &Rules) -> Result<(), Rejection> {
+        let keys = match self.invalid.has(Violation::NullKey) {
+            true => Err(Rejection::NullKey),
+            false => Ok(()),
+        };
+        match self.invalid.has(Violation::Timestamp) {
+            true => self.check_times(rules).and(keys),
+            false => keys.and_then(|()| self.check_times(rules)),
+        }
+    }
+
+    #[inline]
+    fn check_times(&self, rules: &Rules) -> Result<(), Rejection> {
+        let allowed = rules.timestamps.clone();
+        match (rules.timestamp_type, self.header.timestamp_type()) {
+            (TimestampType::LogAppendTime, TimestampType::LogAppendTime) => Err(Rejection::TimestampType),
+            (TimestampType::LogAppendTime, TimestampType::CreateTime) => Ok(()),
+            (TimestampType::CreateTime, _) => match self.times.outside(&allowed) {
+                Some(found) => Err(Rejection::Timestamp { found, allowed }),
+                None => Ok(()),
+            },
+        }
+    }
+
+    /// Returns the header to store the batch with.
+    #[inline]
+    fn verdict(self, rules: &Rules) -> Result<BatchHeader, Rejected> {
+        match self.check_records(rules) {
+            Ok(()) => Ok(self.header.corrected(self.times)),
+            Err(reason @ (Rejection::NullKey | Rejection::Timestamp { .. })) => Err(Rejected {
+                reason,
+                invalid_records: self.invalid.into_listed(),
+            }),
+            Err(reason) => Err(reason.into()),
+        }
+    }
+}
+
+/// A batch that is decompressed or recompressed in slices, or waits behind such a batch.
+#[derive(Debug)]
+struct Validation {
+    request: AppendRequest,
+    rules: Rules,
+    found: Findings,
+    stream: Option<Box<RecordStream>>,
+    /// Bytes of the records without compression; known after the scan.
+    expanded: usize,
+    recompressor: Option<Box<Recompressor>>,
+    recompressed: Option<(BatchHeader, BufSlice)>,
+}
+
+impl Validation {
+    fn new(request: AppendRequest, rules: Rules, found: Findings) -> Validation {
+        Validation {
+            request,
+            rules,
+            expanded: found.header.size - batch::HEADER_BYTES,
+            found,
+            stream: None,
+            recompressor: None,
+            recompressed: None,
+        }
     }
 
     fn scan(&mut self, budget: &mut Budget) -> Poll<Result<(), Rejection>> {
         let stream = match &mut self.stream {
             Some(stream) => stream,
             none => none.insert(Box::new(RecordStream::new(
-                self.header,
+                self.found.header,
                 self.request.batch.clone(),
             )?)),
         };
@@ -284,10 +389,12 @@ impl Validation {
             let Some((_, timestamp)) = ready!(record) else {
                 break;
             };
-            self.times.add(timestamp);
-            self.invalid.check(&self.rules, !stream.has_null_key(), timestamp);
+            self.found.times.add(timestamp);
+            self.found
+                .invalid
+                .check(&self.rules, !stream.has_null_key(), timestamp);
         }
-        (self.expanded, self.needs_scan) = (stream.expanded(), false);
+        (self.expanded, self.found.needs_scan) = (stream.expanded(), false);
         self.stream = None;
         Poll::Ready(Ok(()))
     }
@@ -298,7 +405,7 @@ impl Validation {
             none => {
                 let batch = self.request.batch.clone();
                 none.insert(Box::new(Recompressor::new(
-                    self.header,
+                    self.found.header,
                     batch,
                     self.expanded,
                     target,
@@ -313,49 +420,15 @@ impl Validation {
         Poll::Ready(Ok(()))
     }
 
-    /// As in Kafka, a bad timestamp takes precedence, unless its record has no key either.
-    fn check_records(&self) -> Result<(), Rejection> {
-        let keys = match self.invalid.has(Violation::NullKey) {
-            true => Err(Rejection::NullKey),
-            false => Ok(()),
-        };
-        match self.invalid.has(Violation::Timestamp) {
-            true => self.check_times().and(keys),
-            false => keys.and_then(|()| self.check_times()),
-        }
-    }
-
-    fn check_times(&self) -> Result<(), Rejection> {
-        let allowed = self.rules.timestamps.clone();
-        match (self.rules.timestamp_type, self.header.timestamp_type()) {
-            (TimestampType::LogAppendTime, TimestampType::LogAppendTime) => Err(Rejection::TimestampType),
-            (TimestampType::LogAppendTime, TimestampType::CreateTime) => Ok(()),
-            (TimestampType::CreateTime, _) => match self.times.outside(&allowed) {
-                Some(found) => Err(Rejection::Timestamp { found, allowed }),
-                None => Ok(()),
-            },
-        }
-    }
-
     fn finish(mut self, scanned: Result<(), Rejection>) -> Outcome {
-        let checked = scanned.and_then(|()| self.check_records());
-        let is_by_record = matches!(checked, Err(Rejection::NullKey | Rejection::Timestamp { .. }));
-        if let Some(recompressed) = self.recompressed.take() {
-            (self.header, self.request.batch) = recompressed;
+        let times = self.found.times;
+        let mut verdict = scanned
+            .map_err(Rejected::from)
+            .and_then(|()| self.found.verdict(&self.rules));
+        if let (Ok(stored), Some((header, batch))) = (&mut verdict, self.recompressed) {
+            (*stored, self.request.batch) = (header.corrected(times), batch);
         }
-        Outcome {
-            token: self.request.token,
-            partition: self.request.partition,
-            invalid_records: if is_by_record {
-                self.invalid.into_listed()
-            } else {
-                Vec::new()
-            },
-            result: checked.map(|()| Validated {
-                header: self.header.corrected(self.times),
-                request: self.request,
-            }),
-        }
+        Outcome::of(self.request, verdict)
     }
 }
 
@@ -363,27 +436,27 @@ impl Scan for Validation {
     type Output = Result<(), Rejection>;
 
     fn compressed_bytes(&self) -> usize {
-        self.header.size
+        self.found.header.size
     }
 
     fn advance(&mut self, budget: &mut Budget) -> Poll<Self::Output> {
-        if self.is_immediate() {
+        if self.found.are_final(&self.rules) {
             // Appending copies the batch, so a backlog is released in slices too.
-            budget.spend(self.header.size);
+            budget.spend(self.found.header.size);
         }
-        if self.needs_scan {
+        if self.found.needs_scan {
             ready!(self.scan(budget))?;
         }
-        match self.rules.target(&self.header) {
-            Some(target) if self.check_records().is_ok() => self.recompress(target, budget),
+        match self.rules.target(&self.found.header) {
+            Some(target) if self.found.check_records(&self.rules).is_ok() => self.recompress(target, budget),
             _ => Poll::Ready(Ok(())),
         }
     }
 
     fn rewind(&mut self) {
         (self.stream, self.recompressor) = (None, None);
-        if self.needs_scan {
-            self.invalid = InvalidRecords::default();
+        if self.found.needs_scan {
+            self.found.invalid = InvalidRecords::default();
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::partition::log::Log;
 use crate::partition::log::PartitionView;
 use crate::partition::old_epochs::Missing;
 use crate::stats::{StoreGauges, StoreStats};
-use crate::store::{Store, Unread};
+use crate::store::{LogHandle, Store, Unread};
 use crate::types::{LeaderEpoch, Offset, PartitionId};
 
 /// The number of entries that producers have left in memory.
@@ -40,7 +40,14 @@ impl Store {
     /// Returns a partition's offsets and state; `None` if it is unknown, deleted, or was not created in this run.
     #[must_use]
     pub fn view(&self, partition: PartitionId) -> Option<PartitionView> {
-        let log = self.find(partition).ok()?;
+        self.view_at(self.handle_of(partition)?)
+    }
+
+    /// [`Store::view`] by handle.
+    #[inline]
+    #[must_use]
+    pub fn view_at(&self, log: LogHandle) -> Option<PartitionView> {
+        let log = self.served(log)?;
         Some(PartitionView {
             fenced: self.fenced.or(log.fenced),
             ..log.view()

@@ -1,0 +1,84 @@
+//! The proof that a batch was checked, which is all that the append path accepts.
+
+use super::Validated;
+use crate::formats::batch::{self, BatchError, BatchHeader};
+use crate::partition::requests::{AppendRequest, Waiting};
+use crate::types::LeaderEpoch;
+
+/// A request with the parsed header of its batch, for [`crate::store::Store::append_at`].
+#[derive(Debug)]
+pub struct Checked<'a> {
+    pub(crate) request: &'a AppendRequest,
+    pub(crate) header: BatchHeader,
+    /// The batch is replicated from the leader and is stored unchanged.
+    pub(crate) is_copy: bool,
+}
+
+impl<'a> Checked<'a> {
+    #[inline]
+    pub(crate) fn new(request: &'a AppendRequest, header: BatchHeader) -> Checked<'a> {
+        Checked {
+            request,
+            header,
+            is_copy: false,
+        }
+    }
+
+    /// A marker or a transactional batch that a coordinator has built. Its records are not validated.
+    ///
+    /// # Errors
+    /// The header is malformed.
+    pub fn from_coordinator(request: &'a AppendRequest) -> Result<Checked<'a>, BatchError> {
+        Ok(Checked::new(request, BatchHeader::parse(&request.batch)?))
+    }
+
+    /// A batch of the leader's log, which keeps its offsets, epoch and timestamp. The request's epoch is ignored.
+    ///
+    /// # Errors
+    /// See [`batch::validate_copy`].
+    #[inline]
+    pub fn from_leader(request: &'a AppendRequest) -> Result<Checked<'a>, BatchError> {
+        Ok(Checked {
+            request,
+            header: batch::validate_copy(&request.batch)?,
+            is_copy: true,
+        })
+    }
+
+    /// The header that the batch will be stored with, except for what the leader assigns.
+    #[must_use]
+    pub fn header(&self) -> &BatchHeader {
+        &self.header
+    }
+
+    /// The owned form of a producer's batch, for an append that has to wait for something else.
+    #[must_use]
+    pub fn to_validated(&self) -> Validated {
+        debug_assert!(!self.is_copy, "a copy would be stamped again");
+        Validated {
+            request: self.request.clone(),
+            header: self.header,
+        }
+    }
+
+    /// The leader epoch that the batch will be stored with.
+    #[inline]
+    pub(crate) fn epoch(&self) -> LeaderEpoch {
+        match self.header.leader_epoch {
+            Some(epoch) if self.is_copy => epoch,
+            _ => self.request.epoch,
+        }
+    }
+
+    pub(crate) fn to_waiting(&self, since: u64) -> Waiting {
+        Waiting {
+            request: AppendRequest {
+                epoch: self.epoch(),
+                ..self.request.clone()
+            },
+            copied: self.is_copy,
+            header: self.header,
+            since,
+        }
+    }
+}
