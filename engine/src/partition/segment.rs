@@ -178,6 +178,14 @@ impl Tail {
         done
     }
 
+    /// The bytes from `from` to the end of their chunk; none beyond the tail's end.
+    pub(crate) fn chunk_at(&self, from: Pos) -> &[u8] {
+        match self.pieces(from.min(self.end), self.end).next() {
+            Some((buf, range)) => &buf[range],
+            None => &[],
+        }
+    }
+
     pub(crate) fn copy_of(&self, from: Pos, to: Pos) -> Vec<u8> {
         let mut bytes = Vec::with_capacity((to.0 - from.0) as usize);
         for (buf, range) in self.pieces(from, to) {

@@ -138,7 +138,7 @@ impl Store {
             self.write_seal(no, offsets.start, out);
             for old in replaced {
                 self.write_back.memory = self.write_back.memory.saturating_sub(old.tail.memory());
-                self.reads.note_closed(no, old.base);
+                self.open_files.note_closed(no, old.base);
                 if let FileState::Open(file) = old.file {
                     self.close_file(file, out);
                 }

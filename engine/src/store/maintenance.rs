@@ -342,7 +342,7 @@ impl Store {
             }
             Task::Close(file) => self.close_file(file, out),
             Task::CloseSegment(base, file) => {
-                self.reads.note_closed(no, base);
+                self.open_files.note_closed(no, base);
                 self.close_file(file, out);
             }
             Task::ListSegments => self.list_segments(no, out),

@@ -57,6 +57,7 @@ use crate::partition::task::Purpose;
 pub use crate::stats::{StoreGauges, StoreStats};
 use crate::store::checkpoint::Checkpointer;
 use crate::store::read::Reads;
+use crate::store::read::open_files::OpenFiles;
 pub use crate::store::shortage::Shortage;
 use crate::store::shortage::ShortageWatch;
 use crate::store::shutdown::ShutdownPhase;
@@ -161,6 +162,7 @@ pub struct Store {
     pub(crate) checkpoint: Checkpointer,
     pub(crate) small: SmallFiles,
     pub(crate) reads: Reads,
+    open_files: OpenFiles,
     pub(crate) removal: Removal,
     pub(crate) pending_removals: PendingRemovals,
     pub(crate) retention: Retention,
@@ -194,6 +196,7 @@ impl Store {
             clock: None,
             retention: Retention::default(),
             stalls: Stalls::new(cfg.stall_ns),
+            reads: Reads::new(cfg.memory_bytes),
             cleaner: Cleaner::new(cfg.memory_bytes, secret),
             shortages: ShortageWatch::default(),
             write_policy: WritePolicy::new(&cfg),
@@ -209,7 +212,7 @@ impl Store {
             unblocked: Vec::new(),
             checkpoint,
             small: SmallFiles::default(),
-            reads: Reads::default(),
+            open_files: OpenFiles::default(),
             removal: Removal::default(),
             pending_removals: PendingRemovals::default(),
             scrub: Scrub::default(),
@@ -696,8 +699,7 @@ impl Store {
     /// all events.
     pub fn turn_end(&mut self, now: Now, out: &mut Outbox) {
         self.io.advance(now.mono, self.write_back_share());
-        self.pump_searches(now, out);
-        self.pump_read_ahead(now, out);
+        self.pump_reads(now, out);
         self.refuse_for_space(now, out);
         self.drain_admission(now, out);
         self.watch_for_stalls(now, out);

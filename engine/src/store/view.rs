@@ -221,7 +221,13 @@ impl Store {
     /// How far committed reads go: like [`Store::stable_offset`], but also past [decided](Store::set_decided) transactions.
     #[must_use]
     pub fn readable_offset(&self, partition: PartitionId, high_watermark: Offset) -> Option<Offset> {
-        let log = self.find(partition).ok()?;
+        self.readable_offset_at(self.handle_of(partition)?, high_watermark)
+    }
+
+    /// [`Store::readable_offset`] by handle.
+    #[must_use]
+    pub fn readable_offset_at(&self, log: LogHandle, high_watermark: Offset) -> Option<Offset> {
+        let log = self.served(log)?;
         let readable = log.producers.transactions.readable_offset(high_watermark)?;
         Some(readable.max(log.log_start).min(high_watermark))
     }

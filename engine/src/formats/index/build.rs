@@ -18,6 +18,13 @@ struct Open {
     crc: crc32fast::Hasher,
 }
 
+/// Where recent reads began and ended: offsets, each with the position of the batch that holds it or will.
+#[derive(Debug, Clone, Default)]
+struct Bookmarks {
+    marks: [(Offset, Pos); 8],
+    newest: usize,
+}
+
 /// A [`SegmentIndex`] that grows, and the interval at its end that is still open.
 ///
 /// Invariant: `end` and `next` continue the closed intervals and the open one; there is an open interval exactly when
@@ -33,6 +40,8 @@ pub struct IndexBuilder {
     untimed: bool,
     /// A walk goes no further than this offset.
     limit: Option<Offset>,
+    /// They save readers the walk through an interval. Whatever moves a batch replaces the builder, and so drops them.
+    bookmarks: Option<Box<Bookmarks>>,
 }
 
 impl IndexBuilder {
@@ -53,6 +62,7 @@ impl IndexBuilder {
             index,
             open: None,
             limit: None,
+            bookmarks: None,
         }
     }
 
@@ -212,6 +222,23 @@ impl IndexBuilder {
         self.open
             .as_ref()
             .map_or((self.end, self.next), |open| (open.pos, open.first))
+    }
+
+    /// Remembers that the batch with `offset` begins at `pos`, in place of the oldest bookmark.
+    pub(crate) fn bookmark(&mut self, offset: Offset, pos: Pos) {
+        let Bookmarks { marks, newest } = &mut **self.bookmarks.get_or_insert_default();
+        if marks[*newest].0 != offset {
+            *newest = (*newest + 1) % marks.len();
+            marks[*newest] = (offset, pos);
+        }
+    }
+
+    /// The last known position of a batch that begins at or before `offset`.
+    pub(crate) fn bookmark_for(&self, offset: Offset) -> Pos {
+        self.bookmarks.as_ref().map_or(Pos(0), |it| {
+            let before = it.marks.iter().filter(|(at, _)| *at <= offset);
+            before.fold(Pos(0), |last, (_, pos)| last.max(*pos))
+        })
     }
 
     /// Largest timestamp in the segment, -1 for none.

@@ -1,5 +1,7 @@
 //! Locates the bytes of a read, and selects the batches that it returns.
 
+use std::ops::Range;
+
 use super::{B, Blocked, JobResult, Next, ReadSize, TruncationPoint};
 use crate::error::ReadError;
 use crate::formats::batch::{self, HEADER_BYTES};
@@ -9,9 +11,27 @@ use crate::partition::damage::Damage;
 use crate::partition::log::{Listing, Log};
 use crate::partition::old_epochs::Missing;
 use crate::partition::requests::{ReadBytes, ReadRequest};
-use crate::partition::segment::{IndexState, Segment};
+use crate::partition::segment::{IndexState, Segment, Tail};
 use crate::store::truncate::BatchBoundary;
 use crate::types::{Offset, Pos};
+
+/// What a read asks of its log, as in a [`ReadRequest`].
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Span {
+    pub(super) offset: Offset,
+    pub(super) limit: Offset,
+    pub(super) max_bytes: usize,
+}
+
+impl From<&ReadRequest> for Span {
+    fn from(request: &ReadRequest) -> Span {
+        Span {
+            offset: request.offset,
+            limit: request.limit,
+            max_bytes: request.max_bytes,
+        }
+    }
+}
 
 pub(super) fn refuse(error: ReadError) -> Next {
     Next::JobResult(JobResult::Refused(error))
@@ -24,7 +44,7 @@ pub(super) fn refuse_damaged(damage: &Damage) -> Next {
     })
 }
 
-pub(super) fn next_for_bytes(log: &Log, request: &ReadRequest, wanted: ReadSize) -> Next {
+pub(super) fn next_for_bytes(log: &Log, request: Span, wanted: ReadSize) -> Next {
     let (log_start, log_end) = (log.log_start, log.log_end());
     if request.offset < log_start || request.offset > log_end {
         return refuse(ReadError::OutOfRange { log_start, log_end });
@@ -150,36 +170,77 @@ pub(super) fn next_for_missing(missing: Missing) -> Next {
     }
 }
 
-pub(super) fn in_tail(log: &Log, segment: Offset) -> &crate::partition::segment::Tail {
+fn in_tail(log: &Log, segment: Offset) -> &Tail {
     &log.segment(segment).expect("the caller found the segment").tail
 }
 
-pub(super) fn copy_range(tail: &crate::partition::segment::Tail, from: Pos, to: Pos) -> BufSlice {
+pub(super) fn copy_range(tail: &Tail, from: Pos, to: Pos) -> BufSlice {
     let mut buf = AppendBuf::with_capacity((to.0 - from.0) as usize);
     tail.slices(from, to).iter().for_each(|slice| buf.append(slice));
     buf.freeze()
 }
 
 /// Serves a read from memory, without copying or verifying: the batches were checked when appended. Returns `None` if
-/// the batches from `from` on do not lead to the requested offset.
-pub(super) fn memory_bytes(
-    log: &Log,
-    segment: Offset,
-    from: Pos,
-    request: &ReadRequest,
-) -> Option<ReadBytes> {
-    let tail = in_tail(log, segment);
-    let limit = request.limit.min(log.log_end());
-    let mut head = [0; HEADER_BYTES];
+/// `from` is not in memory, or the batches from there on do not lead to the requested offset.
+pub(super) fn memory_bytes(log: &mut Log, segment: Offset, from: Pos, request: Span) -> Option<ReadBytes> {
+    let at = log.segment_at(segment)?;
+    let Segment {
+        tail,
+        index: IndexState::Ready(index),
+        ..
+    } = &log.segments[at]
+    else {
+        return None;
+    };
+    if from < tail.start() {
+        return None;
+    }
+    let from = from.max(index.bookmark_for(request.offset));
+    let (range, next) = select_in_tail(log, tail, from, request)?;
+    let batches = tail.slices(range.start, range.end);
+    if let IndexState::Ready(index) = &mut log.segments[at].index
+        && !batches.is_empty()
+    {
+        // Other readers are likely to begin where this one did, and this one where it ended.
+        if range.start > from {
+            index.bookmark(request.offset, range.start);
+        }
+        index.bookmark(next, range.end);
+    }
+    Some(ReadBytes { batches, next })
+}
+
+/// The headers of the batches in memory from `pos` on.
+fn headers_in(tail: &Tail, mut pos: Pos) -> impl Iterator<Item = batch::BatchHeader> {
+    let mut rest: &[u8] = &[];
+    std::iter::from_fn(move || {
+        if rest.is_empty() {
+            rest = tail.chunk_at(pos);
+        }
+        let mut joined;
+        let mut head = rest;
+        if head.len() < HEADER_BYTES {
+            joined = [0; HEADER_BYTES];
+            let len = tail.copy_to(pos, &mut joined);
+            head = &joined[..len];
+        }
+        let header = batch::peek(head)?;
+        pos = pos.plus(header.size as u64);
+        rest = rest.get(header.size..).unwrap_or_default();
+        Some(header)
+    })
+}
+
+/// The positions of the batches that a read returns, and the offset after them.
+fn select_in_tail(log: &Log, tail: &Tail, from: Pos, request: Span) -> Option<(Range<Pos>, Offset)> {
+    let (limit, has_losses) = (request.limit.min(log.log_end()), log.has_losses());
+    let is_lost = |base| log.damage_at(base).is_some() || !log.may_serve(base, request.offset);
     let (mut pos, mut start, mut next) = (from, None, request.offset);
     let mut reaches_limit = false;
-    while tail.copy_to(pos, &mut head) == HEADER_BYTES {
-        let served = |h: &batch::BatchHeader| {
-            log.damage_at(h.base_offset).is_none() && log.may_serve(h.base_offset, request.offset)
-        };
-        let Some(header) = batch::peek(&head).filter(served) else {
+    for header in headers_in(tail, from) {
+        if has_losses && is_lost(header.base_offset) {
             break;
-        };
+        }
         if header.next_offset() > limit {
             reaches_limit = header.base_offset <= request.offset;
             break;
@@ -194,13 +255,12 @@ pub(super) fn memory_bytes(
             next = header.next_offset();
         }
         pos = end;
+        if start.is_some() && next == limit {
+            break;
+        }
     }
-    let batches = match start {
-        Some(start) => tail.slices(start, pos),
-        None if reaches_limit => Vec::new(),
-        None => return None,
-    };
-    Some(ReadBytes { batches, next })
+    let start = start.or(reaches_limit.then_some(pos))?;
+    Some((start..pos, next))
 }
 
 /// The error for an offset that is missing from the interval that should hold it.

@@ -262,7 +262,7 @@ fn readers_leave_a_bounded_number_of_files_open() {
     let (open, closed): (Vec<_>, Vec<_>) =
         sealed.partition(|s| s.file != crate::partition::segment::FileState::Closed);
     assert!(
-        open.len() <= crate::store::read::MAX_OPEN_SEALED,
+        open.len() <= crate::store::read::open_files::MAX_OPEN_SEALED,
         "{} open",
         open.len()
     );
