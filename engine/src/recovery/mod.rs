@@ -389,15 +389,14 @@ impl Store {
     }
 
     fn adopt(&mut self, log: Log) {
-        self.write_back.dirty += log.counted_dirty();
-        self.write_back.memory += log.memory();
         let leftovers = log.leftovers;
         let no = self.add_log(log);
         if leftovers {
             self.pending_removals.leftovers.push(no);
         }
-        self.adopt_written(no);
-        self.queue_write_back(no);
+        if let Some(log) = self.logs[no.0 as usize].as_deref_mut() {
+            self.write_back.adopt(no, log);
+        }
     }
 
     /// Makes a `Start` record of the new term durable at the journal's end. After that, stale frames of earlier terms

@@ -25,6 +25,7 @@ use crate::partition::requests::Waiting;
 use crate::partition::requests::{AppendRequest, Appended};
 use crate::partition::segment::{FileState, Tail};
 use crate::store::validation::{Checked, Validated};
+use crate::store::writeback::Usage;
 use crate::store::{LogHandle, Outbox, Store, StoreEvent};
 use crate::types::LogNo;
 use crate::types::{LeaderEpoch, Now, Offset, PartitionId, Pos};
@@ -307,7 +308,7 @@ impl Store {
     /// full. Otherwise enough logs with partial blocks would block all appends forever.
     pub(crate) fn has_dirty_room(&self) -> bool {
         let last_blocks = (self.logs.len() * BLOCK) as u64;
-        self.write_back.dirty < self.cfg.dirty_bytes.saturating_add(last_blocks)
+        self.write_back.dirty() < self.cfg.dirty_bytes.saturating_add(last_blocks)
     }
 
     fn try_accept(
@@ -390,7 +391,9 @@ impl Store {
             partition,
             result: Ok(appended),
         });
-        self.allocate_ahead(now, no, out);
+        if let Some(log) = self.logs[no.0 as usize].as_deref_mut() {
+            self.allocator.allocate_ahead(now, no, log, &mut self.ops, out);
+        }
         Ok(Verdict::Accepted)
     }
 
@@ -428,7 +431,7 @@ impl Store {
     ) -> Appended {
         let partition = request.partition;
         let route = self.route(now, no, request, out);
-        let (room_ahead, clock) = (self.has_memory_to_spare(), self.wall_time(now));
+        let (room_ahead, clock) = (self.write_back.has_memory_to_spare(), self.wall_time(now));
         let log = self.logs[no.0 as usize]
             .as_deref_mut()
             .expect("the caller found the log");
@@ -475,8 +478,8 @@ impl Store {
             pos: end,
             next,
         };
-        self.write_back.memory += memory;
-        self.write_back.dirty += end.0 - pos.0;
+        self.write_back.add(Usage::memory(memory));
+        self.write_back.add(Usage::dirty(end.0 - pos.0));
         self.stats.batches += 1;
         self.stats.accepted_bytes += end.0 - pos.0;
         self.io.note_append(now.mono, end.0 - pos.0, request.is_awaited);

@@ -360,7 +360,7 @@ impl Store {
             self.checkpoint.body.append(&mut self.checkpoint.append_times);
             self.checkpoint.body.append(&mut self.checkpoint.compaction);
         }
-        self.checkpoint.drained_at = self.stats.written_back_bytes + self.write_back.dirty;
+        self.checkpoint.drained_at = self.stats.written_back_bytes + self.write_back.dirty();
         self.checkpoint.set_phase(if done {
             Phase::Draining
         } else {

@@ -8,6 +8,7 @@ use crate::maintenance::cleaner::CleanerStats;
 use crate::partition::compaction::{CompactionPolicy, Horizon};
 use crate::partition::log::Log;
 use crate::partition::segment::{FileState, Segment};
+use crate::store::writeback::Usage;
 use crate::store::{Outbox, Pending, Store};
 use crate::types::{LeaderEpoch, LogNo, Now, Offset, PartitionId};
 
@@ -137,7 +138,7 @@ impl Store {
             self.scrub.restart_in(no, &offsets);
             self.write_seal(no, offsets.start, out);
             for old in replaced {
-                self.write_back.memory = self.write_back.memory.saturating_sub(old.tail.memory());
+                self.write_back.remove(Usage::memory(old.tail.memory()));
                 self.open_files.note_closed(no, old.base);
                 if let FileState::Open(file) = old.file {
                     self.close_file(file, out);

@@ -10,6 +10,7 @@ use crate::partition::damage::{Cause, Damage, GivenUp};
 use crate::partition::log::Log;
 use crate::partition::log::LogState;
 use crate::partition::segment::SegmentState;
+use crate::store::writeback::Usage;
 use crate::store::{Outbox, Store};
 use crate::types::{LogNo, Now, Offset, PartitionId};
 
@@ -193,7 +194,7 @@ impl Store {
             log.unnamed_loss = 0;
             let (dirty, leftovers) = (log.counted_dirty(), log.leftovers);
             // The bytes of a fenced log were excluded from write-back and from the dirty limit.
-            self.write_back.dirty += dirty;
+            self.write_back.add(Usage::dirty(dirty));
             if leftovers {
                 self.pending_removals.leftovers.push(no);
             }

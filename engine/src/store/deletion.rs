@@ -13,6 +13,7 @@ use crate::names::SegmentName;
 use crate::partition::log::{Listing, LogState};
 use crate::partition::segment::{FileState, Segment};
 use crate::store::checkpoint::Phase;
+use crate::store::writeback::Usage;
 use crate::store::{Outbox, Pending, Store, StoreEvent};
 use crate::types::{LogNo, Now};
 
@@ -224,8 +225,7 @@ impl Store {
             return;
         };
         self.by_id.remove(&partition);
-        self.write_back.dirty = self.write_back.dirty.saturating_sub(log.counted_dirty());
-        self.write_back.memory = self.write_back.memory.saturating_sub(log.memory());
+        self.write_back.remove(Usage::of(&log));
         for segment in &log.segments {
             if let FileState::Open(file) = segment.file {
                 self.close_file(file, out);

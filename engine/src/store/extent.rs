@@ -84,7 +84,7 @@ impl Store {
             log_backlog: active.map_or(0, |active| active.end().0.saturating_sub(active.durable.0)),
             shard_backlog: self.commit.backlog() + self.runs.backlog(),
             is_awaited: request.is_awaited,
-            is_behind: self.write_back.dirty > self.cfg.burst_bytes / 4 || self.waiting_bytes > 0,
+            is_behind: self.write_back.dirty() > self.cfg.burst_bytes / 4 || self.waiting_bytes > 0,
         };
         match self.write_policy.route(now.mono, batch) {
             route if route != Route::Journal && self.has_durable_name(no, out) => route,
@@ -212,7 +212,7 @@ impl Store {
         let streamed = Progress {
             bytes: self.commit.durable_lsn().0 + self.stats.written_back_bytes,
             writes: 0,
-            is_busy: self.commit.in_flight() + self.write_back.in_flight > 0,
+            is_busy: self.commit.in_flight() + self.write_back.in_flight() > 0,
         };
         self.write_policy
             .observe(now.mono, streamed, self.runs.progress());

@@ -3,6 +3,7 @@
 use crate::journal::commit::Effect;
 use crate::journal::{Body, Record};
 use crate::partition::segment::{FileState, SegmentState};
+use crate::store::writeback::Usage;
 use crate::store::{Outbox, Store, StoreEvent};
 use crate::types::{LogNo, Now, Offset};
 
@@ -73,7 +74,7 @@ impl Store {
                 return;
             };
             log.oldest = segment.next;
-            self.write_back.memory = self.write_back.memory.saturating_sub(segment.tail.memory());
+            self.write_back.remove(Usage::memory(segment.tail.memory()));
             self.replan_reads(now, no, out);
             if let FileState::Open(file) = segment.file {
                 self.close_file(file, out);

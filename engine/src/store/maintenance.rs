@@ -12,6 +12,7 @@ use crate::partition::compaction::Horizon;
 use crate::partition::repair::Repair;
 use crate::partition::repair::in_place::RepairableRange;
 use crate::partition::task::{Purpose, Task};
+use crate::store::writeback::Usage;
 use crate::store::{Outbox, Pending, Store, StoreEvent, report_failure};
 use crate::types::{LogNo, Now, Offset, PartitionId};
 
@@ -358,7 +359,8 @@ impl Store {
                 self.replan_reads(now, no, out);
             }
             Task::TailResized { before, after } => {
-                self.write_back.memory = (self.write_back.memory + after).saturating_sub(before);
+                self.write_back.add(Usage::memory(after));
+                self.write_back.remove(Usage::memory(before));
             }
             Task::Checkpoint => self.request_checkpoint(),
             Task::Read(job, request) => self.read_for_cleaner(now, job, request, out),

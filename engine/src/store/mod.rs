@@ -18,6 +18,7 @@ mod oversized;
 mod pending;
 pub(crate) mod producer_rebuild;
 pub(crate) mod read;
+mod segment_files;
 pub(crate) mod shortage;
 pub(crate) mod shutdown;
 pub(crate) mod small_files;
@@ -55,6 +56,7 @@ pub use crate::partition::requests::{AppendRequest, Appended, ReadBytes, ReadReq
 pub use crate::partition::settings::LogSettings;
 use crate::partition::task::Purpose;
 pub use crate::stats::{StoreGauges, StoreStats};
+use crate::store::allocation::Allocator;
 use crate::store::checkpoint::Checkpointer;
 use crate::store::read::Reads;
 use crate::store::read::open_files::OpenFiles;
@@ -63,7 +65,7 @@ use crate::store::shortage::ShortageWatch;
 use crate::store::shutdown::ShutdownPhase;
 use crate::store::small_files::SmallFiles;
 use crate::store::stall::{Stalls, Wait};
-use crate::store::writeback::WriteBack;
+use crate::store::writeback::{Usage, WriteBack};
 use crate::types::LogNo;
 use crate::types::{LeaderEpoch, Now, Offset, PartitionId, Pos};
 use deletion::PendingRemovals;
@@ -155,6 +157,7 @@ pub struct Store {
     pub(crate) ops: Ops,
     pub(crate) io: IoScheduler,
     pub(crate) write_back: WriteBack,
+    allocator: Allocator,
     write_policy: WritePolicy,
     runs: RunQueue,
     /// Logs whose held records are released at the end of the turn.
@@ -200,6 +203,8 @@ impl Store {
             cleaner: Cleaner::new(cfg.memory_bytes, secret),
             shortages: ShortageWatch::default(),
             write_policy: WritePolicy::new(&cfg),
+            write_back: WriteBack::new(&cfg),
+            allocator: Allocator::default(),
             cfg,
             grain,
             logs: Vec::new(),
@@ -207,7 +212,6 @@ impl Store {
             commit,
             ops,
             io: IoScheduler::new(),
-            write_back: WriteBack::default(),
             runs: RunQueue::default(),
             unblocked: Vec::new(),
             checkpoint,
@@ -565,28 +569,17 @@ impl Store {
                 is_open,
             } => self.recreate_step(now, (log, base), file, is_open, result, out),
             Pending::Allocate { log, base, to } => self.allocated(now, log, base, to, result, out),
-            Pending::WriteBack {
-                log,
-                base,
-                end,
-                bytes,
-                then_sync,
-            } => {
-                if !(then_sync && result.is_ok() && self.sync_written(log, base, end, bytes, out)) {
-                    self.write_back_done(now, log, base, end, bytes, result, out);
+            Pending::WriteBack { piece, then_sync } => {
+                if !(then_sync && result.is_ok() && self.sync_written(piece, out)) {
+                    self.write_back_done(now, piece, result, out);
                 }
             }
-            Pending::SyncWritten {
-                log,
-                base,
-                end,
-                bytes,
-            } => {
+            Pending::SyncWritten { piece } => {
                 if result.is_err() {
                     // Other writes may be lost too, and the next checkpoint's sync would not report the error.
                     self.fence_shard(FenceReason::SyncFailed, out);
                 }
-                self.write_back_done(now, log, base, end, bytes, result, out);
+                self.write_back_done(now, piece, result, out);
             }
             Pending::Extent { extent, end } => self.extent_written(now, extent, end, result, out),
             Pending::SyncName { log, base } => self.name_synced(now, log, base, result, out),
@@ -612,8 +605,6 @@ impl Store {
             | Pending::OpenSegment { log, .. }
             | Pending::Recreate { log, .. }
             | Pending::Allocate { log, .. }
-            | Pending::WriteBack { log, .. }
-            | Pending::SyncWritten { log, .. }
             | Pending::Extent {
                 extent: Run { log, .. },
                 ..
@@ -626,6 +617,7 @@ impl Store {
             | Pending::Read { log, .. }
             | Pending::Superseded { log, .. }
             | Pending::SetAside { log, .. } => Some(*log),
+            Pending::WriteBack { piece, .. } | Pending::SyncWritten { piece } => Some(piece.log),
             Pending::Small { file } => self.small.owner(*file),
             Pending::Journal | Pending::Close { .. } | Pending::Checkpoint | Pending::Remove => None,
             Pending::Task { log, purpose } => (*purpose != Purpose::Inventory).then_some(*log),
@@ -729,7 +721,7 @@ impl Store {
 
     /// Returns whether a full disk blocks the freeing of journal space or memory. This can last indefinitely.
     pub(crate) fn is_out_of_space(&self) -> bool {
-        self.checkpoint.is_full() || self.write_back.full || self.removal.is_full()
+        self.checkpoint.is_full() || self.write_back.is_full() || self.removal.is_full()
     }
 
     /// Whether new records are refused because the disk is full.
@@ -826,7 +818,7 @@ impl Store {
     /// Whether all accepted appends are durable and no data write is in flight.
     pub(crate) fn is_drained(&self) -> bool {
         (self.fenced.is_some() || (self.commit.is_idle() && self.commit.next_wake().is_none()))
-            && self.write_back.in_flight == 0
+            && self.write_back.in_flight() == 0
             && self.runs.is_idle()
             && self.unblocked.is_empty()
     }
@@ -878,7 +870,7 @@ impl Store {
         log.fenced = Some(reason);
         let partition = log.id;
         let pinned = log.pin.is_some();
-        self.write_back.dirty = self.write_back.dirty.saturating_sub(dirty);
+        self.write_back.remove(Usage::dirty(dirty));
         if pinned {
             self.restart_checkpoint();
         }

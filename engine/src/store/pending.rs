@@ -6,6 +6,7 @@ use crate::extents::queue::Run;
 use crate::io::{FileId, FileIds, OpId};
 use crate::maintenance::removal::Rename;
 use crate::partition::task::Purpose;
+use crate::store::writeback::Piece;
 use crate::types::{LogNo, Offset, Pos};
 
 /// The purpose of an operation in flight, which selects the handler of its completion.
@@ -19,21 +20,10 @@ pub(crate) enum Pending {
     OpenSegment { log: LogNo, base: Offset, file: FileId },
     /// Allocating a segment's space up to `to`.
     Allocate { log: LogNo, base: Offset, to: Pos },
-    /// Write-back of a segment up to `end`, followed by a sync if `then_sync`.
-    WriteBack {
-        log: LogNo,
-        base: Offset,
-        end: Pos,
-        bytes: u64,
-        then_sync: bool,
-    },
+    /// Write-back of a piece, followed by a sync if `then_sync`.
+    WriteBack { piece: Piece, then_sync: bool },
     /// The sync after a write-back, which counts as in flight until the sync completes.
-    SyncWritten {
-        log: LogNo,
-        base: Offset,
-        end: Pos,
-        bytes: u64,
-    },
+    SyncWritten { piece: Piece },
     /// A direct write of an extent, up to `end`.
     Extent { extent: Run, end: Pos },
     /// Recreating the file of an open segment, and then allocating its space.

@@ -179,7 +179,9 @@ impl Store {
             }
         }
         // The logs whose accepted bytes had no space may have been deleted.
-        self.write_back.full &= !self.shortages.failed.is_empty();
+        if self.shortages.failed.is_empty() {
+            self.write_back.set_full(false);
+        }
         self.shortages.end_if_over(now.mono);
     }
 }

@@ -19,6 +19,7 @@ use crate::partition::log::Reach;
 use crate::partition::log::{Log, LogState};
 use crate::partition::segment::IndexState;
 use crate::store::read::TruncationPoint;
+use crate::store::writeback::Usage;
 use crate::store::{Outbox, Store, StoreEvent};
 use crate::types::LogNo;
 use crate::types::{LeaderEpoch, Now, Offset, PartitionId, Pos};
@@ -302,15 +303,14 @@ impl Store {
             recorded: true,
         };
         let partition = log.id;
-        let (dirty, memory) = (log.dirty(), log.memory());
+        let before = Usage::of(log);
         let awaited = log.pin.take();
         // An older segment of this name may not be listed yet.
         if !log.lies_outside(offset) && log.segment(offset).is_none() {
             log.stale_indexes.insert(offset);
         }
         let gone = log.begin_at(offset);
-        self.write_back.dirty = self.write_back.dirty.saturating_sub(dirty);
-        self.write_back.memory = self.write_back.memory.saturating_sub(memory);
+        self.write_back.remove(before);
         self.defer_set_aside(no, gone);
         self.replan_reads(now, no, out);
         if awaited.is_some() {
@@ -359,7 +359,7 @@ impl Store {
         let prefix = from_memory.unwrap_or_else(|| prefix.to_vec());
         debug_assert_eq!(prefix.len() as u64, pos.0 - floor.0);
         let partition = log.id;
-        let (dirty, memory) = (log.dirty(), log.memory());
+        let before = Usage::of(log);
         let producers = (!forgets).then(|| log.producers.clone());
         let awaited = log.pin;
         let gone = log.truncate(offset, segment, pos, &prefix);
@@ -370,9 +370,9 @@ impl Store {
         // The indexes of the removed segments are set aside together with them.
         log.stale_indexes
             .retain(|base| !gone.iter().any(|s| s.base == *base));
-        let (dirty_after, memory_after) = (log.dirty(), log.memory());
-        self.write_back.dirty = (self.write_back.dirty + dirty_after).saturating_sub(dirty);
-        self.write_back.memory = (self.write_back.memory + memory_after).saturating_sub(memory);
+        let after = Usage::of(log);
+        self.write_back.add(after);
+        self.write_back.remove(before);
         self.defer_set_aside(no, gone);
         self.replan_reads(now, no, out);
         match takes_awaited {

@@ -147,10 +147,10 @@ impl Store {
     #[must_use]
     pub fn gauges(&self) -> StoreGauges {
         let mut gauges = StoreGauges {
-            dirty_bytes: self.write_back.dirty,
-            memory_bytes: self.write_back.memory,
+            dirty_bytes: self.write_back.dirty(),
+            memory_bytes: self.write_back.memory(),
             frames_in_flight: self.commit.in_flight(),
-            write_backs_in_flight: self.write_back.in_flight,
+            write_backs_in_flight: self.write_back.in_flight(),
             journal_room: self.commit.data_room(),
             ..StoreGauges::default()
         };

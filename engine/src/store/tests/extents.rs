@@ -279,7 +279,7 @@ fn memory_of_replayed_extents_can_be_let_go() {
         0,
         "all of it is in the segment"
     );
-    let held = rig.store.write_back.memory;
+    let held = rig.store.write_back.memory();
     assert!(held <= 100_000, "{held} bytes stay in memory");
     assert_eq!(rig.read_all().len(), count + 4);
 }

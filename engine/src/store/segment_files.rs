@@ -1,0 +1,640 @@
+//! Takes a segment's file from creation to seal: issues the steps that allocation and write-back ask for, and resumes
+//! the work that waited for them.
+
+use crate::error::{AppendError, FenceReason};
+use crate::formats::epochs::{CHECKPOINT_NAME, encode_checkpoint};
+use crate::formats::meta::PartitionMeta;
+use crate::formats::producers::encode_file;
+use crate::io::scheduler::{IoClass, Pace};
+use crate::io::{DiskError, DiskOp, Done, FileClass, FileId};
+use crate::limits::BLOCK;
+use crate::partition::log::{DirState, Listing, LogState};
+use crate::partition::segment::{FileState, SegmentState};
+use crate::store::allocation::{self, Need, lost_with_file};
+use crate::store::shutdown::ShutdownPhase;
+use crate::store::small_files::SmallKind;
+use crate::store::writeback::{Piece, Step, URGENT_SHARE, Usage};
+use crate::store::{Outbox, Pending, Store};
+use crate::types::{LogNo, Now, Offset, PartitionId, Pos};
+
+impl Store {
+    /// Issues the next missing step for the active segment and its waiting appends.
+    pub(crate) fn advance_active_allocation(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+        if let Some(base) = self.log(no).map(|log| log.active().base) {
+            self.advance_allocation(now, no, base, out);
+        }
+    }
+
+    /// Issues the next missing step for the segment at `base`.
+    fn advance_allocation(&mut self, now: Now, no: LogNo, base: Offset, out: &mut Outbox) {
+        let Some(log) = self.logs[no.0 as usize].as_deref_mut() else {
+            return;
+        };
+        // A segment that the shutdown rolled to takes no appends, so it needs no file.
+        if self.fenced.is_some() || (self.stop.is_finishing() && base == log.active().base) {
+            return;
+        }
+        let may_open = self.ops.files.in_use() < self.cfg.open_files;
+        match allocation::need(log, base, may_open, self.shortages.is_probing(no)) {
+            Need::Directory => {
+                log.dir = DirState::Making;
+                let op = self.ops.id(Pending::MakeDir { log: no });
+                out.ops.push((op, DiskOp::MakeDir { path: log.dir() }));
+            }
+            Need::Listing => self.list_segments(no, out),
+            Need::Descriptor => self.allocation_failed(now, no, DiskError::TooManyFiles, out),
+            Need::File { create } => self.open_segment(no, base, create, out),
+            Need::Room { from, to } => {
+                if let Some(op) = allocation::extend(now, log, base, from, to) {
+                    out.ops
+                        .push((self.ops.id(Pending::Allocate { log: no, base, to }), op));
+                }
+            }
+            Need::Nothing => {}
+        }
+    }
+
+    pub(crate) fn directory_made(
+        &mut self,
+        now: Now,
+        no: LogNo,
+        result: Result<Done, DiskError>,
+        out: &mut Outbox,
+    ) {
+        let node = self.cfg.node;
+        let Some(log) = self.log_mut(no) else { return };
+        match result {
+            // The snapshot or journal refers to files in the directory, but it did not exist.
+            Ok(_) if log.expects_dir => {
+                log.dir = DirState::Unknown;
+                self.fence_partition(no, FenceReason::FilesMissing, out);
+            }
+            Err(DiskError::Exists) if log.expects_dir => self.directory_ready(now, no, out),
+            // A crash may have left the directory without `partition.meta`.
+            Ok(_) | Err(DiskError::Exists) => {
+                if result.is_err() && log.listing == Listing::Known {
+                    // An earlier run created the directory but made nothing durable. Its files must not be mistaken for
+                    // segments later.
+                    log.listing = Listing::Unknown;
+                    log.leftovers = true;
+                    log.stale_indexes.extend(log.segments.iter().map(|s| s.base));
+                    self.pending_removals.leftovers.push(no);
+                }
+                let Some(log) = self.log_mut(no) else { return };
+                // A stray partition has no topic name yet, but its bytes must still be written back.
+                let topic_name = match &*log.name {
+                    "" => log.id.topic.to_string(),
+                    name => name.to_owned(),
+                };
+                let meta = PartitionMeta {
+                    topic_name,
+                    partition: log.id,
+                    node_id: node,
+                };
+                let path = format!("{}/partition.meta", log.dir());
+                self.write_small(
+                    no,
+                    SmallKind::PartitionMeta,
+                    FileClass::Meta,
+                    path,
+                    0,
+                    &meta.encode(),
+                    true,
+                    out,
+                );
+            }
+            Err(error) => {
+                log.dir = DirState::Unknown;
+                self.allocation_failed(now, no, error, out);
+            }
+        }
+    }
+
+    /// Continues once the directory and its `partition.meta` exist.
+    pub(crate) fn directory_ready(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+        if let Some(log) = self.log_mut(no) {
+            log.dir = DirState::Made;
+            log.request_epoch_checkpoint();
+        }
+        self.advance_open_segments(now, no, out);
+    }
+
+    /// Advances every segment that is not sealed.
+    pub(crate) fn advance_open_segments(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+        let Some(log) = self.log(no) else { return };
+        let bases: Vec<Offset> = log
+            .segments
+            .iter()
+            .filter(|s| s.state() != SegmentState::Sealed)
+            .map(|s| s.base)
+            .collect();
+        for base in bases {
+            self.advance_allocation(now, no, base, out);
+        }
+    }
+
+    pub(crate) fn open_segment(&mut self, no: LogNo, base: Offset, create: bool, out: &mut Outbox) {
+        let Some(log) = self.logs[no.0 as usize].as_deref_mut() else {
+            return;
+        };
+        let file = self.ops.files.take();
+        let op = self.ops.id(Pending::OpenSegment { log: no, base, file });
+        out.ops.push((op, allocation::open(log, base, file, create)));
+    }
+
+    pub(crate) fn segment_opened(
+        &mut self,
+        now: Now,
+        no: LogNo,
+        base: Offset,
+        file: FileId,
+        result: Result<Done, DiskError>,
+        out: &mut Outbox,
+    ) {
+        let segment = self.log_mut(no).and_then(|log| log.segment_mut(base));
+        let Some(segment) = segment else {
+            // The segment was removed meanwhile by retention, truncation or deletion.
+            match result {
+                Ok(_) => self.close_file(file, out),
+                Err(_) => self.ops.files.release(file),
+            }
+            return;
+        };
+        match result {
+            Ok(done) => {
+                segment.file = FileState::Open(file);
+                if let Done::Opened { len } = done {
+                    segment.found = Pos(len);
+                }
+                if segment.state() == SegmentState::Sealed {
+                    self.note_sealed_open(no, base, out);
+                }
+                self.advance_allocation(now, no, base, out);
+                self.file_became_ready(now, no, base, out);
+            }
+            Err(error) => {
+                segment.file = FileState::Closed;
+                self.ops.files.release(file);
+                self.segment_open_failed(now, no, base, error, out);
+            }
+        }
+    }
+
+    fn segment_open_failed(&mut self, now: Now, no: LogNo, base: Offset, error: DiskError, out: &mut Outbox) {
+        self.abandon_index_load(no, base);
+        let is_missing = matches!(error, DiskError::NotFound | DiskError::DANGLING_LINK)
+            && self.note_missing_segment(now, no, base);
+        self.reads_of_segment_failed(now, no, base, error, out);
+        if is_missing {
+            return;
+        }
+        let segment = self.log(no).and_then(|log| log.segment(base));
+        let is_sealed = segment.is_some_and(|segment| segment.state() == SegmentState::Sealed);
+        if error == DiskError::NotFound {
+            self.recreate_segment(now, no, base, out);
+        } else if error == DiskError::DANGLING_LINK {
+            self.fence_partition(no, FenceReason::FilesMissing, out);
+        } else if is_sealed && error != DiskError::TooManyFiles {
+            // An unreadable sealed segment does not imply that writes fail, so no shortage begins.
+            self.retry_allocation_later(now, no, error, out);
+        } else {
+            self.allocation_failed(now, no, error, out);
+        }
+    }
+
+    /// Recreates the missing file of an unsealed segment whose directory still exists. Bytes that only the file held
+    /// become damage, which another replica may repair. Bytes in memory are written back again.
+    fn recreate_segment(&mut self, now: Now, no: LogNo, base: Offset, out: &mut Outbox) {
+        let Some(log) = self.log(no) else { return };
+        // A reader that received the error may have truncated the segment, or reopened its file.
+        let Some(segment) = log
+            .segment(base)
+            .filter(|segment| segment.file == FileState::Closed)
+        else {
+            return;
+        };
+        let lost = lost_with_file(log, segment);
+        self.note_damage(now, no, lost);
+        self.invalidate_index(no, base);
+        let file = self.ops.files.take();
+        let Some(log) = self.log_mut(no) else { return };
+        let open = allocation::open(log, base, file, true);
+        if let Some(segment) = log.segment_mut(base) {
+            segment.index_distrusted = true;
+            let before = segment.dirty();
+            segment.forget_written();
+            let added = Usage::dirty(segment.dirty() - before);
+            self.write_back.add(added);
+        }
+        let op = self.ops.id(Pending::Recreate {
+            log: no,
+            base,
+            file,
+            is_open: false,
+        });
+        out.ops.push((op, open));
+    }
+
+    /// Handles a completed step of recreating a file. The file gets its former length before any read.
+    pub(crate) fn recreate_step(
+        &mut self,
+        now: Now,
+        (no, base): (LogNo, Offset),
+        file: FileId,
+        is_open: bool,
+        result: Result<Done, DiskError>,
+        out: &mut Outbox,
+    ) {
+        let segment = self.log_mut(no).and_then(|log| log.segment_mut(base));
+        let Some(segment) = segment else { return };
+        let len = segment.end().ceil(BLOCK as u64).0;
+        match result {
+            Ok(_) if is_open => {
+                segment.allocated = Pos(len);
+                self.segment_opened(now, no, base, file, Ok(Done::Opened { len }), out);
+                // Persist the damage, so that the next recovery knows about it.
+                self.request_checkpoint();
+            }
+            Ok(_) => {
+                let op = self.ops.id(Pending::Recreate {
+                    log: no,
+                    base,
+                    file,
+                    is_open: true,
+                });
+                out.ops.push((op, DiskOp::Allocate { file, pos: 0, len }));
+            }
+            Err(error) => {
+                segment.file = FileState::Closed;
+                match is_open {
+                    true => self.close_file(file, out),
+                    false => self.ops.files.release(file),
+                }
+                self.abandon_index_load(no, base);
+                self.reads_of_segment_failed(now, no, base, error, out);
+                match error {
+                    DiskError::NoSpace | DiskError::TooManyFiles => {
+                        self.allocation_failed(now, no, error, out);
+                    }
+                    _ => self.fence_partition(no, FenceReason::FilesMissing, out),
+                }
+            }
+        }
+    }
+
+    pub(crate) fn allocated(
+        &mut self,
+        now: Now,
+        no: LogNo,
+        base: Offset,
+        to: Pos,
+        result: Result<Done, DiskError>,
+        out: &mut Outbox,
+    ) {
+        let Some(log) = self.log_mut(no) else { return };
+        let Some(segment) = log.segment_mut(base) else {
+            return;
+        };
+        let error = result.err();
+        let has_space = allocation::extended(segment, to, error);
+        if let Some(error) = error {
+            self.allocation_failed(now, no, error, out);
+        } else {
+            log.is_displaced &= log.lacks_allocated_space();
+            self.write_back.set_full(false);
+            self.shortages.log_recovered(no);
+        }
+        if has_space {
+            self.segment_written(no, base, out);
+            self.file_became_ready(now, no, base, out);
+        }
+    }
+
+    /// Resumes the work that waited for a segment's file to be opened or extended.
+    fn file_became_ready(&mut self, now: Now, no: LogNo, base: Offset, out: &mut Outbox) {
+        self.queue_write_back(no);
+        self.drain_waiting(now, no, out);
+        self.resume_load(now, no, base, out);
+        self.resume_reads(now, no, base, out);
+    }
+
+    /// Resumes a truncation, deletion, segment removal or producer rebuild that waited for the log's I/O. Called after
+    /// each of the log's completions is handled.
+    pub(crate) fn resume_after_io(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+        self.advance_truncation(now, no, out);
+        self.advance_drop(now, no, out);
+        self.set_aside_below(now, no, out);
+        self.rebuild_producers(now, no, out);
+    }
+
+    /// Handles a failure to get a directory, file or space. Waiting appends fail; accepted bytes wait for a retry.
+    pub(crate) fn allocation_failed(&mut self, now: Now, no: LogNo, error: DiskError, out: &mut Outbox) {
+        self.shortages.log_failed(now.mono, no, error);
+        self.retry_allocation_later(now, no, error, out);
+    }
+
+    fn retry_allocation_later(&mut self, now: Now, no: LogNo, error: DiskError, out: &mut Outbox) {
+        let Some(log) = self.logs[no.0 as usize].as_deref_mut() else {
+            return;
+        };
+        self.allocator.back_off(now, no, log, error);
+        if error == DiskError::NoSpace {
+            if allocation::has_unwritten(log) {
+                self.write_back.set_full(true);
+            }
+            self.carry_unallocated_bytes(no);
+        }
+        self.refuse_waiting(no, &AppendError::of_allocation(error), out);
+    }
+
+    /// Retries the failed allocations of logs that have accepted bytes.
+    pub(crate) fn retry_allocations(&mut self, now: Now, out: &mut Outbox) {
+        for no in self.allocator.take_retries(now, &self.logs) {
+            self.advance_open_segments(now, no, out);
+            self.queue_write_back(no);
+        }
+    }
+
+    /// Makes the partition's next append allocate its space first, so that it meets a fault injected into the
+    /// segment's file. The space itself is kept.
+    pub fn forget_preallocation(&mut self, partition: PartitionId) {
+        if let Some(log) = self.find_no(partition).and_then(|no| self.log_mut(no)) {
+            log.place_step = 1;
+            let active = log.active_mut();
+            active.allocated = active.allocated.min(active.end());
+        }
+    }
+
+    pub(crate) fn close_file(&mut self, file: FileId, out: &mut Outbox) {
+        let op = self.ops.id(Pending::Close { file });
+        out.ops.push((op, DiskOp::Close { file }));
+    }
+
+    /// Queues a log for write-back when it has something worth writing.
+    pub(crate) fn queue_write_back(&mut self, no: LogNo) {
+        if let Some(log) = self.logs[no.0 as usize].as_deref_mut() {
+            self.write_back.enqueue(no, log);
+        }
+    }
+
+    /// Issues the write-backs that the scheduler allows now.
+    pub(crate) fn pump_write_back(&mut self, now: Now, out: &mut Outbox) {
+        if self.fenced.is_some() || matches!(self.stop, ShutdownPhase::Finished) {
+            return;
+        }
+        while self.write_back.has_queued()
+            && self.write_back_pace().is_some()
+            && let Some((no, bases)) = self.write_back.dequeue(&mut self.logs)
+        {
+            for base in bases {
+                self.write_back_segment(now, no, base, out);
+            }
+        }
+        self.write_back.evict(&mut self.logs);
+    }
+
+    fn write_back_pace(&self) -> Option<Pace> {
+        let pace = self
+            .io
+            .write_back_pace(self.cfg.calm_bytes, self.cfg.write_back_depth);
+        pace.filter(|pace| self.write_back.in_flight() < pace.depth)
+    }
+
+    /// Returns when paced write-back must resume even without an event.
+    pub(crate) fn write_back_due(&self) -> Option<u64> {
+        let waits = self.write_back.has_queued() && self.write_back.in_flight() == 0;
+        if !waits || self.fenced.is_some() || self.stop == ShutdownPhase::Finished {
+            return None;
+        }
+        self.io.write_back_due()
+    }
+
+    /// Returns the write-back bytes allowed per byte of a busy journal.
+    pub(crate) fn write_back_share(&self) -> f64 {
+        if self.is_stopping() {
+            return URGENT_SHARE;
+        }
+        let draining = self.checkpoint.left_to_drain(self.stats.written_back_bytes);
+        self.write_back.share(&self.commit, draining)
+    }
+
+    fn write_back_segment(&mut self, now: Now, no: LogNo, base: Offset, out: &mut Outbox) {
+        loop {
+            self.pass_extents(no, base, out);
+            let Some(pace) = self.write_back_pace() else {
+                return;
+            };
+            let log = self.logs[no.0 as usize].as_deref_mut();
+            let Some(segment) = log.and_then(|log| log.segment_mut(base)) else {
+                return;
+            };
+            let (piece, write) = match self.write_back.next_step(no, segment, pace.piece) {
+                Some(Step::Write(piece, write)) => (piece, write),
+                Some(Step::Allocate) => return self.advance_allocation(now, no, base, out),
+                Some(Step::Seal) => return self.truncate_file(no, base, out),
+                None => return,
+            };
+            // A separate sync distinguishes a bad sector, which fences the partition, from a failed flush, which fences
+            // the shard. After a small write the sync would cost more than it saves.
+            let then_sync = pace.sync && piece.bytes >= self.cfg.calm_bytes / 2;
+            self.schedule(
+                IoClass::WriteBack,
+                Pending::WriteBack { piece, then_sync },
+                write,
+                out,
+            );
+            self.io.dispatch(&mut out.ops);
+        }
+    }
+
+    /// Flushes a written piece from the device cache, so that the next journal frame does not have to. Returns `false`
+    /// if the sync is no longer useful.
+    pub(crate) fn sync_written(&mut self, piece: Piece, out: &mut Outbox) -> bool {
+        let segment = self.log(piece.log).and_then(|log| log.segment(piece.base));
+        let segment = segment.filter(|_| self.fenced.is_none());
+        let Some(FileState::Open(file)) = segment.map(|segment| segment.file) else {
+            return false;
+        };
+        out.ops
+            .push((self.ops.id(Pending::SyncWritten { piece }), DiskOp::Sync { file }));
+        true
+    }
+
+    pub(crate) fn write_back_done(
+        &mut self,
+        now: Now,
+        piece: Piece,
+        result: Result<Done, DiskError>,
+        out: &mut Outbox,
+    ) {
+        let no = piece.log;
+        let log = self.logs[no.0 as usize].as_deref_mut();
+        let Some(before) = self.write_back.end(piece, log, result.is_ok()) else {
+            return;
+        };
+        match result {
+            Ok(_) => {
+                self.stats.written_back_bytes += piece.bytes;
+                self.stats.write_backs += 1;
+                self.written_moved(no, piece.base, before, out);
+            }
+            // The bytes are in memory and in the journal: they are written again when there is space.
+            Err(DiskError::NoSpace) => self.allocation_failed(now, no, DiskError::NoSpace, out),
+            Err(_) => self.fence_partition(no, FenceReason::SegmentFailed, out),
+        }
+        self.queue_write_back(no);
+    }
+
+    /// Continues after a segment's written position has advanced from `before`.
+    pub(crate) fn written_moved(&mut self, no: LogNo, base: Offset, before: Pos, out: &mut Outbox) {
+        let Some(log) = self.logs[no.0 as usize].as_deref_mut() else {
+            return;
+        };
+        self.write_back.mark_clean(no, log, base, before);
+        self.segment_written(no, base, out);
+    }
+
+    /// Follows up on write-back progress: writes epochs and index blocks, seals the segment, and releases a waiting
+    /// checkpoint.
+    fn segment_written(&mut self, no: LogNo, base: Offset, out: &mut Outbox) {
+        self.write_epochs(no, out);
+        self.write_index_blocks(no, base, out);
+        self.truncate_file(no, base, out);
+        self.unpin(no);
+    }
+
+    /// Gives a sealing segment's file its exact length, if all of its bytes are written.
+    fn truncate_file(&mut self, no: LogNo, base: Offset, out: &mut Outbox) {
+        // Segments seal in order, so the unsealed ones are always a suffix of the log.
+        let log = self.log_mut(no).filter(|log| log.first_unsealed() == Some(base));
+        if let Some(segment) = log.and_then(|log| log.segment_mut(base))
+            && segment.needs_final_truncation()
+            && let FileState::Open(file) = segment.file
+        {
+            segment.cutting = true;
+            let len = segment.end().0;
+            let op = self.ops.id(Pending::TruncateFile { log: no, base });
+            out.ops.push((op, DiskOp::Resize { file, len }));
+        }
+    }
+
+    pub(crate) fn file_truncated(
+        &mut self,
+        no: LogNo,
+        base: Offset,
+        result: Result<Done, DiskError>,
+        out: &mut Outbox,
+    ) {
+        let segment = self.log_mut(no).and_then(|log| log.segment_mut(base));
+        let Some(segment) = segment.filter(|s| s.state() == SegmentState::Sealing) else {
+            return;
+        };
+        segment.cutting = false;
+        if result.is_err() {
+            self.fence_partition(no, FenceReason::SegmentFailed, out);
+            return;
+        }
+        segment.set_state(SegmentState::Sealed);
+        self.write_seal(no, base, out);
+        self.checkpoint.sealed.push((no, base));
+        // The next segment may have waited for this one to seal.
+        self.queue_write_back(no);
+        self.unpin(no);
+    }
+
+    /// Closes the active segment for appends and opens the next one in memory; its files follow before the first append.
+    pub(crate) fn roll(&mut self, no: LogNo, out: &mut Outbox) {
+        let Some(log) = self.log_mut(no) else { return };
+        let id = log.id;
+        let next = log.log_end();
+        if next == log.active().base {
+            return;
+        }
+        let producers = encode_file(id, next, &log.producers);
+        let path = log.path(next, "producers");
+        let base = log.active().base;
+        log.active_mut().set_state(SegmentState::Sealing);
+        log.push_segment(next);
+        // Files that an earlier run left above this segment now lie between two live segments.
+        let unlisted = log.listing != Listing::Known && !log.leftovers;
+        log.leftovers |= unlisted;
+        let useless = log.producers.is_empty() || log.producers.is_stale();
+        if unlisted {
+            self.pending_removals.leftovers.push(no);
+        }
+        if !useless {
+            self.write_small(
+                no,
+                SmallKind::Producers { segment: next },
+                FileClass::Epochs,
+                path,
+                0,
+                &producers,
+                true,
+                out,
+            );
+        }
+        // If the last block is already written, only the file's truncation remains.
+        self.segment_written(no, base, out);
+        self.queue_write_back(no);
+    }
+
+    /// Writes the leader epoch checkpoint file if the epochs have changed.
+    pub(crate) fn write_epochs(&mut self, no: LogNo, out: &mut Outbox) {
+        let Some(log) = self.log_mut(no) else { return };
+        if !log.epochs_dirty || log.dir != DirState::Made {
+            return;
+        }
+        let bytes = encode_checkpoint(log.id, log.epochs.iter());
+        let path = format!("{}/{CHECKPOINT_NAME}", log.dir());
+        if self.small.is_writing(no, SmallKind::Epochs) {
+            return;
+        }
+        if let Some(log) = self.log_mut(no) {
+            log.epochs_dirty = false;
+        }
+        self.write_small(
+            no,
+            SmallKind::Epochs,
+            FileClass::Epochs,
+            path,
+            0,
+            &bytes,
+            true,
+            out,
+        );
+    }
+
+    /// Makes the partition's next batch the first of a segment, and returns that segment's base.
+    pub fn begin_segment(&mut self, partition: PartitionId, out: &mut Outbox) -> Option<Offset> {
+        let no = self
+            .find_no(partition)
+            .filter(|_| self.fenced.is_none() && !self.is_stopping())?;
+        self.log(no)
+            .filter(|log| log.served && log.fenced.is_none() && log.state == LogState::Open)?;
+        self.roll(no, out);
+        Some(self.log(no)?.active().base)
+    }
+
+    /// Seals a segment that has a committed batch, and evicts it, so that reads meet a fault injected into its file.
+    /// Repeat the call until it returns true.
+    pub fn evict_segment(&mut self, partition: PartitionId, base: Offset, out: &mut Outbox) -> bool {
+        let Some(log) = self.find_no(partition).and_then(|no| self.log_mut(no)) else {
+            return true;
+        };
+        let committed = log.high_watermark;
+        let Some(segment) = log.segment_mut(base) else {
+            return true;
+        };
+        match segment.state() {
+            SegmentState::Active if committed > base => _ = self.begin_segment(partition, out),
+            SegmentState::Sealed if committed >= segment.next => {
+                let freed = segment.tail.release();
+                self.write_back.remove(Usage::memory(freed));
+                return true;
+            }
+            _ => {}
+        }
+        false
+    }
+}
