@@ -38,7 +38,7 @@ pub struct StoreConfig {
     pub burst_bytes: u64,
     /// The minimum size of a large batch; `usize::MAX` sends all batches through the journal.
     pub extent_bytes: usize,
-    /// Write-back pieces are at least this large unless a smaller one pins the checkpoint.
+    /// A log is written back once it has between half of this and this many unwritten bytes, or for a checkpoint.
     pub write_back_bytes: u64,
     /// Write-back operations in flight at once.
     pub write_back_depth: usize,

@@ -183,6 +183,14 @@ impl Now {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogNo(pub u32);
 
+/// Lowers `threshold` by up to `spread`, so that evenly loaded partitions do not reach it together. Multiples of the
+/// golden ratio distribute any run of consecutive numbers evenly.
+#[inline]
+pub(crate) fn staggered(threshold: u64, spread: u64, number: u32) -> u64 {
+    let fraction = number.wrapping_mul(0x9e37_79b9);
+    threshold - ((u128::from(spread) * u128::from(fraction)) >> u32::BITS) as u64
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -11,7 +11,7 @@ use crate::partition::damage::{Cause, Damage};
 use crate::partition::log::{DirState, Listing, Log, LogState};
 use crate::partition::segment::{FileState, IndexState, Segment, SegmentState};
 use crate::store::{Ops, Outbox, Pending};
-use crate::types::{LogNo, Now, Offset, Pos};
+use crate::types::{LogNo, Now, Offset, Pos, staggered};
 
 const B: u64 = BLOCK as u64;
 /// Largest step by which a segment is allocated ahead of need.
@@ -52,7 +52,8 @@ impl Allocator {
     pub(crate) fn allocate_ahead(&self, now: Now, no: LogNo, log: &mut Log, ops: &mut Ops, out: &mut Outbox) {
         let active = log.active();
         let left = active.allocated.0.saturating_sub(active.end().0);
-        if left >= log.place_step / 2 || active.allocating.is_some() || log.state != LogState::Open {
+        let margin = staggered(log.place_step / 2, log.place_step / 4, no.0);
+        if left >= margin || active.allocating.is_some() || log.state != LogState::Open {
             return;
         }
         let (base, from) = (active.base, active.allocated);

@@ -437,6 +437,7 @@ impl Store {
             // A separate sync distinguishes a bad sector, which fences the partition, from a failed flush, which fences
             // the shard. After a small write the sync would cost more than it saves.
             let then_sync = pace.sync && piece.bytes >= self.cfg.calm_bytes / 2;
+            self.io.note_write_back(piece.bytes, self.write_back.dirty());
             self.schedule(
                 IoClass::WriteBack,
                 Pending::WriteBack { piece, then_sync },

@@ -15,6 +15,7 @@ mod lifecycle;
 mod liveness;
 mod old_epochs;
 mod oversized;
+mod pacing;
 mod plain;
 mod producer_limit;
 mod progress;

@@ -18,7 +18,7 @@ use crate::io::DiskOp;
 use crate::journal::commit::Commit;
 use crate::partition::log::Log;
 use crate::partition::segment::{FileState, Segment, SegmentState};
-use crate::types::{LogNo, Offset, Pos};
+use crate::types::{LogNo, Offset, Pos, staggered};
 
 /// Write-back bytes per journal byte, at the lowest and the highest urgency. Write-back keeps up with appends somewhere
 /// in between.
@@ -146,7 +146,8 @@ impl WriteBack {
     /// Queues a log if it has something worth writing.
     #[inline]
     pub(crate) fn enqueue(&mut self, no: LogNo, log: &mut Log) {
-        if !log.queued && is_due(log, self.due_bytes) && log.may_write_back() {
+        let due_bytes = staggered(self.due_bytes, self.due_bytes / 2, no.0);
+        if !log.queued && is_due(log, due_bytes) && log.may_write_back() {
             log.queued = true;
             self.queue.push_back(no);
         }

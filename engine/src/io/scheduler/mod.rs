@@ -7,6 +7,7 @@ mod backoff;
 mod device;
 mod duty;
 mod job;
+mod pacer;
 #[cfg(test)]
 mod tests;
 
@@ -17,6 +18,7 @@ pub use device::DeviceQueue;
 use device::Ticket;
 use duty::DutyCycle;
 use job::Job;
+use pacer::Pacer;
 
 use crate::io::{Completion, DiskOp, Done, OpId};
 use crate::limits::BLOCK;
@@ -102,6 +104,7 @@ pub(crate) struct IoScheduler {
     device: DeviceQueue,
     duty: DutyCycle,
     backoff: Backoff,
+    pacer: Pacer,
     now: u64,
     classes: [Class; WEIGHTS.len()],
     virtual_time: f64,
@@ -131,6 +134,7 @@ impl IoScheduler {
             device: DeviceQueue::default(),
             duty: DutyCycle::default(),
             backoff: Backoff::default(),
+            pacer: Pacer::default(),
             now: 0,
             classes: WEIGHTS.map(|weight| Class {
                 weight,
@@ -278,20 +282,34 @@ impl IoScheduler {
         if self.is_queued(IoClass::WriteBack) {
             return None;
         }
-        match self.journal.is_empty() && self.classes[IoClass::WriteBack as usize].weight <= 1.0 {
-            true => Some(self.journal_done_at + QUIET_NS),
-            false => self.earliest_start(IoClass::WriteBack as usize),
-        }
+        let due = match self.journal.is_empty() && !self.is_write_back_urgent() {
+            true => self.journal_done_at + QUIET_NS,
+            false => self.earliest_start(IoClass::WriteBack as usize)?,
+        };
+        Some(match self.is_write_back_paced() {
+            true => due.max(self.pacer.due()),
+            false => due,
+        })
+    }
+
+    fn is_write_back_urgent(&self) -> bool {
+        self.classes[IoClass::WriteBack as usize].weight > 1.0
+    }
+
+    /// Whether write-back follows the producers in small pieces.
+    fn is_write_back_paced(&self) -> bool {
+        !self.is_write_back_urgent() && (self.journal.is_empty() || self.is_light) && self.is_contended()
     }
 
     pub(crate) fn write_back_pace(&self, calm_bytes: u64, depth: usize) -> Option<Pace> {
         self.write_back_due().filter(|due| *due <= self.now)?;
-        let sync = self.journal.is_empty() && self.classes[IoClass::WriteBack as usize].weight <= 1.0;
-        Some(match sync && self.is_contended() {
+        let sync = self.journal.is_empty() && !self.is_write_back_urgent();
+        Some(match self.is_write_back_paced() {
+            // One piece costs the next journal write less than a sync in its way would.
             true => Pace {
                 piece: calm_bytes,
                 depth: 1,
-                sync,
+                sync: sync && self.pacer.has_written(),
             },
             false => Pace {
                 piece: self.piece().min(MAX_WRITE),
@@ -299,6 +317,11 @@ impl IoScheduler {
                 sync,
             },
         })
+    }
+
+    /// Records an issued write-back, and the dirty bytes at that time.
+    pub(crate) fn note_write_back(&mut self, bytes: u64, backlog: u64) {
+        self.pacer.spend(bytes, backlog);
     }
 
     /// Adds a journal operation to `ops` at once, and queues any other for `dispatch`.
@@ -426,6 +449,7 @@ impl IoScheduler {
             }
             self.catch_up_bytes -= catch_up_bytes;
             self.add_credit(bytes + SYNC_COST);
+            self.pacer.earn(now, bytes);
         }
         let Some(mut flight) = self.flights.remove(&op) else {
             return Some(completion);

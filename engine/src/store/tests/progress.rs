@@ -26,7 +26,7 @@ fn take_all(rig: &mut Rig, wanted: usize) {
     }
 }
 
-fn more_partitions(rig: &mut Rig, count: u32) -> Vec<PartitionId> {
+pub(super) fn more_partitions(rig: &mut Rig, count: u32) -> Vec<PartitionId> {
     let ids: Vec<PartitionId> = (0..count)
         .map(|index| PartitionId {
             topic: P.topic,
@@ -34,7 +34,7 @@ fn more_partitions(rig: &mut Rig, count: u32) -> Vec<PartitionId> {
         })
         .collect();
     for id in &ids {
-        rig.store.create(*id, "topic", settings());
+        rig.store.create(*id, "topic", rig.settings.clone());
         rig.call(|store, now, out| store.begin_epoch(now, 1, *id, LeaderEpoch(1), out));
     }
     rig.settle();
