@@ -89,6 +89,15 @@ struct InFlightOp {
     is_shrink: bool,
 }
 
+#[derive(Debug)]
+struct JournalWrite {
+    id: OpId,
+    bytes: u64,
+    /// The catch-up bytes that it accounts for.
+    catch_up_bytes: u64,
+    since: u64,
+}
+
 /// The current limits for write-back.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Pace {
@@ -110,16 +119,18 @@ pub(crate) struct IoScheduler {
     virtual_time: f64,
     /// The next operation, which waits for its ticket to be admitted.
     next: Option<(InFlightOp, DiskOp)>,
+    /// Background operations that are queued or in flight. Most turns have none.
+    jobs: usize,
+    /// How many of them delete.
+    deletions: usize,
     flights: BTreeMap<OpId, InFlightOp>,
-    /// Journal writes in flight, with their size and start time.
-    journal: BTreeMap<OpId, (u64, u64)>,
+    /// Journal writes in flight, oldest first.
+    journal: Vec<JournalWrite>,
     journal_done_at: u64,
     /// When the journal's current uninterrupted busy period began.
     busy_since: u64,
-    /// Catch-up bytes that are accepted but not durable, and how many of them each journal write in flight accounts
-    /// for.
+    /// Catch-up bytes that are accepted but not durable.
     catch_up_bytes: u64,
-    catch_up_in_flight: BTreeMap<OpId, u64>,
     /// Whether producers put little into the last journal write. They then gain more from an idle device than from a
     /// fair share.
     is_light: bool,
@@ -142,12 +153,13 @@ impl IoScheduler {
             }),
             virtual_time: 0.0,
             next: None,
+            jobs: 0,
+            deletions: 0,
             flights: BTreeMap::new(),
-            journal: BTreeMap::new(),
+            journal: Vec::new(),
             journal_done_at: 0,
             busy_since: 0,
             catch_up_bytes: 0,
-            catch_up_in_flight: BTreeMap::new(),
             is_light: true,
             appended: 0,
             shrink_bytes: SHRINK_RANGE.0,
@@ -162,6 +174,9 @@ impl IoScheduler {
     pub(crate) fn advance(&mut self, now: u64, write_back_weight: f64) {
         self.now = now;
         self.classes[IoClass::WriteBack as usize].weight = write_back_weight;
+        if self.jobs == 0 {
+            return;
+        }
         for flight in self
             .flights
             .values_mut()
@@ -176,8 +191,9 @@ impl IoScheduler {
     }
 
     /// Records an accepted append. One that no producer waits for is catch-up.
+    #[inline]
     pub(crate) fn note_append(&mut self, now: u64, bytes: u64, is_awaited: bool) {
-        self.appended += if self.is_deleting() { bytes } else { 0 };
+        self.appended += if self.deletions > 0 { bytes } else { 0 };
         if !is_awaited {
             self.catch_up_bytes += bytes;
             return;
@@ -236,7 +252,7 @@ impl IoScheduler {
             return self.device.limit() * IDLE_FACTOR;
         }
         let urgency = self.classes[IoClass::WriteBack as usize].weight.max(1.0);
-        let journal: u64 = self.journal.values().map(|(bytes, _)| bytes).sum();
+        let journal: u64 = self.journal.iter().map(|write| write.bytes).sum();
         ((self.device.limit() as f64 * urgency * urgency) as u64).max(2 * journal)
     }
 
@@ -258,14 +274,6 @@ impl IoScheduler {
                 .next_multiple_of(BLOCK as u64),
             false => SHRINK_RANGE.1,
         }
-    }
-
-    fn is_deleting(&self) -> bool {
-        self.is_queued(IoClass::Deletion)
-            || self
-                .flights
-                .values()
-                .any(|flight| flight.job.class == IoClass::Deletion)
     }
 
     pub(crate) fn is_queued(&self, class: IoClass) -> bool {
@@ -334,6 +342,8 @@ impl IoScheduler {
         // An idle class does not accumulate a lead over the others.
         state.virtual_time = state.virtual_time.max(self.virtual_time);
         state.queue.push_back(Job::new(id, class, op));
+        self.jobs += 1;
+        self.deletions += usize::from(class == IoClass::Deletion);
     }
 
     pub(crate) fn note_journal_write(&mut self, id: OpId, op: &DiskOp) {
@@ -343,10 +353,13 @@ impl IoScheduler {
             if self.journal.is_empty() && self.now >= self.journal_done_at + QUIET_NS {
                 self.busy_since = self.now;
             }
-            self.journal.insert(id, (bytes, self.now));
-            let catch_up_bytes = self.catch_up_bytes - self.catch_up_in_flight.values().sum::<u64>();
-            self.catch_up_in_flight
-                .extend((catch_up_bytes > 0).then_some((id, catch_up_bytes)));
+            let accounted: u64 = self.journal.iter().map(|write| write.catch_up_bytes).sum();
+            self.journal.push(JournalWrite {
+                id,
+                bytes,
+                catch_up_bytes: self.catch_up_bytes - accounted,
+                since: self.now,
+            });
         }
     }
 
@@ -357,7 +370,7 @@ impl IoScheduler {
         let pauses = class != IoClass::WriteBack as usize && self.is_contended();
         let pause = self.duty.paused_until(self.now).filter(|_| pauses);
         let pause_end = state.resumes_at.max(pause.unwrap_or(0));
-        match self.journal.values().next() {
+        match self.journal.first() {
             // A synced write leaves the device idle between its steps, which one read can use.
             Some(_) if class == IoClass::Read as usize && self.flights.is_empty() && self.next.is_none() => {
                 Some(pause_end)
@@ -365,8 +378,8 @@ impl IoScheduler {
             Some(_) if class == IoClass::Read as usize || class == IoClass::CatchUp as usize => {
                 Some(pause_end.max(self.busy_since + YIELD_NS))
             }
-            Some((_, since)) if state.credit <= 0.0 => {
-                (class != IoClass::Scrub as usize).then_some(since + HUNG_NS)
+            Some(oldest) if state.credit <= 0.0 => {
+                (class != IoClass::Scrub as usize).then_some(oldest.since + HUNG_NS)
             }
             _ => Some(pause_end),
         }
@@ -412,7 +425,14 @@ impl IoScheduler {
     }
 
     /// Issues the operations that may start now. Call after the turn's journal writes are issued.
+    #[inline]
     pub(crate) fn dispatch(&mut self, ops: &mut Vec<(OpId, DiskOp)>) {
+        if self.jobs > self.flights.len() {
+            self.dispatch_waiting(ops);
+        }
+    }
+
+    fn dispatch_waiting(&mut self, ops: &mut Vec<(OpId, DiskOp)>) {
         while let Some((mut flight, op)) = self.next.take().or_else(|| self.pick()) {
             let is_admitted = flight
                 .ticket
@@ -433,13 +453,18 @@ impl IoScheduler {
     pub(crate) fn complete(&mut self, now: u64, completion: Completion) -> Option<Completion> {
         self.now = now;
         let op = completion.op;
-        if let Some((bytes, since)) = self.journal.remove(&op) {
+        if let Some(at) = self.journal.iter().position(|write| write.id == op) {
+            let JournalWrite {
+                bytes,
+                catch_up_bytes,
+                since,
+                ..
+            } = self.journal.remove(at);
             tracing::trace!(
                 op = op.0,
                 micros = now.saturating_sub(since) / 1000,
                 "journal write completed"
             );
-            let catch_up_bytes = self.catch_up_in_flight.remove(&op).unwrap_or(0);
             self.is_light = bytes.saturating_sub(catch_up_bytes) < SYNC_COST;
             if bytes < SYNC_COST {
                 self.backoff.observe(now.saturating_sub(since));
@@ -450,6 +475,7 @@ impl IoScheduler {
             self.catch_up_bytes -= catch_up_bytes;
             self.add_credit(bytes + SYNC_COST);
             self.pacer.earn(now, bytes);
+            return Some(completion);
         }
         let Some(mut flight) = self.flights.remove(&op) else {
             return Some(completion);
@@ -473,6 +499,9 @@ impl IoScheduler {
             self.classes[flight.job.class as usize]
                 .queue
                 .push_front(flight.job);
+        } else {
+            self.jobs -= 1;
+            self.deletions -= usize::from(flight.job.class == IoClass::Deletion);
         }
         Some(Completion { op, result: result? })
     }
@@ -500,6 +529,9 @@ impl IoScheduler {
     }
 
     pub(crate) fn next_wake(&self) -> Option<u64> {
+        if self.jobs == 0 {
+            return None;
+        }
         let counted = self.flights.values().filter(|flight| flight.ticket.is_some());
         let overdue = counted.map(|flight| flight.since + HUNG_NS).min();
         let start = match self.next {
