@@ -66,7 +66,7 @@ pub(crate) enum Step {
     Announced { len: usize },
     /// A frame of this length has started.
     Started { len: usize },
-    /// A frame is complete.
+    /// A frame is complete. It may have started in the same step.
     Whole(BufSlice),
     /// There is no room to begin the next frame.
     Blocked,
@@ -190,7 +190,7 @@ impl Assembler {
         match self.protocol.frame_len(&self.start, max) {
             Err(error) => Step::Garbage(error),
             Ok(None) => Step::More,
-            Ok(Some(len)) if self.has_credit(len, data.len()) => self.begin(len, room),
+            Ok(Some(len)) if self.has_credit(len, data.len()) => self.begin(len, data, room),
             Ok(Some(len)) if data.is_empty() || room(self.deposit() + data.len()) => {
                 self.start.extend_from_slice(std::mem::take(data));
                 Step::Announced { len }
@@ -209,7 +209,7 @@ impl Assembler {
         Step::Whole(buf.freeze())
     }
 
-    fn begin(&mut self, len: usize, room: impl FnOnce(usize) -> bool) -> Step {
+    fn begin(&mut self, len: usize, data: &mut &[u8], room: impl FnOnce(usize) -> bool) -> Step {
         if !room(len) {
             return Step::Blocked;
         }
@@ -221,8 +221,12 @@ impl Assembler {
         buf.append(&self.start);
         self.start.clear();
         self.start.shrink_to(HEADER);
-        self.frame = Some((buf, len));
-        Step::Started { len }
+        let Some(rest) = data.split_off(..len - buf.len()) else {
+            self.frame = Some((buf, len));
+            return Step::Started { len };
+        };
+        append(&mut buf, len, rest);
+        self.finish(buf)
     }
 }
 

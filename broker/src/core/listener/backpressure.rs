@@ -92,10 +92,15 @@ impl<S> Listener<S> {
     }
 
     /// Resumes a paused connection, and others that wait for the shard's budget.
+    #[inline]
     pub(super) fn proceed(&mut self, now: Now, id: ConnId, net: &mut Vec<NetOp>) {
-        self.unpause(now, id, net);
-        self.close_if_drained(id, net);
-        self.feed_starved(now, net);
+        if self.conns.get(&id).is_some_and(|conn| conn.paused || conn.eof) {
+            self.unpause(now, id, net);
+            self.close_if_drained(id, net);
+        }
+        if !self.starved.is_empty() {
+            self.feed_starved(now, net);
+        }
     }
 
     /// Resumes starved connections as far as the shard's budget allows.

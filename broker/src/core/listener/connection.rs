@@ -149,14 +149,17 @@ impl<S> Connection<S> {
         self.muted_until.is_some() && self.assembler.is_between_frames()
     }
 
+    /// Whether more of its input may be parsed.
+    pub(super) fn may_read(&self, limits: &Limits) -> bool {
+        self.in_flight < self.request_limits(limits).1 && !self.waits_for_quota()
+    }
+
     /// The deadline that applies even while requests are in progress.
     pub(super) fn hard_deadline(&self) -> u64 {
         let unread = (self.unsent.0 > 0).then(|| self.unsent.1 + UNREAD_NS);
         self.login_deadline
-            .into_iter()
-            .chain(unread)
-            .min()
             .unwrap_or(u64::MAX)
+            .min(unread.unwrap_or(u64::MAX))
     }
 
     /// The bytes of the shard's budget that the peer's address may still use.

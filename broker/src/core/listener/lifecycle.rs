@@ -207,7 +207,6 @@ impl<S> Listener<S> {
     /// Closes every connection: at once with `abort`, otherwise after its responses are sent.
     pub fn close_all(&mut self, abort: bool, net: &mut Vec<NetOp>) {
         let mut ids: Vec<ConnId> = self.conns.keys().copied().collect();
-        // The map's order is random, and a simulated run must depend on its seed alone.
         ids.sort_unstable();
         for id in ids {
             self.close(id, abort, net);

@@ -14,6 +14,7 @@
 pub(crate) mod address;
 pub(crate) mod assembler;
 mod backpressure;
+mod by_conn;
 mod connection;
 mod lifecycle;
 mod muting;
@@ -35,6 +36,7 @@ use crate::core::stats::ShardStats;
 use crate::protocol::Protocol;
 use crate::settings::Limits;
 use address::PerAddress;
+use by_conn::ByConn;
 use connection::Connection;
 pub(crate) use lifecycle::Removed;
 pub(crate) use quota::ConnectionQuota;
@@ -63,7 +65,7 @@ pub struct Listener<S = ()> {
     limits: Limits,
     quota: ConnectionQuota,
     addresses: PerAddress,
-    conns: foldhash::HashMap<ConnId, Connection<S>>,
+    conns: ByConn<Connection<S>>,
     /// Connections with complete frames to dispatch.
     runnable: VecDeque<ConnId>,
     /// Connections whose frames wait until the shard has sent some of its responses.
@@ -99,7 +101,7 @@ impl<S> Listener<S> {
             limits,
             quota: ConnectionQuota::new(max_connections),
             addresses: PerAddress::default(),
-            conns: foldhash::HashMap::default(),
+            conns: ByConn::new(),
             runnable: VecDeque::new(),
             deferred: VecDeque::new(),
             large: Vec::new(),
@@ -129,7 +131,7 @@ impl<S> Listener<S> {
         self.limits = limits.clone();
     }
 
-    /// The peer and state of every connection, in random order.
+    /// The peer and state of every connection, in no particular order.
     pub(crate) fn peers(&self) -> impl Iterator<Item = (SocketAddr, &S)> {
         self.conns.values().map(|conn| (conn.peer, &conn.state))
     }
@@ -155,7 +157,7 @@ impl<S> Listener<S> {
         self.conns.get_mut(&id).map(|conn| &mut conn.state)
     }
 
-    /// The state of every connection. The order is random, so no output may depend on it.
+    /// The state of every connection, in no particular order.
     pub(crate) fn states_mut(&mut self) -> impl Iterator<Item = (ConnId, &mut S)> {
         self.conns.iter_mut().map(|(id, conn)| (*id, &mut conn.state))
     }

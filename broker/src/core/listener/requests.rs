@@ -91,75 +91,21 @@ impl<S> Listener<S> {
 
     /// Extracts frames from `data` until it is consumed or a limit is reached. The rest goes to the backlog.
     pub(super) fn feed(&mut self, now: Now, id: ConnId, mut data: &[u8], net: &mut Vec<NetOp>) {
-        let limits = self.limits.clone();
-        loop {
-            let free = match self.held == self.backlog_bytes {
-                // Only backlogs hold memory, so waiting would free none. Ignore the budget to avoid a deadlock.
-                true => usize::MAX,
-                false => self.free_bytes(),
-            };
-            let at_request_limit = self.in_flight.saturating_sub(self.fetches) >= limits.max_requests;
-            let Some(conn) = self.conns.get_mut(&id) else {
-                return;
-            };
-            let (max_frame, max_in_flight) = conn.request_limits(&limits);
-            // A first frame is small and must get through however busy the shard is.
-            let greeting = matches!(conn.stage, Stage::Greeting { .. });
-            let (mut is_starved, deposit) = (false, conn.assembler.deposit());
-            let address_room = if free == usize::MAX {
-                free
-            } else {
-                conn.address_room(&limits)
-            };
-            let step = if conn.in_flight >= max_in_flight || conn.waits_for_quota() {
-                Step::Blocked
-            } else {
-                conn.assembler.feed(&mut data, max_frame, |len| {
-                    let has_own = len
-                        <= limits
-                            .max_connection_bytes
-                            .saturating_sub(conn.held.own() - deposit);
-                    // Admit small frames from brokers regardless of the budget: the produces that hold it wait for
-                    // followers' acknowledgements.
-                    let is_awaited = conn.is_broker && len <= LARGE_FRAME;
-                    // One request may be larger than the share.
-                    let is_over_share =
-                        len.min(limits.max_shard_bytes / 4) > address_room.saturating_add(deposit);
-                    let has_room = is_awaited
-                        || (!at_request_limit
-                            && !is_over_share
-                            && fits(len, free.saturating_add(deposit), limits.max_shard_bytes));
-                    is_starved = has_own && !has_room;
-                    greeting || (has_own && has_room)
-                })
-            };
-            let mut taken = conn.assembler.deposit();
-            match step {
-                Step::More if conn.assembler.wants_fill() => self.large.push(id),
-                Step::Announced { len } | Step::Started { len } => {
-                    conn.frame_deadline
-                        .get_or_insert_with(|| frame_deadline(now, &limits, len));
-                    taken += if matches!(step, Step::Started { .. }) {
-                        len
-                    } else {
-                        0
-                    };
-                }
-                // The wait for room is not the peer's fault.
-                Step::Blocked if conn.assembler.is_between_frames() => {
-                    conn.frame_deadline = None;
-                    self.backlog_bytes += conn.assembler.return_deposit();
-                }
-                _ => {}
-            }
-            if taken != deposit {
-                conn.held += taken - deposit;
-                self.hold(taken - deposit);
-            }
+        while let Some((step, is_starved)) = self.parse(now, id, &mut data) {
             match step {
                 Step::More | Step::Announced { .. } => break,
                 Step::Started { .. } => {}
-                Step::Whole(frame) => self.complete(now, id, frame),
+                Step::Whole(frame) => {
+                    self.complete(now, id, frame);
+                    if data.is_empty()
+                        && self
+                            .conns
+                            .get(&id)
+                            .is_some_and(|conn| conn.may_read(&self.limits))
+                    {
+                        break;
+                    }
+                }
                 Step::Blocked => return self.block(id, data, is_starved, net),
                 Step::Garbage(error) => return self.refuse(now, id, error, net),
             }
@@ -167,6 +113,74 @@ impl<S> Listener<S> {
         self.arm(id);
     }
 
+    /// Runs one step of a connection's assembler, and reserves the memory that it took. Also returns whether only the
+    /// shard's budget stopped it.
+    fn parse(&mut self, now: Now, id: ConnId, data: &mut &[u8]) -> Option<(Step, bool)> {
+        let free = match self.held == self.backlog_bytes {
+            // Only backlogs hold memory, so waiting would free none. Ignore the budget to avoid a deadlock.
+            true => usize::MAX,
+            false => self.free_bytes(),
+        };
+        let (limits, conn) = (&self.limits, self.conns.get_mut(&id)?);
+        let at_request_limit = self.in_flight.saturating_sub(self.fetches) >= limits.max_requests;
+        let (max_frame, _) = conn.request_limits(limits);
+        // A first frame is small and must get through however busy the shard is.
+        let greeting = matches!(conn.stage, Stage::Greeting { .. });
+        let (deposit, is_new) = (conn.assembler.deposit(), conn.assembler.is_between_frames());
+        let address_room = if free == usize::MAX {
+            free
+        } else {
+            conn.address_room(limits)
+        };
+        let mut is_starved = false;
+        let step = if conn.may_read(limits) {
+            conn.assembler.feed(data, max_frame, |len| {
+                let has_own = len
+                    <= limits
+                        .max_connection_bytes
+                        .saturating_sub(conn.held.own() - deposit);
+                // Admit small frames from brokers regardless of the budget: the produces that hold it wait for
+                // followers' acknowledgements.
+                let is_awaited = conn.is_broker && len <= LARGE_FRAME;
+                // One request may be larger than the share.
+                let is_over_share =
+                    len.min(limits.max_shard_bytes / 4) > address_room.saturating_add(deposit);
+                let has_room = is_awaited
+                    || (!at_request_limit
+                        && !is_over_share
+                        && fits(len, free.saturating_add(deposit), limits.max_shard_bytes));
+                is_starved = has_own && !has_room;
+                greeting || (has_own && has_room)
+            })
+        } else {
+            Step::Blocked
+        };
+        let taken = match &step {
+            Step::Started { len } => *len,
+            Step::Whole(frame) if is_new => frame.len(),
+            _ => conn.assembler.deposit(),
+        };
+        match step {
+            Step::More if conn.assembler.wants_fill() => self.large.push(id),
+            Step::Announced { len } | Step::Started { len } => {
+                conn.frame_deadline
+                    .get_or_insert_with(|| frame_deadline(now, limits, len));
+            }
+            // The wait for room is not the peer's fault.
+            Step::Blocked if is_new => {
+                conn.frame_deadline = None;
+                self.backlog_bytes += conn.assembler.return_deposit();
+            }
+            _ => {}
+        }
+        if taken != deposit {
+            conn.held += taken - deposit;
+            self.hold(taken - deposit);
+        }
+        Some((step, is_starved))
+    }
+
+    #[cold]
     fn refuse(&mut self, now: Now, id: ConnId, error: FrameError, net: &mut Vec<NetOp>) {
         self.stats.malformed.add(1);
         // Log the reason, because the client sees only a disconnect. The rate limit keeps garbage from flooding the
@@ -190,6 +204,10 @@ impl<S> Listener<S> {
             }
             None => self.close(id, true, net),
         }
+    }
+
+    pub(crate) fn may_have_frames(&self) -> bool {
+        !self.runnable.is_empty() || !self.deferred.is_empty()
     }
 
     fn next_runnable(&mut self) -> Option<ConnId> {
