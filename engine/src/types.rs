@@ -134,11 +134,15 @@ impl PartitionId {
     ///
     /// FNV-1a 64 is part of the on-disk format: another hash would look for partitions in the wrong journal.
     #[must_use]
+    #[inline]
     pub fn shard(self, shards: u16) -> ShardId {
+        if shards <= 1 {
+            return ShardId(0);
+        }
         let hash = self.topic.0.iter().fold(0xcbf2_9ce4_8422_2325u64, |h, b| {
             (h ^ u64::from(*b)).wrapping_mul(0x0100_0000_01b3)
         });
-        let shard = hash.wrapping_add(u64::from(self.index)) % u64::from(shards.max(1));
+        let shard = hash.wrapping_add(u64::from(self.index)) % u64::from(shards);
         ShardId(shard as u16)
     }
 

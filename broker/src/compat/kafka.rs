@@ -145,7 +145,7 @@ pub fn open(frame: &BufSlice) -> Result<Opened, OpenError> {
                 api,
                 version,
                 correlation,
-                client: decoded.header.client,
+                client: input.old_text()?,
             };
             let request = Request::from_current(decoded.body).ok_or(OpenError::Api(key))?;
             Ok(Opened::Request(header, request, decoded.items))

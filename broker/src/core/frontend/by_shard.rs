@@ -21,3 +21,19 @@ impl<T: Default> ByShard<T> {
         self.0
     }
 }
+
+impl<T> ByShard<Vec<T>> {
+    /// Keeps the order of each owner's items.
+    pub(super) fn split(items: Vec<T>, shards: u16, owner: impl Fn(&T) -> ShardId) -> Self {
+        let mut shares = Self::default();
+        let even_share = items.len().div_ceil(shards.max(1).into());
+        for item in items {
+            let share = shares.entry(owner(&item));
+            if share.is_empty() {
+                share.reserve_exact(even_share);
+            }
+            share.push(item);
+        }
+        shares
+    }
+}

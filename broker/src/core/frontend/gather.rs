@@ -9,6 +9,39 @@ use crate::protocol::native::{
     EpochEnd, FetchedPartition, Inspected, OffsetFound, PartitionProducers, RecordsDeleted, Repaired,
 };
 
+/// Results in the order of their operation's items. They keep their numbers, so that none has to be moved.
+#[derive(Debug)]
+pub(crate) struct Gathered<T>(Vec<(u32, T)>);
+
+impl<T> Gathered<T> {
+    fn new(mut parts: Vec<(u32, T)>) -> Gathered<T> {
+        parts.sort_unstable_by_key(|(index, _)| *index);
+        Gathered(parts)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &T> {
+        self.0.iter().map(|(_, part)| part)
+    }
+
+    pub(super) fn numbered(&self) -> &[(u32, T)] {
+        &self.0
+    }
+
+    pub(super) fn into_numbered(self) -> Vec<(u32, T)> {
+        self.0
+    }
+
+    pub(super) fn into_items(self) -> impl Iterator<Item = T> {
+        self.0.into_iter().map(|(_, part)| part)
+    }
+}
+
+impl<T> From<Gathered<T>> for Vec<T> {
+    fn from(results: Gathered<T>) -> Vec<T> {
+        results.into_items().collect()
+    }
+}
+
 /// A row names a variant of both [`WorkResult`] and [`OperationResult`], and how to make a failed item of it.
 macro_rules! results {
     ($($kind:ident: $failed:expr;)*) => {
@@ -38,10 +71,7 @@ macro_rules! results {
 
             pub(super) fn into_result(self) -> OperationResult {
                 match self {
-                    $(WorkResult::$kind(mut parts) => {
-                        parts.sort_unstable_by_key(|(index, _)| *index);
-                        OperationResult::$kind(parts.into_iter().map(|(_, part)| part).collect())
-                    })*
+                    $(WorkResult::$kind(parts) => OperationResult::$kind(Gathered::new(parts).into()),)*
                 }
             }
         }

@@ -83,11 +83,14 @@ pub(super) fn operation(term: Term, operation: LogOperation) -> Operation {
             writer: Writer::Coordinator,
             acks: Acks::All,
             timeout_ms: APPEND_TIMEOUT_MS,
-            batches: vec![ProduceBatch {
-                partition,
-                epoch,
-                records,
-            }],
+            batches: vec![(
+                0,
+                ProduceBatch {
+                    partition,
+                    epoch,
+                    records,
+                },
+            )],
         }),
     }
 }
@@ -110,10 +113,15 @@ pub(super) fn result(result: OperationResult) -> Option<LogResult> {
                     (error, ..) => failed(error),
                 })
         }
-        OperationResult::Produce(mut parts) => parts.pop().map(|part| match (part.error, part.base_offset) {
-            (None, Some(_)) => LogResult::Appended,
-            (error, _) => failed(error),
-        }),
+        OperationResult::Produce(parts) => {
+            parts
+                .into_items()
+                .next()
+                .map(|part| match (part.error, part.base_offset) {
+                    (None, Some(_)) => LogResult::Appended,
+                    (error, _) => failed(error),
+                })
+        }
         _ => None,
     }
 }

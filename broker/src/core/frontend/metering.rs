@@ -170,11 +170,14 @@ impl Metering {
             self.accounting.count_topics(
                 (cx.now.mono, cx.metadata),
                 &request.batches,
-                |it| it.partition.topic,
+                |(_, it)| it.partition.topic,
                 |run| {
                     [
                         (Count::Requests, 1),
-                        (Count::BytesIn, run.iter().map(|it| it.records.len() as u64).sum()),
+                        (
+                            Count::BytesIn,
+                            run.iter().map(|(_, it)| it.records.len() as u64).sum(),
+                        ),
                     ]
                 },
             );
@@ -187,9 +190,9 @@ impl Metering {
             OperationResult::Produce(parts) if parts.iter().any(|it| it.error.is_some()) => {
                 self.accounting.count_topics(
                     at,
-                    parts,
-                    |it| it.partition.topic,
-                    |run| [(Count::Errors, run.iter().any(|it| it.error.is_some()).into())],
+                    parts.numbered(),
+                    |(_, it)| it.partition.topic,
+                    |run| [(Count::Errors, run.iter().any(|(_, it)| it.error.is_some()).into())],
                 );
             }
             OperationResult::Fetch(parts) => self.accounting.count_topics(

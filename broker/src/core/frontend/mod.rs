@@ -17,6 +17,7 @@ pub(crate) mod native;
 mod native_access;
 mod native_scenarios;
 mod operation;
+mod parked;
 mod router;
 mod sessions;
 #[cfg(test)]
@@ -471,29 +472,35 @@ impl Frontend {
     }
 
     /// Processes queued work until there is an action for the shard; `None` when nothing is left.
+    #[inline]
     pub(crate) fn next_action(&mut self, cx: &mut Context<'_>) -> Option<Action> {
         loop {
-            if let Some(action) = self.actions.pop_front() {
-                return Some(action);
+            if !self.actions.is_empty() {
+                return self.actions.pop_front();
             }
-            match self.router.next_output() {
-                Some(router::Output::Action(action)) => return Some(action),
-                Some(router::Output::Completed(reply_to, result)) => self.complete(cx, reply_to, result),
-                None => {
-                    let has_admin_room = self.is_stopping || self.router.has_admin_room();
-                    match self
-                        .kafka
-                        .next_output(has_admin_room, |conn| self.listener.peer(conn).is_some())
-                    {
-                        Some(output) => self.on_kafka_output(cx, output),
-                        None => {
-                            let incoming = self.listener.next_frame()?;
-                            self.on_frame(cx, incoming);
-                        }
-                    }
+            if self.router.has_output() {
+                match self.router.next_output()? {
+                    router::Output::Action(action) => return Some(action),
+                    router::Output::Completed(reply_to, result) => self.complete(cx, reply_to, result),
                 }
+            } else if self.kafka.may_have_output()
+                && let Some(output) = self.next_kafka_output()
+            {
+                self.on_kafka_output(cx, output);
+            } else if self.listener.may_have_frames()
+                && let Some(incoming) = self.listener.next_frame()
+            {
+                self.on_frame(cx, incoming);
+            } else {
+                return None;
             }
         }
+    }
+
+    fn next_kafka_output(&mut self) -> Option<kafka::Output> {
+        let has_admin_room = self.is_stopping || self.router.has_admin_room();
+        self.kafka
+            .next_output(has_admin_room, |conn| self.listener.peer(conn).is_some())
     }
 
     fn on_kafka_output(&mut self, cx: &mut Context<'_>, output: kafka::Output) {
@@ -894,6 +901,10 @@ impl Frontend {
                     other => self.count_errors(other.errors()),
                 }
                 self.kafka.complete(cx, request, part, result);
+            }
+            ReplyTo::KafkaDraft { request, .. } => {
+                self.count_errors(result.errors());
+                self.kafka.complete_draft(cx, request, result);
             }
             ReplyTo::Unacknowledged { conn, seq, refused } => {
                 self.listener.skip(cx.now, conn, seq, &mut cx.out.net);

@@ -5,7 +5,7 @@ mod transactions;
 
 use ringfence_engine::io::buf::BufSlice;
 
-use super::operation::{Fetch, Inspect, Operation, Produce};
+use super::operation::{Fetch, Inspect, Operation, Produce, numbered};
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::topic_state::partition_infos;
 use crate::core::metadata_cache::{MetadataCache, broker_info};
@@ -56,7 +56,7 @@ pub(super) fn dispatch(
             writer: Writer::Client,
             acks: request.acks,
             timeout_ms: request.timeout_ms,
-            batches: request.batches,
+            batches: numbered(request.batches),
         }),
         Request::EpochEnd(items) => Operation::EpochEnd(items),
         Request::ListOffsets(items) => Operation::ListOffsets(Isolation::Uncommitted, items),

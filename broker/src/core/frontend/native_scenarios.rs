@@ -33,7 +33,7 @@ impl NativeScenarios {
         let (api, partitions, has_response): (_, Vec<_>, _) = match operation {
             Operation::Produce(request) => (
                 Api::Produce,
-                request.batches.iter().map(|it| it.partition).collect(),
+                request.batches.iter().map(|(_, it)| it.partition).collect(),
                 request.acks != Acks::None,
             ),
             Operation::Fetch(request) => (

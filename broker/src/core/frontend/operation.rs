@@ -4,6 +4,7 @@ use ringfence_engine::io::ConnId;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::PartitionId;
 
+use super::gather::Gathered;
 use crate::core::call::Seq;
 use crate::core::coordinator::{Producer, Term};
 use crate::core::group::{GroupCall, GroupResponse, GroupResult};
@@ -58,7 +59,13 @@ pub(crate) struct Produce {
     pub(super) writer: Writer,
     pub(super) acks: Acks,
     pub(super) timeout_ms: u32,
-    pub(super) batches: Vec<ProduceBatch<BufSlice>>,
+    /// Each with its position, as their owners take them.
+    pub(super) batches: Vec<(u32, ProduceBatch<BufSlice>)>,
+}
+
+/// Pairs each item with its position.
+pub(super) fn numbered<T>(items: Vec<T>) -> Vec<(u32, T)> {
+    (0..).zip(items).collect()
 }
 
 /// A consumer's fetch.
@@ -88,7 +95,7 @@ pub(crate) struct Inspect {
 pub(crate) enum OperationResult {
     /// Any operation may be refused as a whole.
     Refused(Refusal),
-    Produce(Vec<ProduceResult>),
+    Produce(Gathered<ProduceResult>),
     Fetch(Vec<FetchResult>),
     EpochEnd(Vec<EpochEnd>),
     ListOffsets(Vec<OffsetFound>),
@@ -98,7 +105,7 @@ pub(crate) enum OperationResult {
     Producers(Vec<ProducersResult>),
     InitProducer(ProducerAssigned),
     /// The control thread's response, unless that is a refusal.
-    Admin(native::Response<BufSlice>),
+    Admin(Box<native::Response<BufSlice>>),
     Group(Box<GroupResult>),
     Transaction(Box<TransactionResult>),
 }
@@ -106,6 +113,14 @@ pub(crate) enum OperationResult {
 impl OperationResult {
     pub(super) fn refused(error: WireError) -> OperationResult {
         OperationResult::Refused(Refusal::of(error))
+    }
+
+    pub(super) fn into_admin(self) -> Result<native::Response<BufSlice>, Refusal> {
+        match self {
+            OperationResult::Admin(response) => Ok(*response),
+            OperationResult::Refused(refusal) => Err(refusal),
+            _ => Err(Refusal::of(WireError::UnknownServerError)),
+        }
     }
 
     pub(super) fn into_transaction(self) -> TransactionResult {
@@ -159,6 +174,11 @@ pub(super) enum ReplyTo {
         request: u64,
         part: u32,
     },
+    /// A Kafka produce, or a fetch without a session.
+    KafkaDraft {
+        conn: ConnId,
+        request: u64,
+    },
     /// `acks=0`: there is no response. An error closes the connection, which is the producer's only signal.
     Unacknowledged {
         conn: ConnId,
@@ -178,7 +198,7 @@ impl ReplyTo {
         match *self {
             ReplyTo::Native(call) | ReplyTo::Peer(call) => Some(call.conn),
             ReplyTo::Kafka { conn, .. } | ReplyTo::Unacknowledged { conn, .. } => Some(conn),
-            ReplyTo::FetchSession(conn) => Some(conn),
+            ReplyTo::KafkaDraft { conn, .. } | ReplyTo::FetchSession(conn) => Some(conn),
             ReplyTo::Coordinator(_) | ReplyTo::Shard(_) => None,
         }
     }

@@ -1,6 +1,6 @@
 //! Splits operations into work for the shards that own their partitions, and gathers the results. It knows no listener.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -12,7 +12,8 @@ use smallvec::SmallVec;
 use super::by_shard::ByShard;
 use super::fetch_plan::{FetchLimits, FetchPlan, length};
 use super::internal_topics;
-use super::operation::{Fetch, Inspect, Operation, OperationResult, Produce, ReplyTo};
+use super::operation::{Fetch, Inspect, Operation, OperationResult, Produce, ReplyTo, numbered};
+use super::parked::ParkedCalls;
 use super::{Action, Context};
 use crate::core::call::CallRef;
 use crate::core::command::ShardEvent;
@@ -27,7 +28,8 @@ use crate::core::work::{Work, WorkDone, WorkKind, WorkResult, Writer};
 use crate::protocol::error::WireError;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::native::{
-    Acks, FetchPartition, Isolation, ProduceBatch, ProducerAssigned, RecordDeletion, Request, Response,
+    Acks, EpochLookup, FetchPartition, Isolation, OffsetLookup, ProduceBatch, ProducerAssigned,
+    RecordDeletion, RepairCommand, Request, Response,
 };
 use crate::settings::Limits;
 
@@ -60,6 +62,7 @@ struct Call {
     owners: SmallVec<[(ShardId, Option<usize>); 1]>,
     state: CallState,
     route: Route,
+    is_parked: bool,
 }
 
 /// The farthest that any part of a call went.
@@ -86,22 +89,63 @@ struct Forwarded {
     parts: usize,
 }
 
+/// An item of an operation, which the owner of its partition executes.
+trait Item {
+    fn partition(&self) -> PartitionId;
+
+    /// What it counts for when it is forwarded.
+    fn bytes(&self) -> usize {
+        ITEM_BYTES
+    }
+}
+
+impl Item for PartitionId {
+    fn partition(&self) -> PartitionId {
+        *self
+    }
+}
+
+impl Item for ProduceBatch<BufSlice> {
+    fn partition(&self) -> PartitionId {
+        self.partition
+    }
+
+    fn bytes(&self) -> usize {
+        self.records.len()
+    }
+}
+
+macro_rules! items_without_records {
+    ($($type:ty),*) => {
+        $(impl Item for $type {
+            fn partition(&self) -> PartitionId {
+                self.partition
+            }
+        })*
+    };
+}
+
+items_without_records!(
+    EpochLookup,
+    FetchPartition,
+    OffsetLookup,
+    RecordDeletion,
+    RepairCommand
+);
+
 /// How the items of an operation become work.
-struct Scatter<T, F> {
-    /// An empty result of the operation's kind.
+struct Scatter<F> {
+    /// The items that have failed so far.
     results: WorkResult,
     deadline: u64,
-    /// The partition of an item, and its bytes.
-    weigh: fn(&T) -> (PartitionId, usize),
     work: F,
 }
 
-impl<T, F: Fn(Vec<(u32, T)>) -> WorkKind> Scatter<T, F> {
-    fn new<R>(results: fn(Vec<R>) -> WorkResult, weigh: fn(&T) -> (PartitionId, usize), work: F) -> Self {
+impl<F> Scatter<F> {
+    fn new<R>(results: fn(Vec<R>) -> WorkResult, work: F) -> Self {
         Scatter {
             results: results(Vec::new()),
             deadline: u64::MAX,
-            weigh,
             work,
         }
     }
@@ -117,8 +161,7 @@ pub(super) struct Router {
     shards: u16,
     limits: Limits,
     calls: Table<Call>,
-    /// Calls that may wait a long time, by connection.
-    parked: BTreeSet<(ConnId, u64)>,
+    parked: ParkedCalls,
     /// By owner.
     forwarded: Vec<Forwarded>,
     admin_calls: usize,
@@ -135,7 +178,7 @@ impl Router {
             shards,
             limits,
             calls: Table::default(),
-            parked: BTreeSet::new(),
+            parked: ParkedCalls::default(),
             forwarded: vec![Forwarded::default(); usize::from(shards)],
             admin_calls: 0,
             producer_calls: VecDeque::new(),
@@ -159,6 +202,11 @@ impl Router {
         self.admin_calls < MAX_ADMIN_CALLS / 2
     }
 
+    pub(super) fn has_output(&self) -> bool {
+        !self.outputs.is_empty()
+    }
+
+    #[inline]
     pub(super) fn next_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
@@ -171,36 +219,27 @@ impl Router {
             owners: SmallVec::new(),
             state: CallState::Single,
             route: Route::None,
+            is_parked: false,
         });
         match operation {
             Operation::Produce(request) => self.produce(cx, key, request),
             Operation::Fetch(request) => self.fetch(cx, key, reply_to, request),
             Operation::RepairFetch(part) => {
                 let work = |mut parts: Vec<(u32, FetchPartition)>| WorkKind::RepairRead(0, parts.remove(0).1);
-                self.scatter(
-                    cx,
-                    key,
-                    vec![part],
-                    Scatter::new(WorkResult::Fetch, |it| (it.partition, ITEM_BYTES), work),
-                );
+                self.scatter(cx, key, vec![(0, part)], Scatter::new(WorkResult::Fetch, work));
             }
             Operation::EpochEnd(items) => self.scatter(
                 cx,
                 key,
-                items,
-                Scatter::new(
-                    WorkResult::EpochEnd,
-                    |it| (it.partition, ITEM_BYTES),
-                    WorkKind::EpochEnd,
-                ),
+                numbered(items),
+                Scatter::new(WorkResult::EpochEnd, WorkKind::EpochEnd),
             ),
             Operation::ListOffsets(isolation, items) => self.scatter(
                 cx,
                 key,
-                items,
+                numbered(items),
                 Scatter::new(
                     WorkResult::ListOffsets,
-                    |it| (it.partition, ITEM_BYTES),
                     match isolation {
                         Isolation::Committed => WorkKind::CommittedOffsets,
                         _ => WorkKind::ListOffsets,
@@ -211,19 +250,15 @@ impl Router {
             Operation::Repair(items) => self.scatter(
                 cx,
                 key,
-                items,
-                Scatter::new(
-                    WorkResult::Repair,
-                    |it| (it.partition, ITEM_BYTES),
-                    WorkKind::Repair,
-                ),
+                numbered(items),
+                Scatter::new(WorkResult::Repair, WorkKind::Repair),
             ),
             Operation::DeleteRecords(items, timeout_ms) => self.delete_records(cx, key, items, timeout_ms),
             Operation::DescribeProducers(items) => self.scatter(
                 cx,
                 key,
-                items,
-                Scatter::new(WorkResult::Producers, |it| (*it, ITEM_BYTES), WorkKind::Producers),
+                numbered(items),
+                Scatter::new(WorkResult::Producers, WorkKind::Producers),
             ),
             Operation::InitProducer => self.init_producer((key, 0, 1), cx.out),
             Operation::TransactionalProducerId { index, partitions } => {
@@ -241,7 +276,7 @@ impl Router {
                     cx.out.send_to_control(Message::SecurityAdmin(call));
                 }
             }
-            Operation::Group(call) => self.call_coordinator(key, reply_to, call),
+            Operation::Group(call) => self.call_coordinator(key, call),
             Operation::Transaction(call) => {
                 self.call_owner(key, call.partition, |ticket| Message::Transaction(ticket, call));
             }
@@ -262,8 +297,7 @@ impl Router {
         } = request;
         let is_untimed = acks == Acks::None || (acks == Acks::Leader && timeout_ms == 0);
         let deadline = self.deadline(cx, if is_untimed { u32::MAX } else { timeout_ms });
-        let weigh = |batch: &ProduceBatch<BufSlice>| (batch.partition, batch.records.len());
-        let scatter = Scatter::new(WorkResult::Produce, weigh, |batches| match writer.clone() {
+        let scatter = Scatter::new(WorkResult::Produce, |batches| match writer.clone() {
             Writer::Client => WorkKind::Produce { acks, batches },
             writer => WorkKind::ProduceAs {
                 writer,
@@ -289,12 +323,11 @@ impl Router {
                 timeout_ms
             },
         );
-        let weigh = |item: &RecordDeletion| (item.partition, ITEM_BYTES);
         self.scatter(
             cx,
             key,
-            items,
-            Scatter::new(WorkResult::DeleteRecords, weigh, WorkKind::DeleteRecords).until(deadline),
+            numbered(items),
+            Scatter::new(WorkResult::DeleteRecords, WorkKind::DeleteRecords).until(deadline),
         );
     }
 
@@ -312,8 +345,8 @@ impl Router {
         self.scatter(
             cx,
             key,
-            partitions,
-            Scatter::new(WorkResult::Inspect, |it| (*it, ITEM_BYTES), work),
+            numbered(partitions),
+            Scatter::new(WorkResult::Inspect, work),
         );
     }
 
@@ -334,54 +367,61 @@ impl Router {
                 FetchPlan::new(limits, request.partitions, rotation, self.shards).near(request.nearby),
             );
         }
-        self.parked.extend(reply_to.conn().map(|conn| (conn, key)));
+        self.park(key);
         self.advance(cx, key);
     }
 
-    /// Sends each owner its items. If an owner's forwarding quota is used up, its items fail with a retriable error.
-    fn scatter<T>(
+    /// Sends each owner its items.
+    fn scatter<T: Item>(
         &mut self,
         cx: &mut Context<'_>,
         key: u64,
-        items: Vec<T>,
-        scatter: Scatter<T, impl Fn(Vec<(u32, T)>) -> WorkKind>,
+        mut items: Vec<(u32, T)>,
+        mut scatter: Scatter<impl Fn(Vec<(u32, T)>) -> WorkKind>,
     ) {
-        let Scatter {
-            mut results,
-            deadline,
-            weigh,
-            work,
-        } = scatter;
         let Some(reply_to) = self.calls.get(key).map(|call| call.reply_to) else {
             return;
         };
-        let mut shares: ByShard<Vec<(u32, T)>> = ByShard::default();
-        for (index, item) in (0u32..).zip(items) {
-            let (partition, _) = weigh(&item);
-            if internal_topics::is_protected(cx.metadata, partition.topic, reply_to, &results) {
-                results.fail(index, partition, WireError::InvalidTopic);
-                continue;
-            }
-            shares.entry(partition.shard(self.shards)).push((index, item));
-        }
+        refuse_protected(cx, reply_to, &mut items, &mut scatter.results);
         // No client would retry acks=0, and a repair must not wait for producers.
-        let has_quota =
-            !matches!(reply_to, ReplyTo::Unacknowledged { .. }) && !matches!(results, WorkResult::Fetch(_));
-        for (owner, items) in shares.into_entries() {
-            let bytes =
-                (has_quota && owner != self.id).then(|| items.iter().map(|(_, item)| weigh(item).1).sum());
-            if bytes.is_none_or(|bytes| self.reserve(owner, bytes)) {
-                self.send(key, (owner, bytes), deadline, work(items), cx.out);
-            } else {
-                items
-                    .iter()
-                    .for_each(|(index, item)| results.fail(*index, weigh(item).0, WireError::Overloaded));
+        let has_quota = !matches!(reply_to, ReplyTo::Unacknowledged { .. })
+            && !matches!(scatter.results, WorkResult::Fetch(_));
+        let shards = self.shards;
+        let owner = |(_, item): &(u32, T)| item.partition().shard(shards);
+        match items.first().map(owner) {
+            Some(only) if items[1..].iter().all(|item| owner(item) == only) => {
+                self.send_share(key, (only, items), has_quota, &mut scatter, cx.out);
+            }
+            _ => {
+                for share in ByShard::split(items, shards, owner).into_entries() {
+                    self.send_share(key, share, has_quota, &mut scatter, cx.out);
+                }
             }
         }
         if let Some(call) = self.calls.get_mut(key) {
-            call.state = CallState::Gather(results);
+            call.state = CallState::Gather(scatter.results);
         }
         self.advance(cx, key);
+    }
+
+    /// If the owner's forwarding quota is used up, its items fail with a retriable error.
+    fn send_share<T: Item>(
+        &mut self,
+        key: u64,
+        (owner, items): (ShardId, Vec<(u32, T)>),
+        has_quota: bool,
+        scatter: &mut Scatter<impl Fn(Vec<(u32, T)>) -> WorkKind>,
+        out: &mut Outbox,
+    ) {
+        let bytes = (has_quota && owner != self.id).then(|| items.iter().map(|(_, item)| item.bytes()).sum());
+        if bytes.is_none_or(|bytes| self.reserve(owner, bytes)) {
+            return self.send(key, (owner, bytes), scatter.deadline, (scatter.work)(items), out);
+        }
+        for (index, item) in items {
+            scatter
+                .results
+                .fail(index, item.partition(), WireError::Overloaded);
+        }
     }
 
     fn reserve(&mut self, owner: ShardId, bytes: usize) -> bool {
@@ -483,7 +523,7 @@ impl Router {
             }
             CallState::Single => return,
         };
-        if let (OperationResult::Produce(_), ReplyTo::Native(_) | ReplyTo::Kafka { .. }) =
+        if let (OperationResult::Produce(_), ReplyTo::Native(_) | ReplyTo::KafkaDraft { .. }) =
             (&result, call.reply_to)
         {
             self.stats
@@ -494,28 +534,37 @@ impl Router {
     }
 
     fn complete(&mut self, key: u64, result: OperationResult) {
-        let Some(Call { reply_to, route, .. }) = self.calls.remove(key) else {
+        let Some(Call {
+            reply_to,
+            route,
+            is_parked,
+            ..
+        }) = self.calls.remove(key)
+        else {
             return;
         };
         if let Some(conn) = reply_to.conn() {
             self.stats.routed_requests.add((route != Route::None).into());
             self.stats.hopped_requests.add((route == Route::Hop).into());
-            self.parked.remove(&(conn, key));
+            if is_parked {
+                self.parked.remove(conn, key);
+            }
         }
         self.outputs.push_back(Output::Completed(reply_to, result));
     }
 
-    /// The parked calls of a connection, or of all.
-    fn parked_of(&self, conn: Option<ConnId>) -> Vec<u64> {
-        let range = conn.map_or(self.parked.range(..), |conn| {
-            self.parked.range((conn, 0)..=(conn, u64::MAX))
-        });
-        range.map(|(_, key)| *key).collect()
+    fn park(&mut self, key: u64) {
+        if let Some(call) = self.calls.get_mut(key)
+            && let Some(conn) = call.reply_to.conn()
+        {
+            call.is_parked = true;
+            self.parked.insert(conn, key);
+        }
     }
 
     /// Makes the fetches of one connection, or of all, respond with what they have.
     pub(super) fn hurry_fetches(&mut self, conn: Option<ConnId>, out: &mut Outbox) {
-        for key in self.parked_of(conn) {
+        for key in self.parked.of(conn) {
             if let Some(Call {
                 state: CallState::Fetch(plan),
                 ..
@@ -540,9 +589,9 @@ impl Router {
         }
     }
 
-    fn call_coordinator(&mut self, key: u64, reply_to: ReplyTo, call: Box<GroupCall>) {
+    fn call_coordinator(&mut self, key: u64, call: Box<GroupCall>) {
         if matches!(call.request, GroupRequest::Join(_) | GroupRequest::Sync(_)) {
-            self.parked.extend(reply_to.conn().map(|conn| (conn, key)));
+            self.park(key);
         }
         self.call_owner(key, call.partition, |ticket| Message::Group(ticket, call));
     }
@@ -568,7 +617,7 @@ impl Router {
 
     /// Stops waiting for the joins and syncs of a connection, or of all. Their members stay until their sessions expire.
     pub(super) fn abandon_rebalances(&mut self, conn: Option<ConnId>) {
-        for key in self.parked_of(conn) {
+        for key in self.parked.of(conn) {
             if matches!(
                 self.calls.get(key),
                 Some(Call {
@@ -601,7 +650,7 @@ impl Router {
         self.admin_calls -= usize::from(self.calls.get(key).is_some());
         let result = match response {
             Response::Refused(refusal) => OperationResult::Refused(refusal),
-            response => OperationResult::Admin(response),
+            response => OperationResult::Admin(Box::new(response)),
         };
         self.complete(key, result);
     }
@@ -643,4 +692,24 @@ impl Router {
             self.complete(key, OperationResult::InitProducer(assigned));
         }
     }
+}
+
+/// Fails the items that may not touch their topic. A run of one topic needs one check.
+fn refuse_protected<T: Item>(
+    cx: &Context<'_>,
+    origin: ReplyTo,
+    items: &mut Vec<(u32, T)>,
+    results: &mut WorkResult,
+) {
+    let mut allowed = None;
+    items.retain(|(index, item)| {
+        let at = item.partition();
+        if allowed != Some(at.topic) && internal_topics::is_protected(cx.metadata, at.topic, origin, results)
+        {
+            results.fail(*index, at, WireError::InvalidTopic);
+            return false;
+        }
+        allowed = Some(at.topic);
+        true
+    });
 }

@@ -2,7 +2,7 @@
 
 use ringfence_engine::io::buf::BufSlice;
 
-use super::wire::{DecodeError, Field, Reader, Shape, Writer};
+use super::wire::{DecodeError, Field, InjectedError, Reader, Shape, Writer};
 use super::{Api, LENGTH, RequestError};
 
 #[derive(Debug, Clone)]
@@ -10,6 +10,7 @@ pub(crate) struct RequestHeader {
     pub(crate) api: Api,
     pub(crate) shape: Shape,
     pub(crate) correlation: i32,
+    /// A decoded Produce or Fetch has none, because nothing needs a copy of it; see [`RequestHeader::peek_client`].
     pub(crate) client: Option<String>,
 }
 
@@ -44,9 +45,12 @@ impl RequestHeader {
                 correlation,
             });
         }
+        let client = input
+            .old_str()?
+            .filter(|_| !matches!(api, Api::Produce | Api::Fetch));
         let header = RequestHeader {
             correlation,
-            client: input.old_text()?,
+            client: client.map(str::to_owned),
             ..api.header(version)
         };
         if header.shape.flexible {
@@ -80,42 +84,35 @@ impl RequestHeader {
 
     /// Encodes a response frame in pieces, without copying records.
     pub(crate) fn encode_response(&self, body: &dyn Field) -> Vec<BufSlice> {
-        self.encode_throttled(body, None).0
-    }
-
-    /// The same with a throttle time. Also returns whether the response has an error.
-    pub(crate) fn encode_throttled(
-        &self,
-        body: &dyn Field,
-        throttle_ms: Option<i32>,
-    ) -> (Vec<BufSlice>, bool) {
-        let mut out = Writer::for_response(self.shape);
-        out.throttle_ms = throttle_ms;
-        self.encode_into(out, body)
+        self.write_response(body, None).finish()
     }
 
     /// Encodes the response to a request that was denied, with `code` instead. An API that reports no denials gets it everywhere.
     pub(crate) fn encode_failed(&self, body: &dyn Field, code: i16) -> Vec<BufSlice> {
         const DENIALS: &[i16] = &[29, 30, 31, 53];
-        let mut out = Writer::for_response(self.shape);
-        let replaces = if self.encode_throttled(body, None).1 {
+        let replaces = if self.write_response(body, None).has_error {
             DENIALS
         } else {
             &[0]
         };
-        out.injected = Some(super::wire::InjectedError { code, replaces });
-        self.encode_into(out, body).0
+        self.write_response(body, Some(InjectedError { code, replaces }))
+            .finish()
+    }
+
+    fn write_response(&self, body: &dyn Field, injected: Option<InjectedError>) -> Writer {
+        let mut out = Writer::new(self.shape);
+        out.injected = injected;
+        self.put_response(&mut out, body);
+        out
     }
 
     #[inline]
-    fn encode_into(&self, mut out: Writer, body: &dyn Field) -> (Vec<BufSlice>, bool) {
-        self.correlation.put(&mut out);
+    pub(super) fn put_response(&self, out: &mut Writer, body: &dyn Field) {
+        self.correlation.put(out);
         if self.response_has_tags() {
             out.varint(0);
         }
-        body.put(&mut out);
-        let has_error = out.has_error;
-        (out.finish(), has_error)
+        body.put(out);
     }
 
     /// Decodes the correlation id and body of a frame that includes its length.

@@ -7,6 +7,7 @@
 //! bytes can abort the process, and copies records into every response. The tests use it as the reference.
 
 mod api;
+mod encoder;
 pub(crate) mod groups;
 mod header;
 pub(crate) mod metadata;
@@ -15,6 +16,7 @@ pub(crate) mod offsets;
 pub(crate) mod records;
 pub(crate) mod replicas;
 pub(crate) mod security;
+mod spares;
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod topic_partitions;
@@ -26,10 +28,13 @@ use ringfence_engine::io::buf::BufSlice;
 
 use crate::protocol::native::FrameError;
 pub(crate) use api::{Api, Request};
+pub(crate) use encoder::ResponseEncoder;
 pub(crate) use header::RequestHeader;
 pub use negotiation::api_versions;
 pub(crate) use negotiation::{Addressee, features};
-use wire::{DecodeError, Reader, Shape};
+use records::{FetchRequest, ProduceRequest};
+pub(crate) use spares::Spares;
+use wire::{DecodeError, Reader, Shape, overwritten};
 
 /// Bytes of the length in front of a frame.
 pub const LENGTH: usize = 4;
@@ -99,10 +104,32 @@ impl RequestError {
 
 /// Decodes a request frame that includes its length.
 pub(crate) fn decode_request(frame: &BufSlice) -> Result<DecodedRequest, RequestError> {
+    decode_reusing(frame, &mut Spares::default())
+}
+
+/// Like [`decode_request`], in the memory of earlier requests.
+#[inline]
+pub(crate) fn decode_reusing(frame: &BufSlice, spares: &mut Spares) -> Result<DecodedRequest, RequestError> {
     let mut input = Reader::new(frame, LENGTH, Shape::PLAIN);
     let header = RequestHeader::take(&mut input)?;
     input.shape = header.shape;
-    let body = Request::take(header.api, &mut input)?;
+    let body = match header.api {
+        Api::Produce => {
+            let spare = ProduceRequest {
+                topics: spares.produce_requests.take(),
+                ..ProduceRequest::default()
+            };
+            Request::Produce(overwritten(spare, &mut input)?)
+        }
+        Api::Fetch => {
+            let spare = FetchRequest {
+                topics: spares.fetch_requests.take(),
+                ..FetchRequest::default()
+            };
+            Request::Fetch(overwritten(spare, &mut input)?)
+        }
+        api => Request::take(api, &mut input)?,
+    };
     Ok(DecodedRequest {
         header,
         body,

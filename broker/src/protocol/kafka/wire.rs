@@ -7,7 +7,6 @@
 
 use ringfence_engine::io::buf::{AppendBuf, BufSlice};
 use ringfence_engine::types::TopicId;
-use smallvec::SmallVec;
 use thiserror::Error;
 
 use super::LENGTH;
@@ -102,15 +101,14 @@ impl<'a> Reader<'a> {
         self.frame.len() - self.at
     }
 
+    #[inline]
     fn bytes(&mut self, len: usize) -> Result<&'a [u8]> {
-        if len > self.left() {
-            return Err(DecodeError::Short);
-        }
-        let bytes = &self.frame[self.at..self.at + len];
+        let bytes = self.frame[self.at..].get(..len).ok_or(DecodeError::Short)?;
         self.at += len;
         Ok(bytes)
     }
 
+    #[inline]
     fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
         let mut array = [0; N];
         array.copy_from_slice(self.bytes(N)?);
@@ -121,7 +119,18 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// When it is longer or truncated.
+    #[inline]
     pub fn varint(&mut self) -> Result<u32> {
+        match self.frame.get(self.at) {
+            Some(&byte) if byte < 0x80 => {
+                self.at += 1;
+                Ok(byte.into())
+            }
+            _ => self.long_varint(),
+        }
+    }
+
+    fn long_varint(&mut self) -> Result<u32> {
         let mut value = 0u64;
         for shift in (0..35).step_by(7) {
             let [byte] = self.array()?;
@@ -134,10 +143,12 @@ impl<'a> Reader<'a> {
     }
 
     /// A length or count in the flexible shape; `None` is null.
+    #[inline]
     fn compact(&mut self) -> Result<Option<usize>> {
         Ok((self.varint()? as usize).checked_sub(1))
     }
 
+    #[inline]
     fn length(&mut self, plain: impl FnOnce(&mut Self) -> Result<i64>) -> Result<Option<usize>> {
         if self.shape.flexible {
             return self.compact();
@@ -155,6 +166,10 @@ impl<'a> Reader<'a> {
     /// # Errors
     /// When it is truncated or not UTF-8.
     pub fn old_text(&mut self) -> Result<Option<String>> {
+        Ok(self.old_str()?.map(str::to_owned))
+    }
+
+    pub(super) fn old_str(&mut self) -> Result<Option<&'a str>> {
         match i64::from(i16::take(self)?) {
             -1 => Ok(None),
             length => {
@@ -164,22 +179,69 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn text(&mut self, length: usize) -> Result<String> {
-        let text = std::str::from_utf8(self.bytes(length)?).map_err(|_| DecodeError::Text)?;
-        Ok(text.to_owned())
+    fn text(&mut self, length: usize) -> Result<&'a str> {
+        std::str::from_utf8(self.bytes(length)?).map_err(|_| DecodeError::Text)
+    }
+
+    #[inline]
+    fn nullable_str(&mut self) -> Result<Option<&'a str>> {
+        // Kafka refuses longer strings, although the flexible encoding could express them.
+        match self.length(|input| i16::take(input).map(i64::from))? {
+            Some(length) if length > i16::MAX as usize => Err(DecodeError::Length(length as i64)),
+            length => length.map(|length| self.text(length)).transpose(),
+        }
+    }
+
+    /// Replaces `items` with a list. Returns `false` if that is null.
+    fn list<T: Field>(&mut self, items: &mut Vec<T>) -> Result<bool> {
+        let length = self.length(|input| i32::take(input).map(i64::from))?;
+        let count = length.unwrap_or(0);
+        if count > self.left() {
+            return Err(DecodeError::Short);
+        }
+        self.items += count;
+        if self.items > MAX_ITEMS {
+            return Err(DecodeError::TooMany);
+        }
+        items.truncate(count);
+        for item in items.iter_mut() {
+            item.overwrite(self)?;
+        }
+        let missing = count - items.len();
+        if missing > 0 {
+            items.reserve_exact(missing.min(self.left() / size_of::<T>().max(1)));
+            for _ in 0..missing {
+                items.push(T::take(self)?);
+            }
+        }
+        Ok(length.is_some())
     }
 
     /// Skips the tagged fields.
     ///
     /// # Errors
     /// When they are truncated.
+    #[inline]
     pub fn skip_tagged(&mut self) -> Result<()> {
         self.tagged(|_, _| Ok(false))
     }
 
     /// Calls `take` with the tag of each tagged field, and skips whatever it does not read.
-    pub(crate) fn tagged(&mut self, mut take: impl FnMut(&mut Self, u32) -> Result<bool>) -> Result<()> {
-        for _ in 0..self.varint()? {
+    #[inline]
+    pub(crate) fn tagged(&mut self, take: impl FnMut(&mut Self, u32) -> Result<bool>) -> Result<()> {
+        match self.varint()? {
+            0 => Ok(()),
+            count => self.take_tagged(count, take),
+        }
+    }
+
+    #[cold]
+    fn take_tagged(
+        &mut self,
+        count: u32,
+        mut take: impl FnMut(&mut Self, u32) -> Result<bool>,
+    ) -> Result<()> {
+        for _ in 0..count {
             let (tag, length) = (self.varint()?, self.varint()? as usize);
             if length > self.left() {
                 return Err(DecodeError::Short);
@@ -207,7 +269,7 @@ pub(super) struct InjectedError {
 pub struct Writer {
     bytes: Vec<u8>,
     /// Each piece of records, and the position in `bytes` at which it belongs.
-    records: SmallVec<[(usize, BufSlice); 2]>,
+    records: Vec<(usize, BufSlice)>,
     /// Replaces the field `throttle_ms`, wherever a message has it.
     pub(crate) throttle_ms: Option<i32>,
     /// Whether any field named `error` was not 0.
@@ -223,7 +285,7 @@ impl Writer {
     pub fn new(shape: Shape) -> Writer {
         Writer {
             bytes: Vec::new(),
-            records: SmallVec::new(),
+            records: Vec::new(),
             throttle_ms: None,
             has_error: false,
             injected: None,
@@ -231,15 +293,7 @@ impl Writer {
         }
     }
 
-    /// A writer that need not grow for the response to a small produce or fetch.
-    pub(super) fn for_response(shape: Shape) -> Writer {
-        let bytes = Vec::with_capacity(256);
-        Writer {
-            bytes,
-            ..Writer::new(shape)
-        }
-    }
-
+    #[inline]
     pub(super) fn put(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
@@ -260,6 +314,7 @@ impl Writer {
         if self.injected.is_some() { &None } else { message }.put(self);
     }
 
+    #[inline]
     pub(super) fn varint(&mut self, mut value: u32) {
         while value >= 0x80 {
             self.bytes.push(value as u8 | 0x80);
@@ -268,6 +323,7 @@ impl Writer {
         self.bytes.push(value as u8);
     }
 
+    #[inline]
     fn length(&mut self, length: Option<usize>, plain: impl FnOnce(&mut Self, i32)) {
         let length = length.map(|length| i32::try_from(length).expect("a response is far below 2 GiB"));
         match (self.shape.flexible, length) {
@@ -277,7 +333,16 @@ impl Writer {
     }
 
     /// Writes the tagged fields that are present. They must be in ascending order of tag.
+    #[inline]
     pub(crate) fn tagged(&mut self, fields: &[(u32, Option<&dyn Field>)]) {
+        match fields.iter().all(|(_, field)| field.is_none()) {
+            true => self.bytes.push(0),
+            false => self.put_tagged(fields),
+        }
+    }
+
+    #[cold]
+    fn put_tagged(&mut self, fields: &[(u32, Option<&dyn Field>)]) {
         let there = fields.iter().filter_map(|(tag, field)| Some((*tag, (*field)?)));
         self.varint(there.clone().count() as u32);
         for (tag, field) in there {
@@ -296,20 +361,39 @@ impl Writer {
 
     /// Returns the frame in pieces, starting with its length.
     #[must_use]
-    pub fn finish(self) -> Vec<BufSlice> {
+    pub fn finish(mut self) -> Vec<BufSlice> {
+        let mut buffer = AppendBuf::with_capacity(self.written());
+        self.take_frame(&mut buffer)
+    }
+
+    /// The bytes of the frame besides its records.
+    pub(super) fn written(&self) -> usize {
+        LENGTH + self.bytes.len()
+    }
+
+    pub(super) fn allocated(&self) -> usize {
+        self.bytes.capacity() + self.records.capacity() * size_of::<(usize, BufSlice)>()
+    }
+
+    /// Returns the frame and leaves the writer empty. `buffer` must have room for the [written](Self::written) bytes.
+    pub(super) fn take_frame(&mut self, buffer: &mut AppendBuf) -> Vec<BufSlice> {
         let records: usize = self.records.iter().map(|(_, piece)| piece.len()).sum();
         let length = i32::try_from(self.bytes.len() + records).expect("a response is far below 2 GiB");
-        // All written bytes share one buffer, because each takes at least a block.
-        let mut written = AppendBuf::with_capacity(LENGTH + self.bytes.len());
-        written.append(&length.to_be_bytes());
-        written.append(&self.bytes);
-        let (mut pieces, mut from) = (Vec::with_capacity(2 * self.records.len() + 1), 0);
-        for (at, piece) in self.records {
-            let before = std::mem::replace(&mut from, LENGTH + at)..from;
-            pieces.extend((!before.is_empty()).then(|| written.slice(before)));
+        let (mut from, body) = (buffer.len(), buffer.len() + LENGTH);
+        buffer.append(&length.to_be_bytes());
+        buffer.append(&self.bytes);
+        self.bytes.clear();
+        let mut pieces = Vec::with_capacity(2 * self.records.len() + 1);
+        for (at, piece) in self.records.drain(..) {
+            if from < body + at {
+                pieces.push(buffer.slice(from..body + at));
+                from = body + at;
+            }
             pieces.push(piece);
         }
-        pieces.extend((from < written.len()).then(|| written.slice(from..written.len())));
+        if from < buffer.len() {
+            pieces.push(buffer.slice(from..buffer.len()));
+        }
         pieces
     }
 }
@@ -324,17 +408,37 @@ pub trait Field {
     where
         Self: Sized;
 
+    /// Like [`Field::take`], but may reuse the memory of `self`. After an error the value is unspecified.
+    #[doc(hidden)]
+    #[inline]
+    fn overwrite(&mut self, input: &mut Reader<'_>) -> Result<()>
+    where
+        Self: Sized,
+    {
+        *self = Self::take(input)?;
+        Ok(())
+    }
+
     /// Encodes the value.
     fn put(&self, out: &mut Writer);
+}
+
+/// Decodes a value in the memory of `value`.
+#[inline]
+pub(crate) fn overwritten<T: Field>(mut value: T, input: &mut Reader<'_>) -> Result<T> {
+    value.overwrite(input)?;
+    Ok(value)
 }
 
 macro_rules! numbers {
     ($($type:ty),*) => {
         $(impl Field for $type {
+            #[inline]
             fn take(input: &mut Reader<'_>) -> Result<$type> {
                 input.array().map(<$type>::from_be_bytes)
             }
 
+            #[inline]
             fn put(&self, out: &mut Writer) {
                 out.put(&self.to_be_bytes());
             }
@@ -366,14 +470,10 @@ impl Field for TopicId {
 
 impl Field for Option<String> {
     fn take(input: &mut Reader<'_>) -> Result<Option<String>> {
-        let length = input.length(|input| i16::take(input).map(i64::from))?;
-        // Kafka refuses longer strings, although the flexible encoding could express them.
-        match length {
-            Some(length) if length > i16::MAX as usize => Err(DecodeError::Length(length as i64)),
-            length => length.map(|length| input.text(length)).transpose(),
-        }
+        Ok(input.nullable_str()?.map(str::to_owned))
     }
 
+    #[inline]
     fn put(&self, out: &mut Writer) {
         let text = self.as_deref().map(shortened);
         out.length(text.map(str::len), |out, length| (length as i16).put(out));
@@ -392,7 +492,15 @@ fn shortened(text: &str) -> &str {
 
 impl Field for String {
     fn take(input: &mut Reader<'_>) -> Result<String> {
-        <Option<String> as Field>::take(input)?.ok_or(DecodeError::Null)
+        overwritten(String::new(), input)
+    }
+
+    fn overwrite(&mut self, input: &mut Reader<'_>) -> Result<()> {
+        let text = input.nullable_str()?.ok_or(DecodeError::Null)?;
+        self.clear();
+        self.reserve_exact(text.len());
+        self.push_str(text);
+        Ok(())
     }
 
     fn put(&self, out: &mut Writer) {
@@ -403,21 +511,8 @@ impl Field for String {
 
 impl<T: Field> Field for Option<Vec<T>> {
     fn take(input: &mut Reader<'_>) -> Result<Option<Vec<T>>> {
-        let Some(count) = input.length(|input| i32::take(input).map(i64::from))? else {
-            return Ok(None);
-        };
-        if count > input.left() {
-            return Err(DecodeError::Short);
-        }
-        input.items += count;
-        if input.items > MAX_ITEMS {
-            return Err(DecodeError::TooMany);
-        }
-        let mut items = Vec::with_capacity(count.min(input.left() / size_of::<T>().max(1)));
-        for _ in 0..count {
-            items.push(T::take(input)?);
-        }
-        Ok(Some(items))
+        let mut items = Vec::new();
+        Ok(input.list(&mut items)?.then_some(items))
     }
 
     fn put(&self, out: &mut Writer) {
@@ -428,8 +523,13 @@ impl<T: Field> Field for Option<Vec<T>> {
 
 impl<T: Field> Field for Vec<T> {
     fn take(input: &mut Reader<'_>) -> Result<Vec<T>> {
+        overwritten(Vec::new(), input)
+    }
+
+    #[inline]
+    fn overwrite(&mut self, input: &mut Reader<'_>) -> Result<()> {
         // Some clients send null for an empty list.
-        Ok(<Option<Vec<T>> as Field>::take(input)?.unwrap_or_default())
+        input.list(self).map(drop)
     }
 
     fn put(&self, out: &mut Writer) {
@@ -514,14 +614,23 @@ impl Records {
 
 impl Field for Records {
     fn take(input: &mut Reader<'_>) -> Result<Records> {
+        overwritten(Records::default(), input)
+    }
+
+    #[inline]
+    fn overwrite(&mut self, input: &mut Reader<'_>) -> Result<()> {
         let length = input.length(|input| i32::take(input).map(i64::from))?;
         let start = input.at;
         input.bytes(length.unwrap_or(0))?;
-        let piece = (start < input.at).then(|| match input.shared {
-            Some(frame) => frame.slice(start..input.at),
-            None => BufSlice::copy_of(&input.frame[start..input.at]),
-        });
-        Ok(Records(piece.into_iter().collect()))
+        self.0.clear();
+        if start < input.at {
+            self.0.reserve_exact(1);
+            self.0.push(match input.shared {
+                Some(frame) => frame.slice(start..input.at),
+                None => BufSlice::copy_of(&input.frame[start..input.at]),
+            });
+        }
+        Ok(())
     }
 
     fn put(&self, out: &mut Writer) {
@@ -553,6 +662,7 @@ macro_rules! messages {
             }
 
             impl Default for $name {
+                #[inline]
                 fn default() -> $name {
                     $name {
                         $($field: messages!(@default $($default)?),)*
@@ -565,27 +675,32 @@ macro_rules! messages {
                 fn take(
                     input: &mut $crate::protocol::kafka::wire::Reader<'_>,
                 ) -> std::result::Result<$name, $crate::protocol::kafka::wire::DecodeError> {
-                    #[allow(unused_mut, reason = "some have nothing to be filled in")]
-                    let mut value = $name {
-                        $($field: match ($($versions)*).contains(&input.shape.version) {
-                            true => $crate::protocol::kafka::wire::Field::take(input)?,
-                            false => messages!(@default $($default)?),
-                        },)*
-                        $($($tag_field: None,)*)?
-                    };
+                    $crate::protocol::kafka::wire::overwritten(Self::default(), input)
+                }
+
+                #[inline]
+                fn overwrite(
+                    &mut self,
+                    input: &mut $crate::protocol::kafka::wire::Reader<'_>,
+                ) -> std::result::Result<(), $crate::protocol::kafka::wire::DecodeError> {
+                    $(match ($($versions)*).contains(&input.shape.version) {
+                        true => $crate::protocol::kafka::wire::Field::overwrite(&mut self.$field, input)?,
+                        false => self.$field = messages!(@default $($default)?),
+                    })*
+                    $($(self.$tag_field = None;)*)?
                     $($(if ($($unstored_versions)*).contains(&input.shape.version) {
                         <$unstored_type as $crate::protocol::kafka::wire::Field>::take(input)?;
                     })*)?
                     if input.shape.flexible {
                         input.tagged(|_input, _tag| {
                             $($(if _tag == $tag {
-                                value.$tag_field = Some($crate::protocol::kafka::wire::Field::take(_input)?);
+                                self.$tag_field = Some($crate::protocol::kafka::wire::Field::take(_input)?);
                                 return Ok(true);
                             })*)?
                             Ok(false)
                         })?;
                     }
-                    Ok(value)
+                    Ok(())
                 }
 
                 fn put(&self, out: &mut $crate::protocol::kafka::wire::Writer) {

@@ -15,7 +15,7 @@ use crate::core::security::admin::AdminRequest;
 use crate::protocol::acl::AclOperation::{
     self, Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write,
 };
-use crate::protocol::kafka::{Api, Request, RequestHeader};
+use crate::protocol::kafka::{Api, Request, RequestHeader, Spares};
 
 /// Fetch's right on each topic. A fetch session checks it in every round.
 pub(super) const FETCH_RIGHT: AclOperation = Read;
@@ -41,6 +41,7 @@ impl Handler<'_> {
         header: &RequestHeader,
         request: Request,
         groups: &GroupConfig,
+        spares: &mut Spares,
     ) -> Plan {
         if self.metadata.is_joining() && !is_served_while_joining(header.api) {
             // The client tries another broker.
@@ -55,8 +56,8 @@ impl Handler<'_> {
             Request::SaslAuthenticate(_) => refuse_sasl_authenticate(),
 
             // A right on each topic.
-            Request::Produce(body) => self.produce(Write, body),
-            Request::Fetch(body) => self.fetch(body), // FETCH_RIGHT
+            Request::Produce(body) => self.produce(Write, body, spares),
+            Request::Fetch(body) => self.fetch(body, spares), // FETCH_RIGHT
             Request::ListOffsets(body) => self.list_offsets(Describe, body),
             Request::OffsetForLeaderEpoch(body) => self.epoch_ends(Describe, body),
             Request::DeleteRecords(body) => self.delete_records(Delete, body),

@@ -7,21 +7,22 @@ use ringfence_engine::transactions::EndedTransaction;
 use ringfence_engine::types::{LeaderEpoch, Offset};
 
 use super::dispatch::FETCH_RIGHT;
+use super::draft::{Draft, Leaders, Outcomes, error_code};
 use super::empty_batches::without_empty_batches;
 use super::fetch_session::FINAL_EPOCH;
 use super::handler::{
-    Handler, PartitionOutcome, ResolvedTopic, at_least_0, code, epoch_or_minus_1, isolation, known,
-    offset_or_minus_1, or_minus_1, refuse_replica, single_result,
+    Handler, at_least_0, epoch_or_minus_1, isolation, known, offset_or_minus_1, partition, refuse_replica,
 };
 use super::offsets::dedup_partitions;
-use super::plan::{Plan, Results, finish};
+use super::plan::Plan;
 use super::purged_markers::end_before_hidden;
-use super::records::{Leaders, downgrade_error};
 use crate::core::frontend::operation::{Fetch, Operation, OperationResult};
+use crate::core::metadata::topic::Topic;
 use crate::core::work::FetchResult;
 use crate::protocol::error::WireError;
+use crate::protocol::kafka::Spares;
 use crate::protocol::kafka::records::{
-    Aborted, DivergingEpoch, FetchRequest, FetchResponse, PartitionFetched, TopicFetched,
+    Aborted, DivergingEpoch, FetchRequest, FetchResponse, FetchTopicPartition, PartitionFetched, TopicFetched,
 };
 use crate::protocol::kafka::wire::Records;
 use crate::protocol::native::FetchPartition;
@@ -30,19 +31,17 @@ use crate::protocol::native::FetchPartition;
 const FETCH_KNOWS_STORAGE_ERROR: i16 = 6;
 
 impl Handler<'_> {
-    pub(super) fn fetch(&self, request: FetchRequest) -> Plan {
+    pub(super) fn fetch(&self, request: FetchRequest, spares: &mut Spares) -> Plan {
         match (request.session, request.session_epoch) {
-            (0, FINAL_EPOCH) => self.sessionless_fetch(request),
+            (0, FINAL_EPOCH) => self.sessionless_fetch(request, spares),
             _ => Plan::SessionFetch(request),
         }
     }
 
-    pub(super) fn sessionless_fetch(&self, request: FetchRequest) -> Plan {
-        let (operation, layout) = self.prepare_fetch(request);
-        Plan::submit(
-            operation,
-            finish(|handler, results| Box::new(layout.respond(handler, results))),
-        )
+    pub(super) fn sessionless_fetch(&self, mut request: FetchRequest, spares: &mut Spares) -> Plan {
+        let (operation, draft) = self.prepare_fetch(&mut request, spares);
+        spares.fetch_requests.give(request.topics);
+        Plan::Draft(operation, Draft::Fetch(draft))
     }
 
     /// The brokers of a rack that the client can reach, if there are any.
@@ -61,42 +60,64 @@ impl Handler<'_> {
         (!nodes.is_empty()).then_some(nodes)
     }
 
-    pub(super) fn prepare_fetch(&self, mut request: FetchRequest) -> (Operation, FetchLayout) {
+    fn position(&self, topic: &Topic, part: &FetchTopicPartition) -> Result<FetchPartition, WireError> {
+        let partition = partition(topic, part.index)?;
+        // A negative offset is as far out of range as the largest; the owner checks leadership and the epoch first.
+        let offset = u64::try_from(part.offset).unwrap_or(i64::MAX.cast_unsigned());
+        let current = known(part.current_epoch, LeaderEpoch);
+        let last = known(part.last_epoch, LeaderEpoch).filter(|_| part.offset >= 0);
+        if last.is_some() && self.is_unknown_epoch(partition, current, last) {
+            return Err(WireError::OffsetOutOfRange);
+        }
+        Ok(FetchPartition {
+            partition,
+            epoch: current,
+            offset: Offset(offset),
+            max_bytes: at_least_0(part.max_bytes),
+            last_fetched_epoch: last,
+            durable_end: None,
+        })
+    }
+
+    /// The names of the request's topics move to the draft.
+    pub(super) fn prepare_fetch(
+        &self,
+        request: &mut FetchRequest,
+        spares: &mut Spares,
+    ) -> (Operation, FetchDraft) {
         let named = request.topics.iter_mut();
         let named = named.map(|topic| ((&*topic.name, topic.id), &mut topic.partitions));
         dedup_partitions(named, |part| part.index);
-        let replica = request.replica_state.map_or(request.replica, |state| state.node);
-        let topics = request.topics.into_iter();
-        let (resolved, wanted) = self.resolve_partitions(
-            FETCH_RIGHT,
-            refuse_replica(replica),
-            topics.map(|topic| (topic.name, topic.id, topic.partitions)),
-            |part| part.index,
-            |partition, part| {
-                // A negative offset is as far out of range as the largest; the owner checks leadership and the epoch first.
-                let offset = u64::try_from(part.offset).unwrap_or(i64::MAX.cast_unsigned());
-                let current = known(part.current_epoch, LeaderEpoch);
-                let last = known(part.last_epoch, LeaderEpoch).filter(|_| part.offset >= 0);
-                if self.is_unknown_epoch(partition, current, last) {
-                    return Err(WireError::OffsetOutOfRange);
-                }
-                Ok(FetchPartition {
-                    partition,
-                    epoch: current,
-                    offset: Offset(offset),
-                    max_bytes: at_least_0(part.max_bytes),
-                    last_fetched_epoch: last,
-                    durable_end: None,
-                })
-            },
-        );
-        let wrong = resolved
-            .iter()
-            .flat_map(|topic| &topic.partitions)
-            .any(|(_, at)| at.is_err());
+        let replica = request
+            .replica_state
+            .as_ref()
+            .map_or(request.replica, |state| state.node);
+        let count: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
+        let mut wanted = Vec::with_capacity(count);
+        let mut topics = spares.fetch_responses.take();
+        topics.resize_with(request.topics.len(), TopicFetched::default);
+        for (named, entry) in request.topics.iter_mut().zip(&mut topics) {
+            let topic = self.admitted_topic(FETCH_RIGHT, refuse_replica(replica), &named.name, named.id);
+            std::mem::swap(&mut entry.name, &mut named.name);
+            entry.id = named.id;
+            entry.partitions.reserve_exact(named.partitions.len());
+            for part in &named.partitions {
+                let position = topic.and_then(|topic| self.position(topic, part));
+                let refusal = position.map(|position| wanted.push(position)).err();
+                entry.partitions.push(PartitionFetched {
+                    index: part.index,
+                    error: refusal.map_or(0, WireError::code),
+                    ..PartitionFetched::default()
+                });
+            }
+        }
         let fetch = Fetch {
             // Errors are reported without waiting.
-            max_wait_ms: if wrong { 0 } else { at_least_0(request.max_wait_ms) },
+            max_wait_ms: if wanted.len() < count {
+                0
+            } else {
+                at_least_0(request.max_wait_ms)
+            },
             min_bytes: at_least_0(request.min_bytes),
             max_bytes: at_least_0(request.max_bytes),
             nearby: self.brokers_in(&request.rack),
@@ -107,34 +128,49 @@ impl Handler<'_> {
         let committed_only = request.isolation != 0;
         (
             Operation::Fetch(fetch),
-            FetchLayout {
-                resolved,
+            FetchDraft {
+                topics,
                 committed_only,
             },
         )
     }
 }
 
-/// The state needed to turn a fetch's result into its response.
+/// See [`Draft`].
 #[derive(Debug)]
-pub(super) struct FetchLayout {
-    resolved: Vec<ResolvedTopic>,
+pub(super) struct FetchDraft {
+    topics: Vec<TopicFetched>,
     committed_only: bool,
 }
 
-impl FetchLayout {
-    pub(super) fn respond(self, handler: &Handler<'_>, results: Results) -> FetchResponse {
-        let results = single_result(results, |result| match result {
-            OperationResult::Fetch(parts) => Some(parts),
-            _ => None,
-        });
-        let knows_storage_error = handler.version >= FETCH_KNOWS_STORAGE_ERROR;
-        fetched(
-            handler,
-            self.resolved,
-            results,
-            (self.committed_only, knows_storage_error),
-        )
+impl FetchDraft {
+    pub(super) fn complete(mut self, handler: &Handler<'_>, result: OperationResult) -> FetchResponse {
+        let mut outcomes = match result {
+            OperationResult::Fetch(results) => Outcomes::of(results),
+            other => Outcomes::refused(&other),
+        };
+        let mut leaders = Leaders::default();
+        for topic in &mut self.topics {
+            for part in &mut topic.partitions {
+                let error = match outcomes.next(part.error) {
+                    Ok(result) => {
+                        if self.committed_only {
+                            part.aborted = Some(result.extra.aborted.iter().map(aborted).collect());
+                        }
+                        report(handler, result, part, &mut leaders)
+                    }
+                    Err(error) => Some(error),
+                };
+                part.error = error.map_or(0, |error| {
+                    error_code(handler.version >= FETCH_KNOWS_STORAGE_ERROR, error)
+                });
+            }
+        }
+        FetchResponse {
+            topics: self.topics,
+            endpoints: leaders.endpoints(handler),
+            ..FetchResponse::default()
+        }
     }
 }
 
@@ -154,54 +190,33 @@ fn records_or_error(records: &mut Vec<BufSlice>, error: &mut Option<WireError>) 
     }
 }
 
-fn fetched(
+/// Moves a result into its entry, and returns the error for the client.
+fn report(
     handler: &Handler<'_>,
-    resolved: Vec<ResolvedTopic>,
-    results: Result<Vec<FetchResult>, WireError>,
-    (committed_only, knows_storage_error): (bool, bool),
-) -> FetchResponse {
-    let mut leaders = Leaders::default();
-    let part = |mut found: PartitionOutcome<FetchResult>| {
-        if let Some(result) = &mut found.result {
-            records_or_error(&mut result.native.records, &mut found.error);
-            let aborted = result.extra.aborted.iter().map(|it| (it.producer_id, it.marker));
-            end_before_hidden(&mut result.native.records, aborted);
-        }
-        let leader = leaders.note(handler, found.at, found.error);
-        let error = code(downgrade_error(knows_storage_error, found.error));
-        let Some(result) = found.result else {
-            return PartitionFetched {
-                index: found.index,
-                error,
-                ..PartitionFetched::default()
-            };
-        };
-        let diverging = result.diverging_epoch.map(|epoch| DivergingEpoch {
-            epoch: epoch_or_minus_1(Some(epoch)),
-            end: offset_or_minus_1(result.diverging_end),
-        });
-        PartitionFetched {
-            index: found.index,
-            error,
-            high_watermark: offset_or_minus_1(result.high_watermark),
-            last_stable: offset_or_minus_1(result.stable_offset()),
-            log_start: offset_or_minus_1(result.log_start),
-            aborted: committed_only.then(|| result.extra.aborted.iter().map(aborted).collect()),
-            preferred_replica: result
-                .extra
-                .preferred_replica
-                .map_or(-1, |node| handler.view().replica(node, result.partition)),
-            records: Records(without_empty_batches(result.native.records)),
-            diverging,
-            leader,
-        }
-    };
-    let topic = |name, id, partitions| TopicFetched { name, id, partitions };
-    FetchResponse {
-        topics: handler.fill(resolved, results, |result| result.error, part, topic),
-        endpoints: leaders.endpoints(handler),
-        ..FetchResponse::default()
+    result: &mut FetchResult,
+    part: &mut PartitionFetched,
+    leaders: &mut Leaders,
+) -> Option<WireError> {
+    let (at, mut records) = (result.partition, std::mem::take(&mut result.native.records));
+    let mut error = result.error.map(|error| handler.client_error(at, error));
+    records_or_error(&mut records, &mut error);
+    if !result.extra.aborted.is_empty() {
+        let aborted = result.extra.aborted.iter().map(|it| (it.producer_id, it.marker));
+        end_before_hidden(&mut records, aborted);
     }
+    part.records = Records(without_empty_batches(records));
+    part.high_watermark = offset_or_minus_1(result.high_watermark);
+    part.last_stable = offset_or_minus_1(result.stable_offset());
+    part.log_start = offset_or_minus_1(result.log_start);
+    if let Some(node) = result.extra.preferred_replica {
+        part.preferred_replica = handler.view().replica(node, at);
+    }
+    part.diverging = result.diverging_epoch.map(|epoch| DivergingEpoch {
+        epoch: epoch_or_minus_1(Some(epoch)),
+        end: offset_or_minus_1(result.diverging_end),
+    });
+    part.leader = error.and_then(|error| leaders.note(handler, at, error));
+    error
 }
 
 #[cfg(test)]

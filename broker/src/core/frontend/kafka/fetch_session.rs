@@ -12,7 +12,7 @@ use std::mem::{replace, take};
 use ringfence_engine::io::ConnId;
 use ringfence_engine::types::{Now, PartitionId, ShardId};
 
-use super::fetch::FetchLayout;
+use super::fetch::FetchDraft;
 use super::handler::at_least_0;
 use super::{Origin, Output};
 use crate::core::budget::{Budget, Charge, Owner};
@@ -22,6 +22,7 @@ use crate::core::frontend::operation::{OperationResult, ReplyTo};
 use crate::core::message::{Message, Watcher};
 use crate::core::metadata_cache::NodeInfo;
 use crate::protocol::kafka::records::{FetchRequest, FetchResponse};
+use crate::protocol::kafka::{ResponseEncoder, Spares};
 use crate::settings::{BrokerSettings, Limits};
 use partitions::{Partitions, is_error};
 
@@ -62,7 +63,7 @@ struct InProgress {
     template: FetchRequest,
     deadline: u64,
     /// `None` while no partition is active.
-    round: Option<FetchLayout>,
+    round: Option<FetchDraft>,
     rounds: u32,
     is_hurried: bool,
 }
@@ -80,6 +81,8 @@ pub(in crate::core::frontend) struct FetchSessions {
     /// Deadlines of the requests without a round.
     parked: BTreeSet<(u64, ConnId)>,
     outputs: VecDeque<Output>,
+    spares: Spares,
+    encoder: ResponseEncoder,
 }
 
 fn session_of(listener: &mut Listener, conn: ConnId) -> Option<&mut FetchSession> {
@@ -101,7 +104,13 @@ impl FetchSessions {
             last_id: 0,
             parked: BTreeSet::new(),
             outputs: VecDeque::new(),
+            spares: Spares::default(),
+            encoder: ResponseEncoder::default(),
         }
+    }
+
+    pub(super) fn has_output(&self) -> bool {
+        !self.outputs.is_empty()
     }
 
     pub(super) fn next_output(&mut self) -> Option<Output> {
@@ -147,6 +156,7 @@ impl FetchSessions {
             }
             Err(error) => self.outputs.push_back(origin.respond(
                 cx,
+                &mut self.encoder,
                 &FetchResponse {
                     error,
                     ..FetchResponse::default()
@@ -253,12 +263,16 @@ impl FetchSessions {
             self.parked.insert((request.deadline, conn));
             return;
         }
-        let (operation, layout) = request.origin.handler(cx).prepare_fetch(FetchRequest {
+        let mut round = FetchRequest {
             topics,
             max_wait_ms,
             ..request.template.clone()
-        });
-        (request.round, request.is_hurried) = (Some(layout), false);
+        };
+        let (operation, draft) = request
+            .origin
+            .handler(cx)
+            .prepare_fetch(&mut round, &mut self.spares);
+        (request.round, request.is_hurried) = (Some(draft), false);
         self.outputs
             .push_back(Output::Submit(operation, ReplyTo::FetchSession(conn)));
     }
@@ -277,11 +291,11 @@ impl FetchSessions {
         let Some(request) = &mut session.request else {
             return;
         };
-        let Some(layout) = request.round.take() else {
+        let Some(draft) = request.round.take() else {
             return;
         };
         let handler = request.origin.handler(cx);
-        let mut response = layout.respond(&handler, smallvec::smallvec![result]);
+        let mut response = draft.complete(&handler, result);
         let mut parts = response.topics.iter().flat_map(|topic| &topic.partitions);
         let bytes: usize = parts.clone().map(|part| part.records.len()).sum();
         if request.is_hurried
@@ -295,7 +309,9 @@ impl FetchSessions {
         for (at, seen) in session.partitions.report(&handler, &mut response) {
             watches.entry(at.shard(self.shards)).or_default().push((at, seen));
         }
-        self.outputs.push_back(request.origin.respond(cx, &response));
+        self.outputs
+            .push_back(request.origin.respond(cx, &mut self.encoder, &response));
+        self.spares.fetch_responses.give(response.topics);
         session.request = None;
         session.owners.extend(watches.keys());
         let watcher = Watcher {

@@ -66,6 +66,21 @@ impl<'a> Handler<'a> {
         }
     }
 
+    /// Like [`Self::authorized_topic`], in a request that may be `refused` as a whole. Only a denial comes before that.
+    #[inline]
+    pub(super) fn admitted_topic(
+        &self,
+        operation: AclOperation,
+        refused: Option<WireError>,
+        name: &str,
+        id: TopicId,
+    ) -> Result<&Topic, WireError> {
+        match self.authorized_topic(operation, name, id) {
+            Err(error) if error == DENIED => Err(error),
+            topic => refused.map_or(topic, Err),
+        }
+    }
+
     /// Whether a client names an epoch that a partition led here has never had. It then read a deleted topic of the
     /// same name.
     pub(super) fn is_unknown_epoch(
@@ -96,10 +111,7 @@ impl<'a> Handler<'a> {
     ) -> (Vec<ResolvedTopic>, Vec<Q>) {
         let mut items = Vec::new();
         let resolved = topics.map(|(name, id, partitions)| {
-            let topic = match self.authorized_topic(operation, &name, id) {
-                Err(error) if error == DENIED => Err(error),
-                topic => refused.map_or(topic, Err),
-            };
+            let topic = self.admitted_topic(operation, refused, &name, id);
             let partitions = partitions.into_iter().map(|part| {
                 let index = index(&part);
                 let requested = topic.and_then(|topic| partition(topic, index)).and_then(|at| {
@@ -133,13 +145,11 @@ impl<'a> Handler<'a> {
             part(match result {
                 Ok((at, result)) => PartitionOutcome {
                     index,
-                    at: Some(at),
                     error: error(&result).map(|error| self.client_error(at, error)),
                     result: Some(result),
                 },
                 Err(error) => PartitionOutcome {
                     index,
-                    at: None,
                     error: Some(error),
                     result: None,
                 },
@@ -194,8 +204,6 @@ pub(super) struct ResolvedTopic {
 /// The result for one partition of a request.
 pub(super) struct PartitionOutcome<A> {
     pub(super) index: i32,
-    /// `None` if the partition is unknown here, or the whole request was refused.
-    pub(super) at: Option<PartitionId>,
     /// The error as mapped for a Kafka client.
     pub(super) error: Option<WireError>,
     /// The internal result, if the partition was submitted.
@@ -231,8 +239,11 @@ pub(super) struct Outcome {
 pub(super) fn outcome(result: Option<&OperationResult>) -> Outcome {
     match result {
         Some(OperationResult::Refused(refusal)) => refused(refusal),
-        Some(OperationResult::Admin(Response::CreateTopic(created))) => Outcome {
-            created: Some(created.clone()),
+        Some(OperationResult::Admin(response)) => Outcome {
+            created: match &**response {
+                Response::CreateTopic(created) => Some(created.clone()),
+                _ => None,
+            },
             ..Outcome::default()
         },
         Some(_) => Outcome::default(),

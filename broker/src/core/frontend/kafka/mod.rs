@@ -5,6 +5,7 @@ mod broker_view;
 mod configs;
 mod coordinator;
 mod dispatch;
+mod draft;
 mod empty_batches;
 mod fetch;
 mod fetch_session;
@@ -17,8 +18,8 @@ mod metadata;
 mod offsets;
 mod offsets_watchdog;
 mod plan;
+mod produce;
 mod purged_markers;
-mod records;
 mod replicas;
 mod scenarios;
 mod security;
@@ -50,10 +51,13 @@ use crate::core::security::Access;
 use crate::core::table::Table;
 use crate::core::traffic::Account;
 use crate::protocol::error::WireError;
-use crate::protocol::kafka::{self, DecodedRequest, Request, RequestError, RequestHeader};
+use crate::protocol::kafka::{
+    self, DecodedRequest, Request, RequestError, RequestHeader, ResponseEncoder, Spares,
+};
 use crate::protocol::native::Refusal;
 use crate::protocol::native::scenario::Kind;
 use crate::settings::{BrokerSettings, Limits};
+use draft::Draft;
 use fetch_session::{FetchSession, FetchSessions};
 use handler::Handler;
 use listings::Listings;
@@ -109,15 +113,20 @@ impl Origin {
         }
     }
 
-    fn respond(&self, cx: &Context<'_>, body: &dyn kafka::wire::Field) -> Output {
-        let (mut frame, has_error) = self.header.encode_throttled(body, None);
+    fn respond(
+        &self,
+        cx: &Context<'_>,
+        encoder: &mut ResponseEncoder,
+        body: &dyn kafka::wire::Field,
+    ) -> Output {
+        let (mut frame, has_error) = encoder.encode(&self.header, body, None);
         let bytes = super::fetch_plan::length(&frame);
         self.account.on_response(cx.now.mono, bytes, has_error);
         // A fetch is charged by the size of its response, so that is encoded twice. Its records are not copied.
         if self.account.has_quota()
             && let Some(throttle_ms) = self.throttle(cx.now.mono, bytes)
         {
-            frame = self.header.encode_throttled(body, Some(throttle_ms)).0;
+            frame = encoder.encode(&self.header, body, Some(throttle_ms)).0;
         }
         match &self.scenario {
             Some(armed) if armed.on_response(has_error) => Output::Close(self.conn),
@@ -174,6 +183,9 @@ pub(super) struct KafkaApis {
     listings: Listings,
     watchdog: OffsetsWatchdog,
     pending: Table<Pending>,
+    drafts: Table<(Origin, Draft)>,
+    spares: Spares,
+    encoder: ResponseEncoder,
     deadlines: BTreeSet<(u64, u64)>,
     /// Requests with queued operations take turns, so that none waits for all of another's.
     turns: VecDeque<u64>,
@@ -190,6 +202,9 @@ impl KafkaApis {
             listings: Listings::new(budgets.clone(), limits.max_shard_bytes),
             watchdog: OffsetsWatchdog::default(),
             pending: Table::default(),
+            drafts: Table::default(),
+            spares: Spares::default(),
+            encoder: ResponseEncoder::default(),
             deadlines: BTreeSet::new(),
             turns: VecDeque::new(),
             outputs: VecDeque::new(),
@@ -212,7 +227,7 @@ impl KafkaApis {
             header,
             mut body,
             items,
-        } = match kafka::decode_request(frame) {
+        } = match kafka::decode_reusing(frame, &mut self.spares) {
             Ok(request) => request,
             Err(error) => {
                 let response = error.response().ok_or(error)?;
@@ -248,7 +263,7 @@ impl KafkaApis {
             Ok(reserved) => (
                 origin
                     .handler(cx)
-                    .dispatch(frame, &origin.header, body, &self.groups),
+                    .dispatch(frame, &origin.header, body, &self.groups, &mut self.spares),
                 reserved,
             ),
             Err(refusal) => (*refusal, 0),
@@ -260,7 +275,14 @@ impl KafkaApis {
     fn run(&mut self, cx: &Context<'_>, origin: Origin, plan: Plan, session: &mut Option<Box<FetchSession>>) {
         let Origin { conn, seq, .. } = origin;
         match plan {
-            Plan::Respond(body) => self.outputs.push_back(origin.respond(cx, &*body)),
+            Plan::Respond(body) => self
+                .outputs
+                .push_back(origin.respond(cx, &mut self.encoder, &*body)),
+            Plan::Draft(operation, draft) => {
+                let request = self.drafts.insert((origin, draft));
+                self.outputs
+                    .push_back(Output::Submit(operation, ReplyTo::KafkaDraft { conn, request }));
+            }
             Plan::Security(request) => {
                 let call = SecurityCall::Admin(AdminCall {
                     conn,
@@ -280,7 +302,7 @@ impl KafkaApis {
             }
             Plan::SessionFetch(request) => {
                 if let Some((origin, request)) = self.sessions.fetch(cx, session, origin, request) {
-                    let plan = origin.handler(cx).sessionless_fetch(request);
+                    let plan = origin.handler(cx).sessionless_fetch(request, &mut self.spares);
                     self.run(cx, origin, plan, session);
                 }
             }
@@ -334,6 +356,10 @@ impl KafkaApis {
         }
     }
 
+    pub(super) fn may_have_output(&self) -> bool {
+        !self.outputs.is_empty() || self.sessions.has_output() || !self.turns.is_empty()
+    }
+
     pub(super) fn next_output(
         &mut self,
         has_admin_room: bool,
@@ -359,6 +385,28 @@ impl KafkaApis {
                 return Some(Output::Submit(operation, ReplyTo::Kafka { conn, request, part }));
             }
             self.remove(request);
+        }
+    }
+
+    /// Responds to a produce or fetch.
+    pub(super) fn complete_draft(&mut self, cx: &Context<'_>, key: u64, result: OperationResult) {
+        let Some((origin, draft)) = self.drafts.remove(key) else {
+            return;
+        };
+        let handler = origin.handler(cx);
+        match draft {
+            Draft::Produce(draft) => {
+                let response = draft.complete(&handler, result);
+                self.outputs
+                    .push_back(origin.respond(cx, &mut self.encoder, &response));
+                self.spares.produce_responses.give(response.topics);
+            }
+            Draft::Fetch(draft) => {
+                let response = draft.complete(&handler, result);
+                self.outputs
+                    .push_back(origin.respond(cx, &mut self.encoder, &response));
+                self.spares.fetch_responses.give(response.topics);
+            }
         }
     }
 
@@ -405,8 +453,9 @@ impl KafkaApis {
         if origin.is_librdkafka && origin.header.api == kafka::Api::AddOffsetsToTxn {
             self.watchdog.watch(cx.now, origin.conn);
         }
+        let body = finish(&origin.handler(cx), results);
         self.outputs
-            .push_back(origin.respond(cx, &*finish(&origin.handler(cx), results)));
+            .push_back(origin.respond(cx, &mut self.encoder, &*body));
     }
 
     pub(super) fn next_deadline(&self) -> Option<u64> {

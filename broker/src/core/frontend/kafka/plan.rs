@@ -2,6 +2,7 @@
 
 use smallvec::{SmallVec, smallvec};
 
+use super::draft::Draft;
 use super::handler::{AdminItem, Handler, Outcome, outcome, refused};
 use crate::core::frontend::operation::{Operation, OperationResult};
 use crate::core::security::admin::AdminRequest;
@@ -18,6 +19,8 @@ pub(super) type Finish = Box<dyn FnOnce(&Handler<'_>, Results) -> Box<dyn Field>
 pub(super) enum Plan {
     Respond(Box<dyn Field>),
     Submit(SmallVec<[Operation; 1]>, Finish),
+    /// A produce or fetch, whose result completes the draft.
+    Draft(Operation, Draft),
     /// Operations for the control thread, submitted as it has capacity. It may never respond, hence a timeout in
     /// milliseconds.
     Admin(Vec<Operation>, u64, Finish),

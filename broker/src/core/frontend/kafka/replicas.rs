@@ -384,8 +384,8 @@ impl Handler<'_> {
             });
         }
         let respond = finish(move |handler: &Handler<'_>, responses| {
-            let info = single_result(responses, |response| match response {
-                OperationResult::Admin(Response::ClusterInfo(info)) => Some(info),
+            let info = single_result(responses, |response| match response.into_admin() {
+                Ok(Response::ClusterInfo(info)) => Some(info),
                 _ => None,
             });
             let error = code(info.as_ref().err().copied());
@@ -438,12 +438,11 @@ fn needs_election(record: &PartitionRecord, kind: ElectionKind) -> Result<(), Re
 
 /// The election errors by partition, or why the whole request failed.
 fn by_partition(response: OperationResult) -> Result<BTreeMap<u32, Option<WireError>>, Refusal> {
-    match response {
-        OperationResult::Admin(Response::Elect(results)) => Ok(results
+    match response.into_admin()? {
+        Response::Elect(results) => Ok(results
             .into_iter()
             .map(|result| (result.partition, result.error))
             .collect()),
-        OperationResult::Refused(refusal) => Err(refusal),
         _ => Err(Refusal::of(WireError::UnknownServerError)),
     }
 }

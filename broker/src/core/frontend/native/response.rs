@@ -27,7 +27,7 @@ pub(in crate::core::frontend) fn from_result(
                 .iter()
                 .filter_map(|part| leader(part.partition, part.error));
             let leaders = leaders.collect();
-            let partitions = partitions.into_iter().map(ProduceResult::into_native).collect();
+            let partitions = partitions.into_items().map(ProduceResult::into_native).collect();
             Response::Produce(ProduceResponse { partitions, leaders })
         }
         OperationResult::Fetch(partitions) => {
@@ -47,7 +47,7 @@ pub(in crate::core::frontend) fn from_result(
             Response::DescribeProducers(parts.into_iter().map(|part| part.native).collect())
         }
         OperationResult::InitProducer(assigned) => Response::InitProducer(assigned),
-        OperationResult::Admin(response) => response,
+        OperationResult::Admin(response) => *response,
         other => {
             debug_assert!(false, "no native request has the result {other:?}");
             Response::Refused(Refusal::of(WireError::UnknownServerError))

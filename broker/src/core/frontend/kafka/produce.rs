@@ -1,0 +1,274 @@
+//! Produce.
+
+use std::sync::Arc;
+
+use ringfence_engine::batch::{self, BatchError, BatchHeader, attribute, field};
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::validation::{InvalidRecord, Violation};
+
+use super::draft::{Draft, Leaders, Outcomes, error_code};
+use super::handler::{Handler, at_least_0, offset_or_minus_1, partition};
+use super::plan::Plan;
+use super::transactions::{authorize_transaction, older_error};
+use crate::core::frontend::operation::{Operation, OperationResult, Produce};
+use crate::core::metadata::topic::Topic;
+use crate::core::transaction::TransactionRef;
+use crate::core::work::{ProduceResult, Writer};
+use crate::protocol::acl::AclOperation;
+use crate::protocol::error::WireError;
+use crate::protocol::group_error::GroupError;
+use crate::protocol::kafka::Spares;
+use crate::protocol::kafka::records::{
+    PartitionAppended, PartitionProduced, ProduceRequest, ProduceResponse, RecordError, TopicAppended,
+};
+use crate::protocol::native::{Acks, ProduceBatch};
+use crate::settings::Durability;
+
+/// The first version whose records are batches of magic 2.
+const FIRST_WITH_BATCHES: i16 = 3;
+
+/// The first version whose clients know zstd, and the number of that codec.
+const FIRST_WITH_ZSTD: i16 = 7;
+const ZSTD: u16 = 4;
+
+/// From this version on, clients know KAFKA_STORAGE_ERROR. Older ones get
+/// NOT_LEADER_OR_FOLLOWER, on which they also refresh their metadata and retry.
+const PRODUCE_KNOWS_STORAGE_ERROR: i16 = 4;
+
+/// From these versions of Produce on, clients know TRANSACTION_ABORTABLE, and do not add their partitions themselves.
+const PRODUCE_KNOWS_ABORTABLE: i16 = 11;
+const FIRST_THAT_ADDS_PARTITIONS: i16 = 12;
+
+/// The error for a batch whose transaction was not admitted, and that was therefore not appended.
+fn admission_error(version: i16, code: i16) -> i16 {
+    match (GroupError { code, message: "" }) {
+        // Producers retry after this one, and do not look for another leader.
+        error if error.is_transient() => WireError::NotEnoughReplicas.code(),
+        error => older_error(error, false, version >= PRODUCE_KNOWS_ABORTABLE),
+    }
+}
+
+fn refuse_all(request: ProduceRequest, error: GroupError) -> ProduceResponse {
+    let part = |part: PartitionProduced| PartitionAppended {
+        index: part.index,
+        error: error.code,
+        ..PartitionAppended::default()
+    };
+    let topics = request.topics.into_iter().map(|topic| TopicAppended {
+        name: topic.name,
+        id: topic.id,
+        partitions: topic.partitions.into_iter().map(part).collect(),
+    });
+    ProduceResponse {
+        topics: topics.collect(),
+        ..ProduceResponse::default()
+    }
+}
+
+/// Refuses the batches for which Kafka has a different error than the native protocol. The partition's owner checks the
+/// rest.
+fn check_framing(records: &[u8], knows_zstd: bool) -> Result<(), WireError> {
+    match BatchHeader::parse(records) {
+        Err(BatchError::TooShort { .. }) => Err(WireError::InvalidRecord),
+        Err(BatchError::Length(_) | BatchError::Magic(3..)) => Err(WireError::CorruptMessage),
+        Ok(header) if header.codec() == ZSTD && !knows_zstd => Err(WireError::UnsupportedCompressionType),
+        Ok(header) if header.size < records.len() && BatchHeader::parse(&records[header.size..]).is_ok() => {
+            Err(WireError::InvalidRecord)
+        }
+        _ => Ok(()),
+    }
+}
+
+fn is_transactional(records: &[u8]) -> bool {
+    let attributes = records
+        .get(field::ATTRIBUTES..)
+        .and_then(|rest| rest.first_chunk());
+    attributes.is_some_and(|bytes| u16::from_be_bytes(*bytes) & attribute::TRANSACTIONAL != 0)
+        && batch::peek(records).is_some()
+}
+
+/// The batches of a request that go on to their partitions.
+struct Admitted {
+    knows_zstd: bool,
+    is_transactional: bool,
+    batches: Vec<(u32, ProduceBatch<BufSlice>)>,
+    has_followers: bool,
+}
+
+impl Admitted {
+    fn add(&mut self, topic: &Topic, part: &mut PartitionProduced) -> Result<(), WireError> {
+        let partition = partition(topic, part.index)?;
+        let records = part.records.0.pop().unwrap_or_default();
+        check_framing(&records, self.knows_zstd)?;
+        if self.is_transactional && topic.settings.durability != Durability::Sync {
+            return Err(WireError::InvalidRequiredAcks);
+        }
+        self.has_followers |= topic.partitions[partition.index as usize].isr.len() > 1;
+        let batch = ProduceBatch {
+            partition,
+            epoch: None,
+            records,
+        };
+        self.batches.push((self.batches.len() as u32, batch));
+        Ok(())
+    }
+}
+
+impl Handler<'_> {
+    pub(super) fn produce(
+        &self,
+        right: AclOperation,
+        mut request: ProduceRequest,
+        spares: &mut Spares,
+    ) -> Plan {
+        let writer = match self.writer(right, &mut request) {
+            Ok(writer) => writer,
+            Err(_) if request.acks == 0 => return Plan::Close,
+            Err(error) => return Plan::respond(refuse_all(request, error)),
+        };
+        let is_transactional = matches!(writer, Writer::Transaction(_));
+        let acks = match request.acks {
+            -1 => Some(Acks::All),
+            0 => Some(Acks::None),
+            1 => Some(Acks::Leader),
+            _ => None,
+        };
+        let refused = match acks {
+            _ if self.version < FIRST_WITH_BATCHES => Some(WireError::UnsupportedForMessageFormat),
+            None => Some(WireError::InvalidRequiredAcks),
+            // A transaction could commit without a batch that a failover has lost.
+            Some(Acks::Leader | Acks::None) if is_transactional => Some(WireError::InvalidRequiredAcks),
+            Some(_) => None,
+        };
+        let mut admitted = Admitted {
+            knows_zstd: self.version >= FIRST_WITH_ZSTD,
+            is_transactional,
+            batches: Vec::with_capacity(request.topics.iter().map(|topic| topic.partitions.len()).sum()),
+            has_followers: false,
+        };
+        let mut draft = spares.produce_responses.take();
+        draft.resize_with(request.topics.len(), TopicAppended::default);
+        for (named, entry) in request.topics.iter_mut().zip(&mut draft) {
+            let topic = self.admitted_topic(right, refused, &named.name, named.id);
+            std::mem::swap(&mut entry.name, &mut named.name);
+            entry.id = named.id;
+            entry.partitions.reserve_exact(named.partitions.len());
+            for part in &mut named.partitions {
+                let refusal = topic.and_then(|topic| admitted.add(topic, part)).err();
+                entry.partitions.push(PartitionAppended {
+                    index: part.index,
+                    error: refusal.map_or(0, WireError::code),
+                    ..PartitionAppended::default()
+                });
+            }
+        }
+        spares.produce_requests.give(request.topics);
+        // As in Kafka, the timeout bounds the wait for other replicas, not the local write.
+        let is_timed = acks == Some(Acks::All) && admitted.has_followers;
+        let produce = Produce {
+            writer,
+            acks: acks.unwrap_or(Acks::All),
+            timeout_ms: if is_timed {
+                at_least_0(request.timeout_ms)
+            } else {
+                u32::MAX
+            },
+            batches: admitted.batches,
+        };
+        if acks != Some(Acks::None) {
+            return Plan::Draft(Operation::Produce(produce), Draft::Produce(ProduceDraft(draft)));
+        }
+        let mut parts = draft.iter().flat_map(|topic| &topic.partitions);
+        let refused = parts.find_map(|part| WireError::from_code(part.error));
+        spares.produce_responses.give(draft);
+        Plan::Unacknowledged(Operation::Produce(produce), refused)
+    }
+
+    /// Authorizes the transaction of a request that has transactional batches.
+    fn writer(&self, right: AclOperation, request: &mut ProduceRequest) -> Result<Writer, GroupError> {
+        let mut parts = request.topics.iter().flat_map(|topic| &topic.partitions);
+        if !parts.any(|part| part.records.0.first().is_some_and(|it| is_transactional(it))) {
+            return Ok(Writer::Client);
+        }
+        let id = request
+            .transactional_id
+            .take()
+            .ok_or(GroupError::TRANSACTIONAL_ID_DENIED)?;
+        authorize_transaction(&self.access, right, &id)?;
+        let adds = self.version >= FIRST_THAT_ADDS_PARTITIONS;
+        Ok(Writer::Transaction(Arc::new(TransactionRef { id, adds })))
+    }
+}
+
+/// The partition's message has the details, so that a response stays small.
+fn record_error(record: InvalidRecord) -> RecordError {
+    let message = match record.violation {
+        Violation::Timestamp => "the timestamp is out of range",
+        _ => "the record has no key",
+    };
+    RecordError {
+        index: record.index.cast_signed(),
+        message: Some(message.to_owned()),
+    }
+}
+
+/// See [`Draft`].
+#[derive(Debug)]
+pub(super) struct ProduceDraft(Vec<TopicAppended>);
+
+impl ProduceDraft {
+    pub(super) fn complete(mut self, handler: &Handler<'_>, result: OperationResult) -> ProduceResponse {
+        let mut outcomes = match result {
+            OperationResult::Produce(results) => Outcomes::of(results.into_numbered()),
+            other => Outcomes::refused(&other),
+        };
+        let mut leaders = Leaders::default();
+        for topic in &mut self.0 {
+            for part in &mut topic.partitions {
+                match outcomes.next(part.error) {
+                    Ok((_, result)) => {
+                        part.base_offset = offset_or_minus_1(result.base_offset);
+                        part.log_append_time = result.log_append_time;
+                        part.log_start = offset_or_minus_1(result.log_start);
+                        match result.error {
+                            Some(error) => report_error(handler, error, result, part, &mut leaders),
+                            None => debug_assert!(result.in_doubt.is_none() && result.not_admitted.is_none()),
+                        }
+                    }
+                    Err(error) => {
+                        part.error = error_code(handler.version >= PRODUCE_KNOWS_STORAGE_ERROR, error);
+                        part.message = Some(error.message().to_owned());
+                    }
+                }
+            }
+        }
+        ProduceResponse {
+            topics: self.0,
+            throttle_ms: 0,
+            endpoints: leaders.endpoints(handler),
+        }
+    }
+}
+
+#[cold]
+fn report_error(
+    handler: &Handler<'_>,
+    error: WireError,
+    result: &mut ProduceResult,
+    part: &mut PartitionAppended,
+    leaders: &mut Leaders,
+) {
+    let for_client = handler.client_error(result.partition, error);
+    part.leader = leaders.note(handler, result.partition, for_client);
+    part.error = match (result.in_doubt, result.not_admitted) {
+        (Some(cause), _) => cause.in_kafka().code(),
+        (None, Some(code)) => admission_error(handler.version, code),
+        (None, None) => error_code(handler.version >= PRODUCE_KNOWS_STORAGE_ERROR, for_client),
+    };
+    let details = result.details.take().map(|it| *it).unwrap_or_default();
+    part.record_errors = details.invalid_records.into_iter().map(record_error).collect();
+    part.message = Some(match details.message.is_empty() {
+        true => error.message().to_owned(),
+        false => details.message,
+    });
+}
