@@ -191,12 +191,14 @@ pub(crate) struct Stability {
     pub(crate) preferred_replica: Option<u32>,
 }
 
-impl Stability {
-    pub(crate) fn add_aborted(&mut self, more: impl IntoIterator<Item = EndedTransaction>) {
-        self.aborted.extend(more);
-        self.aborted.sort_unstable_by_key(|it| it.marker);
-        self.aborted.dedup();
-    }
+/// Keeps the list in the order of the markers, and without duplicates.
+pub(crate) fn add_aborted(
+    list: &mut Vec<EndedTransaction>,
+    more: impl IntoIterator<Item = EndedTransaction>,
+) {
+    list.extend(more);
+    list.sort_unstable_by_key(|it| it.marker);
+    list.dedup();
 }
 
 impl FetchResult {

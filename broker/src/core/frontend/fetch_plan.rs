@@ -11,7 +11,8 @@ use ringfence_engine::types::{Offset, ShardId};
 use smallvec::SmallVec;
 
 use super::by_shard::ByShard;
-use crate::core::work::{FetchResult, WorkKind};
+use super::gather::Gathered;
+use crate::core::work::{FetchResult, WorkKind, add_aborted};
 use crate::protocol::native::FetchPartition;
 
 /// Extra rounds that pass budget which some shards left unused on to the others.
@@ -19,6 +20,9 @@ const MAX_REFILLS: u8 = 2;
 
 /// Shards whose partitions come late in the request together read this fraction of `max_bytes` on speculation.
 const SPECULATION: usize = 8;
+
+/// An owner's list of parts begins with room for at most this many.
+const RESERVED_PARTS: usize = 128;
 
 /// What a fetch asks for, within the broker's limits.
 #[derive(Debug, Clone, Copy)]
@@ -36,7 +40,11 @@ pub(super) struct FetchPlan {
     limits: FetchLimits,
     nearby: Option<std::sync::Arc<[u32]>>,
     /// In the order in which they may spend `max_bytes`.
-    parts: Vec<Part>,
+    requests: Vec<FetchPartition>,
+    /// One for each request.
+    shares: SmallVec<[Share; 2]>,
+    /// One for each request once the first round has ended.
+    results: Vec<(u32, FetchResult)>,
     /// Position in the request of the first part.
     rotation: usize,
     /// The bytes that each owner waits for; `None` after the first response of a round.
@@ -46,13 +54,17 @@ pub(super) struct FetchPlan {
 }
 
 #[derive(Debug)]
-struct Part {
-    request: FetchPartition,
+struct Share {
     owner: ShardId,
-    result: Option<FetchResult>,
+    /// The largest budget that was set aside for the partition.
+    granted: u32,
+}
+
+/// A partition's request, and what it has read so far.
+struct Part<'a> {
+    request: &'a FetchPartition,
+    result: Option<&'a FetchResult>,
     bytes: usize,
-    /// The largest budget that was set aside for it.
-    granted: usize,
 }
 
 /// One owner's budget and partitions in a round.
@@ -71,15 +83,18 @@ impl FetchPlan {
     ) -> FetchPlan {
         let rotation = rotation % partitions.len().max(1);
         partitions.rotate_left(rotation);
-        let parts: Vec<Part> = partitions
-            .into_iter()
-            .map(|request| Part::new(request, shards))
-            .collect();
-        let is_spread = parts.iter().any(|part| part.owner != parts[0].owner);
+        let share = |request: &FetchPartition| Share {
+            owner: request.partition.shard(shards),
+            granted: 0,
+        };
+        let shares: SmallVec<[Share; 2]> = partitions.iter().map(share).collect();
+        let is_spread = shares.windows(2).any(|pair| pair[0].owner != pair[1].owner);
         FetchPlan {
             limits,
             nearby: None,
-            parts,
+            requests: partitions,
+            shares,
+            results: Vec::new(),
             rotation,
             awaited: None,
             may_wait: true,
@@ -103,11 +118,14 @@ impl FetchPlan {
 
     /// Returns the next round's work, once all owners have responded; empty when the response is complete.
     pub(super) fn next_round(&mut self, now: u64) -> RoundWork {
-        let bytes: usize = self.parts.iter().map(|part| part.bytes).sum();
+        let bytes: usize = self
+            .results
+            .iter()
+            .map(|(_, result)| length(&result.records))
+            .sum();
         let missing = self.limits.min_bytes.saturating_sub(bytes);
-        let is_first = self.parts.iter().all(|part| part.result.is_none());
         let waits = self.may_wait && missing > 0 && now < self.limits.deadline;
-        if is_first || (waits && !self.parts.iter().any(Part::has_backlog)) {
+        if self.results.is_empty() || (waits && !self.has_backlog()) {
             let round = self.allot(|_, _| true);
             return self.work(round, missing);
         }
@@ -115,22 +133,32 @@ impl FetchPlan {
             return RoundWork::new();
         }
         self.refills -= 1;
-        let round = self.allot(|part, budget| part.granted.max(part.bytes) < budget && part.has_backlog());
+        let round = self.allot(|part, has_grown| has_grown && part.has_backlog());
         self.work(round, 0)
     }
 
-    /// Sets `max_bytes` aside for the parts that `reads` selects, as if each had a backlog.
-    fn allot(&mut self, reads: impl Fn(&Part, usize) -> bool) -> Round {
+    fn has_backlog(&self) -> bool {
+        let mut parts = self.requests.iter().zip(&self.results);
+        parts.any(|(request, (_, result))| Part::new(request, Some(result)).has_backlog())
+    }
+
+    /// Sets `max_bytes` aside for the parts that `reads` selects, as if each had a backlog. `reads` learns whether the
+    /// part's budget has grown.
+    fn allot(&mut self, reads: impl Fn(&Part<'_>, bool) -> bool) -> Round {
         let mut round = Round::default();
         let mut left = self.limits.max_bytes;
-        for (index, part) in (0u32..).zip(&mut self.parts) {
+        for (index, (request, share)) in self.requests.iter().zip(&mut self.shares).enumerate() {
+            let part = Part::new(request, self.results.get(index).map(|(_, result)| result));
             let budget = part.limit().min(left);
-            let is_read = reads(part, budget);
+            let is_read = reads(&part, part.bytes.max(share.granted as usize) < budget);
             if is_read {
-                part.granted = budget;
-                let (bytes, parts) = round.entry(part.owner);
+                share.granted = budget as u32;
+                let (bytes, parts) = round.entry(share.owner);
+                if parts.is_empty() {
+                    *parts = Vec::with_capacity(self.requests.len().min(RESERVED_PARTS));
+                }
                 *bytes += budget.saturating_sub(part.bytes);
-                parts.push((index, part.remainder()));
+                parts.push((index as u32, part.remainder()));
             }
             // Budget left over because batches are not split is not worth another round.
             let is_spent = is_read || (part.bytes > 0 && part.has_backlog());
@@ -175,13 +203,11 @@ impl FetchPlan {
     /// Records an owner's response. Returns whether the other owners must stop waiting.
     pub(super) fn take(&mut self, results: Vec<(u32, FetchResult)>) -> bool {
         let mut bytes = 0;
-        for (index, result) in results {
-            self.may_wait &= is_readable(&result);
+        for (_, result) in &results {
+            self.may_wait &= is_readable(result);
             bytes += length(&result.records);
-            if let Some(part) = self.parts.get_mut(index as usize) {
-                part.extend(result);
-            }
         }
+        self.merge(results);
         let Some(awaited) = self.awaited.take() else {
             return false;
         };
@@ -190,40 +216,62 @@ impl FetchPlan {
         true
     }
 
+    fn merge(&mut self, results: Vec<(u32, FetchResult)>) {
+        if self.results.len() == self.requests.len() {
+            for (index, result) in results {
+                extend(&mut self.results[index as usize].1, result);
+            }
+            return;
+        }
+        match self.results.is_empty() {
+            true => self.results = results,
+            false => self.results.extend(results),
+        }
+        if self.results.len() == self.requests.len() && !self.results.is_sorted_by_key(|(index, _)| *index) {
+            self.results.sort_by_cached_key(|(index, _)| *index);
+        }
+    }
+
     /// The partitions in request order, truncated to the limits.
-    pub(super) fn finish(self) -> Vec<FetchResult> {
+    pub(super) fn finish(mut self) -> Gathered<FetchResult> {
+        debug_assert_eq!(self.results.len(), self.requests.len());
         let (mut total, mut has_records) = (0, false);
-        let mut results = Vec::with_capacity(self.parts.len());
-        for part in self.parts {
+        for (request, (_, result)) in self.requests.iter().zip(&mut self.results) {
+            let part = Part::new(request, Some(&*result));
             let room = part.limit().min(self.limits.max_bytes.saturating_sub(total));
-            let has_backlog = part.has_backlog();
-            let Some(mut result) = part.result else { continue };
-            if part.bytes > room {
+            let is_too_large = part.bytes > room;
+            let had_backlog = is_too_large.then(|| part.has_backlog());
+            if is_too_large {
                 truncate(&mut result.records, room, !has_records);
             }
             if !has_records {
                 has_records = headers(&result.records).any(|header| header.count > 0);
-            } else if has_backlog && headers(&result.records).all(|it| it.count == 0 && !it.is_given_up()) {
+            } else if !result.records.is_empty()
+                && headers(&result.records).all(|it| it.count == 0 && !it.is_given_up())
+                && had_backlog.unwrap_or_else(|| Part::new(request, Some(&*result)).has_backlog())
+            {
                 // Its owner found no room for the record that follows.
                 result.records.clear();
             }
             total += length(&result.records);
-            results.push(result);
         }
-        let rotation = self.rotation.min(results.len());
-        results.rotate_right(rotation);
-        results
+        if self.rotation > 0 {
+            self.results.rotate_right(self.rotation);
+            (0..)
+                .zip(&mut self.results)
+                .for_each(|(index, result)| result.0 = index);
+        }
+        Gathered::new(self.results)
     }
 }
 
-impl Part {
-    fn new(request: FetchPartition, shards: u16) -> Part {
+impl<'a> Part<'a> {
+    fn new(request: &'a FetchPartition, result: Option<&'a FetchResult>) -> Part<'a> {
+        let bytes = result.map_or(0, |result| length(&result.records));
         Part {
-            owner: request.partition.shard(shards),
             request,
-            result: None,
-            bytes: 0,
-            granted: 0,
+            result,
+            bytes,
         }
     }
 
@@ -232,45 +280,42 @@ impl Part {
     }
 
     fn next_offset(&self) -> Offset {
-        let last = self
-            .result
-            .as_ref()
-            .and_then(|result| headers(&result.records).last());
+        let last = self.result.and_then(|result| headers(&result.records).last());
         last.map_or(self.request.offset, |header| header.next_offset())
     }
 
     /// Whether a limit kept committed records out.
     fn has_backlog(&self) -> bool {
-        let result = self.result.as_ref().filter(|result| is_readable(result));
+        let result = self.result.filter(|result| is_readable(result));
         result.is_some_and(|result| result.visible_end() > Some(self.next_offset()))
     }
 
     /// The request for what follows the records read so far, in the same leader epoch.
     fn remainder(&self) -> FetchPartition {
-        match self.result.as_ref().filter(|_| self.bytes > 0) {
+        match self.result.filter(|_| self.bytes > 0) {
             None => self.request.clone(),
             Some(result) => FetchPartition {
                 epoch: result.epoch,
                 offset: self.next_offset(),
                 max_bytes: self.limit().saturating_sub(self.bytes) as u32,
                 last_fetched_epoch: None,
-                ..self.request
+                ..*self.request
             },
         }
     }
+}
 
-    fn extend(&mut self, mut result: FetchResult) {
-        if let Some(earlier) = self.result.as_mut().filter(|_| self.bytes > 0) {
-            if !is_readable(&result) {
-                // Clients ignore records that come with an error. Their next fetch gets the error instead.
-                return;
-            }
-            result.records.splice(..0, earlier.records.drain(..));
-            result.extra.add_aborted(earlier.extra.aborted.drain(..));
+/// Continues a partition's result with that of a later round.
+fn extend(earlier: &mut FetchResult, mut result: FetchResult) {
+    if length(&earlier.records) > 0 {
+        if !is_readable(&result) {
+            // Clients ignore records that come with an error. Their next fetch gets the error instead.
+            return;
         }
-        self.bytes = length(&result.records);
-        self.result = Some(result);
+        result.records.splice(..0, earlier.records.drain(..));
+        add_aborted(&mut result.extra.aborted, earlier.extra.aborted.drain(..));
     }
+    *earlier = result;
 }
 
 fn is_readable(result: &FetchResult) -> bool {

@@ -14,7 +14,7 @@ use crate::protocol::native::{
 pub(crate) struct Gathered<T>(Vec<(u32, T)>);
 
 impl<T> Gathered<T> {
-    fn new(mut parts: Vec<(u32, T)>) -> Gathered<T> {
+    pub(super) fn new(mut parts: Vec<(u32, T)>) -> Gathered<T> {
         parts.sort_unstable_by_key(|(index, _)| *index);
         Gathered(parts)
     }

@@ -101,9 +101,10 @@ const APPEND_TIMEOUT_MS: u32 = 5_000;
 pub(super) fn result(result: OperationResult) -> Option<LogResult> {
     let failed = |error: Option<WireError>| LogResult::Failed(error.unwrap_or(WireError::UnknownServerError));
     match result {
-        OperationResult::Fetch(mut parts) => {
+        OperationResult::Fetch(parts) => {
             parts
-                .pop()
+                .into_items()
+                .next()
                 .map(|part| match (part.error, part.log_start, part.log_end) {
                     (None | Some(WireError::OffsetOutOfRange), Some(start), Some(end)) => LogResult::Read {
                         records: part.native.records,

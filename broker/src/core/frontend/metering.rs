@@ -197,16 +197,16 @@ impl Metering {
             }
             OperationResult::Fetch(parts) => self.accounting.count_topics(
                 at,
-                parts,
-                |it| it.partition.topic,
+                parts.numbered(),
+                |(_, it)| it.partition.topic,
                 |run| {
                     [
                         (Count::Requests, 1),
                         (
                             Count::BytesOut,
-                            run.iter().map(|it| length(&it.records) as u64).sum(),
+                            run.iter().map(|(_, it)| length(&it.records) as u64).sum(),
                         ),
-                        (Count::Errors, run.iter().any(|it| it.error.is_some()).into()),
+                        (Count::Errors, run.iter().any(|(_, it)| it.error.is_some()).into()),
                     ]
                 },
             ),

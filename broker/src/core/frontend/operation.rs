@@ -96,7 +96,7 @@ pub(crate) enum OperationResult {
     /// Any operation may be refused as a whole.
     Refused(Refusal),
     Produce(Gathered<ProduceResult>),
-    Fetch(Vec<FetchResult>),
+    Fetch(Gathered<FetchResult>),
     EpochEnd(Vec<EpochEnd>),
     ListOffsets(Vec<OffsetFound>),
     Inspect(Vec<Inspected>),

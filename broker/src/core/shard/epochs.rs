@@ -77,7 +77,9 @@ impl Shard {
                 self.on_follower_epochs_read(now, token, session, &requested, result, out);
             }
             (EpochLookupWaiter::Consumer { task, parts }, result) => {
-                self.resume_fetch(now, *task, parts, result, out);
+                self.with_fetches(now, out, |fetches, source| {
+                    fetches.resume(source, *task, parts, result)
+                });
             }
             (EpochLookupWaiter::Diverged { from, response }, Ok(())) => {
                 self.on_fetched(now, from, *response, out);

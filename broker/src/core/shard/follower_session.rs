@@ -20,7 +20,7 @@ use ringfence_engine::store::{ReadBytes, ReadRequest};
 use ringfence_engine::types::{Now, Offset, PartitionId};
 
 use super::epochs::EpochLookupWaiter;
-use super::fetch::FetchPart;
+use super::fetch::{FetchPart, expected_bytes};
 use super::partitions::Slot;
 use super::replica_fetcher::FETCHES_PER_LAG;
 use super::{RunState, Shard, StoreCall};
@@ -416,7 +416,11 @@ impl Shard {
         {
             fetch_session.forget(requested.partition, state.slot());
         }
-        let part = match self.fetch_part(0, requested) {
+        let part = match FetchPart::validate(
+            &self.store,
+            self.leading(requested.partition, requested.epoch),
+            requested,
+        ) {
             Ok(part) => part,
             Err(of) => {
                 let waiter = EpochLookupWaiter::Follower {
@@ -601,7 +605,7 @@ impl Shard {
         };
         // Reserve only the expected size. Otherwise, with one new record on each of 1,000 partitions, a response would
         // have room for eight partitions, and the follower would write its journal once per eight.
-        let max_bytes = room.min(self.expected_bytes(part.partition, part.next, limit));
+        let max_bytes = room.min(expected_bytes(&self.store, part.partition, part.next, limit));
         let max_bytes = match outside_isr {
             true => max_bytes.min(self.follower_sessions.throttle.max_read_bytes()),
             false => max_bytes,
@@ -747,7 +751,7 @@ impl Shard {
         let bytes: usize = part.records.iter().map(|piece| piece.len()).sum();
         self.stats.fetched_bytes.add(bytes as u64);
         let source = part.horizon;
-        let mut fetched = self.fetched(part);
+        let mut fetched = part.respond(&self.store, part.state(&self.partitions));
         horizon::put_for_follower(&mut fetched, source);
         fetched
     }

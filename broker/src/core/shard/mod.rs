@@ -41,7 +41,7 @@ mod timeline;
 mod transactions;
 mod watches;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ringfence_engine::io::{NetEvent, NetOp};
@@ -65,6 +65,7 @@ use crate::core::transaction::{Admissions, HeldResponses, Inquiries, StuckOffset
 use crate::protocol::timeline::Report;
 use crate::settings::{BrokerSettings, Limits, TopicOptions};
 use commands::PendingCommands;
+use fetch::Fetches;
 use follower_session::{FollowerSessions, PendingRequest};
 use partition::Partition;
 use partitions::{Partitions, Slot};
@@ -96,8 +97,7 @@ pub(crate) struct Shard {
     store: Store,
     partitions: Partitions,
     tasks: Table<Task>,
-    /// Fetch tasks by call, for `CompleteNow`.
-    fetches: Map<CallRef, u64>,
+    fetches: Fetches,
     store_calls: Table<StoreCall>,
     /// (deadline, task).
     deadlines: BTreeSet<(u64, u64)>,
@@ -107,12 +107,6 @@ pub(crate) struct Shard {
     validator: Validator,
     validates_compressed: bool,
     compaction_defaults: TopicOptions,
-    /// Consumers wait at these offsets while a fault scenario takes the batches there out of memory.
-    held_reads: std::collections::BTreeMap<PartitionId, ringfence_engine::types::Offset>,
-    /// (partition slot, fetch task), of parked fetches.
-    waiters: BTreeSet<(Slot, u64)>,
-    /// (fetch task, partition slot) to check again in this step.
-    woken: VecDeque<(u64, Slot)>,
     frontend: Frontend,
     groups: GroupCoordinator,
     transactions: TransactionCoordinator,
@@ -138,8 +132,6 @@ pub(crate) struct Shard {
     /// When the next check of all partitions and of repairs is due, and the partitions whose ISR is checked sooner.
     full_isr_check_at: u64,
     unstable_isrs: BTreeSet<PartitionId>,
-    /// Bytes that fetches hold or have reserved for reads in flight.
-    fetch_bytes: usize,
     commands: PendingCommands,
     /// Deletions to retry, because a truncation or another deletion of the partition was in progress.
     drops_to_retry: Vec<(deletion::ReplicaDeletion, PartitionId)>,
@@ -156,22 +148,11 @@ pub(crate) struct Shard {
     stats: Arc<ShardStats>,
 }
 
-/// Wakes every consumer and follower fetch that is parked on a partition.
-fn wake(
-    waiters: &BTreeSet<(Slot, u64)>,
-    woken: &mut VecDeque<(u64, Slot)>,
-    follower_sessions: &mut FollowerSessions,
-    slot: Slot,
-) {
-    let waiting = waiters.range((slot, 0)..=(slot, u64::MAX));
-    woken.extend(waiting.map(|(_, task)| (*task, slot)));
-    follower_sessions.wake(slot);
-}
-
 impl Shard {
     /// Wakes every consumer and follower fetch that is parked on a partition.
     fn wake(&mut self, slot: Slot) {
-        wake(&self.waiters, &mut self.woken, &mut self.follower_sessions, slot);
+        self.fetches.wake(slot);
+        self.follower_sessions.wake(slot);
     }
 
     /// Creates a shard over a recovered store. It leads no partition until the control thread assigns one.
@@ -225,7 +206,6 @@ impl Shard {
             ),
             validates_compressed: settings.validates_compressed,
             compaction_defaults: settings.topic.options,
-            held_reads: Default::default(),
             session_expires_at: None,
             in_controlled_shutdown: false,
             metadata: MetadataCache::new(node),
@@ -233,12 +213,10 @@ impl Shard {
             store,
             partitions: Partitions::default(),
             tasks: Table::default(),
-            fetches: Map::default(),
+            fetches: Fetches::default(),
             store_calls: Table::default(),
             deadlines: BTreeSet::new(),
             unknown_producers: UnknownProducers::default(),
-            waiters: BTreeSet::new(),
-            woken: VecDeque::new(),
             follower_sessions,
             links: Links::default(),
             replica_repairs: ReplicaRepairs::default(),
@@ -246,7 +224,6 @@ impl Shard {
             isr_check_at: 0,
             full_isr_check_at: 0,
             unstable_isrs: BTreeSet::new(),
-            fetch_bytes: 0,
             commands: PendingCommands::default(),
             drops_to_retry: Vec::new(),
             epochs_to_retry: Vec::new(),
@@ -271,6 +248,7 @@ impl Shard {
         let deadline = self.deadlines.first().map(|(deadline, _)| *deadline);
         [
             deadline,
+            self.fetches.next_wake(),
             self.frontend.next_wake(),
             self.groups.next_wake(),
             self.transactions.next_wake(),
@@ -347,8 +325,8 @@ impl Shard {
                     self.on_store(now, event, out);
                 }
                 self.events = events;
-            } else if let Some((task, slot)) = self.woken.pop_front() {
-                self.pump_fetch(now, task, Some(slot), out);
+            } else if self.fetches.has_woken() {
+                self.with_fetches(now, out, Fetches::serve_woken);
             } else if let Some(action) = self.with_frontend(now, out, Frontend::next_action) {
                 self.on_action(now, action, out);
             } else if self.groups.has_responses() {
@@ -444,6 +422,9 @@ impl Shard {
             self.deadlines.remove(&(due, task));
             self.on_deadline(now, task, out);
         }
+        while self.fetches.next_wake().is_some_and(|due| due <= now.mono) {
+            self.with_fetches(now, out, Fetches::expire_first);
+        }
         if self.abort_at <= now.mono {
             self.abort_at = u64::MAX;
             self.frontend.close_all(true, out);
@@ -482,7 +463,8 @@ impl Shard {
         if watermark_moved && let Some(leader) = partition.leader() {
             self.watches.touch(id);
             self.store.set_high_watermark(id, leader.high_watermark());
-            wake(&self.waiters, &mut self.woken, &mut self.follower_sessions, slot);
+            self.fetches.wake(slot);
+            self.follower_sessions.wake(slot);
         }
         for (task, part) in partition.acknowledge() {
             self.acknowledged(now, task, part, out);

@@ -12,6 +12,12 @@ use crate::protocol::error::WireError;
 pub(super) struct Slot(u64);
 
 impl Slot {
+    /// A small number that no other current replica has.
+    #[inline]
+    pub(super) fn index(self) -> usize {
+        self.0 as u32 as usize
+    }
+
     #[cfg(test)]
     pub(super) fn at(index: u32) -> Slot {
         Slot(index.into())

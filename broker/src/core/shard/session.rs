@@ -2,17 +2,81 @@
 
 use std::cmp::Ordering;
 
+use ringfence_engine::store::Store;
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
 use super::Shard;
+use super::follower_session::FollowerSessions;
 use super::partition::Partition;
 use crate::canary::{self, Canary};
+use crate::core::metadata_cache::MetadataCache;
 use crate::core::replica::leader::Leader;
 use crate::protocol::error::WireError;
 use crate::protocol::native::Acks;
 
 /// An active follower sends a request within this many nanoseconds.
 const FOLLOWER_CONTACT_NS: u64 = 1_000_000_000;
+
+/// What tells whether this broker may still act in the roles that it was given.
+pub(super) struct Authority<'a> {
+    pub(super) now: Now,
+    pub(super) session_expires_at: Option<u64>,
+    pub(super) metadata: &'a MetadataCache,
+    pub(super) followers: &'a FollowerSessions,
+}
+
+impl Authority<'_> {
+    /// The high watermark of a follower that may serve consumers. One outside the ISR, or without a session that would
+    /// tell it so, could keep them waiting for ever.
+    pub(super) fn follower_watermark(
+        &self,
+        store: &Store,
+        state: Option<&Partition>,
+        epoch: Option<LeaderEpoch>,
+    ) -> Result<Offset, WireError> {
+        let follower = state.and_then(Partition::follower);
+        let follower =
+            follower.filter(|it| it.is_in_sync() && it.leader().is_some() && !self.is_session_expired());
+        let (follower, view) = follower
+            .zip(state.and_then(|state| store.view_at(state.log()?)))
+            .ok_or(WireError::NotLeaderOrFollower)?;
+        match epoch.map(|epoch| epoch.cmp(&follower.epoch())) {
+            Some(Ordering::Less) => Err(WireError::FencedLeaderEpoch),
+            Some(Ordering::Greater) => Err(WireError::UnknownLeaderEpoch),
+            _ if canary::Mutant::FollowerServesUncommitted.is_on() => Ok(view.log_end),
+            _ => Ok(follower.high_watermark().min(view.high_watermark)),
+        }
+    }
+
+    /// Whether the controller has not responded for a session timeout, and so may have elected other leaders.
+    pub(super) fn is_session_expired(&self) -> bool {
+        self.session_expires_at.is_some_and(|until| self.now.mono > until)
+    }
+
+    /// Whether another broker may lead the partition by now, so that records synced only here could be lost.
+    ///
+    /// That requires an expired controller session, and either a topic that allows unclean elections or an ISR member
+    /// that has been silent for [`FOLLOWER_CONTACT_NS`]. Active followers send several requests in that time.
+    #[inline]
+    pub(super) fn may_be_deposed(&self, at: PartitionId, leader: &Leader) -> bool {
+        let since = self.now.mono.saturating_sub(FOLLOWER_CONTACT_NS);
+        self.is_session_expired()
+            && (self.may_be_deposed_uncleanly(at, leader)
+                || !leader.has_heard_from_isr(since, |follower_id| self.followers.heard_at(follower_id)))
+    }
+
+    /// Whether an unclean election may have chosen another leader. Fetches from the ISR then prove nothing, and the new
+    /// leader may lack records that are committed here.
+    #[inline]
+    pub(super) fn may_be_deposed_uncleanly(&self, at: PartitionId, leader: &Leader) -> bool {
+        self.is_session_expired()
+            && leader.has_followers()
+            && self
+                .metadata
+                .topic(at.topic)
+                .is_some_and(|topic| topic.settings.unclean)
+    }
+}
 
 impl Shard {
     /// The leader state of a partition that this node leads in `epoch`, unless another node may have taken over.
@@ -26,52 +90,31 @@ impl Shard {
         leader.filter(|leader| !self.may_be_deposed(now, at, leader))
     }
 
-    /// The high watermark of a follower that may serve consumers. One outside the ISR, or without a session that would
-    /// tell it so, could keep them waiting for ever.
+    pub(super) fn authority(&self, now: Now) -> Authority<'_> {
+        Authority {
+            now,
+            session_expires_at: self.session_expires_at,
+            metadata: &self.metadata,
+            followers: &self.follower_sessions,
+        }
+    }
+
     pub(super) fn follower_watermark(
         &self,
         now: Now,
         at: PartitionId,
         epoch: Option<LeaderEpoch>,
     ) -> Result<Offset, WireError> {
-        let follower = self.partitions.get(&at).and_then(Partition::follower);
-        let follower =
-            follower.filter(|it| it.is_in_sync() && it.leader().is_some() && !self.is_session_expired(now));
-        let (follower, view) = follower
-            .zip(self.store.view(at))
-            .ok_or(WireError::NotLeaderOrFollower)?;
-        match epoch.map(|epoch| epoch.cmp(&follower.epoch())) {
-            Some(Ordering::Less) => Err(WireError::FencedLeaderEpoch),
-            Some(Ordering::Greater) => Err(WireError::UnknownLeaderEpoch),
-            _ if canary::Mutant::FollowerServesUncommitted.is_on() => Ok(view.log_end),
-            _ => Ok(follower.high_watermark().min(view.high_watermark)),
-        }
+        self.authority(now)
+            .follower_watermark(&self.store, self.partitions.get(&at), epoch)
     }
 
-    /// Whether the controller has not responded for a session timeout, and so may have elected other leaders.
     pub(super) fn is_session_expired(&self, now: Now) -> bool {
-        self.session_expires_at.is_some_and(|until| now.mono > until)
+        self.authority(now).is_session_expired()
     }
 
-    /// Whether another broker may lead the partition by now, so that records synced only here could be lost.
-    ///
-    /// That requires an expired controller session, and either a topic that allows unclean elections or an ISR member
-    /// that has been silent for [`FOLLOWER_CONTACT_NS`]. Active followers send several requests in that time.
     pub(super) fn may_be_deposed(&self, now: Now, at: PartitionId, leader: &Leader) -> bool {
-        let since = now.mono.saturating_sub(FOLLOWER_CONTACT_NS);
-        self.is_session_expired(now)
-            && (self.may_be_deposed_uncleanly(now, at, leader)
-                || !leader
-                    .has_heard_from_isr(since, |follower_id| self.follower_sessions.heard_at(follower_id)))
-    }
-
-    /// Whether an unclean election may have chosen another leader. Fetches from the ISR then prove nothing, and the new
-    /// leader may lack records that are committed here.
-    pub(super) fn may_be_deposed_uncleanly(&self, now: Now, at: PartitionId, leader: &Leader) -> bool {
-        let topic = self.metadata.topic(at.topic);
-        self.is_session_expired(now)
-            && leader.has_followers()
-            && topic.is_some_and(|topic| topic.settings.unclean)
+        self.authority(now).may_be_deposed(at, leader)
     }
 
     /// Whether records that now satisfy `acks` must not be acknowledged, although this node was the leader when it
@@ -87,7 +130,7 @@ impl Shard {
         leader.is_some_and(|leader| match acks {
             Acks::None => false,
             Acks::Leader => self.may_be_deposed(now, at, leader),
-            Acks::All => self.may_be_deposed_uncleanly(now, at, leader),
+            Acks::All => self.authority(now).may_be_deposed_uncleanly(at, leader),
         })
     }
 }

@@ -27,15 +27,18 @@ impl Shard {
         }
         self.run_state = RunState::Draining;
         self.frontend.begin_stop(out);
-        let fetches: Vec<_> = self.fetches.keys().copied().collect();
-        for call in fetches {
+        for call in self.fetches.calls() {
             self.complete_fetch_now(now, call, out);
         }
     }
 
     /// Ends draining once no request is in progress, then stops the store and closes the connections.
     pub(super) fn proceed_to_stop(&mut self, now: Now, out: &mut Outbox) {
-        if self.run_state == RunState::Draining && self.tasks.len() == 0 && self.frontend.is_idle() {
+        if self.run_state == RunState::Draining
+            && self.tasks.len() == 0
+            && self.fetches.is_empty()
+            && self.frontend.is_idle()
+        {
             self.run_state = RunState::Stopping;
             self.store.begin_stop();
             self.abort_at = now.after_ms(SHUTDOWN_TIMEOUT_MS);

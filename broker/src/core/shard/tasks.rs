@@ -18,7 +18,6 @@ use crate::protocol::native::Isolation;
 #[derive(Debug)]
 pub(super) enum Task {
     Produce(ProduceTask),
-    Fetch(FetchTask),
     Lookup(LookupTask),
     Repair(RepairTask),
     DeleteRecords(DeleteRecordsTask),
@@ -83,10 +82,6 @@ impl Shard {
     pub(super) fn on_deadline(&mut self, now: Now, key: u64, out: &mut Outbox) {
         match self.tasks.get_mut(key) {
             Some(Task::Produce(_)) => self.produce_timed_out(now, key, out),
-            Some(Task::Fetch(task)) => {
-                task.stop_waiting();
-                self.pump_fetch(now, key, None, out);
-            }
             Some(Task::DeleteRecords(_)) => self.finish_delete_records(now, key, out),
             Some(Task::Lookup(_)) => self.resume_lookups(now, key, out),
             // It waits only for the disk, which always completes.

@@ -146,14 +146,14 @@ pub(super) struct FetchDraft {
 impl FetchDraft {
     pub(super) fn complete(mut self, handler: &Handler<'_>, result: OperationResult) -> FetchResponse {
         let mut outcomes = match result {
-            OperationResult::Fetch(results) => Outcomes::of(results),
+            OperationResult::Fetch(results) => Outcomes::of(results.into_numbered()),
             other => Outcomes::refused(&other),
         };
         let mut leaders = Leaders::default();
         for topic in &mut self.topics {
             for part in &mut topic.partitions {
                 let error = match outcomes.next(part.error) {
-                    Ok(result) => {
+                    Ok((_, result)) => {
                         if self.committed_only {
                             part.aborted = Some(result.extra.aborted.iter().map(aborted).collect());
                         }

@@ -35,7 +35,7 @@ pub(in crate::core::frontend) fn from_result(
                 .iter()
                 .filter_map(|part| leader(part.partition, part.error));
             let leaders = leaders.collect();
-            let partitions = partitions.into_iter().map(super::transactions::hide).collect();
+            let partitions = partitions.into_items().map(super::transactions::hide).collect();
             Response::Fetch(FetchResponse { partitions, leaders })
         }
         OperationResult::EpochEnd(parts) => Response::EpochEnd(parts),

@@ -99,7 +99,7 @@ impl Shard {
     fn set_follower_watermark(&mut self, id: PartitionId, high_watermark: Offset) {
         self.store.set_high_watermark(id, high_watermark);
         self.watches.touch(id);
-        if !self.waiters.is_empty()
+        if !self.fetches.is_empty()
             && let Some(state) = self.partitions.get(&id)
         {
             self.wake(state.slot());

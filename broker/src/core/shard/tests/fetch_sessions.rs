@@ -85,7 +85,7 @@ fn only_partitions_that_change_are_read_and_reported() {
     let mut moved = Vec::new();
     for index in 0..6 {
         let sent = consumer.send(&moved);
-        let waiting = consumer.rig.shard(0).waiters.len() + consumer.rig.shard(1).waiters.len();
+        let waiting = consumer.rig.shard(0).fetches.waiters() + consumer.rig.shard(1).fetches.waiters();
         assert_eq!(waiting, moved.len());
         consumer.write(index);
         assert_eq!(consumer.receive(&sent), [(index, 0, true)]);

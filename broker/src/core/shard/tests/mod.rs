@@ -405,11 +405,11 @@ fn many_reads_at_once_share_the_memory() {
         assert_eq!(produced(rig.call(writer, &request))[0].0, None);
     }
     let shard = rig.shard_mut(0);
-    shard.fetch_bytes = ROOM - 1_000_000;
+    shard.fetches.set_bytes(ROOM - 1_000_000);
     let reader = rig.connect(0);
     let came = fetched(rig.call(reader, &fetch(0, 1, &[(at(id, 0), 0)])))[0].1;
     assert!((100_000..1_000_000).contains(&came), "{came}");
-    rig.shard_mut(0).fetch_bytes = 10 * ROOM;
+    rig.shard_mut(0).fetches.set_bytes(10 * ROOM);
     let came = fetched(rig.call(reader, &fetch(0, 1, &[(at(id, 0), 0)])))[0].1;
     assert!((100_000..101_000).contains(&came), "one batch always: {came}");
 }
@@ -437,9 +437,9 @@ fn parked_fetches_cost_no_work_and_leave_nothing_behind() {
         assert_eq!(fetched(rig.response(*client))[3].1, batch(10).len());
     }
     let shard = rig.shard(0);
-    assert!(shard.waiters.is_empty() && shard.deadlines.is_empty() && shard.fetches.is_empty());
+    assert!(shard.deadlines.is_empty() && shard.fetches.holds_nothing());
     assert_eq!((shard.tasks.len(), shard.store_calls.len()), (0, 0));
-    assert!(shard.frontend.is_idle() && shard.fetch_bytes == 0);
+    assert!(shard.frontend.is_idle());
 }
 
 /// Fetches are parked and limited on the shard that owns the partition, so they do not block its producers.

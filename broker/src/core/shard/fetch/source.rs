@@ -1,0 +1,130 @@
+//! What consumer fetches use of their shard: which replica serves a consumer, and how far it may read.
+
+use ringfence_engine::epochs::EpochOf;
+use ringfence_engine::store::{self, Store};
+use ringfence_engine::types::{LeaderEpoch, Offset};
+
+use super::part::{FetchPart, compare, view_of};
+use crate::canary::Mutant;
+use crate::core::shard::partition::Partition;
+use crate::core::shard::partitions::Partitions;
+use crate::core::shard::session::Authority;
+use crate::core::shard::store_events::StoreCall;
+use crate::core::stats::ShardStats;
+use crate::core::table::Table;
+use crate::protocol::error::WireError;
+use crate::protocol::native::FetchPartition;
+
+pub(in crate::core::shard) struct Source<'a> {
+    pub(super) authority: Authority<'a>,
+    pub(super) partitions: &'a Partitions,
+    pub(super) store: &'a mut Store,
+    pub(super) store_calls: &'a mut Table<StoreCall>,
+    pub(super) disk: &'a mut store::Outbox,
+    pub(super) stats: &'a ShardStats,
+    /// The memory for the records of all fetches.
+    pub(super) max_bytes: usize,
+}
+
+/// The replica that serves a consumer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Replica {
+    /// This broker, as the leader.
+    Leader,
+    /// This broker, as a follower in the consumer's rack.
+    Follower,
+    /// The follower that the consumer shall fetch from instead.
+    Preferred(u32),
+}
+
+impl Source<'_> {
+    #[inline]
+    pub(super) fn validate(&self, requested: &FetchPartition) -> Result<FetchPart, EpochOf> {
+        let leading = self
+            .partitions
+            .leading(self.authority.metadata, requested.partition, requested.epoch);
+        FetchPart::validate(self.store, leading, requested)
+    }
+
+    /// Lets a follower in the consumer's rack serve a part, or sends the consumer to one.
+    pub(super) fn select_replica(
+        &self,
+        nearby: &[u32],
+        requested: &FetchPartition,
+        part: &mut FetchPart,
+    ) -> Replica {
+        let Some(state) = part.state(self.partitions) else {
+            return Replica::Leader;
+        };
+        if !nearby.contains(&self.authority.metadata.node().node.0) {
+            if let Some(node) = part
+                .slot
+                .and_then(|_| self.preferred_replica(nearby, state, part.next))
+            {
+                part.slot = None;
+                return Replica::Preferred(node);
+            }
+        } else if part.error == Some(WireError::NotLeaderOrFollower) && self.has_position(state, requested) {
+            part.error = self.follower_watermark(Some(state), part.epoch).err();
+            if part.error.is_none() {
+                part.slot = Some(state.slot());
+                return Replica::Follower;
+            }
+        }
+        Replica::Leader
+    }
+
+    /// Only the leader tells a consumer that its position is wrong, which makes it skip or repeat records.
+    fn has_position(&self, state: &Partition, requested: &FetchPartition) -> bool {
+        view_of(self.store, state).is_some_and(|view| {
+            (view.log_start..=view.log_end).contains(&requested.offset)
+                && !matches!(compare(self.store, &view, requested), Ok(Some(_)))
+        })
+    }
+
+    /// An ISR member among `nearby` that has the offset. Without a controller there is none: followers then refuse.
+    fn preferred_replica(&self, nearby: &[u32], state: &Partition, offset: Offset) -> Option<u32> {
+        let authority = &self.authority;
+        let leader = state
+            .leader()
+            .filter(|it| offset <= it.high_watermark() && !authority.is_session_expired())?;
+        let mut isr = authority.metadata.partition(state.id())?.isr.iter().copied();
+        let serves = |node| {
+            leader
+                .follower_id(node)
+                .is_some_and(|it| authority.followers.serves_consumers(it))
+        };
+        isr.find(|node| nearby.contains(node) && serves(*node) && leader.log_starts.of(*node) <= offset)
+    }
+
+    pub(super) fn follower_watermark(
+        &self,
+        state: Option<&Partition>,
+        epoch: Option<LeaderEpoch>,
+    ) -> Result<Offset, WireError> {
+        self.authority.follower_watermark(self.store, state, epoch)
+    }
+
+    /// Where a consumer's reads end. `committed_from` is the first offset of a committed fetch.
+    #[inline]
+    pub(super) fn read_limit(
+        &self,
+        state: &Partition,
+        high_watermark: Offset,
+        committed_from: Option<Offset>,
+    ) -> Offset {
+        let Some(from) = committed_from.filter(|_| !Mutant::CommittedReadPassesStableOffset.is_on()) else {
+            return high_watermark;
+        };
+        let stable = self.stable_offset(state, high_watermark).unwrap_or(from);
+        (self.store.next_transaction_gap(state.id(), from)).map_or(stable, |gap| gap.min(stable))
+    }
+
+    /// Only a leader lets consumers pass a marker that is not committed yet.
+    pub(super) fn stable_offset(&self, state: &Partition, high_watermark: Offset) -> Option<Offset> {
+        match state.leader() {
+            Some(_) => self.store.readable_offset_at(state.log()?, high_watermark),
+            None => self.store.stable_offset(state.id(), high_watermark),
+        }
+    }
+}
