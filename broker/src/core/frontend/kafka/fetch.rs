@@ -39,6 +39,9 @@ impl Handler<'_> {
     }
 
     pub(super) fn sessionless_fetch(&self, mut request: FetchRequest, spares: &mut Spares) -> Plan {
+        let named = request.topics.iter_mut();
+        let named = named.map(|topic| ((&*topic.name, topic.id), &mut topic.partitions));
+        dedup_partitions(named, |part| part.index);
         let (operation, draft) = self.prepare_fetch(&mut request, spares);
         spares.fetch_requests.give(request.topics);
         Plan::Draft(operation, Draft::Fetch(draft))
@@ -79,15 +82,12 @@ impl Handler<'_> {
         })
     }
 
-    /// The names of the request's topics move to the draft.
+    /// The names of the request's topics move to the draft. No partition may be named twice.
     pub(super) fn prepare_fetch(
         &self,
         request: &mut FetchRequest,
         spares: &mut Spares,
     ) -> (Operation, FetchDraft) {
-        let named = request.topics.iter_mut();
-        let named = named.map(|topic| ((&*topic.name, topic.id), &mut topic.partitions));
-        dedup_partitions(named, |part| part.index);
         let replica = request
             .replica_state
             .as_ref()

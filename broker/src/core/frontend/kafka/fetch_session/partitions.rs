@@ -1,7 +1,7 @@
 //! The partitions of one fetch session: their fetch parameters, the state last sent to the client, and which must be
 //! read.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringfence_engine::types::{LeaderEpoch, PartitionId, TopicId};
@@ -25,12 +25,14 @@ struct Key {
     name: Arc<str>,
 }
 
-fn keys(name: &str, id: TopicId) -> impl Fn(i32) -> Key + use<> {
-    let name: Arc<str> = name.into();
-    move |index| Key {
-        index,
-        id,
-        name: Arc::clone(&name),
+impl Key {
+    /// One key serves the lookups of all of a topic's partitions.
+    fn of_topic(name: &str, id: TopicId) -> Key {
+        Key {
+            index: 0,
+            id,
+            name: name.into(),
+        }
     }
 }
 
@@ -45,9 +47,10 @@ struct Entry {
 
 #[derive(Debug, Default)]
 pub(super) struct Partitions {
-    entries: BTreeMap<Key, Entry>,
-    /// Those that a fetch reads. The others are caught up, and watched by their owners.
-    active: BTreeSet<Key>,
+    /// Those that a fetch reads.
+    active: BTreeMap<Key, Entry>,
+    /// The others, which are caught up and watched by their owners.
+    idle: BTreeMap<Key, Entry>,
     watched: BTreeMap<PartitionId, Key>,
     turns: u64,
     longest_name: usize,
@@ -55,7 +58,7 @@ pub(super) struct Partitions {
 
 impl Partitions {
     pub(super) fn len(&self) -> usize {
-        self.entries.len()
+        self.active.len() + self.idle.len()
     }
 
     /// A forgotten partition keeps its watch until that fires.
@@ -71,44 +74,49 @@ impl Partitions {
 
     pub(super) fn update(&mut self, topics: Vec<FetchTopic>, forgotten: Vec<TopicForgotten>) {
         for topic in topics {
-            let key = keys(&topic.name, topic.id);
+            let mut key = Key::of_topic(&topic.name, topic.id);
             self.longest_name = self.longest_name.max(topic.name.len());
             for wanted in topic.partitions {
+                key.index = wanted.index;
+                if let Some(entry) = self.active.get_mut(&key) {
+                    entry.wanted = wanted;
+                    continue;
+                }
                 self.turns += 1;
-                self.active.insert(key(wanted.index));
-                let entry = self.entries.entry(key(wanted.index)).or_insert(Entry {
+                let entry = self.idle.remove(&key).unwrap_or(Entry {
                     turn: self.turns,
                     ..Entry::default()
                 });
-                entry.wanted = wanted;
+                self.active.insert(key.clone(), Entry { wanted, ..entry });
             }
         }
-        for key in forgotten
-            .into_iter()
-            .flat_map(|topic| topic.partitions.into_iter().map(keys(&topic.name, topic.id)))
-        {
-            self.entries.remove(&key);
-            self.active.remove(&key);
+        for topic in forgotten {
+            let mut key = Key::of_topic(&topic.name, topic.id);
+            for index in topic.partitions {
+                key.index = index;
+                self.active.remove(&key);
+                self.idle.remove(&key);
+            }
         }
     }
 
     /// Marks a partition as active, and returns whether it was idle.
     pub(super) fn activate(&mut self, at: PartitionId) -> bool {
-        self.watched
+        let idle = self
+            .watched
             .remove(&at)
-            .is_some_and(|key| self.entries.contains_key(&key) && self.active.insert(key))
+            .and_then(|key| self.idle.remove_entry(&key));
+        let was_idle = idle.is_some();
+        self.active.extend(idle);
+        was_idle
     }
 
     pub(super) fn activate_all(&mut self) {
-        self.active = self.entries.keys().cloned().collect();
+        self.active.append(&mut self.idle);
     }
 
     pub(super) fn to_read(&self) -> Vec<FetchTopic> {
-        let mut active: Vec<_> = self
-            .active
-            .iter()
-            .filter_map(|key| self.entries.get_key_value(key))
-            .collect();
+        let mut active: Vec<_> = self.active.iter().collect();
         active.sort_unstable_by_key(|(_, entry)| entry.turn);
         let topics = active
             .chunk_by(|(a, _), (b, _)| (a.id, &a.name) == (b.id, &b.name))
@@ -128,13 +136,14 @@ impl Partitions {
     ) -> Vec<(PartitionId, Seen)> {
         let mut idle = Vec::new();
         response.topics.retain_mut(|topic| {
-            let (key, known) = (
-                keys(&topic.name, topic.id),
+            let (mut key, known) = (
+                Key::of_topic(&topic.name, topic.id),
                 handler.resolve_topic(&topic.name, topic.id),
             );
             topic.partitions.retain(|part| {
                 let at = known.and_then(|topic| partition(topic, part.index)).ok();
-                self.report_partition(key(part.index), at, part, &mut idle)
+                key.index = part.index;
+                self.report_partition(&key, at, part, &mut idle)
             });
             !topic.partitions.is_empty()
         });
@@ -143,12 +152,12 @@ impl Partitions {
 
     fn report_partition(
         &mut self,
-        key: Key,
+        key: &Key,
         at: Option<PartitionId>,
         part: &PartitionFetched,
         idle: &mut Vec<(PartitionId, Seen)>,
     ) -> bool {
-        let Some(entry) = self.entries.get_mut(&key) else {
+        let Some(entry) = self.active.get_mut(key) else {
             return false;
         };
         if is_error(part) {
@@ -175,8 +184,8 @@ impl Partitions {
                     log_start,
                 },
             ));
-            self.active.remove(&key);
-            self.watched.insert(at, key);
+            self.idle.extend(self.active.remove_entry(key));
+            self.watched.insert(at, key.clone());
         }
         has_changed
     }
