@@ -70,18 +70,22 @@ impl<'a> Reader<'a> {
 pub(crate) trait Put {
     fn put<const N: usize>(&mut self, field: [u8; N]);
 
+    #[inline]
     fn put_u16(&mut self, value: u16) {
         self.put(value.to_le_bytes());
     }
 
+    #[inline]
     fn put_u32(&mut self, value: u32) {
         self.put(value.to_le_bytes());
     }
 
+    #[inline]
     fn put_u64(&mut self, value: u64) {
         self.put(value.to_le_bytes());
     }
 
+    #[inline]
     fn put_i64(&mut self, value: i64) {
         self.put(value.to_le_bytes());
     }
@@ -90,6 +94,16 @@ pub(crate) trait Put {
 impl Put for Vec<u8> {
     fn put<const N: usize>(&mut self, field: [u8; N]) {
         self.extend_from_slice(&field);
+    }
+}
+
+/// Fills a buffer of known size from its start, and panics if that is too small.
+impl Put for &mut [u8] {
+    #[inline]
+    fn put<const N: usize>(&mut self, field: [u8; N]) {
+        let (place, rest) = std::mem::take(self).split_at_mut(N);
+        place.copy_from_slice(&field);
+        *self = rest;
     }
 }
 

@@ -13,6 +13,7 @@ use std::ops::{Deref, Range};
 use std::ptr::NonNull;
 use std::sync::Arc;
 
+use crate::limits::BLOCK;
 pub use pool::{limit_memory, mapped_bytes};
 
 /// A block-aligned allocation from the pool.
@@ -79,6 +80,7 @@ impl AppendBuf {
 
     /// Bytes that still fit.
     #[must_use]
+    #[inline]
     pub fn remaining(&self) -> usize {
         self.memory.capacity - self.len
     }
@@ -87,6 +89,7 @@ impl AppendBuf {
     ///
     /// # Panics
     /// When they do not fit.
+    #[inline]
     pub fn append(&mut self, bytes: &[u8]) {
         self.spare()[..bytes.len()].copy_from_slice(bytes);
         self.len += bytes.len();
@@ -96,12 +99,14 @@ impl AppendBuf {
     ///
     /// # Panics
     /// When they do not fit.
+    #[inline]
     pub fn append_zeros(&mut self, count: usize) {
         self.spare()[..count].fill(0);
         self.len += count;
     }
 
     /// The unwritten capacity. Fill it in place, then call [`AppendBuf::advance`].
+    #[inline]
     pub fn spare(&mut self) -> &mut [u8] {
         // SAFETY: the range len..capacity lies in the allocation and is initialised; no `BufSlice` covers bytes at
         // or above `len`, and `self` is the only writer (not Clone, `&mut self`).
@@ -117,6 +122,7 @@ impl AppendBuf {
     ///
     /// # Panics
     /// When `count` exceeds the remaining capacity.
+    #[inline]
     pub fn advance(&mut self, count: usize) {
         assert!(count <= self.remaining(), "advance within the capacity");
         self.len += count;
@@ -127,6 +133,7 @@ impl AppendBuf {
     /// # Panics
     /// When the range ends beyond the length.
     #[must_use]
+    #[inline]
     pub fn slice(&self, range: Range<usize>) -> BufSlice {
         assert!(
             range.start <= range.end && range.end <= self.len,
@@ -150,6 +157,15 @@ impl AppendBuf {
         }
     }
 
+    /// Empties the buffer, unless a slice of it exists. The memory keeps its contents.
+    pub(crate) fn try_clear(&mut self) -> bool {
+        let is_unshared = Arc::get_mut(&mut self.memory).is_some();
+        if is_unshared {
+            self.len = 0;
+        }
+        is_unshared
+    }
+
     /// Overwrites bytes already written, for headers whose content is known last.
     ///
     /// # Panics
@@ -170,6 +186,7 @@ impl AppendBuf {
 impl Deref for AppendBuf {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
         // SAFETY: bytes below `len` are initialised and change only through `patch`, which takes `&mut self`.
         unsafe { std::slice::from_raw_parts(self.memory.start.as_ptr(), self.len) }
@@ -208,11 +225,27 @@ impl BufSlice {
         buf.freeze()
     }
 
+    /// The offset of the first byte within its block of memory.
+    pub(crate) fn block_offset(&self) -> usize {
+        self.start % BLOCK
+    }
+
+    /// Extends this view over `next`, if that continues it in the same buffer.
+    pub(crate) fn try_join(&mut self, next: &BufSlice) -> bool {
+        let continues = matches!((&self.memory, &next.memory), (Some(a), Some(b)) if Arc::ptr_eq(a, b))
+            && self.start + self.len == next.start;
+        if continues {
+            self.len += next.len;
+        }
+        continues
+    }
+
     /// A view of `range` within this view.
     ///
     /// # Panics
     /// When the range is out of bounds.
     #[must_use]
+    #[inline]
     pub fn slice(&self, range: Range<usize>) -> BufSlice {
         assert!(
             range.start <= range.end && range.end <= self.len,
@@ -229,6 +262,7 @@ impl BufSlice {
 impl Deref for BufSlice {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
         match &self.memory {
             // SAFETY: the range was below the length of the only writer when the view was made, and that writer never
@@ -250,7 +284,6 @@ impl fmt::Debug for BufSlice {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::BLOCK;
 
     #[test]
     fn a_slice_keeps_its_bytes_while_the_buffer_grows() {

@@ -12,11 +12,9 @@ use std::collections::VecDeque;
 
 use crate::canary::Canary;
 use crate::config::StoreConfig;
+use crate::io::buf::BufSlice;
 use crate::io::{DiskOp, FileId, OpId};
-use crate::journal::{
-    Body, Directory, FRAME_HEADER_BYTES, FileHeader, FrameStamp, MAX_RECORDS, Record, encode_frame_at,
-    frame_len,
-};
+use crate::journal::{Body, Directory, FRAME_HEADER_BYTES, FileHeader, FrameStamp, Group, Limits, Record};
 use crate::limits::MAX_FRAMES_IN_FLIGHT;
 use crate::types::LogNo;
 use crate::types::{Lsn, Now, Offset, Pos};
@@ -115,7 +113,7 @@ struct InFlight {
     end: Lsn,
     done: bool,
     issued_at: u64,
-    effects: Vec<Effect>,
+    records: usize,
     /// The write has records other than `Mark`.
     data: bool,
 }
@@ -142,15 +140,20 @@ pub struct CommitStats {
 pub struct Commit {
     cfg: StoreConfig,
     grain: usize,
+    max_frame_bytes: usize,
+    max_batch_bytes: usize,
     files: Vec<RingFile>,
+    /// The bytes left in the current file and in the free ones.
+    unused: u64,
     current: usize,
     incarnation: u64,
     max_incarnation: u64,
     next: Lsn,
     prev_lsn: Lsn,
     prev_dir: Directory,
-    group: VecDeque<(Record, Body, Effect)>,
-    group_bytes: usize,
+    group: Group,
+    /// One for each record in flight, then one for each record of the group.
+    effects: VecDeque<Effect>,
     group_since: u64,
     flight: VecDeque<InFlight>,
     durable: Lsn,
@@ -185,18 +188,21 @@ impl Commit {
     /// Continues the journal at `resume`.
     #[must_use]
     pub fn new(cfg: &StoreConfig, grain: usize, checkpoint_lsn: Lsn, resume: Resume) -> Commit {
-        Commit {
+        let mut commit = Commit {
             cfg: cfg.clone(),
             grain,
+            max_frame_bytes: cfg.max_frame_bytes(grain),
+            max_batch_bytes: cfg.max_batch_bytes(grain),
             files: resume.files,
+            unused: 0,
             current: resume.current,
             incarnation: resume.incarnation,
             max_incarnation: resume.max_incarnation,
             next: resume.next_lsn,
             prev_lsn: resume.prev_lsn,
             prev_dir: resume.directory,
-            group: VecDeque::new(),
-            group_bytes: 0,
+            group: Group::default(),
+            effects: VecDeque::new(),
             group_since: 0,
             flight: VecDeque::new(),
             durable: resume.next_lsn,
@@ -214,7 +220,28 @@ impl Commit {
             recycled_extent_bytes: 0,
             stats: CommitStats::default(),
             latencies: Vec::new(),
-        }
+        };
+        commit.unused = commit.count_unused();
+        commit
+    }
+
+    fn count_unused(&self) -> u64 {
+        let free = self.files.iter().filter(|f| f.state == RingState::Free).count() as u64;
+        (free + 1) * self.file_capacity() - self.used_in_current()
+    }
+
+    /// The largest batch that fits into a frame.
+    pub(crate) fn max_batch_bytes(&self) -> usize {
+        self.max_batch_bytes
+    }
+
+    /// Whether a batch may be accepted.
+    #[inline]
+    pub(crate) fn has_data_room(&self, bytes: u64) -> bool {
+        // The frame's directory and padding are small compared with the reserve. A frame is at most a quarter of a
+        // journal file, so two checkpoints always free enough room.
+        let frame = self.cfg.frame_bytes.min(self.max_frame_bytes);
+        self.data_room() > bytes.min(self.max_batch_bytes as u64) + frame as u64
     }
 
     /// Bytes of frames that one file holds.
@@ -243,7 +270,7 @@ impl Commit {
 
     /// Bytes that wait for a frame or are in flight.
     pub(crate) fn backlog(&self) -> u64 {
-        self.group_bytes as u64 + (self.next.0 - self.durable.0)
+        self.group.room() as u64 + (self.next.0 - self.durable.0)
     }
 
     /// Whether nothing waits and nothing is in flight.
@@ -261,10 +288,8 @@ impl Commit {
     /// Bytes of batches that can still be accepted before the reserve is reached.
     #[must_use]
     pub fn data_room(&self) -> u64 {
-        let free = self.files.iter().filter(|f| f.state == RingState::Free).count() as u64;
-        let rest = self.file_capacity() - self.used_in_current();
-        (rest + free * self.file_capacity())
-            .saturating_sub(RESERVED_FILES * self.file_capacity() + self.group_bytes as u64)
+        self.unused
+            .saturating_sub(RESERVED_FILES * self.file_capacity() + self.group.room() as u64)
             .saturating_sub(self.held + self.carried - self.recycled_extent_bytes)
     }
 
@@ -298,16 +323,14 @@ impl Commit {
     /// Bytes that records of commands may still use, the reserve included.
     #[must_use]
     pub fn control_room(&self) -> u64 {
-        let free = self.files.iter().filter(|f| f.state == RingState::Free).count() as u64;
-        let rest = self.file_capacity() - self.used_in_current();
-        (rest + free * self.file_capacity()).saturating_sub(self.group_bytes as u64)
+        self.unused.saturating_sub(self.group.room() as u64)
     }
 
     /// Whether a new epoch or log start may be recorded. The last half file is kept for deletions, which let the snapshot
     /// fit again, and for the frame that every restart writes.
     pub(crate) fn has_command_room(&self) -> bool {
         // The next frame repeats the directory, so commands that wait in the reserve count twice.
-        let repeated = (self.group_bytes as u64).min(self.file_capacity());
+        let repeated = (self.group.room() as u64).min(self.file_capacity());
         self.control_room() > self.file_capacity() / 2 + repeated
     }
 
@@ -330,11 +353,22 @@ impl Commit {
 
     /// Adds a record to the group.
     pub fn push(&mut self, now: Now, record: Record, body: Body, effect: Effect) {
+        self.push_pieces(now, record, body.into_pieces(), effect);
+    }
+
+    #[inline]
+    pub(crate) fn push_pieces(
+        &mut self,
+        now: Now,
+        record: Record,
+        body: impl IntoIterator<Item = BufSlice>,
+        effect: Effect,
+    ) {
         if self.group.is_empty() {
             self.group_since = now.mono;
         }
-        self.group_bytes += record.dir_bytes() + body.bytes();
-        self.group.push_back((record, body, effect));
+        self.group.push(record, body);
+        self.effects.push_back(effect);
         self.taken += 1;
     }
 
@@ -353,19 +387,26 @@ impl Commit {
     /// Issues the frames that are due. `new_op` supplies the ids of the writes.
     pub fn issue(&mut self, now: Now, new_op: &mut dyn FnMut() -> OpId, ops: &mut Vec<(OpId, DiskOp)>) {
         while !self.failed && self.wants_frame(now) {
-            let count = self.next_group_len();
-            if !self.issue_frame(now, count, new_op, ops) {
+            if !self.issue_frame(now, new_op, ops) {
                 return;
             }
         }
         if self.mark_due(now) {
-            self.group.push_back((Record::Mark, Body::None, Effect::None));
-            if self.issue_frame(now, 1, new_op, ops) {
+            self.group.push(Record::Mark, None);
+            self.effects.push_back(Effect::None);
+            if self.issue_frame(now, new_op, ops) {
                 self.stats.marks += 1;
             } else {
-                self.group.pop_back();
+                self.group = Group::default();
+                self.effects.pop_back();
             }
         }
+    }
+
+    /// Whether [`Commit::issue`] may have something to do.
+    #[inline]
+    pub(crate) fn may_issue(&self, now: Now) -> bool {
+        !self.group.is_empty() || self.mark_due(now)
     }
 
     fn wants_frame(&self, now: Now) -> bool {
@@ -378,7 +419,7 @@ impl Commit {
             return false;
         }
         let lingered = now.mono >= self.group_since.saturating_add(self.cfg.linger_ns);
-        let worth = self.group_bytes >= WORTH_BYTES;
+        let worth = self.group.room() >= WORTH_BYTES;
         worth || (lingered && self.flight.len() < EAGER_FRAMES)
     }
 
@@ -404,52 +445,25 @@ impl Commit {
         (self.is_idle() && self.needs_mark()).then(|| self.last_change.saturating_add(self.cfg.mark_ns))
     }
 
-    /// How many records of the group go into the next frame.
-    fn next_group_len(&self) -> usize {
-        let max_bytes =
-            self.cfg.max_frame_bytes(self.grain) - self.prev_dir.len() - FRAME_HEADER_BYTES - 2 * self.grain;
-        let target = self.cfg.frame_bytes.min(max_bytes);
-        let mut bytes = 0;
-        let mut count = 0;
-        for (record, body, _) in self.group.iter().take(MAX_RECORDS) {
-            bytes += record.dir_bytes() + body.bytes();
-            if count > 0 && bytes > target {
-                break;
-            }
-            count += 1;
-        }
-        count
-    }
-
-    /// Issues the first `count` records as one frame; `false` when no file is free for it.
+    /// Issues the first records of the group as one frame; `false` when no file is free for it.
     fn issue_frame(
         &mut self,
         now: Now,
-        count: usize,
         new_op: &mut dyn FnMut() -> OpId,
         ops: &mut Vec<(OpId, DiskOp)>,
     ) -> bool {
-        let mut records = Vec::with_capacity(count);
-        let mut effects = Vec::with_capacity(count);
-        for (record, body, effect) in self.group.drain(..count) {
-            records.push((record, body));
-            effects.push(effect);
-        }
-        let len = frame_len(&records, self.prev_dir.len(), self.grain) as u64;
+        let limits = Limits {
+            bytes: self.cfg.frame_bytes,
+            room: self.max_frame_bytes - self.prev_dir.len() - FRAME_HEADER_BYTES - 2 * self.grain,
+        };
+        let layout = self.group.lay_out(limits, self.prev_dir.len(), self.grain);
+        let len = layout.frame_bytes as u64;
         if self.used_in_current() + len > self.file_capacity() && !self.roll(now, new_op, ops) {
             self.stats.stalls += 1;
             self.stalled = true;
-            let back = records.into_iter().zip(effects).rev();
-            back.for_each(|((record, body), effect)| self.group.push_front((record, body, effect)));
             return false;
         }
-        let bytes: usize = records
-            .iter()
-            .map(|(record, body)| record.dir_bytes() + body.bytes())
-            .sum();
-        self.group_bytes = self.group_bytes.saturating_sub(bytes);
         self.group_since = now.mono;
-        let data = records.iter().any(|(record, _)| *record != Record::Mark);
         let pos = self.grain as u64 + self.used_in_current();
         let stamp = FrameStamp {
             term: self.cfg.term,
@@ -458,26 +472,30 @@ impl Commit {
             durable_lsn: self.durable,
             prev_lsn: self.prev_lsn,
         };
-        self.issued += records
-            .iter()
-            .filter(|(record, _)| *record != Record::Mark)
-            .count() as u64;
-        let payload: usize = records.iter().map(|(_, body)| body.bytes()).sum();
-        let (bufs, directory) = encode_frame_at(now.wall_ms, stamp, &mut records, &self.prev_dir, self.grain);
-        self.prev_dir = directory;
+        self.issued += (layout.records - layout.marks) as u64;
+        let bufs = self.group.encode(&layout, stamp, now.wall_ms, &mut self.prev_dir);
         self.prev_lsn = self.next;
         self.recorded_durable = self.durable;
         self.next = self.next.plus(len);
+        self.unused -= len;
+        debug_assert_eq!(self.unused, self.count_unused());
         self.stats.frames += 1;
         self.stats.bytes += len;
-        self.stats.payload_bytes += payload as u64;
+        self.stats.payload_bytes += layout.body_bytes as u64;
         let write = DiskOp::Write {
             file: self.files[self.current].file,
             pos,
             bufs,
             sync: false,
         };
-        self.submit(now, write, effects, data, new_op, ops);
+        self.submit(
+            now,
+            write,
+            layout.records,
+            layout.records > layout.marks,
+            new_op,
+            ops,
+        );
         true
     }
 
@@ -485,7 +503,7 @@ impl Commit {
         &mut self,
         now: Now,
         write: DiskOp,
-        effects: Vec<Effect>,
+        records: usize,
         data: bool,
         new_op: &mut dyn FnMut() -> OpId,
         ops: &mut Vec<(OpId, DiskOp)>,
@@ -497,7 +515,7 @@ impl Commit {
             end,
             done: false,
             issued_at,
-            effects,
+            records,
             data,
         });
         ops.push((op, write));
@@ -521,6 +539,7 @@ impl Commit {
         };
         self.current = free;
         self.next = first;
+        self.unused = self.count_unused();
         self.stats.files_taken += 1;
         let header = self.header(first, end_of_current);
         let file = self.files[free].file;
@@ -530,7 +549,7 @@ impl Commit {
             bufs: vec![header.encode()],
             sync: false,
         };
-        self.submit(now, write, Vec::new(), false, new_op, ops);
+        self.submit(now, write, 0, false, new_op, ops);
         true
     }
 
@@ -573,19 +592,16 @@ impl Commit {
                 self.durable_data = front.end;
             }
             self.last_change = now.mono;
-            effects.extend(front.effects);
+            effects.extend(self.effects.range(..front.records));
+            self.effects.drain(..front.records);
         }
     }
 
     /// Stops the journal after a failure. Returns the commands whose records will never be durable.
     pub fn abandon(&mut self) -> Vec<(LogNo, u64)> {
         self.failed = true;
-        let in_flight = self
-            .flight
-            .iter_mut()
-            .flat_map(|f| std::mem::take(&mut f.effects));
-        let waiting = self.group.drain(..).map(|(_, _, effect)| effect);
-        in_flight.chain(waiting).filter_map(Effect::command).collect()
+        self.group = Group::default();
+        self.effects.drain(..).filter_map(Effect::command).collect()
     }
 
     /// Frees the files wholly below `lsn`, the older of the two valid checkpoints. The first `carried` bytes of extents
@@ -603,5 +619,6 @@ impl Commit {
                 file.state = RingState::Free;
             }
         }
+        self.unused = self.count_unused();
     }
 }

@@ -5,6 +5,9 @@
 //! body), or by the CRC-32C that the producer computed for its batch. Decoders return a value or a typed error for any
 //! input. For the layout, see `docs/internals/formats.md`, section "Journal".
 
+mod group;
+mod writer;
+
 use std::ops::Range;
 
 use thiserror::Error;
@@ -14,6 +17,7 @@ use crate::formats::codec::{Put, Reader};
 use crate::io::buf::{AppendBuf, BufSlice};
 use crate::limits::{BLOCK, FORMAT_VERSION};
 use crate::types::{LeaderEpoch, Lsn, Offset, PartitionId, Pos, Term, TopicId};
+pub(crate) use group::{Group, Limits, body_room};
 
 const FILE_MAGIC: u32 = u32::from_le_bytes(*b"RFJH");
 const FRAME_MAGIC: u32 = u32::from_le_bytes(*b"RFJF");
@@ -152,7 +156,10 @@ pub struct PlacedBatch {
 }
 
 impl PlacedBatch {
-    fn encode(&self, out: &mut Vec<u8>) {
+    #[inline]
+    fn encode(&self) -> [u8; 44] {
+        let mut bytes = [0; 44];
+        let mut out = &mut bytes[..];
         out.put_u64(self.base.0);
         out.put_u64(self.next.0);
         out.put_u64(self.segment.0);
@@ -160,6 +167,7 @@ impl PlacedBatch {
         out.put_u32(self.len);
         out.put_u32(self.body_at);
         out.put_u32(self.crc);
+        bytes
     }
 
     fn decode(partition: PartitionId, reader: &mut Reader<'_>) -> Option<PlacedBatch> {
@@ -297,6 +305,7 @@ impl Record {
 
     /// Bytes of the record in a directory.
     #[must_use]
+    #[inline]
     pub fn dir_bytes(&self) -> usize {
         24 + match self {
             Record::Append { .. } | Record::Extent { .. } => 44,
@@ -308,13 +317,14 @@ impl Record {
         }
     }
 
+    #[inline(always)]
     fn encode(&self, out: &mut Vec<u8>) {
         let partition = self.partition().unwrap_or_default();
         out.put([self.kind(), 0, 0, 0]);
         out.put_u32(partition.index);
         out.put(partition.topic.0);
         match self {
-            Record::Append { batch } | Record::Extent { batch } => batch.encode(out),
+            Record::Append { batch } | Record::Extent { batch } => out.put(batch.encode()),
             Record::EpochStart { epoch, start, .. } => {
                 out.put_u32(epoch.0);
                 out.put_u64(start.0);
@@ -475,7 +485,8 @@ pub(crate) fn frame_time(frame: &[u8]) -> Option<i64> {
 
 impl FrameHeader {
     fn encode(&self, wall_ms: i64) -> [u8; FRAME_HEADER_BYTES] {
-        let mut bytes = Vec::with_capacity(FRAME_HEADER_BYTES);
+        let mut out = [0; FRAME_HEADER_BYTES];
+        let mut bytes = &mut out[..];
         bytes.put_u32(FRAME_MAGIC);
         bytes.put_u32(FORMAT_VERSION);
         bytes.put_u64(self.term.0);
@@ -491,10 +502,8 @@ impl FrameHeader {
         bytes.put_u32(self.dir_crc);
         bytes.put_u32(self.prev_dir_crc);
         bytes.put_u32(self.body_crc);
-        debug_assert_eq!(bytes.len(), FRAME_TIME_AT);
+        debug_assert_eq!(FRAME_HEADER_BYTES - bytes.len(), FRAME_TIME_AT);
         bytes.put_i64(wall_ms);
-        let mut out = [0; FRAME_HEADER_BYTES];
-        out[..bytes.len()].copy_from_slice(&bytes);
         let crc = crc32fast::hash(&out[..FRAME_HEADER_BYTES - 4]);
         out[FRAME_HEADER_BYTES - 4..].copy_from_slice(&crc.to_le_bytes());
         out
@@ -559,9 +568,9 @@ impl FrameHeader {
 pub enum Body {
     /// No bytes (control records).
     None,
-    /// Copied into the frame's head.
+    /// Exactly the record's bytes.
     Inline(Vec<BufSlice>),
-    /// Whole blocks taken from the tail without copying.
+    /// Whole blocks that contain them.
     Blocks(Blocks),
 }
 
@@ -577,26 +586,35 @@ pub struct Blocks {
 }
 
 impl Blocks {
-    fn bytes(&self) -> usize {
-        self.slices.iter().map(|slice| slice.len()).sum()
+    /// The record's bytes alone.
+    fn trimmed(&self) -> Vec<BufSlice> {
+        let (mut from, mut to) = (self.lead as usize, self.lead as usize + self.len as usize);
+        let parts = self.slices.iter().map(|slice| {
+            let part = slice.slice(from.min(slice.len())..to.min(slice.len()));
+            (from, to) = (from.saturating_sub(slice.len()), to.saturating_sub(slice.len()));
+            part
+        });
+        parts.filter(|part| !part.is_empty()).collect()
     }
 }
 
 impl Body {
-    fn inline_bytes(&self) -> usize {
+    pub(super) fn into_pieces(self) -> Vec<BufSlice> {
         match self {
-            Body::Inline(slices) => slices.iter().map(|s| s.len()).sum(),
-            _ => 0,
+            Body::None => Vec::new(),
+            Body::Inline(slices) => slices,
+            Body::Blocks(blocks) => blocks.trimmed(),
         }
     }
 
-    /// Bytes the record adds to a frame, without its directory entry.
+    /// The bytes of all its slices.
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
             Body::None => 0,
-            Body::Inline(_) => self.inline_bytes(),
-            Body::Blocks(blocks) => blocks.bytes(),
+            Body::Inline(slices) | Body::Blocks(Blocks { slices, .. }) => {
+                slices.iter().map(|slice| slice.len()).sum()
+            }
         }
     }
 }
@@ -616,6 +634,7 @@ pub struct FrameStamp {
 pub struct Directory {
     bytes: Vec<u8>,
     records: u32,
+    crc: u32,
 }
 
 impl Directory {
@@ -634,11 +653,20 @@ impl Directory {
     /// Encodes `records` for recovery's first frame.
     #[must_use]
     pub fn of(records: &[Record]) -> Directory {
-        let mut bytes = Vec::new();
-        records.iter().for_each(|record| record.encode(&mut bytes));
+        Directory::encode(Vec::new(), records.iter())
+    }
+
+    /// Reuses the allocation of `bytes`.
+    fn encode<'r>(mut bytes: Vec<u8>, records: impl ExactSizeIterator<Item = &'r Record>) -> Directory {
+        let count = records.len() as u32;
+        bytes.clear();
+        for record in records {
+            record.encode(&mut bytes);
+        }
         Directory {
+            crc: crc32fast::hash(&bytes),
             bytes,
-            records: records.len() as u32,
+            records: count,
         }
     }
 }
@@ -646,20 +674,7 @@ impl Directory {
 /// Length of the frame that `records` with a previous directory of `prev_dir` bytes will have.
 #[must_use]
 pub fn frame_len(records: &[(Record, Body)], prev_dir: usize, grain: usize) -> usize {
-    let dir: usize = records.iter().map(|(record, _)| record.dir_bytes()).sum();
-    let inline: usize = records.iter().map(|(_, body)| body.inline_bytes()).sum();
-    let blocks: usize = records
-        .iter()
-        .map(|(_, body)| {
-            if matches!(body, Body::Blocks(_)) {
-                body.bytes()
-            } else {
-                0
-            }
-        })
-        .sum();
-    let head = (FRAME_HEADER_BYTES + dir + prev_dir + inline).next_multiple_of(BLOCK);
-    (head + blocks).next_multiple_of(grain)
+    Group::of(records, prev_dir, grain).1.frame_bytes
 }
 
 /// Encodes one frame; sets `body_at` of each record with a body. Returns the buffers to write, in order, and the directory.
@@ -670,151 +685,30 @@ pub fn encode_frame(
     prev: &Directory,
     grain: usize,
 ) -> (Vec<BufSlice>, Directory) {
-    encode_frame_at(0, stamp, records, prev, grain)
-}
-
-/// [`encode_frame`] with the wall time for [`frame_time`].
-pub(crate) fn encode_frame_at(
-    wall_ms: i64,
-    stamp: FrameStamp,
-    records: &mut [(Record, Body)],
-    prev: &Directory,
-    grain: usize,
-) -> (Vec<BufSlice>, Directory) {
     assert!(
         records.len() <= MAX_RECORDS,
         "the group is split before it has too many records"
     );
-    let total = frame_len(records, prev.len(), grain);
-    let dir_len: usize = records.iter().map(|(record, _)| record.dir_bytes()).sum();
-    let dirs_end = FRAME_HEADER_BYTES + dir_len + prev.len();
-    let head_len = place_bodies(records, dirs_end);
-
-    let mut dir = Vec::with_capacity(dir_len);
-    records.iter().for_each(|(record, _)| record.encode(&mut dir));
-    let mut head = AppendBuf::with_capacity(head_len);
-    head.append_zeros(FRAME_HEADER_BYTES);
-    head.append(&dir);
-    head.append(&prev.bytes);
-    for (_, body) in records.iter() {
-        if let Body::Inline(slices) = body {
-            slices.iter().for_each(|slice| head.append(slice));
-        }
+    let (mut group, layout) = Group::of(records, prev.len(), grain);
+    for ((record, _), placed) in records.iter_mut().zip(group.records()) {
+        record.clone_from(placed);
     }
-    head.append_zeros(head_len - head.len());
-    let mut blocks = Vec::new();
-    for (_, body) in records.iter() {
-        if let Body::Blocks(body) = body {
-            blocks.extend(body.slices.iter().cloned());
-        }
-    }
-    let padding = total - head_len - blocks.iter().map(|b| b.len()).sum::<usize>();
-    if padding > 0 {
-        let mut zeros = AppendBuf::with_capacity(padding);
-        zeros.append_zeros(padding);
-        blocks.push(zeros.freeze());
-    }
-    let mut body_crc = BodySum::new(records.iter().map(|(record, _)| record), dirs_end);
-    body_crc.update(&head[dirs_end..]);
-    blocks.iter().for_each(|slice| body_crc.update(slice));
-    let header = FrameHeader {
-        term: stamp.term,
-        incarnation: stamp.incarnation,
-        lsn: stamp.lsn,
-        durable_lsn: stamp.durable_lsn,
-        prev_lsn: stamp.prev_lsn,
-        frame_len: total as u32,
-        dir_len: dir_len as u32,
-        prev_dir_len: prev.len() as u32,
-        records: records.len() as u32,
-        prev_records: prev.records,
-        dir_crc: crc32fast::hash(&dir),
-        prev_dir_crc: crc32fast::hash(&prev.bytes),
-        body_crc: body_crc.finalize(),
-    };
-    head.patch(0, &header.encode(wall_ms));
-    let mut bufs = vec![head.freeze()];
-    bufs.append(&mut blocks);
-    (
-        bufs,
-        Directory {
-            bytes: dir,
-            records: header.records,
-        },
-    )
+    let mut directory = prev.clone();
+    (group.encode(&layout, stamp, 0, &mut directory), directory)
 }
 
-/// Assigns each body its position in the frame. Returns the length of the head (header, directories, inline bytes).
-fn place_bodies(records: &mut [(Record, Body)], dirs_end: usize) -> usize {
-    let mut inline_at = dirs_end;
-    let inline: usize = records.iter().map(|(_, body)| body.inline_bytes()).sum();
-    let head_len = (dirs_end + inline).next_multiple_of(BLOCK);
-    let mut blocks_at = head_len;
-    for (record, body) in records {
-        let at = match body {
-            Body::None => continue,
-            Body::Inline(_) => {
-                let at = inline_at;
-                inline_at += body.inline_bytes();
-                at
-            }
-            Body::Blocks(Blocks { lead, .. }) => {
-                let at = blocks_at + *lead as usize;
-                blocks_at += body.bytes();
-                at
-            }
-        };
-        if let Record::Append { batch } | Record::Extent { batch } = record {
-            batch.body_at = at as u32;
-        }
+/// Checksum of the body that begins `at` a position of `frame`, without the bytes that the batches' own CRCs cover.
+fn body_crc(frame: &[u8], mut at: usize, records: &[Record]) -> u32 {
+    let batches = records.iter().filter_map(Record::full_batch);
+    let mut covered: Vec<_> = batches.map(PlacedBatch::crc_covered).collect();
+    covered.sort_unstable_by_key(|range| range.start);
+    let mut crc = crc32fast::Hasher::new();
+    for range in covered {
+        crc.update(&frame[at..range.start.clamp(at, frame.len())]);
+        at = range.end.clamp(at, frame.len());
     }
-    head_len
-}
-
-/// Checksum of a frame's body, without the bytes that the batches' own CRCs cover.
-struct BodySum {
-    crc: crc32fast::Hasher,
-    /// The ranges to skip, in descending order.
-    crc_covered: Vec<Range<usize>>,
-    /// Where in the frame the next byte lies.
-    at: usize,
-}
-
-impl BodySum {
-    /// Starts the checksum of a body that begins at `at` and holds the batches of `records`.
-    fn new<'r>(records: impl Iterator<Item = &'r Record>, at: usize) -> BodySum {
-        let mut crc_covered: Vec<_> = records
-            .filter_map(Record::full_batch)
-            .map(PlacedBatch::crc_covered)
-            .collect();
-        crc_covered.sort_unstable_by_key(|range| std::cmp::Reverse(range.start));
-        BodySum {
-            crc: crc32fast::Hasher::new(),
-            crc_covered,
-            at,
-        }
-    }
-
-    fn update(&mut self, mut bytes: &[u8]) {
-        while let Some(Range { start, end }) = self.crc_covered.last().cloned()
-            && !bytes.is_empty()
-        {
-            let summed = start.saturating_sub(self.at).min(bytes.len());
-            let left_out = end.saturating_sub(self.at + summed).min(bytes.len() - summed);
-            self.crc.update(&bytes[..summed]);
-            self.at += summed + left_out;
-            bytes = &bytes[summed + left_out..];
-            if self.at >= end {
-                self.crc_covered.pop();
-            }
-        }
-        self.crc.update(bytes);
-        self.at += bytes.len();
-    }
-
-    fn finalize(self) -> u32 {
-        self.crc.finalize()
-    }
+    crc.update(&frame[at..]);
+    crc.finalize()
 }
 
 /// A frame read back; `bytes` is exactly the frame.
@@ -862,11 +756,8 @@ impl<'a> Frame<'a> {
     /// # Errors
     /// When one does not match.
     pub fn check_body(&self, records: &[Record]) -> Result<(), JournalError> {
-        let start = self.header.dirs_end();
-        let mut sum = BodySum::new(records.iter(), start);
-        sum.update(&self.bytes[start..]);
         let is_whole = |batch: &PlacedBatch| self.body(batch.body_at, batch.len).is_ok_and(batch::verify_crc);
-        match sum.finalize() == self.header.body_crc
+        match body_crc(self.bytes, self.header.dirs_end(), records) == self.header.body_crc
             && records.iter().filter_map(Record::full_batch).all(is_whole)
         {
             true => Ok(()),

@@ -2,7 +2,7 @@
 
 use crate::io::buf::BufSlice;
 use crate::journal::commit::Effect;
-use crate::journal::{Body, ExtentPlace, Record};
+use crate::journal::{Body, ExtentPlace, Record, body_room};
 use crate::types::{LogNo, Offset};
 
 /// A record that may not enter the journal yet.
@@ -41,7 +41,7 @@ impl Held {
     pub(crate) fn room(&self) -> u64 {
         let oversized = self.direct.as_ref().filter(|direct| direct.is_oversized);
         let body = oversized.map_or(self.body.bytes(), |direct| direct.rest.len());
-        (self.record.dir_bytes() + body) as u64
+        (self.record.dir_bytes() + body_room(body)) as u64
     }
 
     /// The command that waits for the record.

@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::partition::segment::Tail;
 
 fn partition(index: u32) -> PartitionId {
     PartitionId {
@@ -87,7 +88,7 @@ fn a_frame_round_trips_with_inline_and_block_bodies() {
     };
     let mut records = vec![
         append(1, 10),
-        blocks(2, 100, 9000),
+        blocks(2, 100, 39_000),
         append(3, 0),
         (control, Body::None),
         (given_up, Body::None),
@@ -147,8 +148,8 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
     #[test]
-    fn one_flipped_bit_anywhere_is_seen(bit in 0usize..16384 * 8) {
-        let mut records = vec![append(1, 700), blocks(2, 8, 5000)];
+    fn one_flipped_bit_anywhere_is_seen(bit in 0usize..40_960 * 8) {
+        let mut records = vec![append(1, 700), blocks(2, 8, 33_000)];
         let (bufs, _) = encode_frame(stamp(), &mut records, &Directory::of(&[Record::Mark]), 4096);
         let mut bytes = join(&bufs);
         prop_assume!(bit < bytes.len() * 8);
@@ -169,5 +170,84 @@ proptest! {
         let _ = FrameHeader::decode(&bytes, 1 << 20);
         let crc = crc32fast::hash(&bytes);
         let _ = decode_directory(&bytes, count.min(MAX_RECORDS as u32), crc);
+    }
+}
+
+/// Appends batches with values of these sizes to two tails, and checks their frames with the decoder. Returns the bytes of
+/// the frames, and how many of them were copied.
+fn journal_through_tails(values: &[(usize, usize)], frame_bytes: usize) -> (usize, usize) {
+    let mut tails = [Tail::new(Pos(0), &[]), Tail::new(Pos(0), &[9; BLOCK - 7])];
+    let (mut group, mut prev) = (Group::default(), Directory::default());
+    let mut expected = std::collections::VecDeque::new();
+    for (index, &(tail, value)) in (1..).zip(values) {
+        let (tail, batch) = (&mut tails[tail], bytes(index, value));
+        let from = tail.end();
+        tail.append(&batch);
+        group.push(append(index, value).0, tail.slices(from, tail.end()));
+        expected.push_back(batch);
+    }
+    let chunks: Vec<BufSlice> = tails
+        .iter()
+        .flat_map(|tail| tail.slices(Pos(0), tail.end()))
+        .collect();
+    let is_copied = |buf: &&BufSlice| {
+        !chunks
+            .iter()
+            .any(|chunk| chunk.as_ptr_range().contains(&buf.as_ptr()))
+    };
+    let limits = Limits {
+        bytes: frame_bytes,
+        room: usize::MAX,
+    };
+    let (mut total, mut copied) = (0, 0);
+    while !group.is_empty() {
+        let reserved = FRAME_HEADER_BYTES + prev.len() + group.room();
+        let layout = group.lay_out(limits, prev.len(), BLOCK);
+        let bufs = group.encode(&layout, stamp(), 1, &mut prev);
+        assert!(
+            bufs.iter()
+                .all(|buf| buf.block_offset() == 0 && buf.len().is_multiple_of(BLOCK))
+        );
+        let bytes = join(&bufs);
+        assert_eq!(bytes.len(), layout.frame_bytes);
+        assert!(bytes.len() <= (reserved - group.room()).next_multiple_of(BLOCK));
+        let frame = Frame::new(FrameHeader::decode(&bytes, u64::MAX).unwrap(), &bytes).unwrap();
+        let records = frame.directory().unwrap();
+        frame.previous_directory().unwrap();
+        frame.check_body(&records).unwrap();
+        for batch in records.iter().filter_map(Record::full_batch) {
+            assert!(frame.body(batch.body_at, batch.len).unwrap() == expected.pop_front().unwrap());
+        }
+        total += bytes.len();
+        copied += bufs.iter().filter(is_copied).map(|buf| buf.len()).sum::<usize>();
+    }
+    assert_eq!((expected.len(), group.room()), (0, 0));
+    (total, copied)
+}
+
+#[test]
+fn adjacent_batches_share_their_blocks_after_one_gap() {
+    let (total, copied) = journal_through_tails(&[(1, 16_000); 8], usize::MAX);
+    assert!(
+        total <= 8 * 16_200 + 2 * BLOCK && copied <= 3 * BLOCK,
+        "{copied} of {total}"
+    );
+}
+
+#[test]
+fn a_reused_block_keeps_nothing_of_its_last_frame() {
+    let values = [3000, 10, 2000, 9000, 0, 3700, 1].map(|value| (0, value));
+    assert_eq!(journal_through_tails(&values, 1), (9 * BLOCK, 9 * BLOCK));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 100, ..ProptestConfig::default() })]
+
+    #[test]
+    fn any_mix_of_copied_and_shared_batches_decodes(
+        values in proptest::collection::vec((0usize..2, prop_oneof![0usize..5000, 4000usize..50_000]), 1..16),
+        frame_bytes in 1usize..300_000,
+    ) {
+        journal_through_tails(&values, frame_bytes);
     }
 }

@@ -1,0 +1,240 @@
+//! The records that wait for a frame, and their encoding.
+//!
+//! Bodies follow the directories in the order of their records. Small ones are copied. A *run* of large ones that continue
+//! each other in memory is placed at the same offset within a block, after a gap of zeros, so that the frame can share its
+//! whole blocks with the tail.
+
+use std::collections::VecDeque;
+use std::mem;
+
+use super::writer::FrameWriter;
+use super::{Body, Directory, FRAME_HEADER_BYTES, FrameHeader, FrameStamp, MAX_RECORDS, Record};
+use crate::formats::batch::LABEL_BYTES;
+use crate::io::buf::BufSlice;
+use crate::limits::BLOCK;
+
+/// A shorter run is copied, because its gap would cost the device more than the copy costs the CPU.
+const MIN_RUN_BYTES: usize = 32 << 10;
+
+/// The journal space to reserve for a body: its bytes, and its share of the largest gap before a run.
+pub(crate) fn body_room(len: usize) -> usize {
+    match len {
+        ..BLOCK => len,
+        _ => len + len.div_ceil(MIN_RUN_BYTES / BLOCK).min(BLOCK),
+    }
+}
+
+#[derive(Debug)]
+struct Entry {
+    record: Record,
+    /// The bytes of its body, and the number of pieces that hold them.
+    len: usize,
+    pieces: usize,
+    /// The offset of the body within a block of memory, if it can be a part of a run.
+    lead: Option<u16>,
+    /// The zeros before the body, if the last layout has put it in a run.
+    gap: Option<u16>,
+}
+
+/// The records at the front of a [`Group`] that go into one frame.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Layout {
+    pub(crate) records: usize,
+    pub(crate) marks: usize,
+    pub(crate) body_bytes: usize,
+    pub(crate) frame_bytes: usize,
+    dir_bytes: usize,
+    room: usize,
+    /// A lower bound on the bytes that are not copied.
+    shared_bytes: usize,
+}
+
+/// Bounds on the records of a frame, which do not apply to its first.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Limits {
+    /// Of the directory and the bodies.
+    pub(crate) bytes: usize,
+    /// The same with the gaps.
+    pub(crate) room: usize,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Group {
+    entries: VecDeque<Entry>,
+    /// The bodies of all entries, in order.
+    pieces: VecDeque<BufSlice>,
+    room: usize,
+    /// The buffer for the next directory.
+    directory: Vec<u8>,
+    writer: FrameWriter,
+}
+
+impl Group {
+    /// Lays out all `records` as one frame.
+    pub(super) fn of(records: &[(Record, Body)], prev_dir: usize, grain: usize) -> (Group, Layout) {
+        let mut group = Group::default();
+        for (record, body) in records {
+            group.push(record.clone(), body.clone().into_pieces());
+        }
+        let limits = Limits {
+            bytes: usize::MAX,
+            room: usize::MAX,
+        };
+        let mut layout = group.select(records.len(), limits);
+        group.place(&mut layout, prev_dir, grain);
+        (group, layout)
+    }
+
+    pub(super) fn records(&self) -> impl Iterator<Item = &Record> {
+        self.entries.iter().map(|entry| &entry.record)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// The journal space that the records need, without the headers and the padding of their frames.
+    pub(crate) fn room(&self) -> usize {
+        self.room
+    }
+
+    #[inline]
+    pub(crate) fn push(&mut self, record: Record, body: impl IntoIterator<Item = BufSlice>) {
+        let (mut len, mut pieces, mut lead) = (0, 0, None);
+        for piece in body {
+            lead = match pieces {
+                0 => Some(piece.block_offset()),
+                _ => lead.filter(|lead: &usize| (*lead + len) % BLOCK == piece.block_offset()),
+            };
+            len += piece.len();
+            pieces += 1;
+            self.pieces.push_back(piece);
+        }
+        self.room += record.dir_bytes() + body_room(len);
+        let lead = lead.filter(|_| len >= BLOCK).map(|lead| lead as u16);
+        self.entries.push_back(Entry {
+            record,
+            len,
+            pieces,
+            lead,
+            gap: None,
+        });
+    }
+
+    /// Chooses the records of the next frame, and sets their `body_at`. They stay in the group.
+    pub(crate) fn lay_out(&mut self, limits: Limits, prev_dir: usize, grain: usize) -> Layout {
+        let mut layout = self.select(MAX_RECORDS, limits);
+        self.place(&mut layout, prev_dir, grain);
+        layout
+    }
+
+    fn select(&self, max_records: usize, limits: Limits) -> Layout {
+        let mut layout = Layout::default();
+        for entry in self.entries.iter().take(max_records) {
+            let dir_bytes = entry.record.dir_bytes();
+            let next = Layout {
+                records: layout.records + 1,
+                marks: layout.marks + usize::from(matches!(entry.record, Record::Mark)),
+                body_bytes: layout.body_bytes + entry.len,
+                dir_bytes: layout.dir_bytes + dir_bytes,
+                room: layout.room + dir_bytes + body_room(entry.len),
+                ..layout
+            };
+            if layout.records > 0
+                && (next.dir_bytes + next.body_bytes > limits.bytes || next.room > limits.room)
+            {
+                break;
+            }
+            layout = next;
+        }
+        layout
+    }
+
+    fn place(&mut self, layout: &mut Layout, prev_dir: usize, grain: usize) {
+        let mut at = FRAME_HEADER_BYTES + layout.dir_bytes + prev_dir;
+        let mut run_end = 0;
+        for index in 0..layout.records {
+            if self.entries[index].lead.is_some() && index >= run_end {
+                run_end = index + self.run_len(index, layout.records);
+            }
+            let entry = &mut self.entries[index];
+            entry.gap = None;
+            if let Some(lead) = entry.lead.filter(|_| index < run_end) {
+                let gap = usize::from(lead).wrapping_sub(at) % BLOCK;
+                entry.gap = Some(gap as u16);
+                at += gap;
+                layout.shared_bytes += entry.len.saturating_sub(entry.pieces * 2 * BLOCK);
+            }
+            if let Record::Append { batch } | Record::Extent { batch } = &mut entry.record {
+                batch.body_at = at as u32;
+            }
+            at += entry.len;
+        }
+        layout.frame_bytes = at.next_multiple_of(grain.max(BLOCK));
+    }
+
+    /// The number of entries in the run that begins with `first`; 0 if it is too short.
+    fn run_len(&self, first: usize, end: usize) -> usize {
+        let lead = self.entries[first].lead.map_or(0, usize::from);
+        let (mut count, mut bytes) = (0, 0);
+        for entry in self.entries.range(first..end) {
+            if entry.lead.map(usize::from) != Some((lead + bytes) % BLOCK) {
+                break;
+            }
+            count += 1;
+            bytes += entry.len;
+        }
+        if bytes >= MIN_RUN_BYTES { count } else { 0 }
+    }
+
+    /// Removes the records of the last layout and returns the buffers of their frame. Its directory replaces `prev`.
+    pub(crate) fn encode(
+        &mut self,
+        layout: &Layout,
+        stamp: FrameStamp,
+        wall_ms: i64,
+        prev: &mut Directory,
+    ) -> Vec<BufSlice> {
+        let records = self.entries.range(..layout.records).map(|entry| &entry.record);
+        let directory = Directory::encode(mem::take(&mut self.directory), records);
+        let mut frame = self
+            .writer
+            .begin(layout.frame_bytes - layout.shared_bytes, [&directory, &*prev]);
+        for entry in self.entries.range(..layout.records) {
+            if let Some(gap @ 1..) = entry.gap {
+                frame.skip(usize::from(gap));
+            }
+            // The batch's own CRC covers what follows its label.
+            let mut unsummed = entry.record.full_batch().map_or(entry.len, |_| LABEL_BYTES);
+            for _ in 0..entry.pieces {
+                let piece = self.pieces.pop_front().expect("entries count their pieces");
+                let summed = unsummed.min(piece.len());
+                frame.sum(&piece[..summed]);
+                unsummed -= summed;
+                match entry.gap {
+                    Some(_) => frame.share(piece),
+                    None => frame.copy(&piece),
+                }
+            }
+        }
+        let header = FrameHeader {
+            term: stamp.term,
+            incarnation: stamp.incarnation,
+            lsn: stamp.lsn,
+            durable_lsn: stamp.durable_lsn,
+            prev_lsn: stamp.prev_lsn,
+            frame_len: layout.frame_bytes as u32,
+            dir_len: directory.len() as u32,
+            prev_dir_len: prev.len() as u32,
+            records: directory.records,
+            prev_records: prev.records,
+            dir_crc: directory.crc,
+            prev_dir_crc: prev.crc,
+            body_crc: frame.pad_to(layout.frame_bytes),
+        };
+        self.entries.drain(..layout.records);
+        self.room -= layout.room;
+        self.directory = mem::replace(prev, directory).bytes;
+        frame.finish(&header.encode(wall_ms))
+    }
+}
