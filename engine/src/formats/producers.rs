@@ -27,6 +27,7 @@ mod codec;
 #[cfg(test)]
 mod tests;
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::canary::Mutant;
@@ -103,7 +104,7 @@ impl Producer {
 
     fn push(&mut self, batch: ProducedBatch) {
         if usize::from(self.cached) == CACHED_BATCHES {
-            self.batches.rotate_left(1);
+            self.batches.copy_within(1.., 0);
             self.cached -= 1;
         }
         self.batches[usize::from(self.cached)] = batch;
@@ -146,8 +147,6 @@ pub enum Verdict {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProducerTable {
     producers: BTreeMap<i64, Producer>,
-    /// (end of the last batch, id) of each producer: finds those that a truncation touches.
-    by_end: BTreeSet<(Offset, i64)>,
     /// The number of incomplete producers.
     incomplete: usize,
     max_producers: usize,
@@ -167,7 +166,6 @@ impl ProducerTable {
     pub fn new(max_producers: usize) -> ProducerTable {
         ProducerTable {
             producers: BTreeMap::new(),
-            by_end: BTreeSet::new(),
             incomplete: 0,
             max_producers: max_producers.max(1),
             transactions: TransactionTable::default(),
@@ -218,33 +216,39 @@ impl ProducerTable {
             return;
         }
         let batch = ProducedBatch::of(header, base);
-        let mut producer = match self.remove(header.producer_id) {
-            Some(known) if continues(&known, header.producer_epoch, &batch) => known,
-            known => Producer {
-                incomplete: batch.first_sequence != 0 || known.is_some_and(|known| known.incomplete),
-                ..Producer::new(header.producer_epoch)
-            },
+        let fresh = |was_incomplete: bool| Producer {
+            incomplete: batch.first_sequence != 0 || was_incomplete,
+            ..Producer::new(header.producer_epoch)
+        };
+        let producer = match self.producers.entry(header.producer_id) {
+            Entry::Vacant(unknown) => unknown.insert(fresh(false)),
+            Entry::Occupied(known) => {
+                let known = known.into_mut();
+                self.incomplete -= usize::from(known.incomplete);
+                if !continues(known, header.producer_epoch, &batch) {
+                    *known = fresh(known.incomplete);
+                }
+                known
+            }
         };
         producer.push(batch);
         producer.last_ms = now_ms;
-        self.insert(header.producer_id, producer);
+        self.incomplete += usize::from(producer.incomplete);
         if Mutant::EvictProducers.is_on()
             && self.len() > self.max_producers
-            && let Some(&(_, oldest)) = self.by_end.first()
+            && let Some((_, oldest)) = self.producers.iter().map(|(id, it)| (it.end(), *id)).min()
         {
             self.remove(oldest);
         }
     }
 
     fn insert(&mut self, id: i64, producer: Producer) {
-        self.by_end.insert((producer.end(), id));
         self.incomplete += usize::from(producer.incomplete);
         self.producers.insert(id, producer);
     }
 
     fn remove(&mut self, id: i64) -> Option<Producer> {
         let producer = self.producers.remove(&id)?;
-        self.by_end.remove(&(producer.end(), id));
         self.incomplete -= usize::from(producer.incomplete);
         Some(producer)
     }
@@ -278,7 +282,6 @@ impl ProducerTable {
         self.producers.retain(|id, producer| {
             let kept = keep(*id, producer);
             if !kept {
-                self.by_end.remove(&(producer.end(), *id));
                 self.incomplete -= usize::from(producer.incomplete);
             }
             kept
@@ -290,12 +293,8 @@ impl ProducerTable {
     /// batch left may start again.
     pub fn truncate(&mut self, end: Offset) {
         self.transactions.truncate(end);
-        let affected: Vec<i64> = self
-            .by_end
-            .range((end, i64::MIN)..)
-            .filter(|(last, _)| *last > end)
-            .map(|(_, id)| *id)
-            .collect();
+        let affected = self.iter().filter(|(_, producer)| producer.end() > end);
+        let affected: Vec<i64> = affected.map(|(id, _)| id).collect();
         for id in affected {
             let Some(mut producer) = self.remove(id) else {
                 continue;
@@ -421,7 +420,6 @@ impl ProducerTable {
     /// Forgets every producer.
     pub fn clear(&mut self) {
         self.producers.clear();
-        self.by_end.clear();
         self.transactions = TransactionTable::default();
         self.incomplete = 0;
     }

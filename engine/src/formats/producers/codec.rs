@@ -145,7 +145,7 @@ pub fn decode_file(
         return Err(ProducersError::BadContent);
     }
     let (table, rest) = ProducerTable::decode(body, max_producers).ok_or(ProducersError::BadContent)?;
-    let beyond = table.by_end.last().is_some_and(|(last, _)| *last > end);
+    let beyond = table.iter().any(|(_, producer)| producer.end() > end);
     if !rest.is_empty() || beyond {
         return Err(ProducersError::BadContent);
     }

@@ -338,7 +338,7 @@ proptest! {
                 }
                 Step::Retry(_) => {}
             }
-            prop_assert_eq!(table.by_end.len(), table.producers.len());
+            prop_assert_eq!(table.incomplete, table.iter().filter(|(_, it)| it.incomplete).count());
         }
         let mut bytes = Vec::new();
         table.encode_into(&mut bytes);
