@@ -94,6 +94,7 @@ impl WritePolicy {
         self.min_backlog() / 4
     }
 
+    #[inline]
     pub(crate) fn route(&mut self, now: u64, batch: Arrival) -> Route {
         let route = self.route_under_load(batch);
         if route != Route::Journal && (self.is_sustained(now, batch) || !batch.is_awaited) {
@@ -102,6 +103,7 @@ impl WritePolicy {
         Route::Journal
     }
 
+    #[inline]
     fn route_under_load(&mut self, batch: Arrival) -> Route {
         self.shard_backlog.add(batch.shard_backlog);
         if self.is_large(batch.bytes) {

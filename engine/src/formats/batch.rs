@@ -181,6 +181,7 @@ pub struct BatchHeader {
 impl BatchHeader {
     /// Parses the header of the batch that starts `bytes`. The whole batch must be present, and more bytes may follow.
     /// Checks lengths, magic, counts and signs, but not the CRC or the rules for producers.
+    #[inline]
     pub fn parse(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
         let header = parse_head(bytes)?;
         if header.size > bytes.len() {
@@ -200,6 +201,7 @@ impl BatchHeader {
 
     /// Offset after the last record.
     #[must_use]
+    #[inline]
     pub fn next_offset(&self) -> Offset {
         self.last_offset().plus(1)
     }
@@ -221,6 +223,7 @@ impl BatchHeader {
     }
 
     /// A producer's header as the leader stores it: with the true maximum timestamp, and not marked as append time.
+    #[inline]
     pub(crate) fn corrected(self, times: TimeRange) -> BatchHeader {
         BatchHeader {
             attributes: self.attributes & !attribute::LOG_APPEND_TIME,
@@ -270,6 +273,7 @@ impl BatchHeader {
 }
 
 /// Like [`BatchHeader::parse`] but needs only the [`HEADER_BYTES`] of the header.
+#[inline(always)]
 pub(crate) fn parse_head(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
     // Check the magic before the length, because messages of the older formats are shorter.
     if let Some(magic) = bytes.get(field::MAGIC).filter(|magic| **magic != MAGIC) {
@@ -304,6 +308,7 @@ pub(crate) fn parse_head(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
 }
 
 /// Bytes of the batch by its length field.
+#[inline]
 fn stated_size(raw: &[u8; HEADER_BYTES]) -> Result<usize, BatchError> {
     let length = i32::from_be_bytes(take(raw, field::BATCH_LENGTH));
     let size = usize::try_from(length).map_err(|_| BatchError::Length(length))? + LENGTH_OVERHEAD;
@@ -317,6 +322,7 @@ fn stated_size(raw: &[u8; HEADER_BYTES]) -> Result<usize, BatchError> {
 }
 
 /// The `N` bytes at `at` of a header; `at` is always one of [`field`].
+#[inline]
 fn take<const N: usize>(raw: &[u8; HEADER_BYTES], at: usize) -> [u8; N] {
     let mut out = [0; N];
     out.copy_from_slice(&raw[at..at + N]);
@@ -334,6 +340,7 @@ pub fn validate(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
 }
 
 /// The checks of [`validate`]. Returns the header as stated, and the timestamps that are visible without decompression.
+#[inline]
 pub(crate) fn inspect(
     bytes: &[u8],
     allows_transaction: bool,
@@ -357,6 +364,7 @@ pub(crate) fn inspect(
 ///
 /// # Errors
 /// [`BatchError`] when the batch is damaged or has no leader epoch.
+#[inline]
 pub fn validate_copy(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
     let header = BatchHeader::parse(bytes)?;
     if header.size < bytes.len() {
@@ -370,6 +378,7 @@ pub fn validate_copy(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
 }
 
 /// The rules on header fields for a batch that comes from a client.
+#[inline]
 fn check_producer_rules(header: &BatchHeader, allows_transaction: bool) -> Result<(), BatchError> {
     let mut allowed = attribute::FROM_PRODUCER | attribute::LOG_APPEND_TIME;
     if allows_transaction && header.producer_id >= 0 {
@@ -401,6 +410,7 @@ fn check_producer_rules(header: &BatchHeader, allows_transaction: bool) -> Resul
 /// Parses the header of a batch that was validated before; only [`HEADER_BYTES`] are needed. Checks only the header's
 /// structure, and returns `None` if that is invalid.
 #[must_use]
+#[inline]
 pub fn peek(bytes: &[u8]) -> Option<BatchHeader> {
     parse_head(bytes).ok()
 }
@@ -427,6 +437,7 @@ pub fn verify_crc(batch: &[u8]) -> bool {
 /// # Panics
 /// When `batch` is shorter than a header.
 #[must_use]
+#[inline]
 pub fn label(batch: &[u8]) -> &[u8] {
     &batch[..LABEL_BYTES]
 }
@@ -467,6 +478,23 @@ pub fn stamp(
         header.size,
         "stamping another batch than the header's"
     );
+    let head = stamped_head(bytes, header, base_offset, leader_epoch, log_append_time);
+    bytes[..HEADER_BYTES].copy_from_slice(&head);
+}
+
+/// Like [`stamp`], but leaves `batch` unchanged and returns the bytes of its new header.
+#[inline]
+pub(crate) fn stamped_head(
+    batch: &[u8],
+    header: &mut BatchHeader,
+    base_offset: Offset,
+    leader_epoch: LeaderEpoch,
+    log_append_time: Option<i64>,
+) -> [u8; HEADER_BYTES] {
+    let mut head = *batch
+        .first_chunk::<HEADER_BYTES>()
+        .expect("the header was parsed");
+    let bytes = &mut head[..];
     header.base_offset = base_offset;
     header.leader_epoch = Some(leader_epoch);
     if let Some(time) = log_append_time {
@@ -478,12 +506,23 @@ pub fn stamp(
     let attributes_changed = put(bytes, field::ATTRIBUTES, header.attributes.to_be_bytes());
     let timestamp_changed = put(bytes, field::MAX_TIMESTAMP, header.max_timestamp.to_be_bytes());
     if attributes_changed || timestamp_changed {
-        header.crc = batch_crc(bytes);
+        header.crc = crc_of_parts(&bytes[field::ATTRIBUTES..], &batch[HEADER_BYTES..]);
         put(bytes, field::CRC, header.crc.to_be_bytes());
     }
+    head
+}
+
+#[inline(never)]
+fn crc_of_parts(first: &[u8], second: &[u8]) -> u32 {
+    let mut sum = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
+    sum.update(first);
+    sum.update(second);
+    // The digest of a 32-bit CRC fits a u32.
+    sum.finalize() as u32
 }
 
 /// Writes a field, and returns whether it changed.
+#[inline]
 fn put<const N: usize>(bytes: &mut [u8], at: usize, value: [u8; N]) -> bool {
     let place = &mut bytes[at..at + N];
     let changed = *place != value;

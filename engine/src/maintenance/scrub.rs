@@ -85,6 +85,11 @@ impl Scrub {
         }
     }
 
+    /// Whether [`Scrub::poll`] has something to do. The first poll of a periodic scrub schedules its first round.
+    pub(crate) fn is_due(&self, now: Now, is_periodic: bool) -> bool {
+        (is_periodic && self.next_round.is_none()) || self.next_wake().is_some_and(|at| at <= now.mono)
+    }
+
     /// Whether this damage counts as found by the scrub.
     pub(crate) fn found(&self, no: LogNo, damage: &Damage) -> bool {
         damage.cause == Cause::Unreadable || self.rescanning == Some((no, damage.segment))

@@ -167,6 +167,8 @@ pub struct Log {
     pub awaits_room: bool,
     /// The store checks the waiting appends for timeouts.
     pub(crate) watched: bool,
+    /// The durable end has moved, and the store has yet to report it.
+    pub(crate) has_advanced: bool,
     /// In the write-back queue.
     pub queued: bool,
     /// A running checkpoint waits until the segments below this one are sealed and this one is written up to the
@@ -251,6 +253,7 @@ impl Log {
             held: VecDeque::new(),
             awaits_room: false,
             watched: false,
+            has_advanced: false,
             queued: false,
             pin: None,
             dropped: false,
@@ -328,13 +331,18 @@ impl Log {
 
     /// Index in `segments` of the segment that holds `offset` (the active one for the end), when it is known.
     #[must_use]
+    #[inline]
     pub fn segment_at(&self, offset: Offset) -> Option<usize> {
+        if self.segments.back()?.base <= offset {
+            return Some(self.segments.len() - 1);
+        }
         self.segments
             .partition_point(|segment| segment.base <= offset)
             .checked_sub(1)
     }
 
     /// The segment that begins at `base`.
+    #[inline]
     pub fn segment_mut(&mut self, base: Offset) -> Option<&mut Segment> {
         let at = self.segment_at(base)?;
         self.segments.get_mut(at).filter(|segment| segment.base == base)
@@ -531,6 +539,7 @@ impl Log {
         self.rolls_before(WallTime::trusted(now), header, len)
     }
 
+    #[inline]
     pub(crate) fn rolls_before(&self, time: WallTime, header: &BatchHeader, len: u64) -> bool {
         let active = self.active();
         if active.next == active.base {
@@ -597,6 +606,7 @@ impl Log {
     }
 
     /// Notes when a batch was appended, for its segment and its producer.
+    #[inline(always)]
     pub(crate) fn record_append(&mut self, header: &BatchHeader, batch: &[u8], wall_ms: i64) {
         if header.is_transactional() {
             (self.producers.transactions).record(header, Marker::parse(batch), wall_ms);

@@ -83,7 +83,18 @@ impl Tail {
 
     /// Appends `bytes`. `hint` is the number of bytes that follow immediately, so that one chunk can take them all.
     /// With `room_ahead`, a new chunk also has spare capacity for later appends.
-    pub fn append_with(&mut self, mut bytes: &[u8], mut hint: usize, room_ahead: bool) {
+    #[inline(always)]
+    pub fn append_with(&mut self, bytes: &[u8], hint: usize, room_ahead: bool) {
+        match self.chunks.back_mut() {
+            Some(last) if bytes.len() <= last.buf.remaining() => {
+                last.buf.append(bytes);
+                self.end = self.end.plus(bytes.len() as u64);
+            }
+            _ => self.append_across_chunks(bytes, hint, room_ahead),
+        }
+    }
+
+    fn append_across_chunks(&mut self, mut bytes: &[u8], mut hint: usize, room_ahead: bool) {
         while !bytes.is_empty() {
             if self.chunks.back().is_none_or(|chunk| chunk.buf.remaining() == 0) {
                 self.add_chunk(bytes.len() + hint, room_ahead);
@@ -137,27 +148,44 @@ impl Tail {
     /// When the range is not wholly in memory.
     #[must_use]
     pub fn slices(&self, from: Pos, to: Pos) -> Vec<BufSlice> {
-        self.pieces(from, to)
-            .map(|(buf, range)| buf.slice(range))
-            .collect()
+        self.views(from, to).collect()
+    }
+
+    /// [`Tail::slices`] without the allocation.
+    #[inline]
+    pub(crate) fn views(&self, from: Pos, to: Pos) -> impl Iterator<Item = BufSlice> {
+        self.pieces(from, to).map(|(buf, range)| buf.slice(range))
     }
 
     /// The buffers that hold `from..to`, each with its part of that range.
-    fn pieces(&self, from: Pos, to: Pos) -> impl Iterator<Item = (&AppendBuf, Range<usize>)> {
-        assert!(
-            self.start() <= from && from <= to && to <= self.end,
-            "the range is in memory"
-        );
-        let first = self.chunks.partition_point(|chunk| chunk.end() <= from);
-        self.chunks
-            .range(first..)
-            .take_while(move |chunk| chunk.start < to)
-            .map(move |chunk| {
-                let start = from.max(chunk.start).0 - chunk.start.0;
-                let end = to.min(chunk.end()).0 - chunk.start.0;
-                (&chunk.buf, start as usize..end as usize)
+    #[inline]
+    fn pieces(&self, mut from: Pos, to: Pos) -> impl Iterator<Item = (&AppendBuf, Range<usize>)> {
+        assert!(from <= to && to <= self.end, "the range is in memory");
+        let mut index = match self.chunks.back() {
+            Some(last) if last.start <= from => self.chunks.len() - 1,
+            _ => self.older_chunk_of(from),
+        };
+        std::iter::from_fn(move || {
+            if from >= to {
+                return None;
+            }
+            let chunk = &self.chunks[index];
+            let end = to.min(chunk.end());
+            let range = (from.0 - chunk.start.0) as usize..(end.0 - chunk.start.0) as usize;
+            (index, from) = (index + 1, end);
+            Some((&chunk.buf, range))
+        })
+    }
+
+    /// Appends and most reads want the newest bytes, for which a search of a long tail would miss the cache many times.
+    fn older_chunk_of(&self, pos: Pos) -> usize {
+        let mut newest = (0..self.chunks.len()).rev().take(4);
+        newest
+            .find(|index| self.chunks[*index].start <= pos)
+            .unwrap_or_else(|| {
+                assert!(self.start() <= pos, "the range is in memory");
+                self.chunks.partition_point(|chunk| chunk.end() <= pos)
             })
-            .filter(|(_, range)| !range.is_empty())
     }
 
     /// Copies bytes from `from` on into `out`, as far as there are any; returns how many.
@@ -551,6 +579,7 @@ impl Segment {
     }
 
     /// Adds an appended batch to the index if the index is up to date. Otherwise a later scan finds the batch.
+    #[inline]
     pub fn index_batch(&mut self, partition: PartitionId, header: &BatchHeader, pos: Pos, head: &[u8]) {
         if let IndexState::Ready(builder) = &mut self.index {
             debug_assert_eq!(builder.key().partition, partition);

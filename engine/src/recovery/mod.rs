@@ -372,7 +372,7 @@ impl Store {
             snapshots.lsn,
         );
         let Files { disk, ops } = files;
-        let mut store = Store::assemble(cfg, grain, commit, ops, checkpoint, disk.secret());
+        let mut store = Store::assemble(cfg, commit, ops, checkpoint, disk.secret());
         for log in logs {
             store.adopt(log);
         }

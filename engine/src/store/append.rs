@@ -9,26 +9,25 @@
 
 use std::task::Poll;
 
-use crate::canary::Canary;
+use crate::canary::{Canary, Mutant};
+use crate::clock::WallTime;
 use crate::error::AppendError;
 use crate::extents::policy::Route;
+use crate::formats::batch;
 use crate::formats::batch::marker::Marker;
-use crate::formats::batch::{self, BatchHeader, TimestampType};
-use crate::formats::producers::Verdict as ProducerVerdict;
 use crate::io::buf::BufSlice;
 use crate::io::scheduler::IoClass;
 use crate::journal::commit::Effect;
-use crate::journal::{Blocks, Body, PlacedBatch, Record};
-use crate::limits::BLOCK;
+use crate::journal::{Body, Record};
+use crate::limits::{BLOCK, MAX_BATCH_BYTES};
 use crate::partition::log::{Log, LogState};
-use crate::partition::requests::Waiting;
 use crate::partition::requests::{AppendRequest, Appended};
-use crate::partition::segment::{FileState, Tail};
+use crate::partition::segment::FileState;
 use crate::store::validation::{Checked, Validated};
 use crate::store::writeback::Usage;
 use crate::store::{LogHandle, Outbox, Store, StoreEvent};
 use crate::types::LogNo;
-use crate::types::{LeaderEpoch, Now, Offset, PartitionId, Pos};
+use crate::types::{LeaderEpoch, Now, PartitionId};
 
 /// Limit on the bytes of waiting appends; beyond it, appends fail as busy.
 const MAX_WAITING_BYTES: u64 = 64 << 20;
@@ -40,24 +39,22 @@ impl Store {
     /// [`Store::append_validated`] instead.
     pub fn append(&mut self, now: Now, request: AppendRequest, out: &mut Outbox) {
         let checked = self
-            .check_target(&request, false)
-            .and_then(|no| Ok((no, batch::validate(&request.batch)?)));
-        self.take(now, request, false, checked, out);
+            .check_append(&request)
+            .and_then(|()| Ok(Checked::new(&request, batch::validate(&request.batch)?)));
+        self.append_with_event(now, &request, checked, out);
     }
 
     /// Like [`Store::append`], for a batch that passed validation.
     pub fn append_validated(&mut self, now: Now, validated: Validated, out: &mut Outbox) {
-        let Validated { request, header } = validated;
-        let checked = self.check_target(&request, false).map(|no| (no, header));
-        self.take(now, request, false, checked, out);
+        self.append_with_event(now, &validated.request, Ok(validated.as_checked()), out);
     }
 
     /// Like [`Store::append`], for a marker or a transactional batch that a coordinator has built. It is not validated.
     pub fn append_for_coordinator(&mut self, now: Now, request: AppendRequest, out: &mut Outbox) {
         let checked = self
-            .check_target(&request, false)
-            .and_then(|no| Ok((no, BatchHeader::parse(&request.batch)?)));
-        self.take(now, request, false, checked, out);
+            .check_append(&request)
+            .and_then(|()| Ok(Checked::from_coordinator(&request)?));
+        self.append_with_event(now, &request, checked, out);
     }
 
     /// Runs the checks of [`Store::append`] that do not read the batch, so that the caller can skip a useless
@@ -66,7 +63,10 @@ impl Store {
     /// # Errors
     /// The error that the append would fail with now.
     pub fn check_append(&self, request: &AppendRequest) -> Result<(), AppendError> {
-        self.check_target(request, false).map(drop)
+        self.check_append_at(
+            self.handle_of(request.partition).unwrap_or(LogHandle::UNKNOWN),
+            request,
+        )
     }
 
     /// Appends one batch as a follower, keeping the leader's offsets, epoch and timestamp. The result is an `Appended`
@@ -81,23 +81,36 @@ impl Store {
         is_awaited: bool,
         out: &mut Outbox,
     ) {
-        let header = batch::validate_copy(&batch);
-        let epoch = header.as_ref().ok().and_then(|header| header.leader_epoch);
         let request = AppendRequest {
             token,
             partition,
-            epoch: epoch.unwrap_or_default(),
+            epoch: LeaderEpoch::default(),
             batch,
             begins_anywhere: false,
             is_awaited,
         };
-        let checked = header
-            .map_err(AppendError::from)
-            .and_then(|header| Ok((self.check_target(&request, true)?, header)));
-        self.take(now, request, true, checked, out);
+        let checked = Checked::from_leader(&request).map_err(AppendError::from);
+        self.append_with_event(now, &request, checked, out);
+    }
+
+    fn append_with_event(
+        &mut self,
+        now: Now,
+        request: &AppendRequest,
+        checked: Result<Checked<'_>, AppendError>,
+        out: &mut Outbox,
+    ) {
+        let log = self.handle_of(request.partition).unwrap_or(LogHandle::UNKNOWN);
+        match checked.map(|batch| self.append_at(now, log, &batch, out)) {
+            Ok(Poll::Pending) => {}
+            Ok(Poll::Ready(result)) => report(request, result, out),
+            Err(error) => report(request, Err(self.counted(error)), out),
+        }
     }
 
     /// Appends one batch. If the result is pending, it follows in an `Appended` event with the request's token.
+    ///
+    /// A result that is ready comes after the events that are already in `out`, which may include earlier appends.
     pub fn append_at(
         &mut self,
         now: Now,
@@ -105,55 +118,57 @@ impl Store {
         batch: &Checked<'_>,
         out: &mut Outbox,
     ) -> Poll<Result<Appended, AppendError>> {
-        let waiting = batch.to_waiting(now.mono);
-        self.check_target(&waiting.request, waiting.copied)?;
-        self.append_or_wait(now, log.0, waiting, out)?;
-        Poll::Pending
+        let no = log.0;
+        let verdict = match self.check_target(log, batch.request, batch.epoch(), batch.is_copy) {
+            Ok(log) if log.waiting.is_empty() && log.state == LogState::Open => {
+                self.try_accept(now, no, batch, out)
+            }
+            Ok(_) => Ok(Verdict::Wait(Obstacle::Allocation)),
+            Err(error) => Err(error),
+        };
+        let bytes = batch.request.batch.len() as u64;
+        match verdict {
+            Ok(Verdict::Accepted(appended)) => Poll::Ready(Ok(appended)),
+            Ok(Verdict::Wait(obstacle)) if self.waiting_bytes + bytes <= MAX_WAITING_BYTES => {
+                self.waiting_bytes += bytes;
+                self.watch_log(now, no);
+                target(&mut self.logs, no)
+                    .waiting
+                    .push_back(batch.to_waiting(now.mono));
+                self.wait_for(now, no, obstacle, out);
+                Poll::Pending
+            }
+            Ok(Verdict::Wait(_)) => Poll::Ready(Err(self.counted(AppendError::Busy))),
+            Err(error) => Poll::Ready(Err(self.counted(error))),
+        }
     }
 
     /// [`Store::check_append`] by handle.
     ///
     /// # Errors
     /// The error that the append would fail with now.
+    #[inline]
     pub fn check_append_at(&self, log: LogHandle, request: &AppendRequest) -> Result<(), AppendError> {
-        self.served(log)
-            .ok_or(AppendError::UnknownPartition(request.partition))?;
-        self.check_append(request)
+        self.check_target(log, request, request.epoch, false).map(|_| ())
     }
 
-    fn take(
-        &mut self,
-        now: Now,
-        request: AppendRequest,
-        copied: bool,
-        checked: Result<(LogNo, BatchHeader), AppendError>,
-        out: &mut Outbox,
-    ) {
-        let (token, partition) = (request.token, request.partition);
-        let result = match checked {
-            Ok((no, header)) => {
-                let waiting = Waiting {
-                    request,
-                    copied,
-                    header,
-                    since: now.mono,
-                };
-                self.append_or_wait(now, no, waiting, out)
-            }
-            Err(error) => Err(error),
-        };
-        if let Err(error) = result {
-            self.count_refusal(&error);
-            out.events.push(StoreEvent::Appended {
-                token,
-                partition,
-                result: Err(error),
-            });
+    /// Lets [`Store::append`] accept batches of any size for this partition, until the process ends. This is for an
+    /// owner that limits new data itself, and must be able to rewrite stored data under any later limits.
+    pub fn lift_batch_limit(&mut self, partition: PartitionId) {
+        if let Some(log) = self.find_no(partition).and_then(|no| self.log_mut(no)) {
+            log.takes_any_batch = true;
         }
     }
 
     /// Checks whether the partition accepts this append now, without reading the batch.
-    fn check_target(&self, request: &AppendRequest, copied: bool) -> Result<LogNo, AppendError> {
+    #[inline(always)]
+    fn check_target(
+        &self,
+        log: LogHandle,
+        request: &AppendRequest,
+        epoch: LeaderEpoch,
+        is_copy: bool,
+    ) -> Result<&Log, AppendError> {
         if let Some(reason) = self.fenced {
             return Err(AppendError::Fenced(reason));
         }
@@ -163,13 +178,19 @@ impl Store {
         if self.stalled().is_some() {
             return Err(AppendError::Stalled);
         }
-        let unknown = AppendError::UnknownPartition(request.partition);
-        let no = self.find_no(request.partition).ok_or(unknown.clone())?;
-        let log = self.log(no).ok_or(unknown)?;
+        let Some(log) = self.served(log) else {
+            return Err(AppendError::UnknownPartition(request.partition));
+        };
+        debug_assert_eq!(log.id, request.partition, "the handle of another partition");
         if let Some(reason) = log.fenced {
             return Err(AppendError::Fenced(reason));
         }
-        let max = self.batch_limit(log, copied);
+        let journal = self.commit.max_batch_bytes();
+        let max = match is_copy || log.takes_any_batch {
+            true if Mutant::JournalLimitsCopies.is_on() => journal,
+            true => MAX_BATCH_BYTES,
+            false => log.settings.max_message_bytes.min(journal),
+        };
         // A transaction must be able to end whatever the topic's limit.
         if request.batch.len() > max && Marker::parse(&request.batch).is_none() {
             return Err(AppendError::TooLarge {
@@ -177,62 +198,27 @@ impl Store {
                 max,
             });
         }
-        let follows = copied && request.epoch > log.epoch();
-        if request.epoch != log.epoch() && !follows {
-            return Err(AppendError::WrongEpoch {
-                asked: request.epoch,
-                current: log.epoch(),
-            });
+        let current = log.epoch();
+        match epoch == current || (is_copy && epoch > current) {
+            true => Ok(log),
+            false => Err(AppendError::WrongEpoch {
+                asked: epoch,
+                current,
+            }),
         }
-        Ok(no)
     }
 
-    fn append_or_wait(
-        &mut self,
-        now: Now,
-        no: LogNo,
-        waiting: Waiting,
-        out: &mut Outbox,
-    ) -> Result<(), AppendError> {
-        let Some(log) = self.log(no) else {
-            return Err(AppendError::UnknownPartition(waiting.request.partition));
-        };
-        let verdict = if log.waiting.is_empty() && log.state == LogState::Open {
-            self.try_accept(now, no, &waiting, out)?
-        } else {
-            Verdict::WaitForAllocation
-        };
-        if verdict == Verdict::Accepted {
-            return Ok(());
-        }
-        let bytes = waiting.request.batch.len() as u64;
-        if self.waiting_bytes + bytes > MAX_WAITING_BYTES {
-            return Err(AppendError::Busy);
-        }
-        self.waiting_bytes += bytes;
-        self.watch_log(now, no);
-        if let Some(log) = self.log_mut(no) {
-            log.waiting.push_back(waiting);
+    fn wait_for(&mut self, now: Now, no: LogNo, obstacle: Obstacle, out: &mut Outbox) {
+        let log = target(&mut self.logs, no);
+        match obstacle {
             // During a truncation, no other I/O of the partition may start.
-            if log.state == LogState::Open {
-                self.wait_for(now, no, verdict, out);
-            }
-        }
-        Ok(())
-    }
-
-    fn wait_for(&mut self, now: Now, no: LogNo, verdict: Verdict, out: &mut Outbox) {
-        match verdict {
-            Verdict::Accepted => {}
-            Verdict::WaitForAllocation => self.advance_active_allocation(now, no, out),
-            Verdict::WaitForProducers => self.rebuild_producers(now, no, out),
-            Verdict::WaitForRoom => {
-                if let Some(log) = self.log_mut(no)
-                    && !log.awaits_room
-                {
-                    log.awaits_room = true;
-                    self.admission.push_back(no);
-                }
+            _ if log.state != LogState::Open => {}
+            Obstacle::Allocation => self.advance_active_allocation(now, no, out),
+            Obstacle::Producers => self.rebuild_producers(now, no, out),
+            Obstacle::Room if log.awaits_room => {}
+            Obstacle::Room => {
+                log.awaits_room = true;
+                self.admission.push_back(no);
             }
         }
     }
@@ -246,62 +232,46 @@ impl Store {
             let Some(waiting) = log.waiting.pop_front() else {
                 return;
             };
-            let bytes = waiting.request.batch.len() as u64;
+            let batch = Checked::from_waiting(&waiting);
             // The leader epoch may have changed during the wait.
-            let checked = self.check_target(&waiting.request, waiting.copied);
-            match checked.and_then(|_| self.try_accept(now, no, &waiting, out)) {
-                Ok(Verdict::Accepted) => self.waiting_bytes -= bytes,
-                Ok(verdict) => {
-                    if let Some(log) = self.log_mut(no) {
-                        log.waiting.push_front(waiting);
-                    }
-                    self.wait_for(now, no, verdict, out);
-                    return;
+            let checked = self
+                .check_target(LogHandle(no), batch.request, batch.epoch(), batch.is_copy)
+                .map(|_| ());
+            let result = match checked.and_then(|()| self.try_accept(now, no, &batch, out)) {
+                Ok(Verdict::Accepted(appended)) => Ok(appended),
+                Ok(Verdict::Wait(obstacle)) => {
+                    target(&mut self.logs, no).waiting.push_front(waiting);
+                    return self.wait_for(now, no, obstacle, out);
                 }
-                Err(error) => {
-                    self.waiting_bytes -= bytes;
-                    self.count_refusal(&error);
-                    let Waiting { request, .. } = waiting;
-                    let (token, partition) = (request.token, request.partition);
-                    out.events.push(StoreEvent::Appended {
-                        token,
-                        partition,
-                        result: Err(error),
-                    });
-                }
-            }
+                Err(error) => Err(self.counted(error)),
+            };
+            self.waiting_bytes -= waiting.request.batch.len() as u64;
+            report(&waiting.request, result, out);
         }
     }
 
     /// Fails all waiting appends of a log.
     pub(crate) fn refuse_waiting(&mut self, no: LogNo, error: &AppendError, out: &mut Outbox) {
         let Some(log) = self.log_mut(no) else { return };
-        let waiting = std::mem::take(&mut log.waiting);
-        for Waiting { request, .. } in waiting {
-            self.waiting_bytes -= request.batch.len() as u64;
-            self.count_refusal(error);
-            let (token, partition) = (request.token, request.partition);
-            out.events.push(StoreEvent::Appended {
-                token,
-                partition,
-                result: Err(error.clone()),
-            });
+        for waiting in std::mem::take(&mut log.waiting) {
+            self.waiting_bytes -= waiting.request.batch.len() as u64;
+            report(&waiting.request, Err(self.counted(error.clone())), out);
         }
     }
 
-    fn count_refusal(&mut self, error: &AppendError) {
+    #[cold]
+    fn counted(&mut self, error: AppendError) -> AppendError {
         match error {
             AppendError::NoSpace => self.stats.no_space += 1,
             AppendError::Busy => self.stats.busy += 1,
             _ => {}
         }
+        error
     }
 
+    #[inline]
     pub(crate) fn has_room(&self, bytes: u64) -> bool {
-        // The frame's directory and padding are small compared with the reserve. A frame is at most a quarter of a
-        // journal file, so two checkpoints always free enough room.
-        let frame = self.cfg.frame_bytes.min(self.cfg.max_frame_bytes(self.grain));
-        self.commit.data_room() > bytes + frame as u64 && self.has_dirty_room()
+        self.commit.has_data_room(bytes) && self.has_dirty_room()
     }
 
     /// Whether the dirty bytes are below their limit. Each log's last block is exempt, because it is written only when
@@ -311,90 +281,60 @@ impl Store {
         self.write_back.dirty() < self.cfg.dirty_bytes.saturating_add(last_blocks)
     }
 
+    #[inline(always)]
     fn try_accept(
         &mut self,
         now: Now,
         no: LogNo,
-        waiting: &Waiting,
+        batch: &Checked<'_>,
         out: &mut Outbox,
     ) -> Result<Verdict, AppendError> {
-        let Waiting {
-            request,
-            copied,
-            header,
-            ..
-        } = waiting;
-        let (token, partition) = (request.token, request.partition);
-        let len = request.batch.len() as u64;
+        let (request, header, len) = (batch.request, &batch.header, batch.request.batch.len());
+        let time = self.wall_time(now);
+        let log = target(&mut self.logs, no);
+        if batch.is_copy {
+            log.check_continued_by(header)?;
+        } else if header.has_producer() {
+            if log.producers.is_stale() {
+                return Ok(Verdict::Wait(Obstacle::Producers));
+            }
+            if let Some(original) = log.check_sequence(header, request.begins_anywhere)? {
+                if self.cfg.has(Canary::DuplicateBeforeDurable) && original.end > log.durable_end {
+                    let (partition, end) = (log.id, original.end);
+                    log.durable_end = end;
+                    out.events.push(StoreEvent::Durable { partition, end });
+                }
+                self.stats.duplicates += 1;
+                return Ok(Verdict::Accepted(original));
+            }
+        }
+        let rolls = log.rolls_before(time, header, len as u64);
         let is_its_turn = request.is_awaited
             || (self.io.admits_catch_up() && (!self.io.is_pacing() || self.runs.is_idle()));
-        let in_journal = len.min(self.cfg.max_batch_bytes(self.grain) as u64);
-        let room =
-            is_its_turn && self.has_room(in_journal) && !self.is_extent_backlog_full(no, request.batch.len());
-        let time = self.wall_time(now);
-        let early = self.cfg.has(Canary::DuplicateBeforeDurable);
-        let Some(log) = self.log_mut(no) else {
-            return Err(AppendError::UnknownPartition(partition));
-        };
-        let repeated = match copied {
-            true => continues(log, header).map(|()| None)?,
-            false if header.has_producer() && log.producers.is_stale() => {
-                return Ok(Verdict::WaitForProducers);
-            }
-            false => match check_producer(log, header) {
-                (ProducerVerdict::Unknown, false) if request.begins_anywhere => None,
-                (verdict, full) => refuse_or_repeat(verdict, full, header)?,
-            },
-        };
-        if let Some(appended) = repeated {
-            if early && appended.end > log.durable_end {
-                log.durable_end = appended.end;
-                let end = appended.end;
-                out.events.push(StoreEvent::Durable { partition, end });
-            }
-            self.stats.duplicates += 1;
-            out.events.push(StoreEvent::Appended {
-                token,
-                partition,
-                result: Ok(appended),
-            });
-            return Ok(Verdict::Accepted);
-        }
-        if !room {
+        if !is_its_turn || !self.has_room(len as u64) || self.is_extent_backlog_full(no, len) {
             return match self.is_out_of_space() {
                 true => Err(AppendError::NoSpace),
-                false => Ok(Verdict::WaitForRoom),
+                false => Ok(Verdict::Wait(Obstacle::Room)),
             };
         }
-        if log.rolls_before(time, header, len) {
+        if rolls {
             self.roll(no, out);
         }
-        let Some(log) = self.log_mut(no) else {
-            return Err(AppendError::UnknownPartition(partition));
-        };
+        let log = target(&mut self.logs, no);
         let active = log.active();
-        if active.allocated < active.end().plus(len) || !matches!(active.file, FileState::Open(_)) {
-            if now.mono < log.place_retry_at {
-                return Err(AppendError::of_allocation(log.place_error));
-            }
-            return Ok(Verdict::WaitForAllocation);
+        if active.allocated < active.end().plus(len as u64) || !matches!(active.file, FileState::Open(_)) {
+            return match now.mono < log.place_retry_at {
+                true => Err(AppendError::of_allocation(log.place_error)),
+                false => Ok(Verdict::Wait(Obstacle::Allocation)),
+            };
         }
-        if self.is_oversized(request.batch.len()) && !self.has_durable_name(no, out) {
-            return Ok(Verdict::WaitForAllocation);
+        if self.is_oversized(len) && !self.has_durable_name(no, out) {
+            return Ok(Verdict::Wait(Obstacle::Allocation));
         }
-        if *copied {
-            self.learn_epoch(now, no, request.epoch);
+        if batch.is_copy {
+            self.learn_epoch(now, no, batch.epoch());
         }
-        let appended = self.accept(now, no, request, *copied, header, out);
-        out.events.push(StoreEvent::Appended {
-            token,
-            partition,
-            result: Ok(appended),
-        });
-        if let Some(log) = self.logs[no.0 as usize].as_deref_mut() {
-            self.allocator.allocate_ahead(now, no, log, &mut self.ops, out);
-        }
-        Ok(Verdict::Accepted)
+        Ok(Verdict::Accepted(self.accept(now, time, no, batch, out)))
     }
 
     /// Starts a new leader epoch that a follower sees in a batch. The `EpochStart` record precedes the batch in the
@@ -420,196 +360,92 @@ impl Store {
     }
 
     /// Adds the batch to memory and to the group commit. From here on the append cannot be withdrawn.
+    #[inline(always)]
     fn accept(
         &mut self,
         now: Now,
+        time: WallTime,
         no: LogNo,
-        request: &AppendRequest,
-        copied: bool,
-        header: &BatchHeader,
+        checked: &Checked<'_>,
         out: &mut Outbox,
     ) -> Appended {
-        let partition = request.partition;
+        let (request, mut header) = (checked.request, checked.header);
+        let bytes: &[u8] = &request.batch;
         let route = self.route(now, no, request, out);
-        let (room_ahead, clock) = (self.write_back.has_memory_to_spare(), self.wall_time(now));
-        let log = self.logs[no.0 as usize]
-            .as_deref_mut()
-            .expect("the caller found the log");
-        let base = log.log_end();
-        let time = match log.settings.timestamp_type {
-            TimestampType::CreateTime => None,
-            TimestampType::LogAppendTime if copied => None,
-            TimestampType::LogAppendTime => Some(clock.append_time(header.max_timestamp)),
-        };
-        let stamped = stamped(&request.batch, header, base, request.epoch, time);
-        let header = batch::peek(&stamped.head).expect("the batch was validated and only stamped");
-        let segment = log.active_mut();
-        let pos = segment.end();
-        let memory = segment.tail.memory();
-        let rest = stamped.rest.len();
-        segment.tail.append_with(&stamped.head, rest, room_ahead);
-        segment.tail.append_with(&stamped.rest, 0, room_ahead);
-        let end = segment.end();
-        let memory = segment.tail.memory() - memory;
-        segment.next = header.next_offset();
-        segment.index_batch(partition, &header, pos, &stamped.head);
-        let body = match end.0 - pos.0 >= BLOCK_BODY_BYTES {
-            true => block_body(&segment.tail, pos, end),
-            false => Body::Inline(segment.tail.slices(pos, end)),
-        };
-        let segment_base = segment.base;
-        log.record_append(&header, &request.batch, clock.stamp());
+        let log = target(&mut self.logs, no);
+        let append_time = log.append_time(&header, time).filter(|_| !checked.is_copy);
+        let head = batch::stamped_head(bytes, &mut header, log.log_end(), checked.epoch(), append_time);
+        let (batch, memory) = log.push_batch(&header, &head, bytes, self.write_back.has_memory_to_spare());
+        log.record_append(&header, bytes, time.stamp());
         log.is_catching_up = !request.is_awaited;
+        self.allocator.allocate_ahead(now, no, log, &mut self.ops, out);
 
-        let next = header.next_offset();
-        let batch = PlacedBatch {
-            partition,
-            base,
-            next,
-            segment: segment_base,
-            pos,
-            len: (end.0 - pos.0) as u32,
-            body_at: 0,
-            crc: crc32fast::hash(batch::label(&stamped.head)),
-        };
+        let dirty = bytes.len() as u64;
+        self.write_back.add(Usage { dirty, memory });
+        self.stats.batches += 1;
+        self.stats.accepted_bytes += dirty;
+        self.io.note_append(now.mono, dirty, request.is_awaited);
+
         let effect = Effect::Appended {
             log: no,
-            segment: segment_base,
-            pos: end,
-            next,
+            segment: batch.segment,
+            pos: batch.end(),
+            next: batch.next,
         };
-        self.write_back.add(Usage::memory(memory));
-        self.write_back.add(Usage::dirty(end.0 - pos.0));
-        self.stats.batches += 1;
-        self.stats.accepted_bytes += end.0 - pos.0;
-        self.io.note_append(now.mono, end.0 - pos.0, request.is_awaited);
-        let class = if request.is_awaited {
-            IoClass::Journal
+        let pieces = log.active().tail.views(batch.pos, batch.end());
+        if route == Route::Journal && log.held.is_empty() {
+            self.commit
+                .push_pieces(now, Record::Append { batch }, pieces, effect);
         } else {
-            IoClass::CatchUp
-        };
-        match route {
-            Route::Gathered | Route::Direct => self.hold_extent(now, no, batch, body, effect, (route, class)),
-            Route::Journal => self.journal(now, no, Record::Append { batch }, body, effect),
+            let body = Body::Inline(pieces.collect());
+            let class = if request.is_awaited {
+                IoClass::Journal
+            } else {
+                IoClass::CatchUp
+            };
+            match route {
+                Route::Gathered | Route::Direct => {
+                    self.hold_extent(now, no, batch, body, effect, (route, class))
+                }
+                Route::Journal => self.journal(now, no, Record::Append { batch }, body, effect),
+            }
         }
         Appended {
-            base,
-            end: next,
+            base: batch.base,
+            end: batch.next,
             duplicate: false,
-            log_append_time: time.unwrap_or(-1),
+            log_append_time: append_time.unwrap_or(-1),
         }
     }
 }
 
-/// Checks that a replicated batch starts at the log end. The leader has already checked its producer sequence.
-fn continues(log: &Log, header: &BatchHeader) -> Result<(), AppendError> {
-    let (base, log_end) = (header.base_offset, log.log_end());
-    match base == log_end {
-        true => Ok(()),
-        false => Err(AppendError::NotNext { base, log_end }),
-    }
-}
-
-/// The verdict on a batch's sequence, and whether the producer table has no room for it.
-fn check_producer(log: &Log, header: &BatchHeader) -> (ProducerVerdict, bool) {
-    match log.producers.check(header) {
-        // The producer's last batches were truncated and the earlier ones deleted. It resumes like an unknown producer,
-        // except that it cannot repeat its first batch.
-        ProducerVerdict::OutOfOrder { expected: -1 }
-            if header.base_sequence > 0 && log.log_start > Offset(0) && log.losses().is_empty() =>
-        {
-            (ProducerVerdict::Unknown, false)
-        }
-        verdict => (verdict, log.producers.is_full()),
-    }
-}
-
-/// Converts the producer table's verdict: `None` for a new batch, the original's offsets for a duplicate.
-fn refuse_or_repeat(
-    verdict: ProducerVerdict,
-    full: bool,
-    header: &BatchHeader,
-) -> Result<Option<Appended>, AppendError> {
-    let producer_id = header.producer_id;
-    match verdict {
-        ProducerVerdict::Append => Ok(None),
-        ProducerVerdict::Duplicate { base, end } => Ok(Some(Appended {
-            base,
-            end,
-            duplicate: true,
-            log_append_time: -1,
-        })),
-        ProducerVerdict::OutOfOrder { expected, .. } => Err(AppendError::OutOfOrderSequence {
-            producer_id,
-            found: header.base_sequence,
-            expected,
-        }),
-        ProducerVerdict::Unknown => Err(AppendError::UnknownProducer {
-            producer_id,
-            found: header.base_sequence,
-            full,
-        }),
-        ProducerVerdict::Fenced { current, .. } => Err(AppendError::InvalidProducerEpoch {
-            producer_id,
-            found: header.producer_epoch,
-            current,
-        }),
-    }
-}
-
-/// Whether an append was accepted, or what it waits for.
+/// What an append waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Obstacle {
+    Allocation,
+    Room,
+    Producers,
+}
+
+#[derive(Debug)]
 enum Verdict {
-    Accepted,
-    WaitForAllocation,
-    WaitForRoom,
-    WaitForProducers,
+    Accepted(Appended),
+    Wait(Obstacle),
 }
 
-/// A batch with its offset, epoch and timestamp assigned. Only the header changes; `rest` shares the producer's bytes.
-struct Stamped {
-    head: [u8; batch::HEADER_BYTES],
-    rest: BufSlice,
+fn report(request: &AppendRequest, result: Result<Appended, AppendError>, out: &mut Outbox) {
+    let (token, partition) = (request.token, request.partition);
+    out.events.push(StoreEvent::Appended {
+        token,
+        partition,
+        result,
+    });
 }
 
-fn stamped(
-    bytes: &BufSlice,
-    header: &BatchHeader,
-    base: Offset,
-    epoch: LeaderEpoch,
-    time: Option<i64>,
-) -> Stamped {
-    let mut head = [0; batch::HEADER_BYTES];
-    if time.is_some() || batch::peek(bytes).as_ref() != Some(header) {
-        let mut whole = bytes.to_vec();
-        batch::stamp(&mut whole, &mut header.clone(), base, epoch, time);
-        head.copy_from_slice(&whole[..batch::HEADER_BYTES]);
-    } else {
-        head.copy_from_slice(&bytes[..batch::HEADER_BYTES]);
-        let field = batch::field::BASE_OFFSET;
-        head[field..field + 8].copy_from_slice(&base.0.to_be_bytes());
-        let field = batch::field::LEADER_EPOCH;
-        head[field..field + 4].copy_from_slice(&epoch.0.to_be_bytes());
-    }
-    Stamped {
-        head,
-        rest: bytes.slice(batch::HEADER_BYTES..bytes.len()),
-    }
-}
-
-/// Batches of at least this size are journaled directly from the tail's blocks; smaller ones are copied.
-const BLOCK_BODY_BYTES: u64 = 32 << 10;
-
-/// The journal's view of the bytes `from..to` of a tail, as blocks.
-fn block_body(tail: &Tail, from: Pos, to: Pos) -> Body {
-    let first = from.floor(BLOCK as u64);
-    let whole = to.floor(BLOCK as u64);
-    let mut slices = tail.slices(first, whole);
-    // The last block is still growing, so the frame gets a copy.
-    slices.extend(tail.partial_block());
-    Body::Blocks(Blocks {
-        slices,
-        lead: (from.0 - first.0) as u32,
-        len: (to.0 - from.0) as u32,
-    })
+/// Borrows a log that passed [`Store::check_target`], and leaves the store's other fields free.
+#[inline]
+fn target(logs: &mut [Option<Box<Log>>], no: LogNo) -> &mut Log {
+    logs[no.0 as usize]
+        .as_deref_mut()
+        .expect("the target was checked")
 }

@@ -6,8 +6,12 @@
 //! - An `Extent` record enters the journal only after its write is synced, and only for a file whose name is durable.
 //! - A log's records enter the journal in the order of acceptance, so records after an extent wait for it in
 //!   `Log::held`. Other logs do not wait.
-//! - If an extent finds no space, its batch falls back to the journal, unless it is [oversized](super::oversized). Any
+//! - If an extent finds no space, its batch falls back to the journal, unless it is oversized. Any
 //!   other error may be that of its flush, and fences the shard.
+//!
+//! An *oversized* batch is larger than a journal frame. Producers cannot send one, but a leader with a larger journal may
+//! have stored it, and so may this broker before its journal shrank. It always becomes an extent, and a failed write of it
+//! counts as a failed write of the journal.
 
 use crate::canary::{Canary, Mutant};
 use crate::error::FenceReason;
@@ -73,6 +77,11 @@ impl Store {
         }
     }
 
+    pub(super) fn is_oversized(&self, bytes: usize) -> bool {
+        bytes > self.commit.max_batch_bytes()
+    }
+
+    #[inline]
     pub(crate) fn route(&mut self, now: Now, no: LogNo, request: &AppendRequest, out: &mut Outbox) -> Route {
         if self.is_oversized(request.batch.len()) {
             return Route::Direct;
@@ -190,6 +199,9 @@ impl Store {
 
     /// Issues the runs that are due.
     pub(crate) fn pump_extents(&mut self, now: Now, out: &mut Outbox) {
+        if self.unblocked.is_empty() && self.runs.is_idle() && self.runs.next_wake().is_none() {
+            return;
+        }
         for no in std::mem::take(&mut self.unblocked) {
             self.release(now, no);
         }

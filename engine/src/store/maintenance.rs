@@ -220,7 +220,8 @@ impl Store {
     }
 
     pub(super) fn pump_scrub(&mut self, now: Now, out: &mut Outbox) {
-        if self.fenced.is_none() && !self.is_stopping() {
+        let is_periodic = self.cfg.scrub_bytes_per_second > 0;
+        if self.scrub.is_due(now, is_periodic) && self.fenced.is_none() && !self.is_stopping() {
             self.with_scrub(now, out, |scrub, cx| scrub.poll(now, cx));
         }
     }

@@ -1,7 +1,7 @@
 //! One shard's storage: every partition's log behind one journal, as a sans-IO state machine.
 //!
 //! The owner (a broker shard, a benchmark, a test) calls commands and delivers completions; the store leaves operations
-//! and events in an [`Outbox`]. The result of a command always arrives as an event, immediately or later.
+//! and events in an [`Outbox`]. The result of a command arrives as an event, unless the call can return it.
 
 pub(crate) mod allocation;
 pub(crate) mod append;
@@ -14,7 +14,6 @@ pub(crate) mod index_loading;
 pub(crate) mod listing;
 mod log_start;
 mod maintenance;
-mod oversized;
 mod pending;
 pub(crate) mod producer_rebuild;
 pub(crate) mod read;
@@ -33,7 +32,7 @@ use std::collections::VecDeque;
 
 use foldhash::HashMap;
 
-use crate::clock::Clock;
+use crate::clock::{Clock, WallTime};
 use crate::config::StoreConfig;
 use crate::error::{AppendError, CommandError, FenceReason, ReadError};
 use crate::extents::policy::WritePolicy;
@@ -144,13 +143,19 @@ pub struct Unread;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogHandle(pub(crate) LogNo);
 
+impl LogHandle {
+    /// Stands for a partition that has no log.
+    const UNKNOWN: LogHandle = LogHandle(LogNo(u32::MAX));
+}
+
 /// One shard's storage.
 #[derive(Debug)]
 pub struct Store {
     pub(crate) cfg: StoreConfig,
-    pub(crate) grain: usize,
     /// Starts after recovery, which may take long.
     clock: Option<Clock>,
+    /// All calls of a turn have the same time.
+    last_reading: Option<(Now, WallTime)>,
     pub(crate) logs: Vec<Option<Box<Log>>>,
     pub(crate) by_id: HashMap<PartitionId, LogNo>,
     pub(crate) commit: Commit,
@@ -183,13 +188,14 @@ pub struct Store {
     pub(crate) fenced: Option<FenceReason>,
     pub(crate) stop: ShutdownPhase,
     effects: Vec<Effect>,
+    /// Logs whose durable ends the current completion has moved.
+    advanced: Vec<LogNo>,
     pub(crate) stats: StoreStats,
 }
 
 impl Store {
     pub(crate) fn assemble(
         cfg: StoreConfig,
-        grain: usize,
         commit: Commit,
         ops: Ops,
         checkpoint: Checkpointer,
@@ -197,6 +203,7 @@ impl Store {
     ) -> Store {
         Store {
             clock: None,
+            last_reading: None,
             retention: Retention::default(),
             stalls: Stalls::new(cfg.stall_ns),
             reads: Reads::new(cfg.memory_bytes),
@@ -206,7 +213,6 @@ impl Store {
             write_back: WriteBack::new(&cfg),
             allocator: Allocator::default(),
             cfg,
-            grain,
             logs: Vec::new(),
             by_id: HashMap::default(),
             commit,
@@ -227,6 +233,7 @@ impl Store {
             fenced: None,
             stop: ShutdownPhase::No,
             effects: Vec::new(),
+            advanced: Vec::new(),
             stats: StoreStats::default(),
         }
     }
@@ -633,9 +640,15 @@ impl Store {
         if result.is_err() {
             self.fence_shard(FenceReason::JournalFailed, out);
         }
-        for effect in effects.drain(..) {
-            self.apply(now, effect, out);
+        for effect in &effects {
+            // A command's result follows the progress of the appends before it.
+            if !matches!(effect, Effect::Appended { .. } | Effect::None) {
+                self.report_durable(now, out);
+            }
+            self.apply(now, *effect, out);
         }
+        self.report_durable(now, out);
+        effects.clear();
         self.effects = effects;
     }
 
@@ -646,10 +659,7 @@ impl Store {
                 segment,
                 pos,
                 next,
-            } => {
-                self.became_durable(log, segment, pos, next, out);
-                self.advance_truncation(now, log, out);
-            }
+            } => self.became_durable(log, segment, pos, next, out),
             Effect::Command { log, token } => {
                 if let Some(log) = self.log_mut(log) {
                     log.apply_give_up(token);
@@ -668,23 +678,38 @@ impl Store {
         }
     }
 
-    fn became_durable(&mut self, no: LogNo, segment: Offset, pos: Pos, next: Offset, out: &mut Outbox) {
-        let Some(log) = self.log_mut(no) else { return };
-        let partition = log.id;
+    fn became_durable(&mut self, no: LogNo, base: Offset, pos: Pos, next: Offset, out: &mut Outbox) {
+        let Some(log) = self.logs[no.0 as usize].as_deref_mut() else {
+            return;
+        };
         log.durable_end = log.durable_end.max(next);
-        let end = log.durable_end;
-        if let Some(segment) = log.segment_mut(segment) {
+        if !std::mem::replace(&mut log.has_advanced, true) {
+            self.advanced.push(no);
+        }
+        if let Some(segment) = log.segment_mut(base) {
             segment.durable = segment.durable.max(pos);
+            if !segment.extents.is_empty() {
+                self.pass_extents(no, base, out);
+            }
         }
-        self.pass_extents(no, segment, out);
-        match out.events.last_mut() {
-            Some(StoreEvent::Durable {
-                partition: last,
-                end: moved,
-            }) if *last == partition => *moved = end,
-            _ => out.events.push(StoreEvent::Durable { partition, end }),
+    }
+
+    /// Follows up once for each log, however many of its batches have become durable.
+    fn report_durable(&mut self, now: Now, out: &mut Outbox) {
+        let mut advanced = std::mem::take(&mut self.advanced);
+        for no in advanced.drain(..) {
+            let Some(log) = self.logs[no.0 as usize].as_deref_mut() else {
+                continue;
+            };
+            log.has_advanced = false;
+            let (partition, end) = (log.id, log.durable_end);
+            out.events.push(StoreEvent::Durable { partition, end });
+            self.write_back.enqueue(no, log);
+            if matches!(log.state, LogState::Cutting { .. }) {
+                self.advance_truncation(now, no, out);
+            }
         }
-        self.queue_write_back(no);
+        self.advanced = advanced;
     }
 
     /// Issues the next journal frames, write-back, and a slice of checkpoint work. Call it once per loop turn, after
@@ -697,9 +722,9 @@ impl Store {
         self.watch_for_stalls(now, out);
         self.watch_shortages(now, out);
         self.pump_extents(now, out);
-        if self.fenced.is_none() {
-            // Replay takes the times of appends from the frames.
-            let stamped = self.stamped(now);
+        // Replay takes the times of appends from the frames. Reading the clock in every turn also notices its steps.
+        let stamped = self.stamped(now);
+        if self.fenced.is_none() && self.commit.may_issue(now) {
             let (ops, before) = (&mut self.ops, out.ops.len());
             self.commit
                 .issue(stamped, &mut || ops.id(Pending::Journal), &mut out.ops);
@@ -793,7 +818,7 @@ impl Store {
             self.stop.next_wake(),
             self.write_back_due(),
         ];
-        wakes.into_iter().flatten().min()
+        earliest(wakes)
     }
 
     /// Begins a clean shutdown: new appends are rejected, accepted ones become durable, and segment files are
@@ -879,6 +904,15 @@ impl Store {
         self.refuse_waiting(no, &AppendError::Fenced(reason), out);
         out.events.push(StoreEvent::PartitionFenced { partition, reason });
     }
+}
+
+/// The earliest of some monotonic times. `u64::MAX` counts as never.
+#[inline(always)]
+fn earliest<const N: usize>(times: [Option<u64>; N]) -> Option<u64> {
+    let first = times
+        .iter()
+        .fold(u64::MAX, |first, time| first.min(time.unwrap_or(u64::MAX)));
+    (first < u64::MAX).then_some(first)
 }
 
 pub(crate) fn report_failure(

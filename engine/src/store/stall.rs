@@ -18,7 +18,7 @@
 use std::collections::BTreeSet;
 
 use crate::error::AppendError;
-use crate::store::{Outbox, Store, StoreEvent};
+use crate::store::{Outbox, Store, StoreEvent, earliest};
 use crate::types::LogNo;
 use crate::types::Now;
 
@@ -197,7 +197,8 @@ impl Store {
         let wait = |cause| move |since| Wait { cause, since };
         let journal = self.oldest_journal_write().map(wait(StallCause::Journal));
         let room = self.stalls.no_room_since.map(wait(StallCause::Room));
-        journal.into_iter().chain(room).min_by_key(|wait| wait.since)
+        room.filter(|room| journal.is_none_or(|journal| room.since < journal.since))
+            .or(journal)
     }
 
     /// Returns when [`Store::watch_for_stalls`] must run even without an event.
@@ -208,7 +209,7 @@ impl Store {
         let overdue = self.stalls.waiting.first();
         let overdue = overdue.map(|(since, _)| since.saturating_add(self.cfg.stall_ns));
         let stall = self.stalls.watch.due(self.longest_wait());
-        stall.into_iter().chain(overdue).min()
+        earliest([stall, overdue])
     }
 
     /// Begins and ends stalls, and fails appends that have waited too long for segment space. Called once per turn.
@@ -244,7 +245,7 @@ impl Store {
             false => since.or(Some(now.mono)),
             // The waiting appends have failed. The wait continues until checkpoints have freed room for a batch of any
             // size.
-            true => since.filter(|_| !self.has_room(self.cfg.max_batch_bytes(self.grain) as u64)),
+            true => since.filter(|_| !self.has_room(self.commit.max_batch_bytes() as u64)),
         };
     }
 

@@ -10,6 +10,7 @@ mod extents;
 mod faults;
 mod following;
 mod giving_up;
+mod handles;
 mod layout;
 mod lifecycle;
 mod liveness;

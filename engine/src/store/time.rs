@@ -6,7 +6,15 @@ use crate::types::Now;
 
 impl Store {
     /// Returns the wall time that the store's timers use.
+    #[inline]
     pub fn wall_time(&mut self, now: Now) -> WallTime {
+        match self.last_reading {
+            Some((at, time)) if at == now => time,
+            _ => self.read_clock(now),
+        }
+    }
+
+    fn read_clock(&mut self, now: Now) -> WallTime {
         let clock = self.clock.get_or_insert_with(|| Clock::new(now));
         if let Some(step_ms) = clock.observe(now) {
             let (shard, minutes) = (self.cfg.shard.0, SETTLE_MS / 60_000);
@@ -16,7 +24,9 @@ impl Store {
                 "the host's clock stepped; nothing expires by the new time until it has lasted {minutes} minutes"
             );
         }
-        clock.peek(now)
+        let time = clock.peek(now);
+        self.last_reading = Some((now, time));
+        time
     }
 
     /// `now` with the wall time that may be stored.
@@ -32,6 +42,7 @@ impl Store {
         let Some(correction) = self.clock.as_mut().and_then(|clock| clock.settle(now)) else {
             return;
         };
+        self.last_reading = None;
         if correction.step_ms() != 0 {
             let (shard, step_ms) = (self.cfg.shard.0, correction.step_ms());
             tracing::info!(

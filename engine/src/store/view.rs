@@ -139,8 +139,7 @@ impl Store {
     /// extent.
     #[must_use]
     pub fn oldest_journal_write(&self) -> Option<u64> {
-        let writes = [self.commit.oldest_issue(), self.runs.oldest_issue()];
-        writes.into_iter().flatten().min()
+        super::earliest([self.commit.oldest_issue(), self.runs.oldest_issue()])
     }
 
     /// Returns the gauges. Iterates over all partitions.

@@ -135,6 +135,7 @@ pub(super) struct Cursor {
 }
 
 impl<'a> Records<'a> {
+    #[inline]
     fn new(batch: &'a [u8], header: &BatchHeader) -> Result<Records<'a>, BatchError> {
         let rest = &batch[HEADER_BYTES..];
         if header.count as usize > rest.len() / RECORD_MIN {
@@ -147,6 +148,7 @@ impl<'a> Records<'a> {
     }
 
     /// `body` is the uncompressed batch without its header.
+    #[inline]
     pub(super) fn resume(body: &'a [u8], header: &BatchHeader, cursor: Cursor) -> Records<'a> {
         Records {
             rest: &body[cursor.pos..],
@@ -249,6 +251,7 @@ impl TimeRange {
     }
 
     /// A timestamp that is not `allowed`.
+    #[inline]
     pub(crate) fn outside(self, allowed: &RangeInclusive<i64>) -> Option<i64> {
         let early = (self.earliest < *allowed.start()).then_some(self.earliest);
         early.or((self.latest > *allowed.end()).then_some(self.latest))
@@ -261,32 +264,47 @@ const PIECE: usize = 16 << 10;
 
 /// Computes the CRC-32C of an uncompressed batch, and in the same pass checks that its records are valid and fill it.
 /// Returns the CRC, and the records' time range or the first fault.
+#[inline]
 pub(super) fn walk(batch: &[u8], header: &BatchHeader) -> (u32, Result<TimeRange, BatchError>) {
+    if batch.len() > PIECE {
+        return walk_in_pieces(batch, header);
+    }
+    let crc = super::batch_crc(batch);
+    let checked = begin_walk(batch, header).and_then(|(records, times)| walk_to(0, records, times));
+    (crc, checked.and_then(end_walk))
+}
+
+#[inline(never)]
+fn walk_in_pieces(batch: &[u8], header: &BatchHeader) -> (u32, Result<TimeRange, BatchError>) {
     let mut sum = Digest::new(CrcAlgorithm::Crc32Iscsi);
-    let mut checked = Records::new(batch, header).map(|records| {
-        (
-            Records {
-                append_time: None,
-                ..records
-            },
-            TimeRange::EMPTY,
-        )
-    });
+    let mut checked = begin_walk(batch, header);
     let mut left = batch.len() - at::ATTRIBUTES;
     for piece in batch[at::ATTRIBUTES..].chunks(PIECE) {
         sum.update(piece);
         left -= piece.len();
         checked = checked.and_then(|(records, times)| walk_to(left, records, times));
     }
-    let times = checked.and_then(|(records, times)| match records.rest.len() {
+    // The digest of a 32-bit CRC fits a u32.
+    (sum.finalize() as u32, checked.and_then(end_walk))
+}
+
+#[inline(always)]
+fn begin_walk<'a>(batch: &'a [u8], header: &BatchHeader) -> Result<(Records<'a>, TimeRange), BatchError> {
+    let mut records = Records::new(batch, header)?;
+    records.append_time = None;
+    Ok((records, TimeRange::EMPTY))
+}
+
+#[inline(always)]
+fn end_walk((records, times): (Records<'_>, TimeRange)) -> Result<TimeRange, BatchError> {
+    match records.rest.len() {
         0 => Ok(times),
         more => Err(BatchError::BytesAfterRecords(more)),
-    });
-    // The digest of a 32-bit CRC fits a u32.
-    (sum.finalize() as u32, times)
+    }
 }
 
 /// Checks records until at most `left` bytes of the batch remain. If `left` is 0, checks all remaining records.
+#[inline(always)]
 fn walk_to(
     left: usize,
     mut records: Records<'_>,
@@ -378,7 +396,13 @@ fn zigzag<const MAX_BYTES: usize>(input: &mut &[u8]) -> Result<i64, RecordFault>
             let value = i64::from(low & 0x7f) | i64::from(*high) << 7;
             Ok((value >> 1) ^ -(value & 1))
         }
-        _ => long_zigzag::<MAX_BYTES>(input),
+        _ => {
+            // The call gets a copy, so that `input` can stay in registers.
+            let mut rest = *input;
+            let value = long_zigzag::<MAX_BYTES>(&mut rest)?;
+            *input = rest;
+            Ok(value)
+        }
     }
 }
 

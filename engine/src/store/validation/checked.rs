@@ -70,12 +70,17 @@ impl<'a> Checked<'a> {
         }
     }
 
+    pub(crate) fn from_waiting(waiting: &'a Waiting) -> Checked<'a> {
+        Checked {
+            request: &waiting.request,
+            header: waiting.header,
+            is_copy: waiting.copied,
+        }
+    }
+
     pub(crate) fn to_waiting(&self, since: u64) -> Waiting {
         Waiting {
-            request: AppendRequest {
-                epoch: self.epoch(),
-                ..self.request.clone()
-            },
+            request: self.request.clone(),
             copied: self.is_copy,
             header: self.header,
             since,

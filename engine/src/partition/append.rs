@@ -1,0 +1,105 @@
+//! Checks whether a batch continues a log, and adds it in memory.
+
+use crate::clock::WallTime;
+use crate::error::AppendError;
+use crate::formats::batch::{self, BatchHeader, HEADER_BYTES, TimestampType};
+use crate::formats::producers::Verdict;
+use crate::journal::PlacedBatch;
+use crate::partition::log::Log;
+use crate::partition::requests::Appended;
+use crate::types::Offset;
+
+impl Log {
+    /// Checks that a replicated batch starts at the log end. The leader has already checked its producer sequence.
+    #[inline]
+    pub(crate) fn check_continued_by(&self, header: &BatchHeader) -> Result<(), AppendError> {
+        let (base, log_end) = (header.base_offset, self.log_end());
+        match base == log_end {
+            true => Ok(()),
+            false => Err(AppendError::NotNext { base, log_end }),
+        }
+    }
+
+    /// Checks a producer's sequence. Returns the original's offsets for a duplicate.
+    #[inline]
+    pub(crate) fn check_sequence(
+        &self,
+        header: &BatchHeader,
+        begins_anywhere: bool,
+    ) -> Result<Option<Appended>, AppendError> {
+        let (producer_id, found) = (header.producer_id, header.base_sequence);
+        let unknown = |full: bool| match begins_anywhere && !full {
+            true => Ok(None),
+            false => Err(AppendError::UnknownProducer {
+                producer_id,
+                found,
+                full,
+            }),
+        };
+        match self.producers.check(header) {
+            Verdict::Append => Ok(None),
+            Verdict::Duplicate { base, end } => Ok(Some(Appended {
+                base,
+                end,
+                duplicate: true,
+                log_append_time: -1,
+            })),
+            Verdict::Unknown => unknown(self.producers.is_full()),
+            // The producer's last batches were truncated and the earlier ones deleted. It resumes like an unknown
+            // producer, except that it cannot repeat its first batch.
+            Verdict::OutOfOrder { expected: -1 }
+                if found > 0 && self.log_start > Offset(0) && self.losses().is_empty() =>
+            {
+                unknown(false)
+            }
+            Verdict::OutOfOrder { expected } => Err(AppendError::OutOfOrderSequence {
+                producer_id,
+                found,
+                expected,
+            }),
+            Verdict::Fenced { current } => Err(AppendError::InvalidProducerEpoch {
+                producer_id,
+                found: header.producer_epoch,
+                current,
+            }),
+        }
+    }
+
+    /// The time that the leader stamps on a batch, if the topic uses `LogAppendTime`.
+    #[inline]
+    pub(crate) fn append_time(&self, header: &BatchHeader, time: WallTime) -> Option<i64> {
+        let is_stamped = self.settings.timestamp_type == TimestampType::LogAppendTime;
+        is_stamped.then(|| time.append_time(header.max_timestamp))
+    }
+
+    /// Adds a batch to the active segment, with `head` in place of the header in `bytes`. Also returns by how many bytes
+    /// the tail's memory has grown.
+    #[inline]
+    pub(crate) fn push_batch(
+        &mut self,
+        header: &BatchHeader,
+        head: &[u8; HEADER_BYTES],
+        bytes: &[u8],
+        room_ahead: bool,
+    ) -> (PlacedBatch, u64) {
+        let partition = self.id;
+        let segment = self.active_mut();
+        let (pos, memory) = (segment.end(), segment.tail.memory());
+        let records = &bytes[HEADER_BYTES..];
+        segment.tail.append_with(head, records.len(), room_ahead);
+        segment.tail.append_with(records, 0, room_ahead);
+        segment.next = header.next_offset();
+        segment.index_batch(partition, header, pos, head);
+        let placed = PlacedBatch {
+            partition,
+            base: header.base_offset,
+            next: segment.next,
+            segment: segment.base,
+            pos,
+            len: bytes.len() as u32,
+            body_at: 0,
+            crc: crc32fast::hash(batch::label(head)),
+        };
+        (placed, segment.tail.memory() - memory)
+    }
+}
