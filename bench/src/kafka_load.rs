@@ -66,6 +66,9 @@ pub struct KafkaArgs {
     /// Give records keys, and choose partitions by hash instead of in turn.
     #[arg(long)]
     keyed: bool,
+    /// Batches in each request, for consecutive partitions of one leader, as a producer with keys sends them.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
+    batches_per_request: u16,
     /// Send producer ids and sequence numbers.
     #[arg(long)]
     idempotent: bool,
@@ -123,6 +126,10 @@ fn validate(load: &LoadArgs, args: &KafkaArgs) -> Result<(), &'static str> {
         Err("--window, --seconds and --backlog-readers must be above 0")
     } else if load.rate.is_some_and(|rate| !(1e-3..=1e8).contains(&rate)) {
         Err("--rate must be between 0.001 and 100000000")
+    } else if args.batches_per_request > 1
+        && load.batch_bytes > (1 << 30) / usize::from(args.batches_per_request)
+    {
+        Err("a request holds at most 1 GiB; lower --batches-per-request or --batch-bytes")
     } else if args.idempotent && (load.window > 5 || load.acks != AcksArg::All) {
         Err("--idempotent needs --acks all and a --window of at most 5")
     } else {
@@ -136,6 +143,7 @@ fn measure(load: &LoadArgs, args: &KafkaArgs, topic: Option<&Topic>, backlog: Op
         in_flight: load.window,
         record_bytes: load.record_bytes,
         batch_bytes: load.batch_bytes,
+        width: args.batches_per_request.into(),
         rate: load.rate,
         bytes: load.bytes,
         leader_acks: load.acks == AcksArg::Leader,

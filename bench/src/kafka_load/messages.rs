@@ -17,14 +17,17 @@ use crate::device::noise;
 
 const PRODUCE_VERSION: i16 = 8;
 pub(super) const FETCH_VERSION: i16 = 11;
+/// A partition's index and the length of its batch.
+const ENTRY_OVERHEAD: usize = 8;
 const KEY_BYTES: usize = 8;
 /// What lengths and deltas add to a record at most.
 const RECORD_OVERHEAD: usize = 12;
 
-/// A Produce request of one batch.
+/// A Produce request with the same records for each of its partitions.
 pub(super) struct Template {
-    /// The request up to the batch; it ends with the partition and the batch's length.
+    /// The request up to its first partition.
     prefix: Vec<u8>,
+    width: usize,
     pub(super) batch: Vec<u8>,
     /// The batch after its header.
     pub(super) payload: Arc<[u8]>,
@@ -36,29 +39,47 @@ impl Template {
         let batch = batch(producers)?;
         let request = produce_request(topic, 0, &batch).with_acks(if producers.leader_acks { 1 } else { -1 });
         let mut prefix = encode(0, PRODUCE_VERSION, &request)?;
-        prefix.truncate(prefix.len() - batch.len());
+        let (width, entry) = (producers.width, ENTRY_OVERHEAD + batch.len());
+        // The number of partitions precedes them.
+        prefix.truncate(prefix.len() - entry - 4);
+        prefix.extend((width as u32).to_be_bytes());
+        let length = prefix.len() - 4 + width * entry;
+        put(&mut prefix, 0, &(length as u32).to_be_bytes());
         Ok(Template {
             prefix,
+            width,
             payload: batch[at::RECORDS..].into(),
             records: i32_at(&batch, at::COUNT),
             batch,
         })
     }
 
-    /// The request up to the payload.
-    pub(super) fn head(&mut self, partition: i32, producer: Option<Producer>) -> Vec<u8> {
-        if let Some(producer) = producer {
-            put(&mut self.batch, at::PRODUCER_ID, &producer.id.to_be_bytes());
-            put(&mut self.batch, at::PRODUCER_EPOCH, &producer.epoch.to_be_bytes());
-            put(
-                &mut self.batch,
-                at::BASE_SEQUENCE,
-                &producer.sequence.to_be_bytes(),
-            );
-            seal(&mut self.batch);
+    /// The request up to the last payload. `next` addresses each batch.
+    pub(super) fn head(&mut self, mut next: impl FnMut() -> (i32, Option<Producer>)) -> Vec<u8> {
+        let entries = self.width * (ENTRY_OVERHEAD + self.batch.len());
+        let mut head = Vec::with_capacity(self.prefix.len() + entries - self.payload.len());
+        head.extend_from_slice(&self.prefix);
+        for number in 1..=self.width {
+            let (partition, producer) = next();
+            if let Some(producer) = producer {
+                put(&mut self.batch, at::PRODUCER_ID, &producer.id.to_be_bytes());
+                put(&mut self.batch, at::PRODUCER_EPOCH, &producer.epoch.to_be_bytes());
+                put(
+                    &mut self.batch,
+                    at::BASE_SEQUENCE,
+                    &producer.sequence.to_be_bytes(),
+                );
+                seal(&mut self.batch);
+            }
+            head.extend(partition.to_be_bytes());
+            head.extend((self.batch.len() as u32).to_be_bytes());
+            let end = if number == self.width {
+                at::RECORDS
+            } else {
+                self.batch.len()
+            };
+            head.extend_from_slice(&self.batch[..end]);
         }
-        let mut head = [&self.prefix, &self.batch[..at::RECORDS]].concat();
-        put(&mut head, self.prefix.len() - 8, &partition.to_be_bytes());
         head
     }
 }
@@ -92,13 +113,37 @@ fn batch(producers: &Producers) -> io::Result<Vec<u8>> {
     }
 }
 
-/// The error code and base offset in the response to a [`Template`].
-pub(super) fn produced(response: &[u8]) -> io::Result<(i16, i64)> {
+/// The outcome of one batch.
+pub(super) struct BatchResult {
+    pub(super) partition: i32,
+    pub(super) error: i16,
+    pub(super) offset: i64,
+}
+
+/// Adds the `width` results in the response to a [`Template`].
+pub(super) fn produced(response: &[u8], width: usize, results: &mut Vec<BatchResult>) -> io::Result<()> {
     let mut fields = Fields(response);
     fields.take(8)?; // correlation id, topic count
     fields.skip_string()?;
-    fields.take(8)?; // partition count, partition
-    Ok((fields.i16()?, fields.i64()?))
+    if fields.length()? != width {
+        return Err(io::Error::other(
+            "the response has other partitions than the request",
+        ));
+    }
+    for _ in 0..width {
+        results.push(BatchResult {
+            partition: fields.i32()?,
+            error: fields.i16()?,
+            offset: fields.i64()?,
+        });
+        fields.take(16)?; // log append time, log start offset
+        for _ in 0..fields.length()? {
+            fields.take(4)?; // index of an invalid record
+            fields.skip_string()?;
+        }
+        fields.skip_string()?;
+    }
+    Ok(())
 }
 
 /// Passes partition, high watermark and records of each part of a Fetch response to `handle`.

@@ -29,6 +29,8 @@ pub(crate) struct Producers {
     pub(crate) in_flight: usize,
     pub(crate) record_bytes: usize,
     pub(crate) batch_bytes: usize,
+    /// Batches per request, each for another partition: at least one, and at most as many as every leader has.
+    pub(crate) width: usize,
     /// Batches per second; `None` saturates the broker.
     pub(crate) rate: Option<f64>,
     /// Replaces the plan's warm-up and length.

@@ -13,7 +13,7 @@ use ringfence_harness::batch::Producer;
 use super::admin::{Topic, check, producer_id};
 use super::endpoint::Endpoint;
 use super::measurement::{Distribution, Produced};
-use super::messages::{Template, produced};
+use super::messages::{BatchResult, Template, produced};
 use super::plan::{Producers, Timeline};
 use super::poller::Poller;
 use super::stream::{Stream, TIMEOUT, timed_out};
@@ -25,8 +25,8 @@ struct Connection {
     partitions: Vec<(i32, i32)>,
     turn: usize,
     identity: Option<(i64, i16)>,
-    /// Partition and intended send time of each request in flight.
-    pending: VecDeque<(i32, Instant)>,
+    /// The intended send time of each request in flight.
+    pending: VecDeque<Instant>,
 }
 
 impl Connection {
@@ -43,18 +43,23 @@ impl Connection {
         })
     }
 
-    fn send(&mut self, template: &mut Template, keyed: bool, due: Instant) -> io::Result<()> {
-        self.turn = match keyed {
-            true => BuildHasherDefault::<DefaultHasher>::new().hash_one(self.turn) as usize,
-            false => self.turn + 1,
-        };
-        let index = self.turn % self.partitions.len();
-        let (partition, sequence) = self.partitions[index];
-        self.partitions[index].1 = sequence.wrapping_add(template.records) & i32::MAX;
-        let producer = self.identity.map(|(id, epoch)| Producer { id, epoch, sequence });
-        self.pending.push_back((partition, due));
-        self.stream
-            .send(template.head(partition, producer), template.payload.clone())
+    fn send(&mut self, template: &mut Template, is_hashed: bool, due: Instant) -> io::Result<()> {
+        if is_hashed {
+            self.turn = BuildHasherDefault::<DefaultHasher>::new().hash_one(self.turn) as usize;
+        }
+        let records = template.records;
+        let head = template.head(|| {
+            self.turn = self.turn.wrapping_add(1);
+            let index = self.turn % self.partitions.len();
+            let (partition, sequence) = self.partitions[index];
+            self.partitions[index].1 = sequence.wrapping_add(records) & i32::MAX;
+            (
+                partition,
+                self.identity.map(|(id, epoch)| Producer { id, epoch, sequence }),
+            )
+        });
+        self.pending.push_back(due);
+        self.stream.send(head, template.payload.clone())
     }
 }
 
@@ -77,7 +82,9 @@ pub(super) struct Sender {
 }
 
 impl Sender {
-    pub(super) fn connect(topic: &Topic, options: Producers, timeline: bool) -> io::Result<Sender> {
+    pub(super) fn connect(topic: &Topic, mut options: Producers, timeline: bool) -> io::Result<Sender> {
+        let led = topic.leaders.iter().map(|(_, partitions)| partitions.len());
+        options.width = led.fold(options.width, usize::min).max(1);
         let count = options.connections.max(topic.leaders.len());
         let connections =
             (0..count)
@@ -187,9 +194,15 @@ impl Sender {
         {
             let due = self.take_due().unwrap_or_else(Instant::now);
             let connection = &mut self.connections[index];
-            connection.send(&mut self.template, self.options.keyed, due)?;
+            connection.send(
+                &mut self.template,
+                self.options.keyed && self.options.width == 1,
+                due,
+            )?;
             self.poller.update(index, &connection.stream)?;
-            self.bytes_left = self.bytes_left.saturating_sub(self.template.batch.len() as u64);
+            self.bytes_left = self
+                .bytes_left
+                .saturating_sub((self.options.width * self.template.batch.len()) as u64);
             self.last_activity = now;
         }
         Ok(())
@@ -198,7 +211,7 @@ impl Sender {
     /// Advances the schedule of an open loop.
     fn take_due(&mut self) -> Option<Instant> {
         let due = self.next_due;
-        self.next_due += Duration::from_secs_f64(1.0 / self.options.rate?);
+        self.next_due += Duration::from_secs_f64(self.options.width as f64 / self.options.rate?);
         Some(due)
     }
 
@@ -209,21 +222,23 @@ impl Sender {
             && let Some(due) = self.take_due().filter(|due| *due < end)
         {
             self.latencies.record(now - due);
-            self.counts.unsent += 1;
+            self.counts.unsent += self.options.width as u64;
         }
     }
 
     fn receive(&mut self, deadline: Instant, window: &Range<Instant>) -> io::Result<()> {
-        let mut responses = Vec::new();
+        let width = self.options.width;
+        let mut results = Vec::with_capacity(width);
         for index in self.poller.wait(deadline.min(Instant::now() + TIMEOUT))? {
             let stream = &mut self.connections[index].stream;
-            stream.receive(|response| produced(response).map(|result| responses.push(result)))?;
+            stream.receive(|response| produced(response, width, &mut results))?;
             self.last_activity = Instant::now();
             stream.flush()?;
             self.poller.update(index, stream)?;
-            for (code, offset) in responses.drain(..) {
-                self.complete(index, code, offset, window)?;
+            for request in results.chunks(width) {
+                self.complete(index, request, window)?;
             }
+            results.clear();
         }
         match self.is_waiting() && self.last_activity.elapsed() > TIMEOUT {
             true => Err(timed_out()),
@@ -231,30 +246,41 @@ impl Sender {
         }
     }
 
-    fn complete(&mut self, index: usize, code: i16, offset: i64, window: &Range<Instant>) -> io::Result<()> {
-        let request = self.connections[index].pending.pop_front();
-        let (partition, due) =
-            request.ok_or_else(|| io::Error::other("the broker sent a response without a request"))?;
-        self.slots.push_back(index);
-        if let Some(error) = ResponseError::try_from_code(code) {
-            self.counts.errors += 1;
-            self.last_error = code;
-            // Nothing is retried, so an idempotent producer would go on with a gap in its sequence.
-            return if error.is_retriable() && !self.options.idempotent {
-                Ok(())
-            } else {
-                check("Produce", code)
-            };
+    fn note_error(&mut self, code: i16) -> io::Result<()> {
+        let Some(error) = ResponseError::try_from_code(code) else {
+            return Ok(());
+        };
+        self.last_error = code;
+        // Nothing is retried, so an idempotent producer would go on with a gap in its sequence.
+        match error.is_retriable() && !self.options.idempotent {
+            true => Ok(()),
+            false => check("Produce", code),
         }
+    }
+
+    fn complete(&mut self, index: usize, results: &[BatchResult], window: &Range<Instant>) -> io::Result<()> {
+        let request = self.connections[index].pending.pop_front();
+        let due = request.ok_or_else(|| io::Error::other("the broker sent a response without a request"))?;
+        self.slots.push_back(index);
         let now = self.last_activity;
-        self.counts.batches += u64::from(window.contains(&now));
+        let acknowledged = || results.iter().filter(|result| result.error == 0);
+        let count = acknowledged().count();
+        if window.contains(&now) {
+            self.counts.batches += count as u64;
+        }
+        if count < results.len() {
+            self.counts.errors += 1;
+            return results
+                .iter()
+                .try_for_each(|result| self.note_error(result.error));
+        }
         if window.start <= self.options.rate.map_or(now, |_| due) {
             self.latencies.record(now - due);
             if let Some(requests) = &mut self.requests {
                 requests.push((due, now - due));
             }
             if let Some(timeline) = &mut self.timeline {
-                timeline.push(((partition, offset), due));
+                timeline.extend(acknowledged().map(|result| ((result.partition, result.offset), due)));
             }
         }
         Ok(())

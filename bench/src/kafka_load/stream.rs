@@ -33,7 +33,7 @@ impl Stream {
             socket: Socket::new(endpoint.connect()?)?,
             output: VecDeque::new(),
             sent: 0,
-            input: vec![0; 4096],
+            input: vec![0; 32 << 10],
             filled: 0,
         })
     }
