@@ -229,7 +229,7 @@ impl Drop for Device {
 }
 
 /// Makes a file full of zeros: writes to it are pure overwrites.
-fn fill(
+pub(crate) fn fill(
     reactor: &mut Reactor,
     file: FileId,
     name: &str,
@@ -255,14 +255,14 @@ fn remove(reactor: &mut Reactor, file: FileId, name: &str) -> Result<(), DeviceE
     run(reactor, vec![DiskOp::Unlink { path: name.into() }])
 }
 
-fn run(reactor: &mut Reactor, ops: Vec<DiskOp>) -> Result<(), DeviceError> {
+pub(crate) fn run(reactor: &mut Reactor, ops: Vec<DiskOp>) -> Result<(), DeviceError> {
     for result in reactor.run(ops)? {
         result?;
     }
     Ok(())
 }
 
-fn write(file: FileId, pos: u64, data: &BufSlice) -> DiskOp {
+pub(crate) fn write(file: FileId, pos: u64, data: &BufSlice) -> DiskOp {
     DiskOp::Write {
         file,
         pos,

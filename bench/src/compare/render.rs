@@ -25,12 +25,13 @@ const RESOURCES: [Metric; 6] = [
 ];
 
 /// Shown for every row that has them.
-const COSTS: [Metric; 5] = [
+const COSTS: [Metric; 6] = [
     Metric::DeviceBytes,
     Metric::CpuPerGb,
     Metric::FloorRecords,
     Metric::FloorRate,
     Metric::FloorP50,
+    Metric::FloorP99,
 ];
 
 /// The first line is the header.

@@ -207,6 +207,7 @@ pub(super) enum Metric {
     FloorRecords,
     FloorRate,
     FloorP50,
+    FloorP99,
 }
 
 impl Metric {
@@ -239,6 +240,7 @@ impl Metric {
             Metric::FloorRecords => run.floor.records_per_s?,
             Metric::FloorRate => run.floor.mb_per_s?,
             Metric::FloorP50 => run.floor.p50_ms?,
+            Metric::FloorP99 => run.floor.p99_ms?,
             Metric::Jit => run.usage.jit_cores,
             Metric::Cpu => run.usage.cpu_cores,
             Metric::Memory => (run.usage.peak_rss_bytes >> 20) as f64,
@@ -267,9 +269,10 @@ impl Metric {
             Metric::EndToEndP99 => "end-to-end p99 ms",
             Metric::DeviceBytes => "device bytes per payload byte",
             Metric::CpuPerGb => "CPU s per GB",
-            Metric::FloorRecords => "floor: records/s if only acknowledged",
-            Metric::FloorRate => "floor: MB/s of the device",
-            Metric::FloorP50 => "floor: p50 ms of a round trip and a sync",
+            Metric::FloorRecords => "floor: records/s",
+            Metric::FloorRate => "floor: MB/s",
+            Metric::FloorP50 => "floor: p50 ms",
+            Metric::FloorP99 => "floor: p99 ms",
             Metric::Jit => "JIT cores",
             Metric::Cpu => "CPU cores",
             Metric::Memory => "peak RSS MiB",

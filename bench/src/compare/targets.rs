@@ -57,7 +57,7 @@ fn own(results: &Results, row: &Row) -> Vec<Check> {
         Workload::Deep => vec![device_bytes(1.3), versus_kafka(Metric::Written, 1.2)],
         Workload::Large => {
             let share = ratio(ours(row, Metric::Written), ours(row, Metric::FloorRate));
-            vec![("rate / device", share, AtLeast(0.85))]
+            vec![("rate / floor", share, AtLeast(0.85))]
         }
         Workload::Small => vec![versus_kafka(Metric::Records, 3.0)],
         Workload::Cold => vec![versus_kafka(Metric::Read, 1.0)],
