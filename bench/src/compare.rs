@@ -64,6 +64,9 @@ pub struct CompareArgs {
     #[arg(default_value_if("compaction", ArgPredicate::IsPresent, "2"))]
     #[arg(long, default_value_t = 10.0, value_parser = flags::positive_seconds)]
     seconds: f64,
+    /// Length of keyed-steady for Ringfence and its floor, which must span many checkpoints; default: six times --seconds.
+    #[arg(long, value_parser = flags::positive_seconds)]
+    steady_seconds: Option<f64>,
     /// Time under load per Kafka broker before the first measurement; Ringfence gets a fifth. 60 with --transactions.
     #[arg(default_value_if("transactions", ArgPredicate::IsPresent, "60"))]
     #[arg(long, default_value_t = 20.0, value_parser = flags::positive_seconds)]
@@ -120,6 +123,10 @@ impl CompareArgs {
             _ => {}
         }
         Ok(systems)
+    }
+
+    fn steady_seconds(&self) -> f64 {
+        self.steady_seconds.unwrap_or(6.0 * self.seconds)
     }
 
     /// The same options for the build of `--before`.
@@ -192,7 +199,10 @@ fn measure(args: &CompareArgs) -> Outcome<Results> {
         }
     }
     match results.rows.is_empty() && results.failures.is_empty() {
-        true => Err("no workload in --only runs with these --replicas; see docs/benchmarks.md".into()),
+        true => Err(
+            "no workload in --only runs with these --replicas; see docs/reference/benchmark-methods.md"
+                .into(),
+        ),
         false => Ok(results),
     }
 }
@@ -211,6 +221,11 @@ fn setup(args: &CompareArgs) -> Outcome<Vec<String>> {
     lines.push(format!(
         "Runs with over 1 % of a core stolen are repeated up to {} times",
         args.repeats
+    ));
+    lines.push(format!(
+        "{}: {:.1} s for Ringfence and its floor",
+        Workload::KeyedSteady.title(),
+        args.steady_seconds()
     ));
     lines.push(format!("Topic deletion: {} partitions", args.deleted_partitions));
     if args.systems.iter().any(|system| system.is_kafka()) {

@@ -172,7 +172,9 @@ fn warm_up(cluster: &mut Cluster, is_kafka: bool, length: Duration) -> io::Resul
         (synced, Workload::Small, 200, 1, 1),
         (plain, Workload::Batches, 2, 1, 2),
         (plain, Workload::Small, 2, 1, 2),
-        (plain, Workload::Small, 2, 0, 4),
+        (plain, Workload::Keyed, 2, 1, 1),
+        (plain, Workload::KeyedIdempotent, 2, 0, 1),
+        (plain, Workload::Small, 2, 0, 2),
         (plain, Workload::Small, 200, 0, 1),
     ] {
         let topic = topic(cluster, system, 16)?;
@@ -290,7 +292,12 @@ impl Trial<'_> {
                 true => Duration::ZERO,
                 false => length / 10,
             },
-            length,
+            length: match (self.workload, self.system) {
+                (Workload::KeyedSteady, System::Ringfence) => {
+                    Duration::try_from_secs_f64(self.args.steady_seconds())?
+                }
+                _ => length,
+            },
         })
     }
 

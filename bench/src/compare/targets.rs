@@ -12,18 +12,28 @@ pub(super) fn of(results: &Results, row: &Row) -> Vec<Check> {
     [own(results, row), against_earlier_build(row)].concat()
 }
 
-/// Nothing may get over a tenth worse.
+/// Nothing may get over a tenth worse than 0.2.0, and keyed traffic must be faster.
 fn against_earlier_build(row: &Row) -> Vec<Check> {
     let ratio = |metric| versus(row, System::Before, metric);
-    match row.workload.metrics()[0] {
-        Metric::EndToEndP99 => vec![(
+    let speed = match row.workload.metrics()[0] {
+        Metric::EndToEndP99 => (
             "end-to-end p50 / earlier build",
             ratio(Metric::EndToEndP50),
             AtMost(1.1),
-        )],
-        Metric::P99 => vec![("p50 / earlier build", ratio(Metric::P50), AtMost(1.1))],
-        rate => vec![("rate / earlier build", ratio(rate), AtLeast(0.9))],
-    }
+        ),
+        Metric::P99 => ("p50 / earlier build", ratio(Metric::P50), AtMost(1.1)),
+        rate if row.workload == Workload::Keyed => ("rate / earlier build", ratio(rate), AtLeast(1.6)),
+        rate => ("rate / earlier build", ratio(rate), AtLeast(0.9)),
+    };
+    vec![
+        speed,
+        (
+            "device bytes / earlier build",
+            ratio(Metric::DeviceBytes),
+            AtMost(1.1),
+        ),
+        ("peak RSS / earlier build", ratio(Metric::Memory), AtMost(1.1)),
+    ]
 }
 
 fn own(results: &Results, row: &Row) -> Vec<Check> {
@@ -59,6 +69,19 @@ fn own(results: &Results, row: &Row) -> Vec<Check> {
             let share = ratio(ours(row, Metric::Written), ours(row, Metric::FloorRate));
             vec![("rate / floor", share, AtLeast(0.85))]
         }
+        Workload::Keyed => vec![(
+            "rate / floor",
+            ratio(ours(row, Metric::Written), ours(row, Metric::FloorRate)),
+            AtLeast(0.9),
+        )],
+        Workload::KeyedSteady => vec![
+            keeps_rate(row),
+            (
+                "p99 / floor",
+                ratio(ours(row, Metric::P99), ours(row, Metric::FloorP99)),
+                AtMost(3.0),
+            ),
+        ],
         Workload::Small => vec![versus_kafka(Metric::Records, 3.0)],
         Workload::Cold => vec![versus_kafka(Metric::Read, 1.0)],
         _ => Vec::new(),

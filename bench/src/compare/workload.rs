@@ -12,6 +12,18 @@ use crate::kafka_load::plan::Producers;
 pub(super) enum Workload {
     /// 100 B single records, 200 connections
     Small,
+    /// Keyed, saturated
+    Keyed,
+    /// Keyed, saturated, idempotent
+    KeyedIdempotent,
+    /// Keyed, saturated, with consumers
+    KeyedConsumers,
+    /// Keyed at 50 MB/s
+    KeyedSteady,
+    /// Keyed at 50 MB/s, idempotent
+    KeyedSteadyIdempotent,
+    /// Keyed at 50 MB/s, with consumers
+    KeyedSteadyConsumers,
     /// 1 MB batches
     Large,
     /// 128 KB batches
@@ -82,12 +94,25 @@ impl Workload {
         self == Self::Light || self.baselines().contains(&Self::Light)
     }
 
+    /// Batches per request.
+    fn width(self) -> usize {
+        match self {
+            Self::Keyed | Self::KeyedIdempotent | Self::KeyedConsumers => 100,
+            Self::KeyedSteady | Self::KeyedSteadyIdempotent | Self::KeyedSteadyConsumers => 25,
+            _ => 1,
+        }
+    }
+
+    fn is_keyed(self) -> bool {
+        self == Self::OpenMessaging || self.width() > 1
+    }
+
     /// Of the topic that is produced to.
     pub(super) fn partitions(self) -> Option<u32> {
         match self {
             Self::Readers | Self::Cold => None,
             Self::Partitions => Some(1000),
-            Self::OpenMessaging => Some(100),
+            _ if self.is_keyed() => Some(100),
             _ if self.is_light() => Some(1),
             _ => Some(16),
         }
@@ -104,7 +129,7 @@ impl Workload {
     /// Consumers that follow the producers.
     pub(super) fn consumers(self) -> usize {
         match self {
-            Self::OpenMessaging => self.producers().connections,
+            Self::OpenMessaging | Self::KeyedConsumers | Self::KeyedSteadyConsumers => 4,
             _ => 0,
         }
     }
@@ -121,6 +146,10 @@ impl Workload {
     pub(super) fn producers(self) -> Producers {
         let (connections, in_flight, record_bytes, batch_bytes, rate) = match self {
             Self::Small => (200, 1, 100, 100, None),
+            Self::Keyed | Self::KeyedIdempotent | Self::KeyedConsumers => (8, 5, 100, 320, None),
+            Self::KeyedSteady | Self::KeyedSteadyIdempotent | Self::KeyedSteadyConsumers => {
+                (4, 5, 1000, 1000, Some(50_000.0))
+            }
             Self::Large => (4, 4, 1000, 1_000_000, None),
             Self::Medium => (8, 5, 1000, 128 << 10, None),
             Self::Deep => (32, 5, 1000, 16 << 10, None),
@@ -135,7 +164,9 @@ impl Workload {
             record_bytes,
             batch_bytes,
             rate,
-            keyed: self == Self::OpenMessaging,
+            width: self.width(),
+            keyed: self.is_keyed(),
+            idempotent: matches!(self, Self::KeyedIdempotent | Self::KeyedSteadyIdempotent),
             ..Producers::default()
         }
     }
@@ -147,8 +178,12 @@ impl Workload {
             Self::Large | Self::Medium | Self::Deep | Self::Batches | Self::Partitions | Self::PerfTest => {
                 &[Metric::Written, Metric::P99]
             }
-            Self::Steady | Self::Moderate => &[Metric::P99, Metric::P50, Metric::Written],
-            Self::OpenMessaging => &[
+            Self::Keyed | Self::KeyedIdempotent => &[Metric::Written, Metric::Records, Metric::P99],
+            Self::KeyedConsumers => &[Metric::Written, Metric::P99, Metric::EndToEndP99],
+            Self::KeyedSteady | Self::KeyedSteadyIdempotent | Self::Steady | Self::Moderate => {
+                &[Metric::P99, Metric::P50, Metric::Written]
+            }
+            Self::KeyedSteadyConsumers | Self::OpenMessaging => &[
                 Metric::EndToEndP99,
                 Metric::EndToEndP50,
                 Metric::P99,

@@ -14,7 +14,7 @@ const QUICK: &str = "--replicas 1 --seconds 0.2 --memory-bytes 128MiB --ringfenc
 fn an_earlier_build_and_the_floors_are_measured() {
     let dir = scratch();
     let options = format!(
-        "{QUICK} --systems ringfence --rounds 1 --repeats 0 --jvm-warm-up 1 --laps 0.01 --only small,deep,open-messaging --before {}",
+        "{QUICK} --systems ringfence --rounds 1 --repeats 0 --jvm-warm-up 1 --laps 0.01 --only small,deep,keyed-idempotent,keyed-steady-consumers --before {}",
         program().display()
     );
     let output = compare(dir.path(), &options);
@@ -26,8 +26,10 @@ fn an_earlier_build_and_the_floors_are_measured() {
         "160 in flight | 1 | CPU s per GB",
         "160 in flight | 1 | floor: MB/s",
         "200 connections | 1 | floor: records/s",
-        "100 partitions | 1 | end-to-end p99 ms",
-        "100 partitions | 1 | floor: p50 ms",
+        "with consumers | 1 | end-to-end p99 ms",
+        "with consumers | 1 | floor: p50 ms",
+        "with consumers | 1 | floor: p99 ms",
+        "idempotent | 1 | peak RSS / earlier build",
     ] {
         assert!(report.contains(line), "no '{line}' in\n{report}");
     }
