@@ -361,3 +361,48 @@ fn a_sequential_reader_is_read_ahead_of_but_never_gets_truncated_records() {
     fill(&mut rig, 2);
     assert_eq!(read(&mut rig, 3), (false, 2));
 }
+
+/// The second round truncates and appends batches of other sizes, which moves the positions that readers left behind.
+#[test]
+fn reads_from_memory_return_exactly_their_range_in_any_order() {
+    const COUNT: usize = 200;
+    let (mut rig, mut batches) = (Rig::new(), Vec::new());
+    let log = rig.store.handle_of(P).expect("created");
+    for kept in [0, 150] {
+        if kept > 0 {
+            rig.call(|store, now, out| store.truncate(now, 42, P, Offset(kept as u64), out));
+            assert_eq!(rig.done(42), Ok(()));
+            batches.truncate(kept);
+        }
+        for i in kept..COUNT {
+            batches.push(batch_of(&vec![i as u8; (i * 37 + kept) % 300], 1_000, None));
+            rig.append_batch(P, &batches[i]);
+        }
+        rig.settle();
+        // A truncation unloads the index, and a read that may wait loads it.
+        rig.read(P, Offset(0)).expect("readable");
+        let scattered = (0..COUNT).map(|i| i * 73 % COUNT);
+        for from in (0..COUNT).rev().chain(scattered).chain(0..COUNT) {
+            let to = COUNT.min(from + 1 + from % 3);
+            let offsets = Offset(from as u64)..Offset(to as u64);
+            let read = rig
+                .store
+                .read_cached(log, offsets.clone(), 1 << 20)
+                .expect("in memory");
+            let bytes: Vec<u8> = read.batches.iter().flat_map(|piece| piece.to_vec()).collect();
+            let first = crate::formats::batch::peek(&bytes).expect("a batch");
+            assert_eq!(first.base_offset..read.next, offsets);
+            assert_eq!(bytes.len(), batches[from..to].concat().len());
+        }
+    }
+}
+
+#[test]
+fn a_read_from_memory_leaves_the_disk_and_errors_to_a_job() {
+    let mut rig = sealed().0.restart(Crash::Power);
+    let log = rig.store.handle_of(P).expect("created");
+    for (offset, is_readable) in [(Offset(0), true), (Offset(61), false)] {
+        assert_eq!(rig.read(P, offset).is_ok(), is_readable);
+        assert!(rig.store.read_cached(log, offset..Offset(99), 1).is_none());
+    }
+}

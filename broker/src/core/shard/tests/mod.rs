@@ -415,6 +415,25 @@ fn many_reads_at_once_share_the_memory() {
 }
 
 #[test]
+fn a_parked_fetch_gets_every_partition_that_one_sync_commits() {
+    let mut rig = Rig::new(1);
+    let id = rig.topic(1, 20, &[]);
+    let (reader, writer) = (rig.connect(0), rig.connect(0));
+    let batches = || (0..20).map(|index| (at(id, index), batch(10))).collect();
+    // The first batches wait for their files, so several syncs commit them.
+    rig.call(writer, &produce(Acks::All, batches()));
+    for offset in 1..4 {
+        let ranges: Vec<_> = (0..20).map(|index| (at(id, index), offset)).collect();
+        rig.send(reader, &fetch(30_000, 1, &ranges));
+        assert_eq!(rig.stats(0).parked_fetches.get(), 1);
+        rig.call(writer, &produce(Acks::All, batches()));
+        let sizes: Vec<_> = fetched(rig.response(reader)).iter().map(|part| part.1).collect();
+        assert_eq!(sizes, [batch(10).len(); 20]);
+        assert!(rig.shard(0).fetches.holds_nothing());
+    }
+}
+
+#[test]
 fn parked_fetches_cost_no_work_and_leave_nothing_behind() {
     const COUNT: usize = 2_000;
     let mut rig = Rig::new(1);
