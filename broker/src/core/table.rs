@@ -41,6 +41,14 @@ impl<T> Table<T> {
         key
     }
 
+    /// The id that the next item gets, unless one is removed before.
+    pub(crate) fn next_key(&self) -> u64 {
+        match self.free.last() {
+            Some(&slot) => number(slot, self.slots[slot as usize].0),
+            None => self.slots.len() as u64,
+        }
+    }
+
     #[cold]
     fn grow(&mut self) -> u32 {
         self.slots.push((0, None));
@@ -96,11 +104,13 @@ mod tests {
         let b = table.insert("b");
         assert_eq!(table.remove(a), Some("a"));
         assert_eq!(table.remove(a), None);
-        let c = table.insert("c");
+        let (next, c) = (table.next_key(), table.insert("c"));
+        assert_eq!(next, c);
         assert_ne!(a, c);
         assert_eq!(table.get_mut(a), None);
         assert_eq!(table.get_mut(b), Some(&mut "b"));
         assert_eq!(table.get_mut(c), Some(&mut "c"));
         assert_eq!(table.len(), 2);
+        assert_eq!(table.next_key(), table.insert("d"));
     }
 }

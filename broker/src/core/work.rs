@@ -275,6 +275,13 @@ impl ProduceResult {
         }
     }
 
+    #[inline]
+    pub(crate) fn timed_out(partition: PartitionId) -> ProduceResult {
+        let mut result = ProduceResult::failed(partition, InDoubt::TimedOut.native());
+        result.in_doubt = Some(InDoubt::TimedOut);
+        result
+    }
+
     /// Whether it says that the batch is not stored.
     pub(crate) fn is_refusal(&self) -> bool {
         self.error.is_some() && self.in_doubt.is_none()

@@ -189,7 +189,21 @@ impl Store {
     /// One of [`Store::producers`].
     #[must_use]
     pub fn producer(&self, partition: PartitionId, producer_id: i64) -> Option<&Producer> {
-        self.find(partition).ok()?.producers.get(producer_id)
+        self.producer_at(self.handle_of(partition)?, producer_id)
+    }
+
+    /// [`Store::producer`] by handle.
+    #[inline]
+    #[must_use]
+    pub fn producer_at(&self, log: LogHandle, producer_id: i64) -> Option<&Producer> {
+        self.served(log)?.producers.get(producer_id)
+    }
+
+    /// Whether the log has damaged ranges. Without any, it has no [`Store::sequence_gaps`].
+    #[inline]
+    #[must_use]
+    pub fn is_damaged_at(&self, log: LogHandle) -> bool {
+        self.served(log).is_some_and(|log| !log.damage.is_empty())
     }
 
     /// The counts of one partition.
@@ -290,7 +304,14 @@ impl Store {
     /// One of [`Store::participants`].
     #[must_use]
     pub fn participant(&self, partition: PartitionId, producer_id: i64) -> Option<&Participant> {
-        (self.find(partition).ok()?.producers.transactions).participant(producer_id)
+        self.participant_at(self.handle_of(partition)?, producer_id)
+    }
+
+    /// [`Store::participant`] by handle.
+    #[inline]
+    #[must_use]
+    pub fn participant_at(&self, log: LogHandle, producer_id: i64) -> Option<&Participant> {
+        self.served(log)?.producers.transactions.participant(producer_id)
     }
 
     /// The largest timestamp of a partition's records; `None` if no record has one.

@@ -196,6 +196,11 @@ impl Leader {
         self.accepted_end
     }
 
+    /// The end of the records that are synced here.
+    pub(crate) fn durable_end(&self) -> Offset {
+        self.durable_end
+    }
+
     /// Whether the topic has `durability=memory`, so that records are acknowledged before they are synced.
     #[must_use]
     pub fn is_memory(&self) -> bool {
@@ -287,13 +292,26 @@ impl Leader {
     }
 
     fn advance(&mut self) -> bool {
-        let before = self.high_watermark;
-        if self.has_min_isr() {
-            let members = self.isr.iter().chain(self.proposals.iter().flatten());
-            let min_end = members.map(|node| self.counted(*node)).min();
-            self.high_watermark = before.max(min_end.unwrap_or(before));
-        }
-        self.high_watermark > before
+        let Some(end) = self.newly_committed_end() else {
+            return false;
+        };
+        self.high_watermark = end;
+        true
+    }
+
+    /// The lowest counted end of the ISR and its proposals, if the high watermark may rise to it.
+    fn newly_committed_end(&self) -> Option<Offset> {
+        let ahead = |node: &u32| Some(self.counted(*node)).filter(|end| *end > self.high_watermark);
+        let lowest = |end: Offset, nodes: &[u32]| {
+            nodes
+                .iter()
+                .try_fold(end, |end, node| Some(end.min(ahead(node)?)))
+        };
+        let (first, others) = self.isr.split_first().filter(|_| self.has_min_isr())?;
+        let end = lowest(ahead(first)?, others)?;
+        self.proposals
+            .iter()
+            .try_fold(end, |end, proposal| lowest(end, proposal))
     }
 }
 

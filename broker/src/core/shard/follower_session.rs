@@ -398,7 +398,7 @@ impl Shard {
                 self.follower_sessions.wake(slot);
                 self.wake_deletions(now, ack.partition, out);
             } else if leader.acked(now.mono, follower_id, ack.epoch, ack.durable_end) {
-                self.complete_parked(now, ack.partition, true, out);
+                self.complete_parked(now, &ack.partition, true, out);
             }
         }
     }

@@ -5,7 +5,7 @@
 //! that waits for a watermark or a deadline is parked, as in Kafka's purgatory. It costs only memory, and is looked up
 //! by partition or deadline, never by a scan.
 //!
-//! Invariants: only [`Partition::acknowledge`] releases parked produces, based on the leader's offsets. Every task ends
+//! Invariants: only [`Produces::release`] releases parked produces, based on the leader's offsets. Every task ends
 //! in exactly one `WorkDone`, and every call in exactly one response (none for acks=0).
 
 mod commands;
@@ -25,7 +25,6 @@ mod offsets;
 mod partition;
 mod partitions;
 mod produce;
-mod producer_memory;
 mod repair;
 mod replica_fetcher;
 mod replica_repair;
@@ -58,7 +57,6 @@ use crate::core::listener::ConnectionQuota;
 use crate::core::metadata_cache::{MetadataCache, NodeInfo};
 use crate::core::peers::Peers;
 use crate::core::replica::resync::ResyncGuard;
-use crate::core::replica::unknown_producers::UnknownProducers;
 use crate::core::stats::{RecentLatency, ShardStats};
 use crate::core::table::{Map, Table};
 use crate::core::transaction::{Admissions, HeldResponses, Inquiries, StuckOffsets, TransactionCoordinator};
@@ -69,7 +67,7 @@ use fetch::Fetches;
 use follower_session::{FollowerSessions, PendingRequest};
 use partition::Partition;
 use partitions::{Partitions, Slot};
-use producer_memory::ProducerMemory;
+use produce::{ProducerMemory, Produces};
 use replica_fetcher::{LinkId, Links};
 use replica_repair::ReplicaRepairs;
 use shutdown::RunState;
@@ -101,11 +99,8 @@ pub(crate) struct Shard {
     store_calls: Table<StoreCall>,
     /// (deadline, task).
     deadlines: BTreeSet<(u64, u64)>,
-    unknown_producers: UnknownProducers,
     budgets: Budgets,
-    producer_memory: ProducerMemory,
-    validator: Validator,
-    validates_compressed: bool,
+    produces: Produces,
     compaction_defaults: TopicOptions,
     frontend: Frontend,
     groups: GroupCoordinator,
@@ -183,6 +178,9 @@ impl Shard {
         }
         let follower_sessions =
             FollowerSessions::new(follower_session::share_of(limits.catch_up_rate, node.shards));
+        // Back-pressure keeps requests below this; only batches that outlive their request can reach it.
+        let forwarded = limits.max_forward_bytes.saturating_mul(node.shards.into());
+        let validator = Validator::new(limits.max_shard_bytes.saturating_add(forwarded));
         Shard {
             id,
             groups: GroupCoordinator::new(settings.groups, budgets.groups.clone()),
@@ -196,15 +194,12 @@ impl Shard {
             watches: Watches::default(),
             roles_changed: false,
             frontend: Frontend::new(id, &node, &limits, &stats, &budgets),
-            producer_memory: ProducerMemory::new(&budgets, &store),
-            budgets,
-            // Back-pressure keeps requests below this; only batches that outlive their request can reach it.
-            validator: Validator::new(
-                limits
-                    .max_shard_bytes
-                    .saturating_add(limits.max_forward_bytes.saturating_mul(node.shards.into())),
+            produces: Produces::new(
+                validator,
+                settings.validates_compressed,
+                ProducerMemory::new(&budgets, &store),
             ),
-            validates_compressed: settings.validates_compressed,
+            budgets,
             compaction_defaults: settings.topic.options,
             session_expires_at: None,
             in_controlled_shutdown: false,
@@ -216,7 +211,6 @@ impl Shard {
             fetches: Fetches::default(),
             store_calls: Table::default(),
             deadlines: BTreeSet::new(),
-            unknown_producers: UnknownProducers::default(),
             follower_sessions,
             links: Links::default(),
             replica_repairs: ReplicaRepairs::default(),
@@ -255,7 +249,7 @@ impl Shard {
             self.peers.next_wake(),
             self.roles_changed.then_some(0),
             self.store.next_wake(),
-            (!self.validator.is_idle()).then_some(0),
+            self.produces.next_wake(),
             Some(self.publish_at),
             self.follower_sessions.next_wake(),
             self.links.next_wake(),
@@ -300,7 +294,9 @@ impl Shard {
     pub(crate) fn turn_end(&mut self, now: Now, out: &mut Outbox) {
         self.frontend.begin_step(now);
         self.drive_coordinator(now, out);
-        self.pump_validation(now, out);
+        if self.produces.is_validating() {
+            self.pump_validation(now, out);
+        }
         self.store.turn_end(now, &mut out.disk);
         self.pump(now, out);
         self.pump_follower_sessions(now, out);
@@ -425,6 +421,7 @@ impl Shard {
         while self.fetches.next_wake().is_some_and(|due| due <= now.mono) {
             self.with_fetches(now, out, Fetches::expire_first);
         }
+        self.with_produces(now, out, |produces, cx, _| produces.expire(cx));
         if self.abort_at <= now.mono {
             self.abort_at = u64::MAX;
             self.frontend.close_all(true, out);
@@ -451,23 +448,6 @@ impl Shard {
                 self.publish(now);
                 self.check_open_transactions(now, out);
             }
-        }
-    }
-
-    /// Sends the acknowledgements that are due, and wakes parked fetches if the high watermark moved.
-    fn complete_parked(&mut self, now: Now, id: PartitionId, watermark_moved: bool, out: &mut Outbox) {
-        let Some(partition) = self.partitions.get_mut(&id) else {
-            return;
-        };
-        let slot = partition.slot();
-        if watermark_moved && let Some(leader) = partition.leader() {
-            self.watches.touch(id);
-            self.store.set_high_watermark(id, leader.high_watermark());
-            self.fetches.wake(slot);
-            self.follower_sessions.wake(slot);
-        }
-        for (task, part) in partition.acknowledge() {
-            self.acknowledged(now, task, part, out);
         }
     }
 }

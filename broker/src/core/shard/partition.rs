@@ -3,19 +3,16 @@
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
 
-use std::collections::VecDeque;
-
 use ringfence_engine::store::LogHandle;
-use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
-use smallvec::SmallVec;
+use ringfence_engine::types::{LeaderEpoch, PartitionId};
 
 use super::partitions::Slot;
+use super::produce::Parked;
 use crate::canary::Mutant;
 use crate::core::replica::follower::Follower;
 use crate::core::replica::leader::Leader;
 use crate::core::replica::log_start::LastReport;
 use crate::protocol::error::WireError;
-use crate::protocol::native::Acks;
 
 /// The shard's role for a partition. Only [`Partition::enter`] changes it.
 ///
@@ -40,9 +37,6 @@ pub(super) enum Role {
 const MIN_BACKOFF_MS: u64 = 2;
 const MAX_BACKOFF_MS: u64 = 100;
 
-/// A batch that awaits acknowledgement: (end offset, produce task, part index).
-type Parked = (Offset, u64, u32);
-
 /// A partition of this shard.
 #[derive(Debug)]
 pub(super) struct Partition {
@@ -66,10 +60,7 @@ pub(super) struct Partition {
     pub(super) last_report: LastReport,
     /// The backoff after the next rejected fetch.
     backoff_ms: u64,
-    /// Waiting for the leader's own counted end (acks=1), by end.
-    parked_acks_one: VecDeque<Parked>,
-    /// Waiting for the high watermark (acks=all), by end.
-    parked_acks_all: VecDeque<Parked>,
+    pub(super) parked: Parked,
 }
 
 impl Partition {
@@ -89,8 +80,7 @@ impl Partition {
             has_stopped: false,
             last_report: LastReport::default(),
             backoff_ms: MIN_BACKOFF_MS,
-            parked_acks_one: VecDeque::new(),
-            parked_acks_all: VecDeque::new(),
+            parked: Parked::default(),
         }
     }
 
@@ -209,78 +199,11 @@ impl Partition {
     pub(super) fn follower_mut(&mut self) -> Option<&mut Follower> {
         self.follower.as_mut()
     }
-
-    /// Removes and returns every batch that waits for the high watermark.
-    pub(super) fn take_uncommitted(&mut self) -> Vec<(u64, u32)> {
-        self.parked_acks_all
-            .drain(..)
-            .map(|(_, task, part)| (task, part))
-            .collect()
-    }
-
-    /// Parks a batch that ends at `end` until it may be acknowledged.
-    pub(super) fn park(&mut self, acks: Acks, end: Offset, task: u64, part: u32) {
-        let queue = match acks {
-            Acks::All => &mut self.parked_acks_all,
-            Acks::Leader | Acks::None => &mut self.parked_acks_one,
-        };
-        // End offsets arrive in order, except for retries of batches that are still parked.
-        let at = queue.partition_point(|(other, ..)| *other <= end);
-        queue.insert(at, (end, task, part));
-    }
-
-    /// Removes and returns every batch that may now be acknowledged.
-    pub(super) fn acknowledge(&mut self) -> SmallVec<[(u64, u32); 8]> {
-        let mut due = SmallVec::new();
-        let Some(leader) = &self.leader else {
-            return due;
-        };
-        for (acks, queue) in [
-            (Acks::Leader, &mut self.parked_acks_one),
-            (Acks::All, &mut self.parked_acks_all),
-        ] {
-            let end = leader.acknowledged(acks);
-            let count = queue.partition_point(|(waiting, ..)| *waiting <= end);
-            due.extend(queue.drain(..count).map(|(_, task, part)| (task, part)));
-        }
-        due
-    }
-
-    /// Removes and returns every parked batch.
-    pub(super) fn take_parked(&mut self) -> Vec<(u64, u32)> {
-        let all = self
-            .parked_acks_one
-            .drain(..)
-            .chain(self.parked_acks_all.drain(..));
-        all.map(|(_, task, part)| (task, part)).collect()
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::TopicSettings;
-
-    #[test]
-    fn batches_are_acknowledged_by_their_end_not_by_their_arrival() {
-        let mut partition = Partition::opening(PartitionId::default(), Slot::at(0));
-        partition.lead(Leader::new(
-            LeaderEpoch(1),
-            Offset(0),
-            Offset(0),
-            &TopicSettings::default(),
-        ));
-        partition.park(Acks::All, Offset(5), 1, 0);
-        partition.park(Acks::All, Offset(9), 2, 0);
-        partition.park(Acks::All, Offset(5), 3, 1);
-        partition.park(Acks::Leader, Offset(7), 4, 0);
-        assert!(partition.acknowledge().is_empty());
-        partition.leader_mut().unwrap().durable(Offset(5));
-        assert_eq!(partition.acknowledge()[..], [(1, 0), (3, 1)]);
-        partition.leader_mut().unwrap().durable(Offset(8));
-        assert_eq!(partition.acknowledge()[..], [(4, 0)]);
-        assert_eq!(partition.take_parked(), [(2, 0)]);
-    }
 
     #[test]
     #[should_panic(expected = "may not go")]

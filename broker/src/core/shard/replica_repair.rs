@@ -26,7 +26,7 @@ use ringfence_engine::error::{CommandError, ReadError};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::restore::RepairableRange;
 use ringfence_engine::scheduler::IoClass;
-use ringfence_engine::store::{ReadBytes, ReadRequest};
+use ringfence_engine::store::{ReadBytes, ReadRequest, Store};
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
 use super::partition::Partition;
@@ -35,6 +35,7 @@ use super::{Shard, StoreCall};
 use crate::canary::Mutant;
 use crate::core::call::CallRef;
 use crate::core::event::Outbox;
+use crate::core::metadata_cache::MetadataCache;
 use crate::core::metadata_cache::NodeInfo;
 use crate::core::replica::follower::Follower;
 use crate::core::replica::horizon;
@@ -116,6 +117,43 @@ impl Attempt {
 #[derive(Debug, Default)]
 pub(super) struct ReplicaRepairs {
     attempts: BTreeMap<PartitionId, Attempt>,
+}
+
+impl ReplicaRepairs {
+    /// Whether a repair may bring back batches of a producer that the producer table lacks.
+    pub(super) fn may_restore_batches_of(
+        &self,
+        store: &Store,
+        metadata: &MetadataCache,
+        id: PartitionId,
+        producer_id: i64,
+    ) -> bool {
+        let mut gaps = store.sequence_gaps(id, producer_id);
+        gaps.any(|gap| self.may_be_elsewhere(metadata, id, &gap))
+            && !Mutant::SequenceIgnoresLostBatches.is_on()
+    }
+
+    /// Whether a repair may bring back any damaged batch.
+    pub(super) fn may_restore_batches(
+        &self,
+        store: &Store,
+        metadata: &MetadataCache,
+        id: PartitionId,
+    ) -> bool {
+        let mut losses = store.losses(id).into_iter();
+        losses.any(|loss| loss.cause != Cause::GivenUp && self.may_be_elsewhere(metadata, id, &loss.offsets))
+    }
+
+    /// Whether another replica has not confirmed that it lacks these offsets. It counts even while it is down.
+    fn may_be_elsewhere(&self, metadata: &MetadataCache, id: PartitionId, offsets: &Range<u64>) -> bool {
+        let attempt = self.attempts.get(&id);
+        let lacks = |node: u32| {
+            let within = (node, Offset(offsets.start))..(node, Offset(offsets.end));
+            attempt.is_some_and(|attempt| attempt.lacking.range(within).next().is_some())
+        };
+        let (me, record) = (metadata.node().node.0, metadata.partition(id));
+        record.is_some_and(|record| record.replicas.iter().any(|node| *node != me && !lacks(*node)))
+    }
 }
 
 /// A piece of a damaged range to request on a link.
@@ -222,29 +260,6 @@ impl Shard {
         let attempt = self.replica_repairs.attempts.get(&id);
         let denied = |node: &u32| attempt.is_some_and(|attempt| attempt.denied.contains(node));
         !self.sources(id).iter().all(denied) && self.store.repairable_range(id, 0, Offset(u64::MAX)).is_some()
-    }
-
-    /// Whether a repair may bring back batches of a producer that the producer table lacks.
-    pub(super) fn may_restore_batches_of(&self, id: PartitionId, producer_id: i64) -> bool {
-        let mut gaps = self.store.sequence_gaps(id, producer_id);
-        gaps.any(|gap| self.may_be_elsewhere(id, &gap)) && !Mutant::SequenceIgnoresLostBatches.is_on()
-    }
-
-    /// Whether a repair may bring back any damaged batch.
-    pub(super) fn may_restore_batches(&self, id: PartitionId) -> bool {
-        let mut losses = self.store.losses(id).into_iter();
-        losses.any(|loss| loss.cause != Cause::GivenUp && self.may_be_elsewhere(id, &loss.offsets))
-    }
-
-    /// Whether another replica has not confirmed that it lacks these offsets. It counts even while it is down.
-    fn may_be_elsewhere(&self, id: PartitionId, offsets: &Range<u64>) -> bool {
-        let attempt = self.replica_repairs.attempts.get(&id);
-        let lacks = |node: u32| {
-            let within = (node, Offset(offsets.start))..(node, Offset(offsets.end));
-            attempt.is_some_and(|attempt| attempt.lacking.range(within).next().is_some())
-        };
-        let (me, record) = (self.metadata.node().node.0, self.metadata.partition(id));
-        record.is_some_and(|record| record.replicas.iter().any(|node| *node != me && !lacks(*node)))
     }
 
     /// The other live replicas, in the order in which they are tried.

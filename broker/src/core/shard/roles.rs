@@ -13,6 +13,7 @@ use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata::topic::Topic;
 use crate::core::replica::leader::Leader;
 use crate::protocol::error::WireError;
+use crate::protocol::native::Acks;
 
 /// The token of a retry whose command has already been reported.
 const NO_COMMAND: u64 = u64::MAX;
@@ -222,11 +223,16 @@ impl Shard {
         if leader.may_change_isr() {
             self.unstable_isrs.insert(id);
         }
+        let slot = state.slot();
         // Wake the followers' fetches: one that left the ISR must fetch again before it can rejoin.
-        self.follower_sessions.wake(state.slot());
-        self.complete_parked(now, id, moved, out);
+        self.follower_sessions.wake(slot);
+        self.complete_parked(now, slot, moved, out);
         if short {
-            self.fail_uncommitted(now, id, InDoubt::IsrShrank, out);
+            self.with_produces(now, out, |produces, cx, partitions| {
+                if let Some(state) = partitions.get_mut(slot) {
+                    produces.fail_parked(cx, state, Acks::All, InDoubt::IsrShrank);
+                }
+            });
         }
     }
 
@@ -288,7 +294,7 @@ impl Shard {
         }
         self.commands.finish_effect(command, id, result);
         self.roles_changed = true;
-        self.complete_parked(now, id, true, out);
+        self.complete_parked(now, &id, true, out);
         self.commands.report_if_done(command, out);
     }
 }

@@ -76,6 +76,24 @@ impl Authority<'_> {
                 .topic(at.topic)
                 .is_some_and(|topic| topic.settings.unclean)
     }
+
+    /// Whether records that now satisfy `acks` must not be acknowledged, although this node was the leader when it
+    /// appended them.
+    ///
+    /// The session can expire during a slow sync, and the new leader may never have had the records. Records on the
+    /// whole ISR survive any clean election.
+    #[inline]
+    pub(super) fn is_ack_unsafe(&self, state: &Partition, acks: Acks) -> bool {
+        if !self.is_session_expired() || canary::has(Canary::AckPastSession) {
+            return false;
+        }
+        let at = state.id();
+        state.leader().is_some_and(|leader| match acks {
+            Acks::None => false,
+            Acks::Leader => self.may_be_deposed(at, leader),
+            Acks::All => self.may_be_deposed_uncleanly(at, leader),
+        })
+    }
 }
 
 impl Shard {
@@ -115,22 +133,5 @@ impl Shard {
 
     pub(super) fn may_be_deposed(&self, now: Now, at: PartitionId, leader: &Leader) -> bool {
         self.authority(now).may_be_deposed(at, leader)
-    }
-
-    /// Whether records that now satisfy `acks` must not be acknowledged, although this node was the leader when it
-    /// appended them.
-    ///
-    /// The session can expire during a slow sync, and the new leader may never have had the records. Records on the
-    /// whole ISR survive any clean election.
-    pub(super) fn is_ack_unsafe(&self, now: Now, at: PartitionId, acks: Acks) -> bool {
-        if !self.is_session_expired(now) || canary::has(Canary::AckPastSession) {
-            return false;
-        }
-        let leader = self.partitions.get(&at).and_then(Partition::leader);
-        leader.is_some_and(|leader| match acks {
-            Acks::None => false,
-            Acks::Leader => self.may_be_deposed(now, at, leader),
-            Acks::All => self.authority(now).may_be_deposed_uncleanly(at, leader),
-        })
     }
 }

@@ -37,6 +37,7 @@ impl Shard {
         if self.run_state == RunState::Draining
             && self.tasks.len() == 0
             && self.fetches.is_empty()
+            && self.produces.is_idle()
             && self.frontend.is_idle()
         {
             self.run_state = RunState::Stopping;

@@ -45,7 +45,7 @@ impl Shard {
         self.stats.clock_step_seconds.set(step_ms / 1000);
         self.stats.groups.set(self.groups.group_count() as u64);
         (self.stats.open_transactions).set(self.transactions.open_transactions() as u64);
-        self.producer_memory.measure(&self.store);
+        self.produces.memory().measure(&self.store);
         if self.id.0 == 0 {
             let security = self.metadata.security().map_or(0, SecurityState::weight);
             self.budgets.security.observe(security);

@@ -4,7 +4,7 @@ use ringfence_engine::compaction::Horizon;
 use ringfence_engine::error::{CommandError, FenceReason};
 use ringfence_engine::stall::Wait;
 use ringfence_engine::store::StoreEvent;
-use ringfence_engine::types::{LeaderEpoch, Now, PartitionId};
+use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
 use super::follower_session::FollowerRead;
 use super::{Shard, epochs, repair};
@@ -16,12 +16,8 @@ use crate::core::in_doubt::InDoubt;
 /// The purpose of a pending store operation, looked up by its token.
 #[derive(Debug)]
 pub(super) enum StoreCall {
-    /// An append for a part of a produce task, with the leader epoch at admission.
-    Append {
-        task: u64,
-        part: u32,
-        epoch: LeaderEpoch,
-    },
+    /// A produced batch that waits for the validator, its gate or the store.
+    Append(super::produce::Append),
     /// A read of a fetch task's part.
     Read { task: u64, part: u32 },
     /// A read for a follower.
@@ -65,9 +61,15 @@ impl Shard {
                 token,
                 partition,
                 result,
-            } => {
-                self.on_appended(now, token, partition, result, out);
-            }
+            } => match self.store_calls.remove(token) {
+                Some(StoreCall::Append(append)) => {
+                    self.with_produces(now, out, |produces, cx, partitions| {
+                        produces.on_appended(cx, partitions, (append, partition), result);
+                    })
+                }
+                Some(StoreCall::FollowerAppend) => self.on_follower_append(now, partition, &result, out),
+                _ => {}
+            },
             StoreEvent::Read {
                 token,
                 partition,
@@ -88,13 +90,7 @@ impl Shard {
                 partition,
                 result,
             } => self.on_done(now, token, partition, result, out),
-            StoreEvent::Durable { partition, end } => {
-                if let Some(state) = self.partitions.get_mut(&partition) {
-                    let moved = state.leader_mut().is_some_and(|leader| leader.durable(end));
-                    self.complete_parked(now, partition, moved, out);
-                }
-                self.queue_fetch_ack(partition);
-            }
+            StoreEvent::Durable { partition, end } => self.on_durable(now, partition, end, out),
             // Responses read the log start when they are built, so only watches and followers need waking.
             StoreEvent::LogStart { partition, .. } => {
                 self.watches.touch(partition);
@@ -115,6 +111,20 @@ impl Shard {
                 self.stats.publish_stalls(&self.store, now.mono);
             }
         }
+    }
+
+    fn on_durable(&mut self, now: Now, id: PartitionId, end: Offset, out: &mut Outbox) {
+        let Some(state) = self.partitions.get_mut(&id) else {
+            return;
+        };
+        let slot = state.slot();
+        let Some(leader) = state.leader_mut() else {
+            return self.queue_fetch_ack(id);
+        };
+        let from = leader.durable_end();
+        let moved = leader.durable(end);
+        self.produces.on_synced(now, state, from, end);
+        self.complete_parked(now, slot, moved, out);
     }
 
     /// Dispatches the result of a store command.

@@ -1,23 +1,26 @@
 //! Starts the work on this shard's partitions, expires it and returns its result.
 
-use ringfence_engine::types::Now;
+use ringfence_engine::types::{Now, PartitionId};
 
 use super::Shard;
 use super::delete_records::DeleteRecordsTask;
 use super::fetch::FetchTask;
 use super::offsets::LookupTask;
-use super::produce::ProduceTask;
+use super::partitions::{Key, Partitions, Slot};
+use super::produce::{self, Batches, Change, Finished, ProduceTask, Produces};
 use super::repair::RepairTask;
+use super::session::Authority;
 use crate::core::call::CallRef;
 use crate::core::event::Outbox;
+use crate::core::in_doubt::InDoubt;
 use crate::core::message::Message;
+use crate::core::transaction::TransactionResponse;
 use crate::core::work::{Work, WorkDone, WorkKind, WorkResult, Writer};
-use crate::protocol::native::Isolation;
+use crate::protocol::native::{Acks, Isolation};
 
 /// The part of a request that runs on the shard that owns its partitions.
 #[derive(Debug)]
 pub(super) enum Task {
-    Produce(ProduceTask),
     Lookup(LookupTask),
     Repair(RepairTask),
     DeleteRecords(DeleteRecordsTask),
@@ -81,11 +84,128 @@ impl Shard {
 
     pub(super) fn on_deadline(&mut self, now: Now, key: u64, out: &mut Outbox) {
         match self.tasks.get_mut(key) {
-            Some(Task::Produce(_)) => self.produce_timed_out(now, key, out),
             Some(Task::DeleteRecords(_)) => self.finish_delete_records(now, key, out),
             Some(Task::Lookup(_)) => self.resume_lookups(now, key, out),
             // It waits only for the disk, which always completes.
             Some(Task::Repair(_)) | None => {}
+        }
+    }
+
+    pub(super) fn begin_produce(&mut self, now: Now, task: ProduceTask, batches: Batches, out: &mut Outbox) {
+        let mut intake = self.produces.begin(task, batches);
+        while let Some(gated) = self.with_produces(now, out, |it, cx, partitions| {
+            it.start(cx, partitions, &mut intake)
+        }) {
+            let (key, applicant) = *gated;
+            self.seek_admission(now, key, applicant, out);
+        }
+    }
+
+    /// Does one turn's slice of validation and appends the batches that passed.
+    pub(super) fn pump_validation(&mut self, now: Now, out: &mut Outbox) {
+        for outcome in self.produces.run_validator() {
+            if let Some(gated) = self.with_produces(now, out, |it, cx, partitions| {
+                it.on_validated(cx, partitions, outcome)
+            }) {
+                let (key, applicant) = *gated;
+                self.seek_admission(now, key, applicant, out);
+            }
+        }
+    }
+
+    /// Sends the acknowledgements that are due, and wakes parked fetches if the high watermark moved.
+    pub(super) fn complete_parked(
+        &mut self,
+        now: Now,
+        key: impl Key,
+        watermark_moved: bool,
+        out: &mut Outbox,
+    ) {
+        let Some(slot) = key.slot(&self.partitions) else {
+            return;
+        };
+        if watermark_moved {
+            self.publish_watermark(slot);
+        }
+        self.with_produces(now, out, |produces, cx, partitions| {
+            if let Some(state) = partitions.get_mut(slot) {
+                produces.release(cx, state);
+            }
+        });
+    }
+
+    /// Fails every parked batch of the partition.
+    pub(super) fn fail_parked(&mut self, now: Now, id: PartitionId, cause: InDoubt, out: &mut Outbox) {
+        self.with_produces(now, out, |produces, cx, partitions| {
+            if let Some(state) = partitions.get_mut(&id) {
+                produces.fail_parked(cx, state, Acks::Leader, cause);
+                produces.fail_parked(cx, state, Acks::All, cause);
+            }
+        });
+    }
+
+    /// Tells the store and the readers of a leader's new high watermark.
+    fn publish_watermark(&mut self, slot: Slot) {
+        if let Some(state) = self.partitions.get(slot)
+            && let (Some(leader), Some(log)) = (state.leader(), state.log())
+        {
+            self.watches.touch(state.id());
+            self.store.set_high_watermark_at(log, leader.high_watermark());
+            self.wake(slot);
+        }
+    }
+
+    /// Calls [`Produces`], then acts on its outputs.
+    #[inline]
+    pub(super) fn with_produces<T>(
+        &mut self,
+        now: Now,
+        out: &mut Outbox,
+        call: impl FnOnce(&mut Produces, &mut produce::Context<'_>, &mut Partitions) -> T,
+    ) -> T {
+        let mut cx = produce::Context {
+            now,
+            store: &mut self.store,
+            disk: &mut out.disk,
+            calls: &mut self.store_calls,
+            metadata: &self.metadata,
+            authority: Authority {
+                now,
+                session_expires_at: self.session_expires_at,
+                metadata: &self.metadata,
+                followers: &self.follower_sessions,
+            },
+            repairs: &self.replica_repairs,
+            admissions: &self.admissions,
+            stats: &self.stats,
+        };
+        let result = call(&mut self.produces, &mut cx, &mut self.partitions);
+        if self.produces.has_outputs() {
+            self.serve_produces(now, out);
+        }
+        result
+    }
+
+    fn serve_produces(&mut self, now: Now, out: &mut Outbox) {
+        while let Some((slot, change)) = self.produces.next_change() {
+            match change {
+                Change::LogGrew => self.follower_sessions.wake(slot),
+                Change::WatermarkMoved => self.publish_watermark(slot),
+                Change::AppendEnded => {
+                    if let Some(state) = self.partitions.get(slot) {
+                        self.fetch_when_idle(now, state.id());
+                    }
+                }
+            }
+        }
+        while let Some(Finished { task, results }) = self.produces.next_finished() {
+            if let Writer::Marker = task.writer {
+                let error = results.iter().find_map(|(_, result)| result.error);
+                let result = error.map_or(Ok(TransactionResponse::Done), |error| Err(error.into()));
+                self.respond_transaction(now, task.call, result, out);
+            } else {
+                self.finish(now, task.call, WorkResult::Produce(results), out);
+            }
         }
     }
 

@@ -8,9 +8,7 @@ use crate::core::invariants::{Checked, ensure};
 impl Partition {
     pub(in crate::core::shard) fn check_invariants(&self, log: &PartitionView) -> Checked {
         ensure(
-            [&self.parked_acks_one, &self.parked_acks_all]
-                .iter()
-                .all(|parked| parked.iter().is_sorted_by_key(|(end, ..)| *end)),
+            self.parked.is_ordered(),
             "parked batches are ordered by their end",
         )?;
         match (self.role, &self.leader, &self.follower) {
@@ -78,9 +76,7 @@ mod tests {
             following,
             |it| it.check_invariants(&log),
             &[
-                ("ordered", |it| {
-                    it.parked_acks_all = [(Offset(2), 0, 0), (Offset(1), 0, 0)].into();
-                }),
+                ("ordered", |it| it.parked.break_order()),
                 ("assigned epoch", |it| lead(it, 1, 10)),
                 ("never truncated", |it| lead(it, 2, 11)),
                 ("state of its role", |it| it.role = Role::Leading),

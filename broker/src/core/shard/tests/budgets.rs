@@ -72,7 +72,8 @@ fn a_partition_with_too_many_aborts_begins_no_transaction() {
     let (now, shard) = (rig.now(), rig.shard_mut(0));
     let results = [(0, 1), (0, 2), (1, 1)].map(|(index, producer_id)| {
         let request = append(at(topic, index), &transactional(producer_id, 0));
-        shard.producer_memory.admit(now, &shard.store, &request)
+        let log = shard.store.handle_of(request.partition).unwrap();
+        shard.produces.memory().admit(now, &shard.store, log, &request)
     });
     assert_eq!(results, [Err(StateKind::Aborted), Ok(()), Ok(())]);
 }

@@ -458,6 +458,7 @@ fn parked_fetches_cost_no_work_and_leave_nothing_behind() {
     let shard = rig.shard(0);
     assert!(shard.deadlines.is_empty() && shard.fetches.holds_nothing());
     assert_eq!((shard.tasks.len(), shard.store_calls.len()), (0, 0));
+    assert!(shard.produces.is_idle());
     assert!(shard.frontend.is_idle());
 }
 

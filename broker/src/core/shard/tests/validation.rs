@@ -25,11 +25,11 @@ fn a_highly_compressible_batch_keeps_its_place_and_lets_other_clients_pass() {
         rig.send(slow, &to(0, records));
     }
     rig.send(other, &to(1, zstd(1)));
-    while !rig.has_response(other) && !rig.shard(0).validator.is_idle() {
+    while !rig.has_response(other) && rig.shard(0).produces.is_validating() {
         rig.run(MS / 10);
     }
     assert_eq!(produced(rig.response(other)), [(None, Some(0))]);
-    assert!(!rig.shard(0).validator.is_idle());
+    assert!(rig.shard(0).produces.is_validating());
     assert_eq!(rig.shard(0).next_wake(), Some(0));
     rig.run(300 * MS);
     let responses: Vec<_> = rig.responses(slow).into_iter().flat_map(produced).collect();

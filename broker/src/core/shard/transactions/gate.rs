@@ -1,7 +1,7 @@
 //! Holds a producer's writes until it is admitted, and their acknowledgements until it is registered.
 
-use ringfence_engine::batch::BatchHeader;
-use ringfence_engine::types::{LeaderEpoch, Now, PartitionId};
+use ringfence_engine::transactions::Participant;
+use ringfence_engine::types::Now;
 use ringfence_engine::validation::Validated;
 
 use super::Purpose;
@@ -9,7 +9,8 @@ use crate::core::coordinator::Ticket;
 use crate::core::event::Outbox;
 use crate::core::group::GroupCall;
 use crate::core::shard::Shard;
-use crate::core::transaction::{Applicant, Participation, TransactionRequest, Verdict};
+use crate::core::shard::produce::PartRef;
+use crate::core::transaction::{Admissions, Applicant, Participation, TransactionRequest, Verdict};
 use crate::protocol::group_error::GroupError;
 use crate::protocol::native::transaction::AdmissionRequest;
 
@@ -27,7 +28,7 @@ pub(in crate::core::shard) enum GatedWrite {
 /// A write whose acknowledgement waits for its registration.
 #[derive(Debug)]
 pub(in crate::core::shard) enum HeldWrite {
-    Batch { task: u64, part: u32 },
+    Batch(PartRef),
     Offsets(Ticket),
 }
 
@@ -40,30 +41,23 @@ fn for_group(error: GroupError) -> GroupError {
     }
 }
 
-impl Shard {
-    /// Checks a batch that is not transactional against its producer's transactions. It would survive their abort.
-    pub(in crate::core::shard) fn check_outside_transaction(
-        &self,
-        at: PartitionId,
-        leader_epoch: LeaderEpoch,
-        header: &BatchHeader,
-    ) -> Result<(), GroupError> {
-        if !header.has_producer() {
-            return Ok(());
-        }
-        if let Some(known) = self.store.participant(at, header.producer_id) {
-            GroupError::INVALID_PRODUCER_EPOCH.unless(header.producer_epoch >= known.epoch)?;
-            INSIDE_TRANSACTION.unless(known.open_since.is_none())?;
-        }
-        // The transaction's first batch may still wait in the store.
-        let key = Participation {
-            partition: at,
-            leader_epoch,
-            producer_id: header.producer_id,
-        };
-        INSIDE_TRANSACTION.unless(!self.admissions.is_open(key))
+/// Checks a batch that is not transactional against its producer's transactions. It would survive their abort.
+#[inline]
+pub(in crate::core::shard) fn check_outside_transaction(
+    admissions: &Admissions<GatedWrite>,
+    key: Participation,
+    producer_epoch: i16,
+    known: Option<&Participant>,
+) -> Result<(), GroupError> {
+    if let Some(known) = known {
+        GroupError::INVALID_PRODUCER_EPOCH.unless(producer_epoch >= known.epoch)?;
+        INSIDE_TRANSACTION.unless(known.open_since.is_none())?;
     }
+    // The transaction's first batch may still wait in the store.
+    INSIDE_TRANSACTION.unless(!admissions.is_open(key))
+}
 
+impl Shard {
     pub(in crate::core::shard) fn seek_admission(
         &mut self,
         now: Now,
@@ -112,7 +106,9 @@ impl Shard {
     ) {
         match (write, result) {
             (GatedWrite::Batch(token, batch), _) => {
-                self.on_admission(now, key, token, result.map(|()| *batch), out);
+                self.with_produces(now, out, |produces, cx, partitions| {
+                    produces.on_admission(cx, partitions, (token, key.partition), result.map(|()| &*batch));
+                });
             }
             (GatedWrite::Offsets(ticket, _), Err(error)) => {
                 self.respond_group(now, ticket, Err(for_group(error)), out);
@@ -136,7 +132,10 @@ impl Shard {
         out: &mut Outbox,
     ) {
         let held = match *write {
-            GatedWrite::Batch(token, _) => self.hold_acknowledgement(token),
+            GatedWrite::Batch(token, _) => self
+                .produces
+                .await_registration(&self.store_calls, token)
+                .map(HeldWrite::Batch),
             GatedWrite::Offsets(ticket, _) => {
                 self.held_commits.hold(ticket);
                 Some(HeldWrite::Offsets(ticket))
@@ -156,8 +155,10 @@ impl Shard {
         out: &mut Outbox,
     ) {
         match *write {
-            HeldWrite::Batch { task, part } => {
-                self.release_acknowledgement(now, (task, part), is_registered, out);
+            HeldWrite::Batch(part) => {
+                self.with_produces(now, out, |produces, _, _| {
+                    produces.on_registration(part, is_registered)
+                });
             }
             HeldWrite::Offsets(ticket) => {
                 if let Some(result) = self.held_commits.on_registration(ticket, is_registered) {

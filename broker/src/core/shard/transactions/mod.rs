@@ -16,7 +16,7 @@ use crate::core::transaction::{
 };
 use crate::protocol::group_error::GroupError;
 use crate::settings::TRANSACTIONS_TOPIC;
-pub(super) use gate::{GatedWrite, HeldWrite};
+pub(super) use gate::{GatedWrite, HeldWrite, check_outside_transaction};
 
 /// The purpose of a call that this shard has made.
 #[derive(Debug)]

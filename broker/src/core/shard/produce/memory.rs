@@ -1,7 +1,7 @@
 //! Charges the producers and aborted transactions of a shard's replicas, and admits the batches that would add to them.
 
-use ringfence_engine::batch::{self, BatchHeader};
-use ringfence_engine::store::{AppendRequest, ProducerCounts, Store};
+use ringfence_engine::batch;
+use ringfence_engine::store::{AppendRequest, LogHandle, ProducerCounts, Store};
 use ringfence_engine::types::{Now, PartitionId};
 
 use crate::core::budget::{Budgets, Charge, Owner};
@@ -17,13 +17,13 @@ fn producer_bytes(counts: ProducerCounts) -> usize {
 }
 
 #[derive(Debug)]
-pub(super) struct ProducerMemory {
+pub(in crate::core::shard) struct ProducerMemory {
     producers: Charge,
     aborted: Charge,
 }
 
 impl ProducerMemory {
-    pub(super) fn new(budgets: &Budgets, store: &Store) -> ProducerMemory {
+    pub(in crate::core::shard) fn new(budgets: &Budgets, store: &Store) -> ProducerMemory {
         let mut memory = ProducerMemory {
             producers: Charge::new(&budgets.producers),
             aborted: Charge::new(&budgets.aborted),
@@ -35,27 +35,32 @@ impl ProducerMemory {
     }
 
     /// Catches up with replication, markers, expiry and deletions.
-    pub(super) fn measure(&mut self, store: &Store) {
+    pub(in crate::core::shard) fn measure(&mut self, store: &Store) {
         let counts = store.total_producer_counts();
         self.producers.set(producer_bytes(counts));
         self.aborted.set(counts.aborted * ABORTED_BYTES);
     }
 
     /// Checks a client's batch. The error is the kind of state that has no room.
-    pub(super) fn admit(
+    #[inline]
+    pub(in crate::core::shard) fn admit(
         &mut self,
         now: Now,
         store: &Store,
+        log: LogHandle,
         request: &AppendRequest,
     ) -> Result<(), StateKind> {
-        let Some(header) = batch::peek(&request.batch).filter(BatchHeader::has_producer) else {
+        let Some((id, _)) = batch::peek_producer(&request.batch) else {
             return Ok(());
         };
-        let (at, id) = (request.partition, header.producer_id);
-        if header.is_transactional() && !self.admits_transaction(now, store, at, id) {
+        let at = request.partition;
+        if !self.aborted.budget().has_room(ABORTED_BYTES)
+            && super::is_transactional(&request.batch)
+            && !self.admits_transaction(now, store, at, id)
+        {
             return Err(StateKind::Aborted);
         }
-        if store.producer(at, id).is_none() {
+        if store.producer_at(log, id).is_none() {
             let owner = Owner::Existing(producer_bytes(store.producer_counts(at)));
             if !self.producers.budget().admits(now, owner, PRODUCER_BYTES) {
                 return Err(StateKind::Producers);
@@ -65,13 +70,12 @@ impl ProducerMemory {
         Ok(())
     }
 
-    /// An abort cannot be refused, so the first batch of a transaction is.
+    /// An abort cannot be refused, so when memory is short the first batch of a transaction is.
     fn admits_transaction(&self, now: Now, store: &Store, at: PartitionId, id: i64) -> bool {
         let budget = self.aborted.budget();
-        if budget.has_room(ABORTED_BYTES)
-            || store
-                .participant(at, id)
-                .is_some_and(|it| it.open_since.is_some())
+        if store
+            .participant(at, id)
+            .is_some_and(|it| it.open_since.is_some())
         {
             return true;
         }
