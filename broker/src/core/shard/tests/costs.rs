@@ -8,7 +8,7 @@ use ringfence_engine::types::TopicId;
 
 use super::meter::measure;
 use super::replicas::{Nodes, partition};
-use super::rig::{Client, Rig, SentRequest, at, batch};
+use super::rig::{Client, Rig, SentRequest, at, batch, batch_of};
 use crate::core::work::{WorkKind, WorkResult};
 use crate::protocol::kafka::Api;
 use crate::protocol::kafka::records::{
@@ -125,6 +125,7 @@ workloads![
     small_produce_with_a_hop,
     produce_of_16_kb,
     produce_to_100_partitions,
+    idempotent_produce_to_100_partitions,
     tail_fetch,
     replicated_append,
 ];
@@ -155,6 +156,19 @@ fn produce_of_16_kb() {
 fn produce_to_100_partitions() {
     let (mut bench, records) = (Bench::new(1, 100), batch(100));
     assert_cost(248.0, CLIENTS, || bench.produce(0..100, &records));
+}
+
+/// The clients would all send the same sequence, so there is only one.
+fn idempotent_produce_to_100_partitions() {
+    let (mut bench, mut sequence) = (Bench::new(1, 100), 0);
+    bench.clients.truncate(1);
+    assert_cost(248.0, CLIENTS, || {
+        for _ in 0..CLIENTS {
+            bench.produce(0..100, &batch_of(100, Some((7, sequence))));
+            sequence += 1;
+        }
+    });
+    assert_eq!(bench.rig.stats(0).produced_duplicates.get(), 0);
 }
 
 fn small_produce_with_a_hop() {
