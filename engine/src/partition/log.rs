@@ -29,7 +29,10 @@ use crate::partition::segment::{FileState, IndexState, Segment, SegmentState};
 use crate::partition::settings::LogSettings;
 use crate::partition::snapshot::Entry;
 pub use crate::types::LogNo;
-use crate::types::{LeaderEpoch, Now, Offset, PartitionId, Pos};
+use crate::types::{LeaderEpoch, Now, Offset, PartitionId, Pos, staggered};
+
+/// Segments of at least this size roll slightly early, so that evenly loaded partitions do not roll together.
+const STAGGERED_SEGMENT_BYTES: u64 = 256 << 20;
 
 /// Whether the segments below the active one are known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -552,7 +555,14 @@ impl Log {
             base: active.base,
         };
         let old = active.first_append_ms > 0 && time.age(active.first_append_ms) >= self.settings.segment_ms;
-        end.0 > self.settings.segment_bytes || !key.fits(end, next) || old
+        end.0 > self.roll_bytes() || !key.fits(end, next) || old
+    }
+
+    fn roll_bytes(&self) -> u64 {
+        match self.settings.segment_bytes {
+            bytes @ STAGGERED_SEGMENT_BYTES.. => staggered(bytes, bytes / 256, self.id.index),
+            bytes => bytes,
+        }
     }
 
     /// Whether all of its records have been deleted, and nothing else is changing it.
@@ -812,6 +822,31 @@ impl Log {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn large_segments_of_a_topic_roll_apart_and_within_their_limit() {
+        let settings = LogSettings {
+            segment_bytes: 1 << 30,
+            ..LogSettings::default()
+        };
+        let mut sizes = Vec::from_iter((0..100).map(|index| {
+            let id = PartitionId {
+                index,
+                ..PartitionId::default()
+            };
+            Log::new(
+                id,
+                "",
+                settings.clone(),
+                EpochTable::default(),
+                ProducerTable::new(4),
+            )
+            .roll_bytes()
+        }));
+        sizes.sort_unstable();
+        assert!(sizes[0] > 1020 << 20 && sizes[99] <= 1 << 30);
+        assert!(sizes.windows(2).all(|pair| pair[1] - pair[0] > 16 << 10));
+    }
 
     /// Three segments: 100 records in 1000 bytes, 10 in 4000, and the active one, which is empty.
     #[test]

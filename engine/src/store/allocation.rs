@@ -47,26 +47,6 @@ pub(crate) struct Allocator {
 }
 
 impl Allocator {
-    /// Allocates the next step of a busy segment before it is needed.
-    #[inline]
-    pub(crate) fn allocate_ahead(&self, now: Now, no: LogNo, log: &mut Log, ops: &mut Ops, out: &mut Outbox) {
-        let active = log.active();
-        let left = active.allocated.0.saturating_sub(active.end().0);
-        let margin = staggered(log.place_step / 2, log.place_step / 4, no.0);
-        if left >= margin || active.allocating.is_some() || log.state != LogState::Open {
-            return;
-        }
-        let (base, from) = (active.base, active.allocated);
-        let to = step_to(from, from.plus(log.place_step), log.settings.segment_bytes);
-        if from.0 < log.settings.segment_bytes
-            && from < to
-            && let Some(op) = extend(now, log, base, from, to)
-        {
-            out.ops
-                .push((ops.id(Pending::Allocate { log: no, base, to }), op));
-        }
-    }
-
     /// Records a failure to get a directory, a file or space. The log allocates nothing for a while.
     pub(super) fn back_off(&mut self, now: Now, no: LogNo, log: &mut Log, error: DiskError) {
         log.place_retry_at = now.after_ms(RETRY_MS);
@@ -125,6 +105,26 @@ pub(super) fn need(log: &Log, base: Offset, may_open: bool, is_probe: bool) -> N
             };
             room_need(segment, waiting, log.place_step, log.settings.segment_bytes)
         }
+    }
+}
+
+/// Allocates the next step of a busy segment before it is needed.
+#[inline]
+pub(super) fn allocate_ahead(now: Now, no: LogNo, log: &mut Log, ops: &mut Ops, out: &mut Outbox) {
+    let active = log.active();
+    let left = active.allocated.0.saturating_sub(active.end().0);
+    let margin = staggered(log.place_step / 2, log.place_step / 4, no.0);
+    if left >= margin || active.allocating.is_some() || log.state != LogState::Open {
+        return;
+    }
+    let (base, from) = (active.base, active.allocated);
+    let to = step_to(from, from.plus(log.place_step), log.settings.segment_bytes);
+    if from.0 < log.settings.segment_bytes
+        && from < to
+        && let Some(op) = extend(now, log, base, from, to)
+    {
+        out.ops
+            .push((ops.id(Pending::Allocate { log: no, base, to }), op));
     }
 }
 

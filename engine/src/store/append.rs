@@ -23,6 +23,7 @@ use crate::limits::{BLOCK, MAX_BATCH_BYTES};
 use crate::partition::log::{Log, LogState};
 use crate::partition::requests::{AppendRequest, Appended};
 use crate::partition::segment::FileState;
+use crate::store::allocation::allocate_ahead;
 use crate::store::validation::{Checked, Validated};
 use crate::store::writeback::Usage;
 use crate::store::{LogHandle, Outbox, Store, StoreEvent};
@@ -378,7 +379,7 @@ impl Store {
         let (batch, memory) = log.push_batch(&header, &head, bytes, self.write_back.has_memory_to_spare());
         log.record_append(&header, bytes, time.stamp());
         log.is_catching_up = !request.is_awaited;
-        self.allocator.allocate_ahead(now, no, log, &mut self.ops, out);
+        allocate_ahead(now, no, log, &mut self.ops, out);
 
         let dirty = bytes.len() as u64;
         self.write_back.add(Usage { dirty, memory });

@@ -19,7 +19,7 @@ pub(in crate::settings) const TOPIC_KEYS: &[TopicKey] = &[
         "Partition size above which the oldest segments are deleted; -1 is unlimited.",
         field!(settings.retention_bytes, limit, agreed = 2)),
     key("segment.bytes", Int, "1073741824",
-        "Size at which a segment rolls.",
+        "Size at which a segment rolls; up to 0.4% earlier from 256 MiB on.",
         field!(settings.segment_bytes, segment_bytes, agreed = 3)),
     key("segment.ms", Long, "604800000",
         "Age at which a segment rolls.",
