@@ -114,6 +114,8 @@ pub struct Checkpointer {
     began_at: u64,
     /// Monotonic deadline for the next checkpoint; set once there is new data.
     due_at: Option<u64>,
+    /// A high watermark has risen since the last checkpoint began.
+    pub(super) has_new_watermark: bool,
     /// A checkpoint was requested, regardless of the journal volume.
     wanted: bool,
     failed_until: u64,
@@ -161,6 +163,7 @@ impl Checkpointer {
             submitted: 0,
             began_at: 0,
             due_at: None,
+            has_new_watermark: false,
             wanted: false,
             failed_until: 0,
             sealed: Vec::new(),
@@ -303,7 +306,7 @@ impl Store {
     }
 
     fn checkpoint_due(&mut self, now: Now) -> bool {
-        let is_new = self.commit.volume() > self.checkpoint.began_at;
+        let is_new = self.commit.volume() > self.checkpoint.began_at || self.checkpoint.has_new_watermark;
         let due_at = self.checkpoint.due_at;
         let due_at = is_new.then(|| due_at.unwrap_or(now.mono + MAX_INTERVAL_NS));
         self.checkpoint.due_at = due_at;
@@ -333,6 +336,7 @@ impl Store {
         let lsn = self.commit.next_lsn();
         let checkpoint = &mut self.checkpoint;
         checkpoint.wanted = false;
+        checkpoint.has_new_watermark = false;
         checkpoint.began_at = self.commit.volume();
         checkpoint.due_at = None;
         checkpoint.carried = self.commit.carried();

@@ -431,8 +431,12 @@ impl Store {
     #[inline]
     pub fn set_high_watermark_at(&mut self, log: LogHandle, offset: Offset) {
         if let Some(log) = self.log_mut(log.0) {
-            log.high_watermark = log.high_watermark.max(offset.min(log.log_end()));
+            let before = log.high_watermark;
+            log.high_watermark = before.max(offset.min(log.log_end()));
             log.producers.transactions.settle(log.high_watermark);
+            if log.high_watermark > before {
+                self.checkpoint.has_new_watermark = true;
+            }
         }
     }
 

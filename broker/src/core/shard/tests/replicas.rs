@@ -932,3 +932,27 @@ fn assert_kept_until_the_loss_is_accepted(fails_first: bool) {
     nodes.send_metadata(2);
     nodes.run_until("it is deleted", |n| n.cuts(2, TruncationKind::Suspect) == 1);
 }
+
+#[test]
+fn a_high_watermark_that_rises_after_the_last_write_survives_a_crash() {
+    let mut nodes = Nodes::new(3);
+    nodes.lead(1, 1, &[1, 2, 3], &[1, 2]);
+    nodes.write(1, 10, 100);
+    nodes.run(300 * MS);
+    nodes.store(2).request_checkpoint();
+    nodes.run(300 * MS);
+    assert_eq!(
+        nodes.store(2).view(partition()).unwrap().high_watermark,
+        Offset(0)
+    );
+    nodes.lead(1, 1, &[1, 2], &[1, 2]);
+    nodes.run(1_000 * MS);
+    nodes.time += 60_000 * MS;
+    nodes.run(500 * MS);
+    nodes.lead(1, 2, &[1, 2], &[]);
+    nodes.restart(1, |disk| *disk = SimDisk::new(77, SimConfig::default()));
+    nodes.restart(2, |_| ());
+    nodes.run(500 * MS);
+    assert_eq!(nodes.stats(2).replicas_stopped.get(), 1);
+    assert_eq!(nodes.log_end(2), Offset(10));
+}
