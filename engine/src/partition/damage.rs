@@ -127,8 +127,24 @@ impl Log {
         all.any(|range| range.offsets.start < to.0 && from.0 < range.offsets.end)
     }
 
+    /// The ranges that recovery lost, and whose file is now missing too.
+    pub(crate) fn lost_in_missing_files(&self) -> impl Iterator<Item = &Damage> {
+        self.superseded_losses.iter().filter(|lost| {
+            self.damage_in(Offset(lost.offsets.start), Offset(lost.offsets.end))
+                .is_some_and(|damage| damage.cause == Cause::Missing)
+        })
+    }
+
+    /// The unrepaired ranges that recovery lost. The producer table lacks their batches.
+    pub(crate) fn lost_ranges(&self) -> impl Iterator<Item = &Damage> {
+        let lost = self.damage.iter().filter(|damage| damage.cause == Cause::Lost);
+        lost.chain(self.lost_in_missing_files())
+    }
+
     /// Records a damaged range. Returns whether it is new.
     pub fn add_damage(&mut self, mut damage: Damage) -> bool {
+        // Forget the repaired ones, which new damage would otherwise revive.
+        self.superseded_losses = self.lost_in_missing_files().cloned().collect();
         let list = match damage.cause {
             Cause::Unreadable => &mut self.unreadable,
             _ => &mut self.damage,
@@ -144,6 +160,9 @@ impl Log {
             let is_lost = |known: &Damage| known.cause == Cause::Lost && damage.contains(known);
             if damage.cause == Cause::Rotten && list.iter().any(is_lost) {
                 damage.cause = Cause::Lost;
+            } else if damage.cause == Cause::Missing {
+                self.superseded_losses
+                    .extend(list.iter().filter(|known| is_lost(known)).cloned());
             }
             list.retain(|known| !damage.contains(known));
             let at = list.partition_point(|known| known.offsets.start < damage.offsets.start);
@@ -199,6 +218,7 @@ impl Log {
     pub(crate) fn drop_damage_below(&mut self, start: Offset) {
         let left = |offsets: &Range<u64>| offsets.end > start.0;
         self.damage.retain(|damage| left(&damage.offsets));
+        self.superseded_losses.retain(|damage| left(&damage.offsets));
         // Rebuilding an index reads its whole segment, so a bad sector below the start still endangers the records
         // after it.
         let first = self.segment_at(start).map(|at| &self.segments[at]);
@@ -221,6 +241,7 @@ impl Log {
             !damage.offsets.is_empty()
         };
         self.damage.retain_mut(keeps);
+        self.superseded_losses.retain_mut(keeps);
         self.unreadable.retain_mut(keeps);
         let ends = |range: &mut GivenUp| {
             range.offsets.end = range.offsets.end.min(offset.0);

@@ -147,6 +147,8 @@ pub struct Log {
     pub fenced: Option<FenceReason>,
     /// Damaged ranges, which are not served. Sorted by first offset.
     pub damage: Vec<Damage>,
+    /// Lost ranges that a missing file has replaced in `damage`; see [`Log::lost_in_missing_files`].
+    pub(crate) superseded_losses: Vec<Damage>,
     /// Ranges whose last read failed with an I/O error.
     pub unreadable: Vec<Damage>,
     /// Ranges that the operator gave up, by first offset.
@@ -244,6 +246,7 @@ impl Log {
             producers,
             fenced: None,
             damage: Vec::new(),
+            superseded_losses: Vec::new(),
             unreadable: Vec::new(),
             given_up: Vec::new(),
             giving_up: Vec::new(),

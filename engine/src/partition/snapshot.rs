@@ -197,7 +197,9 @@ fn vouched_segments(log: &Log, open: &[&Segment]) -> Vec<Offset> {
 }
 
 fn encode_damage(log: &Log, out: &mut Vec<u8>) {
-    let kept: Vec<&Damage> = log.damage.iter().filter(|damage| damage.is_kept()).collect();
+    let mut kept: Vec<&Damage> = log.damage.iter().filter(|damage| damage.is_kept()).collect();
+    kept.extend(log.lost_in_missing_files());
+    kept.sort_by_key(|damage| damage.offsets.start);
     out.put_u32(kept.len() as u32);
     for damage in kept {
         out.put_u64(damage.offsets.start);

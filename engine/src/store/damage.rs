@@ -106,14 +106,15 @@ impl Store {
                 .and_then(|known| known.batches().last());
             let known_to = last.map_or(Offset(0), |batch| batch.end).max(log.log_start);
             let is_gap = move |damage: &&Damage| {
-                damage.cause == Cause::Lost
-                    && damage.offsets.end > known_to.0
-                    && log.given_up_at(Offset(damage.offsets.end - 1)).is_none()
+                damage.offsets.end > known_to.0 && log.given_up_at(Offset(damage.offsets.end - 1)).is_none()
             };
-            log.damage
-                .iter()
-                .filter(is_gap)
-                .map(|damage| damage.offsets.clone())
+            log.lost_ranges().filter(is_gap).map(move |lost| {
+                // A missing file is repaired as a whole.
+                let whole = log
+                    .damage_at(Offset(lost.offsets.start))
+                    .filter(|it| it.cause == Cause::Missing);
+                whole.unwrap_or(lost).offsets.clone()
+            })
         })
     }
 

@@ -137,7 +137,10 @@ impl Log {
                 self.invalidate_transactions();
             }
             let damage = self.damage_at(header.base_offset);
-            if damage.is_some_and(|damage| damage.cause == Cause::Lost || self.producers.lacks(&header)) {
+            let is_lost = self
+                .lost_ranges()
+                .any(|lost| lost.offsets.contains(&header.base_offset.0));
+            if is_lost || (damage.is_some() && self.producers.lacks(&header)) {
                 self.trusted_producers.retain(|base| *base <= header.base_offset);
                 self.producers.missed(&header, now.wall_ms);
                 if let Some(rebuild) = self.rebuild.as_mut() {

@@ -800,3 +800,31 @@ fn remembered_damage_does_not_hide_that_its_file_is_missing() {
         assert!(rig.read_all() == values, "{is_whole}");
     }
 }
+
+#[test]
+fn a_lost_range_stays_a_gap_when_its_file_disappears() {
+    let produced = |i: usize| batch_of(&small(i), 5, Some((i as i64, 0)));
+    let mut healthy = Rig::new();
+    (0..4).for_each(|i| healthy.append_batch(P, &produced(i)));
+    healthy.settle();
+    let log = batches(&mut healthy, 0);
+    for restarts in [false, true] {
+        let mut rig = lose_frames_of((0..4).map(produced), &[(1, "header")]);
+        let no = rig.store.find_no(P).expect("known");
+        rig.call(|store, _, out| store.roll(no, out));
+        rig.append_durably(&small(4));
+        rig.checkpoint();
+        rig = rig.reopen(|disk| unlink(disk, 0));
+        if restarts {
+            rig.survey(P);
+            rig = rig.reopen(|_| ());
+        }
+        rig.survey(P);
+        assert_eq!(rig.damaged(), [(0, 4, crate::damage::Cause::Missing)]);
+        assert_eq!(rig.store.sequence_gaps(P, 1).count(), 1, "{restarts}");
+        rig.restore_all(&log, 2);
+        assert_eq!(rig.store.sequence_gaps(P, 1).count(), 0);
+        rig.append_batch(P, &produced(1));
+        assert!(rig.appended().expect("a retry").duplicate, "{restarts}");
+    }
+}
