@@ -207,6 +207,10 @@ pub enum Mutant {
     ShutdownForgetsWatermarks,
     /// A restarted leader is verified and repaired only up to the high watermark of its last checkpoint.
     RepairEndsAtStaleWatermark,
+    /// A stopped follower resyncs once its leader has deleted the offsets at which the logs differ.
+    StopEndsAtLogStart,
+    /// A failed replica is deleted without a check that the leader has its last committed record.
+    ResyncSkipsComparison,
     /// The controller shrinks an ISR to one broker without a fresh heartbeat from it.
     ShrinksToSilentBroker,
     /// The controller adopts stored defaults only now and then, so a later change of a topic overtakes them.

@@ -120,6 +120,12 @@ impl AppendTimes {
 
 /// Appends the log's part of a snapshot's section.
 pub(crate) fn encode(log: &Log, out: &mut Vec<u8>) {
+    // A record without segments marks a stopped replica. Earlier releases replace it with the record that follows.
+    if log.is_stopped {
+        out.put(log.id.topic.0);
+        out.put_u32(log.id.index);
+        out.put_u32(0);
+    }
     let saved = &log.append_times;
     let unlisted = saved
         .0
@@ -147,16 +153,19 @@ pub(crate) fn encode(log: &Log, out: &mut Vec<u8>) {
 }
 
 /// Decodes the append times from a verified snapshot body; snapshots of earlier versions have none. Also returns the
-/// content of the compaction section, which follows.
+/// stopped replicas, and the content of the compaction section, which follows.
 pub(crate) fn decode<'a>(
     header: &SnapshotHeader,
     body: &'a [u8],
-) -> (HashMap<PartitionId, AppendTimes>, &'a [u8]) {
+) -> (HashMap<PartitionId, AppendTimes>, Vec<PartitionId>, &'a [u8]) {
     let section = (0..header.count).try_fold(body, |rest, _| rest.get(Reader::new(rest).u32()? as usize..));
     let mut reader = Reader::new(section.unwrap_or_default());
     let times = std::iter::from_fn(|| decode_partition(&mut reader));
-    let times = times.take_while(|(id, _)| *id != SECTION).collect();
-    (times, reader.rest())
+    let (marks, times): (Vec<_>, Vec<_>) = times
+        .take_while(|(id, _)| *id != SECTION)
+        .partition(|(_, times)| times.0.is_empty());
+    let stopped = marks.into_iter().map(|(id, _)| id).collect();
+    (times.into_iter().collect(), stopped, reader.rest())
 }
 
 fn decode_partition(reader: &mut Reader<'_>) -> Option<(PartitionId, AppendTimes)> {

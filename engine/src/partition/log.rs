@@ -118,6 +118,8 @@ pub struct Log {
     pub(crate) is_catching_up: bool,
     /// No limit applies to the size of its batches.
     pub(crate) takes_any_batch: bool,
+    /// See [`crate::store::Store::set_stopped`].
+    pub(crate) is_stopped: bool,
     pub(crate) append_times: AppendTimes,
     pub(crate) compaction: Compaction,
     /// The truncation under way removes everything.
@@ -230,6 +232,7 @@ impl Log {
             segments: VecDeque::from([Segment::empty(id, Offset(0))]),
             is_catching_up: false,
             takes_any_batch: false,
+            is_stopped: false,
             append_times: AppendTimes::default(),
             compaction: Compaction::default(),
             is_clearing: false,

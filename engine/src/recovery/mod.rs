@@ -247,6 +247,7 @@ pub(crate) struct Snapshots {
     pub(crate) entries: Vec<Entry>,
     pub(crate) append_times: HashMap<PartitionId, AppendTimes>,
     pub(crate) compaction: HashMap<PartitionId, Progress>,
+    pub(crate) stopped: Vec<PartitionId>,
     pub(crate) older_used: bool,
 }
 
@@ -268,6 +269,7 @@ fn open_snapshots(files: &mut Files<'_>, cfg: &StoreConfig) -> Result<Snapshots,
         entries: Vec::new(),
         append_times: HashMap::new(),
         compaction: HashMap::new(),
+        stopped: Vec::new(),
         older_used: false,
     };
     let mut headers = Vec::new();
@@ -303,7 +305,8 @@ fn open_snapshots(files: &mut Files<'_>, cfg: &StoreConfig) -> Result<Snapshots,
                 snapshots.term = header.term;
                 snapshots.keep = lsns.get(at + 1).copied().unwrap_or(header.lsn).min(header.lsn);
                 snapshots.entries = entries;
-                let (times, compaction) = append_times::decode(&header, &body);
+                let (times, stopped, compaction) = append_times::decode(&header, &body);
+                snapshots.stopped = stopped;
                 (snapshots.append_times, snapshots.compaction) = (times, Progress::decode_all(compaction));
                 return Ok(snapshots);
             }

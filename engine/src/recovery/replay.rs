@@ -757,6 +757,7 @@ impl State {
             .into_iter()
             .map(|entry| {
                 let mut log = Log::restored(&entry);
+                log.is_stopped = snapshots.stopped.contains(&entry.id);
                 log.append_times = snapshots.append_times.get(&entry.id).cloned().unwrap_or_default();
                 log.restore_append_times();
                 log.compaction.progress = snapshots.compaction.get(&entry.id).cloned().unwrap_or_default();

@@ -440,6 +440,22 @@ impl Store {
         }
     }
 
+    /// Notes whether this replica has committed records that its leader lacks. A change requests a checkpoint, which
+    /// stores it together with the high watermark.
+    pub fn set_stopped(&mut self, partition: PartitionId, is_stopped: bool) {
+        let log = self.find_no(partition).and_then(|no| self.log_mut(no));
+        if log.is_some_and(|log| std::mem::replace(&mut log.is_stopped, is_stopped) != is_stopped) {
+            self.request_checkpoint();
+        }
+    }
+
+    /// The value of [`Store::set_stopped`].
+    #[must_use]
+    pub fn has_stopped(&self, partition: PartitionId) -> bool {
+        let log = self.find_no(partition).and_then(|no| self.log(no));
+        log.is_some_and(|log| log.is_stopped)
+    }
+
     /// Notes that the producer's open transaction is sure to get a commit marker, so that reads need not wait for that.
     pub fn set_decided(&mut self, partition: PartitionId, producer_id: i64) {
         if let Some(log) = self.find_no(partition).and_then(|no| self.log_mut(no)) {

@@ -182,6 +182,12 @@ impl Follower {
         }
     }
 
+    /// The last committed offset in the local log `own`, unless there is none or its loss is accepted.
+    pub(crate) fn last_protected(&self, own: &PartitionView) -> Option<Offset> {
+        let end = self.high_watermark.min(own.log_end);
+        (own.log_start < end && !self.may_lose_committed()).then(|| Offset(end.0 - 1))
+    }
+
     fn resume_if_allowed(&mut self) {
         if self.stage == Stage::Stopped && self.may_lose_committed() {
             self.enter(Stage::Ready);

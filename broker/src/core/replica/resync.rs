@@ -5,6 +5,8 @@
 //! replica first reads those records from the leader. That makes the leader find its damage and repair it. The leader's
 //! cache could hide damage from those reads, so the first one makes the leader scrub its log.
 //!
+//! Whatever the size of the ISR, the leader must first show that it has the replica's [`LastCommitted`] record.
+//!
 //! A failed replica does not fetch, so no leader learns its offset while it waits.
 
 use std::collections::BTreeMap;
@@ -17,6 +19,7 @@ use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
 use crate::canary::Mutant;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::replica::failed::is_replaceable;
+use crate::core::replica::safety_stop::{Evidence, LastCommitted};
 use crate::protocol::error::WireError;
 use crate::protocol::native::FetchedPartition;
 
@@ -50,6 +53,7 @@ struct Verification {
     due: u64,
     has_failed: bool,
     is_scrubbed: bool,
+    has_last_committed: bool,
 }
 
 #[derive(Debug, Default)]
@@ -57,6 +61,7 @@ struct Deferred {
     commands: Vec<u64>,
     /// A deletion arrives before the metadata that caused it.
     has_metadata: bool,
+    last_committed: Option<LastCommitted>,
     verification: Option<Verification>,
 }
 
@@ -78,6 +83,13 @@ impl ResyncGuard {
     pub(crate) fn on_metadata(&mut self, topic: TopicId) {
         let of_topic = self.deferred.iter_mut().filter(|(id, _)| id.topic == topic);
         of_topic.for_each(|(_, deferred)| deferred.has_metadata = true);
+    }
+
+    /// Sets the record that the leader must have before the deletion.
+    pub(crate) fn protect(&mut self, id: PartitionId, last: Option<LastCommitted>) {
+        if let Some(deferred) = self.deferred.get_mut(&id) {
+            deferred.last_committed = last.filter(|_| !Mutant::ResyncSkipsComparison.is_on());
+        }
     }
 
     pub(crate) fn partitions(&self) -> Vec<PartitionId> {
@@ -102,17 +114,31 @@ impl ResyncGuard {
         step
     }
 
-    /// Handles the response to a [`ResyncStep::Read`].
-    pub(crate) fn on_response(&mut self, now: Now, from: u32, part: &FetchedPartition<BufSlice>) {
-        let deferred = self.deferred.get_mut(&part.partition);
-        let verification = deferred.and_then(|deferred| deferred.verification.as_mut());
-        let Some(verification) = verification.filter(|it| it.leader == from) else {
-            return;
-        };
+    /// Handles the response to a [`ResyncStep::Read`]. Returns the result if it was for the last committed record.
+    pub(crate) fn on_response(
+        &mut self,
+        now: Now,
+        from: u32,
+        part: &FetchedPartition<BufSlice>,
+    ) -> Option<Evidence> {
+        let deferred = self.deferred.get_mut(&part.partition)?;
+        let verification = deferred.verification.as_mut().filter(|it| it.leader == from)?;
+        if let Some(last) = deferred
+            .last_committed
+            .filter(|_| !verification.has_last_committed)
+        {
+            let evidence = last.compare(part);
+            match evidence {
+                Evidence::Matches => (verification.has_last_committed, verification.due) = (true, 0),
+                Evidence::Inconclusive => verification.due = now.after_ms(BACKOFF_MS),
+                Evidence::Lacks => verification.due = now.after_ms(REQUEST_TIMEOUT_MS),
+            }
+            return Some(evidence);
+        }
         if let Some(next) = verified_end(part, verification.next) {
             (verification.next, verification.due) = (next, 0);
             verification.is_scrubbed = true;
-            return;
+            return None;
         }
         verification.due = now.after_ms(BACKOFF_MS);
         if part.error == Some(WireError::DamagedRange)
@@ -123,6 +149,7 @@ impl ResyncGuard {
                 "keeping a failed replica until its leader has repaired damaged records"
             );
         }
+        None
     }
 }
 
@@ -154,9 +181,11 @@ impl Deferred {
             next: view.log_start,
             due: 0,
             has_failed: false,
+            has_last_committed: false,
             is_scrubbed: Mutant::ResyncTrustsLeaderCache.is_on(),
         }));
-        let is_needed = record.isr.len() < 2 && verification.next < view.log_end;
+        let unconfirmed = self.last_committed.filter(|_| !verification.has_last_committed);
+        let is_needed = unconfirmed.is_some() || (record.isr.len() < 2 && verification.next < view.log_end);
         if !is_needed || Mutant::ResyncTrustsLoneLeader.is_on() {
             return ResyncStep::Delete(std::mem::take(commands));
         }
@@ -166,8 +195,8 @@ impl Deferred {
         verification.due = now.after_ms(REQUEST_TIMEOUT_MS);
         ResyncStep::Read {
             leader,
-            offset: verification.next,
-            scrub_for: (!verification.is_scrubbed).then_some(view.epoch),
+            offset: unconfirmed.map_or(verification.next, |last| last.offset),
+            scrub_for: (unconfirmed.is_none() && !verification.is_scrubbed).then_some(view.epoch),
         }
     }
 }

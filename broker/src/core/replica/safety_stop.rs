@@ -7,7 +7,13 @@
 //! An unclean election is such a decision. The partition's record stays marked as unclean until every replica has caught
 //! up, so that a replica that returns in a later epoch does not stop.
 
+use ringfence_engine::batch;
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::{LeaderEpoch, Offset};
+
 use crate::core::metadata::records::PartitionRecord;
+use crate::protocol::error::WireError;
+use crate::protocol::native::FetchedPartition;
 use crate::settings::{Durability, TopicSettings};
 
 /// Whether a topic has chosen availability over its committed records.
@@ -24,4 +30,52 @@ pub(crate) fn stays_unclean(before: &PartitionRecord, settings: &TopicSettings) 
 pub(crate) fn inherits_unclean(before: &PartitionRecord, after: &PartitionRecord) -> bool {
     let was_candidate = |node| before.isr.contains(&node) || before.eligible.contains(&node);
     before.unclean && before.leader_epoch < after.leader_epoch && after.leader.is_none_or(was_candidate)
+}
+
+/// The last committed record of a failed replica. A leader that has it also has the records before it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct LastCommitted {
+    pub(crate) offset: Offset,
+    /// The epoch of the record, if it is known.
+    pub(crate) epoch: Option<LeaderEpoch>,
+    /// The partition's current epoch.
+    pub(crate) leader_epoch: LeaderEpoch,
+    /// A leader has lacked it before, so only the record itself counts as a match.
+    pub(crate) has_stopped: bool,
+}
+
+/// What a read from the leader shows about a [`LastCommitted`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Evidence {
+    Matches,
+    Lacks,
+    /// The read must be repeated.
+    Inconclusive,
+}
+
+impl LastCommitted {
+    pub(crate) fn compare(self, response: &FetchedPartition<BufSlice>) -> Evidence {
+        let not_comparable = if self.has_stopped {
+            Evidence::Lacks
+        } else {
+            Evidence::Matches
+        };
+        if response.error == Some(WireError::OffsetOutOfRange) {
+            let is_leader = response.epoch == Some(self.leader_epoch);
+            return match response.log_start.zip(response.log_end) {
+                Some((_, end)) if end <= self.offset && is_leader => Evidence::Lacks,
+                Some((start, _)) if start <= self.offset => Evidence::Inconclusive,
+                // Leaders of earlier releases do not send both offsets.
+                _ => not_comparable,
+            };
+        }
+        let first = response.records.first().and_then(|piece| batch::peek(piece));
+        match first.filter(|it| (it.base_offset..it.next_offset()).contains(&self.offset)) {
+            None => Evidence::Inconclusive,
+            Some(header) if self.epoch.is_none() || header.is_given_up() => not_comparable,
+            Some(header) if header.leader_epoch == self.epoch => Evidence::Matches,
+            Some(header) if header.count == 0 => not_comparable,
+            Some(_) => Evidence::Lacks,
+        }
+    }
 }

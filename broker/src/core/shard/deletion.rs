@@ -1,9 +1,10 @@
 //! Deletes replicas: those of deleted topics, reassigned ones, and failed ones for a resync.
 
 use ringfence_engine::error::CommandError;
-use ringfence_engine::types::{Now, Offset, PartitionId, TopicId};
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::{Now, PartitionId, TopicId};
 
-use super::partition::{Partition, Role};
+use super::partition::Role;
 use super::partitions::Slot;
 use super::replica_fetcher::LinkId;
 use super::replica_repair::Piece;
@@ -12,6 +13,8 @@ use crate::canary::Mutant;
 use crate::core::event::Outbox;
 use crate::core::in_doubt::InDoubt;
 use crate::core::replica::resync::ResyncStep;
+use crate::core::replica::safety_stop::{Evidence, LastCommitted};
+use crate::protocol::native::FetchedPartition;
 
 /// One control command's deletion of one replica.
 #[derive(Debug, Clone, Copy)]
@@ -62,30 +65,52 @@ impl Shard {
         }
     }
 
+    /// The record that the leader must have before a failed replica is deleted.
+    fn last_committed(&self, id: PartitionId) -> Option<LastCommitted> {
+        let follower = self.partitions.get(&id)?.follower()?;
+        let offset = follower.last_protected(&self.store.view(id)?)?;
+        // The start of an epoch may have been lost with the records.
+        let is_lost = self
+            .store
+            .losses(id)
+            .iter()
+            .any(|loss| loss.offsets.contains(&offset.0));
+        Some(LastCommitted {
+            offset,
+            epoch: self.store.epoch_at(id, offset).filter(|_| !is_lost),
+            leader_epoch: follower.epoch(),
+            has_stopped: self.store.has_stopped(id),
+        })
+    }
+
     /// A failed replica does not fetch, so only its reads before a resync show that the leader lacks committed records.
-    pub(super) fn keep_if_leader_is_short(&mut self, from: u32, id: PartitionId, leader_end: Option<Offset>) {
-        let (Some(state), Some(end)) = (self.partitions.get_mut(&id), leader_end) else {
-            return;
-        };
-        let is_short = state.follower().is_some_and(|it| {
-            it.leader() == Some(from) && end < it.high_watermark() && !it.may_lose_committed()
-        });
-        if is_short && !std::mem::replace(&mut state.has_stopped, true) {
+    pub(super) fn on_verification_read(
+        &mut self,
+        now: Now,
+        from: u32,
+        part: &FetchedPartition<BufSlice>,
+        out: &mut Outbox,
+    ) {
+        let id = part.partition;
+        if self.resync_guard.on_response(now, from, part) == Some(Evidence::Lacks)
+            && !self.store.has_stopped(id)
+        {
             tracing::error!(
                 partition = %id, leader = from,
                 "the leader lacks committed records; keeping a failed replica, see 'A replica has stopped' in docs/troubleshooting.md"
             );
+            self.stats.replicas_stopped.add(1);
+            self.store.set_stopped(id, true);
         }
+        self.review_resync(now, id, out);
     }
 
     pub(super) fn review_resync(&mut self, now: Now, id: PartitionId, out: &mut Outbox) {
         let me = self.metadata.node().node.0;
         let topic = self.metadata.topic(id.topic);
         let record = topic.and_then(|topic| topic.partitions.get(id.index as usize));
-        let is_assigned = record.is_some_and(|record| record.replicas.contains(&me));
-        if is_assigned && self.partitions.get(&id).is_some_and(Partition::must_keep_log) {
-            return;
-        }
+        let last = self.last_committed(id);
+        self.resync_guard.protect(id, last);
         match self.resync_guard.poll(now, (id, me), record, self.store.view(id)) {
             ResyncStep::Wait => {}
             ResyncStep::Read {

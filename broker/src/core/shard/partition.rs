@@ -54,8 +54,6 @@ pub(super) struct Partition {
     pub(super) failed: bool,
     /// The last truncation failed because the log was unreadable at the truncation point.
     pub(super) truncation_unreadable: bool,
-    /// The follower has stopped, and no leader's log has matched its own since.
-    pub(super) has_stopped: bool,
     /// The log start last reported to the leader.
     pub(super) last_report: LastReport,
     /// The backoff after the next rejected fetch.
@@ -77,7 +75,6 @@ impl Partition {
             pending: 0,
             failed: false,
             truncation_unreadable: false,
-            has_stopped: false,
             last_report: LastReport::default(),
             backoff_ms: MIN_BACKOFF_MS,
             parked: Parked::default(),
@@ -125,11 +122,6 @@ impl Partition {
         self.leader.as_mut()
     }
 
-    /// Whether the log may hold committed records that the leader lacks, and nobody has accepted their loss.
-    pub(super) fn must_keep_log(&self) -> bool {
-        self.has_stopped && self.follower.as_ref().is_some_and(|it| !it.may_lose_committed())
-    }
-
     /// Moves to another role.
     pub(super) fn enter(&mut self, role: Role) {
         let legal = matches!(
@@ -167,7 +159,6 @@ impl Partition {
         self.enter(Role::Leading);
         self.leader = Some(leader);
         self.follower = None;
-        self.has_stopped = false;
     }
 
     /// Becomes a follower, possibly without a leader.

@@ -728,11 +728,7 @@ impl Shard {
             }
             Response::Fetch(fetched) if link_id.lane == LinkId::VERIFICATION_LANE => {
                 for part in &fetched.partitions {
-                    // With records, this field may carry a compaction horizon.
-                    let leader_end = part.error.and(part.log_end);
-                    self.keep_if_leader_is_short(link_id.node, part.partition, leader_end);
-                    self.resync_guard.on_response(now, link_id.node, part);
-                    self.review_resync(now, part.partition, out);
+                    self.on_verification_read(now, link_id.node, part, out);
                 }
                 true
             }

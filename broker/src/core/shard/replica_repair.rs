@@ -599,6 +599,7 @@ impl Shard {
     ) {
         let response = match result {
             Err(error @ WireError::OffsetOutOfRange) => FetchedPartition {
+                epoch: self.leading(partition, None).ok().map(Partition::assigned_epoch),
                 high_watermark: self.repair_limit(partition),
                 log_start: self.store.view(partition).map(|view| view.log_start),
                 log_end: self.store.view(partition).map(|view| view.log_end),

@@ -283,6 +283,7 @@ impl Shard {
                     };
                     let leader = Leader::new(epoch, view.log_end, view.durable_end, &topic.settings);
                     state.lead(leader.with_replicas(now.mono, me, record, known));
+                    self.store.set_stopped(id, false);
                     self.unstable_isrs.insert(id);
                 }
                 // The command fails now, but a retry opens the partition when space is available.

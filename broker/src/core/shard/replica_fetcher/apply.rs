@@ -83,8 +83,10 @@ impl Shard {
         if step == Step::Take && oldest.is_some_and(|epoch| epoch < view.epoch) {
             step = Step::Cut(view.log_end);
         }
+        let epoch = follower.epoch();
+        step = self.review_stop(step, &part);
         if step == Step::Take && !part.records.is_empty() {
-            let (epoch, source) = (follower.epoch(), horizon::of_leader(&part));
+            let source = horizon::of_leader(&part);
             if self.must_resync(now, id, source, out) {
                 return;
             }
@@ -93,6 +95,32 @@ impl Shard {
             }
         }
         self.apply_step(now, from, step, part, out);
+    }
+
+    /// The last committed offset of a replica that has stopped, in any epoch or run, and that waits for an operator.
+    fn stopped_at(&self, id: PartitionId) -> Option<Offset> {
+        let follower = self.partitions.get(&id)?.follower()?;
+        let waits = self.store.has_stopped(id) && !follower.is_in_sync() && !follower.is_eligible();
+        follower.last_protected(&self.store.view(id)?).filter(|_| waits)
+    }
+
+    /// Ends or renews an earlier stop. A leader that has deleted the offsets cannot show that it ever had the records.
+    fn review_stop(&mut self, step: Step, part: &FetchedPartition<BufSlice>) -> Step {
+        let id = part.partition;
+        if !self.store.has_stopped(id) || matches!(step, Step::Again | Step::Rest) {
+            return step;
+        }
+        if self
+            .stopped_at(id)
+            .is_some_and(|last| part.log_start > Some(last))
+            && !Mutant::StopEndsAtLogStart.is_on()
+        {
+            return Step::Stop;
+        }
+        if step == Step::Take {
+            self.store.set_stopped(id, false);
+        }
+        step
     }
 
     /// Also wakes the consumers that read from this follower.
@@ -145,7 +173,8 @@ impl Shard {
             Err(reason) => reason,
             Ok(()) => return false,
         };
-        if !follower.may_truncate_further() || !matches!(follower.stage(), Stage::Ready | Stage::Asking(_)) {
+        let must_keep = !follower.may_truncate_further() || self.stopped_at(id).is_some();
+        if must_keep || !matches!(follower.stage(), Stage::Ready | Stage::Asking(_)) {
             out.messages.extend(leave_eligible_request(id, follower));
             self.fetch_later(now, id);
             return true;
@@ -186,9 +215,6 @@ impl Shard {
         let (Some(view), Some(state)) = (self.store.view(id), self.partitions.get_mut(&id)) else {
             return;
         };
-        if matches!(step, Step::Take | Step::Stop) {
-            state.has_stopped = step == Step::Stop;
-        }
         if step != Step::Take {
             state.last_report.invalidate();
         }
@@ -270,8 +296,7 @@ impl Shard {
                 );
                 self.stats.replicas_stopped.add(1);
                 follower.stop(&part);
-                // The high watermark must survive a crash, or the follower would truncate after it.
-                self.store.request_checkpoint();
+                self.store.set_stopped(id, true);
             }
         }
     }

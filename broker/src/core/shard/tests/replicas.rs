@@ -886,16 +886,19 @@ fn idempotent_writes_wait_while_a_replica_that_is_down_may_have_lost_batches() {
 
 #[test]
 fn a_failed_replica_with_records_that_its_leader_lacks_is_not_resynced() {
-    [false, true]
-        .into_iter()
-        .for_each(assert_kept_until_the_loss_is_accepted);
+    assert_kept_until_the_loss_is_accepted(false, &[1], 0);
+    for isr in [&[1][..], &[1, 3]] {
+        for written in [0, 8] {
+            assert_kept_until_the_loss_is_accepted(true, isr, written);
+        }
+    }
 }
 
-/// With `fails_first`, the replica never fetches from the new leader.
-fn assert_kept_until_the_loss_is_accepted(fails_first: bool) {
+/// With `fails_first`, the replica never fetches from the new leader, which has `written` other records.
+fn assert_kept_until_the_loss_is_accepted(fails_first: bool, isr: &[u32], written: usize) {
     use ringfence_engine::io::sim::{Fault, FaultKind, OpKind, When};
     use ringfence_engine::io::{DiskError, FileClass};
-    let mut nodes = Nodes::new(2);
+    let mut nodes = Nodes::new(3);
     nodes.lead(1, 1, &[1, 2], &[1, 2]);
     // A checkpoint, as at the stop, is the first to write to the segment.
     let fails = Fault::new(FaultKind::Error(DiskError::Io(5)), When::Nth(0));
@@ -915,6 +918,7 @@ fn assert_kept_until_the_loss_is_accepted(fails_first: bool) {
     nodes.send_metadata(2);
     nodes.run_until("it fails", |n| n.store(2).fenced_partitions().count() == 1);
     assert_eq!(nodes.stats(2).replicas_stopped.get(), u64::from(!fails_first));
+    nodes.write(1, written, 1_000);
     let (token, topic) = (2, partition().topic);
     nodes.command(
         2,
@@ -925,9 +929,10 @@ fn assert_kept_until_the_loss_is_accepted(fails_first: bool) {
             forget: false,
         },
     );
-    nodes.lead(1, 3, &[1], &[1, 2]);
+    nodes.lead(1, 3, isr, &[1, 2, 3]);
     nodes.run(2_000 * MS);
-    assert_eq!(nodes.cuts(2, TruncationKind::Suspect), 0);
+    assert_eq!(nodes.cuts(2, TruncationKind::Suspect), 0, "the replica is gone");
+    assert_eq!(nodes.stats(2).replicas_stopped.get(), 1, "{isr:?}, {written}");
     nodes.settings.push(("unclean.leader.election.enable", "true"));
     nodes.send_metadata(2);
     nodes.run_until("it is deleted", |n| n.cuts(2, TruncationKind::Suspect) == 1);
@@ -955,4 +960,59 @@ fn a_high_watermark_that_rises_after_the_last_write_survives_a_crash() {
     nodes.run(500 * MS);
     assert_eq!(nodes.stats(2).replicas_stopped.get(), 1);
     assert_eq!(nodes.log_end(2), Offset(10));
+}
+
+#[test]
+fn a_stop_outlasts_the_deletion_of_its_offsets_on_the_leader() {
+    for (start, restarts) in [(10, false), (15, false), (10, true), (15, true)] {
+        let mut nodes = Nodes::new(2);
+        nodes.lead(1, 1, &[1, 2], &[1, 2]);
+        nodes.write(1, 10, 100);
+        nodes.run(1_000 * MS);
+        let kept = nodes.log(2).unwrap();
+        nodes.lead(1, 2, &[1], &[]);
+        nodes.restart(1, |disk| *disk = SimDisk::new(77, SimConfig::default()));
+        nodes.send_metadata(2);
+        nodes.run_until("it stops", |n| n.stats(2).replicas_stopped.get() == 1);
+        nodes.write(1, 20, 100);
+        nodes.run(100 * MS);
+        let deletion = RecordDeletion {
+            partition: partition(),
+            before: Some(Offset(start)),
+        };
+        nodes.begin(1, WorkKind::DeleteRecords(vec![(0, deletion)]));
+        nodes.run(500 * MS);
+        assert_eq!(nodes.store(1).view(partition()).unwrap().log_start, Offset(start));
+        match restarts {
+            true => nodes.restart(2, |_| ()),
+            false => nodes.lead(1, 3, &[1], &[1, 2]),
+        }
+        nodes.run(500 * MS);
+        assert!(
+            nodes.log(2).unwrap() == kept,
+            "{start}, {restarts}: the records are gone"
+        );
+        nodes.settings.push(("unclean.leader.election.enable", "true"));
+        nodes.send_metadata(2);
+        nodes.run_until("it follows", |n| n.log_end(2) == Offset(20));
+        assert!(!nodes.store(2).has_stopped(partition()));
+    }
+}
+
+#[cfg(feature = "canary")]
+#[test]
+#[should_panic(expected = "the records are gone")]
+fn a_stop_that_ends_at_the_leaders_log_start_is_caught() {
+    use crate::canary::Mutant;
+    Mutant::set(Some(Mutant::StopEndsAtLogStart));
+    a_stop_outlasts_the_deletion_of_its_offsets_on_the_leader();
+}
+
+#[cfg(feature = "canary")]
+#[test]
+#[should_panic(expected = "the replica is gone")]
+fn a_resync_without_a_comparison_is_caught() {
+    use crate::canary::Mutant;
+    Mutant::set(Some(Mutant::ResyncSkipsComparison));
+    assert_kept_until_the_loss_is_accepted(true, &[1, 3], 8);
 }
