@@ -100,7 +100,7 @@ pub(super) fn text(found: &[(Named, Inspected)]) -> String {
         }
     }
     if damaged(found) > 0 {
-        text += "`ringfence repair TOPIC --partition P --skip-range FROM..TO` reports what is lost, and lets consumers skip it\n";
+        text += "`ringfence repair TOPIC --partition P --skip-range FROM..TO` reports what is lost, and lets consumers and followers skip it\n";
     }
     text
 }

@@ -345,3 +345,37 @@ fn a_repair_that_ends_at_a_stale_high_watermark_is_caught() {
     Mutant::set(Some(Mutant::RepairEndsAtStaleWatermark));
     a_leader_repairs_and_supplies_records_above_a_stale_high_watermark();
 }
+
+/// The leader may have acknowledged those records alone, so nothing skips them unasked.
+#[test]
+fn a_lost_tail_that_no_replica_has_blocks_followers_until_it_is_given_up() {
+    let mut nodes = Nodes::new(2);
+    nodes.lead(1, 1, &[1], &[1]);
+    nodes.write(1, 5, 5_000);
+    nodes.store(1).request_checkpoint();
+    nodes.run(500 * MS);
+    nodes.lead(1, 2, &[1, 2], &[]);
+    nodes.restart(1, |disk| lose_file(disk, 0));
+    nodes.send_metadata(2);
+    nodes.write(1, 1, 100);
+    nodes.run(3_000 * MS);
+    assert_eq!(
+        (nodes.log_end(2), nodes.damaged(1)),
+        (Offset(0), vec![0, 1, 2, 3, 4])
+    );
+    let command = RepairCommand {
+        partition: partition(),
+        kind: RepairKind::Range,
+        first: Offset(0),
+        next: Offset(5),
+        confirmed: true,
+    };
+    let result = nodes.work(1, WorkKind::Repair(vec![(0, command)]));
+    assert!(
+        matches!(&result, WorkResult::Repair(parts) if parts[0].1.done),
+        "{result:?}"
+    );
+    nodes.run_until("the next record is committed", |n| {
+        n.store(2).view(partition()).unwrap().high_watermark == Offset(6)
+    });
+}
