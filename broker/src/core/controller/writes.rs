@@ -21,7 +21,7 @@ use crate::core::metadata::records::{
 };
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::{Commit, MetadataError, Transaction, Version};
-use crate::core::replica::safety_stop::{inherits_unclean, stays_unclean};
+use crate::core::replica::safety_stop::stays_unclean;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{ElectionKind, ElectionResult, NodeId, Refusal, Response};
 use crate::protocol::timeline;
@@ -657,6 +657,9 @@ impl Controller {
             return;
         };
         stored.chunks[chunk as usize] = version;
+        // A record may only have inherited its mark, so the decision tells which elections are unclean.
+        let unclean = change.decisions.iter().filter(|(_, decision)| decision.unclean);
+        let unclean: Vec<PartitionId> = unclean.map(|(at, _)| *at).collect();
         self.decisions.extend(change.decisions);
         for occasion in change.elections {
             self.metrics.elections[occasion as usize] += 1;
@@ -680,7 +683,7 @@ impl Controller {
             }
             if old.leader_epoch != record.leader_epoch {
                 self.brokers.on_new_epoch(at);
-                log_election(&stored.topic.name, index, old, &record);
+                log_election(&stored.topic.name, index, &record, unclean.contains(&at));
             }
             self.preferred.track(self.stepped_at, at, &record);
             *old = record;
@@ -728,9 +731,9 @@ fn illegal_transition(record: &PartitionRecord, next: &PartitionRecord) -> Optio
     })
 }
 
-fn log_election(topic: &str, index: u32, old: &PartitionRecord, record: &PartitionRecord) {
+fn log_election(topic: &str, index: u32, record: &PartitionRecord, is_unclean: bool) {
     match record.leader {
-        Some(leader) if record.unclean && !inherits_unclean(old, record) => {
+        Some(leader) if is_unclean => {
             tracing::warn!(
                 topic,
                 index,
