@@ -26,10 +26,16 @@ pub(crate) fn stays_unclean(before: &PartitionRecord, settings: &TopicSettings) 
     before.unclean && before.isr.len() < before.replicas.len() && !accepts_loss(settings)
 }
 
-/// Whether `after` only inherits its mark, as far as the records show: a candidate of `before` leads a later epoch.
+/// Whether the records show that `after` only inherits its mark. In doubt, the election counts as unclean.
 pub(crate) fn inherits_unclean(before: &PartitionRecord, after: &PartitionRecord) -> bool {
-    let was_candidate = |node| before.isr.contains(&node) || before.eligible.contains(&node);
-    before.unclean && before.leader_epoch < after.leader_epoch && after.leader.is_none_or(was_candidate)
+    let is_clean = |node: u32| match before.leader {
+        Some(_) => before.isr.contains(&node) || before.eligible.contains(&node),
+        // An unclean election can choose an unverified candidate, but it leaves no other.
+        None => {
+            after.partition_epoch == before.partition_epoch + 1 && after.isr.len() + after.eligible.len() > 1
+        }
+    };
+    before.unclean && before.leader_epoch < after.leader_epoch && after.leader.is_none_or(is_clean)
 }
 
 /// The last committed record of a failed replica. A leader that has it also has the records before it.
@@ -77,5 +83,27 @@ impl LastCommitted {
             Some(header) if header.count == 0 => not_comparable,
             Some(_) => Evidence::Lacks,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_inherited_mark_does_not_hide_a_second_unclean_election() {
+        let record = |epoch: u32, isr: &[u32], eligible: &[u32]| PartitionRecord {
+            leader: isr.first().copied(),
+            partition_epoch: epoch,
+            isr: isr.to_vec(),
+            eligible: eligible.to_vec(),
+            unclean: true,
+            ..PartitionRecord::single(1, LeaderEpoch(epoch))
+        };
+        let offline = record(5, &[], &[1, 2]);
+        assert!(!inherits_unclean(&offline, &record(6, &[1], &[])));
+        // A replica that was no candidate has won a comparison.
+        assert!(inherits_unclean(&offline, &record(6, &[3], &[1, 2])));
+        assert!(inherits_unclean(&record(5, &[1, 2], &[]), &record(6, &[2], &[])));
     }
 }
