@@ -8,7 +8,7 @@ use ringfence_engine::types::TopicId;
 
 use super::meter::measure;
 use super::replicas::{Nodes, partition};
-use super::rig::{Client, Rig, SentRequest, at, batch, batch_of};
+use super::rig::{Client, MS, Rig, SentRequest, at, batch, batch_of};
 use crate::core::work::{WorkKind, WorkResult};
 use crate::protocol::kafka::Api;
 use crate::protocol::kafka::records::{
@@ -67,9 +67,10 @@ impl Bench {
         }
     }
 
-    /// Fetches the batch at `offset`, which must be the last of partition 0.
-    fn fetch(&mut self, offset: i64, bytes: usize) {
-        let part = FetchTopicPartition {
+    /// Fetches the batch at `offset`, which must be the last of each partition.
+    fn fetch(&mut self, partitions: std::ops::Range<i32>, offset: i64, bytes: usize) {
+        let part = |index| FetchTopicPartition {
+            index,
             offset,
             max_bytes: 1 << 20,
             ..FetchTopicPartition::default()
@@ -80,14 +81,19 @@ impl Bench {
             max_bytes: 50 << 20,
             topics: vec![FetchTopic {
                 id: self.topic,
-                partitions: vec![part],
+                partitions: partitions.clone().map(part).collect(),
                 ..FetchTopic::default()
             }],
             ..FetchRequest::default()
         };
         for response in self.round::<FetchResponse>(Api::Fetch, 16, &request) {
-            let pieces = &response.topics[0].partitions[0].records.0;
-            assert_eq!(pieces.iter().map(|piece| piece.len()).sum::<usize>(), bytes);
+            assert_eq!(response.topics[0].partitions.len(), partitions.len());
+            for part in &response.topics[0].partitions {
+                assert_eq!(
+                    part.records.0.iter().map(|piece| piece.len()).sum::<usize>(),
+                    bytes
+                );
+            }
         }
     }
 }
@@ -127,7 +133,9 @@ workloads![
     produce_to_100_partitions,
     idempotent_produce_to_100_partitions,
     tail_fetch,
+    fetch_of_100_partitions,
     replicated_append,
+    replicated_append_to_100_partitions,
 ];
 
 /// Runs the workload that the argument names, or lists them all.
@@ -184,7 +192,17 @@ fn small_produce_with_a_hop() {
 fn tail_fetch() {
     let (mut bench, records) = (Bench::new(1, 1), batch(100));
     bench.produce(0..1, &records);
-    assert_cost(18.5, CLIENTS, || bench.fetch(CLIENTS as i64 - 1, records.len()));
+    assert_cost(18.5, CLIENTS, || {
+        bench.fetch(0..1, CLIENTS as i64 - 1, records.len())
+    });
+}
+
+fn fetch_of_100_partitions() {
+    let (mut bench, records) = (Bench::new(1, 100), batch(100));
+    bench.produce(0..100, &records);
+    assert_cost(1_000.0, CLIENTS, || {
+        bench.fetch(0..100, CLIENTS as i64 - 1, records.len())
+    });
 }
 
 /// One batch at a time on three nodes, from the partition's owner on.
@@ -201,4 +219,29 @@ fn replicated_append() {
         let result = nodes.work(1, WorkKind::Produce { acks, batches });
         assert!(matches!(result, WorkResult::Produce(parts) if parts[0].1.error.is_none()));
     });
+}
+
+fn replicated_append_to_100_partitions() {
+    let (mut nodes, records) = (Nodes::new(3), batch(100));
+    nodes.partitions = 100;
+    nodes.lead(1, 1, &[1, 2, 3], &[1, 2, 3]);
+    nodes.run(500 * MS);
+    let round = || {
+        let batch = |index| ProduceBatch {
+            partition: at(partition().topic, index),
+            epoch: None,
+            records: records.clone(),
+        };
+        let (acks, batches) = (Acks::All, (0..100).map(|index| (index, batch(index))).collect());
+        nodes.begin(1, WorkKind::Produce { acks, batches });
+        // The first round creates the files, which can take longer than `Nodes::work` waits.
+        let result = (0..10_000).find_map(|_| {
+            nodes.run(MS / 10);
+            nodes.response()
+        });
+        assert!(
+            matches!(result, Some(WorkResult::Produce(parts)) if parts.iter().all(|part| part.1.error.is_none()))
+        );
+    };
+    assert_cost(10_000.0, 1, round);
 }

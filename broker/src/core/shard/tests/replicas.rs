@@ -62,6 +62,8 @@ pub(super) struct Nodes {
     time: u64,
     record: PartitionRecord,
     pub(super) settings: Vec<(&'static str, &'static str)>,
+    /// The number of partitions, which share `record`.
+    pub(super) partitions: usize,
     results: Vec<WorkResult>,
 }
 
@@ -94,6 +96,7 @@ impl Nodes {
                 ("segment.bytes", "60000"),
                 ("retention.ms", "-1"),
             ],
+            partitions: 1,
             results: Vec::new(),
         };
         all.catch_up();
@@ -148,7 +151,7 @@ impl Nodes {
     pub(super) fn send_metadata(&mut self, node: u32) {
         let mut topic = topic(1, 1, &self.settings);
         let record = self.record.clone();
-        Arc::get_mut(&mut topic).expect("nobody else has it").partitions = vec![record];
+        Arc::get_mut(&mut topic).expect("nobody else has it").partitions = vec![record; self.partitions];
         let topics = ControlCommand::Topics {
             token: 1,
             epoch: LeaderEpoch(0),
