@@ -9,7 +9,7 @@ use crate::partition::compaction::{CompactionPolicy, Horizon};
 use crate::partition::log::Log;
 use crate::partition::segment::{FileState, Segment};
 use crate::store::writeback::Usage;
-use crate::store::{Outbox, Pending, Store};
+use crate::store::{LogHandle, Outbox, Pending, Store};
 use crate::types::{LeaderEpoch, LogNo, Now, Offset, PartitionId};
 
 /// Why a follower must [clear](Store::clear) its log before it copies more.
@@ -55,8 +55,17 @@ impl Store {
     /// How far compaction has changed a partition.
     #[must_use]
     pub fn horizon(&self, partition: PartitionId) -> Horizon {
-        let log = self.find(partition);
-        log.map(|log| log.compaction.progress.horizon())
+        self.handle_of(partition)
+            .map(|log| self.horizon_at(log))
+            .unwrap_or_default()
+    }
+
+    /// [`Store::horizon`] by handle.
+    #[inline]
+    #[must_use]
+    pub fn horizon_at(&self, log: LogHandle) -> Horizon {
+        self.served(log)
+            .map(|log| log.compaction.progress.horizon())
             .unwrap_or_default()
     }
 
@@ -78,7 +87,22 @@ impl Store {
         epoch: LeaderEpoch,
         source: Horizon,
     ) -> Result<(), MustResync> {
-        let Ok(log) = self.find(partition) else {
+        self.handle_of(partition)
+            .map_or(Ok(()), |log| self.check_source_at(log, epoch, source))
+    }
+
+    /// [`Store::check_source`] by handle.
+    ///
+    /// # Errors
+    /// The reason for a full resync.
+    #[inline]
+    pub fn check_source_at(
+        &self,
+        log: LogHandle,
+        epoch: LeaderEpoch,
+        source: Horizon,
+    ) -> Result<(), MustResync> {
+        let Some(log) = self.served(log) else {
             return Ok(());
         };
         let (progress, offsets) = (&log.compaction.progress, log.log_start..log.log_end());

@@ -57,7 +57,14 @@ impl Store {
     /// The log start that survives a power cut; [`PartitionView::log_start`] may be ahead of it.
     #[must_use]
     pub fn durable_log_start(&self, partition: PartitionId) -> Option<Offset> {
-        Some(self.find(partition).ok()?.durable_start)
+        self.durable_log_start_at(self.handle_of(partition)?)
+    }
+
+    /// [`Store::durable_log_start`] by handle.
+    #[inline]
+    #[must_use]
+    pub fn durable_log_start_at(&self, log: LogHandle) -> Option<Offset> {
+        Some(self.served(log)?.durable_start)
     }
 
     /// Returns the log's largest leader epoch at or below `epoch` and its exclusive end offset, as in Kafka's

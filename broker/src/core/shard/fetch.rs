@@ -290,7 +290,9 @@ impl Shard {
             }
             Some(StoreCall::OwnCopy) => return self.on_own_copy(now, partition, result, out),
             Some(StoreCall::Read { task, part }) => (task, part),
-            Some(StoreCall::FollowerRead(read)) => return self.on_follower_read(now, token, read, result),
+            Some(StoreCall::FollowerRead(read)) => {
+                return self.on_follower_read(now, token, read, result, out);
+            }
             Some(StoreCall::Neighbour(place)) => return self.on_neighbour(now, place, result, out),
             _ => return,
         };

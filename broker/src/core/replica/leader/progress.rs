@@ -247,6 +247,12 @@ impl Leader {
         }
     }
 
+    /// Whether the follower's last fetch has shown that it accepts this epoch.
+    pub(crate) fn has_accepted(&self, follower_id: FollowerIdentity) -> bool {
+        let progress = self.followers.get(&follower_id.node);
+        progress.is_some_and(|progress| progress.acceptance != Acceptance::Missing)
+    }
+
     pub(crate) fn follower_id(&self, node: u32) -> Option<FollowerIdentity> {
         Some(self.followers.get(&node)?.follower_id)
     }

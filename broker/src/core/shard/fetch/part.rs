@@ -22,8 +22,6 @@ pub(in crate::core::shard) struct FetchPart {
     /// The partition's slot, or `None` if the fetch is invalid or diverged.
     pub(crate) slot: Option<Slot>,
     pub(crate) next: Offset,
-    /// The follower's synced offset.
-    pub(crate) durable_end: Option<Offset>,
     pub(crate) max_bytes: usize,
     pub(crate) error: Option<WireError>,
     diverging: Option<(LeaderEpoch, Offset)>,
@@ -39,7 +37,6 @@ impl FetchPart {
             epoch: requested.epoch,
             slot: None,
             next: requested.offset,
-            durable_end: requested.durable_end,
             max_bytes: requested.max_bytes as usize,
             error: None,
             diverging: None,

@@ -942,6 +942,23 @@ fn assert_kept_until_the_loss_is_accepted(fails_first: bool, isr: &[u32], writte
 }
 
 #[test]
+fn followers_learn_the_high_watermark_of_an_idle_partition_within_a_millisecond() {
+    let mut nodes = Nodes::new(2);
+    nodes.lead(1, 1, &[1, 2], &[1, 2]);
+    let committed = |nodes: &mut Nodes, node| nodes.store(node).view(partition()).unwrap().high_watermark;
+    for end in (1..=3).map(Offset) {
+        nodes.write(1, 1, 100);
+        let is_committed = (0..1_000).any(|_| {
+            nodes.run(STEP);
+            committed(&mut nodes, 1) == end
+        });
+        assert!(is_committed);
+        nodes.run(MS + 2 * STEP);
+        assert_eq!(committed(&mut nodes, 2), end);
+    }
+}
+
+#[test]
 fn a_high_watermark_that_rises_after_the_last_write_survives_a_crash() {
     let mut nodes = Nodes::new(3);
     nodes.lead(1, 1, &[1, 2, 3], &[1, 2]);
