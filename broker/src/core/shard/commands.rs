@@ -92,7 +92,9 @@ impl Shard {
             ControlCommand::Dialed { node, shard, socket } if self.peers.is_dialing(node, shard) => {
                 self.peers.on_dialed(now, (node, shard), socket, out);
             }
-            ControlCommand::Dialed { node, shard, socket } => self.on_dialed(now, node, shard, socket, out),
+            ControlCommand::Dialed { node, shard, socket } => {
+                self.links.on_dialed(now, node, shard, socket, out)
+            }
             ControlCommand::ProducerIds(ids) => self.frontend.grant_producer_ids(Some(ids), out),
             ControlCommand::NoProducerIds => self.frontend.grant_producer_ids(None, out),
             ControlCommand::AdminResponse { call, response } => self.frontend.admin_done(call, *response),

@@ -189,6 +189,7 @@ impl Shard {
             return;
         }
         if result.is_ok() && self.still_exists(deletion, id) {
+            self.remove_from_fetchers(id);
             self.partitions.remove(&id);
         }
         self.commands.finish_effect(command, id, result);

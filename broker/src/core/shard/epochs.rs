@@ -82,9 +82,9 @@ impl Shard {
                 });
             }
             (EpochLookupWaiter::Diverged { from, response }, Ok(())) => {
-                self.on_fetched(now, from, *response, out);
+                self.on_fetched(now, &id, from, &response, out);
             }
-            (EpochLookupWaiter::NextFetch, Ok(())) => self.queue_fetch(id),
+            (EpochLookupWaiter::NextFetch, Ok(())) => self.queue_fetch(&id),
             // Retry later: the damage may be repaired by then.
             (EpochLookupWaiter::Diverged { .. } | EpochLookupWaiter::NextFetch, Err(_)) => {
                 self.fetch_later(now, id);

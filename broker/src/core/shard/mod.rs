@@ -204,6 +204,7 @@ impl Shard {
             session_expires_at: None,
             in_controlled_shutdown: false,
             metadata: MetadataCache::new(node),
+            links: Links::new(limits.replica_fetchers),
             limits,
             store,
             partitions: Partitions::default(),
@@ -212,7 +213,6 @@ impl Shard {
             store_calls: Table::default(),
             deadlines: BTreeSet::new(),
             follower_sessions,
-            links: Links::default(),
             replica_repairs: ReplicaRepairs::default(),
             resync_guard: ResyncGuard::default(),
             isr_check_at: 0,
@@ -386,7 +386,9 @@ impl Shard {
         if let NetEvent::Adopted { conn, tag } = event
             && let Some(link_id) = LinkId::of_tag(tag)
         {
-            return self.on_link(now, conn, link_id, out);
+            return self
+                .links
+                .on_adopted(now, conn, link_id, self.metadata.node(), out);
         }
         match event {
             NetEvent::Received { conn, data: [] } if self.links.has(conn) => {

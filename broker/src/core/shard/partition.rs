@@ -8,6 +8,7 @@ use ringfence_engine::types::{LeaderEpoch, PartitionId};
 
 use super::partitions::Slot;
 use super::produce::Parked;
+use super::replica_fetcher::Attachment;
 use crate::canary::Mutant;
 use crate::core::replica::follower::Follower;
 use crate::core::replica::leader::Leader;
@@ -54,6 +55,7 @@ pub(super) struct Partition {
     pub(super) failed: bool,
     /// The last truncation failed because the log was unreadable at the truncation point.
     pub(super) truncation_unreadable: bool,
+    pub(super) attachment: Attachment,
     /// The log start last reported to the leader.
     pub(super) last_report: LastReport,
     /// The backoff after the next rejected fetch.
@@ -75,6 +77,7 @@ impl Partition {
             pending: 0,
             failed: false,
             truncation_unreadable: false,
+            attachment: Attachment::default(),
             last_report: LastReport::default(),
             backoff_ms: MIN_BACKOFF_MS,
             parked: Parked::default(),

@@ -155,10 +155,10 @@ impl Shard {
                     if self.in_controlled_shutdown && !record.isr.contains(&me) {
                         // Controlled shutdown: stop fetching once out of the ISR, and ignore responses still in flight.
                         self.remove_from_fetchers(id);
-                        self.refetch(id);
+                        self.refetch(&id);
                     }
                 }
-                self.queue_fetch(id);
+                self.queue_fetch(&id);
                 return;
             }
             Some(_) => {}

@@ -119,7 +119,7 @@ impl Shard {
         };
         let slot = state.slot();
         let Some(leader) = state.leader_mut() else {
-            return self.queue_fetch_ack(id);
+            return self.links.queue_ack(&self.metadata, state);
         };
         let from = leader.durable_end();
         let moved = leader.durable(end);

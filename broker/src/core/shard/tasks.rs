@@ -191,11 +191,7 @@ impl Shard {
             match change {
                 Change::LogGrew => self.follower_sessions.wake(slot),
                 Change::WatermarkMoved => self.publish_watermark(slot),
-                Change::AppendEnded => {
-                    if let Some(state) = self.partitions.get(slot) {
-                        self.fetch_when_idle(now, state.id());
-                    }
-                }
+                Change::AppendEnded => self.fetch_when_idle(now, slot),
             }
         }
         while let Some(Finished { task, results }) = self.produces.next_finished() {

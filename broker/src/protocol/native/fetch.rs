@@ -5,7 +5,7 @@ use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 use super::CurrentLeader;
 use super::frame::Records;
 use super::produce::{TailSplitter, record_len};
-use super::wire::{DecodeError, NodeId, Reader, Wire, choice, layout};
+use super::wire::{DecodeError, NodeId, Reader, Wire, choice, layout, put_count};
 use crate::protocol::error::WireError;
 
 /// The bit of a consumer's `generation` by which it accepts sparse batches. Older brokers ignore the field.
@@ -160,7 +160,8 @@ impl<B: Records> FetchResponse<B> {
             diverging_end: read.diverging_end,
             len: record_len(read.records.iter().map(|piece| piece.len()).sum()),
         };
-        self.partitions.iter().map(head).collect::<Vec<_>>().put(out);
+        put_count::<FetchedHead>(self.partitions.len(), out);
+        self.partitions.iter().for_each(|read| head(read).put(out));
         self.leaders.put(out);
     }
 

@@ -156,14 +156,20 @@ impl Wire for String {
     }
 }
 
+/// Begins a list of `len` items, and reserves room for them.
+pub(super) fn put_count<T: Wire>(len: usize, out: &mut Vec<u8>) {
+    let count = u32::try_from(len).expect("a list in memory is bounded by the frame limit of 32 bits");
+    // One more count is likely to follow.
+    out.reserve(2 * size_of::<u32>() + len * T::MIN);
+    count.put(out);
+}
+
 /// `u32` count and the items.
 impl<T: Wire> Wire for Vec<T> {
     const MIN: usize = 4;
 
     fn put(&self, out: &mut Vec<u8>) {
-        let count =
-            u32::try_from(self.len()).expect("a list in memory is bounded by the frame limit of 32 bits");
-        count.put(out);
+        put_count::<T>(self.len(), out);
         self.iter().for_each(|item| item.put(out));
     }
 

@@ -1,12 +1,15 @@
 //! Applies a leader's fetch response to the follower's log: appends, truncations, the log start.
 
-use ringfence_engine::batch;
+use std::task::Poll;
+
+use ringfence_engine::batch::{self, BatchHeader};
 use ringfence_engine::compaction::{Horizon, MustResync};
 use ringfence_engine::epochs::EpochOf;
 use ringfence_engine::error::{AppendError, CommandError};
 use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::store::{Appended, Unread};
-use ringfence_engine::types::{Now, Offset, PartitionId};
+use ringfence_engine::store::{AppendRequest, Appended, LogHandle, Store, Unread};
+use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
+use ringfence_engine::validation::Checked;
 
 use super::STORE_ERROR_BACKOFF_MS;
 use crate::canary::Mutant;
@@ -17,6 +20,7 @@ use crate::core::replica::follower::{Follower, Stage, Step};
 use crate::core::replica::horizon;
 use crate::core::replica::log_start::is_copied_whole;
 use crate::core::shard::epochs::EpochLookupWaiter;
+use crate::core::shard::partitions::{Key, Slot};
 use crate::core::shard::{Shard, StoreCall};
 use crate::core::stats::TruncationKind;
 use crate::protocol::native::FetchedPartition;
@@ -41,60 +45,85 @@ fn leave_isr_request(partition: PartitionId, follower: &Follower) -> (Peer, Mess
     (Peer::Control, Message::ShardEvent(request))
 }
 
+/// Why a log needs a full resync, for example because the leader's compaction (`source`) has purged tombstones that this
+/// replica never fetched.
+#[inline]
+pub(super) fn resync_reason(
+    store: &Store,
+    log: LogHandle,
+    epoch: LeaderEpoch,
+    source: Horizon,
+) -> Option<MustResync> {
+    let reason = store.check_source_at(log, epoch, source).err()?;
+    (reason != MustResync::MissedTombstones || !Mutant::FollowerMissesTombstones.is_on()).then_some(reason)
+}
+
+/// A partition of a response, resolved to the local replica.
+struct Fetched<'a> {
+    part: &'a FetchedPartition<BufSlice>,
+    slot: Slot,
+    log: LogHandle,
+    /// The header of the first batch.
+    first: Option<BatchHeader>,
+}
+
 impl Shard {
     pub(in crate::core::shard) fn on_fetched(
         &mut self,
         now: Now,
+        key: impl Key,
         from: u32,
-        part: FetchedPartition<BufSlice>,
+        part: &FetchedPartition<BufSlice>,
         out: &mut Outbox,
     ) {
-        let id = part.partition;
-        let Some(view) = self.store.view(id) else { return };
-        let store = &self.store;
-        let follower = self.partitions.get(&id).and_then(|state| state.follower());
-        let Some(follower) = follower.filter(|follower| {
-            follower.leader() == Some(from) && matches!(follower.stage(), Stage::Asking(_))
-        }) else {
+        let Some(state) = self.partitions.get(key) else {
             return;
         };
-        let own_end = part
-            .diverging_epoch
-            .map(|epoch| (epoch, store.end_offset_for(id, epoch)));
-        if let Some((epoch, Err(Unread))) = own_end {
-            let response = Box::new(part);
-            self.read_epochs(
-                now,
-                id,
-                EpochOf::End(epoch),
-                EpochLookupWaiter::Diverged { from, response },
-                out,
-            );
+        let (Some(log), Some(follower)) = (state.log(), state.follower()) else {
             return;
-        }
-        let own_end = own_end.and_then(|(_, end)| end.ok().flatten());
-        let mut step = follower.next_step(&part, &view, |_| own_end);
+        };
+        let is_awaited = follower.leader() == Some(from) && matches!(follower.stage(), Stage::Asking(_));
+        let Some(view) = self.store.view_at(log).filter(|_| is_awaited) else {
+            return;
+        };
+        let (id, epoch) = (part.partition, follower.epoch());
+        let own_end = match part
+            .diverging_epoch
+            .map(|epoch| (epoch, self.store.end_offset_for(id, epoch)))
+        {
+            None => None,
+            Some((_, Ok(end))) => end,
+            Some((epoch, Err(Unread))) => {
+                let response = Box::new(part.clone());
+                let waiter = EpochLookupWaiter::Diverged { from, response };
+                self.read_epochs(now, id, EpochOf::End(epoch), waiter, out);
+                return;
+            }
+        };
+        let fetched = Fetched {
+            part,
+            slot: state.slot(),
+            log,
+            first: part.records.first().and_then(|piece| batch::peek(piece)),
+        };
+        let mut step = follower.next_step(part, &view, |_| own_end);
         // If the leader's records are older than the newest local epoch, that epoch is empty. Truncating at the log end
         // removes it.
-        let oldest = part
-            .records
-            .first()
-            .and_then(|piece| batch::peek(piece)?.leader_epoch);
+        let oldest = fetched.first.as_ref().and_then(|header| header.leader_epoch);
         if step == Step::Take && oldest.is_some_and(|epoch| epoch < view.epoch) {
             step = Step::Cut(view.log_end);
         }
-        let epoch = follower.epoch();
-        step = self.review_stop(step, &part);
+        step = self.review_stop(step, part);
         if step == Step::Take && !part.records.is_empty() {
-            let source = horizon::of_leader(&part);
-            if self.must_resync(now, id, source, out) {
-                return;
+            let source = horizon::of_leader(part);
+            if let Some(reason) = resync_reason(&self.store, log, epoch, source) {
+                return self.resync(now, id, reason, out);
             }
             if self.store.inherit_horizon(now, id, epoch, source).is_err() {
                 step = Step::Rest;
             }
         }
-        self.apply_step(now, from, step, part, out);
+        self.apply_step(now, from, step, &fetched, out);
     }
 
     /// The last committed offset of a replica that has stopped, in any epoch or run, and that waits for an operator.
@@ -123,14 +152,15 @@ impl Shard {
         step
     }
 
-    /// Also wakes the consumers that read from this follower.
-    fn set_follower_watermark(&mut self, id: PartitionId, high_watermark: Offset) {
-        self.store.set_high_watermark(id, high_watermark);
-        self.watches.touch(id);
-        if !self.fetches.is_empty()
-            && let Some(state) = self.partitions.get(&id)
+    /// Passes a follower's high watermark to the store, and wakes the consumers that read from it.
+    #[inline]
+    fn publish_follower_watermark(&mut self, key: impl Key) {
+        if let Some(state) = self.partitions.get(key)
+            && let (Some(follower), Some(log)) = (state.follower(), state.log())
         {
-            self.wake(state.slot());
+            self.store.set_high_watermark_at(log, follower.high_watermark());
+            self.watches.touch(state.id());
+            self.fetches.wake(state.slot());
         }
     }
 
@@ -150,34 +180,21 @@ impl Shard {
             && matches!(follower.stage(), Stage::Ready | Stage::Resting(_))
         {
             follower.on_leader_high_watermark(leader_high_watermark, view.log_end);
-            let high_watermark = follower.high_watermark();
-            self.set_follower_watermark(id, high_watermark);
+            self.publish_follower_watermark(&id);
         }
     }
 
-    /// Returns whether the log needs a full resync, for example because the leader's compaction (`source`) has purged
-    /// tombstones that this replica never fetched. If so, clears the log once no clean election can choose this replica.
-    pub(super) fn must_resync(
-        &mut self,
-        now: Now,
-        id: PartitionId,
-        source: Horizon,
-        out: &mut Outbox,
-    ) -> bool {
+    /// Clears the log once no clean election can choose this replica.
+    pub(super) fn resync(&mut self, now: Now, id: PartitionId, reason: MustResync, out: &mut Outbox) {
         let follower = self.partitions.get(&id).and_then(|state| state.follower());
         let (Some(follower), Some(view)) = (follower, self.store.view(id)) else {
-            return false;
-        };
-        let reason = match self.store.check_source(id, follower.epoch(), source) {
-            Err(MustResync::MissedTombstones) if Mutant::FollowerMissesTombstones.is_on() => return false,
-            Err(reason) => reason,
-            Ok(()) => return false,
+            return;
         };
         let must_keep = !follower.may_truncate_further() || self.stopped_at(id).is_some();
         if must_keep || !matches!(follower.stage(), Stage::Ready | Stage::Asking(_)) {
             out.messages.extend(leave_eligible_request(id, follower));
             self.fetch_later(now, id);
-            return true;
+            return;
         }
         let bytes = self.store.bytes_between(id, view.log_start, view.log_end);
         tracing::info!(partition = %id, from = view.log_end.0, to = view.log_start.0, bytes, cause = TruncationKind::BegunAnew.name(), "{reason}; truncating fully and resyncing");
@@ -199,20 +216,13 @@ impl Shard {
         }
         let token = self.begin_log_change(id);
         self.store.clear(now, token, id, &mut out.disk);
-        true
     }
 
     /// Carries out the `step` that [`Follower::next_step`] chose for a response.
-    fn apply_step(
-        &mut self,
-        now: Now,
-        from: u32,
-        step: Step,
-        part: FetchedPartition<BufSlice>,
-        out: &mut Outbox,
-    ) {
-        let id = part.partition;
-        let (Some(view), Some(state)) = (self.store.view(id), self.partitions.get_mut(&id)) else {
+    fn apply_step(&mut self, now: Now, from: u32, step: Step, fetched: &Fetched<'_>, out: &mut Outbox) {
+        let (part, slot, id) = (fetched.part, fetched.slot, fetched.part.partition);
+        let (Some(view), Some(state)) = (self.store.view_at(fetched.log), self.partitions.get_mut(slot))
+        else {
             return;
         };
         if step != Step::Take {
@@ -224,11 +234,12 @@ impl Shard {
         match step {
             Step::Take => {
                 follower.on_leader_high_watermark(part.high_watermark.unwrap_or(Offset(0)), view.log_end);
-                let high_watermark = follower.high_watermark();
                 follower.enter(Stage::Busy);
+                // Acknowledgements wait for in-sync replicas only.
+                let is_awaited = follower.is_in_sync();
                 state.reset_backoff();
-                self.set_follower_watermark(id, high_watermark);
-                self.append_fetched(now, id, part, out);
+                self.publish_follower_watermark(slot);
+                self.append_fetched(now, fetched, is_awaited, out);
             }
             Step::Cut(offset) => {
                 let (epoch, common) = (follower.epoch().0, part.diverging_epoch.map(|epoch| epoch.0));
@@ -282,11 +293,11 @@ impl Shard {
             }
             Step::Again => {
                 follower.enter(Stage::Ready);
-                self.queue_fetch(id);
+                self.queue_fetch(slot);
             }
             Step::Rest => {
                 let pause = state.next_backoff_ms();
-                self.back_off(now, id, pause);
+                self.links.back_off(state, now.after_ms(pause));
             }
             Step::Stop => {
                 tracing::error!(
@@ -295,7 +306,7 @@ impl Shard {
                      is elected now, see 'A replica has stopped' in docs/troubleshooting.md"
                 );
                 self.stats.replicas_stopped.add(1);
-                follower.stop(&part);
+                follower.stop(part);
                 self.store.set_stopped(id, true);
             }
         }
@@ -303,21 +314,17 @@ impl Shard {
 
     /// Counts a pending truncation, log start change or epoch start, and returns the token for its store command.
     fn begin_log_change(&mut self, id: PartitionId) -> u64 {
-        self.count_pending(id);
+        if let Some(state) = self.partitions.get_mut(&id) {
+            state.pending += 1;
+        }
         self.store_calls.insert(StoreCall::LogChange)
     }
 
     /// Moves the log start as a response demands; returns the offset at which its batches continue the log.
-    fn follow_log_start(
-        &mut self,
-        now: Now,
-        part: &FetchedPartition<BufSlice>,
-        out: &mut Outbox,
-    ) -> Option<Offset> {
-        let id = part.partition;
-        let view = self.store.view(id)?;
-        let first = part.records.first().and_then(|piece| batch::peek(piece));
-        let first = first.filter(is_copied_whole);
+    fn follow_log_start(&mut self, now: Now, fetched: &Fetched<'_>, out: &mut Outbox) -> Option<Offset> {
+        let (part, id) = (fetched.part, fetched.part.partition);
+        let view = self.store.view_at(fetched.log)?;
+        let first = fetched.first.as_ref().filter(|header| is_copied_whole(header));
         let base = first.map_or(view.log_end, |header| header.base_offset);
         // The leader's log starts inside a batch. Batches are copied whole, so the empty log restarts at its base (as in KAFKA-6975); the next
         // response raises the start again.
@@ -329,7 +336,7 @@ impl Shard {
             return Some(base);
         }
         if let Some(start) = part.log_start
-            && start > self.store.durable_log_start(id)?
+            && start > self.store.durable_log_start_at(fetched.log)?
             && start <= view.high_watermark
         {
             let token = self.begin_log_change(id);
@@ -340,9 +347,9 @@ impl Shard {
 
     /// Journals the leader's epoch when no batch will carry it, because both logs end at the same offset. See
     /// [`crate::core::replica::acceptance`].
-    fn accept_epoch(&mut self, now: Now, part: &FetchedPartition<BufSlice>, out: &mut Outbox) {
-        let id = part.partition;
-        let (Some(epoch), Some(view)) = (part.epoch, self.store.view(id)) else {
+    fn accept_epoch(&mut self, now: Now, fetched: &Fetched<'_>, out: &mut Outbox) {
+        let (part, id) = (fetched.part, fetched.part.partition);
+        let (Some(epoch), Some(view)) = (part.epoch, self.store.view_at(fetched.log)) else {
             return;
         };
         let is_matched = part.records.is_empty() && part.log_end == Some(view.log_end);
@@ -358,20 +365,10 @@ impl Shard {
 
     /// Appends a response's batches. The log start moves first, so that no unverified records remain below the
     /// leader's.
-    fn append_fetched(
-        &mut self,
-        now: Now,
-        id: PartitionId,
-        part: FetchedPartition<BufSlice>,
-        out: &mut Outbox,
-    ) {
-        let next = self.follow_log_start(now, &part, out);
-        self.accept_epoch(now, &part, out);
-        // Acknowledgements wait for in-sync replicas only.
-        let state = self.partitions.get_mut(&id);
-        let is_awaited = state
-            .and_then(|state| state.follower_mut())
-            .is_none_or(|f| f.is_in_sync());
+    fn append_fetched(&mut self, now: Now, fetched: &Fetched<'_>, is_awaited: bool, out: &mut Outbox) {
+        let Fetched { part, slot, log, .. } = *fetched;
+        let next = self.follow_log_start(now, fetched, out);
+        self.accept_epoch(now, fetched, out);
         let mut taken = part.records.is_empty();
         for piece in &part.records {
             let mut at = 0;
@@ -386,27 +383,50 @@ impl Shard {
                 });
                 if let Some(batch) = batch {
                     taken = true;
-                    self.count_pending(id);
-                    let token = self.store_calls.insert(StoreCall::FollowerAppend);
-                    self.store.copy(now, token, id, batch, is_awaited, &mut out.disk);
+                    let token = self.store_calls.next_key();
+                    let request = AppendRequest {
+                        token,
+                        partition: part.partition,
+                        epoch: LeaderEpoch::default(),
+                        batch,
+                        begins_anywhere: false,
+                        is_awaited,
+                    };
+                    self.append_copy(now, (slot, log), &request, out);
                 }
                 at = end;
             }
         }
         // No batch continued the log. Back off, or the leader would resend the same batch in a tight loop.
-        if let Some(state) = self.partitions.get_mut(&id).filter(|_| !taken) {
+        if !taken && let Some(state) = self.partitions.get_mut(slot) {
             state.failed = true;
         }
-        self.fetch_when_idle(now, id);
+        self.fetch_when_idle(now, slot);
     }
 
-    pub(in crate::core::shard) fn count_pending(&mut self, id: PartitionId) {
-        if let Some(state) = self.partitions.get_mut(&id) {
+    /// The request's token must be the next key of the store calls.
+    #[inline]
+    fn append_copy(
+        &mut self,
+        now: Now,
+        (slot, log): (Slot, LogHandle),
+        request: &AppendRequest,
+        out: &mut Outbox,
+    ) {
+        let result = match &Checked::from_leader(request) {
+            Ok(batch) => self.store.append_at(now, log, batch, &mut out.disk),
+            Err(error) => Poll::Ready(Err(AppendError::from(*error))),
+        };
+        if let Poll::Ready(result) = &result {
+            self.on_copied(slot, result, out);
+        } else if let Some(state) = self.partitions.get_mut(slot) {
             state.pending += 1;
+            let token = self.store_calls.insert(StoreCall::FollowerAppend);
+            debug_assert_eq!(token, request.token);
         }
     }
 
-    /// Handles the result of appending a replicated batch.
+    /// Handles the result of a replicated batch that had to wait in the store.
     pub(in crate::core::shard) fn on_follower_append(
         &mut self,
         now: Now,
@@ -414,16 +434,27 @@ impl Shard {
         result: &Result<Appended, AppendError>,
         out: &mut Outbox,
     ) {
-        let Some(state) = self.partitions.get_mut(&id) else {
+        if let Some(state) = self.partitions.get_mut(&id) {
+            state.pending -= 1;
+            let slot = state.slot();
+            self.on_copied(slot, result, out);
+            self.fetch_when_idle(now, slot);
+        }
+    }
+
+    fn on_copied(&mut self, slot: Slot, result: &Result<Appended, AppendError>, out: &mut Outbox) {
+        let Some(state) = self.partitions.get_mut(slot) else {
             return;
         };
-        state.pending -= 1;
+        let id = state.id();
         match result {
             Ok(appended) => {
                 if let Some(follower) = state.follower_mut() {
+                    let before = follower.high_watermark();
                     follower.on_appended(appended.end);
-                    let high_watermark = follower.high_watermark();
-                    self.set_follower_watermark(id, high_watermark);
+                    if follower.high_watermark() > before {
+                        self.publish_follower_watermark(slot);
+                    }
                 }
             }
             Err(error) => {
@@ -439,7 +470,6 @@ impl Shard {
                 state.failed = true;
             }
         }
-        self.fetch_when_idle(now, id);
     }
 
     /// Handles the result of a truncation, a log start change or an accepted epoch.
@@ -468,12 +498,12 @@ impl Shard {
         {
             follower.on_truncated(view.log_end);
         }
-        self.fetch_when_idle(now, id);
+        self.fetch_when_idle(now, &id);
     }
 
     /// Fetches again once the store has completed all operations on the partition, with a backoff if one failed.
-    pub(in crate::core::shard) fn fetch_when_idle(&mut self, now: Now, id: PartitionId) {
-        let Some(state) = self.partitions.get_mut(&id).filter(|state| state.pending == 0) else {
+    pub(in crate::core::shard) fn fetch_when_idle(&mut self, now: Now, key: impl Key + Copy) {
+        let Some(state) = self.partitions.get_mut(key).filter(|state| state.pending == 0) else {
             return;
         };
         let failed = std::mem::take(&mut state.failed);
@@ -482,10 +512,10 @@ impl Shard {
             return;
         };
         if failed {
-            self.back_off(now, id, STORE_ERROR_BACKOFF_MS);
+            self.links.back_off(state, now.after_ms(STORE_ERROR_BACKOFF_MS));
         } else {
             follower.enter(Stage::Ready);
-            self.queue_fetch(id);
+            self.queue_fetch(key);
         }
     }
 }

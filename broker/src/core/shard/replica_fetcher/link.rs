@@ -1,0 +1,257 @@
+//! One connection to a leader's shard: its state, its requests in flight, and the partitions that wait for it.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::io::{ConnId, NetOp, Socket};
+use ringfence_engine::types::{Now, PartitionId};
+
+use super::LinkId;
+use crate::canary::Mutant;
+use crate::core::command::ShardEvent;
+use crate::core::event::Outbox;
+use crate::core::frontend::SOFTWARE;
+use crate::core::listener::assembler::Assembler;
+use crate::core::metadata_cache::NodeInfo;
+use crate::core::replica::acceptance::ANNOUNCEMENT;
+use crate::core::shard::partitions::Slot;
+use crate::core::shard::replica_repair::Piece;
+use crate::protocol::Protocol;
+use crate::protocol::native::{
+    self, Ack, Api, FetchAck, FetchRequest, Frame, HelloRequest, NodeId, Request, Response,
+};
+
+/// Maximum fetches in flight per link.
+const MAX_IN_FLIGHT: usize = 3;
+/// The maximum wait of a fetch, and how much longer a response may take before the connection counts as dead.
+pub(super) const WAIT_MS: u64 = 500;
+const REQUEST_TIMEOUT_MS: u64 = 5_000;
+/// Backoff before reconnecting to a node.
+const RECONNECT_BACKOFF_MS: u64 = 100;
+/// Upper bounds of a request's bytes: without its partitions, and for each of them.
+const REQUEST_BYTES: usize = 128;
+const PART_BYTES: usize = 64;
+/// The size limit of a response frame: effectively none.
+pub(super) const MAX_RESPONSE_BYTES: usize = usize::MAX >> 1;
+
+/// The state of a link. It advances in declaration order, and can return to `Down` from any state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum LinkState {
+    /// Disconnected; may reconnect at this monotonic time.
+    Down(u64),
+    /// The control thread is connecting.
+    Dialing,
+    /// The shard's ring is adopting the socket.
+    Adopting,
+    /// Waiting for the Hello response.
+    Greeting(ConnId),
+    Open(ConnId),
+}
+
+#[derive(Debug)]
+struct InFlightRequest {
+    correlation: u64,
+    deadline: u64,
+    /// For a repair read: the damaged partition.
+    copy: Option<PartitionId>,
+}
+
+#[derive(Debug)]
+pub(super) struct Link {
+    pub(super) id: LinkId,
+    state: LinkState,
+    pub(super) assembler: Assembler,
+    correlation: u64,
+    in_flight: VecDeque<InFlightRequest>,
+    /// Maximum partitions per request. The leader's `socket.request.max.bytes` may be smaller than this node's.
+    pub(super) max_partitions: usize,
+    /// Partitions that are ready to be fetched, and those with a synced offset to acknowledge.
+    pub(super) ready: VecDeque<Slot>,
+    pub(super) unacked: VecDeque<Slot>,
+    /// The number of partitions that use this link, and of those that are registered at the leader.
+    pub(super) attached: usize,
+    pub(super) registered: usize,
+    /// Repair reads that are not yet sent.
+    pub(super) repair_reads: BTreeMap<PartitionId, Piece>,
+}
+
+impl Link {
+    pub(super) fn new(id: LinkId) -> Link {
+        Link {
+            id,
+            state: LinkState::Down(0),
+            assembler: Assembler::trusting(Protocol::Native),
+            correlation: 0,
+            in_flight: VecDeque::new(),
+            max_partitions: 1,
+            ready: VecDeque::new(),
+            unacked: VecDeque::new(),
+            attached: 0,
+            registered: 0,
+            repair_reads: BTreeMap::new(),
+        }
+    }
+
+    /// Monotonic time of the next reconnect or request timeout.
+    #[inline]
+    pub(super) fn next_wake(&self) -> Option<u64> {
+        match self.state {
+            LinkState::Down(at) => (!self.ready.is_empty() || !self.repair_reads.is_empty()).then_some(at),
+            _ => self.in_flight.front().map(|request| request.deadline),
+        }
+    }
+
+    /// Dials, or closes a dead connection. Returns the connection if it takes requests.
+    #[inline]
+    pub(super) fn poll(&mut self, now: Now, out: &mut Outbox) -> Option<ConnId> {
+        let is_due = self.next_wake().is_some_and(|at| at <= now.mono);
+        let LinkId { node, shard, .. } = self.id;
+        match self.state {
+            LinkState::Open(conn) if !is_due => return Some(conn),
+            LinkState::Down(_) if is_due => {
+                self.state = LinkState::Dialing;
+                out.send_event(ShardEvent::Dial { node, shard });
+            }
+            LinkState::Greeting(conn) | LinkState::Open(conn) if is_due => {
+                tracing::warn!(node, %shard, "the leader does not respond");
+                out.net.push(NetOp::Close { conn, abort: true });
+            }
+            _ => {}
+        }
+        None
+    }
+
+    pub(super) fn is_dialing(&self) -> bool {
+        self.state == LinkState::Dialing
+    }
+
+    pub(super) fn on_dialed(&mut self, now: Now, socket: Option<Socket>, out: &mut Outbox) {
+        match socket {
+            Some(socket) => {
+                self.state = LinkState::Adopting;
+                let tag = self.id.tag();
+                out.net.push(NetOp::Adopt { socket, tag });
+            }
+            None => self.state = LinkState::Down(now.after_ms(RECONNECT_BACKOFF_MS)),
+        }
+    }
+
+    pub(super) fn is_adopting(&self) -> bool {
+        self.state == LinkState::Adopting
+    }
+
+    /// Sends Hello on the newly adopted connection.
+    pub(super) fn greet(&mut self, now: Now, conn: ConnId, me: &NodeInfo, out: &mut Outbox) {
+        self.state = LinkState::Greeting(conn);
+        let hello = Request::Hello(HelloRequest {
+            role: native::Role::Broker,
+            cluster: me.cluster,
+            node: Some(me.node),
+            generation: me.generation,
+            shard: Some(self.id.shard),
+            software: SOFTWARE.to_owned(),
+        });
+        // Two FetchAcks announce capabilities: an empty one that this follower reports its log start offsets, and
+        // `ANNOUNCEMENT` that it persists the leader's epoch.
+        let mut bufs = vec![
+            self.call(&hello, now.after_ms(REQUEST_TIMEOUT_MS), None),
+            self.ack_frame(me, Vec::new()),
+        ];
+        if !Mutant::FollowersSkipEmptyEpochs.is_on() {
+            bufs.push(self.ack_frame(me, vec![ANNOUNCEMENT]));
+        }
+        out.net.push(NetOp::Send { conn, bufs });
+    }
+
+    /// Returns the partitions whose repair reads were in flight.
+    pub(super) fn on_closed(&mut self, now: Now) -> Vec<PartitionId> {
+        self.state = LinkState::Down(now.after_ms(RECONNECT_BACKOFF_MS));
+        self.assembler = Assembler::trusting(Protocol::Native);
+        self.in_flight
+            .drain(..)
+            .filter_map(|request| request.copy)
+            .collect()
+    }
+
+    #[inline]
+    pub(super) fn wants_fetch(&self) -> bool {
+        let may_fetch = !self.ready.is_empty() && self.in_flight.len() < MAX_IN_FLIGHT;
+        may_fetch || (self.registered > 0 && self.in_flight.is_empty())
+    }
+
+    fn encode(&mut self, request: &Request<BufSlice>) -> BufSlice {
+        self.correlation += 1;
+        BufSlice::copy_of(&request.encode(self.correlation).head)
+    }
+
+    /// Encodes a request that gets a response.
+    fn call(&mut self, request: &Request<BufSlice>, deadline: u64, copy: Option<PartitionId>) -> BufSlice {
+        let frame = self.encode(request);
+        self.in_flight.push_back(InFlightRequest {
+            correlation: self.correlation,
+            deadline,
+            copy,
+        });
+        frame
+    }
+
+    pub(super) fn fetch_frame(&mut self, now: Now, request: FetchRequest) -> BufSlice {
+        self.call(
+            &Request::Fetch(request),
+            now.after_ms(WAIT_MS + REQUEST_TIMEOUT_MS),
+            None,
+        )
+    }
+
+    pub(super) fn ack_frame(&mut self, me: &NodeInfo, partitions: Vec<Ack>) -> BufSlice {
+        self.encode(&Request::FetchAck(FetchAck {
+            replica: me.node,
+            generation: me.generation,
+            partitions,
+        }))
+    }
+
+    /// The next repair read, if one may be sent.
+    #[inline]
+    pub(super) fn repair_frame(&mut self, now: Now, me: &NodeInfo) -> Option<BufSlice> {
+        if self.repair_reads.is_empty() || self.in_flight.len() >= MAX_IN_FLIGHT {
+            return None;
+        }
+        let (id, piece) = self.repair_reads.pop_first()?;
+        let copy = (self.id.lane == LinkId::REPAIR_LANE).then_some(id);
+        Some(self.call(&piece.request(id, me), now.after_ms(REQUEST_TIMEOUT_MS), copy))
+    }
+
+    /// Decodes the response to the oldest request in flight and returns its partitions. `None` closes the connection.
+    pub(super) fn on_frame(&mut self, bytes: BufSlice) -> Option<Vec<native::FetchedPartition<BufSlice>>> {
+        let frame = Frame::open(bytes, MAX_RESPONSE_BYTES).ok()?;
+        self.in_flight
+            .front()
+            .filter(|it| it.correlation == frame.header.correlation)?;
+        let api = if matches!(self.state, LinkState::Greeting(_)) {
+            Api::Hello
+        } else {
+            Api::Fetch
+        };
+        let partitions = match Response::decode(api, &frame) {
+            Ok(Response::Fetch(fetched)) => fetched.partitions,
+            Ok(Response::Hello(hello)) => {
+                let is_expected = hello.node == NodeId(self.id.node) && hello.shard == self.id.shard;
+                let (LinkState::Greeting(conn), true) = (self.state, is_expected) else {
+                    return None;
+                };
+                self.state = LinkState::Open(conn);
+                self.max_partitions =
+                    ((hello.max_frame as usize).saturating_sub(REQUEST_BYTES) / PART_BYTES).max(1);
+                Vec::new()
+            }
+            // The request stays in the queue, and is retried when the connection closes.
+            other => {
+                tracing::warn!(node = self.id.node, response = ?other, "the leader refused a fetch");
+                return None;
+            }
+        };
+        self.in_flight.pop_front();
+        Some(partitions)
+    }
+}

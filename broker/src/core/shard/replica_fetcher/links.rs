@@ -1,0 +1,271 @@
+//! The links of a shard, and each followed partition's place on its link.
+
+use std::collections::BTreeSet;
+
+use ringfence_engine::io::{ConnId, NetOp, Socket};
+use ringfence_engine::types::{Now, PartitionId, ShardId};
+
+use super::LinkId;
+use super::link::Link;
+use crate::core::event::Outbox;
+use crate::core::metadata_cache::{MetadataCache, NodeInfo};
+use crate::core::replica::follower::Stage;
+use crate::core::shard::partition::Partition;
+use crate::core::shard::partitions::{Partitions, Slot};
+use crate::core::shard::replica_repair::Piece;
+use crate::core::table::Map;
+use crate::protocol::native::Ack;
+
+/// The position of a link. Links are never removed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct LinkNo(usize);
+
+/// A partition's link. An entry in that link's queues counts only while its flag is set, so that a failover searches no
+/// queue.
+#[derive(Debug, Default)]
+pub(in crate::core::shard) struct Attachment {
+    link: Option<LinkNo>,
+    is_ready: bool,
+    is_registered: bool,
+    is_unacked: bool,
+}
+
+#[derive(Debug)]
+pub(in crate::core::shard) struct Links {
+    links: Vec<Link>,
+    by_id: Map<LinkId, LinkNo>,
+    conns: Map<ConnId, LinkNo>,
+    /// Connections to each shard of a leader.
+    lanes: u16,
+    /// Partitions in backoff, as (monotonic retry time, slot).
+    in_backoff: BTreeSet<(u64, Slot)>,
+}
+
+impl Links {
+    pub(in crate::core::shard) fn new(lanes: u16) -> Links {
+        Links {
+            links: Vec::new(),
+            by_id: Map::default(),
+            conns: Map::default(),
+            lanes,
+            in_backoff: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = LinkNo> + use<> {
+        (0..self.links.len()).map(LinkNo)
+    }
+
+    #[inline]
+    pub(super) fn get(&mut self, no: LinkNo) -> &mut Link {
+        &mut self.links[no.0]
+    }
+
+    fn open(&mut self, id: LinkId) -> LinkNo {
+        *self.by_id.entry(id).or_insert_with(|| {
+            self.links.push(Link::new(id));
+            LinkNo(self.links.len() - 1)
+        })
+    }
+
+    /// The link to the leader of a followed partition.
+    fn id_for(&self, metadata: &MetadataCache, state: &Partition) -> Option<LinkId> {
+        let node = state.follower()?.leader()?;
+        let shards = metadata.brokers().get(&node)?.shards.max(1);
+        Some(LinkId::of(state.id(), node, shards, self.lanes))
+    }
+
+    /// Returns the partition's link. It keeps that link until it is detached.
+    #[inline]
+    fn attach(&mut self, metadata: &MetadataCache, state: &mut Partition) -> Option<&mut Link> {
+        if state.attachment.link.is_none() {
+            let id = self.id_for(metadata, state)?;
+            let no = self.open(id);
+            self.get(no).attached += 1;
+            state.attachment.link = Some(no);
+        }
+        self.links.get_mut(state.attachment.link?.0)
+    }
+
+    /// Whether a change of the brokers has left the partition on the wrong link.
+    pub(super) fn is_misplaced(&self, metadata: &MetadataCache, state: &Partition) -> bool {
+        state
+            .attachment
+            .link
+            .is_some_and(|no| Some(self.links[no.0].id) != self.id_for(metadata, state))
+    }
+
+    /// Removes the partition's fetch and acknowledgement from its link.
+    pub(super) fn detach(&mut self, state: &mut Partition) {
+        let attachment = std::mem::take(&mut state.attachment);
+        let Some(no) = attachment.link else { return };
+        let link = self.get(no);
+        link.registered -= usize::from(attachment.is_registered);
+        link.attached -= 1;
+        if link.attached == 0 {
+            link.ready.clear();
+            link.unacked.clear();
+        }
+    }
+
+    #[inline]
+    pub(super) fn queue_fetch(&mut self, metadata: &MetadataCache, state: &mut Partition) {
+        if let Some(link) = self.attach(metadata, state)
+            && !std::mem::replace(&mut state.attachment.is_ready, true)
+        {
+            link.ready.push_back(state.slot());
+        }
+    }
+
+    /// Queues an acknowledgement after more of a followed partition became durable.
+    #[inline]
+    pub(in crate::core::shard) fn queue_ack(&mut self, metadata: &MetadataCache, state: &mut Partition) {
+        if let Some(link) = self.attach(metadata, state)
+            && !std::mem::replace(&mut state.attachment.is_unacked, true)
+        {
+            link.unacked.push_back(state.slot());
+        }
+    }
+
+    #[inline]
+    pub(super) fn next_ready(&mut self, no: LinkNo, partitions: &mut Partitions) -> Option<Slot> {
+        let slot = self.get(no).ready.pop_front()?;
+        let attachment = &mut partitions.get_mut(slot)?.attachment;
+        (attachment.link == Some(no) && std::mem::take(&mut attachment.is_ready)).then_some(slot)
+    }
+
+    /// Takes the acknowledgements of one request.
+    pub(super) fn take_acks(
+        &mut self,
+        no: LinkNo,
+        partitions: &mut Partitions,
+        ack: impl Fn(&Partition) -> Option<Ack>,
+    ) -> Vec<Ack> {
+        let link = self.get(no);
+        let count = link.unacked.len().min(link.max_partitions);
+        let mut acks = Vec::with_capacity(count);
+        for slot in link.unacked.drain(..count) {
+            if let Some(state) = partitions.get_mut(slot)
+                && state.attachment.link == Some(no)
+                && std::mem::take(&mut state.attachment.is_unacked)
+                && let Some(ack) = ack(state)
+            {
+                acks.push(ack);
+            }
+        }
+        acks
+    }
+
+    /// Notes that the partition's fetch is sent.
+    #[inline]
+    pub(super) fn register(&mut self, state: &mut Partition) {
+        if let Some(no) = state.attachment.link
+            && !std::mem::replace(&mut state.attachment.is_registered, true)
+        {
+            self.get(no).registered += 1;
+        }
+    }
+
+    /// Returns whether the partition was registered on this link.
+    #[inline]
+    pub(super) fn unregister(&mut self, no: LinkNo, state: &mut Partition) -> bool {
+        let was_registered =
+            state.attachment.link == Some(no) && std::mem::take(&mut state.attachment.is_registered);
+        self.get(no).registered -= usize::from(was_registered);
+        was_registered
+    }
+
+    /// Delays the partition's next fetch.
+    pub(super) fn back_off(&mut self, state: &mut Partition, until: u64) {
+        if let Some(follower) = state.follower_mut() {
+            follower.enter(Stage::Resting(until));
+            self.in_backoff.insert((until, state.slot()));
+        }
+    }
+
+    #[inline]
+    pub(super) fn next_rested(&mut self, now: Now) -> Option<(u64, Slot)> {
+        self.in_backoff.first().filter(|(at, _)| *at <= now.mono)?;
+        self.in_backoff.pop_first()
+    }
+
+    pub(in crate::core::shard) fn queue_repair_read(
+        &mut self,
+        link_id: LinkId,
+        id: PartitionId,
+        piece: Piece,
+    ) {
+        let no = self.open(link_id);
+        self.get(no).repair_reads.insert(id, piece);
+    }
+
+    /// Cancels a partition's queued repair reads.
+    pub(in crate::core::shard) fn cancel_repair_reads(&mut self, id: PartitionId) {
+        for link in self
+            .links
+            .iter_mut()
+            .filter(|link| link.id.lane == LinkId::REPAIR_LANE)
+        {
+            link.repair_reads.remove(&id);
+        }
+    }
+
+    /// Handles the result of the control thread's connection attempt.
+    pub(in crate::core::shard) fn on_dialed(
+        &mut self,
+        now: Now,
+        node: u32,
+        shard: ShardId,
+        socket: Option<Socket>,
+        out: &mut Outbox,
+    ) {
+        // Connections to one shard are interchangeable, so any link that is dialing it may take this one.
+        let waits = |link: &&mut Link| (link.id.node, link.id.shard) == (node, shard) && link.is_dialing();
+        if let Some(link) = self.links.iter_mut().find(waits) {
+            link.on_dialed(now, socket, out);
+        }
+    }
+
+    pub(in crate::core::shard) fn on_adopted(
+        &mut self,
+        now: Now,
+        conn: ConnId,
+        id: LinkId,
+        me: &NodeInfo,
+        out: &mut Outbox,
+    ) {
+        match self
+            .by_id
+            .get(&id)
+            .copied()
+            .filter(|no| self.links[no.0].is_adopting())
+        {
+            Some(no) => {
+                self.conns.insert(conn, no);
+                self.get(no).greet(now, conn, me, out);
+            }
+            None => out.net.push(NetOp::Close { conn, abort: true }),
+        }
+    }
+
+    /// Whether `conn` belongs to a link.
+    #[inline]
+    pub(in crate::core::shard) fn has(&self, conn: ConnId) -> bool {
+        self.of_conn(conn).is_some()
+    }
+
+    #[inline]
+    pub(super) fn of_conn(&self, conn: ConnId) -> Option<LinkNo> {
+        self.conns.get(&conn).copied()
+    }
+
+    pub(super) fn forget_conn(&mut self, conn: ConnId) -> Option<LinkNo> {
+        self.conns.remove(&conn)
+    }
+
+    /// Monotonic time of the next reconnect, request timeout or end of a backoff.
+    pub(in crate::core::shard) fn next_wake(&self) -> Option<u64> {
+        let links = self.links.iter().filter_map(Link::next_wake);
+        links.chain(self.in_backoff.first().map(|(at, _)| *at)).min()
+    }
+}
