@@ -12,6 +12,6 @@ impl Shard {
             }
         }
         self.groups.check_invariants()?;
-        self.transactions.check_invariants()
+        self.transactions.coordinator().check_invariants()
     }
 }

@@ -28,7 +28,9 @@ impl Shard {
             Message::Command(command) => self.on_command(now, command, out),
             Message::Group(ticket, call) => self.on_group_call(now, ticket, *call, out),
             Message::GroupDone(call, result) => self.frontend.group_done(call, result),
-            Message::Transaction(ticket, call) => self.on_transaction_call(now, ticket, *call, out),
+            Message::Transaction(ticket, call) => {
+                self.with_transactions(now, out, |it, cx| it.on_call(cx, ticket, *call));
+            }
             Message::TransactionDone(call, result) => self.frontend.transaction_done(call, result),
             Message::Watch(watcher, partitions) => self.watches.watch(watcher, partitions),
             Message::Unwatch(watcher) => self.watches.unwatch(watcher),

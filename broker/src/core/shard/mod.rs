@@ -49,23 +49,20 @@ use ringfence_engine::types::{LeaderEpoch, Now, PartitionId, ShardId};
 use ringfence_engine::validation::Validator;
 
 use crate::core::budget::Budgets;
-use crate::core::call::CallRef;
 use crate::core::event::{Event, Outbox};
 use crate::core::frontend::{Action, Context, Frontend};
-use crate::core::group::{GroupCoordinator, GroupResponse};
+use crate::core::group::GroupCoordinator;
 use crate::core::listener::ConnectionQuota;
 use crate::core::metadata_cache::{MetadataCache, NodeInfo};
-use crate::core::peers::Peers;
 use crate::core::replica::resync::ResyncGuard;
 use crate::core::stats::{RecentLatency, ShardStats};
 use crate::core::table::{Map, Table};
-use crate::core::transaction::{Admissions, HeldResponses, Inquiries, StuckOffsets, TransactionCoordinator};
+use crate::core::transaction::TransactionCoordinator;
 use crate::protocol::timeline::Report;
 use crate::settings::{BrokerSettings, Limits, TopicOptions};
 use commands::PendingCommands;
 use fetch::Fetches;
 use follower_session::{FollowerSessions, PendingRequest};
-use partition::Partition;
 use partitions::{Partitions, Slot};
 use produce::{ProducerMemory, Produces};
 use replica_fetcher::{LinkId, Links};
@@ -73,7 +70,7 @@ use replica_repair::ReplicaRepairs;
 use shutdown::RunState;
 use store_events::StoreCall;
 use tasks::Task;
-use transactions::{GatedWrite, Purpose};
+use transactions::ShardTransactions;
 use watches::Watches;
 
 /// Nanoseconds between ISR checks.
@@ -104,13 +101,7 @@ pub(crate) struct Shard {
     compaction_defaults: TopicOptions,
     frontend: Frontend,
     groups: GroupCoordinator,
-    transactions: TransactionCoordinator,
-    admissions: Admissions<GatedWrite>,
-    held_commits: HeldResponses<CallRef, GroupResponse>,
-    inquiries: Inquiries,
-    peers: Peers,
-    stuck_offsets: StuckOffsets,
-    transaction_calls: Table<Purpose>,
+    transactions: ShardTransactions,
     watches: Watches,
     /// Leadership may have changed since the coordinators and the watches were last updated.
     roles_changed: bool,
@@ -184,13 +175,10 @@ impl Shard {
         Shard {
             id,
             groups: GroupCoordinator::new(settings.groups, budgets.groups.clone()),
-            transactions: TransactionCoordinator::new(settings.transactions, budgets.transactions.clone()),
-            admissions: Admissions::new(),
-            held_commits: HeldResponses::new(),
-            inquiries: Inquiries::default(),
-            peers: Peers::default(),
-            stuck_offsets: StuckOffsets::default(),
-            transaction_calls: Table::default(),
+            transactions: ShardTransactions::new(TransactionCoordinator::new(
+                settings.transactions,
+                budgets.transactions.clone(),
+            )),
             watches: Watches::default(),
             roles_changed: false,
             frontend: Frontend::new(id, &node, &limits, &stats, &budgets),
@@ -245,8 +233,8 @@ impl Shard {
             self.fetches.next_wake(),
             self.frontend.next_wake(),
             self.groups.next_wake(),
-            self.transactions.next_wake(),
-            self.peers.next_wake(),
+            self.transactions.coordinator().next_wake(),
+            self.transactions.peers().next_wake(),
             self.roles_changed.then_some(0),
             self.store.next_wake(),
             self.produces.next_wake(),
@@ -301,7 +289,9 @@ impl Shard {
         self.pump(now, out);
         self.pump_follower_sessions(now, out);
         self.pump_links(now, out);
-        (self.peers).turn_end(now, |node| self.metadata.brokers().contains_key(&node), out);
+        self.transactions
+            .peers_mut()
+            .turn_end(now, |node| self.metadata.brokers().contains_key(&node), out);
         self.pump(now, out);
         self.frontend.turn_end(out);
         self.proceed_to_stop(now, out);
@@ -327,10 +317,12 @@ impl Shard {
                 self.on_action(now, action, out);
             } else if self.groups.has_responses() {
                 self.send_group_responses(now, out);
-            } else if self.transactions.has_outputs() {
-                self.serve_transaction_coordinator(now, out);
-            } else if let Some((token, result)) = self.peers.next_result() {
-                self.on_transaction_result(now, token, result, out);
+            } else if self.transactions.coordinator().has_outputs() {
+                for output in self.transactions.coordinator_mut().take_outputs() {
+                    self.with_transactions(now, out, |it, cx| it.route(cx, output));
+                }
+            } else if let Some((token, result)) = self.transactions.peers_mut().next_result() {
+                self.with_transactions(now, out, |it, cx| it.on_result(cx, token, result));
             } else if self.watches.is_touched() {
                 self.fire_watches(now, out);
             } else {
@@ -374,14 +366,19 @@ impl Shard {
             }
             Action::Send(to, message) => self.send_message(now, to, message, out),
             Action::LogDone(term, result) => self.on_log_done(now, term, result),
-            Action::TransactionDone(token, result) => self.on_transaction_result(now, token, *result, out),
+            Action::TransactionDone(token, result) => {
+                self.with_transactions(now, out, |it, cx| it.on_result(cx, token, *result));
+            }
         }
     }
 
     /// Connections to leaders belong to replication or to transactions, all others to the frontend.
     fn on_net(&mut self, now: Now, event: NetEvent<'_>, out: &mut Outbox) {
-        if self.peers.owns(&event) {
-            return self.peers.on_net(now, self.metadata.node(), &event, out);
+        if self.transactions.peers().owns(&event) {
+            return self
+                .transactions
+                .peers_mut()
+                .on_net(now, self.metadata.node(), &event, out);
         }
         if let NetEvent::Adopted { conn, tag } = event
             && let Some(link_id) = LinkId::of_tag(tag)
@@ -437,10 +434,7 @@ impl Shard {
         if self.publish_at <= now.mono {
             self.publish_at = now.mono.saturating_add(PUBLISH_INTERVAL_NS);
             self.roles_changed |= self.is_session_expired(now);
-            self.admissions.sweep(now, |key| {
-                let leader = self.partitions.get(&key.partition).and_then(Partition::leader);
-                leader.is_some_and(|leader| leader.epoch() == key.leader_epoch)
-            });
+            self.transactions.sweep(now, &self.partitions);
             self.retry_drops(now, out);
             self.retry_epochs(now, out);
             self.stats.publish_stalls(&self.store, now.mono);
@@ -448,7 +442,9 @@ impl Shard {
                 let many = self.partitions.len() as u64 / PARTITIONS_PER_INTERVAL;
                 self.metrics_at = now.mono.saturating_add(many * PUBLISH_INTERVAL_NS);
                 self.publish(now);
-                self.check_open_transactions(now, out);
+                for key in self.transactions.overdue(now, &self.partitions, &self.store) {
+                    self.with_transactions(now, out, |it, cx| it.inquire_if_open(cx, key));
+                }
             }
         }
     }

@@ -8,6 +8,7 @@ use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 use super::Shard;
 use super::follower_session::FollowerSessions;
 use super::partition::Partition;
+use super::partitions::Partitions;
 use crate::canary::{self, Canary};
 use crate::core::metadata_cache::MetadataCache;
 use crate::core::replica::leader::Leader;
@@ -26,6 +27,17 @@ pub(super) struct Authority<'a> {
 }
 
 impl Authority<'_> {
+    /// The leader state of a partition that this node leads in `epoch`, unless another node may have taken over.
+    pub(super) fn undisputed_leader<'p>(
+        &self,
+        partitions: &'p Partitions,
+        at: PartitionId,
+        epoch: Option<LeaderEpoch>,
+    ) -> Option<&'p Leader> {
+        let leader = partitions.get(&at)?.leading(epoch).ok();
+        leader.filter(|leader| !self.may_be_deposed(at, leader))
+    }
+
     /// The high watermark of a follower that may serve consumers. One outside the ISR, or without a session that would
     /// tell it so, could keep them waiting for ever.
     pub(super) fn follower_watermark(
@@ -97,15 +109,13 @@ impl Authority<'_> {
 }
 
 impl Shard {
-    /// The leader state of a partition that this node leads in `epoch`, unless another node may have taken over.
     pub(super) fn undisputed_leader(
         &self,
         now: Now,
         at: PartitionId,
         epoch: Option<LeaderEpoch>,
     ) -> Option<&Leader> {
-        let leader = self.leading(at, epoch).ok()?.leader();
-        leader.filter(|leader| !self.may_be_deposed(now, at, leader))
+        self.authority(now).undisputed_leader(&self.partitions, at, epoch)
     }
 
     pub(super) fn authority(&self, now: Now) -> Authority<'_> {

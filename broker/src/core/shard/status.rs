@@ -44,7 +44,6 @@ impl Shard {
         let step_ms = self.store.wall_time(now).step_ms().unsigned_abs();
         self.stats.clock_step_seconds.set(step_ms / 1000);
         self.stats.groups.set(self.groups.group_count() as u64);
-        (self.stats.open_transactions).set(self.transactions.open_transactions() as u64);
         self.produces.memory().measure(&self.store);
         if self.id.0 == 0 {
             let security = self.metadata.security().map_or(0, SecurityState::weight);
@@ -52,7 +51,8 @@ impl Shard {
             self.budgets.topics.observe(self.metadata.topic_weight());
             self.stats.publish_budgets(&self.budgets);
         }
-        self.publish_stable_offsets(now);
+        self.transactions
+            .publish(now, &self.partitions, &self.store, &self.stats);
         let (mean, p99) = self
             .sync_latency
             .update(now.mono, &self.stats.journal_write_latency);
@@ -60,19 +60,6 @@ impl Shard {
         self.stats.journal_write_p99_us.set(p99 / 1000);
         self.stats.publish_store(&self.store, &gauges);
         self.stats.publish_stalls(&self.store, now.mono);
-    }
-
-    fn publish_stable_offsets(&mut self, now: Now) {
-        let mut lag = 0;
-        let lagging = self.partitions.iter().filter_map(|(id, partition)| {
-            let high_watermark = partition.leader()?.high_watermark();
-            let stable = self.store.stable_offset(*id, high_watermark).unwrap_or_default();
-            lag += high_watermark.0 - stable.0;
-            (stable < high_watermark).then_some((*id, stable))
-        });
-        let stuck = self.stuck_offsets.update(now, lagging);
-        self.stats.stable_offset_lag.set(lag);
-        self.stats.stuck_stable_offsets.set(stuck as u64);
     }
 
     pub(super) fn report(&mut self, now: Now, token: u64, out: &mut Outbox) {

@@ -176,7 +176,7 @@ impl Shard {
                 followers: &self.follower_sessions,
             },
             repairs: &self.replica_repairs,
-            admissions: &self.admissions,
+            transactions: &self.transactions,
             stats: &self.stats,
         };
         let result = call(&mut self.produces, &mut cx, &mut self.partitions);

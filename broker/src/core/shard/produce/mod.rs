@@ -28,14 +28,14 @@ use super::partitions::{Partitions, Slot, not_hosted};
 use super::replica_repair::ReplicaRepairs;
 use super::session::Authority;
 use super::store_events::StoreCall;
-use super::transactions::{GatedWrite, check_outside_transaction};
+use super::transactions::{GatedWrite, ShardTransactions};
 use crate::core::call::CallRef;
 use crate::core::in_doubt::{InDoubt, SESSION_EXPIRED};
 use crate::core::metadata_cache::MetadataCache;
 use crate::core::replica::unknown_producers::UnknownProducers;
 use crate::core::stats::ShardStats;
 use crate::core::table::Table;
-use crate::core::transaction::{Admissions, Applicant, Participation};
+use crate::core::transaction::{Applicant, Participation};
 use crate::core::work::{ProduceResult, Writer};
 use crate::protocol::error::WireError;
 use crate::protocol::group_error::GroupError;
@@ -78,7 +78,7 @@ pub(super) struct Context<'a> {
     pub(super) metadata: &'a MetadataCache,
     pub(super) authority: Authority<'a>,
     pub(super) repairs: &'a ReplicaRepairs,
-    pub(super) admissions: &'a Admissions<GatedWrite>,
+    pub(super) transactions: &'a ShardTransactions,
     pub(super) stats: &'a ShardStats,
 }
 
@@ -335,7 +335,9 @@ impl Produces {
         }
         if header.has_producer() {
             let known = cx.store.participant_at(append.log, header.producer_id);
-            let checked = check_outside_transaction(cx.admissions, key(), header.producer_epoch, known);
+            let checked = cx
+                .transactions
+                .check_outside_transaction(key(), header.producer_epoch, known);
             checked.map_err(|error| refusal::not_admitted(state.id(), error))?;
         }
         self.append(cx, state, append, batch)

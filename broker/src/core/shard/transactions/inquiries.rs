@@ -1,64 +1,84 @@
 //! A partition's leader asks the coordinators about its open transactions.
 
+use ringfence_engine::store::Store;
 use ringfence_engine::types::Now;
 
-use super::Purpose;
+use super::{Action, Context, Purpose, ShardTransactions};
 use crate::canary::Mutant;
 use crate::core::coordinator::Ticket;
-use crate::core::event::Outbox;
-use crate::core::shard::Shard;
+use crate::core::shard::partitions::Partitions;
+use crate::core::stats::ShardStats;
 use crate::core::transaction::{
     OpenTransaction, Participation, TransactionRequest, TransactionResponse, TransactionResult,
 };
 use crate::protocol::native::transaction::InquiryRequest;
 
-impl Shard {
-    /// Asks about the transactions that have held a last stable offset back for a while.
-    pub(in crate::core::shard) fn check_open_transactions(&mut self, now: Now, out: &mut Outbox) {
-        let led = self
-            .stuck_offsets
-            .lagging()
-            .filter_map(|at| Some((at, self.partitions.get(&at)?.leader()?.epoch())));
-        let open = led.flat_map(|(partition, leader_epoch)| {
-            self.store
-                .open_transactions(partition)
-                .map(move |(first, producer_id)| {
-                    (
-                        Participation {
-                            partition,
-                            leader_epoch,
-                            producer_id,
-                        },
-                        first,
-                    )
-                })
+impl ShardTransactions {
+    /// Notes which last stable offsets lag, and sets the metrics.
+    pub(in crate::core::shard) fn publish(
+        &mut self,
+        now: Now,
+        partitions: &Partitions,
+        store: &Store,
+        stats: &ShardStats,
+    ) {
+        let mut lag = 0;
+        let lagging = partitions.iter().filter_map(|(id, partition)| {
+            let high_watermark = partition.leader()?.high_watermark();
+            let stable = store.stable_offset(*id, high_watermark).unwrap_or_default();
+            lag += high_watermark.0 - stable.0;
+            (stable < high_watermark).then_some((*id, stable))
         });
-        for key in self
-            .inquiries
-            .update(now, open, |key| self.admissions.is_registered(key))
-        {
-            self.inquire_if_open(now, key, out);
-        }
+        let stuck = self.stuck_offsets.update(now, lagging);
+        stats.stable_offset_lag.set(lag);
+        stats.stuck_stable_offsets.set(stuck as u64);
+        stats
+            .open_transactions
+            .set(self.coordinator.open_transactions() as u64);
     }
 
-    pub(super) fn inquire_if_open(&mut self, now: Now, key: Participation, out: &mut Outbox) {
-        let log = self.producer_log(key);
-        if let Some(open) = log
+    /// The transactions to ask about, because they have held a last stable offset back for a while.
+    pub(in crate::core::shard) fn overdue(
+        &mut self,
+        now: Now,
+        partitions: &Partitions,
+        store: &Store,
+    ) -> Vec<Participation> {
+        let lagging = self.stuck_offsets.lagging();
+        let led = lagging.filter_map(|at| Some((at, partitions.get(&at)?.leader()?.epoch())));
+        let open = led.flat_map(|(partition, leader_epoch)| {
+            let key = move |producer_id| Participation {
+                partition,
+                leader_epoch,
+                producer_id,
+            };
+            store
+                .open_transactions(partition)
+                .map(move |(first, id)| (key(id), first))
+        });
+        self.inquiries
+            .update(now, open, |key| self.admissions.is_registered(key))
+    }
+
+    pub(in crate::core::shard) fn inquire_if_open(
+        &mut self,
+        cx: &mut Context<'_>,
+        key: Participation,
+    ) -> Option<Action> {
+        let log = cx.producer_log(key);
+        let open = log
             .open
-            .filter(|_| !log.is_changing && !Mutant::LeadersNeverInquire.is_on())
-        {
-            self.inquire(now, key, open, None, out);
-        }
+            .filter(|_| !log.is_changing && !Mutant::LeadersNeverInquire.is_on())?;
+        self.inquire(cx, key, open, None)
     }
 
     pub(super) fn inquire(
         &mut self,
-        now: Now,
+        cx: &mut Context<'_>,
         key: Participation,
         open: OpenTransaction,
         operator: Option<Ticket>,
-        out: &mut Outbox,
-    ) {
+    ) -> Option<Action> {
         let request = InquiryRequest {
             producer_id: key.producer_id,
             producer_epoch: open.epoch,
@@ -67,32 +87,26 @@ impl Shard {
             aborts: operator.is_some(),
         };
         self.call_coordinator(
-            now,
+            cx,
             Purpose::Inquiry(key, operator),
             TransactionRequest::Inquire(request),
-            out,
-        );
+        )
     }
 
     pub(super) fn on_inquiry_result(
         &mut self,
-        now: Now,
+        cx: &Context<'_>,
         key: Participation,
         operator: Option<Ticket>,
         result: TransactionResult,
-        out: &mut Outbox,
-    ) {
-        self.publish_roles();
-        let ticket = operator.unwrap_or(Ticket::unclaimed(self.id));
-        match self
-            .marker_epoch(now, key.partition, Some(key.leader_epoch))
-            .and(result)
-        {
-            Ok(TransactionResponse::Resolved(request)) if self.producer_log(key).open.is_some() => {
+    ) -> Action {
+        let ticket = operator.unwrap_or(Ticket::unclaimed(cx.shard));
+        match cx.marker_epoch(key.partition, Some(key.leader_epoch)).and(result) {
+            Ok(TransactionResponse::Resolved(request)) if cx.producer_log(key).open.is_some() => {
                 tracing::info!(partition = %key.partition, key.producer_id, request.is_commit, "ending an open transaction as its coordinator directs");
-                self.end_transaction(now, ticket, key, &request, out);
+                self.end_transaction(cx, ticket, key, &request)
             }
-            other => self.respond_transaction(now, ticket, other, out),
+            other => Action::Respond(ticket, other),
         }
     }
 }

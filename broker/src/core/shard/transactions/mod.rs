@@ -1,81 +1,87 @@
-//! Carries calls between the transaction coordinator, the gates of this shard's partitions, and other brokers.
+//! A shard's part in transactions: the coordinator, the gates of its partitions, and the calls between them.
+//!
+//! [`ShardTransactions`] only reads the rest of the shard, and returns [`Action`]s. The shard carries out each with all
+//! its consequences before the next, so that no marker can overtake an admitted batch.
 
+mod calls;
 mod gate;
 mod inquiries;
 mod markers;
 
-use ringfence_engine::types::Now;
+use ringfence_engine::store::Store;
+use ringfence_engine::transactions::Marker;
+use ringfence_engine::types::{LeaderEpoch, Now, PartitionId, ShardId};
 
-use super::Shard;
-use crate::core::coordinator::{Term, Ticket, topic};
+use super::partition::Partition;
+use super::partitions::Partitions;
+use super::produce::PartRef;
+use super::session::Authority;
+use crate::core::coordinator::{LogOperation, Term, Ticket};
 use crate::core::event::Outbox;
-use crate::core::message::Message;
+use crate::core::group::{GroupCoordinator, GroupResponse, GroupResult};
+use crate::core::metadata_cache::MetadataCache;
+use crate::core::peers::Peers;
+use crate::core::table::Table;
 use crate::core::transaction::{
-    Delivery, OpenTransaction, Output, Participation, ProducerLog, TransactionCall, TransactionRequest,
-    TransactionResponse, TransactionResult, UNAVAILABLE,
+    Admissions, HeldResponses, Inquiries, OpenTransaction, Participation, ProducerLog, StuckOffsets,
+    TransactionCall, TransactionCoordinator, TransactionRequest, TransactionResult, Verdict,
 };
 use crate::protocol::group_error::GroupError;
-use crate::settings::TRANSACTIONS_TOPIC;
-pub(super) use gate::{GatedWrite, HeldWrite, check_outside_transaction};
+use calls::Purpose;
+pub(super) use gate::{GatedWrite, HeldWrite, for_group};
 
-/// The purpose of a call that this shard has made.
+/// What the shard has to do.
 #[derive(Debug)]
-pub(super) enum Purpose {
-    Admission(Participation),
-    /// With the producer epoch.
-    Registration(Participation, i16, HeldWrite),
-    /// With the ticket of an operator who aborts.
-    Inquiry(Participation, Option<Ticket>),
-    Marker(Term, Delivery),
-    ProducerId,
+pub(super) enum Action {
+    Respond(Ticket, TransactionResult),
+    RespondToCommit(Ticket, GroupResult),
+    /// A call to a partition on this broker. [`ShardTransactions::on_result`] takes the result with this token.
+    Call(u64, TransactionCall),
+    /// Likewise, for a producer id that names this partition.
+    RequestProducerId(u64, PartitionId),
+    Log(Term, LogOperation),
+    /// A gate's decisions, in order.
+    Verdicts(Participation, Vec<Verdict<GatedWrite>>),
+    /// Ends the wait of a batch's acknowledgement.
+    Release {
+        part: PartRef,
+        is_registered: bool,
+    },
+    /// With `is_final`, consumers need not wait until the marker is replicated.
+    WriteMarker {
+        ticket: Ticket,
+        key: Participation,
+        marker: Marker,
+        is_final: bool,
+    },
 }
 
-impl Shard {
-    pub(super) fn on_transaction_call(
-        &mut self,
-        now: Now,
-        ticket: Ticket,
-        call: TransactionCall,
-        out: &mut Outbox,
-    ) {
-        self.publish_roles();
-        let taken = match &call.request {
-            TransactionRequest::Marker(request) => {
-                self.on_marker_request(now, ticket, call.partition, request, out)
-            }
-            _ if self.undisputed_leader(now, call.partition, None).is_none() => {
-                Err(GroupError::NOT_COORDINATOR)
-            }
-            _ => return self.transactions.handle(now, &self.metadata, ticket, call),
-        };
-        if let Err(error) = taken {
-            self.respond_transaction(now, ticket, Err(error), out);
-        }
-    }
+/// What transactions see of their shard.
+pub(super) struct Context<'a> {
+    pub(super) now: Now,
+    pub(super) shard: ShardId,
+    pub(super) is_stopping: bool,
+    pub(super) authority: Authority<'a>,
+    pub(super) metadata: &'a MetadataCache,
+    pub(super) partitions: &'a Partitions,
+    pub(super) store: &'a Store,
+    pub(super) groups: &'a GroupCoordinator,
+    pub(super) out: &'a mut Outbox,
+}
 
-    pub(super) fn respond_transaction(
-        &mut self,
-        now: Now,
-        ticket: Ticket,
-        result: TransactionResult,
-        out: &mut Outbox,
-    ) {
-        self.send_message(
-            now,
-            ticket.home,
-            Message::TransactionDone(ticket.call, Box::new(result)),
-            out,
-        );
+impl Context<'_> {
+    fn undisputed_epoch(&self, at: PartitionId, expected: Option<LeaderEpoch>) -> Option<LeaderEpoch> {
+        Some(
+            self.authority
+                .undisputed_leader(self.partitions, at, expected)?
+                .epoch(),
+        )
     }
 
     fn producer_log(&self, key: Participation) -> ProducerLog {
-        let Participation {
-            partition,
-            producer_id,
-            ..
-        } = key;
+        let (partition, producer_id) = (key.partition, key.producer_id);
         let known = self.store.participant(partition, producer_id);
-        let leader = self.partitions.get(&partition).and_then(|it| it.leader());
+        let leader = self.partitions.get(&partition).and_then(Partition::leader);
         let open = known.and_then(|known| {
             Some(OpenTransaction {
                 epoch: known.open_epoch,
@@ -90,108 +96,66 @@ impl Shard {
                 || self.groups.is_writing_for(partition, producer_id),
         }
     }
-
-    fn call_coordinator(
-        &mut self,
-        now: Now,
-        purpose: Purpose,
-        request: TransactionRequest,
-        out: &mut Outbox,
-    ) {
-        let token = self.transaction_calls.insert(purpose);
-        let Some(transactions) = self.metadata.named(TRANSACTIONS_TOPIC) else {
-            return self.on_transaction_result(now, token, Err(UNAVAILABLE), out);
-        };
-        let partition = match &request {
-            TransactionRequest::Inquire(inquiry) => {
-                topic::partition_of_producer(transactions, inquiry.producer_id)
-            }
-            _ => topic::partition_of(transactions, request.transactional_id()),
-        };
-        self.call_leader(now, token, TransactionCall { partition, request }, out);
-    }
-
-    /// Sends a call to the leader of its partition, on any broker.
-    fn call_leader(&mut self, now: Now, token: u64, call: TransactionCall, out: &mut Outbox) {
-        let record = self
-            .metadata
-            .partition(call.partition)
-            .filter(|_| !self.is_stopping());
-        let leader = record.and_then(|record| record.leader);
-        if leader == Some(self.metadata.node().node.0) {
-            return self.with_frontend(now, out, |frontend, cx| {
-                frontend.submit_transaction(cx, token, call);
-            });
-        }
-        match leader.and_then(|leader| self.metadata.brokers().get(&leader)) {
-            Some(broker) => self.peers.call(now, broker, token, call, out),
-            None => self.on_transaction_result(now, token, Err(UNAVAILABLE), out),
-        }
-    }
-
-    pub(super) fn on_transaction_result(
-        &mut self,
-        now: Now,
-        token: u64,
-        result: TransactionResult,
-        out: &mut Outbox,
-    ) {
-        match (self.transaction_calls.remove(token), result) {
-            (Some(Purpose::Admission(key)), result) => {
-                let stamp = result.and_then(|response| match response {
-                    TransactionResponse::Admitted(stamp) => Ok(stamp),
-                    _ => Err(UNAVAILABLE),
-                });
-                let verdicts = self.admissions.on_response(key, stamp, self.producer_log(key));
-                self.apply_verdicts(now, key, verdicts, out);
-            }
-            (Some(Purpose::Registration(key, epoch, write)), result) => {
-                self.admissions.on_registration(now, key, epoch, result.is_ok());
-                self.release_write(now, &write, result.is_ok(), out);
-            }
-            (Some(Purpose::Inquiry(key, operator)), result) => {
-                self.on_inquiry_result(now, key, operator, result, out);
-            }
-            (Some(Purpose::Marker(term, delivery)), result) => {
-                (self.transactions).on_marker(now, &self.metadata, (term, delivery), result.is_ok());
-            }
-            (Some(Purpose::ProducerId), Ok(TransactionResponse::Producer(producer))) => {
-                self.transactions.on_producer_id(now, &self.metadata, producer.id);
-            }
-            (Some(Purpose::ProducerId) | None, _) => {}
-        }
-    }
-
-    pub(super) fn serve_transaction_coordinator(&mut self, now: Now, out: &mut Outbox) {
-        for output in self.transactions.take_outputs() {
-            match output {
-                Output::Respond(ticket, result) => self.respond_transaction(now, ticket, result, out),
-                Output::Log(term, operation) => {
-                    self.with_frontend(now, out, |frontend, cx| frontend.submit_log(cx, term, operation));
-                }
-                Output::Marker(term, delivery, call) => {
-                    let token = self.transaction_calls.insert(Purpose::Marker(term, delivery));
-                    self.call_leader(now, token, call, out);
-                }
-                Output::WantProducerId(_) if self.is_stopping() => {}
-                Output::WantProducerId(at) => {
-                    let token = self.transaction_calls.insert(Purpose::ProducerId);
-                    self.with_frontend(now, out, |frontend, cx| {
-                        frontend.request_producer_id(cx, token, at);
-                    });
-                }
-            }
-        }
-    }
 }
 
-#[cfg(feature = "sim")]
-impl Shard {
-    pub(crate) fn set_first_producer_epoch(&mut self, epoch: i16) {
-        self.transactions.set_first_epoch(epoch);
+#[derive(Debug)]
+pub(super) struct ShardTransactions {
+    coordinator: TransactionCoordinator,
+    admissions: Admissions<GatedWrite>,
+    held_commits: HeldResponses<Ticket, GroupResponse>,
+    inquiries: Inquiries,
+    stuck_offsets: StuckOffsets,
+    calls: Table<Purpose>,
+    peers: Peers,
+}
+
+impl ShardTransactions {
+    pub(super) fn new(coordinator: TransactionCoordinator) -> ShardTransactions {
+        ShardTransactions {
+            coordinator,
+            admissions: Admissions::new(),
+            held_commits: HeldResponses::new(),
+            inquiries: Inquiries::default(),
+            stuck_offsets: StuckOffsets::default(),
+            calls: Table::default(),
+            peers: Peers::default(),
+        }
     }
 
-    pub(crate) fn store(&self) -> &ringfence_engine::store::Store {
-        &self.store
+    pub(super) fn coordinator(&self) -> &TransactionCoordinator {
+        &self.coordinator
+    }
+
+    pub(super) fn coordinator_mut(&mut self) -> &mut TransactionCoordinator {
+        &mut self.coordinator
+    }
+
+    /// The connections that carry calls to other brokers.
+    pub(super) fn peers(&self) -> &Peers {
+        &self.peers
+    }
+
+    pub(super) fn peers_mut(&mut self) -> &mut Peers {
+        &mut self.peers
+    }
+
+    /// Takes a request for the coordinator or for a partition's leader. Its ticket gets exactly one response.
+    pub(super) fn on_call(
+        &mut self,
+        cx: &mut Context<'_>,
+        ticket: Ticket,
+        call: TransactionCall,
+    ) -> Option<Action> {
+        let refuse = |error: GroupError| Some(Action::Respond(ticket, Err(error)));
+        if let TransactionRequest::Marker(request) = &call.request {
+            return self
+                .on_marker_request(cx, ticket, call.partition, request)
+                .unwrap_or_else(refuse);
+        }
+        if cx.undisputed_epoch(call.partition, None).is_none() {
+            return refuse(GroupError::NOT_COORDINATOR);
+        }
+        self.coordinator.handle(cx.now, cx.metadata, ticket, call);
+        None
     }
 }
