@@ -43,8 +43,9 @@ async function brokers({ tab, controller }) {
     await ringfence(controller, ['produce', 'scratch'], `${'z'.repeat(999)}\n`.repeat(200));
     await tab.visit('brokers');
     assert.match(await tab.text('.stats'), /Produced\s+[1-9][\d.]* [kM]?B\/s.*slowest shard\s+[\d.]+ [µm]?s/s);
+    assert.match(await tab.text('[data-key="stages"]'), /(\s+[\d.]+ [µm]?s \/ [\d.]+ [µm]?s){4}/);
   });
-  assert.equal((await tab.rows('')).length, 3);
+  for (const id of [1, 2, 3]) assert.equal((await tab.rows(`broker ${id}`)).length, 1);
   assert.match(await tab.text(`[data-key="broker ${controller}"] h2`), /controller/);
   assert.match(await tab.text(`[data-key="broker ${controller}"] .storage`), /\d+ replicas\s.* [kM]B of records\s+Disk: .*B used, .*B free/s);
   await tab.screenshot('brokers');

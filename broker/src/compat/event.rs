@@ -199,7 +199,11 @@ impl Mail {
             Mail::Hurry(call) => Message::CompleteNow(call),
             Mail::Done(done) => {
                 let (call, result) = (done.call, done.result.into_internal());
-                Message::WorkDone(Box::new(work::WorkDone { call, result }))
+                Message::WorkDone(Box::new(work::WorkDone {
+                    call,
+                    result,
+                    times: None,
+                }))
             }
             Mail::Order(order) => Message::Command(order.into_internal()),
             Mail::News(news) => Message::ShardEvent(news.into_internal()),

@@ -135,6 +135,7 @@ mod tests {
             index: 0,
         };
         let message = Message::WorkDone(Box::new(work::WorkDone {
+            times: None,
             call: CallRef {
                 home: ShardId(0),
                 call: 7,

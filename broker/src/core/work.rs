@@ -15,6 +15,7 @@ use ringfence_engine::validation::InvalidRecord;
 
 use crate::core::call::CallRef;
 use crate::core::in_doubt::InDoubt;
+use crate::core::stats::stages::ProduceTimes;
 use crate::core::transaction::TransactionRef;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
@@ -119,6 +120,8 @@ pub(crate) struct WorkDone {
     pub(crate) call: CallRef,
     /// The results.
     pub(crate) result: WorkResult,
+    /// Of a produce in which no batch has failed.
+    pub(crate) times: Option<ProduceTimes>,
 }
 
 /// Results by kind of work; each item of the work has exactly one.

@@ -397,7 +397,21 @@ impl Frontend {
     }
 
     pub(crate) fn work_done(&mut self, cx: &mut Context<'_>, done: WorkDone) {
+        // The owner that finishes last is the one that the client has waited for.
+        if let Some(times) = done.times
+            && let Some((conn, seq)) = self.request_about_to_complete(done.call.call)
+        {
+            self.listener.time_produce(conn, seq, times);
+        }
         self.router.work_done(cx, done);
+    }
+
+    fn request_about_to_complete(&self, key: u64) -> Option<(ConnId, Seq)> {
+        match *self.router.about_to_complete(key)? {
+            ReplyTo::Native(call) => Some((call.conn, call.seq)),
+            ReplyTo::KafkaDraft { conn, request } => Some((conn, self.kafka.seq_of_draft(request)?)),
+            _ => None,
+        }
     }
 
     pub(crate) fn admin_done(&mut self, call: u64, response: Response<BufSlice>) {

@@ -473,6 +473,12 @@ impl Router {
         Some(call)
     }
 
+    /// Where the response of a call goes, if only one owner's result is missing.
+    pub(super) fn about_to_complete(&self, key: u64) -> Option<&ReplyTo> {
+        let call = self.calls.get(key)?;
+        (call.owners.len() == 1).then_some(&call.reply_to)
+    }
+
     /// Handles an owner's result.
     pub(super) fn work_done(&mut self, cx: &mut Context<'_>, done: WorkDone) {
         let key = done.call.call;

@@ -39,9 +39,18 @@ pub(super) enum Stage {
 #[derive(Debug)]
 pub(super) enum Slot {
     /// The request is in progress and holds `reserved` bytes.
-    Waiting { reserved: usize, timer: Option<Timer> },
+    Waiting {
+        reserved: usize,
+        timer: Option<Timer>,
+        /// When the response stage of a produce began.
+        acknowledged: Option<u64>,
+    },
     /// The response is complete, but waits for an earlier one.
-    Ready(Vec<BufSlice>),
+    Ready {
+        bufs: Vec<BufSlice>,
+        bytes: usize,
+        acknowledged: Option<u64>,
+    },
     /// The request has no response (acks=0).
     NoResponse,
 }
@@ -67,6 +76,10 @@ pub(super) struct Connection<S> {
     pub(super) login_deadline: Option<u64>,
     /// Bytes passed to the network but not yet sent, and the time of the last progress.
     pub(super) unsent: (usize, u64),
+    /// All bytes sent so far.
+    pub(super) sent: u64,
+    /// For each produce among the unsent responses: `sent` at its end, and when its response stage began.
+    pub(super) unsent_produces: VecDeque<(u64, u64)>,
     pub(super) paused: bool,
     pub(super) starved: bool,
     /// The peer is a broker, so client requests may depend on its requests.
@@ -110,6 +123,8 @@ impl<S> Connection<S> {
             held,
             login_deadline: None,
             unsent: (0, 0),
+            sent: 0,
+            unsent_produces: VecDeque::new(),
             paused: false,
             starved: false,
             is_broker: false,
@@ -197,6 +212,35 @@ impl<S> Connection<S> {
             _ if self.login_deadline.is_some() => (LOGIN_MAX_FRAME, 1),
             _ => (limits.max_request_bytes, self.max_in_flight(limits)),
         }
+    }
+
+    /// Takes the responses that wait for no earlier one, and counts them as unsent.
+    #[inline]
+    pub(super) fn take_ready(&mut self, now: Now) -> Vec<BufSlice> {
+        let mut ready = Vec::new();
+        while let Some(Slot::Ready { .. } | Slot::NoResponse) = self.slots.front() {
+            self.first += 1;
+            let Some(Slot::Ready {
+                bufs,
+                bytes,
+                acknowledged,
+            }) = self.slots.pop_front()
+            else {
+                continue;
+            };
+            let (before, since) = self.unsent;
+            self.unsent = (before + bytes, if before == 0 { now.mono } else { since });
+            if let Some(at) = acknowledged {
+                self.unsent_produces
+                    .push_back((self.sent + self.unsent.0 as u64, at));
+            }
+            if ready.is_empty() {
+                ready = bufs;
+            } else {
+                ready.extend(bufs);
+            }
+        }
+        ready
     }
 
     /// A request's entry in the response queue, unless its response has left.

@@ -66,6 +66,7 @@ impl<S> Listener<S> {
         conn.slots.push_back(Slot::Waiting {
             reserved: 0,
             timer: Some(Timer::hello(now.mono)),
+            acknowledged: None,
         });
         let seq = Seq(conn.first);
         self.count(self.in_flight + 1);

@@ -245,6 +245,7 @@ impl<S> Listener<S> {
             conn.slots.push_back(Slot::Waiting {
                 reserved: frame.len(),
                 timer,
+                acknowledged: None,
             });
             return Some(Incoming {
                 conn: id,

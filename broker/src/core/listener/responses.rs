@@ -7,33 +7,54 @@ use ringfence_engine::types::Now;
 use super::Listener;
 use super::connection::Slot;
 use crate::core::call::Seq;
+use crate::core::stats::stages::ProduceTimes;
 
 impl<S> Listener<S> {
     /// Queues the response to a request.
     pub fn answer(&mut self, now: Now, id: ConnId, seq: Seq, response: Vec<BufSlice>, net: &mut Vec<NetOp>) {
         let bytes = response.iter().map(|piece| piece.len()).sum();
-        self.settle(now, id, seq, Slot::Ready(response), bytes, net);
+        self.settle(now, id, seq, Some(response), bytes, net);
     }
 
     /// Completes a request that has no response.
     pub fn skip(&mut self, now: Now, id: ConnId, seq: Seq, net: &mut Vec<NetOp>) {
-        self.settle(now, id, seq, Slot::NoResponse, 0, net);
+        self.settle(now, id, seq, None, 0, net);
     }
 
-    fn settle(&mut self, now: Now, id: ConnId, seq: Seq, with: Slot, bytes: usize, net: &mut Vec<NetOp>) {
+    fn settle(
+        &mut self,
+        now: Now,
+        id: ConnId,
+        seq: Seq,
+        response: Option<Vec<BufSlice>>,
+        bytes: usize,
+        net: &mut Vec<NetOp>,
+    ) {
         let Some(conn) = self.conns.get_mut(&id) else {
             return;
         };
         let Some(slot) = conn.slot_mut(seq) else {
             return;
         };
-        let Slot::Waiting { reserved, timer } = *slot else {
+        let Slot::Waiting {
+            reserved,
+            timer,
+            acknowledged,
+        } = *slot
+        else {
             return;
         };
         if let Some(timer) = timer {
             self.stats.request_latencies.record(timer, now.mono);
         }
-        *slot = with;
+        *slot = match response {
+            Some(bufs) => Slot::Ready {
+                bufs,
+                bytes,
+                acknowledged,
+            },
+            None => Slot::NoResponse,
+        };
         conn.in_flight -= 1;
         conn.held += bytes;
         conn.held -= reserved;
@@ -41,21 +62,8 @@ impl<S> Listener<S> {
         conn.response_bytes += bytes;
         self.response_bytes += bytes;
         conn.last_activity = now.mono;
-        let mut ready = Vec::new();
-        while let Some(Slot::Ready(_) | Slot::NoResponse) = conn.slots.front() {
-            conn.first += 1;
-            match conn.slots.pop_front() {
-                Some(Slot::Ready(bufs)) if ready.is_empty() => ready = bufs,
-                Some(Slot::Ready(bufs)) => ready.extend(bufs),
-                _ => {}
-            }
-        }
+        let ready = conn.take_ready(now);
         if !ready.is_empty() {
-            let (before, since) = conn.unsent;
-            conn.unsent = (
-                before + ready.iter().map(|piece| piece.len()).sum::<usize>(),
-                if before == 0 { now.mono } else { since },
-            );
             if conn.armed > conn.hard_deadline() {
                 self.arm(id);
             }
@@ -71,11 +79,33 @@ impl<S> Listener<S> {
         self.proceed(now, id, net);
     }
 
+    /// Records the stages of a produce whose response comes next. The last stage ends when that is sent.
+    #[inline]
+    pub(crate) fn time_produce(&mut self, id: ConnId, seq: Seq, times: ProduceTimes) {
+        let slot = self.conns.get_mut(&id).and_then(|conn| conn.slot_mut(seq));
+        if let Some(Slot::Waiting {
+            timer: Some(timer),
+            acknowledged,
+            ..
+        }) = slot
+        {
+            self.stats.produce_stages.on_acknowledged(timer.started(), times);
+            *acknowledged = Some(times.acknowledged);
+        }
+    }
+
     /// Records that `bytes` were sent to the peer.
     pub fn sent(&mut self, now: Now, id: ConnId, bytes: usize, net: &mut Vec<NetOp>) {
         let Some(conn) = self.conns.get_mut(&id) else {
             return;
         };
+        conn.sent += bytes as u64;
+        while let Some(&(end, acknowledged)) = conn.unsent_produces.front()
+            && end <= conn.sent
+        {
+            conn.unsent_produces.pop_front();
+            self.stats.produce_stages.on_sent(acknowledged, now.mono);
+        }
         let freed = bytes.min(conn.held.own());
         conn.unsent = (conn.unsent.0.saturating_sub(bytes), now.mono);
         conn.held -= freed;

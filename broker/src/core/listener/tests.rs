@@ -5,6 +5,7 @@ use ringfence_engine::io::buf::AppendBuf;
 use ringfence_engine::types::Now;
 
 use super::*;
+use crate::core::stats::stages::ProduceTimes;
 use crate::protocol::native::{HELLO_MAX_FRAME, Request, Response};
 use proptest::prelude::*;
 
@@ -691,4 +692,23 @@ fn a_request_above_the_shards_budget_is_served_beside_a_parked_one() {
     bench.receive(OTHER, &request(1));
     bench.receive(CONN, &frame_of(3 << 20));
     assert_eq!(bench.frames().len(), 2);
+}
+
+#[test]
+fn the_response_stage_of_a_produce_lasts_until_its_last_byte_is_sent() {
+    let mut bench = bench(limits());
+    bench.open(CONN);
+    bench.receive(CONN, &[request(0), request(1)].concat());
+    let (frames, time) = (bench.frames(), at(2).mono);
+    let times = ProduceTimes {
+        appended: time,
+        synced: time,
+        acknowledged: time,
+    };
+    bench.listener.time_produce(CONN, frames[1].seq, times);
+    let bytes = bench.answer(frames[1].seq, 1) + bench.answer(frames[0].seq, 0);
+    bench.listener.sent(at(5), CONN, bytes - 1, &mut bench.net);
+    bench.listener.sent(at(9), CONN, 1, &mut bench.net);
+    let stages = bench.stats.produce_stages.histograms().each_ref();
+    assert_eq!(stages.map(|it| it.read().1 / 1_000_000), [1, 0, 0, 7]);
 }

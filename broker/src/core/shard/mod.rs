@@ -55,6 +55,7 @@ use crate::core::group::GroupCoordinator;
 use crate::core::listener::ConnectionQuota;
 use crate::core::metadata_cache::{MetadataCache, NodeInfo};
 use crate::core::replica::resync::ResyncGuard;
+use crate::core::stats::stages::RecentStages;
 use crate::core::stats::{RecentLatency, ShardStats};
 use crate::core::table::{Map, Table};
 use crate::core::transaction::TransactionCoordinator;
@@ -130,6 +131,7 @@ pub(crate) struct Shard {
     publish_at: u64,
     metrics_at: u64,
     sync_latency: RecentLatency,
+    recent_stages: RecentStages,
     events: Vec<StoreEvent>,
     stats: Arc<ShardStats>,
 }
@@ -214,6 +216,7 @@ impl Shard {
             publish_at: 0,
             metrics_at: 0,
             sync_latency: RecentLatency::default(),
+            recent_stages: RecentStages::default(),
             events: Vec::new(),
             stats,
         }

@@ -58,16 +58,19 @@ impl Shard {
             .update(now.mono, &self.stats.journal_write_latency);
         self.stats.journal_write_mean_us.set(mean / 1000);
         self.stats.journal_write_p99_us.set(p99 / 1000);
+        self.recent_stages.update(now.mono, &self.stats.produce_stages);
         self.stats.publish_store(&self.store, &gauges);
         self.stats.publish_stalls(&self.store, now.mono);
     }
 
     pub(super) fn report(&mut self, now: Now, token: u64, out: &mut Outbox) {
         self.publish(now);
-        let metrics = METRICS.iter().map(|metric| native::MetricValue {
-            name: metric.name.to_owned(),
-            value: (metric.get)(&self.stats),
-        });
+        let metrics = METRICS
+            .iter()
+            .map(|metric| (metric.name.to_owned(), (metric.get)(&self.stats)));
+        let metrics = metrics
+            .chain(self.recent_stages.figures())
+            .map(|(name, value)| native::MetricValue { name, value });
         let figures = metrics.chain(self.follower_metrics()).collect();
         let shard = ShardStatus {
             node: self.metadata.node().node,

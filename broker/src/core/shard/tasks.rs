@@ -14,6 +14,7 @@ use crate::core::call::CallRef;
 use crate::core::event::Outbox;
 use crate::core::in_doubt::InDoubt;
 use crate::core::message::Message;
+use crate::core::stats::stages::ProduceTimes;
 use crate::core::transaction::TransactionResponse;
 use crate::core::work::{Work, WorkDone, WorkKind, WorkResult, Writer};
 use crate::protocol::native::{Acks, Isolation};
@@ -194,24 +195,42 @@ impl Shard {
                 Change::AppendEnded => self.fetch_when_idle(now, slot),
             }
         }
-        while let Some(Finished { task, results }) = self.produces.next_finished() {
+        while let Some(Finished { task, results, times }) = self.produces.next_finished() {
             if let Writer::Marker = task.writer {
                 let error = results.iter().find_map(|(_, result)| result.error);
                 let result = error.map_or(Ok(TransactionResponse::Done), |error| Err(error.into()));
                 self.respond_transaction(now, task.call, result, out);
             } else {
-                self.finish(now, task.call, WorkResult::Produce(results), out);
+                let times = times.map(|(appended, synced)| ProduceTimes {
+                    appended,
+                    synced,
+                    acknowledged: now.mono,
+                });
+                let (call, result) = (task.call, WorkResult::Produce(results));
+                self.send_home(now, WorkDone { call, result, times }, out);
             }
         }
     }
 
     /// Sends a task's result to the request's home shard.
     pub(super) fn finish(&mut self, now: Now, call: CallRef, result: WorkResult, out: &mut Outbox) {
-        let done = WorkDone { call, result };
-        if call.home == self.id {
+        self.send_home(
+            now,
+            WorkDone {
+                call,
+                result,
+                times: None,
+            },
+            out,
+        );
+    }
+
+    #[inline]
+    fn send_home(&mut self, now: Now, done: WorkDone, out: &mut Outbox) {
+        if done.call.home == self.id {
             self.with_frontend(now, out, |frontend, cx| frontend.work_done(cx, done));
         } else {
-            out.send(call.home, Message::WorkDone(Box::new(done)));
+            out.send(done.call.home, Message::WorkDone(Box::new(done)));
         }
     }
 }

@@ -35,6 +35,10 @@ impl Timer {
         })
     }
 
+    pub(crate) fn started(self) -> u64 {
+        self.started
+    }
+
     /// Starts timing a Hello that another shard handed over.
     pub(crate) fn hello(now: u64) -> Timer {
         Timer {

@@ -9,6 +9,7 @@ pub(crate) mod latency;
 pub(crate) mod meter;
 mod publish;
 mod recent;
+pub(crate) mod stages;
 mod table;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -141,8 +142,11 @@ pub struct Histogram {
 
 impl Histogram {
     /// Counts a duration.
+    #[inline]
     pub fn record(&self, nanos: u64) {
-        let at = BOUNDS.partition_point(|bound| *bound < nanos);
+        // Each bound is twice the one before.
+        let doublings = u64::BITS - (nanos.saturating_sub(1) / BOUNDS[0]).leading_zeros();
+        let at = BOUNDS.len().min(doublings as usize);
         self.buckets[at].add(1);
         self.sum.add(nanos);
     }

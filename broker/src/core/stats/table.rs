@@ -10,6 +10,7 @@ use ringfence_engine::store::Shortage;
 use ringfence_engine::types::TopicId;
 
 use super::meter::Meter;
+use super::stages::ProduceStages;
 use super::{Followers, Group, Histogram, Kind, Metric, MetricCell, TruncationKind};
 use crate::core::stats::latency::RequestLatencies;
 use crate::core::timeline::EventLog;
@@ -25,6 +26,7 @@ macro_rules! define_metrics {
         pub struct InternalStats {
             $($(#[doc = $help] pub(crate) $internal: MetricCell,)?)*
             pub(crate) request_latencies: RequestLatencies,
+            pub(crate) produce_stages: ProduceStages,
             pub(crate) events: EventLog,
             /// The topics that clients have used through this shard, with their names.
             pub(crate) topics: Mutex<BTreeMap<TopicId, (String, Arc<Meter>)>>,

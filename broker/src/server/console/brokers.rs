@@ -6,6 +6,7 @@ use super::api::ApiError;
 use super::cluster::{Cluster, Snapshot, metric};
 use crate::client::groups::address;
 use crate::core::security::Access;
+use crate::core::stats::stages::{STAGES, figure_names};
 use crate::protocol::native::balance::{BalanceStatus, BrokerStatus};
 use crate::protocol::native::traffic::{Disk, Sort};
 use crate::protocol::native::{NodeId, ShardStatus};
@@ -109,6 +110,10 @@ fn broker(
 fn shard(snapshot: &Snapshot, shard: &ShardStatus) -> Value {
     let rate = |counter| snapshot.rate(shard, counter);
     let latency = |name| metric(shard, name).filter(|micros| *micros > 0);
+    let stages = STAGES.into_iter().filter_map(|stage| {
+        let [mean, p99] = figure_names(stage).map(|name| metric(shard, &name));
+        mean.map(|mean| json!({"stage": stage, "mean_us": mean, "p99_us": p99}))
+    });
     json!({
         "shard": shard.shard.0,
         "refuses_writes": Some(&shard.fenced).filter(|why| !why.is_empty()),
@@ -120,5 +125,6 @@ fn shard(snapshot: &Snapshot, shard: &ShardStatus) -> Value {
         "written_bytes_per_s": (["journal_bytes", "extent_bytes", "written_back_bytes"].into_iter().map(rate).sum::<Option<f64>>()),
         "sync_mean_us": latency("journal_write_mean_us"),
         "sync_p99_us": latency("journal_write_p99_us"),
+        "produce_stages": stages.collect::<Vec<_>>(),
     })
 }

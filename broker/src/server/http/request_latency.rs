@@ -1,4 +1,4 @@
-//! The `request_seconds` histogram, summed over the shards. An API appears once it has been used, which keeps the page small.
+//! The histograms of requests, summed over the shards. An API appears once it has been used, which keeps the page small.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,6 +9,7 @@ use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 
 use super::encoding::encode_histogram;
+use crate::core::stats::stages::STAGES;
 use crate::core::stats::{Histogram, ShardStats};
 
 #[derive(Debug)]
@@ -27,6 +28,14 @@ impl Collector for RequestLatencyMetrics {
         for ((protocol, api), histograms) in apis {
             let labels = [("protocol", protocol), ("api", api.as_str())];
             encode_histogram(histograms.into_iter(), family.encode_family(&labels)?)?;
+        }
+        let help =
+            "Time of a successful produce request in each stage: queue, journal, replication and response";
+        let mut family =
+            encoder.encode_descriptor("produce_stage_seconds", help, None, MetricType::Histogram)?;
+        for (at, stage) in STAGES.into_iter().enumerate() {
+            let histograms = self.0.iter().map(|stats| &stats.produce_stages.histograms()[at]);
+            encode_histogram(histograms, family.encode_family(&[("stage", stage)])?)?;
         }
         Ok(())
     }

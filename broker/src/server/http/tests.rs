@@ -15,6 +15,7 @@ fn metrics_are_summed_over_shards() {
     stats[0].received_bytes.add(10);
     stats[1].error(WireError::DiskFull);
     stats[1].journal_write_latency.record(20_000);
+    stats.iter().for_each(|it| it.produce_stages.on_sent(0, 5));
     stats[1].disk_stalled.set(1);
     let health = Health::new(stats, Arc::default());
     let (status, _, text) = health.page("/metrics");
@@ -28,6 +29,7 @@ fn metrics_are_summed_over_shards() {
         "ringfence_journal_write_seconds_count{shard=\"1\"} 1",
         "ringfence_journal_write_seconds_bucket{le=\"+Inf\",shard=\"1\"} 1",
         "ringfence_produce_seconds_count 0",
+        "ringfence_produce_stage_seconds_count{stage=\"response\"} 2",
         "ringfence_disk_stalls_total{shard=\"0\"} 0",
         "ringfence_disk_stalled{shard=\"1\"} 1",
     ] {

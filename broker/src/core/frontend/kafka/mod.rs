@@ -388,6 +388,10 @@ impl KafkaApis {
         }
     }
 
+    pub(super) fn seq_of_draft(&self, key: u64) -> Option<Seq> {
+        self.drafts.get(key).map(|(origin, _)| origin.seq)
+    }
+
     /// Responds to a produce or fetch.
     pub(super) fn complete_draft(&mut self, cx: &Context<'_>, key: u64, result: OperationResult) {
         let Some((origin, draft)) = self.drafts.remove(key) else {

@@ -150,6 +150,7 @@ impl FetchTask {
         WorkDone {
             call: self.call,
             result: WorkResult::Fetch(results.collect()),
+            times: None,
         }
     }
 
@@ -233,6 +234,7 @@ impl FetchTask {
         WorkDone {
             call: self.call,
             result: WorkResult::Fetch(results),
+            times: None,
         }
     }
 }

@@ -61,6 +61,7 @@ struct Request {
     results: Vec<(u32, ProduceResult)>,
     appended_at: u64,
     synced_at: u64,
+    has_failed: bool,
 }
 
 /// A request with a result for each batch.
@@ -68,6 +69,8 @@ struct Request {
 pub(in crate::core::shard) struct Finished {
     pub(in crate::core::shard) task: ProduceTask,
     pub(in crate::core::shard) results: Vec<(u32, ProduceResult)>,
+    /// When its last batch was appended and synced, unless one has failed.
+    pub(in crate::core::shard) times: Option<(u64, u64)>,
 }
 
 #[derive(Debug, Default)]
@@ -100,6 +103,7 @@ impl Purgatory {
             results,
             appended_at: 0,
             synced_at: 0,
+            has_failed: false,
         });
         self.deadlines.push(Reverse((deadline, key)));
         if batches.is_empty() {
@@ -153,6 +157,9 @@ impl Purgatory {
     }
 
     pub(super) fn fail(&mut self, at: PartRef, failure: ProduceResult) {
+        if let Some(request) = self.requests.get_mut(at.request) {
+            request.has_failed = true;
+        }
         if let Some((stage, result)) = self.settle(at) {
             debug_assert!(
                 stage == Stage::Received || !failure.is_refusal(),
@@ -196,6 +203,7 @@ impl Purgatory {
             &mut request.results[at.part as usize],
         );
         part.awaits_registration = false;
+        request.has_failed |= !is_registered;
         request.left -= 1;
         if !is_registered && !result.is_refusal() {
             // The gate has closed, so a retry gets the coordinator's error before it is appended.
@@ -229,7 +237,7 @@ impl Purgatory {
                     timed_out += 1;
                 }
             }
-            request.left = 0;
+            (request.left, request.has_failed) = (0, true);
             self.finished.push_back(key);
         }
         timed_out
@@ -252,6 +260,7 @@ impl Purgatory {
         Some(Finished {
             task: request.task,
             results: request.results,
+            times: (!request.has_failed).then_some((request.appended_at, request.synced_at)),
         })
     }
 }

@@ -13,6 +13,7 @@ mod replica_repair;
 mod replicas;
 mod request_limits;
 pub(crate) mod rig;
+mod stages;
 mod stalls;
 mod validation;
 

@@ -39,6 +39,30 @@ function storage({ disk, replicas, replica_bytes: size }) {
       h('progress', { max: disk.total_bytes, value: used, 'aria-hidden': 'true' })));
 }
 
+/** @param {string} name */
+function stageTime(name) {
+  return (/** @type {Shard} */ shard) => {
+    const times = shard.produce_stages.find(({ stage }) => stage === name);
+    return times ? `${latency(times.mean_us)} / ${latency(times.p99_us)}` : latency(null);
+  };
+}
+
+/** @param {Broker[]} brokers */
+function produceStages(brokers) {
+  const rows = brokers.flatMap(({ id, shards }) => shards.map((shard) => ({ ...shard, broker: id })))
+    .filter((row) => row.produce_stages.length > 0);
+  return h('section', { class: 'card', 'data-key': 'stages' },
+    h('h2', {}, 'Produce latency by stage', h('small', {}, 'mean / p99 of the last 5 to 10 s')),
+    table(rows, (row) => `${row.broker} ${row.shard}`, 'No produce request was acknowledged in the last few seconds.', [
+      ['Broker', (row) => row.broker],
+      ['Shard', (row) => row.shard],
+      ['Queue', stageTime('queue'), 'number'],
+      ['Journal', stageTime('journal'), 'number'],
+      ['Replication', stageTime('replication'), 'number'],
+      ['Response', stageTime('response'), 'number'],
+    ]));
+}
+
 /** @param {Broker} broker */
 function describe(broker) {
   const facts = [['native', broker.address], ['Kafka', broker.kafka_address], ['rack', broker.rack]];
@@ -75,5 +99,6 @@ export async function brokersPage(_route, signal) {
       ['Sync p99, slowest shard', headline(shards, 'sync_p99_us')],
     ]),
     brokers.map(describe),
+    produceStages(brokers),
   ];
 }
