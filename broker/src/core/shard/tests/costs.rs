@@ -134,6 +134,7 @@ workloads![
     idempotent_produce_to_100_partitions,
     tail_fetch,
     fetch_of_100_partitions,
+    parked_fetch_of_100_partitions,
     replicated_append,
     replicated_append_to_100_partitions,
 ];
@@ -202,6 +203,51 @@ fn fetch_of_100_partitions() {
     bench.produce(0..100, &records);
     assert_cost(1_000.0, CLIENTS, || {
         bench.fetch(0..100, CLIENTS as i64 - 1, records.len())
+    });
+}
+
+/// Consumers with fetch sessions wait for a keyed producer. Each fetch is counted with its share of the produce.
+fn parked_fetch_of_100_partitions() {
+    let (mut bench, records) = (Bench::new(1, 100), batch(100));
+    let consumers = std::mem::replace(&mut bench.clients, vec![bench.rig.dial_kafka()]);
+    bench.produce(0..100, &records);
+    let (mut sessions, mut session_epoch) = ([0; CLIENTS], 0);
+    assert_cost(1_000.0, CLIENTS, || {
+        let part = |index| FetchTopicPartition {
+            index,
+            offset: i64::from(session_epoch) + 1,
+            max_bytes: 1 << 20,
+            ..FetchTopicPartition::default()
+        };
+        let mut request = FetchRequest {
+            max_wait_ms: 5_000,
+            min_bytes: 1,
+            max_bytes: 50 << 20,
+            session_epoch,
+            topics: vec![FetchTopic {
+                id: bench.topic,
+                partitions: (0..100).map(part).collect(),
+                ..FetchTopic::default()
+            }],
+            ..FetchRequest::default()
+        };
+        let mut sent = Vec::new();
+        for (consumer, session) in consumers.iter().zip(sessions) {
+            request.session = session;
+            sent.extend(bench.rig.send_together(&[*consumer], Api::Fetch, 16, &request));
+        }
+        bench.produce(0..100, &records);
+        for (sent, session) in sent.iter().zip(&mut sessions) {
+            let response: FetchResponse = bench.rig.receive_kafka(sent);
+            let bytes: usize = response.topics[0]
+                .partitions
+                .iter()
+                .map(|part| part.records.len())
+                .sum();
+            assert_eq!(bytes, 100 * records.len());
+            *session = response.session;
+        }
+        session_epoch += 1;
     });
 }
 
