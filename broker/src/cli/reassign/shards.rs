@@ -91,8 +91,11 @@ fn exchanged(a: &[u32], b: &[u32]) -> (Vec<u32>, Vec<u32>) {
 
 /// How many more replicas an exchange copies.
 fn cost(a: &Planned, b: &Planned) -> usize {
-    let (of_a, of_b) = exchanged(&a.replicas, &b.replicas);
-    (a.copies(&of_a) + b.copies(&of_b)).saturating_sub(a.copies(&a.replicas) + b.copies(&b.replicas))
+    if a.replicas.contains(&b.replicas[0]) && b.replicas.contains(&a.replicas[0]) {
+        return 0;
+    }
+    (a.copies(&b.replicas) + b.copies(&a.replicas))
+        .saturating_sub(a.copies(&a.replicas) + b.copies(&b.replicas))
 }
 
 /// The cost and position of the best partition to exchange leaders with.
