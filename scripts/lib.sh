@@ -121,10 +121,17 @@ need_component() {
 # need_semver_checks: installs it into target/tools. Unoptimized: compiling is what takes the time.
 need_semver_checks() {
     PATH=$PATH:$PWD/target/tools/bin
+    mkdir -p target/tools
     command -v cargo-semver-checks >/dev/null ||
-        cargo install --quiet --debug --locked --root target/tools cargo-semver-checks@0.46.0 \
+        flock target/tools cargo install --quiet --debug --locked --root target/tools cargo-semver-checks@0.46.0 \
             --config=profile.dev.{debug,debug-assertions,overflow-checks}=false \
             --config 'profile.dev.package."*".opt-level=0' --config profile.dev.package.trustfall_core.opt-level=1
+}
+
+# lower_priority: this shell, which must lead a session, gets only the CPU time that others leave idle.
+lower_priority() {
+    chrt --idle --pid 0 $$
+    echo 19 2>/dev/null >/proc/self/autogroup || true
 }
 
 # is_open HOST PORT: whether somebody listens there.

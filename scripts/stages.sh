@@ -110,10 +110,7 @@ perform() {
         need_component cargo-clippy clippy && cargo clippy "${test_build[@]}" --all-targets -- -D warnings &&
             cargo clippy "${test_build[@]}" --test compat -- -D warnings
         ;;
-    rustdoc)
-        # Private items are documented too, so links to them are valid.
-        RUSTDOCFLAGS="-D warnings -A rustdoc::private-intra-doc-links" cargo doc --workspace --no-deps --document-private-items --locked
-        ;;
+    rustdoc) scripts/compat --newest rustdoc ;;
     unit) cargo_test --lib --bins --test layers ;;
     integration) integration ;;
     seeds) first_seeds ;;
