@@ -84,6 +84,18 @@ impl<T> Table<T> {
         self.slots.iter_mut().filter_map(|(_, item)| item.as_mut())
     }
 
+    /// Like [`Table::remove`], but drops the item where it is.
+    #[inline]
+    pub(crate) fn discard(&mut self, key: u64) {
+        if let Some(slot) = self.slot_of(key)
+            && let (generation, entry @ Some(_)) = &mut self.slots[slot]
+        {
+            *entry = None;
+            *generation = generation.wrapping_add(1);
+            self.free.push(slot as u32);
+        }
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.slots.len() - self.free.len()
     }
@@ -111,6 +123,10 @@ mod tests {
         assert_eq!(table.get_mut(b), Some(&mut "b"));
         assert_eq!(table.get_mut(c), Some(&mut "c"));
         assert_eq!(table.len(), 2);
+        for key in [a, b, b] {
+            table.discard(key);
+        }
+        assert_eq!((table.get(b), table.get(c), table.len()), (None, Some(&"c"), 1));
         assert_eq!(table.next_key(), table.insert("d"));
     }
 }

@@ -511,6 +511,7 @@ impl Frontend {
         }
     }
 
+    #[inline]
     fn next_kafka_output(&mut self) -> Option<kafka::Output> {
         let has_admin_room = self.is_stopping || self.router.has_admin_room();
         self.kafka
@@ -918,7 +919,9 @@ impl Frontend {
             }
             ReplyTo::KafkaDraft { request, .. } => {
                 self.count_errors(result.errors());
-                self.kafka.complete_draft(cx, request, result);
+                if let Some(output) = self.kafka.complete_draft(cx, request, result) {
+                    self.on_kafka_output(cx, output);
+                }
             }
             ReplyTo::Unacknowledged { conn, seq, refused } => {
                 self.listener.skip(cx.now, conn, seq, &mut cx.out.net);

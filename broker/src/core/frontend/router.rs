@@ -213,7 +213,7 @@ impl Router {
 
     /// Every operation ends in exactly one [`Output::Completed`].
     pub(super) fn submit(&mut self, cx: &mut Context<'_>, operation: Operation, reply_to: ReplyTo) {
-        let key = self.calls.insert(Call {
+        let key = self.calls.insert_with(|_| Call {
             reply_to,
             started: cx.now.mono,
             owners: SmallVec::new(),
@@ -435,6 +435,7 @@ impl Router {
         true
     }
 
+    #[inline]
     fn send(
         &mut self,
         key: u64,
@@ -540,15 +541,16 @@ impl Router {
     }
 
     fn complete(&mut self, key: u64, result: OperationResult) {
-        let Some(Call {
+        let Some(&Call {
             reply_to,
             route,
             is_parked,
             ..
-        }) = self.calls.remove(key)
+        }) = self.calls.get(key)
         else {
             return;
         };
+        self.calls.discard(key);
         if let Some(conn) = reply_to.conn() {
             self.stats.routed_requests.add((route != Route::None).into());
             self.stats.hopped_requests.add((route == Route::Hop).into());

@@ -231,6 +231,7 @@ impl Assembler {
 }
 
 /// Appends to a frame whose full length is `len`, growing the buffer when it is full.
+#[inline]
 fn append(buf: &mut AppendBuf, len: usize, data: &[u8]) {
     if data.len() > buf.remaining() {
         let needed = buf.len() + data.len();

@@ -75,6 +75,7 @@ impl<S> Listener<S> {
         }
     }
 
+    #[inline]
     fn complete(&mut self, now: Now, id: ConnId, frame: BufSlice) {
         let Some(conn) = self.conns.get_mut(&id) else {
             return;
@@ -218,6 +219,7 @@ impl<S> Listener<S> {
     }
 
     /// Dispatches the next complete frame, round-robin over the connections.
+    #[inline]
     pub fn next_frame(&mut self) -> Option<Incoming> {
         let is_full = self.is_full_of_responses();
         while let Some(id) = self.next_runnable() {

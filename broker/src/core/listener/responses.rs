@@ -121,6 +121,7 @@ impl<S> Listener<S> {
     }
 
     /// Resumes dispatch on a connection that is back within its budget.
+    #[inline]
     pub(super) fn resume_dispatch(&mut self, id: ConnId) {
         if let Some(conn) = self.conns.get_mut(&id)
             && conn.dispatch_paused
@@ -132,6 +133,7 @@ impl<S> Listener<S> {
     }
 
     /// Charges a request in progress for memory beyond its frame.
+    #[inline]
     pub fn charge(&mut self, id: ConnId, seq: Seq, bytes: usize) {
         let Some(conn) = self.conns.get_mut(&id) else {
             return;

@@ -532,6 +532,7 @@ impl<T: Field> Field for Vec<T> {
         input.list(self).map(drop)
     }
 
+    #[inline]
     fn put(&self, out: &mut Writer) {
         out.length(Some(self.len()), |out, length| length.put(out));
         self.iter().for_each(|item| item.put(out));

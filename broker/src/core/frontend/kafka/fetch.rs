@@ -137,7 +137,7 @@ impl Handler<'_> {
 }
 
 /// See [`Draft`].
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct FetchDraft {
     topics: Vec<TopicFetched>,
     committed_only: bool,

@@ -279,7 +279,7 @@ impl KafkaApis {
                 .outputs
                 .push_back(origin.respond(cx, &mut self.encoder, &*body)),
             Plan::Draft(operation, draft) => {
-                let request = self.drafts.insert((origin, draft));
+                let request = self.drafts.insert_with(|_| (origin, draft));
                 self.outputs
                     .push_back(Output::Submit(operation, ReplyTo::KafkaDraft { conn, request }));
             }
@@ -360,16 +360,24 @@ impl KafkaApis {
         !self.outputs.is_empty() || self.sessions.has_output() || !self.turns.is_empty()
     }
 
+    #[inline]
     pub(super) fn next_output(
         &mut self,
         has_admin_room: bool,
         is_open: impl Fn(ConnId) -> bool,
     ) -> Option<Output> {
-        let output = self.outputs.pop_front();
-        let output = output.or_else(|| self.sessions.next_output());
-        if output.is_some() || !has_admin_room {
-            return output;
+        if !self.outputs.is_empty() {
+            self.outputs.pop_front()
+        } else if self.sessions.has_output() || !has_admin_room {
+            self.sessions.next_output()
+        } else {
+            self.next_turn(is_open)
         }
+    }
+
+    /// The next operation that has waited for capacity at the control thread.
+    #[cold]
+    fn next_turn(&mut self, is_open: impl Fn(ConnId) -> bool) -> Option<Output> {
         loop {
             let request = self.turns.pop_front()?;
             let Some(pending) = self.pending.get_mut(request) else {
@@ -392,26 +400,31 @@ impl KafkaApis {
         self.drafts.get(key).map(|(origin, _)| origin.seq)
     }
 
-    /// Responds to a produce or fetch.
-    pub(super) fn complete_draft(&mut self, cx: &Context<'_>, key: u64, result: OperationResult) {
-        let Some((origin, draft)) = self.drafts.remove(key) else {
-            return;
-        };
+    /// Returns the response to a produce or fetch.
+    pub(super) fn complete_draft(
+        &mut self,
+        cx: &Context<'_>,
+        key: u64,
+        result: OperationResult,
+    ) -> Option<Output> {
+        let (origin, draft) = self.drafts.get_mut(key)?;
         let handler = origin.handler(cx);
-        match draft {
+        let output = match draft {
             Draft::Produce(draft) => {
-                let response = draft.complete(&handler, result);
-                self.outputs
-                    .push_back(origin.respond(cx, &mut self.encoder, &response));
+                let response = std::mem::take(draft).complete(&handler, result);
+                let output = origin.respond(cx, &mut self.encoder, &response);
                 self.spares.produce_responses.give(response.topics);
+                output
             }
             Draft::Fetch(draft) => {
-                let response = draft.complete(&handler, result);
-                self.outputs
-                    .push_back(origin.respond(cx, &mut self.encoder, &response));
+                let response = std::mem::take(draft).complete(&handler, result);
+                let output = origin.respond(cx, &mut self.encoder, &response);
                 self.spares.fetch_responses.give(response.topics);
+                output
             }
-        }
+        };
+        self.drafts.discard(key);
+        Some(output)
     }
 
     pub(super) fn complete(&mut self, cx: &Context<'_>, key: u64, part: u32, result: OperationResult) {

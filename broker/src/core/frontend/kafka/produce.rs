@@ -96,6 +96,7 @@ struct Admitted {
 }
 
 impl Admitted {
+    #[inline]
     fn add(&mut self, topic: &Topic, part: &mut PartitionProduced) -> Result<(), WireError> {
         let partition = partition(topic, part.index)?;
         let records = part.records.0.pop().unwrap_or_default();
@@ -213,7 +214,7 @@ fn record_error(record: InvalidRecord) -> RecordError {
 }
 
 /// See [`Draft`].
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ProduceDraft(Vec<TopicAppended>);
 
 impl ProduceDraft {
