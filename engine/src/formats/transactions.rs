@@ -145,6 +145,9 @@ impl TransactionTable {
         high_watermark: Offset,
         is_decided: impl Fn(&Offset) -> bool,
     ) -> Option<Offset> {
+        if self.open.is_empty() && self.unsettled.is_empty() {
+            return (!self.is_stale).then_some(high_watermark);
+        }
         let open = self
             .open
             .iter()

@@ -207,6 +207,7 @@ impl Tail {
     }
 
     /// The bytes from `from` to the end of their chunk; none beyond the tail's end.
+    #[inline]
     pub(crate) fn chunk_at(&self, from: Pos) -> &[u8] {
         match self.pieces(from.min(self.end), self.end).next() {
             Some((buf, range)) => &buf[range],

@@ -8,6 +8,7 @@ use smallvec::SmallVec;
 pub(super) struct ByShard<T>(SmallVec<[(ShardId, T); 1]>);
 
 impl<T: Default> ByShard<T> {
+    #[inline]
     pub(super) fn entry(&mut self, shard: ShardId) -> &mut T {
         let found = self.0.binary_search_by_key(&shard, |(shard, _)| *shard);
         let at = found.unwrap_or_else(|at| {

@@ -172,13 +172,14 @@ impl FetchPlan {
     }
 
     fn work(&mut self, round: Round, missing: usize) -> RoundWork {
-        let round = round.into_entries();
+        let mut round = round.into_entries();
         let owners = round.len().max(1);
         let min_bytes = missing.div_ceil(owners);
         let least = (self.limits.max_bytes / SPECULATION / owners).max(min_bytes);
         self.awaited = (min_bytes > 0).then_some(min_bytes);
-        let work = round.into_iter().map(|(owner, (budget, parts))| {
-            let max_bytes = budget.max(least);
+        let mut work = RoundWork::new();
+        for (owner, (budget, parts)) in &mut round {
+            let (max_bytes, parts) = (least.max(*budget), std::mem::take(parts));
             let kind = match self.limits.is_committed || self.nearby.is_some() {
                 true => WorkKind::FetchAs {
                     reader: crate::core::work::Reader {
@@ -195,9 +196,9 @@ impl FetchPlan {
                     parts,
                 },
             };
-            (owner, kind)
-        });
-        work.collect()
+            work.push((*owner, kind));
+        }
+        work
     }
 
     /// Records an owner's response. Returns whether the other owners must stop waiting.
@@ -322,25 +323,56 @@ fn is_readable(result: &FetchResult) -> bool {
     result.error.is_none() && result.diverging_epoch.is_none() && result.extra.preferred_replica.is_none()
 }
 
+#[inline]
 pub(crate) fn length(pieces: &[BufSlice]) -> usize {
     pieces.iter().map(|piece| piece.len()).sum()
 }
 
 /// The headers of batches that are split into pieces at any byte.
-pub(crate) fn headers(mut pieces: &[BufSlice]) -> impl Iterator<Item = BatchHeader> {
-    let mut skip = 0;
-    std::iter::from_fn(move || {
-        while skip >= pieces.first()?.len() {
-            skip -= pieces[0].len();
-            pieces = &pieces[1..];
+pub(crate) fn headers(pieces: &[BufSlice]) -> impl Iterator<Item = BatchHeader> {
+    Headers { pieces, skip: 0 }
+}
+
+struct Headers<'a> {
+    pieces: &'a [BufSlice],
+    /// The bytes of `pieces` before the next batch.
+    skip: usize,
+}
+
+impl Iterator for Headers<'_> {
+    type Item = BatchHeader;
+
+    /// Inlined, so that a caller decodes only the fields that it uses.
+    #[inline(always)]
+    fn next(&mut self) -> Option<BatchHeader> {
+        while self.skip >= self.pieces.first()?.len() {
+            self.skip -= self.pieces[0].len();
+            self.pieces = &self.pieces[1..];
         }
-        let header = batch::peek(&pieces[0][skip..]).or_else(|| {
-            let bytes = pieces.iter().flat_map(|piece| piece.iter().copied());
-            batch::peek(&bytes.skip(skip).take(HEADER_BYTES).collect::<Vec<u8>>())
-        })?;
-        skip += header.size;
+        let joined;
+        let mut head = &self.pieces[0][self.skip..];
+        if head.len() < HEADER_BYTES {
+            joined = join_header(head, &self.pieces[1..])?;
+            head = &joined;
+        }
+        let header = batch::peek(head)?;
+        self.skip += header.size;
         Some(header)
-    })
+    }
+}
+
+#[cold]
+fn join_header(first: &[u8], rest: &[BufSlice]) -> Option<[u8; HEADER_BYTES]> {
+    let (mut head, mut len) = ([0; HEADER_BYTES], 0);
+    for piece in std::iter::once(first).chain(rest.iter().map(|piece| &**piece)) {
+        let taken = piece.len().min(HEADER_BYTES - len);
+        head[len..len + taken].copy_from_slice(&piece[..taken]);
+        len += taken;
+        if len == HEADER_BYTES {
+            return Some(head);
+        }
+    }
+    None
 }
 
 /// Keeps the whole batches that fit into `room`, and with `keeps_first` at least the first one that has records.

@@ -44,6 +44,7 @@ pub(super) fn refuse_damaged(damage: &Damage) -> Next {
     })
 }
 
+#[inline]
 pub(super) fn next_for_bytes(log: &Log, request: Span, wanted: ReadSize) -> Next {
     let (log_start, log_end) = (log.log_start, log.log_end());
     if request.offset < log_start || request.offset > log_end {
@@ -197,7 +198,11 @@ pub(super) fn memory_bytes(log: &mut Log, segment: Offset, from: Pos, request: S
     }
     let from = from.max(index.bookmark_for(request.offset));
     let (range, next) = select_in_tail(log, tail, from, request)?;
-    let batches = tail.slices(range.start, range.end);
+    // Most reads at the tail lie in one chunk.
+    let mut batches = Vec::with_capacity(1);
+    for piece in tail.views(range.start, range.end) {
+        batches.push(piece);
+    }
     if let IndexState::Ready(index) = &mut log.segments[at].index
         && !batches.is_empty()
     {

@@ -55,7 +55,7 @@ impl FetchPart {
 
     /// Validates a fetch: role and leader epoch (in `leading`), divergence, offset range. `Err` names the old epochs that
     /// must be read before the divergence check.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn validate(
         store: &Store,
         leading: Result<&Partition, WireError>,
@@ -83,7 +83,7 @@ impl FetchPart {
     }
 
     /// Moves the records into a leader's response.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn respond(&mut self, store: &Store, state: Option<&Partition>) -> FetchedPartition<BufSlice> {
         let leader = state.and_then(Partition::leader);
         // Leadership ended while the part was being read or was queued, so there is no high watermark to report.

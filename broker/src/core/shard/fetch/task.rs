@@ -414,7 +414,7 @@ impl Part {
         bytes
     }
 
-    #[inline]
+    #[inline(always)]
     fn result(&mut self, source: &Source<'_>) -> (u32, FetchResult) {
         let state = self.fetch.state(source.partitions);
         let native = match self.replica {

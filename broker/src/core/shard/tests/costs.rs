@@ -193,7 +193,7 @@ fn small_produce_with_a_hop() {
 fn tail_fetch() {
     let (mut bench, records) = (Bench::new(1, 1), batch(100));
     bench.produce(0..1, &records);
-    assert_cost(18.5, CLIENTS, || {
+    assert_cost(6.5, CLIENTS, || {
         bench.fetch(0..1, CLIENTS as i64 - 1, records.len())
     });
 }
@@ -201,7 +201,7 @@ fn tail_fetch() {
 fn fetch_of_100_partitions() {
     let (mut bench, records) = (Bench::new(1, 100), batch(100));
     bench.produce(0..100, &records);
-    assert_cost(1_000.0, CLIENTS, || {
+    assert_cost(110.0, CLIENTS, || {
         bench.fetch(0..100, CLIENTS as i64 - 1, records.len())
     });
 }
@@ -212,7 +212,7 @@ fn parked_fetch_of_100_partitions() {
     let consumers = std::mem::replace(&mut bench.clients, vec![bench.rig.dial_kafka()]);
     bench.produce(0..100, &records);
     let (mut sessions, mut session_epoch) = ([0; CLIENTS], 0);
-    assert_cost(1_000.0, CLIENTS, || {
+    assert_cost(142.0, CLIENTS, || {
         let part = |index| FetchTopicPartition {
             index,
             offset: i64::from(session_epoch) + 1,
