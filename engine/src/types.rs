@@ -82,8 +82,16 @@ impl Lsn {
 }
 
 /// The identity of a topic: random, non-zero, and new each time a topic is created, even under the same name.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct TopicId(pub [u8; 16]);
+
+/// One integer is much cheaper to hash than a slice with its length.
+impl std::hash::Hash for TopicId {
+    #[inline]
+    fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
+        state.write_u128(u128::from_le_bytes(self.0));
+    }
+}
 
 impl fmt::Display for TopicId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -511,6 +511,15 @@ impl Frontend {
         }
     }
 
+    /// False only if [`Self::next_action`] has nothing to do.
+    #[inline]
+    pub(crate) fn may_have_actions(&self) -> bool {
+        !self.actions.is_empty()
+            || self.router.has_output()
+            || self.kafka.may_have_output()
+            || self.listener.may_have_frames()
+    }
+
     #[inline]
     fn next_kafka_output(&mut self) -> Option<kafka::Output> {
         let has_admin_room = self.is_stopping || self.router.has_admin_room();

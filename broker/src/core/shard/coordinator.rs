@@ -57,6 +57,7 @@ impl Shard {
         }
     }
 
+    #[inline(never)]
     pub(super) fn send_group_responses(&mut self, now: Now, out: &mut Outbox) {
         for (ticket, result) in self.groups.take_responses() {
             if let Some(result) = self.transactions.on_group_response(ticket, result) {
@@ -111,6 +112,7 @@ impl Shard {
     }
 
     /// Passes an event to the shard's transactions, and carries out what they decide.
+    #[inline(never)]
     pub(super) fn with_transactions(
         &mut self,
         now: Now,

@@ -304,20 +304,15 @@ impl Shard {
         }
     }
 
-    /// Processes internal events until none is left.
+    /// Processes internal events until none is left. Most calls find none, so the handlers stay out of line.
     fn pump(&mut self, now: Now, out: &mut Outbox) {
         loop {
             if !out.disk.events.is_empty() {
-                std::mem::swap(&mut self.events, &mut out.disk.events);
-                let mut events = std::mem::take(&mut self.events);
-                for event in events.drain(..) {
-                    self.on_store(now, event, out);
-                }
-                self.events = events;
+                self.on_store_events(now, out);
             } else if self.fetches.has_woken() {
                 self.with_fetches(now, out, Fetches::serve_woken);
-            } else if let Some(action) = self.with_frontend(now, out, Frontend::next_action) {
-                self.on_action(now, action, out);
+            } else if self.frontend.may_have_actions() && self.serve_frontend(now, out) {
+                // What the action caused comes before the next one.
             } else if self.groups.has_responses() {
                 self.send_group_responses(now, out);
             } else if self.transactions.coordinator().has_outputs() {
@@ -332,6 +327,25 @@ impl Shard {
                 return;
             }
         }
+    }
+
+    #[inline(never)]
+    fn on_store_events(&mut self, now: Now, out: &mut Outbox) {
+        let mut events = std::mem::replace(&mut out.disk.events, std::mem::take(&mut self.events));
+        for event in events.drain(..) {
+            self.on_store(now, event, out);
+        }
+        self.events = events;
+    }
+
+    /// Carries out the frontend's next action. Returns false if it has none.
+    #[inline(never)]
+    fn serve_frontend(&mut self, now: Now, out: &mut Outbox) -> bool {
+        let Some(action) = self.with_frontend(now, out, Frontend::next_action) else {
+            return false;
+        };
+        self.on_action(now, action, out);
+        true
     }
 
     fn with_frontend<T>(

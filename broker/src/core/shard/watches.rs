@@ -82,6 +82,7 @@ impl Watches {
 }
 
 impl Shard {
+    #[inline(never)]
     pub(super) fn fire_watches(&mut self, now: Now, out: &mut Outbox) {
         let mut watches = std::mem::take(&mut self.watches);
         let fired = watches.fire(|at, seen: &Seen| {

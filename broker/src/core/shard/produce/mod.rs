@@ -305,7 +305,7 @@ impl Produces {
     }
 
     /// The gate comes last before the store, so that no marker can overtake an admitted batch.
-    #[inline]
+    #[inline(always)]
     fn pass_gate(
         &mut self,
         cx: &mut Context<'_>,
@@ -387,7 +387,7 @@ impl Produces {
     }
 
     /// Parks a batch until its acks are satisfied, which may already be the case.
-    #[inline]
+    #[inline(always)]
     fn await_acks(&mut self, cx: &Context<'_>, state: &mut Partition, append: &Append, appended: &Appended) {
         let Some(leader) = state.leader_mut() else { return };
         let moved = leader.accepted(appended.end);
@@ -533,20 +533,24 @@ impl Produces {
 
     /// Acknowledges the parked batches whose acks are satisfied, unless this leader may have been deposed.
     pub(super) fn release(&mut self, cx: &Context<'_>, state: &mut Partition) {
-        for acks in [Acks::Leader, Acks::All] {
-            let Some(leader) = state.leader() else { return };
-            let end = leader.acknowledged(acks);
-            while let Some(part) = state.parked.queue(acks).pop_up_to(end) {
-                cx.stats.parked_produces.sub(1);
-                if cx.authority.is_ack_unsafe(state, acks) {
-                    self.fail(
-                        cx.now,
-                        part,
-                        ProduceResult::in_doubt(state.id(), InDoubt::SessionExpired),
-                    );
-                } else {
-                    self.purgatory.acknowledge(part, log_start(cx, state));
-                }
+        self.release_queue(cx, state, Acks::Leader);
+        self.release_queue(cx, state, Acks::All);
+    }
+
+    #[inline(always)]
+    fn release_queue(&mut self, cx: &Context<'_>, state: &mut Partition, acks: Acks) {
+        let Some(end) = state.leader().map(|leader| leader.acknowledged(acks)) else {
+            return;
+        };
+        if !state.parked.queue(acks).has_up_to(end) {
+            return;
+        }
+        let (is_unsafe, log_start) = (cx.authority.is_ack_unsafe(state, acks), log_start(cx, state));
+        while let Some(part) = state.parked.queue(acks).pop_up_to(end) {
+            cx.stats.parked_produces.sub(1);
+            match is_unsafe {
+                true => self.fail_in_doubt(cx.now, part, state, InDoubt::SessionExpired),
+                false => self.purgatory.acknowledge(part, log_start),
             }
         }
     }
@@ -561,12 +565,17 @@ impl Produces {
     ) {
         while let Some(part) = state.parked.queue(acks).pop() {
             cx.stats.parked_produces.sub(1);
-            self.fail(cx.now, part, ProduceResult::in_doubt(state.id(), cause));
+            self.fail_in_doubt(cx.now, part, state, cause);
         }
     }
 
     pub(super) fn expire(&mut self, cx: &Context<'_>) {
         cx.stats.timed_out_produces.add(self.purgatory.expire(cx.now));
+    }
+
+    #[cold]
+    fn fail_in_doubt(&mut self, now: Now, part: PartRef, state: &Partition, cause: InDoubt) {
+        self.fail(now, part, ProduceResult::in_doubt(state.id(), cause));
     }
 
     #[cold]

@@ -24,8 +24,12 @@ impl Queue {
     /// Removes the first batch if it ends at or before `limit`.
     #[inline]
     pub(super) fn pop_up_to(&mut self, limit: Offset) -> Option<PartRef> {
-        self.0.front().filter(|(end, _)| *end <= limit)?;
-        self.pop()
+        if self.has_up_to(limit) { self.pop() } else { None }
+    }
+
+    #[inline]
+    pub(super) fn has_up_to(&self, limit: Offset) -> bool {
+        self.0.front().is_some_and(|(end, _)| *end <= limit)
     }
 
     #[inline]
