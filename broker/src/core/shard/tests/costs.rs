@@ -154,24 +154,24 @@ pub(crate) fn main() {
 
 fn small_produce() {
     let (mut bench, records) = (Bench::new(1, 1), batch(100));
-    assert_cost(19.5, CLIENTS, || bench.produce(0..1, &records));
+    assert_cost(4.5, CLIENTS, || bench.produce(0..1, &records));
 }
 
 fn produce_of_16_kb() {
     let (mut bench, records) = (Bench::new(1, 1), batch(16_000));
-    assert_cost(20.5, CLIENTS, || bench.produce(0..1, &records));
+    assert_cost(5.5, CLIENTS, || bench.produce(0..1, &records));
 }
 
 fn produce_to_100_partitions() {
     let (mut bench, records) = (Bench::new(1, 100), batch(100));
-    assert_cost(248.0, CLIENTS, || bench.produce(0..100, &records));
+    assert_cost(18.0, CLIENTS, || bench.produce(0..100, &records));
 }
 
 /// The clients would all send the same sequence, so there is only one.
 fn idempotent_produce_to_100_partitions() {
     let (mut bench, mut sequence) = (Bench::new(1, 100), 0);
     bench.clients.truncate(1);
-    assert_cost(248.0, CLIENTS, || {
+    assert_cost(18.0, CLIENTS, || {
         for _ in 0..CLIENTS {
             bench.produce(0..100, &batch_of(100, Some((7, sequence))));
             sequence += 1;
@@ -183,7 +183,7 @@ fn idempotent_produce_to_100_partitions() {
 fn small_produce_with_a_hop() {
     let (mut bench, records) = (Bench::new(2, 2), batch(100));
     let remote = i32::from(at(bench.topic, 0).shard(2).0 == 0);
-    assert_cost(21.5, CLIENTS, || bench.produce(remote..remote + 1, &records));
+    assert_cost(6.5, CLIENTS, || bench.produce(remote..remote + 1, &records));
     assert_eq!(
         bench.rig.stats(0).forwarded.get(),
         (WARM_UP + ROUNDS) * CLIENTS as u64
