@@ -228,11 +228,12 @@ impl Rig {
         }
     }
 
+    /// Runs until a checkpoint that begins after this call is complete.
     fn checkpoint(&mut self) {
-        let before = self.store.stats().checkpoints;
+        let before = self.store.checkpoint.begun();
         self.store.request_checkpoint();
         for _ in 0..10_000 {
-            if self.store.stats().checkpoints > before {
+            if self.store.checkpoint.completed() > before {
                 return self.settle();
             }
             self.turn();
