@@ -21,6 +21,8 @@ impl Machine {
             memory: [Resource::Data, Resource::As]
                 .into_iter()
                 .filter_map(|resource| getrlimit(resource).current)
+                // These also count what the allocator has only reserved, which can be as much as it uses.
+                .map(|limit| limit / 2)
                 .fold(memory(Path::new("/")), u64::min),
         }
     }

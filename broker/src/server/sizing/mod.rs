@@ -22,7 +22,9 @@ const MIN_JOURNAL: u64 = 64 << 20;
 /// The three snapshot files of a shard.
 const SNAPSHOT_BYTES: u64 = 6 << 20;
 /// The smallest default of `queued.max.request.bytes`.
-const MIN_REQUEST_MEMORY: u64 = 32 << 20;
+const MIN_REQUEST_MEMORY: u64 = 16 << 20;
+/// A response takes this multiple of its length: it is built, encoded, and sent from a buffer that is rounded up.
+const RESPONSE_OVERHEAD: u64 = 3;
 /// What an empty broker takes.
 const BASE_MEMORY: u64 = 32 << 20;
 
@@ -122,11 +124,11 @@ impl Sizes {
     }
 }
 
-/// The limits of each shard. By default, the requests and responses of all shards take at most an eighth of the memory.
+/// The limits of each shard. By default, the requests and responses of all shards take at most 1/16 of the memory.
 pub(crate) fn request_limits(config: &Config, machine: Machine, shards: u16) -> Limits {
     let mut limits = config.limits.clone();
     if !config.given.contains_key("queued.max.request.bytes") {
-        let share = (machine.memory / 8 / u64::from(shards)).max(MIN_REQUEST_MEMORY);
+        let share = (machine.memory / 16 / u64::from(shards)).max(MIN_REQUEST_MEMORY);
         limits.max_shard_bytes = share.min(limits.max_shard_bytes as u64) as usize;
     }
     limits
@@ -134,7 +136,7 @@ pub(crate) fn request_limits(config: &Config, machine: Machine, shards: u16) -> 
 
 /// The limits on clients' state. Their defaults share what records (`buffers`, on all shards) and requests leave.
 pub(crate) fn state_limits(config: &Config, machine: Machine, shards: u16, buffers: u64) -> MemoryLimits {
-    let requests = config.limits.max_shard_bytes as u64 * u64::from(shards);
+    let requests = RESPONSE_OVERHEAD * config.limits.max_shard_bytes as u64 * u64::from(shards);
     let left = machine.memory.saturating_sub(BASE_MEMORY + buffers + requests);
     // Explicit settings may leave nothing, but their memory is seldom all in use.
     config
@@ -266,7 +268,7 @@ mod tests {
 
     #[test]
     fn all_defaults_together_fit_the_memory() {
-        for (cpus, memory) in [(2, 256 * MIB), (8, GIB), (64, 4 * GIB), (8, 64 * GIB)] {
+        for (cpus, memory) in [(2, 512 * MIB), (8, GIB), (64, 4 * GIB), (8, 64 * GIB)] {
             let (machine, mut config) = (Machine { cpus, memory }, config_with("node.id", "1"));
             let (shards, buffers) = (default_shards(machine), buffer_budget(machine));
             config.limits = request_limits(&config, machine, shards);
@@ -282,7 +284,7 @@ mod tests {
             ];
             let state: usize = kinds.into_iter().map(|kind| limits.of(kind)).sum();
             let requests = config.limits.max_shard_bytes * usize::from(shards);
-            let total = BASE_MEMORY + buffers + (state + requests) as u64;
+            let total = BASE_MEMORY + buffers + state as u64 + RESPONSE_OVERHEAD * requests as u64;
             assert!((memory - MIB..=memory).contains(&total), "{total} of {memory}");
         }
     }
