@@ -15,6 +15,7 @@ mod tree;
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use super::fault::{Fault, FaultKind, OpKind, When};
@@ -24,7 +25,7 @@ use file::{SECTOR, mix_sectors};
 use mounts::Mounts;
 use tree::{Inode, Tree};
 
-use super::buf::BufSlice;
+use super::buf::{AppendBuf, BufSlice};
 use super::fault::FaultPlan;
 use super::file_systems::Device;
 use super::rng;
@@ -812,7 +813,14 @@ impl SimDisk {
     }
 
     fn read(&mut self, inode: Inode, pos: u64, len: usize, fault: Option<FaultKind>) -> Done {
-        let mut bytes = self.tree.file(inode).read(pos, len);
+        let file = self.tree.file(inode);
+        let len = file.len().saturating_sub(pos).min(len as u64) as usize;
+        if len == 0 {
+            return Done::Read(BufSlice::empty());
+        }
+        let mut buf = AppendBuf::with_capacity(len);
+        let bytes = &mut buf.spare()[..len];
+        file.read_into(pos, bytes);
         let overlapping = self.flights.values().filter(|f| f.inode == Some(inode));
         for flight in overlapping {
             let DiskOp::Write { pos: at, bufs, .. } = &flight.op else {
@@ -830,11 +838,12 @@ impl SimDisk {
                 );
             }
         }
-        if fault == Some(FaultKind::FlipOnRead) && !bytes.is_empty() {
+        if fault == Some(FaultKind::FlipOnRead) {
             let at = self.rng.index(bytes.len());
             bytes[at] ^= 1 << self.rng.below(8);
         }
-        Done::Read(BufSlice::copy_of(&bytes))
+        buf.advance(len);
+        Done::Read(buf.freeze())
     }
 
     fn sync(&mut self, inode: Inode, upto: u64, fault: Option<FaultKind>) -> Result<Done, DiskError> {
@@ -902,7 +911,7 @@ impl SimDisk {
         let inode = flight.inode.unwrap_or_default();
         match flight.op {
             DiskOp::Write { pos, bufs, .. } => {
-                let mut bytes = join(&bufs);
+                let mut bytes = join(&bufs).into_owned();
                 if self.take_space(inode, pos, bytes.len() as u64).is_err() {
                     return;
                 }
@@ -1007,10 +1016,13 @@ fn written_range(op: &DiskOp) -> Option<std::ops::Range<u64>> {
     }
 }
 
-fn join(bufs: &[BufSlice]) -> Vec<u8> {
+fn join(bufs: &[BufSlice]) -> Cow<'_, [u8]> {
+    if let [only] = bufs {
+        return Cow::Borrowed(&only[..]);
+    }
     let mut bytes = Vec::with_capacity(bufs.iter().map(|buf| buf.len()).sum());
     bufs.iter().for_each(|buf| bytes.extend_from_slice(buf));
-    bytes
+    Cow::Owned(bytes)
 }
 
 fn hash_of(op: &DiskOp) -> u64 {

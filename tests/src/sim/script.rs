@@ -505,12 +505,20 @@ fn stop(runner: &mut Runner) -> Result<(), Violation> {
 /// Length of the only value of a batch of `len` bytes.
 fn value_of_batch(len: usize) -> usize {
     let batch = |value: &usize| batch::build(&[&vec![0; *value]], 1_700_000_000_000, Producer::NONE).len();
-    let found = (0..len).find(|value| batch(value) == len);
+    // The headers of the batch and its record take fewer than 100 bytes.
+    let found = (len.saturating_sub(100)..len).find(|value| batch(value) == len);
     found.expect("every length but a few after a varint grows")
 }
 
 fn bytes(len: usize, salt: usize) -> Vec<u8> {
-    (0..len).map(|i| (i + i / 251 + salt * 7) as u8).collect()
+    // Byte `i` is `i + i / 251 + salt * 7`, copied in runs for speed.
+    let ramp: [u8; 512] = std::array::from_fn(|i| i as u8);
+    let mut bytes = vec![0; len];
+    for (run, place) in bytes.chunks_mut(251).enumerate() {
+        let (first, len) = ((run * 252 + salt * 7) % 256, place.len());
+        place.copy_from_slice(&ramp[first..first + len]);
+    }
+    bytes
 }
 
 fn settings() -> LogSettings {

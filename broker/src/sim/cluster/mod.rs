@@ -725,13 +725,13 @@ impl Cluster {
                 self.step(*node, shard, Event::Disk(completion));
             }
             let clock = self.clock_of(*node, self.now);
-            for shard in self.shards(*node) {
-                if self
-                    .process(*node)
-                    .is_some_and(|process| process.is_due(shard, clock))
-                {
-                    self.step(*node, shard, Event::Tick);
-                }
+            let mut from = 0;
+            while let Some(shard) = self
+                .process(*node)
+                .and_then(|process| process.next_due(from, clock))
+            {
+                from = shard.0 + 1;
+                self.step(*node, shard, Event::Tick);
             }
         }
         while let Some((key, _)) = self
@@ -765,17 +765,17 @@ impl Cluster {
             }
         }
         for node in nodes {
-            let now = self.now_at(node);
-            for shard in self.shards(node) {
-                if self
-                    .process(node)
-                    .is_some_and(|process| process.turn_end(shard, now))
-                {
-                    self.note_repair(node, shard);
-                    self.flush(node, shard);
-                    self.invariants
-                        .after_turn(self.now, node, &self.hosts[&node], shard)?;
-                }
+            let mut from = 0;
+            while let Some(shard) = self.process(node).and_then(|process| process.next_turning(from)) {
+                from = shard.0 + 1;
+                let now = self.now_at(node);
+                self.process(node)
+                    .expect("its shard is in a turn")
+                    .turn_end(shard, now);
+                self.note_repair(node, shard);
+                self.flush(node, shard);
+                self.invariants
+                    .after_turn(self.now, node, &self.hosts[&node], shard)?;
             }
             self.reap_if_stopped(node);
         }

@@ -1,6 +1,7 @@
 //! The simulated connections between nodes and from clients. Bytes arrive in order after a delay, are held back while a
 //! link is down, or are lost.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::fs::File;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -51,6 +52,8 @@ pub(super) struct Network {
     rng: Rng,
     wires: BTreeMap<u64, Wire>,
     next: u64,
+    /// Caches [`Self::next_at`], which every event asks for, until a first packet or an owner changes.
+    first_arrival: OnceCell<Option<u64>>,
     by_conn: HashMap<(u32, ConnId), (u64, usize)>,
     by_socket: HashMap<i32, (u64, usize)>,
     /// Failed links, as (from, to).
@@ -70,6 +73,7 @@ impl Network {
             rng,
             wires: BTreeMap::new(),
             next: 0,
+            first_arrival: OnceCell::new(),
             by_conn: HashMap::new(),
             by_socket: HashMap::new(),
             failed_links: BTreeSet::new(),
@@ -95,6 +99,7 @@ impl Network {
     pub(super) fn heal(&mut self, now: u64) {
         self.failed_links.clear();
         self.slow.clear();
+        self.first_arrival.take();
         let held = |end: &End| end.packets.iter().any(|(at, _)| *at == u64::MAX);
         for wire in self.wires.values_mut().filter(|wire| wire.ends.iter().any(held)) {
             let reset = self.rng.odds(1, 2);
@@ -110,6 +115,10 @@ impl Network {
     }
 
     pub(super) fn next_at(&self) -> Option<u64> {
+        *self.first_arrival.get_or_init(|| self.find_first_arrival())
+    }
+
+    fn find_first_arrival(&self) -> Option<u64> {
         let ends = self.wires.values().flat_map(|wire| &wire.ends);
         let ready = ends.filter(|end| end.owner != Owner::Waiting);
         let first = ready.filter_map(|end| end.packets.front().map(|(at, _)| *at));
@@ -143,6 +152,7 @@ impl Network {
     fn release(&mut self, node: u32, conn: ConnId) -> Option<Socket> {
         let (wire, side) = self.by_conn.remove(&(node, conn))?;
         self.wires.get_mut(&wire)?.ends[side].owner = Owner::Waiting;
+        self.first_arrival.take();
         Some(self.socket_for(wire, side))
     }
 
@@ -169,13 +179,20 @@ impl Network {
         let direction = (wire.ends[from].node, wire.ends[1 - from].node);
         let is_down = self.failed_links.contains(&direction);
         let delay = delay + self.slow.get(&direction).copied().unwrap_or(0);
-        let packets = &mut wire.ends[1 - from].packets;
+        let End { packets, owner, .. } = &mut wire.ends[1 - from];
         let last = packets.back().map_or(0, |(at, _)| *at);
         let at = if is_down {
             u64::MAX
         } else {
             (now + delay).max(last)
         };
+        if packets.is_empty()
+            && !is_down
+            && *owner != Owner::Waiting
+            && let Some(first) = self.first_arrival.get_mut()
+        {
+            *first = Some(first.map_or(at, |first| first.min(at)));
+        }
         packets.push_back((at, packet));
     }
 
@@ -187,6 +204,7 @@ impl Network {
     pub(super) fn lose_from_client(&mut self, wire: u64) {
         if let Some(wire) = self.wires.get_mut(&wire) {
             wire.ends[1].packets.clear();
+            self.first_arrival.take();
         }
     }
 
@@ -217,6 +235,7 @@ impl Network {
         if let Owner::Shard(conn) = end.owner {
             self.by_conn.remove(&(end.node, conn));
         }
+        self.first_arrival.take();
         end.owner = Owner::Closed;
         end.packets.clear();
         if wire.ends.iter().all(|end| end.owner == Owner::Closed) {
@@ -226,6 +245,7 @@ impl Network {
 
     /// Takes the next packet that is due.
     fn arrived(&mut self, now: u64) -> Option<(u64, usize, Packet)> {
+        self.next_at().filter(|at| *at <= now)?;
         let due =
             |end: &End| end.owner != Owner::Waiting && end.packets.front().is_some_and(|(at, _)| *at <= now);
         let (id, side) = self
@@ -233,6 +253,7 @@ impl Network {
             .iter()
             .find_map(|(id, wire)| Some((*id, wire.ends.iter().position(due)?)))?;
         let (_, packet) = self.wires.get_mut(&id)?.ends[side].packets.pop_front()?;
+        self.first_arrival.take();
         Some((id, side, packet))
     }
 }
@@ -316,6 +337,7 @@ impl Cluster {
                 let is_there = match wire {
                     Some((id, side, wire)) => {
                         wire.ends[side].owner = Owner::Shard(conn);
+                        self.network.first_arrival.take();
                         self.network.by_conn.insert((node, conn), (id, side));
                         true
                     }

@@ -121,14 +121,17 @@ impl Process {
         core.shard.step(now, event, &mut core.out);
     }
 
-    /// Ends a shard's turn, if it is in one; returns whether it was.
-    pub(super) fn turn_end(&mut self, shard: ShardId, now: Now) -> bool {
-        let is_turning = std::mem::take(&mut self.cores[usize::from(shard.0)].is_turning);
-        if is_turning {
-            let core = self.core(shard);
-            core.shard.turn_end(now, &mut core.out);
-        }
-        is_turning
+    /// The first shard, counting from `from`, that is in a turn.
+    pub(super) fn next_turning(&self, from: u16) -> Option<ShardId> {
+        (from..self.cores.len() as u16)
+            .find(|at| self.cores[usize::from(*at)].is_turning)
+            .map(ShardId)
+    }
+
+    pub(super) fn turn_end(&mut self, shard: ShardId, now: Now) {
+        let core = self.core(shard);
+        core.is_turning = false;
+        core.shard.turn_end(now, &mut core.out);
     }
 
     /// Whether a shard has repaired a damaged range since the last call.
@@ -166,9 +169,14 @@ impl Process {
         self.cores.iter().filter_map(Core::next_wake).min()
     }
 
-    pub(super) fn is_due(&self, shard: ShardId, mono: u64) -> bool {
-        let wake = self.cores[usize::from(shard.0)].next_wake();
-        wake.is_some_and(|at| at <= mono)
+    /// The first shard, counting from `from`, whose tick is due.
+    pub(super) fn next_due(&self, from: u16, mono: u64) -> Option<ShardId> {
+        let is_due = |at: &u16| {
+            self.cores[usize::from(*at)]
+                .next_wake()
+                .is_some_and(|wake| wake <= mono)
+        };
+        (from..self.cores.len() as u16).find(is_due).map(ShardId)
     }
 
     pub(super) fn is_stopped(&self) -> bool {

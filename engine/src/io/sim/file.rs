@@ -19,6 +19,7 @@ pub(super) const SECTOR: usize = 512;
 
 const BLOCK_U64: u64 = BLOCK as u64;
 type Block = [u8; BLOCK];
+static ZEROS: Block = [0; BLOCK];
 
 /// The state of one block of a file.
 #[derive(Debug, Clone, Default)]
@@ -26,16 +27,22 @@ enum Slot {
     /// Not allocated; reads as zeros.
     #[default]
     Hole,
-    /// Allocated but never written; reads as zeros.
-    Unwritten,
+    /// Allocated, and never written or written with zeros.
+    Zeros,
     Data(Arc<Block>),
 }
 
 impl Slot {
+    fn of(block: &[u8]) -> Slot {
+        match block == ZEROS.as_slice() {
+            true => Slot::Zeros,
+            false => Slot::Data(Arc::<[u8]>::from(block).try_into().expect("a whole block")),
+        }
+    }
+
     fn bytes(&self) -> &Block {
-        static ZEROS: Block = [0; BLOCK];
         match self {
-            Slot::Hole | Slot::Unwritten => &ZEROS,
+            Slot::Hole | Slot::Zeros => &ZEROS,
             Slot::Data(block) => block,
         }
     }
@@ -46,7 +53,7 @@ impl Slot {
         }
         match self {
             Slot::Data(block) => Arc::make_mut(block),
-            Slot::Hole | Slot::Unwritten => unreachable!("made into data just above"),
+            Slot::Hole | Slot::Zeros => unreachable!("made into data just above"),
         }
     }
 }
@@ -86,8 +93,11 @@ impl Content {
     fn write(&mut self, pos: u64, bytes: &[u8]) {
         for (at, part) in pieces(pos, bytes.len()) {
             let start = (at % BLOCK_U64) as usize;
-            let block = self.slot_mut(at / BLOCK_U64).edit();
-            block[start..start + part.len()].copy_from_slice(&bytes[part]);
+            let slot = self.slot_mut(at / BLOCK_U64);
+            match part.len() {
+                BLOCK => *slot = Slot::of(&bytes[part]),
+                len => slot.edit()[start..start + len].copy_from_slice(&bytes[part]),
+            }
         }
         self.len = self.len.max(pos + bytes.len() as u64);
     }
@@ -110,7 +120,7 @@ impl Content {
         for block in blocks(pos, len) {
             let slot = self.slot_mut(block);
             if matches!(slot, Slot::Hole) {
-                *slot = Slot::Unwritten;
+                *slot = Slot::Zeros;
             }
         }
         self.len = self.len.max(pos + len);
@@ -213,6 +223,11 @@ impl SimFile {
         let mut out = vec![0; left.min(len as u64) as usize];
         self.visible.read(pos, &mut out);
         out
+    }
+
+    /// Fills `out` from `pos` on, with zeros beyond the end.
+    pub(super) fn read_into(&self, pos: u64, out: &mut [u8]) {
+        self.visible.read(pos, out);
     }
 
     /// Makes the block at `pos` unreadable.

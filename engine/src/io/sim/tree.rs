@@ -69,6 +69,8 @@ pub(super) struct Tree {
     /// The device of every inode that is not on that of the root.
     devices: BTreeMap<Inode, Device>,
     next: Inode,
+    /// Names keep every inode alive, so a close frees nothing.
+    is_all_named: bool,
 }
 
 impl Tree {
@@ -79,6 +81,7 @@ impl Tree {
             durable_names: BTreeMap::new(),
             devices: BTreeMap::new(),
             next: ROOT + 1,
+            is_all_named: true,
         }
     }
 
@@ -181,6 +184,8 @@ impl Tree {
     }
 
     fn apply(&mut self, change: &Change, visible: bool) {
+        // Only a creation is sure to leave every inode reachable.
+        self.is_all_named &= visible && change.from.is_none();
         // Without hard links an inode has one name, so a later change applies even if earlier ones were lost.
         let old = match visible {
             true => change.from.clone(),
@@ -364,6 +369,7 @@ impl Tree {
     pub(super) fn lose_power(&mut self, keep: u64, rng: &mut Rng) {
         self.commit(|_| rng.odds(keep, 4));
         self.changes.clear();
+        self.is_all_named = false;
         for node in self.nodes.values_mut() {
             match Arc::make_mut(node) {
                 Node::File(file) => file.lose_power(keep, rng),
@@ -375,8 +381,10 @@ impl Tree {
 
     /// Frees unreachable inodes.
     pub(super) fn collect(&mut self, open: &BTreeSet<Inode>) {
-        let mut alive = self.set_of(open);
-        alive.insert(ROOT);
+        if self.is_all_named {
+            return;
+        }
+        let mut alive = self.set_of(&BTreeSet::from([ROOT]));
         self.reach(ROOT, true, &mut alive);
         self.reach(ROOT, false, &mut alive);
         for change in &self.changes {
@@ -386,12 +394,14 @@ impl Tree {
             let locations = [&change.from, &change.to];
             alive.extend(locations.into_iter().flatten().map(|location| location.dir));
         }
+        self.is_all_named = open.iter().all(|inode| alive.contains(inode));
+        alive.extend(open);
         self.nodes.retain(|inode, _| alive.contains(inode));
         self.devices.retain(|inode, _| alive.contains(inode));
         self.durable_names.retain(|inode, _| alive.contains(inode));
     }
 
-    /// Hashed, because every close fills one. Its order must not affect a result.
+    /// Hashed, because many closes fill one. Its order must not affect a result.
     fn set_of(&self, inodes: &BTreeSet<Inode>) -> HashSet<Inode> {
         let mut set = HashSet::with_capacity(self.nodes.len());
         set.extend(inodes);

@@ -611,8 +611,11 @@ fn values(rng: &mut Rng, max: usize) -> Vec<Vec<u8>> {
     };
     let size = (size as usize).min(max / count as usize);
     let mut value = |_| {
-        let word = rng.bits().to_le_bytes();
-        (0..size).map(|i| word[i % 8] ^ (i / 8) as u8).collect()
+        let word = rng.bits();
+        let words = (0..size.div_ceil(8)).map(|i| (word ^ u64::from_le_bytes([i as u8; 8])).to_le_bytes());
+        let mut value = words.collect::<Vec<_>>().into_flattened();
+        value.truncate(size);
+        value
     };
     (0..count).map(&mut value).collect()
 }
