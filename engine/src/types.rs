@@ -137,6 +137,14 @@ impl fmt::Display for PartitionId {
     }
 }
 
+/// Not inlined, so that callers that are built without optimization get this crate's code.
+#[inline(never)]
+fn fnv1a(topic: &TopicId) -> u64 {
+    topic.0.iter().fold(0xcbf2_9ce4_8422_2325u64, |h, b| {
+        (h ^ u64::from(*b)).wrapping_mul(0x0100_0000_01b3)
+    })
+}
+
 impl PartitionId {
     /// The shard that owns this partition among `shards`: `(fnv1a64(topic id) + index) % shards`.
     ///
@@ -147,9 +155,7 @@ impl PartitionId {
         if shards <= 1 {
             return ShardId(0);
         }
-        let hash = self.topic.0.iter().fold(0xcbf2_9ce4_8422_2325u64, |h, b| {
-            (h ^ u64::from(*b)).wrapping_mul(0x0100_0000_01b3)
-        });
+        let hash = fnv1a(&self.topic);
         let shard = hash.wrapping_add(u64::from(self.index)) % u64::from(shards);
         ShardId(shard as u16)
     }

@@ -60,20 +60,15 @@ impl Leaders {
         let (counts, shard) = self.at(planned.replicas[0], planned.partition);
         counts.iter().any(|count| count + 1 < counts[shard])
     }
+}
 
-    /// Half of what the sum of the squared counts falls by, if the leader of `old` leads `new` instead.
-    fn gain(&self, old: &Planned, new: &Planned) -> isize {
-        let (counts, from) = self.at(old.replicas[0], old.partition);
-        let (_, to) = self.at(old.replicas[0], new.partition);
-        if from == to {
-            0
-        } else {
-            counts[from] - counts[to] - 1
-        }
-    }
-
-    fn exchange_helps(&self, a: &Planned, b: &Planned) -> bool {
-        a.replicas[0] != b.replicas[0] && self.gain(a, b) + self.gain(b, a) > 0
+/// Half of what the sum of a broker's squared counts falls by, if it leads `new` instead of a partition on shard `from`.
+fn gain((counts, from): (&[isize], usize), new: &Planned) -> isize {
+    let to = usize::from(new.partition.shard(counts.len() as u16).0);
+    if from == to {
+        0
+    } else {
+        counts[from] - counts[to] - 1
     }
 }
 
@@ -94,44 +89,66 @@ fn cost(a: &Planned, b: &Planned) -> usize {
     if a.replicas.contains(&b.replicas[0]) && b.replicas.contains(&a.replicas[0]) {
         return 0;
     }
-    (a.copies(&b.replicas) + b.copies(&a.replicas))
-        .saturating_sub(a.copies(&a.replicas) + b.copies(&b.replicas))
+    let planned = |it: &Planned| {
+        if it.replicas == it.current {
+            0
+        } else {
+            it.copies(&it.replicas)
+        }
+    };
+    (a.copies(&b.replicas) + b.copies(&a.replicas)).saturating_sub(planned(a) + planned(b))
 }
 
 /// The cost and position of the best partition to exchange leaders with.
 fn partner(topic: &[Planned], leaders: &Leaders, at: usize) -> Option<(usize, usize)> {
-    let others = (at + 1..topic.len()).chain(0..at);
-    let helpful = others.filter(|other| leaders.exchange_helps(&topic[at], &topic[*other]));
-    let costs = helpful.map(|other| (cost(&topic[at], &topic[other]), other));
-    costs.take(CANDIDATES).min()
+    let a = &topic[at];
+    let (leader, own) = (a.replicas[0], leaders.at(a.replicas[0], a.partition));
+    let helpful = (at + 1..topic.len()).chain(0..at).filter(|other| {
+        let b = &topic[*other];
+        let node = b.replicas[0];
+        node != leader && gain(own, b) + gain(leaders.at(node, b.partition), a) > 0
+    });
+    let mut best: Option<(usize, usize)> = None;
+    for other in helpful.take(CANDIDATES) {
+        let beats = |cost| best.is_none_or(|best| (cost, other) < best);
+        if let Some(cost) = beats(0)
+            .then(|| cost(a, &topic[other]))
+            .filter(|cost| beats(*cost))
+        {
+            best = Some((cost, other));
+        }
+    }
+    best
 }
 
-/// Makes the helpful exchanges that cost at most `limit`. Returns whether there was one.
-fn exchange_all(topic: &mut [Planned], leaders: &mut Leaders, limit: usize) -> bool {
-    let mut has_changed = false;
+/// Makes the helpful exchanges that cost at most `limit`. Returns the limit for the next pass, if one can change anything.
+fn exchange_all(topic: &mut [Planned], leaders: &mut Leaders, limit: usize) -> Option<usize> {
+    let mut cheapest: Option<usize> = None;
     for at in 0..topic.len() {
         if leaders.is_crowded(&topic[at])
             && let Some((cost, other)) = partner(topic, leaders, at)
-            && cost <= limit
         {
+            cheapest = Some(cheapest.map_or(cost, |least| least.min(cost)));
+            if cost > limit {
+                continue;
+            }
             let (own, others) = exchanged(&topic[at].replicas, &topic[other].replicas);
             for (position, replicas) in [(at, own), (other, others)] {
                 leaders.add(&topic[position], -1);
                 topic[position].replicas = replicas;
                 leaders.add(&topic[position], 1);
             }
-            has_changed = true;
         }
     }
-    has_changed
+    cheapest.map(|cost| cost.max(limit))
 }
 
 /// Changes the plan for all partitions of one topic, which have the same number of replicas. Cheap exchanges go first.
 pub(super) fn balance_leaders(topic: &mut [Planned], shards: &Shards) {
     let mut leaders = Leaders::of(topic, shards);
-    let factor = topic.first().map_or(0, |planned| planned.replicas.len());
-    for limit in 0..=2 * factor {
-        while exchange_all(topic, &mut leaders, limit) {}
+    let mut limit = 0;
+    while let Some(next) = exchange_all(topic, &mut leaders, limit) {
+        limit = next;
     }
 }
 

@@ -116,9 +116,18 @@ impl<'a> Placement<'a> {
             let on_rack = chosen.iter().filter(|it| it.rack == candidate.rack).count();
             (needs_live && is_offline, on_rack, is_offline)
         };
-        let best = free.iter().map(|it| rank(it)).min();
-        let suitable = free.iter().filter(|it| Some(rank(it)) == best);
-        suitable.map(|it| it.node).collect()
+        let (mut best, mut suitable) = ((true, usize::MAX, true), Vec::with_capacity(free.len()));
+        for candidate in free {
+            let rank = rank(candidate);
+            if rank < best {
+                best = rank;
+                suitable.clear();
+            }
+            if rank == best {
+                suitable.push(candidate.node);
+            }
+        }
+        suitable
     }
 
     /// All brokers in the order in which a partition prefers equally loaded ones. Each round over the brokers pairs a
@@ -176,27 +185,47 @@ mod tests {
         (0..).zip(shards).map(candidate).collect()
     }
 
-    /// Partitions by broker and shard.
-    struct Counts(Vec<Vec<u32>>);
+    /// Partitions by broker and shard, and a summary of each broker.
+    struct Counts(Vec<Vec<u32>>, Vec<Summary>);
+
+    #[derive(Clone, Default)]
+    struct Summary {
+        total: u32,
+        min: u32,
+        max: u32,
+        /// By number of partitions: the shards that have more.
+        above: Vec<usize>,
+    }
 
     impl Counts {
         fn new(shards: &[u16]) -> Counts {
-            Counts(shards.iter().map(|count| vec![0; usize::from(*count)]).collect())
+            Counts(
+                shards.iter().map(|count| vec![0; usize::from(*count)]).collect(),
+                vec![Summary::default(); shards.len()],
+            )
         }
 
         fn add(&mut self, nodes: &[u32], topic: TopicId, index: u32) {
             for node in nodes {
                 let shards = &mut self.0[*node as usize];
                 let shard = PartitionId { topic, index }.shard(shards.len() as u16);
+                let (before, summary) = (shards[usize::from(shard.0)], &mut self.1[*node as usize]);
                 shards[usize::from(shard.0)] += 1;
+                summary.total += 1;
+                if before == summary.max {
+                    summary.max += 1;
+                    summary.above.push(0);
+                }
+                summary.above[before as usize] += 1;
+                summary.min += u32::from(summary.above[before as usize] == shards.len());
             }
         }
 
         /// The greatest difference between two brokers, or between two shards of one.
         fn spread(&self) -> u32 {
-            let spread = |counts: &Vec<u32>| counts.iter().max().unwrap() - counts.iter().min().unwrap();
-            let totals = self.0.iter().map(|shards| shards.iter().sum()).collect();
-            self.0.iter().chain([&totals]).map(spread).max().unwrap()
+            let totals = || self.1.iter().map(|it| it.total);
+            let between = totals().max().unwrap() - totals().min().unwrap();
+            self.1.iter().map(|it| it.max - it.min).fold(between, u32::max)
         }
     }
 

@@ -16,6 +16,9 @@ const BROKER_SLACK: u32 = 1;
 struct BrokerLoad {
     total: u32,
     by_shard: Vec<u32>,
+    /// The load of the least loaded shards, and how many have it.
+    least: u32,
+    least_loaded: usize,
 }
 
 impl BrokerLoad {
@@ -25,7 +28,18 @@ impl BrokerLoad {
 
     /// How far the partition's shard is ahead of the least loaded one.
     fn excess(&self, partition: PartitionId) -> u32 {
-        self.by_shard[self.shard_of(partition)] - self.by_shard.iter().min().unwrap_or(&0)
+        self.by_shard[self.shard_of(partition)] - self.least
+    }
+
+    fn add(&mut self, partition: PartitionId) {
+        let shard = self.shard_of(partition);
+        self.least_loaded -= usize::from(self.by_shard[shard] == self.least);
+        self.by_shard[shard] += 1;
+        self.total += 1;
+        if self.least_loaded == 0 {
+            self.least += 1;
+            self.least_loaded = self.by_shard.iter().filter(|load| **load == self.least).count();
+        }
     }
 }
 
@@ -40,7 +54,15 @@ impl ShardLoad {
     pub(crate) fn new(brokers: impl IntoIterator<Item = (u32, u16)>) -> ShardLoad {
         let empty = |(node, shards): (u32, u16)| {
             let by_shard = vec![0; shards.max(1).into()];
-            (node, BrokerLoad { total: 0, by_shard })
+            (
+                node,
+                BrokerLoad {
+                    total: 0,
+                    least: 0,
+                    least_loaded: by_shard.len(),
+                    by_shard,
+                },
+            )
         };
         ShardLoad {
             brokers: brokers.into_iter().map(empty).collect(),
@@ -49,9 +71,7 @@ impl ShardLoad {
 
     pub(crate) fn add(&mut self, node: u32, partition: PartitionId) {
         if let Some(broker) = self.brokers.get_mut(&node) {
-            let shard = broker.shard_of(partition);
-            broker.by_shard[shard] += 1;
-            broker.total += 1;
+            broker.add(partition);
         }
     }
 
@@ -68,12 +88,11 @@ impl ShardLoad {
 
     /// The candidate on which the partition keeps the load most even; the first of equals.
     pub(crate) fn best_broker(&self, candidates: &[u32], partition: PartitionId) -> Option<u32> {
-        let known = || {
-            let load = |node: &u32| Some((*node, self.brokers.get(node)?));
-            candidates.iter().filter_map(load)
-        };
-        let limit = known().map(|(_, load)| load.total).min()? + BROKER_SLACK;
-        known()
+        let load = |node: &u32| Some((*node, self.brokers.get(node)?));
+        let known: Vec<_> = candidates.iter().filter_map(load).collect();
+        let limit = known.iter().map(|(_, load)| load.total).min()? + BROKER_SLACK;
+        known
+            .into_iter()
             .filter(|(_, load)| load.total <= limit)
             .min_by_key(|(_, load)| (load.excess(partition), load.total))
             .map(|(node, _)| node)
