@@ -322,7 +322,7 @@ impl Rig {
             match self.read(partition, offset) {
                 Ok(bytes) => {
                     assert!(bytes.next > offset, "a read below the end brings something");
-                    let run: Vec<u8> = bytes.batches.iter().flat_map(|b| b.iter().copied()).collect();
+                    let run = joined(&bytes.batches);
                     for item in batch::batches(&run) {
                         let (_, bytes) = item.expect("whole batches");
                         assert!(batch::verify_crc(bytes));
@@ -382,6 +382,10 @@ fn batch_of(value: &[u8], timestamp: i64, producer: Option<(i64, i32)>) -> Vec<u
     };
     builder.push(record).expect("it fits");
     builder.finish().expect("a record")
+}
+
+fn joined(pieces: &[BufSlice]) -> Vec<u8> {
+    Vec::from_iter(pieces.iter().map(|piece| &**piece)).concat()
 }
 
 fn value(i: usize) -> Vec<u8> {

@@ -125,7 +125,11 @@ fn check_record(record: &PartitionRecord) -> Checked {
         dropping,
         ..
     } = record;
-    for nodes in [replicas, isr, eligible, adding, removing] {
+    ensure(is_distinct(replicas), "no node is listed twice")?;
+    for nodes in [isr, eligible, adding, removing] {
+        if nodes.is_empty() || nodes == replicas {
+            continue;
+        }
         ensure(is_distinct(nodes), "no node is listed twice")?;
         ensure(
             is_subset(nodes, replicas),

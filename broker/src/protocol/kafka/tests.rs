@@ -404,7 +404,7 @@ pub(crate) fn sample_frame(api: Api, version: i16, from: &mut Source) -> Vec<u8>
         ..api.header(version)
     };
     let pieces = header.encode_request(&*Request::sample(api, from));
-    pieces.iter().flat_map(|piece| piece.to_vec()).collect()
+    Vec::from_iter(pieces.iter().map(|piece| &**piece)).concat()
 }
 
 fn frame(api: i16, version: i16, body: &[u8]) -> BufSlice {

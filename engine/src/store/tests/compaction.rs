@@ -129,7 +129,7 @@ impl Rig {
         let mut all = Vec::new();
         while offset < self.view(partition).log_end {
             let read = self.read(partition, offset)?;
-            let run: Vec<u8> = read.batches.iter().flat_map(|b| b.iter().copied()).collect();
+            let run = joined(&read.batches);
             for (header, bytes) in batch::batches(&run).map(|batch| batch.expect("whole batches")) {
                 assert!(
                     header.base_offset == offset || all.is_empty(),

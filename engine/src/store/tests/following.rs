@@ -10,7 +10,7 @@ pub(super) fn batches(rig: &mut Rig, from: u64) -> Vec<Vec<u8>> {
     let mut next = Offset(from);
     while next < rig.view(P).log_end {
         let read = rig.read(P, next).expect("a healthy log");
-        let run: Vec<u8> = read.batches.iter().flat_map(|b| b.iter().copied()).collect();
+        let run = joined(&read.batches);
         found.extend(batch::batches(&run).map(|item| item.expect("whole batches").1.to_vec()));
         next = read.next;
     }

@@ -23,7 +23,7 @@ impl Rig {
         let mut seen = Vec::new();
         while Offset(offset) < self.view(P).log_end {
             let read = self.read(P, Offset(offset))?;
-            let run: Vec<u8> = read.batches.iter().flat_map(|b| b.iter().copied()).collect();
+            let run = joined(&read.batches);
             let mut next = None;
             for item in batch::batches(&run) {
                 let (header, bytes) = item.expect("whole batches");

@@ -305,7 +305,7 @@ impl Nodes {
         match op {
             NetOp::Send { conn, bufs } => {
                 if let Some((wire, side)) = self.end_of(node, conn) {
-                    let data: Vec<u8> = bufs.iter().flat_map(|buf| buf.iter().copied()).collect();
+                    let data: Vec<u8> = Vec::from_iter(bufs.iter().map(|buf| &**buf)).concat();
                     let bytes = data.len();
                     self.packets.push_back((wire, 1 - side, Packet::Bytes(data)));
                     self.step(node, Event::Net(NetEvent::Sent { conn, bytes }));
