@@ -16,6 +16,10 @@ impl Controller {
         self.check_term()?;
         self.check_inputs()?;
         ensure(
+            self.topic_weight(1) <= self.topic_weight_bound,
+            "topics weigh no more than their bound",
+        )?;
+        ensure(
             self.names
                 .values()
                 .all(|id| self.topics.contains_key(id) || self.writes.new_topics().any(|new| new.id == *id))

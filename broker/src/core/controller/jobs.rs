@@ -105,6 +105,9 @@ impl Controller {
             written: BTreeMap::new(),
             finish,
         };
+        if let Some(topic) = job.changed_topic() {
+            self.raise_weight_bound(topic);
+        }
         self.next_step(job, out);
     }
 

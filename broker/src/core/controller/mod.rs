@@ -216,6 +216,9 @@ struct StoredTopic {
 pub struct Controller {
     settings: Settings,
     topic_budget: TopicBudget,
+    /// At least the weight of the topics on a single broker, which no number of brokers or replicas exceeds. It saves the
+    /// pass over all topics until they near the budget.
+    topic_weight_bound: usize,
     epoch: ControllerEpoch,
     brokers: Brokers,
     defaults: ClusterDefaults,
@@ -300,6 +303,7 @@ impl Controller {
             min_isr_review: min_isr::MinIsrReview::default(),
             settings,
             topic_budget: TopicBudget::default(),
+            topic_weight_bound: 0,
             epoch,
             brokers: Brokers::default(),
             topics: BTreeMap::new(),
@@ -366,6 +370,7 @@ impl Controller {
             self.preferred.track(self.stepped_at, at, record);
         }
         self.names.insert(stored.topic.name.clone(), id);
+        self.raise_weight_bound(&stored.topic);
         self.topics.insert(id, stored);
     }
 

@@ -75,20 +75,32 @@ impl Controller {
         self.topic_budget = budget;
     }
 
+    /// The weight of all topics on each of `brokers`, with the growth that is being written.
+    pub(super) fn topic_weight(&self, brokers: u16) -> usize {
+        let weigh = |topic: &Topic| TopicShape::of(topic).weight(brokers);
+        let pending = self.writes.changed_topics().map(|topic| {
+            weigh(topic).saturating_sub(self.topics.get(&topic.id).map_or(0, |it| weigh(&it.topic)))
+        });
+        self.topics().map(weigh).chain(pending).sum()
+    }
+
+    /// Accounts for a new or changed topic.
+    pub(super) fn raise_weight_bound(&mut self, topic: &Topic) {
+        self.topic_weight_bound = self
+            .topic_weight_bound
+            .saturating_add(TopicShape::of(topic).weight(1));
+    }
+
     /// Changes that are being written count as made.
     fn check_memory(&self, before: Option<TopicShape<'_>>, after: TopicShape<'_>) -> Result<()> {
         let brokers = self.size();
         let growth = after
             .weight(brokers)
             .saturating_sub(before.map_or(0, |it| it.weight(brokers)));
-        if growth == 0 {
+        if self.topic_budget.fits(self.topic_weight_bound, growth) {
             return Ok(());
         }
-        let weigh = |topic: &Topic| TopicShape::of(topic).weight(brokers);
-        let pending = self.writes.changed_topics().map(|topic| {
-            weigh(topic).saturating_sub(self.topics.get(&topic.id).map_or(0, |it| weigh(&it.topic)))
-        });
-        let used = self.topics().map(weigh).chain(pending).sum();
+        let used = self.topic_weight(brokers);
         self.topic_budget.check(used, growth).map_err(|error| {
             tracing::warn!(topic = after.name, %error, "admin request refused");
             refuse(&error)
@@ -148,6 +160,9 @@ impl Controller {
             partitions: count,
             factor,
         };
+        if !self.topic_budget.fits(self.topic_weight_bound, shape.weight(1)) {
+            self.topic_weight_bound = self.topic_weight(1);
+        }
         self.check_memory(None, shape)?;
         if request.validate_only {
             let checked = TopicCreated {

@@ -75,7 +75,7 @@ impl TopicBudget {
         TopicBudget(budgets.topics.clone())
     }
 
-    fn fits(&self, used: usize, growth: usize) -> bool {
+    pub(crate) fn fits(&self, used: usize, growth: usize) -> bool {
         growth == 0 || used + growth <= self.0.limit()
     }
 
