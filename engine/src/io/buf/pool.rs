@@ -10,6 +10,8 @@
 //!
 //! Memory is zero when mapped and may hold an earlier buffer's bytes when recycled; it is never uninitialised.
 
+mod reserve;
+
 use std::alloc::{Layout, handle_alloc_error};
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -47,8 +49,11 @@ static LIMIT: AtomicUsize = AtomicUsize::new(usize::MAX);
 
 /// Limits the memory of all buffers of this process, in use or free. Above the limit, free memory is released to the
 /// kernel. Buffers in use may exceed it, and each thread keeps a few MiB regardless.
+///
+/// The first call starts a thread that touches new memory before buffers need it.
 pub fn limit_memory(bytes: usize) {
     LIMIT.store(bytes, Ordering::Relaxed);
+    reserve::start();
 }
 
 /// Bytes of address space that all buffers of this process, in use or free, have mapped.
@@ -304,6 +309,11 @@ impl Drop for Local {
 }
 
 fn new_slab(chunk: usize) -> NonNull<u8> {
+    if chunk >= MIN_HUGE
+        && let Some(slab) = reserve::take()
+    {
+        return slab.0;
+    }
     let slab = map(SLAB);
     if chunk < MIN_HUGE {
         // SAFETY: the range was just mapped. The advice cannot fail in a way that matters: it only selects pages.
