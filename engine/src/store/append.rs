@@ -406,7 +406,7 @@ impl Store {
             };
             match route {
                 Route::Gathered | Route::Direct => {
-                    self.hold_extent(now, no, batch, body, effect, (route, class))
+                    self.hold_extent(now, no, batch, body, effect, (route, class));
                 }
                 Route::Journal => self.journal(now, no, Record::Append { batch }, body, effect),
             }

@@ -97,7 +97,7 @@ impl Shard {
                     .on_dialed(now, (node, shard), socket, out);
             }
             ControlCommand::Dialed { node, shard, socket } => {
-                self.links.on_dialed(now, node, shard, socket, out)
+                self.links.on_dialed(now, node, shard, socket, out);
             }
             ControlCommand::ProducerIds(ids) => self.frontend.grant_producer_ids(Some(ids), out),
             ControlCommand::NoProducerIds => self.frontend.grant_producer_ids(None, out),

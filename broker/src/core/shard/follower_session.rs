@@ -215,7 +215,7 @@ impl Shard {
             let mut has_responded = false;
             while let Some((call, parts)) = self.with_followers(now, out, FollowerSessions::next_response) {
                 self.with_frontend(now, out, |frontend, cx| {
-                    frontend.respond_to_follower(cx, call, parts)
+                    frontend.respond_to_follower(cx, call, parts);
                 });
                 has_responded = true;
             }

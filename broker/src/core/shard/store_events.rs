@@ -65,7 +65,7 @@ impl Shard {
                 Some(StoreCall::Append(append)) => {
                     self.with_produces(now, out, |produces, cx, partitions| {
                         produces.on_appended(cx, partitions, (append, partition), result);
-                    })
+                    });
                 }
                 Some(StoreCall::FollowerAppend) => self.on_follower_append(now, partition, &result, out),
                 _ => {}

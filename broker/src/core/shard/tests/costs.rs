@@ -194,7 +194,7 @@ fn tail_fetch() {
     let (mut bench, records) = (Bench::new(1, 1), batch(100));
     bench.produce(0..1, &records);
     assert_cost(6.5, CLIENTS, || {
-        bench.fetch(0..1, CLIENTS as i64 - 1, records.len())
+        bench.fetch(0..1, CLIENTS as i64 - 1, records.len());
     });
 }
 
@@ -202,7 +202,7 @@ fn fetch_of_100_partitions() {
     let (mut bench, records) = (Bench::new(1, 100), batch(100));
     bench.produce(0..100, &records);
     assert_cost(110.0, CLIENTS, || {
-        bench.fetch(0..100, CLIENTS as i64 - 1, records.len())
+        bench.fetch(0..100, CLIENTS as i64 - 1, records.len());
     });
 }
 
