@@ -820,7 +820,7 @@ fn a_lost_range_stays_a_gap_when_its_file_disappears() {
             rig = rig.reopen(|_| ());
         }
         rig.survey(P);
-        assert_eq!(rig.damaged(), [(0, 4, crate::damage::Cause::Missing)]);
+        assert_eq!(rig.damaged(), [(0, 4, crate::partition::damage::Cause::Missing)]);
         assert_eq!(rig.store.sequence_gaps(P, 1).count(), 1, "{restarts}");
         rig.restore_all(&log, 2);
         assert_eq!(rig.store.sequence_gaps(P, 1).count(), 0);
