@@ -121,9 +121,8 @@ need_component() {
 # need_semver_checks: installs it into target/tools. Unoptimized: compiling is what takes the time.
 need_semver_checks() {
     PATH=$PATH:$PWD/target/tools/bin
-    mkdir -p target/tools
     command -v cargo-semver-checks >/dev/null ||
-        flock target/tools cargo install --quiet --debug --locked --root target/tools --target-dir target/tools/build cargo-semver-checks@0.46.0 \
+        cargo install --quiet --debug --locked --root target/tools --target-dir target/tools/build cargo-semver-checks@0.46.0 \
             --config=profile.dev.{debug,debug-assertions,overflow-checks}=false \
             --config 'profile.dev.package."*".opt-level=0' --config profile.dev.package.trustfall_core.opt-level=1
 }
