@@ -51,7 +51,7 @@ impl LinkId {
         LinkId::MARK | lane | u64::from(self.node) << 16 | u64::from(self.shard.0)
     }
 
-    /// Decodes a tag of [`NetOp::Adopt`]. Returns `None` if the tag is not a link's.
+    /// Decodes a tag of `NetOp::Adopt`. Returns `None` if the tag is not a link's.
     pub(in crate::core::shard) fn of_tag(tag: u64) -> Option<LinkId> {
         (tag & LinkId::MARK != 0).then_some(LinkId {
             node: (tag >> 16) as u32,
