@@ -127,10 +127,10 @@ need_semver_checks() {
             --config 'profile.dev.package."*".opt-level=0' --config profile.dev.package.trustfall_core.opt-level=1
 }
 
-# lower_priority: this shell, which must lead a session, gets only the CPU time that others leave idle.
+# lower_priority NICE: this shell, which must lead a session, yields the CPU to others.
 lower_priority() {
     chrt --idle --pid 0 $$
-    echo 19 2>/dev/null >/proc/self/autogroup || true
+    echo "$1" 2>/dev/null >/proc/self/autogroup || true
 }
 
 # is_open HOST PORT: whether somebody listens there.

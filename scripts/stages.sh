@@ -37,7 +37,7 @@ first_steps() {
 
 examples() {
     local example
-    cargo build --quiet "${test_build[@]}" --examples || return
+    [[ -n ${RINGFENCE_BUILT:-} ]] || cargo build --quiet "${test_build[@]}" --examples || return
     for example in engine/examples/*.rs; do
         "target/debug/examples/$(basename "$example" .rs)" || return
     done
@@ -51,8 +51,7 @@ package() {
         RINGFENCE_PROFILE=dev scripts/package && /usr/bin/python3 -B tests/package/check.py
 }
 
-integration() {
-    local status=0
+need_integration_tools() {
     # A test skips itself when its tool cannot be installed.
     PATH=$PATH:/usr/sbin need mkfs.ext4 e2fsprogs || true
     PATH=$PATH:/usr/sbin need mkfs.xfs xfsprogs || true
@@ -60,14 +59,17 @@ integration() {
     need openssl openssl || return
     need_etcd || true
     need_prometheus || true
-    local file targets=()
+}
+
+integration() {
+    local file targets=() status=0
+    need_integration_tools || return
     for file in {engine,bench,tests}/tests/*.rs tests/tests/*/main.rs; do
         file=$(basename "${file%/main.rs}" .rs)
         [[ $file == *canaries || " compat layers ${clockless[*]} " == *" $file "* ]] || targets+=(--test "$file")
     done
-    # Doctests first: later on, they would wait for the cargo of a background stage.
-    cargo_test --doc || status=$?
-    cargo_test "${targets[@]}" && return "$status"
+    cargo_test "${targets[@]}" || status=$?
+    cargo_test --doc && return "$status"
 }
 
 # simulate_storage FIRST LAST
