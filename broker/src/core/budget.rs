@@ -19,6 +19,8 @@ const WARNING_INTERVAL_MS: u64 = 10_000;
 const OWNER_FRACTION: usize = 32;
 /// Responses may copy this much at a time, however little state there is.
 const MIN_LENDABLE: usize = 4 << 20;
+/// With two, one client that does not read its listing delays no other shard.
+const LISTING_PERMITS: usize = 2;
 
 /// Who asks for memory.
 #[derive(Debug, Clone, Copy)]
@@ -41,6 +43,8 @@ struct Shared {
     short_lived: AtomicUsize,
     /// The bytes of all [`Loan`]s, which are not part of `used`.
     lent: AtomicUsize,
+    /// The number of [`ListingPermit`]s.
+    listings: AtomicUsize,
     refusals: AtomicU64,
     warn_at: AtomicU64,
 }
@@ -58,6 +62,7 @@ impl Budget {
             peak: AtomicUsize::new(0),
             short_lived: AtomicUsize::new(0),
             lent: AtomicUsize::new(0),
+            listings: AtomicUsize::new(0),
             refusals: AtomicU64::new(0),
             warn_at: AtomicU64::new(0),
         }))
@@ -124,6 +129,13 @@ impl Budget {
             bytes,
         };
         (lent < MIN_LENDABLE.max(self.used() / 2)).then_some(loan)
+    }
+
+    /// Admits a copy of all this state that is too large for a shard's own budget.
+    pub(crate) fn permit_listing(&self) -> Option<ListingPermit> {
+        let others = self.0.listings.fetch_add(1, Relaxed);
+        let permit = ListingPermit(self.clone());
+        (others < LISTING_PERMITS).then_some(permit)
     }
 
     #[cold]
@@ -226,6 +238,16 @@ pub(crate) struct Loan {
 impl Drop for Loan {
     fn drop(&mut self) {
         self.budget.0.lent.fetch_sub(self.bytes, Relaxed);
+    }
+}
+
+/// Counts a large listing until this is dropped.
+#[derive(Debug)]
+pub(crate) struct ListingPermit(Budget);
+
+impl Drop for ListingPermit {
+    fn drop(&mut self) {
+        self.0.0.listings.fetch_sub(1, Relaxed);
     }
 }
 

@@ -139,7 +139,8 @@ impl Frontend {
     ) -> Frontend {
         Frontend {
             limits: limits.clone(),
-            listener: Listener::with_limits(limits.clone(), node.shards, Arc::clone(stats)),
+            listener: Listener::with_limits(limits.clone(), node.shards, Arc::clone(stats))
+                .with_budgets(budgets),
             connections: Connections::new(id, &node.settings, limits, Arc::clone(stats)),
             authorizer: Authorizer::new(&node.settings, Arc::clone(stats)),
             screens: BTreeMap::new(),
@@ -328,13 +329,7 @@ impl Frontend {
                     self.on_login_step(cx, conn, seq, step);
                 }
             }
-            SecurityEvent::AdminDone { conn, seq, response } => {
-                // Clients retry a listing of ACLs, users or quotas after a disconnect, but not after an error.
-                match self.listener.has_room_for_response(fetch_plan::length(&response)) {
-                    true => self.respond_kafka(cx, conn, seq, response),
-                    false => self.listener.close(conn, true, &mut cx.out.net),
-                }
-            }
+            SecurityEvent::AdminDone { conn, seq, response } => self.respond_kafka(cx, conn, seq, response),
         }
     }
 
@@ -606,7 +601,6 @@ impl Frontend {
         cx: &mut Context<'_>,
         incoming: &Incoming,
     ) -> Result<(), crate::protocol::kafka::RequestError> {
-        let free_bytes = self.listener.free_bytes();
         let Incoming { conn, seq, .. } = *incoming;
         let Some(state) = self.listener.state_mut(conn) else {
             debug_assert!(false, "only an open connection has frames to dispatch");
@@ -622,9 +616,9 @@ impl Frontend {
             let account = self
                 .metering
                 .on_kafka_request(cx, &mut state.account, caller, &incoming.frame);
-            let memory =
-                self.kafka
-                    .on_frame(cx, incoming, free_bytes, (access, account), &mut state.kafka)?;
+            let memory = self
+                .kafka
+                .on_frame(cx, incoming, (access, account), &mut state.kafka)?;
             self.listener.charge(conn, seq, memory);
             self.metering.enforce(cx, &mut self.listener, conn);
         } else if let Some(security) = cx.metadata.security() {
@@ -913,8 +907,12 @@ impl Frontend {
                     self.respond(cx, call, response);
                 }
             }
-            ReplyTo::Kafka { request, part, .. } => {
+            ReplyTo::Kafka { conn, request, part } => {
                 let result = match self.listener.is_full_of_responses() {
+                    // Its response may describe every topic. Clients retry it after a disconnect.
+                    true if self.kafka.cancel_metadata(request) => {
+                        return self.listener.close(conn, true, &mut cx.out.net);
+                    }
                     true => result.without_large_response(),
                     false => result,
                 };

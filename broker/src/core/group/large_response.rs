@@ -62,7 +62,7 @@ impl GroupResponse {
                 names + it.metadata.0.len() + it.assignment.0.len()
             }),
             GroupResponse::DescribedConsumer(group) => list(&group.members, consumer),
-            // The frontend reserves memory for listings.
+            // The listener reserves memory for listings.
             _ => 0,
         }
     }

@@ -10,8 +10,6 @@ use super::connection::{Connection, Stage};
 /// small ones.
 pub(super) const LARGE_FRAME: usize = 1 << 20;
 
-const SMALL_RESPONSE: usize = 16 << 10;
-
 /// A pass over the starved connections ends after this many have found no room.
 const MAX_MISSES: usize = 16;
 
@@ -32,11 +30,6 @@ impl<S> Listener<S> {
     /// Whether unsent responses alone exceed the shard's budget.
     pub(crate) fn is_full_of_responses(&self) -> bool {
         self.response_bytes > self.limits.max_shard_bytes
-    }
-
-    /// Whether to queue a response for which no memory was reserved.
-    pub(crate) fn has_room_for_response(&self, bytes: usize) -> bool {
-        bytes <= SMALL_RESPONSE || !self.is_full_of_responses()
     }
 
     /// Sets how many of the requests in progress are fetches.

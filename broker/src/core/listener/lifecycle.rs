@@ -195,6 +195,7 @@ impl<S> Listener<S> {
                 has_requests: conn.in_flight > 0,
             }
         });
+        self.listings.on_closed(id, &mut self.runnable);
         // Other connections may be waiting for just the memory that this one held.
         self.feed_starved(now, net);
         removed
@@ -217,6 +218,8 @@ impl<S> Listener<S> {
     /// Closes connections whose deadline passed, and resumes throttled ones.
     pub fn tick(&mut self, now: Now, net: &mut Vec<NetOp>) {
         self.unmute(now, now.mono, net);
+        let is_full = self.is_full_of_responses();
+        self.listings.tick(now, is_full, &mut self.runnable);
         while let Some((due, id)) = self.timers.first().copied().filter(|(due, _)| *due <= now.mono) {
             self.timers.remove(&(due, id));
             let Some(conn) = self.conns.get_mut(&id) else {

@@ -17,6 +17,7 @@ mod backpressure;
 mod by_conn;
 mod connection;
 mod lifecycle;
+mod listings;
 mod muting;
 mod quota;
 mod requests;
@@ -31,6 +32,7 @@ use std::sync::Arc;
 use ringfence_engine::io::ConnId;
 use ringfence_engine::io::buf::BufSlice;
 
+use crate::core::budget::Budgets;
 use crate::core::call::Seq;
 use crate::core::stats::ShardStats;
 use crate::protocol::Protocol;
@@ -39,6 +41,7 @@ use address::PerAddress;
 use by_conn::ByConn;
 use connection::Connection;
 pub(crate) use lifecycle::Removed;
+use listings::Listings;
 pub(crate) use quota::ConnectionQuota;
 
 /// Minimum milliseconds between two warnings about malformed requests, or about refused connections.
@@ -70,6 +73,7 @@ pub struct Listener<S = ()> {
     runnable: VecDeque<ConnId>,
     /// Connections whose frames wait until the shard has sent some of its responses.
     deferred: VecDeque<ConnId>,
+    listings: Listings,
     /// Connections whose frame may be worth filling in place.
     large: Vec<ConnId>,
     /// Connections waiting for the shard's budget.
@@ -104,6 +108,7 @@ impl<S> Listener<S> {
             conns: ByConn::new(),
             runnable: VecDeque::new(),
             deferred: VecDeque::new(),
+            listings: Listings::default(),
             large: Vec::new(),
             starved: VecDeque::new(),
             malformed_muted_until: 0,
@@ -118,6 +123,12 @@ impl<S> Listener<S> {
             accepting: true,
             stats,
         }
+    }
+
+    /// Makes listings wait for memory, by the size of the state in `budgets`.
+    pub(crate) fn with_budgets(mut self, budgets: &Budgets) -> Listener<S> {
+        self.listings = Listings::new(budgets.clone(), self.limits.max_shard_bytes);
+        self
     }
 
     /// Counts connections together with the other shards, instead of taking an equal share.
@@ -183,7 +194,11 @@ impl<S> Listener<S> {
     /// The next deadline, in monotonic nanoseconds.
     #[must_use]
     pub fn next_deadline(&self) -> Option<u64> {
-        let (timer, _) = self.timers.first()?;
-        Some(*self.muted.first().map_or(timer, |(until, _)| timer.min(until)))
+        let retry = self.listings.next_deadline();
+        let Some((timer, _)) = self.timers.first() else {
+            return retry;
+        };
+        let due = *self.muted.first().map_or(timer, |(until, _)| timer.min(until));
+        Some(retry.map_or(due, |retry| retry.min(due)))
     }
 }

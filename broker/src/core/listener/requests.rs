@@ -231,7 +231,7 @@ impl<S> Listener<S> {
                 conn.dispatch_paused = true;
                 continue;
             }
-            if is_full && !conn.is_broker && conn.stage == Stage::Open {
+            if is_full && !conn.is_broker && matches!(conn.stage, Stage::Open | Stage::Closing) {
                 // Small requests that were read together may each have a large response.
                 self.deferred.push_back(id);
                 continue;
@@ -239,10 +239,14 @@ impl<S> Listener<S> {
             let Some((frame, timer)) = conn.frames.pop_front() else {
                 continue;
             };
+            let seq = Seq(conn.first + conn.slots.len() as u64);
+            if timer.is_some_and(|timer| !self.listings.admits(timer.api(), (id, seq))) {
+                conn.frames.push_front((frame, timer));
+                continue;
+            }
             if !conn.frames.is_empty() {
                 self.runnable.push_back(id);
             }
-            let seq = Seq(conn.first + conn.slots.len() as u64);
             conn.busy += frame.len();
             conn.slots.push_back(Slot::Waiting {
                 reserved: frame.len(),

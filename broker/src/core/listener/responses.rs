@@ -74,6 +74,7 @@ impl<S> Listener<S> {
         }
         self.hold(bytes);
         self.release(reserved);
+        self.listings.on_response((id, seq), &mut self.runnable);
         self.resume_dispatch(id);
         self.count(self.in_flight - 1);
         self.proceed(now, id, net);

@@ -667,10 +667,6 @@ fn requests_wait_while_responses_fill_the_shard() {
         let response = vec![BufSlice::copy_of(&vec![0; 3 << 20])];
         bench.listener.answer(at(2), CONN, seq, response, &mut bench.net);
         assert!(bench.frames().is_empty());
-        assert_eq!(
-            [100, 100_000].map(|bytes| bench.listener.has_room_for_response(bytes)),
-            [true, false]
-        );
         if is_read {
             bench.listener.sent(at(3), CONN, 1 << 20, &mut bench.net);
         } else {
@@ -711,4 +707,55 @@ fn the_response_stage_of_a_produce_lasts_until_its_last_byte_is_sent() {
     bench.listener.sent(at(9), CONN, 1, &mut bench.net);
     let stages = bench.stats.produce_stages.histograms().each_ref();
     assert_eq!(stages.map(|it| it.read().1 / 1_000_000), [1, 0, 0, 7]);
+}
+
+/// A listener of a broker whose topics have this weight, with three listings on `CONN`.
+fn with_listings(budgets: &Budgets, weight: usize) -> Bench {
+    budgets.topics.observe(weight);
+    let mut bench = bench(limits());
+    bench.listener = bench.listener.with_budgets(budgets);
+    bench.open(CONN);
+    bench.receive(
+        CONN,
+        &Request::<BufSlice>::ListTopics.encode(1).into_vec().repeat(3),
+    );
+    bench
+}
+
+#[test]
+fn large_listings_of_one_api_take_turns() {
+    assert_eq!(with_listings(&Budgets::default(), 0).frames().len(), 3);
+    let mut bench = with_listings(&Budgets::default(), 8 << 20);
+    let served = |bench: &mut Bench| Vec::from_iter(bench.frames().iter().map(|it| it.conn));
+    assert_eq!(served(&mut bench), [CONN]);
+    bench.open(OTHER);
+    for request in [Request::<BufSlice>::ClusterInfo, Request::ListTopics] {
+        bench.receive(OTHER, &request.encode(1).into_vec());
+    }
+    assert_eq!(served(&mut bench), [OTHER]);
+    bench.answer(Seq(0), 1);
+    assert_eq!(served(&mut bench), [CONN]);
+    bench.closed(CONN);
+    assert_eq!(served(&mut bench), [OTHER]);
+}
+
+#[test]
+fn only_two_shards_hold_a_listing_that_exceeds_their_budget() {
+    let budgets = Budgets::default();
+    let mut shards = [(); 3].map(|()| with_listings(&budgets, 1 << 30));
+    let served = |shards: &mut [Bench; 3], ms| {
+        shards.each_mut().map(|it| {
+            it.listener.tick(at(ms), &mut it.net);
+            it.frames().len()
+        })
+    };
+    assert_eq!(served(&mut shards, 1), [1, 1, 0]);
+    let response = vec![BufSlice::copy_of(&vec![0; 3 << 20])];
+    shards[0]
+        .listener
+        .answer(at(2), CONN, Seq(0), response, &mut Vec::new());
+    assert_eq!(served(&mut shards, 20), [0, 0, 0]);
+    shards[0].closed(CONN);
+    assert_eq!(shards[0].listener.next_deadline(), Some(at(30).mono));
+    assert_eq!(served(&mut shards, 30), [0, 0, 1]);
 }

@@ -12,6 +12,27 @@ const NATIVE: usize = 0;
 const KAFKA: usize = NUMBERS;
 const ENVELOPED: usize = 2 * NUMBERS;
 
+/// An API of either protocol, as an index into a table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ApiIndex(usize);
+
+impl ApiIndex {
+    pub(crate) const COUNT: usize = ENVELOPED + NUMBERS;
+
+    pub(crate) fn of_native(api: native::Api) -> ApiIndex {
+        ApiIndex(NATIVE + usize::from(api.number()))
+    }
+
+    /// On the Kafka port, and inside a native frame.
+    pub(crate) fn of_kafka(api: kafka::Api) -> [ApiIndex; 2] {
+        [KAFKA, ENVELOPED].map(|table| ApiIndex(table + api as usize))
+    }
+
+    pub(crate) fn get(self) -> usize {
+        self.0
+    }
+}
+
 /// A request that is being timed.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Timer {
@@ -33,6 +54,10 @@ impl Timer {
             histogram: table + number,
             started: now,
         })
+    }
+
+    pub(crate) fn api(self) -> ApiIndex {
+        ApiIndex(self.histogram)
     }
 
     pub(crate) fn started(self) -> u64 {
@@ -64,7 +89,7 @@ pub(crate) struct RequestLatencies(Box<[Histogram]>);
 
 impl Default for RequestLatencies {
     fn default() -> RequestLatencies {
-        RequestLatencies((0..ENVELOPED + NUMBERS).map(|_| Histogram::default()).collect())
+        RequestLatencies((0..ApiIndex::COUNT).map(|_| Histogram::default()).collect())
     }
 }
 

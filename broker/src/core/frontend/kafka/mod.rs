@@ -13,7 +13,6 @@ mod group_configs;
 mod group_offsets;
 mod groups;
 mod handler;
-mod listings;
 mod metadata;
 mod offsets;
 mod offsets_watchdog;
@@ -60,7 +59,6 @@ use crate::settings::{BrokerSettings, Limits};
 use draft::Draft;
 use fetch_session::{FetchSession, FetchSessions};
 use handler::Handler;
-use listings::Listings;
 use offsets_watchdog::OffsetsWatchdog;
 use plan::{Finish, Plan, Results};
 
@@ -180,7 +178,6 @@ pub(super) struct KafkaApis {
     max_timeout_ms: u64,
     groups: GroupConfig,
     sessions: FetchSessions,
-    listings: Listings,
     watchdog: OffsetsWatchdog,
     pending: Table<Pending>,
     drafts: Table<(Origin, Draft)>,
@@ -199,7 +196,6 @@ impl KafkaApis {
             max_timeout_ms: limits.max_request_timeout_ms,
             groups: BrokerSettings::of(&node.settings).groups,
             sessions: FetchSessions::new(id, node, limits, budgets.fetch_sessions.clone()),
-            listings: Listings::new(budgets.clone(), limits.max_shard_bytes),
             watchdog: OffsetsWatchdog::default(),
             pending: Table::default(),
             drafts: Table::default(),
@@ -216,7 +212,6 @@ impl KafkaApis {
         &mut self,
         cx: &Context<'_>,
         incoming: &Incoming,
-        free_bytes: usize,
         (access, account): (Access, Arc<Account>),
         connection: &mut KafkaConnection,
     ) -> Result<usize, RequestError> {
@@ -259,17 +254,11 @@ impl KafkaApis {
             self.run(cx, origin, plan, &mut connection.fetch_session);
             return Ok(0);
         }
-        let (plan, reserved) = match self.listings.admit(origin.header.api, free_bytes) {
-            Ok(reserved) => (
-                origin
-                    .handler(cx)
-                    .dispatch(frame, &origin.header, body, &self.groups, &mut self.spares),
-                reserved,
-            ),
-            Err(refusal) => (*refusal, 0),
-        };
+        let plan = origin
+            .handler(cx)
+            .dispatch(frame, &origin.header, body, &self.groups, &mut self.spares);
         self.run(cx, origin, plan, &mut connection.fetch_session);
-        Ok(items * ITEM_BYTES + reserved)
+        Ok(items * ITEM_BYTES)
     }
 
     fn run(&mut self, cx: &Context<'_>, origin: Origin, plan: Plan, session: &mut Option<Box<FetchSession>>) {
@@ -437,6 +426,12 @@ impl KafkaApis {
             0 => self.finish(cx, key),
             _ => self.give_turn(key),
         }
+    }
+
+    /// Drops a Metadata request that waits for new topics. Returns false for any other request.
+    pub(super) fn cancel_metadata(&mut self, key: u64) -> bool {
+        let api = self.pending.get(key).map(|pending| pending.origin.header.api);
+        api == Some(kafka::Api::Metadata) && self.remove(key).is_some()
     }
 
     fn remove(&mut self, key: u64) -> Option<Pending> {

@@ -7,12 +7,11 @@ use ringfence_engine::transactions::Marker;
 use ringfence_engine::types::{LeaderEpoch, PartitionId};
 
 use super::rig::{MS, Rig, at, batch_of, limits, produce, produced};
-use crate::core::budget::Charge;
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::Api;
-use crate::protocol::kafka::groups::{ListGroupsRequest, ListGroupsResponse};
 use crate::protocol::kafka::records::{FetchRequest, FetchResponse, FetchTopic, FetchTopicPartition};
-use crate::protocol::native::Acks;
+use crate::protocol::kafka::replicas::LogDirsRequest;
+use crate::protocol::native::{Acks, Refusal, Request, Response};
 use crate::settings::memory::StateKind;
 
 fn limited(key: &str) -> Rig {
@@ -111,19 +110,14 @@ fn consumers_get_full_fetches_until_a_session_ends() {
 }
 
 #[test]
-fn a_large_listing_is_refused_while_requests_hold_much_memory() {
-    let mut rig = limited("group.memory.bytes");
-    let error = |rig: &mut Rig| {
-        rig.call_kafka::<ListGroupsResponse>(Api::ListGroups, 0, &ListGroupsRequest::default())
-            .error
-    };
-    let slow = rig.dial_kafka();
-    rig.send_bytes(slow, &[&60_000u32.to_be_bytes()[..], &vec![0; 55_000]].concat());
-    assert_eq!(error(&mut rig), 0);
-    let mut groups = Charge::new(&rig.shard(0).budgets.groups);
-    groups.set(40_000);
-    assert_eq!(error(&mut rig), 14);
-    rig.hang_up(slow);
-    rig.run(MS);
-    assert_eq!(error(&mut rig), 0);
+fn the_control_thread_gets_one_large_listing_at_a_time() {
+    let mut rig = Rig::new(1);
+    let clients = [(); 5].map(|()| rig.dial_kafka());
+    rig.shard(0).budgets.topics.observe(2 << 30);
+    rig.send_together(&clients, Api::DescribeLogDirs, 1, &LogDirsRequest::default());
+    for client in clients {
+        let refuse = |_: &Request<BufSlice>| Response::Refused(Refusal::of(WireError::Overloaded));
+        assert_eq!(rig.respond_as_admin(usize::MAX, refuse), 1);
+        assert!(rig.has_response(client));
+    }
 }
