@@ -792,9 +792,7 @@ impl Frontend {
         let access = self
             .access(cx.now, conn)
             .ok_or_else(|| Refusal::because(DENIED, login::LOGIN_REQUIRED))?;
-        if let Request::Metadata(request) = &mut request {
-            native::dedup_topics(request);
-        }
+        native::dedup(&mut request);
         if access.is_enforced() && !access.caller().is_broker {
             self.screens
                 .insert((conn, seq), Screen::request(access, cx.metadata, &mut request)?);

@@ -3,6 +3,8 @@
 pub(super) mod response;
 mod transactions;
 
+use std::collections::BTreeSet;
+
 use ringfence_engine::io::buf::BufSlice;
 
 use super::operation::{Fetch, Inspect, Operation, Produce, numbered};
@@ -104,14 +106,23 @@ fn invalid(message: &str) -> Refusal {
     Refusal::because(WireError::InvalidRequest, message)
 }
 
-/// Removes repeated topics, so that a small request cannot have a huge response.
-pub(super) fn dedup_topics(request: &mut MetadataRequest) {
-    let (mut names, mut ids) = (
-        std::collections::BTreeSet::new(),
-        std::collections::BTreeSet::new(),
-    );
-    request.names.retain(|name| names.insert(name.clone()));
-    request.ids.retain(|id| ids.insert(*id));
+/// Removes repeated topics and partitions, so that a small request cannot have a huge response.
+#[inline]
+pub(super) fn dedup(request: &mut Request<BufSlice>) {
+    match request {
+        Request::Metadata(request) => {
+            keep_first(&mut request.names);
+            keep_first(&mut request.ids);
+        }
+        Request::DescribeProducers(partitions) => keep_first(partitions),
+        _ => {}
+    }
+}
+
+#[cold]
+fn keep_first<T: Ord + Clone>(items: &mut Vec<T>) {
+    let mut seen = BTreeSet::new();
+    items.retain(|item| seen.insert(item.clone()));
 }
 
 fn metadata(cache: &MetadataCache, request: &MetadataRequest) -> MetadataResponse {

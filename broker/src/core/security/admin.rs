@@ -20,6 +20,8 @@ use crate::settings::memory::StateKind;
 const INVALID_REQUEST: i16 = 42;
 /// A filter that names no single resource is compared with every ACL.
 const MAX_FILTERS: usize = 10_000;
+/// A response repeats an ACL for each filter that matches it. It may list every ACL twice, and this many more.
+const SPARE_MATCHES: usize = 1_000;
 
 /// Kafka's error code, and a message.
 #[derive(Debug, Clone, Copy)]
@@ -263,7 +265,8 @@ fn create_acls(state: Given<'_>, request: &CreateAclsRequest, writes: &mut Edits
 }
 
 fn delete_acls(state: Given<'_>, request: &DeleteAclsRequest, writes: &mut Edits<'_>) -> DeleteAclsResponse {
-    let (mut deleted, mut room) = (BTreeSet::new(), super::state::MAX_RECORDS);
+    let stored = state.map_or(0, |state| state.acls().size());
+    let (mut deleted, mut room) = (BTreeSet::new(), 2 * stored + SPARE_MATCHES);
     let results = request.filters.iter().map(|filter| {
         let selected = select(state, filter).and_then(|acls| {
             room = room

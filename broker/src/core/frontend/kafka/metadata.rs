@@ -77,7 +77,11 @@ impl Handler<'_> {
         // Deduplicate, so that a small request cannot have a huge response.
         let mut seen = BTreeSet::new();
         if let Some(topics) = &mut request.topics {
-            topics.retain(|topic| seen.insert((topic.id, topic.name.clone())));
+            topics.retain(|topic| {
+                // An id takes precedence over any name.
+                let name = topic.name.clone().filter(|_| topic.id == TopicId::default());
+                seen.insert((topic.id, name))
+            });
         }
         let all = match &request.topics {
             None => true,

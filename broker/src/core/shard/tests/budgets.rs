@@ -9,6 +9,7 @@ use ringfence_engine::types::{LeaderEpoch, PartitionId};
 use super::rig::{MS, Rig, at, batch_of, limits, produce, produced};
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::Api;
+use crate::protocol::kafka::metadata::{MetadataRequest, MetadataResponse, TopicNamed};
 use crate::protocol::kafka::records::{FetchRequest, FetchResponse, FetchTopic, FetchTopicPartition};
 use crate::protocol::kafka::replicas::LogDirsRequest;
 use crate::protocol::native::{Acks, Refusal, Request, Response};
@@ -120,4 +121,22 @@ fn the_control_thread_gets_one_large_listing_at_a_time() {
         assert_eq!(rig.respond_as_admin(usize::MAX, refuse), 1);
         assert!(rig.has_response(client));
     }
+}
+
+#[test]
+fn a_repeated_item_is_described_once() {
+    let mut rig = Rig::new(1);
+    let (id, client) = (rig.topic(1, 1, &[]), rig.connect(0));
+    let topics = ["a", "b"].map(|name| TopicNamed {
+        id,
+        name: Some(name.to_owned()),
+    });
+    let request = MetadataRequest {
+        topics: Some(topics.into()),
+        ..Default::default()
+    };
+    let response: MetadataResponse = rig.call_kafka(Api::Metadata, 12, &request);
+    assert_eq!(response.topics.len(), 1);
+    let response = rig.call(client, &Request::DescribeProducers(vec![at(id, 0); 2]));
+    assert!(matches!(response, Response::DescribeProducers(found) if found.len() == 1));
 }
