@@ -5,6 +5,7 @@ pub(crate) mod error;
 pub(crate) mod group_error;
 pub(crate) mod kafka;
 pub(crate) mod native;
+mod pieces;
 pub(crate) mod sasl;
 pub(crate) mod timeline;
 

@@ -393,7 +393,7 @@ pub const KEYS: &[Key] = &[
         "Maximum bytes of requests and unsent responses per connection.",
         Public(|d, v| put_number(&mut d.config.limits.max_connection_bytes, v, 4096, 1 << 40))),
     key("queued.max.request.bytes", Long, Some("268435456"),
-        "Maximum bytes of requests and unsent responses per shard. Unless it is set, all shards share at most 1/16 of the memory limit, with at least 16 MiB each.",
+        "Maximum bytes of requests and unsent responses per shard. Unless it is set, all shards share at most 1/16 of the memory limit, with at least 8 MiB each.",
         Public(|d, v| put_number(&mut d.config.limits.max_shard_bytes, v, 4096, 1 << 40))),
     key("queued.max.fetches", Int, Some("200000"),
         "Maximum parked fetches per shard; beyond it, the next to expire completes early.",

@@ -968,7 +968,7 @@ impl Frontend {
         if self.scenarios.loses_response(call, !errors.is_empty()) {
             return self.listener.close(call.conn, false, &mut cx.out.net);
         }
-        let frame = response.encode(call.api, call.correlation).into_pieces();
+        let frame = response.encode(call.api, call.correlation).into_response();
         self.metering
             .on_native_response(cx, &mut self.listener, call, (&frame, !errors.is_empty()));
         self.count_errors(errors);

@@ -43,7 +43,7 @@ impl ResponseEncoder {
             full if needed <= SHARED_BYTES => {
                 out.take_frame(full.insert(AppendBuf::with_capacity(SHARED_BYTES)))
             }
-            _ => out.take_frame(&mut AppendBuf::with_capacity(needed)),
+            _ => out.take_response(),
         };
         if out.allocated() > MAX_WRITER_BYTES {
             *out = Writer::new(Shape::PLAIN);

@@ -84,7 +84,7 @@ impl RequestHeader {
 
     /// Encodes a response frame in pieces, without copying records.
     pub(crate) fn encode_response(&self, body: &dyn Field) -> Vec<BufSlice> {
-        self.write_response(body, None).finish()
+        self.write_response(body, None).take_response()
     }
 
     /// Encodes the response to a request that was denied, with `code` instead. An API that reports no denials gets it everywhere.
@@ -96,7 +96,7 @@ impl RequestHeader {
             &[0]
         };
         self.write_response(body, Some(InjectedError { code, replaces }))
-            .finish()
+            .take_response()
     }
 
     fn write_response(&self, body: &dyn Field, injected: Option<InjectedError>) -> Writer {

@@ -10,6 +10,7 @@ use ringfence_engine::types::TopicId;
 use thiserror::Error;
 
 use super::LENGTH;
+use crate::protocol::pieces::{self, PIECE_BYTES};
 
 /// The maximum total number of list items in one message, such as partitions, topics and settings.
 pub const MAX_ITEMS: usize = 1 << 20;
@@ -364,6 +365,18 @@ impl Writer {
     pub fn finish(mut self) -> Vec<BufSlice> {
         let mut buffer = AppendBuf::with_capacity(self.written());
         self.take_frame(&mut buffer)
+    }
+
+    /// Like [`Self::take_frame`], in buffers of its own.
+    pub(super) fn take_response(&mut self) -> Vec<BufSlice> {
+        if self.written() <= PIECE_BYTES || !self.records.is_empty() {
+            let mut buffer = AppendBuf::with_capacity(self.written());
+            return self.take_frame(&mut buffer);
+        }
+        let length = i32::try_from(self.bytes.len()).expect("a response is far below 2 GiB");
+        let frame = pieces::copy(&length.to_be_bytes(), &self.bytes);
+        self.bytes.clear();
+        frame
     }
 
     /// The bytes of the frame besides its records.

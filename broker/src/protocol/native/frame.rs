@@ -13,6 +13,7 @@ use ringfence_engine::io::buf::BufSlice;
 use thiserror::Error;
 
 use super::Api;
+use crate::protocol::pieces::{self, PIECE_BYTES};
 
 /// Bytes of the fixed header, up to and including the crc.
 pub const HEADER: usize = 20;
@@ -254,6 +255,15 @@ impl<B: Records> Encoded<B> {
 }
 
 impl Encoded<BufSlice> {
+    /// Like [`Self::into_pieces`], for a frame that its peer may leave unread.
+    #[inline]
+    pub(crate) fn into_response(self) -> Vec<BufSlice> {
+        match self.head.len() > PIECE_BYTES && self.tail.is_empty() {
+            true => pieces::copy(&[], &self.head),
+            false => self.into_pieces(),
+        }
+    }
+
     /// The whole frame in pieces, without copying the records.
     #[must_use]
     pub fn into_pieces(self) -> Vec<BufSlice> {

@@ -22,9 +22,9 @@ const MIN_JOURNAL: u64 = 64 << 20;
 /// The three snapshot files of a shard.
 const SNAPSHOT_BYTES: u64 = 6 << 20;
 /// The smallest default of `queued.max.request.bytes`.
-const MIN_REQUEST_MEMORY: u64 = 16 << 20;
-/// A response takes this multiple of its length: it is built, encoded, and sent from a buffer that is rounded up.
-const RESPONSE_OVERHEAD: u64 = 3;
+const MIN_REQUEST_MEMORY: u64 = 8 << 20;
+/// Requests and responses take up to this multiple of their length, because buffers are rounded up.
+const RESPONSE_OVERHEAD: u64 = 2;
 /// What an empty broker takes.
 const BASE_MEMORY: u64 = 32 << 20;
 
@@ -268,7 +268,13 @@ mod tests {
 
     #[test]
     fn all_defaults_together_fit_the_memory() {
-        for (cpus, memory) in [(2, 512 * MIB), (8, GIB), (64, 4 * GIB), (8, 64 * GIB)] {
+        for (cpus, memory) in [
+            (2, 256 * MIB),
+            (2, 512 * MIB),
+            (8, GIB),
+            (64, 4 * GIB),
+            (8, 64 * GIB),
+        ] {
             let (machine, mut config) = (Machine { cpus, memory }, config_with("node.id", "1"));
             let (shards, buffers) = (default_shards(machine), buffer_budget(machine));
             config.limits = request_limits(&config, machine, shards);
