@@ -16,16 +16,26 @@ pub(crate) struct Machine {
 
 impl Machine {
     pub(crate) fn detect() -> Machine {
+        let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
         Machine {
             cpus: std::thread::available_parallelism().map_or(usize::MAX, usize::from),
-            memory: [Resource::Data, Resource::As]
+            memory: [(Resource::Data, "VmData:"), (Resource::As, "VmSize:")]
                 .into_iter()
-                .filter_map(|resource| getrlimit(resource).current)
-                // These also count what the allocator has only reserved, which can be as much as it uses.
-                .map(|limit| limit / 2)
+                .filter_map(|(resource, field)| {
+                    Some(usable(
+                        getrlimit(resource).current?,
+                        bytes(&status, field).unwrap_or(0),
+                    ))
+                })
                 .fold(memory(Path::new("/")), u64::min),
         }
     }
+}
+
+/// The part of a limit on address space to plan with. The allocator reserves up to as much again as it uses. It also
+/// begins with up to 1 GiB, which is among the `mapped` bytes, and which buffers cannot use.
+fn usable(limit: u64, mapped: u64) -> u64 {
+    (limit / 2).min(limit.saturating_sub(mapped))
 }
 
 /// The lowest memory limit according to `proc` and `sys` below `root`.
@@ -37,11 +47,15 @@ fn memory(root: &Path) -> u64 {
             ["memory.max", "memory.high", "memory.limit_in_bytes"].map(|file| root.join(&dir).join(file))
         })
         .filter_map(|path| fs::read_to_string(path).ok()?.trim().parse().ok());
-    limits.chain(ram(&read("proc/meminfo"))).min().unwrap_or(u64::MAX)
+    limits
+        .chain(bytes(&read("proc/meminfo"), "MemTotal:"))
+        .min()
+        .unwrap_or(u64::MAX)
 }
 
-fn ram(meminfo: &str) -> Option<u64> {
-    let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+/// A size in a file of `/proc`.
+fn bytes(text: &str, field: &str) -> Option<u64> {
+    let line = text.lines().find_map(|line| line.strip_prefix(field))?;
     Some(line.trim().strip_suffix(" kB")?.parse::<u64>().ok()? << 10)
 }
 
@@ -94,5 +108,13 @@ mod tests {
             }
             assert_eq!(memory(root.path()), expected, "{groups} {file}");
         }
+    }
+
+    #[test]
+    fn address_space_that_the_allocator_has_reserved_is_not_planned_with() {
+        assert_eq!(
+            [usable(1000, 130), usable(1200, 1030), usable(4000, 1030)],
+            [500, 170, 2000]
+        );
     }
 }
