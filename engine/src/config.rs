@@ -88,6 +88,12 @@ impl StoreConfig {
         self.memory_bytes / 2 + self.dirty_bytes
     }
 
+    /// The default memory of the cleaner's key map: an eighth of `memory_bytes`, up to 128 MiB.
+    #[must_use]
+    pub fn cleaner_bytes(&self) -> u64 {
+        (self.memory_bytes / 8).min(128 << 20)
+    }
+
     /// Defaults for a shard: 1 GiB of journal, 1 GiB of memory.
     #[must_use]
     pub fn new(node: u32, shard: ShardId) -> StoreConfig {

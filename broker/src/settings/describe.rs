@@ -59,7 +59,7 @@ pub(crate) fn remark(synonym: &str) -> Option<&str> {
 #[derive(Debug)]
 pub(crate) struct Described {
     pub(crate) name: String,
-    /// `None` for a password, and where nothing is set and the default is not a constant.
+    /// `None` for a password, and where nothing is set and the default follows from other settings.
     pub(crate) value: Option<String>,
     pub(crate) value_type: ValueType,
     /// In order of precedence.
@@ -153,6 +153,7 @@ impl BrokerEntry {
 pub(crate) struct Describer<'a> {
     /// See [`LiveSettings::layers`].
     layers: [&'a Overrides; 3],
+    host_defaults: &'a Overrides,
 }
 
 impl<'a> Describer<'a> {
@@ -160,12 +161,14 @@ impl<'a> Describer<'a> {
         static NONE: Overrides = Overrides::new();
         Describer {
             layers: [&NONE, &NONE, given],
+            host_defaults: &NONE,
         }
     }
 
     pub(crate) fn live(settings: &'a LiveSettings) -> Describer<'a> {
         Describer {
             layers: settings.layers(),
+            host_defaults: settings.host_defaults(),
         }
     }
 
@@ -282,9 +285,10 @@ impl<'a> Describer<'a> {
                 .iter()
                 .filter_map(move |entry| Some((entry, layer.get(entry.name)?.as_str(), origin)))
         });
-        let defaults = entries
-            .iter()
-            .filter_map(|entry| Some((entry, entry.default?, Origin::Default)));
+        let defaults = entries.iter().filter_map(|entry| {
+            let on_host = self.host_defaults.get(entry.name).map(String::as_str);
+            Some((entry, on_host.or(entry.default)?, Origin::Default))
+        });
         let candidates = given.chain(defaults).map(|(entry, value, origin)| Candidate {
             name: entry.name.to_owned(),
             value: (entry.value_type != ValueType::Password).then(|| value.to_owned()),

@@ -200,6 +200,8 @@ pub(crate) struct LiveSettings {
     config: Config,
     values: BrokerSettings,
     max_batch_bytes: usize,
+    /// The defaults that depend on the host, as they were chosen at startup.
+    host_defaults: Overrides,
 }
 
 /// What reading the file again has found.
@@ -225,6 +227,7 @@ impl LiveSettings {
             stored,
             config,
             max_batch_bytes,
+            host_defaults: Overrides::new(),
         }
     }
 
@@ -241,11 +244,23 @@ impl LiveSettings {
             stored: StoredSettings::default(),
             config,
             max_batch_bytes: usize::MAX,
+            host_defaults: Overrides::new(),
         }
     }
 
     pub(crate) fn with_stored(&self, stored: StoredSettings) -> LiveSettings {
-        LiveSettings::new(self.base.clone(), stored, self.max_batch_bytes)
+        LiveSettings::new(self.base.clone(), stored, self.max_batch_bytes).on_host(self.host_defaults.clone())
+    }
+
+    pub(crate) fn on_host(self, host_defaults: Overrides) -> LiveSettings {
+        LiveSettings {
+            host_defaults,
+            ..self
+        }
+    }
+
+    pub(super) fn host_defaults(&self) -> &Overrides {
+        &self.host_defaults
     }
 
     pub(crate) fn config(&self) -> &Config {
@@ -330,7 +345,8 @@ impl LiveSettings {
             .collect();
         let mut reset = overlay(&self.base, &defaults);
         reset.given.retain(|name, _| !is_live(name));
-        let settings = LiveSettings::new(overlay(&reset, new), self.stored.clone(), self.max_batch_bytes);
+        let settings = LiveSettings::new(overlay(&reset, new), self.stored.clone(), self.max_batch_bytes)
+            .on_host(self.host_defaults.clone());
         settings.check(self)?;
         let (overridden, applied) = changed.into_iter().partition(|name| self.is_stored(name));
         Ok(Reloaded {

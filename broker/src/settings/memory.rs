@@ -19,6 +19,18 @@ pub(crate) enum StateKind {
 }
 
 impl StateKind {
+    pub(crate) const fn setting(self) -> &'static str {
+        match self {
+            StateKind::Transactions => "transaction.memory.bytes",
+            StateKind::Groups => "group.memory.bytes",
+            StateKind::Producers => "producer.memory.bytes",
+            StateKind::Aborted => "aborted.transaction.memory.bytes",
+            StateKind::FetchSessions => "fetch.session.memory.bytes",
+            StateKind::Topics => TOPIC_MEMORY,
+            StateKind::Security => "security.memory.bytes",
+        }
+    }
+
     /// The cause of a refusal and the next step.
     pub(crate) const fn refusal(self) -> &'static str {
         match self {

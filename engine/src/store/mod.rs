@@ -207,7 +207,7 @@ impl Store {
             retention: Retention::default(),
             stalls: Stalls::new(cfg.stall_ns),
             reads: Reads::new(cfg.memory_bytes),
-            cleaner: Cleaner::new(cfg.memory_bytes, secret),
+            cleaner: Cleaner::new(cfg.cleaner_bytes(), secret),
             shortages: ShortageWatch::default(),
             write_policy: WritePolicy::new(&cfg),
             write_back: WriteBack::new(&cfg),

@@ -133,3 +133,21 @@ fn deleting_a_topic_makes_room_for_another() {
     wait_until("the topic is not counted", || metric("topic_memory_bytes") == 0);
     native.create_topic("b", 100, &[]).expect("it fits now");
 }
+
+#[test]
+fn defaults_that_depend_on_the_host_are_shown_as_they_apply() {
+    let f = Fixture::with(|setup| setup.small().wrapper(&["prlimit", "--data=805306368"]));
+    assert_eq!(f.broker.cli(&["config", "set", "num.partitions=2"], b"").code, 0);
+    let shown = |key: &str| {
+        let output = f.broker.cli(&["config", "list", key, "--json"], b"");
+        let json: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
+        assert_eq!(json["settings"][0]["source"], "default");
+        json["settings"][0]["value"].as_str().expect(key).to_owned()
+    };
+    assert_eq!(shown("queued.max.request.bytes"), (24 << 20).to_string());
+    let refusal = format!(
+        "broker setting 'topic.memory.bytes' = '{}'",
+        shown("topic.memory.bytes")
+    );
+    super::assert_refused(&f.broker, "topics create a --partitions 100000", &refusal);
+}

@@ -44,7 +44,9 @@ use super::datadir::layout::{self, Journals, LayoutError, Ownership};
 use super::datadir::{DataDir, DataDirError};
 use super::recovery;
 use super::scenarios::Restart;
-use super::sizing::{JournalDisk, Machine, Sizes, default_shards, journal_for, request_limits, state_limits};
+use super::sizing::{
+    JournalDisk, Machine, Sizes, default_shards, host_defaults, journal_for, request_limits, state_limits,
+};
 use super::tls::Gateway;
 use crate::core::budget::Budgets;
 use crate::core::controller;
@@ -210,7 +212,8 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
         limits: request_limits(config, machine, shards),
         ..config.clone()
     };
-    let buffers = store_config(config, ShardId(0)).buffer_bytes() * u64::from(shards);
+    let store = store_config(config, ShardId(0));
+    let buffers = store.buffer_bytes() * u64::from(shards);
     let budgets = Budgets::new(state_limits(config, machine, shards, buffers));
     tracing::info!(requests_per_shard = config.limits.max_shard_bytes, state = ?budgets.limits(), "memory budgets");
     warn_of_small_journals(config);
@@ -253,7 +256,8 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
                 config.clone(),
                 StoredSettings::default(),
                 topic_limits(config).message_bytes,
-            ),
+            )
+            .on_host(host_defaults(config, shards, &store, &budgets)),
             host,
         ),
         endpoint: endpoints.pop().expect("the mesh has one corner more than shards"),

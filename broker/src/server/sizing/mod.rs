@@ -4,10 +4,13 @@ mod machine;
 
 use std::path::{Path, PathBuf};
 
+use ringfence_engine::config::StoreConfig;
 use ringfence_engine::names::{JOURNAL, LOGS};
 use thiserror::Error;
 
 use super::datadir::layout::{self, Journals};
+use crate::core::budget::Budgets;
+use crate::settings::live::Overrides;
 use crate::settings::memory::MemoryLimits;
 use crate::settings::{Config, Limits};
 pub(crate) use machine::{Machine, cgroup_directories};
@@ -143,6 +146,38 @@ pub(crate) fn state_limits(config: &Config, machine: Machine, shards: u16, buffe
         .settings()
         .memory
         .on_host(machine.memory, left.max(machine.memory / 4))
+}
+
+/// The defaults in effect that depend on the host. `config` has the chosen sizes.
+pub(crate) fn host_defaults(
+    config: &Config,
+    shards: u16,
+    store: &StoreConfig,
+    budgets: &Budgets,
+) -> Overrides {
+    let sizes = [
+        ("shard.cores", u64::from(shards)),
+        ("queued.max.request.bytes", config.limits.max_shard_bytes as u64),
+        (
+            "log.memory.bytes",
+            config.memory_bytes.unwrap_or(store.memory_bytes),
+        ),
+        ("log.journal.bytes", config.journal_bytes.unwrap_or(FULL_JOURNAL)),
+        ("log.burst.bytes", store.burst_bytes),
+        (
+            "log.cleaner.dedupe.buffer.size",
+            store.cleaner_bytes() * u64::from(shards),
+        ),
+    ];
+    let limits = budgets
+        .limits()
+        .into_iter()
+        .map(|(kind, bytes)| (kind.setting(), bytes as u64));
+    limits
+        .chain(sizes)
+        .filter(|(name, _)| !config.given.contains_key(*name))
+        .map(|(name, value)| (name.to_owned(), value.to_string()))
+        .collect()
 }
 
 /// The number of shards when none is configured.

@@ -29,7 +29,6 @@ use pass::{Outcome, Pass};
 use plan::{CompactedLog, Missing, Plan};
 use splice::Splice;
 
-const DEFAULT_MEMORY: u64 = 128 << 20;
 /// Backoff after a failed pass, doubled with each consecutive failure.
 const RETRY_MS: u64 = 1_000;
 const MAX_DOUBLINGS: u32 = 6;
@@ -151,10 +150,10 @@ pub(crate) struct Cleaner {
 }
 
 impl Cleaner {
-    /// The key map gets an eighth of the shard's `memory_bytes`, up to [`DEFAULT_MEMORY`].
+    /// The key map gets `memory_bytes`.
     pub(crate) fn new(memory_bytes: u64, secret: u128) -> Cleaner {
         Cleaner {
-            memory: DEFAULT_MEMORY.min(memory_bytes / 8) as usize,
+            memory: memory_bytes as usize,
             secret: Secret::new(secret),
             history: BTreeMap::new(),
             queue: VecDeque::new(),
