@@ -241,56 +241,8 @@ impl Shard {
                 self.publish_follower_watermark(slot);
                 self.append_fetched(now, fetched, is_awaited, out);
             }
-            Step::Cut(offset) => {
-                let (epoch, common) = (follower.epoch().0, part.diverging_epoch.map(|epoch| epoch.0));
-                follower.begin_truncation(offset);
-                let may_go_deeper = follower.may_truncate_further();
-                let withdrawal = leave_eligible_request(id, follower);
-                let is_unreadable = std::mem::take(&mut state.truncation_unreadable);
-                let goes_deeper = is_unreadable && may_go_deeper;
-                out.messages.extend(withdrawal.filter(|_| is_unreadable));
-                let bytes = self.store.bytes_between(id, offset, view.log_end);
-                let cause = match offset < view.log_end {
-                    true => TruncationKind::Diverged,
-                    false => TruncationKind::EmptyEpoch,
-                };
-                tracing::info!(
-                    partition = %id, from = view.log_end.0, to = offset.0, bytes, own_epoch = view.epoch.0, common_epoch = common,
-                    epoch, leader = from, cause = cause.name(), "log diverges from the leader; truncating"
-                );
-                self.stats.cut(cause, bytes);
-                self.record_truncation(now, id, offset, TruncationCause::Diverged);
-                let token = self.begin_log_change(id);
-                if goes_deeper {
-                    tracing::warn!(partition = %id, to = offset.0, "truncation point is unreadable; truncating to an earlier offset");
-                    self.store
-                        .truncate_to_readable(now, token, id, offset, &mut out.disk);
-                } else {
-                    self.store.truncate(now, token, id, offset, &mut out.disk);
-                }
-            }
-            Step::StartAt(offset) => {
-                let (epoch, bytes) = (
-                    follower.epoch().0,
-                    self.store.bytes_between(id, view.log_start, view.log_end),
-                );
-                tracing::info!(
-                    partition = %id, from = view.log_end.0, to = offset.0, bytes, own_epoch = view.epoch.0, epoch, leader = from,
-                    cause = TruncationKind::BegunAnew.name(),
-                    "no overlap with the leader's log; truncating fully and resyncing"
-                );
-                follower.begin_truncation(offset);
-                self.stats.cut(TruncationKind::BegunAnew, bytes);
-                let cause = match part.diverging_epoch {
-                    Some(_) => TruncationCause::DivergedBelowStart,
-                    None => TruncationCause::BehindLogStart {
-                        leader_start: offset.0,
-                    },
-                };
-                self.record_truncation(now, id, view.log_start, cause);
-                let token = self.begin_log_change(id);
-                self.store.start_at(now, token, id, offset, &mut out.disk);
-            }
+            Step::Cut(offset) => self.truncate_diverged(now, from, offset, fetched, out),
+            Step::StartAt(offset) => self.restart_log(now, from, offset, fetched, out),
             Step::Again => {
                 follower.enter(Stage::Ready);
                 self.queue_fetch(slot);
@@ -310,6 +262,85 @@ impl Shard {
                 self.store.set_stopped(id, true);
             }
         }
+    }
+
+    /// Truncates the log to `offset`, where it diverges from that of leader `from`.
+    fn truncate_diverged(
+        &mut self,
+        now: Now,
+        from: u32,
+        offset: Offset,
+        fetched: &Fetched<'_>,
+        out: &mut Outbox,
+    ) {
+        let (part, id) = (fetched.part, fetched.part.partition);
+        let (Some(view), Some(state)) = (
+            self.store.view_at(fetched.log),
+            self.partitions.get_mut(fetched.slot),
+        ) else {
+            return;
+        };
+        let Some(follower) = state.follower_mut() else {
+            return;
+        };
+        let (epoch, common) = (follower.epoch().0, part.diverging_epoch.map(|epoch| epoch.0));
+        follower.begin_truncation(offset);
+        let may_go_deeper = follower.may_truncate_further();
+        let withdrawal = leave_eligible_request(id, follower);
+        let is_unreadable = std::mem::take(&mut state.truncation_unreadable);
+        let goes_deeper = is_unreadable && may_go_deeper;
+        out.messages.extend(withdrawal.filter(|_| is_unreadable));
+        let bytes = self.store.bytes_between(id, offset, view.log_end);
+        let cause = match offset < view.log_end {
+            true => TruncationKind::Diverged,
+            false => TruncationKind::EmptyEpoch,
+        };
+        tracing::info!(
+            partition = %id, from = view.log_end.0, to = offset.0, bytes, own_epoch = view.epoch.0, common_epoch = common,
+            epoch, leader = from, cause = cause.name(), "log diverges from the leader; truncating"
+        );
+        self.stats.cut(cause, bytes);
+        self.record_truncation(now, id, offset, TruncationCause::Diverged);
+        let token = self.begin_log_change(id);
+        if goes_deeper {
+            tracing::warn!(partition = %id, to = offset.0, "truncation point is unreadable; truncating to an earlier offset");
+            self.store
+                .truncate_to_readable(now, token, id, offset, &mut out.disk);
+        } else {
+            self.store.truncate(now, token, id, offset, &mut out.disk);
+        }
+    }
+
+    /// Empties a log that has nothing in common with that of leader `from`. It continues at `offset`.
+    fn restart_log(&mut self, now: Now, from: u32, offset: Offset, fetched: &Fetched<'_>, out: &mut Outbox) {
+        let (part, id) = (fetched.part, fetched.part.partition);
+        let follower = self
+            .partitions
+            .get_mut(fetched.slot)
+            .and_then(|state| state.follower_mut());
+        let (Some(view), Some(follower)) = (self.store.view_at(fetched.log), follower) else {
+            return;
+        };
+        let (epoch, bytes) = (
+            follower.epoch().0,
+            self.store.bytes_between(id, view.log_start, view.log_end),
+        );
+        tracing::info!(
+            partition = %id, from = view.log_end.0, to = offset.0, bytes, own_epoch = view.epoch.0, epoch, leader = from,
+            cause = TruncationKind::BegunAnew.name(),
+            "no overlap with the leader's log; truncating fully and resyncing"
+        );
+        follower.begin_truncation(offset);
+        self.stats.cut(TruncationKind::BegunAnew, bytes);
+        let cause = match part.diverging_epoch {
+            Some(_) => TruncationCause::DivergedBelowStart,
+            None => TruncationCause::BehindLogStart {
+                leader_start: offset.0,
+            },
+        };
+        self.record_truncation(now, id, view.log_start, cause);
+        let token = self.begin_log_change(id);
+        self.store.start_at(now, token, id, offset, &mut out.disk);
     }
 
     /// Counts a pending truncation, log start change or epoch start, and returns the token for its store command.
