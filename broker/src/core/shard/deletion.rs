@@ -84,13 +84,7 @@ impl Shard {
     }
 
     /// A failed replica does not fetch, so only its reads before a resync show that the leader lacks committed records.
-    pub(super) fn on_verification_read(
-        &mut self,
-        now: Now,
-        from: u32,
-        part: &FetchedPartition<BufSlice>,
-        out: &mut Outbox,
-    ) {
+    pub(super) fn compare_failed_replica(&mut self, now: Now, from: u32, part: &FetchedPartition<BufSlice>) {
         let id = part.partition;
         if self.resync_guard.on_response(now, from, part) == Some(Evidence::Lacks)
             && !self.store.has_stopped(id)
@@ -102,7 +96,6 @@ impl Shard {
             self.stats.replicas_stopped.add(1);
             self.store.set_stopped(id, true);
         }
-        self.review_resync(now, id, out);
     }
 
     pub(super) fn review_resync(&mut self, now: Now, id: PartitionId, out: &mut Outbox) {

@@ -367,7 +367,8 @@ impl Shard {
             if lane == LinkId::REPAIR_LANE {
                 self.on_copy(now, node, part, out);
             } else if lane == LinkId::VERIFICATION_LANE {
-                self.on_verification_read(now, node, part, out);
+                self.compare_failed_replica(now, node, part);
+                self.review_resync(now, part.partition, out);
             } else if let Some(state) = self.partitions.get_mut(&part.partition) {
                 let slot = state.slot();
                 match self.links.unregister(no, state) {
