@@ -134,6 +134,8 @@ impl Shard {
 
     fn begin_drop(&mut self, now: Now, command: u64, id: PartitionId, out: &mut Outbox) {
         self.fail_parked(now, id, InDoubt::ReplicaDeleted, out);
+        // The deletion may have to wait for a truncation, after which the replica must not fetch again.
+        self.remove_from_fetchers(id);
         // Register an unknown partition too, so that it is not served while it is being deleted.
         let slot = self.partitions.add(id);
         if let Some(state) = self.partitions.get_mut(&id) {

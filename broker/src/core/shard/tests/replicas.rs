@@ -942,6 +942,32 @@ fn assert_kept_until_the_loss_is_accepted(fails_first: bool, isr: &[u32], writte
 }
 
 #[test]
+fn a_replica_whose_deletion_waits_for_a_truncation_fetches_no_more() {
+    use crate::core::replica::follower::Stage;
+    let mut nodes = Nodes::new(2);
+    nodes.lead(2, 1, &[1, 2], &[2]);
+    nodes.write(2, 3, 100);
+    nodes.lead(1, 2, &[1], &[1]);
+    nodes.send_metadata(2);
+    let is_truncating = (0..10_000).any(|_| {
+        nodes.run(STEP / 10);
+        nodes.stats(2).cuts.iter().any(|count| count.get() > 0)
+    });
+    assert!(is_truncating);
+    let deletion = ControlCommand::Drop {
+        token: 2,
+        topic: partition().topic,
+        partitions: vec![0],
+        forget: false,
+    };
+    nodes.command(2, deletion);
+    nodes.run(100 * MS);
+    let state = nodes.at(2).shard.partitions.get(&partition()).unwrap();
+    assert_eq!(state.follower().unwrap().stage(), Stage::Ready);
+    nodes.run_until("it is deleted", |n| n.at(2).shard.partitions.len() == 0);
+}
+
+#[test]
 fn followers_learn_the_high_watermark_of_an_idle_partition_within_a_millisecond() {
     let mut nodes = Nodes::new(2);
     nodes.lead(1, 1, &[1, 2], &[1, 2]);
