@@ -6,7 +6,7 @@ mod source;
 mod task;
 mod waiters;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
 use ringfence_engine::error::ReadError;
 use ringfence_engine::store::ReadBytes;
@@ -49,8 +49,6 @@ pub(super) struct Fetches {
     /// (deadline, key).
     deadlines: BTreeSet<(u64, u64)>,
     waiters: Waiters,
-    /// The parts to check again in this step.
-    woken: VecDeque<Waiter>,
     shared: Shared,
 }
 
@@ -70,13 +68,11 @@ impl Fetches {
     /// Wakes the fetches that are parked on a partition.
     #[inline]
     pub(super) fn wake(&mut self, slot: Slot) {
-        for waiter in self.waiters.of(slot) {
-            self.woken.push_back(*waiter);
-        }
+        self.waiters.wake(slot);
     }
 
     pub(super) fn has_woken(&self) -> bool {
-        !self.woken.is_empty()
+        self.waiters.has_woken()
     }
 
     fn begin(
@@ -117,7 +113,7 @@ impl Fetches {
     /// Reads the woken parts until a fetch completes.
     pub(super) fn serve_woken(&mut self, source: &mut Source<'_>) -> Option<WorkDone> {
         loop {
-            let (key, at) = self.woken.pop_front()?;
+            let (key, at) = self.waiters.next_woken()?;
             if let Some((_, task)) = self.tasks.get_mut(key) {
                 task.read_changed(source, &mut self.shared, key, at);
                 // One sync often commits batches of many partitions, and the response takes them all.
