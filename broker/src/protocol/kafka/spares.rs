@@ -5,6 +5,10 @@ use super::records::{FetchTopic, TopicAppended, TopicFetched, TopicProduced};
 /// The memory of one spare list, and of all that have its type.
 const MAX_LIST_BYTES: usize = 48 << 10;
 const MAX_POOL_BYTES: usize = 128 << 10;
+/// The spare memory that a waiting request may hold for each of its partitions, and once more for itself.
+const MAX_BYTES_PER_PARTITION: usize = 512;
+/// No topic has a longer name.
+const MAX_NAME_BYTES: usize = 256;
 
 #[derive(Debug, Default)]
 pub(crate) struct Spares {
@@ -35,6 +39,19 @@ impl<T: Reusable> Pool<T> {
         list
     }
 
+    /// Like [`Self::take`], for a request that keeps the list while it waits. No budget counts spare memory, so a small
+    /// request must not get the list of a large one.
+    #[inline]
+    pub(crate) fn take_for(&mut self, partitions: usize) -> Vec<T> {
+        let (list, bytes) = self.lists.pop().unwrap_or_default();
+        self.bytes -= bytes;
+        if bytes <= (partitions + 1) * MAX_BYTES_PER_PARTITION {
+            list
+        } else {
+            Vec::new()
+        }
+    }
+
     pub(crate) fn give(&mut self, mut list: Vec<T>) {
         let bytes = allocated(&list) + list.iter_mut().map(T::release).sum::<usize>();
         if (1..=MAX_LIST_BYTES).contains(&bytes) && self.bytes + bytes <= MAX_POOL_BYTES {
@@ -48,9 +65,18 @@ fn allocated<T>(list: &Vec<T>) -> usize {
     list.capacity() * size_of::<T>()
 }
 
+/// The name of a request's topic moves to the response, where it waits too.
+#[inline]
+fn release_name(name: &mut String) -> usize {
+    if name.capacity() > MAX_NAME_BYTES {
+        *name = String::new();
+    }
+    name.capacity()
+}
+
 impl Reusable for TopicProduced {
     fn release(&mut self) -> usize {
-        let mut bytes = self.name.capacity() + allocated(&self.partitions);
+        let mut bytes = release_name(&mut self.name) + allocated(&self.partitions);
         for part in &mut self.partitions {
             part.records.0.clear();
             bytes += allocated(&part.records.0);
@@ -61,7 +87,7 @@ impl Reusable for TopicProduced {
 
 impl Reusable for FetchTopic {
     fn release(&mut self) -> usize {
-        self.name.capacity() + allocated(&self.partitions)
+        release_name(&mut self.name) + allocated(&self.partitions)
     }
 }
 
@@ -112,14 +138,32 @@ mod tests {
     }
 
     #[test]
+    fn a_small_request_does_not_inherit_the_memory_of_a_large_one() {
+        let mut spares = Spares::default();
+        for (before, now, is_reused) in [(1, 1, true), (100, 100, true), (100, 60, true), (100, 1, false)] {
+            let mut list = Vec::new();
+            list.resize_with(1, TopicFetched::default);
+            list[0].partitions.reserve_exact(before);
+            spares.fetch_responses.give(list);
+            assert_eq!(spares.fetch_responses.take_for(now).len(), usize::from(is_reused));
+        }
+        let name = "n".repeat(30_000);
+        spares.fetch_requests.give(vec![FetchTopic {
+            name,
+            ..FetchTopic::default()
+        }]);
+        assert_eq!(spares.fetch_requests.take()[0].name.capacity(), 0);
+    }
+
+    #[test]
     fn a_pool_keeps_little_memory() {
         for (name_bytes, kept) in [(MAX_LIST_BYTES, 0), (MAX_POOL_BYTES / 4, 3)] {
             let mut pool = Pool::default();
             for _ in 0..10 {
                 let name = String::with_capacity(name_bytes);
-                pool.give(vec![FetchTopic {
+                pool.give(vec![TopicFetched {
                     name,
-                    ..FetchTopic::default()
+                    ..TopicFetched::default()
                 }]);
             }
             assert_eq!((0..10).filter(|_| !pool.take().is_empty()).count(), kept);

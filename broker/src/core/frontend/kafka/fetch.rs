@@ -94,7 +94,7 @@ impl Handler<'_> {
             .map_or(request.replica, |state| state.node);
         let count: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
         let mut wanted = Vec::with_capacity(count);
-        let mut topics = spares.fetch_responses.take();
+        let mut topics = spares.fetch_responses.take_for(count);
         topics.resize_with(request.topics.len(), TopicFetched::default);
         for (named, entry) in request.topics.iter_mut().zip(&mut topics) {
             let topic = self.admitted_topic(FETCH_RIGHT, refuse_replica(replica), &named.name, named.id);

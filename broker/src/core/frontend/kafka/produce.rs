@@ -147,7 +147,7 @@ impl Handler<'_> {
             batches: Vec::with_capacity(request.topics.iter().map(|topic| topic.partitions.len()).sum()),
             has_followers: false,
         };
-        let mut draft = spares.produce_responses.take();
+        let mut draft = spares.produce_responses.take_for(admitted.batches.capacity());
         draft.resize_with(request.topics.len(), TopicAppended::default);
         for (named, entry) in request.topics.iter_mut().zip(&mut draft) {
             let topic = self.admitted_topic(right, refused, &named.name, named.id);
