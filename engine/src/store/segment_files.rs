@@ -181,7 +181,7 @@ impl Store {
     }
 
     fn segment_open_failed(&mut self, now: Now, no: LogNo, base: Offset, error: DiskError, out: &mut Outbox) {
-        self.abandon_index_load(no, base);
+        self.drive_index_load(now, no, base, out, |loader| loader.on_segment_file(false));
         let is_missing = matches!(error, DiskError::NotFound | DiskError::DANGLING_LINK)
             && self.note_missing_segment(now, no, base);
         self.reads_of_segment_failed(now, no, base, error, out);
@@ -270,7 +270,7 @@ impl Store {
                     true => self.close_file(file, out),
                     false => self.ops.files.release(file),
                 }
-                self.abandon_index_load(no, base);
+                self.drive_index_load(now, no, base, out, |loader| loader.on_segment_file(false));
                 self.reads_of_segment_failed(now, no, base, error, out);
                 match error {
                     DiskError::NoSpace | DiskError::TooManyFiles => {
@@ -314,7 +314,7 @@ impl Store {
     fn file_became_ready(&mut self, now: Now, no: LogNo, base: Offset, out: &mut Outbox) {
         self.queue_write_back(no);
         self.drain_waiting(now, no, out);
-        self.resume_load(now, no, base, out);
+        self.drive_index_load(now, no, base, out, |loader| loader.on_segment_file(true));
         self.resume_reads(now, no, base, out);
     }
 
