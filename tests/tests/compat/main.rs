@@ -1,5 +1,6 @@
 //! What the released brokers stored opens whole, and programs written against them keep working.
 
+mod downgrade;
 mod live_settings;
 mod registry;
 mod stored;
@@ -91,6 +92,9 @@ for_releases! {
 for_releases! {
     [third: Third]
     an_upgrade_keeps_settings_users_and_acls_throughout: registry::upgrade_cluster;
+    a_release_replays_the_current_journal: downgrade::replay_journal;
+    a_release_opens_a_stopped_replica: downgrade::open_stopped_replica;
+    a_release_ignores_stored_revocations: downgrade::ignore_revocations;
 }
 
 // These releases lack what the tests are about.

@@ -1,0 +1,157 @@
+//! A release reads what the current broker writes differently within the same format version.
+
+use std::fs;
+use std::process::Command;
+
+use ringfence_broker::metadata::MetadataStore;
+use ringfence_engine::types::PartitionId;
+use ringfence_harness::certificates::Authority;
+use ringfence_harness::etcd::Blocking;
+use ringfence_tests::batch::{self, Producer};
+use ringfence_tests::kafka::produce_request;
+use ringfence_tests::members::Members;
+use ringfence_tests::process::{Broker, Setup, scratch, wait_until};
+
+use super::{PARTITIONS, Release, TIME, contents, kafka};
+
+/// Shared and copied bodies alternate, so that their order in a frame differs from that of their records.
+pub(super) fn replay_journal(release: Release) {
+    let dir = scratch();
+    let mut setup = Setup::new(dir.path()).small().cores("1");
+    let mut new = setup.start();
+    new.run(
+        &format!("topics create kept --partitions {PARTITIONS} --config retention.ms=-1"),
+        "",
+    );
+    let mut client = kafka(&new);
+    for round in 0..3u8 {
+        let parts = [
+            (0, 10),
+            (1, 40_000),
+            (2, 20_000),
+            (2, 20_000),
+            (0, 5_000),
+            (1, 10),
+        ];
+        let topics = parts
+            .into_iter()
+            .zip(10 * round..)
+            .flat_map(|((partition, len), byte)| {
+                let value: Vec<u8> = vec![byte; len];
+                produce_request(
+                    "kept",
+                    partition,
+                    &batch::build(&[&value[..]], TIME, Producer::NONE),
+                )
+                .topic_data
+            });
+        let request = produce_request("kept", 0, &[]).with_topic_data(topics.collect());
+        let topics = client.call(9, &request).expect("a response").responses;
+        let errors = topics.iter().map(|topic| topic.partition_responses[0].error_code);
+        assert_eq!(Vec::from_iter(errors), [0; 6]);
+    }
+    let before = contents(&new);
+    new.kill();
+    // No checkpoint has covered the records, so a power cut may leave them in the journal alone.
+    fs::remove_dir_all(setup.data.join("logs")).expect("writable");
+    fs::create_dir(setup.data.join("logs")).expect("writable");
+    setup.program = release.program();
+    assert!(contents(&setup.start()) == before);
+}
+
+/// The snapshot of a stopped replica has a mark among its append times. Replica 3 stops because both others are restored.
+pub(super) fn open_stopped_replica(release: Release) {
+    let mut members = Members::start("compat", 3, |setup| setup).expect("etcd is installed");
+    let topic = members.create("kept", 1, &[("min.insync.replicas", "2")]);
+    let (at, dir) = (PartitionId { topic, index: 0 }, scratch());
+    members.produce(1, "kept", 0..10);
+    let backups = [1u32, 2].map(|node| {
+        let (data, backup) = (
+            members.node(node).setup.data.clone(),
+            dir.path().join(node.to_string()),
+        );
+        wait_until("a copy of a running broker", || {
+            let status = Command::new("cp").arg("-aT").args([&data, &backup]).status();
+            status.is_ok_and(|status| status.success())
+        });
+        (data, backup)
+    });
+    // The second write tells the followers that the first is committed.
+    for lines in [10..20, 20..30] {
+        members.produce(1, "kept", lines);
+        members.wait_in_sync(topic, 1);
+    }
+    let log = members.read(at);
+    assert!(members.node(3).stop().success());
+    wait_until("an ISR of the others", || {
+        members
+            .record(at)
+            .is_some_and(|it| it.isr.len() == 2 && !it.isr.contains(&3))
+    });
+    members.brokers[..2].iter_mut().for_each(Broker::kill);
+    for (data, backup) in backups {
+        fs::remove_dir_all(&data).expect("writable");
+        fs::rename(backup, data).expect("the same file system");
+    }
+    members.restart_together(&[1, 2]);
+    members.wait_other_leader(at, 3);
+    members.restart(3);
+    wait_until("the stop", || {
+        members.node(3).output().contains("replication stopped")
+    });
+    wait_until("the snapshot of the stop", || {
+        members.node(3).metric("ringfence_checkpoints_total") > 0.0
+    });
+
+    for node in [3, 2, 1] {
+        assert!(members.node(node).stop().success());
+    }
+    members.node(3).setup.program = release.program();
+    members.restart(3);
+    wait_until("an unclean election", || {
+        let elect = ["elect", "--type", "unclean", "--topic", "kept", "--confirm"];
+        let _ = members.node(3).cli(&elect, b"");
+        members.leader(at) == Some(3)
+    });
+    // Below the minimum ISR, the high watermark stays where this replica last saw it.
+    members
+        .node(3)
+        .run("topics alter kept --config min.insync.replicas=1", "");
+    wait_until("every record", || members.read(at) == log);
+    let output = members.node(3).output();
+    assert!(!output.contains("older_snapshot: true"), "{output}");
+}
+
+/// A deletion of ACLs stores its filter while broker 2 has missed a restore of etcd.
+pub(super) fn ignore_revocations(release: Release) {
+    let ca = Authority::new("compat");
+    let mut members = Members::start("compat", 2, |setup| setup.secure(&ca)).expect("etcd is installed");
+    let acl =
+        |verb: &str, user: &str| format!("acls {verb} --allow User:{user} --operation read --topic kept");
+    members.node(1).run(&acl("add", "alice"), "");
+    let backup = members.etcd.snapshot();
+    let _ = members.create("later", 1, &[]);
+    assert!(members.node(2).stop().success());
+    members.etcd.restore(&backup);
+    let etcd = Blocking::connect(&members.etcd.config()).expect("etcd serves");
+    let has_revocation = || {
+        etcd.list("security/revocations/")
+            .is_ok_and(|keys| !keys.is_empty())
+    };
+    wait_until("a stored revocation", || {
+        let _ = members
+            .node(1)
+            .cli(&Vec::from_iter(acl("remove", "bob").split(' ')), b"");
+        has_revocation()
+    });
+    let before = members.node(1).run("acls list", "");
+    assert!(members.node(1).stop().success());
+    assert!(has_revocation());
+
+    members.node(1).setup.program = release.program();
+    members.restart(1);
+    assert_eq!(members.node(1).run("acls list", ""), before);
+    members.node(1).run(&acl("add", "carol"), "");
+    let listed = members.node(1).run("acls list", "");
+    assert!(listed.contains("alice") && listed.contains("carol"), "{listed}");
+}
