@@ -21,7 +21,7 @@ struct AlteredRecord {
     terms: BTreeMap<String, Term>,
 }
 
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Term {
     pub(super) epoch: u32,
     /// The wall clock at its start.
@@ -30,7 +30,7 @@ pub(super) struct Term {
 
 impl Term {
     /// Until a restore is noticed, epochs repeat and only the clock tells.
-    fn is_after(self, copy: &MetadataCopy) -> bool {
+    pub(super) fn is_after(self, copy: &MetadataCopy) -> bool {
         self.epoch > copy.head.stamp.epoch || copy.latest_term().is_some_and(|latest| self.id > latest)
     }
 }

@@ -107,7 +107,11 @@ pub(super) fn next_record(
     inputs: &PartitionInputs<'_>,
 ) -> PartitionRecord {
     if record.leader_epoch < inputs.floor {
-        return reset_to_floor(record, inputs.floor);
+        let mut next = reset_to_floor(record, inputs.floor);
+        if let Some(target) = inputs.target {
+            begin_reassignment(&mut next, target);
+        }
+        return next;
     }
     let min_isr = settings.min_insync_replicas;
     let mut next = record.clone();
@@ -302,7 +306,8 @@ pub fn set_isr(record: &mut PartitionRecord, isr: Vec<u32>, min_isr: u32) {
 /// Starts a reassignment: the replicas of `target` are added, and the others are removed once those are in the ISR.
 ///
 /// An empty `target` cancels the reassignment. Replicas that were being added are dropped at once, unless they are in
-/// the ISR or eligible: such a replica may be the last with every committed record.
+/// the ISR or eligible: such a replica may be the last with every committed record. Without a candidate, as after a
+/// restore, any of them may be.
 pub fn begin_reassignment(record: &mut PartitionRecord, target: &[u32]) {
     let before = record
         .replicas
@@ -326,6 +331,7 @@ pub fn begin_reassignment(record: &mut PartitionRecord, target: &[u32]) {
     };
     let needed = |node: &u32| {
         before.contains(node)
+            || record.has_no_candidate()
             || ((record.isr.contains(node) || record.eligible.contains(node))
                 && !canary::has(Canary::DropsNeededCopy))
     };

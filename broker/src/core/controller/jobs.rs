@@ -10,7 +10,7 @@ use ringfence_engine::types::{PartitionId, TopicId};
 use super::balancer::Goals;
 use super::changes::Item;
 use super::deletion::Deletion;
-use super::writes::{MetadataBatch, Write, chunk_bytes};
+use super::writes::{MetadataBatch, Write};
 use super::{Controller, Outbox, StoredTopic, respond};
 use crate::core::metadata::records::{CHUNK, Tombstone, TopicRecord, encode, partitions_key, topic_key};
 use crate::core::metadata::topic::Topic;
@@ -311,7 +311,10 @@ pub(super) fn steps_of(stored: &StoredTopic, first: u32) -> VecDeque<(Transactio
     let all = (0u32..).zip(stored.topic.partitions.chunks(CHUNK as usize));
     let (mut named, mut last) = (Vec::new(), Transaction::default());
     for (chunk, records) in all.skip(first as usize) {
-        let (key, bytes) = (partitions_key(id, chunk), chunk_bytes(records));
+        let (key, bytes) = (
+            partitions_key(id, chunk),
+            stored.moved.encode_chunk(chunk, records),
+        );
         match stored.chunks.get(chunk as usize) {
             // An existing chunk must change atomically with the partition count.
             Some(version) => {

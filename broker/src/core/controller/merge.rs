@@ -7,10 +7,12 @@ use std::collections::{BTreeMap, VecDeque};
 
 use ringfence_engine::types::TopicId;
 
+use super::election::target_of;
 use super::jobs::{put_topic, steps_of};
+use super::move_history::MoveHistory;
 use super::restored::Recovery;
 use super::topics::tombstone_of;
-use super::writes::{MetadataBatch, chunk_bytes};
+use super::writes::MetadataBatch;
 use super::{Controller, StoredTopic};
 use crate::core::metadata::copy::{Assignment, CopiedTopic, MetadataCopy};
 use crate::core::metadata::records::{
@@ -58,7 +60,7 @@ impl<'a> Merge<'a> {
         let renamed: Vec<TopicId> = new
             .into_iter()
             .filter(|(id, _)| !controller.deletions.contains_key(id) && !controller.restore.is_deleted(*id))
-            .filter_map(|(id, copied)| self.create(id, copied, copy.head.is_partial))
+            .filter_map(|(id, copied)| self.create(id, copied, copy))
             .collect();
         for (id, copied) in known.into_iter().filter(|(id, _)| !renamed.contains(id)) {
             self.update(&controller.topics[&id], copied, copy);
@@ -89,11 +91,11 @@ impl<'a> Merge<'a> {
 
     /// Adds a topic. If its name is taken, one of the two topics is renamed. Returns the stored topic if that was the
     /// one.
-    fn create(&mut self, id: TopicId, copied: &CopiedTopic, is_partial: bool) -> Option<TopicId> {
+    fn create(&mut self, id: TopicId, copied: &CopiedTopic, copy: &MetadataCopy) -> Option<TopicId> {
         let rival = self.names.get(&copied.name).copied();
         // A partial copy may have stray logs of a deleted topic.
         let displaced = rival.filter(|rival| {
-            !self.is_altered(*rival) && !is_partial && self.controller.topics.contains_key(rival)
+            !self.is_altered(*rival) && !copy.head.is_partial && self.controller.topics.contains_key(rival)
         });
         if let Some(rival) = displaced {
             self.rename(rival);
@@ -114,9 +116,10 @@ impl<'a> Merge<'a> {
             created_ms: copied.record.created_ms,
             version: Version(0),
             chunks: Vec::new(),
+            moved: MoveHistory::default(),
             busy: false,
         };
-        self.assign(&mut stored.topic, copied, is_partial);
+        self.assign(&mut stored, copied, copy);
         self.names.insert(name, id);
         self.steps.extend(
             steps_of(&stored, 0)
@@ -144,7 +147,7 @@ impl<'a> Merge<'a> {
         if self.is_altered(id) {
             stored.topic.config.goal = original.topic.config.goal;
         }
-        self.assign(&mut stored.topic, copied, copy.head.is_partial);
+        self.assign(&mut stored, copied, copy);
         let (before, after) = (&original.topic.partitions, &stored.topic.partitions);
         // A chunk that grows changes together with the topic's record.
         let first = match after.len() > before.len() {
@@ -157,7 +160,7 @@ impl<'a> Merge<'a> {
             batch.put(
                 partitions_key(id, chunk),
                 original.chunks[chunk as usize],
-                chunk_bytes(records),
+                original.moved.encode_chunk(chunk, records),
             );
         }
         self.steps.extend(batch.finish());
@@ -171,7 +174,8 @@ impl<'a> Merge<'a> {
     }
 
     /// Gives a topic the partitions and replicas of its copy.
-    fn assign(&self, topic: &mut Topic, copied: &CopiedTopic, is_partial: bool) {
+    fn assign(&self, stored: &mut StoredTopic, copied: &CopiedTopic, copy: &MetadataCopy) {
+        let topic = &mut stored.topic;
         let count = topic.partitions.len().max(copied.partitions.len());
         topic
             .partitions
@@ -184,16 +188,63 @@ impl<'a> Merge<'a> {
             .partitions
             .iter()
             .find_map(|partition| partition.replicas.first());
-        for (record, assignment) in topic.partitions.iter_mut().zip(&copied.partitions) {
+        let pairs = topic.partitions.iter_mut().zip(&copied.partitions);
+        for (index, (record, assignment)) in (0u32..).zip(pairs) {
             if is_elected(record) {
                 continue;
             }
-            if is_partial {
+            if copy.head.is_partial {
                 add_holder(record, assignment, holder.copied());
+            } else if stored.moved.is_after(index, copy) {
+                let merged = moved_from(assignment, record, |node| self.has_left(node, copy));
+                if !merged.matches(record) {
+                    *record = reassigned(record, &merged);
+                    record.before = origin(assignment, &merged);
+                }
             } else if !assignment.matches(record) {
                 *record = reassigned(record, assignment);
             }
         }
+    }
+
+    /// Whether a broker had left the cluster according to a late copy, and has not been heard since.
+    fn has_left(&self, node: u32, copy: &MetadataCopy) -> bool {
+        let is_missing = self.late.is_some() && self.controller.restore.awaited().contains(&node);
+        is_missing && !copy.brokers().is_empty() && !copy.brokers().contains(&node)
+    }
+}
+
+fn without(all: &[u32], others: &[u32]) -> Vec<u32> {
+    all.iter()
+        .copied()
+        .filter(|node| !others.contains(node))
+        .collect()
+}
+
+fn union(first: &[u32], second: &[u32]) -> Vec<u32> {
+    first.iter().copied().chain(without(second, first)).collect()
+}
+
+/// A move from the `copied` replicas to the target of `record`. A replica of either may have the only complete log, so
+/// all take part in the election, and leave once the target has caught up.
+fn moved_from(copied: &Assignment, record: &PartitionRecord, has_left: impl Fn(u32) -> bool) -> Assignment {
+    let target = target_of(record);
+    let mut sources = record.removing.clone();
+    sources.retain(|node| !has_left(*node));
+    let replicas = union(&union(&target, &sources), &copied.replicas);
+    Assignment {
+        adding: without(&record.adding, &without(&copied.replicas, &copied.adding)),
+        removing: without(&replicas, &target),
+        dropping: without(&union(&record.dropping, &copied.dropping), &replicas),
+        replicas,
+    }
+}
+
+/// The replicas to which a cancellation of the `merged` move returns.
+fn origin(copied: &Assignment, merged: &Assignment) -> Vec<u32> {
+    match merged.adding.is_empty() && merged.removing.is_empty() {
+        true => Vec::new(),
+        false => without(&copied.replicas, &copied.adding),
     }
 }
 

@@ -34,6 +34,7 @@ mod membership;
 mod merge;
 mod metrics;
 mod min_isr;
+mod move_history;
 mod partition_admin;
 pub(crate) mod partition_machine;
 mod placement;
@@ -70,7 +71,7 @@ use crate::protocol::native::{BrokerInfo, ControllerEpoch, Request, Response};
 use crate::protocol::timeline::Change;
 use crate::settings::TopicSettings;
 use crate::settings::live::LiveSettings;
-use alterations::Alterations;
+use alterations::{Alterations, Term};
 use balancer::Balancer;
 use brokers::Brokers;
 use changes::{Changes, Item};
@@ -81,6 +82,7 @@ use election::{IsrChangeRequest, RequestedElection};
 use heartbeats::Sessions;
 use lineage::Lineage;
 pub use metrics::{ControllerMetrics, ElectionCause};
+use move_history::MoveHistory;
 use preferred::PreferredLeaders;
 use registrar::Registrar;
 use restored::RestoreState;
@@ -207,6 +209,7 @@ struct StoredTopic {
     version: Version,
     /// The version of each chunk of partitions.
     chunks: Vec<Version>,
+    moved: MoveHistory,
     /// A write of the topic's own record is in flight.
     busy: bool,
 }
@@ -567,6 +570,13 @@ impl Controller {
         match request {
             Request::Session(request) => self.on_heartbeat(now.mono, call, request, out),
             other => self.on_admin_request(now, call, other, fresh, out),
+        }
+    }
+
+    fn term(&self) -> Term {
+        Term {
+            epoch: self.epoch.0,
+            id: self.lineage.term(),
         }
     }
 

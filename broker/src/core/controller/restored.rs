@@ -49,6 +49,9 @@ pub(super) struct Recovery {
     /// Ids of the latest topics that an operator deleted since the restore. Their tombstones may be gone.
     #[serde(default)]
     deleted: VecDeque<String>,
+    /// Brokers that an operator has removed since. A late copy still lists them.
+    #[serde(default)]
+    removed: BTreeSet<u32>,
     /// Only partial copies were merged. The number of missing replicas is unknown, so the operator starts the
     /// elections.
     is_manual: bool,
@@ -163,9 +166,10 @@ impl RestoreState {
         self.floor() > 0 && records.any(|record| record.leader_epoch < self.floor())
     }
 
-    /// Records a deletion in its transaction, so that no late copy undoes it.
-    pub(super) fn note_deleted(&mut self, id: TopicId, transaction: &mut Transaction) {
-        if self.recovery.floor > 0 {
+    /// Records a deletion in its transaction, so that no late copy undoes it. Unless this term `has_heard_all` brokers, one
+    /// of them may yet reveal a restore.
+    pub(super) fn note_deleted(&mut self, id: TopicId, has_heard_all: bool, transaction: &mut Transaction) {
+        if self.recovery.floor > 0 || !has_heard_all {
             self.recovery.deleted.push_front(id.to_string());
             self.recovery.deleted.truncate(MAX_DELETED);
             transaction.put(RECOVERY, encode(&self.recovery));
@@ -279,7 +283,7 @@ impl Controller {
         self.restore.phase = Some(Restore::Writing(VecDeque::new()));
         self.writes.abandon();
         self.begin_recovery(self.epoch, 0);
-        let transaction = self.floor_transaction(self.epoch);
+        let transaction = self.floor_transaction(self.epoch, false);
         self.writes.commit_unmarked(transaction, Write::Reconcile, out);
     }
 
@@ -325,10 +329,11 @@ impl Controller {
             recovery.pending.extend(holders);
         }
         recovery.pending.extend(copy.brokers());
+        recovery.pending.retain(|node| !recovery.removed.contains(node));
         recovery.floor = recovery.floor.max(floor_above(copy.head.leader_epoch));
         recovery.is_manual &= copy.head.is_partial || !copy.exists();
         recovery.merged_at = MERGING;
-        steps.push_front(self.floor_transaction(followed));
+        steps.push_front(self.floor_transaction(followed, is_late));
         self.lineage.cover(copy.head.stamp);
         self.restore.recovery.merged_at = 0;
         let mut last = self.lineage.transaction();
@@ -373,7 +378,7 @@ impl Controller {
     }
 
     /// The transaction after which no controller trusts the records below the floor, and the next has an epoch that all brokers obey.
-    fn floor_transaction(&self, followed: ControllerEpoch) -> Transaction {
+    fn floor_transaction(&self, followed: ControllerEpoch, is_late: bool) -> Transaction {
         let floor = self.restore.recovery.floor;
         tracing::error!(
             known = self.epoch.0,
@@ -385,8 +390,10 @@ impl Controller {
         let epoch = forgotten.max(self.epoch.0).max(followed.0);
         let mut transaction = Transaction::default();
         transaction.put(RESTORED, encode(RestoredRecord { floor, forgotten }));
-        // They may have been cancelled since the backup.
-        transaction.remove(super::balancer::GOALS);
+        if !is_late {
+            // They may have been cancelled since the backup.
+            transaction.remove(super::balancer::GOALS);
+        }
         transaction.put(CONTROLLER_EPOCH, encode(ControllerEpochRecord { epoch }));
         transaction.put(RECOVERY, encode(&self.restore.recovery));
         transaction
@@ -407,7 +414,7 @@ impl Controller {
         let is_missing = |node: &u32| {
             self.brokers.first_heartbeat_at(*node).is_none() || self.registrar.awaits_copy(*node)
         };
-        let missing = self
+        let missing: BTreeSet<u32> = self
             .restore
             .recovery
             .pending
@@ -415,20 +422,23 @@ impl Controller {
             .copied()
             .filter(is_missing)
             .collect();
-        self.await_only(missing, out);
+        if missing != self.restore.recovery.pending {
+            self.await_only(missing, out);
+        }
     }
 
     /// Stops waiting for a broker that the operator has removed.
     pub(super) fn stop_awaiting(&mut self, node: u32, out: &mut Outbox) {
-        let mut missing = self.restore.recovery.pending.clone();
-        missing.remove(&node);
-        self.await_only(missing, out);
+        let recovery = &mut self.restore.recovery;
+        if !recovery.pending.is_empty() {
+            recovery.removed.insert(node);
+            let mut missing = recovery.pending.clone();
+            missing.remove(&node);
+            self.await_only(missing, out);
+        }
     }
 
     fn await_only(&mut self, missing: BTreeSet<u32>, out: &mut Outbox) {
-        if missing == self.restore.recovery.pending {
-            return;
-        }
         match missing.is_empty() {
             true => tracing::info!("the metadata is reconciled with all brokers"),
             false => tracing::warn!(

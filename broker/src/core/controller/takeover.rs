@@ -8,12 +8,13 @@ use super::balancer::{GOALS, Goals};
 use super::changes::Item;
 use super::deletion::Deletion;
 use super::kept_defaults::KEPT_DEFAULTS;
+use super::move_history::{MoveHistory, StoredChunk};
 use super::restored::RestoreState;
 use super::writes::Write;
 use super::{ChunkId, Controller, Outbox, SHORT_SESSION_NS, StoredTopic};
 use crate::core::metadata::records::{
-    BROKERS, BrokerRecord, CHUNK, PARTITIONS, PartitionChunk, PartitionRecord, THROTTLE, TOMBSTONES, TOPICS,
-    ThrottleRecord, Tombstone, TopicRecord, decode, topic_id,
+    BROKERS, BrokerRecord, CHUNK, PARTITIONS, THROTTLE, TOMBSTONES, TOPICS, ThrottleRecord, Tombstone,
+    TopicRecord, decode, topic_id,
 };
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::{MetadataError, Version, Versioned};
@@ -24,7 +25,7 @@ impl Controller {
         records: Vec<(String, Versioned)>,
         out: &mut Outbox,
     ) -> Result<(), MetadataError> {
-        let mut chunks: BTreeMap<ChunkId, (Version, Vec<PartitionRecord>)> = BTreeMap::new();
+        let mut chunks: BTreeMap<ChunkId, (Version, StoredChunk)> = BTreeMap::new();
         let mut first = self.lineage.transaction();
         self.restore = RestoreState::load(&records, &mut first)?;
         let mut goals = Goals::default();
@@ -40,9 +41,9 @@ impl Controller {
                 let record: Tombstone = decode(key, value)?;
                 self.deletions.insert(topic_id(key, id)?, Deletion::of(record));
             } else if let Some((id, chunk)) = key.strip_prefix(PARTITIONS).and_then(|at| at.split_once('/')) {
-                let record: PartitionChunk = decode(key, value)?;
+                let record: StoredChunk = decode(key, value)?;
                 let at = (topic_id(key, id)?, chunk.parse().unwrap_or(u32::MAX));
-                chunks.insert(at, (found.version, record.partitions));
+                chunks.insert(at, (found.version, record));
             } else if key == GOALS {
                 goals = decode(key, value)?;
             } else if key == THROTTLE {
@@ -83,15 +84,17 @@ impl Controller {
         key: &str,
         name: &str,
         found: &Versioned,
-        chunks: &mut BTreeMap<ChunkId, (Version, Vec<PartitionRecord>)>,
+        chunks: &mut BTreeMap<ChunkId, (Version, StoredChunk)>,
     ) -> Result<(), MetadataError> {
         let record: TopicRecord = decode(key, &found.value)?;
         let id = topic_id(key, &record.id)?;
         let (mut versions, mut partitions) = (Vec::new(), Vec::new());
+        let mut moved = MoveHistory::default();
         for chunk in 0..record.partitions.div_ceil(CHUNK) {
-            let (version, records) = chunks.remove(&(id, chunk)).unwrap_or_default();
+            let (version, stored) = chunks.remove(&(id, chunk)).unwrap_or_default();
             versions.push(version);
-            partitions.extend(records);
+            moved.load(&stored);
+            partitions.extend(stored.partitions);
         }
         if partitions.len() != record.partitions as usize {
             return Err(MetadataError::Damaged {
@@ -114,6 +117,7 @@ impl Controller {
             created_ms: record.created_ms,
             version: found.version,
             chunks: versions,
+            moved,
             busy: false,
         });
         Ok(())

@@ -7,6 +7,7 @@ mod features;
 mod inherited;
 mod invariants;
 mod isolation;
+mod late_copies;
 mod memory;
 mod moves;
 mod registry;

@@ -5,9 +5,9 @@ use std::collections::{BTreeSet, VecDeque};
 use ringfence_engine::types::{Now, PartitionId, TopicId};
 
 use super::admin::{Outcome, Result, nodes, numbers, refuse};
-use super::alterations::Term;
 use super::election::{PartitionInputs, next_record};
 use super::jobs::{Finish, put_topic, steps_of};
+use super::move_history::MoveHistory;
 use super::placement::{Candidate, Placement};
 use super::writes::Write;
 use super::{ChunkId, Controller, Outbox, StoredTopic, min_isr};
@@ -185,6 +185,7 @@ impl Controller {
             created_ms: now.wall_ms,
             version: Version(0),
             chunks: Vec::new(),
+            moved: MoveHistory::default(),
             busy: false,
         };
         self.names.insert(request.name.clone(), id);
@@ -383,10 +384,7 @@ impl Controller {
         changed.topic.config = config;
         put_topic(&mut transaction, &changed);
         if let Some((_, request)) = requested {
-            let term = Term {
-                epoch: self.epoch.0,
-                id: self.lineage.term(),
-            };
+            let term = self.term();
             self.alterations.note(id, request, term);
         }
         self.alterations.store(id, &mut transaction);
@@ -433,7 +431,11 @@ impl Controller {
         transaction.guard(topic_key(&topic.name), stored.version);
         transaction.remove(topic_key(&topic.name));
         transaction.put(tombstone_key(id), encode(&tombstone));
-        self.restore.note_deleted(id, &mut transaction);
+        let has_heard_all = self
+            .brokers
+            .nodes()
+            .all(|node| self.brokers.first_heartbeat_at(node).is_some());
+        self.restore.note_deleted(id, has_heard_all, &mut transaction);
         chunks.into_iter().for_each(|chunk| self.writes.reserve(chunk));
         let steps = VecDeque::from([(transaction, Vec::new())]);
         self.begin(call, steps, Finish::Delete { id, tombstone }, out);

@@ -12,12 +12,13 @@ use super::changes::Item;
 use super::election::{PartitionInputs, has_lost_tail, has_unverified_candidate, next_record};
 use super::jobs::Job;
 use super::lineage::LastWrite;
+use super::move_history::MoveHistory;
 use super::partition_machine::PartitionStage;
 use super::replica_machine::ReplicaStage;
 use super::survivors::sole_survivor;
 use super::{ChunkId, Controller, Effect, ElectionCause, MS, Outbox, chunk_of, respond};
 use crate::core::metadata::records::{
-    CHUNK, LAST_WRITE, PartitionChunk, PartitionRecord, broker_key, encode, partitions_key, tombstone_key,
+    CHUNK, LAST_WRITE, PartitionRecord, broker_key, encode, partitions_key, tombstone_key,
 };
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::{Commit, MetadataError, Transaction, Version};
@@ -47,6 +48,7 @@ pub(super) struct Change {
     /// The version that the new records were computed from.
     version: Version,
     records: Vec<PartitionRecord>,
+    moved: MoveHistory,
     /// The cause of each election in it.
     elections: Vec<ElectionCause>,
     decisions: Vec<(PartitionId, timeline::Change)>,
@@ -263,13 +265,6 @@ impl MetadataBatch {
     }
 }
 
-/// Encodes a chunk.
-pub(super) fn chunk_bytes(records: &[PartitionRecord]) -> Vec<u8> {
-    encode(PartitionChunk {
-        partitions: records.to_vec(),
-    })
-}
-
 /// An action that waits until the records of some chunks are up to date and committed.
 #[derive(Debug)]
 pub(super) struct Waiter {
@@ -349,7 +344,8 @@ impl Controller {
                 continue;
             };
             let key = partitions_key(chunk.0, chunk.1);
-            if batch.put(key, change.version, chunk_bytes(&change.records)) {
+            let bytes = change.moved.encode_chunk(chunk.1, &change.records);
+            if batch.put(key, change.version, bytes) {
                 parts.push(Vec::new());
             }
             self.writes.reserve(chunk);
@@ -385,6 +381,7 @@ impl Controller {
             chunk: (id, chunk),
             version: stored.chunks[chunk as usize],
             records: Vec::with_capacity(old.len()),
+            moved: stored.moved.of_chunk(chunk),
             elections: Vec::new(),
             decisions: Vec::new(),
             dropped: Vec::new(),
@@ -394,6 +391,9 @@ impl Controller {
             let isr_request = self.isr_requests.remove(&at);
             let dropped = self.dropped.remove(&at).unwrap_or_default();
             let target = self.moves.remove(&at);
+            if target.is_some() {
+                change.moved.note(index, self.term());
+            }
             let verdict = self.verdicts.remove(&at);
             let inputs = PartitionInputs {
                 floor: self.restore.floor(),
@@ -454,7 +454,9 @@ impl Controller {
             let unclean = next.unclean || stays_unclean(record, &topic.settings);
             change.records.push(PartitionRecord { unclean, ..next });
         }
-        (change.records != old).then_some(change)
+        // A late copy may have other replicas, so even a move to the present ones is a change.
+        let is_confirmed = self.unreconciled() > 0 && change.moved != stored.moved.of_chunk(chunk);
+        (change.records != old || is_confirmed).then_some(change)
     }
 
     /// Runs the actions whose chunks are committed.
@@ -657,6 +659,7 @@ impl Controller {
             return;
         };
         stored.chunks[chunk as usize] = version;
+        stored.moved.extend(change.moved);
         // A record may only have inherited its mark, so the decision tells which elections are unclean.
         let unclean = change.decisions.iter().filter(|(_, decision)| decision.unclean);
         let unclean: Vec<PartitionId> = unclean.map(|(at, _)| *at).collect();
