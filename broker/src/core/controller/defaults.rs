@@ -17,6 +17,7 @@ use super::kept_defaults::{KEPT_DEFAULTS, Kept, KeptDefaults, kept_keys};
 use crate::canary::Mutant;
 use crate::core::metadata::Transaction;
 use crate::core::metadata::copy::MetadataCopy;
+use crate::core::metadata::prevailing::PrevailingDefaults;
 use crate::core::metadata::records::encode;
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::topic_state::{GOAL, INHERITED};
@@ -222,24 +223,37 @@ impl ClusterDefaults {
 
     /// Keeps the defaults that applied according to a broker's copy, because their brokers may never return.
     pub(super) fn recover(&mut self, copy: &MetadataCopy, transaction: &mut Transaction) {
-        if copy.defaults.is_empty() || copy.head.is_partial {
+        let Some(defaults) = copy.defaults.as_ref().filter(|_| !copy.head.is_partial) else {
             return;
-        }
+        };
         self.kept.drop_recovered();
-        for (key, inherited) in copy.defaults.iter().flatten() {
-            let rank = agreement::rule(key).and_then(|rule| rule.rank_of(&inherited.value));
-            if let Some((rank, holder)) = rank.zip(inherited.source.holder()) {
-                self.kept.keep(
-                    key,
-                    Kept {
-                        rank,
-                        holder,
-                        is_recovered: true,
-                    },
-                );
-            }
+        for (key, &(rank, holder)) in &defaults.ranks {
+            self.kept.keep(
+                key,
+                Kept {
+                    rank,
+                    holder,
+                    is_recovered: true,
+                },
+            );
         }
         transaction.put(KEPT_DEFAULTS, encode(&self.kept));
+    }
+
+    /// What a broker's copy needs for [`ClusterDefaults::recover`].
+    pub(super) fn prevailing_over(&self, node: u32) -> PrevailingDefaults {
+        let profile = self
+            .profiles
+            .get(&node)
+            .filter(|it| it.get(KNOWS_SOURCES).is_some());
+        let ranks = kept_keys().filter_map(|key| {
+            let own = profile?.get(key)?;
+            let rank = self.largest(key).filter(|rank| *rank != own)?;
+            Some((key.to_owned(), (rank, self.source(key, Some(rank)).holder()?)))
+        });
+        PrevailingDefaults {
+            ranks: ranks.collect(),
+        }
     }
 
     /// Removes the members that an earlier controller has unregistered, and the kept values that have no effect.

@@ -253,6 +253,7 @@ impl Controller {
                 state.add(index, &stored.topic.partitions[index as usize]);
             }
         }
+        let prevailing = self.defaults.prevailing_over(node).carrier();
         // A full update always has a page, by which the broker tells this controller from an older one.
         let needs_page = known.is_none() || self.registrar.has_changes_for(node);
         let page = needs_page.then(|| self.registrar.page(node)).flatten();
@@ -264,8 +265,9 @@ impl Controller {
             complete: complete && page.as_ref().is_none_or(|page| page.is_last),
             brokers: self.brokers_for(node),
             throttle: self.effective_throttle(),
-            topics: topics
-                .into_values()
+            topics: prevailing
+                .into_iter()
+                .chain(topics.into_values())
                 .chain(page.map(|page| page.carrier()))
                 .collect(),
             gone,

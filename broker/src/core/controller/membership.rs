@@ -121,6 +121,8 @@ impl Controller {
     }
 
     pub(super) fn refresh_topic_settings(&mut self) {
+        // Even without topics, the brokers' copies need the prevailing defaults.
+        self.changes.note(Item::Brokers);
         for (id, stored) in &mut self.topics {
             stored.topic.settings = stored.topic.config.over(self.defaults.agreed());
             self.changes.note(Item::Topic(*id));

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use ringfence_engine::types::TopicId;
 use serde::{Deserialize, Serialize};
 
+use super::prevailing::PrevailingDefaults;
 use super::records::{PartitionRecord, TopicRecord, decode, encode, fetch};
 use super::stamp::{Stamp, carried, carrier_id};
 use super::{MetadataError, MetadataStore, Transaction};
@@ -21,6 +22,7 @@ use crate::settings::{Inheritance, ValueSource};
 const HEAD: &str = "copy/head";
 const DELETED: &str = "copy/deleted";
 const BROKERS: &str = "copy/brokers";
+const DEFAULTS: &str = "copy/defaults";
 const TOPICS: &str = "copy/topics/";
 /// Marks the entry of a heartbeat's `dropped` that holds a compressed copy.
 const CARRIER: [u8; 8] = *b"rf-copy.";
@@ -125,9 +127,8 @@ pub(crate) struct MetadataCopy {
     /// By id.
     topics: BTreeMap<String, CopiedTopic>,
     deleted: Deleted,
-    /// On the controller: the defaults of other brokers that applied to the topics.
-    #[serde(skip)]
-    pub(crate) defaults: Vec<Inheritance>,
+    /// `None` in an import, and from an earlier release.
+    pub(crate) defaults: Option<PrevailingDefaults>,
     /// Writes that are not committed to the store yet.
     #[serde(skip)]
     unsaved: BTreeMap<String, Option<Vec<u8>>>,
@@ -145,6 +146,7 @@ impl MetadataCopy {
         let mut copy = MetadataCopy {
             head: fetch(store, HEAD)?.unwrap_or_default().0,
             brokers: fetch(store, BROKERS)?.unwrap_or_default().0,
+            defaults: fetch::<PrevailingDefaults>(store, DEFAULTS)?.map(|(defaults, _)| defaults),
             deleted: fetch(store, DELETED)?.unwrap_or_default().0,
             ..MetadataCopy::default()
         };
@@ -202,6 +204,11 @@ impl MetadataCopy {
             self.brokers = Brokers { nodes, latest_term };
             self.unsaved
                 .insert(BROKERS.to_owned(), Some(encode(&self.brokers)));
+        }
+        let defaults = records.prevailing_defaults();
+        if self.defaults.as_ref() != Some(defaults) {
+            self.unsaved.insert(DEFAULTS.to_owned(), Some(encode(defaults)));
+            self.defaults = Some(defaults.clone());
         }
         (self.head.stamp, self.head.is_partial) = (records.stamp(), false);
         if self.head != before {
@@ -300,21 +307,17 @@ impl MetadataCopy {
             .filter(|len| *len <= MAX_UNPACKED_BYTES)?;
         let mut copy: MetadataCopy =
             decode(HEAD, &snap::raw::Decoder::new().decompress_vec(packed).ok()?).ok()?;
-        copy.separate_defaults();
+        copy.drop_inherited();
         Some(copy)
     }
 
     /// Leaves each topic with what its record in etcd had, so that a recovery does not turn defaults into overrides.
-    fn separate_defaults(&mut self) {
+    fn drop_inherited(&mut self) {
         for topic in self.topics.values_mut() {
             let config = &mut topic.record.settings;
-            let mut inherited = config.replace_inherited(Inheritance::new());
+            let inherited = config.replace_inherited(Inheritance::new());
             if let Some(min_isr) = inherited.get(MIN_ISR) {
                 config.inherit(MIN_ISR, &min_isr.value, ValueSource::Default);
-            }
-            inherited.retain(|_, it| it.source.holder().is_some());
-            if self.defaults.last() != Some(&inherited) {
-                self.defaults.push(inherited);
             }
         }
     }

@@ -11,6 +11,7 @@ pub(crate) mod catalog;
 pub(crate) mod copy;
 pub(crate) mod fenced;
 pub(crate) mod memory;
+pub(crate) mod prevailing;
 pub(crate) mod producer_ids;
 pub(crate) mod records;
 pub(crate) mod shard_load;

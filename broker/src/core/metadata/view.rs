@@ -8,6 +8,7 @@ use std::sync::Arc;
 use ringfence_engine::types::TopicId;
 
 use crate::canary::Mutant;
+use crate::core::metadata::prevailing::PrevailingDefaults;
 use crate::core::metadata::stamp::{Notice, Stamp};
 use crate::core::metadata::topic::Topic;
 use crate::protocol::native::{BrokerInfo, ControllerEpoch, PartitionsDropped, SessionResponse, TopicGone};
@@ -36,6 +37,7 @@ pub struct Records {
     /// The notice in the last complete update.
     notice: Notice,
     revision: u64,
+    prevailing: PrevailingDefaults,
 }
 
 /// Metadata changes for the shards.
@@ -102,7 +104,9 @@ impl Records {
         }
         self.epoch = response.controller_epoch;
         let notice = Notice::take(&mut response.gone);
+        let prevailing = PrevailingDefaults::take(&mut response.topics);
         if response.complete {
+            self.prevailing = prevailing;
             (self.notice, self.revision) = (notice, response.store);
         }
         if response.anew {
@@ -139,6 +143,10 @@ impl Records {
                 self.changed.insert(*id);
             }
         }
+    }
+
+    pub(super) fn prevailing_defaults(&self) -> &PrevailingDefaults {
+        &self.prevailing
     }
 
     /// The stamp of the last complete update.

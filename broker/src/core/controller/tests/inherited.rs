@@ -257,3 +257,30 @@ fn the_default_factor_outlasts_its_broker_as_far_as_there_are_brokers() {
     reload(&mut rig, 4, low);
     assert_eq!(replicas(&mut rig, "c"), 1);
 }
+
+#[test]
+fn kept_defaults_that_no_topic_uses_outlast_the_store() {
+    for is_lost in [false, true] {
+        let low = "default.replication.factor=1 offsets.topic.replication.factor=1";
+        let mut rig = brokers(low);
+        let backup = if is_lost {
+            Memory::default()
+        } else {
+            rig.store.clone()
+        };
+        reload(&mut rig, 3, &format!("{} {STRONG}", low.replace('1', "3")));
+        forget(&mut rig);
+        restore(&mut rig, backup);
+        start(&mut rig, 4, 4, low);
+        let id = rig.create("t", 1, &[("cleanup.policy", "compact")]);
+        rig.run(5);
+        assert_eq!(
+            (rig.record(id, 0).replicas.len(), rig.controller.factors().offsets),
+            (3, 3)
+        );
+        assert_eq!(
+            ["retention.ms", "min.compaction.lag.ms", MIN_ISR].map(|key| shown(&rig, key)),
+            ["-1", "9", "2"].map(|value| format!("{value}, kept from broker 3"))
+        );
+    }
+}

@@ -287,6 +287,7 @@ impl Rig {
             fake.followed = answer.controller_epoch;
             crate::core::metadata::stamp::Notice::take(&mut answer.gone);
         }
+        crate::core::metadata::prevailing::PrevailingDefaults::take(&mut answer.topics);
         if answer.anew {
             fake.topics.clear();
         }
