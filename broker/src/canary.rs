@@ -227,6 +227,12 @@ pub enum Mutant {
     MinIsrIgnoresDefault,
     /// A broker without a session goes on deleting by the retention that it knows.
     RetentionOutlivesSession,
+    /// A topic's new retention is acknowledged while a live broker has the old one.
+    RetentionAckedAtCommit,
+    /// A deletion of ACLs during a recovery spares those that only a late copy has.
+    LateAclOutlivesRevocation,
+    /// So does the deletion of a user.
+    LateUserOutlivesRevocation,
 }
 
 #[cfg(feature = "canary")]

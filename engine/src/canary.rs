@@ -141,6 +141,10 @@ pub enum Mutant {
     SyncedWriteFailsAlone,
     /// A pass that another replica's repair requested also compacts the records after the requested offset.
     RequestCleansWholeSegments,
+    /// A cleaner pass goes on although the settings may be outdated.
+    PassOutlivesLease,
+    /// A cleaner pass goes on after its minimum lag or tombstone retention was raised.
+    PassKeepsOldPolicy,
 }
 
 #[cfg(any(test, feature = "canary"))]

@@ -372,6 +372,41 @@ fn retention_without_a_session_is_caught() {
 }
 
 #[test]
+fn outdated_settings_and_rights_are_caught_by_the_first_seed() {
+    let (broker, engine) = (Canary::Mutant, Canary::Engine);
+    let [retention, grants] =
+        [Scenario::AwaitedRetention, Scenario::LateGrants].map(|it| RECORDS.with_scenario(Some(it)));
+    let cleaner = RECORDS.with_compaction(Some(Compaction::OutdatedSettings));
+    for (canary, mode, symptom) in [
+        (
+            broker(Mutant::RetentionAckedAtCommit),
+            retention,
+            "the old retention",
+        ),
+        (broker(Mutant::LateAclOutlivesRevocation), grants, "for Acl"),
+        (
+            broker(Mutant::LateUserOutlivesRevocation),
+            grants,
+            "for Credential",
+        ),
+        (engine(Engine::PassOutlivesLease), cleaner, "without a session"),
+        (
+            engine(Engine::PassKeepsOldPolicy),
+            cleaner,
+            "within the raised lag",
+        ),
+    ] {
+        let found = run(mode.with_seed(1).with_canary(Some(canary)))
+            .err()
+            .map(|it| it.to_string());
+        assert!(
+            found.as_ref().is_some_and(|it| it.contains(symptom)),
+            "{canary:?}: {found:?}"
+        );
+    }
+}
+
+#[test]
 fn defaults_that_stop_applying_are_caught() {
     let rebuilt = RECORDS.with_scenario(Some(Scenario::RebuiltHost));
     for (mutant, symptom) in [

@@ -268,6 +268,21 @@ fn a_broker_without_a_session_deletes_nothing() {
 }
 
 #[test]
+fn a_retention_is_acknowledged_once_the_live_brokers_have_it() {
+    told(Scenario::AwaitedRetention, 2);
+}
+
+#[test]
+fn a_cleaner_pass_stops_on_outdated_settings() {
+    compacted(Compaction::OutdatedSettings, 2);
+}
+
+#[test]
+fn revocations_hold_against_a_late_copy() {
+    told(Scenario::LateGrants, 2);
+}
+
+#[test]
 fn a_change_during_a_recovery_discards_no_other() {
     told(Scenario::LateSettings, 4);
 }

@@ -391,7 +391,8 @@ impl Controller {
         let steps = VecDeque::from([(transaction, Vec::new())]);
         let finish = Finish::Alter {
             topic: Box::new(changed.topic),
-            awaits_brokers: requested.is_some_and(|(_, request)| concerns_retention(request)),
+            awaits_brokers: requested.is_some_and(|(_, request)| concerns_retention(request))
+                && !Mutant::RetentionAckedAtCommit.is_on(),
         };
         self.begin(requested.map(|(call, _)| call), steps, finish, out);
         true

@@ -4,6 +4,7 @@ mod faults;
 mod files;
 mod history;
 mod inspection;
+mod outdated;
 mod profile;
 mod scan;
 mod scenarios;

@@ -79,6 +79,10 @@ pub enum Scenario {
     RebuiltHost,
     /// Retention is raised while a broker is cut off from the controller for longer than the old value.
     MissedRetention,
+    /// A topic's retention is raised just after a broker was cut off, while its session still lets it delete.
+    AwaitedRetention,
+    /// The store is lost, and a user and an ACL are deleted before the only broker that has them returns.
+    LateGrants,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -116,6 +120,8 @@ impl Cluster {
             Scenario::StaleRetention => self.restore_retention(),
             Scenario::DefaultOvertaken => super::administrator::scenarios::overtake_default(self),
             Scenario::MissedRetention => super::administrator::scenarios::miss_retention(self),
+            Scenario::AwaitedRetention => super::administrator::scenarios::await_retention(self),
+            Scenario::LateGrants => super::administrator::scenarios::revoke_late_grants(self),
             Scenario::LateSettings => super::administrator::scenarios::merge_late_settings(self),
             Scenario::FailedSource => self.fail_source(),
             Scenario::CachedSource => self.fail_cached_source(),

@@ -236,7 +236,7 @@ impl Pass {
             return Poll::Ready(Err(Failure::Stale));
         }
         // It pauses instead of ending, or brief lapses of the lease could keep a long pass from ever completing.
-        if !cx.store.may_delete && !is_committing {
+        if !cx.store.may_delete && !is_committing && !Mutant::PassOutlivesLease.is_on() {
             return Poll::Pending;
         }
         let oldest = cx.log(self.log).map_or(Offset(0), |log| log.oldest);

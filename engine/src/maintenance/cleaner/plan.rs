@@ -43,8 +43,9 @@ impl Plan {
     pub(super) fn holds_for(&self, log: &Log) -> bool {
         let state = &log.compaction;
         let keeps_no_more = |policy: CompactionPolicy| {
-            policy.min_lag_ms <= self.policy.min_lag_ms
-                && policy.delete_retention_ms <= self.policy.delete_retention_ms
+            Mutant::PassKeepsOldPolicy.is_on()
+                || (policy.min_lag_ms <= self.policy.min_lag_ms
+                    && policy.delete_retention_ms <= self.policy.delete_retention_ms)
         };
         is_writable(log)
             && (state.policy.is_some_and(keeps_no_more) || self.is_requested)

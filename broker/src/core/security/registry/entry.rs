@@ -7,6 +7,7 @@ use ring::digest;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use crate::canary::Mutant;
 use crate::core::metadata::MetadataError;
 use crate::core::security::state::{GROUPS, LISTENERS, QUOTAS, SETTINGS, USERS, Write};
 use crate::protocol::native::ControllerEpoch;
@@ -50,6 +51,9 @@ pub(crate) struct Edit {
 impl Edit {
     /// The removal of a credential that only a late copy may have.
     pub(crate) fn of_absent_credential(removal: Write) -> Edit {
+        if Mutant::LateUserOutlivesRevocation.is_on() {
+            return removal.into();
+        }
         Edit {
             named: CREDENTIAL_FIELDS.map(str::to_owned).into(),
             ..removal.into()

@@ -5,6 +5,7 @@ use ring::digest;
 use serde::{Deserialize, Serialize};
 
 use super::{Edit, Entry, Serial};
+use crate::canary::Mutant;
 use crate::core::metadata::records::{decode, encode};
 use crate::core::security::acl::Acl;
 use crate::core::security::state::ACLS;
@@ -50,7 +51,7 @@ impl Revocations {
 
     /// What remains of an entry if it is an ACL that a later deletion selects.
     pub(super) fn revoke(&self, key: &str, entry: &Entry) -> Option<Entry> {
-        if self.0.is_empty() || !key.starts_with(ACLS) {
+        if self.0.is_empty() || !key.starts_with(ACLS) || Mutant::LateAclOutlivesRevocation.is_on() {
             return None;
         }
         let acl: Acl = decode(key, entry.value()?).ok()?;

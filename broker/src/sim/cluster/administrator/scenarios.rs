@@ -51,12 +51,17 @@ fn insist(cluster: &mut Cluster, changes: &[Change]) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Writes records, and lets them grow older than the clocks' skew.
-fn write_old_records(cluster: &mut Cluster) -> Result<(), Violation> {
+fn write_records(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.healed = true;
     cluster.expect("all replicas are in sync", |cluster| cluster.has_in_sync(3))?;
     cluster.run_for(SECOND)?;
     cluster.clients.finish();
+    Ok(())
+}
+
+/// Writes records, and lets them grow older than the clocks' skew.
+fn write_old_records(cluster: &mut Cluster) -> Result<(), Violation> {
+    write_records(cluster)?;
     cluster.run_for(25 * SECOND)
 }
 
@@ -134,4 +139,61 @@ pub(in crate::sim::cluster) fn merge_late_settings(cluster: &mut Cluster) -> Res
     cluster.run_for(6 * SECOND)?;
     cluster.start(3);
     cluster.run_for(20 * SECOND)
+}
+
+pub(in crate::sim::cluster) fn await_retention(cluster: &mut Cluster) -> Result<(), Violation> {
+    write_records(cluster)?;
+    acknowledge(cluster, &[(Subject::TopicRetention, Some(3_600_000))])?;
+    cluster.run_for(SECOND)?;
+    cluster.isolated.insert(3);
+    // Its parked heartbeat expires meanwhile.
+    cluster.run_for(300 * MS)?;
+    acknowledge(cluster, &[(Subject::TopicRetention, FOREVER)])?;
+    for node in cluster.nodes() {
+        let process = cluster.hosts[&node]
+            .process
+            .as_ref()
+            .expect("no node was stopped");
+        let topics = process.admin.topics().expect("it has joined");
+        let is_limited = topics
+            .iter()
+            .any(|it| it.id == cluster.topic && it.settings.retention_ms.is_some());
+        if is_limited && cluster.control.is_live(&cluster.info(node)) {
+            return Err(Violation(format!(
+                "a response precedes its effect: node {node} has the old retention"
+            )));
+        }
+    }
+    cluster.isolated.clear();
+    Ok(())
+}
+
+pub(in crate::sim::cluster) fn revoke_late_grants(cluster: &mut Cluster) -> Result<(), Violation> {
+    let [revoked, kept] = Hash::ALL.map(Subject::Credential);
+    write_records(cluster)?;
+    (1..=2).for_each(|node| cluster.crash(node, Crash::Kill));
+    insist(
+        cluster,
+        &[
+            (Subject::Acl, Some(1)),
+            (revoked, Some(5_000)),
+            (kept, Some(5_000)),
+        ],
+    )?;
+    cluster.crash(3, Crash::Kill);
+
+    (1..=2).for_each(|node| cluster.start(node));
+    store::restore(&mut environment::Clients(cluster), store::Backup::default())?;
+    insist(cluster, &[(Subject::Acl, None), (revoked, None)])?;
+    cluster.start(3);
+    cluster.expect("the late copy is merged", |it| {
+        it.unrequested_value(1, kept).is_none()
+    })?;
+    match [Subject::Acl, revoked]
+        .into_iter()
+        .find_map(|subject| cluster.unrequested_value(1, subject))
+    {
+        Some(problem) => Err(Violation(format!("a revoked right returns: {problem}"))),
+        None => Ok(()),
+    }
 }

@@ -38,6 +38,8 @@ pub enum Compaction {
     Splice,
     /// The judge cuts the power of a copy of the disk at every step of some swaps; then the disk fills up.
     SwapSteps,
+    /// A broker loses its session during a pass, and the minimum lag is raised during another.
+    OutdatedSettings,
 }
 
 /// How often a scenario tries to reach the state that it tests.
@@ -57,6 +59,7 @@ impl Cluster {
             Compaction::Damage => Cluster::blocked_by_damage,
             Compaction::Splice => Cluster::splice,
             Compaction::SwapSteps => Cluster::swap_steps,
+            Compaction::OutdatedSettings => super::outdated::run,
         };
         // Disable random message loss, so that the script injects the only faults.
         self.healed = true;
