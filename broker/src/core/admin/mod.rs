@@ -119,7 +119,7 @@ pub(crate) struct AdminService<S> {
     epoch: LeaderEpoch,
     default_partitions: u32,
     factors: Factors,
-    /// A single node's partitions per shard; counted when a topic is created, and again after any other change.
+    /// A single node's partitions per shard; counted when a topic is first created.
     shard_load: Option<ShardLoad>,
     open: HashMap<u64, PendingJob>,
     next_token: u64,
@@ -640,8 +640,9 @@ impl<S: MetadataStore> AdminService<S> {
             Request::DeleteTopic(request) => self.delete(origin, &request, now_ms, commands),
             Request::AlterTopic(request) => self.alter(origin, &request, commands),
             Request::AddPartitions(request) => {
-                self.shard_load = None;
+                let before = self.catalog.topic(&request.name).ok();
                 let topic = self.catalog.add_partitions(&request);
+                self.follow_shard_load(before.as_deref(), topic.as_deref().map(Some));
                 topic.map(|topic| {
                     // With `validate_only` the topic is unchanged, so the command has no effect.
                     let response = Box::new(Response::AddPartitions);
@@ -671,6 +672,17 @@ impl<S: MetadataStore> AdminService<S> {
         if let Err(error) = result {
             tracing::info!(%error, "admin request refused");
             respond(origin, refused(&error), commands);
+        }
+    }
+
+    /// Accounts for a grown or deleted topic. After a failure the store may have either state, so it is counted again.
+    fn follow_shard_load(&mut self, before: Option<&Topic>, after: Result<Option<&Topic>, &TopicError>) {
+        match (&mut self.shard_load, before, after) {
+            (Some(load), Some(before), Ok(after)) => {
+                load.remove_leaders(before);
+                after.into_iter().for_each(|topic| load.add_leaders(topic));
+            }
+            (load, ..) => *load = None,
         }
     }
 
@@ -748,9 +760,10 @@ impl<S: MetadataStore> AdminService<S> {
         now_ms: i64,
         commands: &mut Commands,
     ) -> Result<(), TopicError> {
-        self.shard_load = None;
         let wanted = Some(request.id).filter(|id| *id != TopicId::default());
-        let topic = self.catalog.delete(&request.name, wanted, now_ms)?;
+        let topic = self.catalog.delete(&request.name, wanted, now_ms);
+        self.follow_shard_load(topic.as_deref().ok(), topic.as_ref().map(|_| None));
+        let topic = topic?;
         tracing::info!(topic = %topic.name, id = %topic.id, "topic deleted");
         let job = Job::Drop {
             topic: topic.id,

@@ -1,7 +1,5 @@
 //! Dispatch of admin requests, and what their handlers share.
 
-use std::collections::BTreeSet;
-
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{Now, TopicId};
 
@@ -117,11 +115,9 @@ impl Controller {
             .nodes()
             .filter(|node| !usable_brokers.contains(node) && self.stays(*node))
             .collect();
-        if !absent_brokers.is_empty() {
-            let records = self.topics.values().flat_map(|stored| &stored.topic.partitions);
-            let holding: BTreeSet<u32> = records.flat_map(|record| &record.replicas).copied().collect();
-            absent_brokers.retain(|node| holding.is_empty() || holding.contains(node));
-        }
+        let records = || self.topics().flat_map(|topic| &topic.partitions);
+        absent_brokers
+            .retain(|node| self.topics.is_empty() || records().any(|record| record.replicas.contains(node)));
         absent_brokers
     }
 

@@ -248,6 +248,7 @@ impl Controller {
             return;
         };
         let first = stored.topic.partitions.len() as u32;
+        self.leader_load.remove_leaders(&stored.topic);
         for (chunk, version) in written {
             self.writes.release((id, chunk));
             match stored.chunks.get_mut(chunk as usize) {
@@ -259,6 +260,7 @@ impl Controller {
             .topic
             .partitions
             .extend(topic.partitions.into_iter().skip(first as usize));
+        self.leader_load.add_leaders(&stored.topic);
         (stored.version, stored.busy) = (version, false);
         let count = stored.topic.partitions.len() as u32;
         self.changes.note(Item::Topic(id));
@@ -275,6 +277,7 @@ impl Controller {
         };
         tracing::info!(topic = %stored.topic.name, %id, "topic deleted");
         self.names.remove(&stored.topic.name);
+        self.leader_load.remove_leaders(&stored.topic);
         self.changes.forget(Item::Topic(id));
         for index in 0..stored.topic.partitions.len() as u32 {
             self.changes

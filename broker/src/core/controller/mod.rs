@@ -59,6 +59,7 @@ use ringfence_engine::types::{Now, PartitionId, TopicId};
 
 use crate::canary::{self, Canary, Mutant};
 use crate::core::metadata::records::{CHUNK, PartitionRecord};
+use crate::core::metadata::shard_load::ShardLoad;
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::topic_memory::TopicBudget;
 use crate::core::metadata::validation::TopicLimits;
@@ -268,6 +269,8 @@ pub struct Controller {
     /// Brokers that were a leader, an ISR member or an eligible replica when the term began.
     candidate_brokers: BTreeSet<u32>,
     preferred: PreferredLeaders,
+    /// The preferred leaders of all committed topics, on the brokers that were usable at the last creation.
+    leader_load: ShardLoad,
     balancer: Balancer,
     /// They wait for the takeover, and while `is_storing_goals`.
     balance_requests: VecDeque<(u64, BalanceRequest)>,
@@ -339,6 +342,7 @@ impl Controller {
             has_unverified_survivor: false,
             candidate_brokers: BTreeSet::new(),
             preferred: PreferredLeaders::default(),
+            leader_load: ShardLoad::default(),
             balancer: Balancer::default(),
             balance_requests: VecDeque::new(),
             is_storing_goals: false,
@@ -374,6 +378,7 @@ impl Controller {
         }
         self.names.insert(stored.topic.name.clone(), id);
         self.raise_weight_bound(&stored.topic);
+        self.leader_load.add_leaders(&stored.topic);
         self.topics.insert(id, stored);
     }
 

@@ -62,11 +62,21 @@ impl Controller {
     }
 
     /// Derives a new topic's id from a random one, so that the topic begins at the shard with the fewest preferred leaders.
-    pub(crate) fn new_topic_id(&self, random: TopicId) -> TopicId {
-        let live = self.candidates(nodes(&self.usable_brokers()));
-        let mut leaders = ShardLoad::new(live.iter().map(|it| (it.node, it.shards)));
-        let topics = self.topics().chain(self.writes.new_topics());
-        topics.for_each(|topic| leaders.add_leaders(topic));
+    pub(crate) fn new_topic_id(&mut self, random: TopicId) -> TopicId {
+        let usable = nodes(&self.usable_brokers());
+        let mut load = ShardLoad::new(
+            self.candidates(usable.clone())
+                .iter()
+                .map(|it| (it.node, it.shards)),
+        );
+        if !load.has_same_shards(&self.leader_load) {
+            self.topics().for_each(|topic| load.add_leaders(topic));
+            self.leader_load = load;
+        }
+        let (live, mut leaders) = (self.candidates(usable), self.leader_load.clone());
+        self.writes
+            .new_topics()
+            .for_each(|topic| leaders.add_leaders(topic));
         let placement = Placement::new(random, &live, Vec::new(), 1);
         leaders.topic_id(random, |id| placement.first_leader(id))
     }

@@ -689,6 +689,7 @@ impl Controller {
                 log_election(&stored.topic.name, index, &record, unclean.contains(&at));
             }
             self.preferred.track(self.stepped_at, at, &record);
+            self.leader_load.move_leader(at, &old.replicas, &record.replicas);
             *old = record;
             self.changes.note(Item::Partition(at));
         }

@@ -215,7 +215,7 @@ impl<S: MetadataStore> Catalog<S> {
                 found: topic.id,
             });
         }
-        self.total = TopicTotal::Unknown;
+        self.total.on_deletion();
         let partitions = topic.partitions.len() as u32;
         let mut transaction = Transaction::default();
         transaction.guard(topic_key(name), version);

@@ -185,14 +185,18 @@ impl MetadataCopy {
     ) -> Result<(), MetadataError> {
         let before = self.head.clone();
         update.topics.iter().for_each(|topic| self.put(topic));
-        update.gone.iter().for_each(|gone| self.note_deleted(gone.id));
-        let absent = self
-            .topics()
-            .map(|(id, _)| id)
-            .filter(|id| records.topic(*id).is_none());
-        for id in absent.map(|id| id.to_string()).collect::<Vec<_>>() {
-            self.topics.remove(&id);
-            self.unsaved.insert(format!("{TOPICS}{id}"), None);
+        for gone in &update.gone {
+            self.note_deleted(gone.id);
+            if records.topic(gone.id).is_none() {
+                self.remove(gone.id);
+            }
+        }
+        // The copy has every topic of `records` by now, so it has others only if it is larger.
+        if self.topics.len() != records.topic_count() {
+            let ids = self.topics().map(|(id, _)| id);
+            for id in Vec::from_iter(ids.filter(|id| records.topic(*id).is_none())) {
+                self.remove(id);
+            }
         }
         let nodes = records
             .registered_brokers()
@@ -230,6 +234,12 @@ impl MetadataCopy {
             self.unsaved
                 .insert(format!("{TOPICS}{id}"), Some(encode(&copied)));
             self.topics.insert(id, copied);
+        }
+    }
+
+    fn remove(&mut self, id: TopicId) {
+        if self.topics.remove(&id.to_string()).is_some() {
+            self.unsaved.insert(format!("{TOPICS}{id}"), None);
         }
     }
 

@@ -12,7 +12,7 @@ use super::topic::Topic;
 /// How many partitions a broker may be ahead of another, if that evens out its shards.
 const BROKER_SLACK: u32 = 1;
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 struct BrokerLoad {
     total: u32,
     by_shard: Vec<u32>,
@@ -41,10 +41,32 @@ impl BrokerLoad {
             self.least_loaded = self.by_shard.iter().filter(|load| **load == self.least).count();
         }
     }
+
+    fn remove(&mut self, partition: PartitionId) {
+        let shard = self.shard_of(partition);
+        // A creation that failed is not counted, although it may have been stored.
+        if self.by_shard[shard] == 0 {
+            return;
+        }
+        self.by_shard[shard] -= 1;
+        self.total -= 1;
+        if self.by_shard[shard] < self.least {
+            (self.least, self.least_loaded) = (self.by_shard[shard], 0);
+        }
+        self.least_loaded += usize::from(self.by_shard[shard] == self.least);
+    }
+}
+
+fn preferred_leaders(topic: &Topic) -> impl Iterator<Item = (u32, PartitionId)> {
+    let id = topic.id;
+    let records = (0u32..).zip(&topic.partitions);
+    records.filter_map(move |(index, record)| {
+        Some((*record.replicas.first()?, PartitionId { topic: id, index }))
+    })
 }
 
 /// Partitions per shard of each broker. Other brokers than those it was created with are ignored.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ShardLoad {
     brokers: BTreeMap<u32, BrokerLoad>,
 }
@@ -75,15 +97,35 @@ impl ShardLoad {
         }
     }
 
+    fn remove(&mut self, node: u32, partition: PartitionId) {
+        if let Some(broker) = self.brokers.get_mut(&node) {
+            broker.remove(partition);
+        }
+    }
+
     /// Counts each partition of a topic at its preferred leader.
     pub(crate) fn add_leaders(&mut self, topic: &Topic) {
-        let leaders = topic.partitions.iter().map(|record| record.replicas.first());
-        for (index, leader) in (0..).zip(leaders) {
-            let topic = topic.id;
-            leader
-                .into_iter()
-                .for_each(|node| self.add(*node, PartitionId { topic, index }));
+        preferred_leaders(topic).for_each(|(node, at)| self.add(node, at));
+    }
+
+    pub(crate) fn remove_leaders(&mut self, topic: &Topic) {
+        preferred_leaders(topic).for_each(|(node, at)| self.remove(node, at));
+    }
+
+    /// Follows a change of a partition's replicas.
+    pub(crate) fn move_leader(&mut self, partition: PartitionId, old: &[u32], new: &[u32]) {
+        if old.first() != new.first() {
+            old.iter().take(1).for_each(|node| self.remove(*node, partition));
+            new.iter().take(1).for_each(|node| self.add(*node, partition));
         }
+    }
+
+    pub(crate) fn has_same_shards(&self, other: &ShardLoad) -> bool {
+        let shards = |(node, load): (&u32, &BrokerLoad)| (*node, load.by_shard.len());
+        self.brokers
+            .iter()
+            .map(shards)
+            .eq(other.brokers.iter().map(shards))
     }
 
     /// The candidate on which the partition keeps the load most even; the first of equals.

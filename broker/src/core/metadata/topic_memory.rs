@@ -105,6 +105,12 @@ pub(super) enum TopicTotal {
 }
 
 impl TopicTotal {
+    pub(super) fn on_deletion(&mut self) {
+        if let TopicTotal::Exactly(used) = *self {
+            *self = TopicTotal::AtMost(used);
+        }
+    }
+
     /// Admits growth. `measure` is called only if the result depends on it.
     pub(super) fn admit(
         &mut self,

@@ -36,6 +36,8 @@ pub struct Records {
     unlisted: BTreeSet<TopicId>,
     /// The notice in the last complete update.
     notice: Notice,
+    /// Whether the topics outside `changed` are suspended.
+    is_suspended: bool,
     revision: u64,
     prevailing: PrevailingDefaults,
 }
@@ -137,12 +139,18 @@ impl Records {
     /// Suspends retention and compaction of all topics while brokers are unreconciled, and resumes them.
     fn apply_suspension(&mut self) {
         let is_suspended = self.notice.unreconciled > 0 && !Mutant::RetentionBeforeReconciliation.is_on();
-        for (id, topic) in &mut self.topics {
-            if topic.config.is_suspended != is_suspended {
+        if std::mem::replace(&mut self.is_suspended, is_suspended) != is_suspended {
+            self.changed.extend(self.topics.keys().copied());
+        }
+        for id in &self.changed {
+            if let Some(topic) = self.topics.get_mut(id) {
                 Arc::make_mut(topic).config.is_suspended = is_suspended;
-                self.changed.insert(*id);
             }
         }
+    }
+
+    pub(super) fn topic_count(&self) -> usize {
+        self.topics.len()
     }
 
     pub(super) fn prevailing_defaults(&self) -> &PrevailingDefaults {

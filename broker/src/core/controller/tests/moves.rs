@@ -208,3 +208,26 @@ fn new_partitions_may_have_replicas_on_a_broker_that_is_down() {
         WireError::InvalidReplicaAssignment,
     );
 }
+
+#[test]
+fn a_new_topics_id_needs_no_pass_over_the_partitions() {
+    let (mut rig, random) = (Rig::new(3), TopicId([7; 16]));
+    rig.controller.new_topic_id(random);
+    let id = rig.create_on("t", &[&[1], &[1], &[2]]);
+    rig.create("deleted", 7, &[]);
+    rig.response(reassign(0, &[3]));
+    rig.catch_up(id);
+    rig.response(Request::AddPartitions(AddPartitions {
+        name: "t".into(),
+        total: 200,
+        assignment: Vec::new(),
+        validate_only: false,
+    }));
+    rig.response(delete("deleted"));
+    let followed = std::mem::take(&mut rig.controller.leader_load);
+    let counted = rig.controller.new_topic_id(random);
+    assert_eq!(rig.controller.leader_load, followed);
+    rig.controller.topics.clear();
+    assert_eq!(rig.controller.new_topic_id(random), counted);
+    assert_eq!(rig.controller.leader_load, followed);
+}
