@@ -10,7 +10,7 @@ pub(crate) mod agreement;
 mod broker;
 pub(crate) mod compaction;
 mod config;
-mod conflicts;
+pub(crate) mod conflicts;
 pub(crate) mod describe;
 mod draft;
 mod environment;
