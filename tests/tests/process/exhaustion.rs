@@ -1,7 +1,9 @@
-//! Brokers that run out of space or descriptors.
+//! Brokers that run out of space, memory or descriptors.
 
+use kafka_protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
+use kafka_protocol::messages::{AlterClientQuotasRequest, DescribeClientQuotasRequest};
 use ringfence_broker::error::WireError;
-use ringfence_tests::kafka::EARLIEST;
+use ringfence_tests::kafka::{Client, EARLIEST, text};
 use ringfence_tests::members::Members;
 use ringfence_tests::process::{Broker, wait_until};
 
@@ -11,6 +13,10 @@ use super::{Fixture, partition, plain};
 fn fault(broker: &Broker, args: &[&str]) {
     let output = broker.cli(&[&["fault"], args].concat(), b"");
     assert_eq!(output.code, 0, "{}", output.stderr);
+}
+
+fn kafka(broker: &Broker) -> Client {
+    Client::connect(broker.setup.kafka).expect("the broker listens")
 }
 
 fn fill(broker: &Broker) {
@@ -150,4 +156,63 @@ fn defaults_that_depend_on_the_host_are_shown_as_they_apply() {
         shown("topic.memory.bytes")
     );
     super::assert_refused(&f.broker, "topics create a --partitions 100000", &refusal);
+}
+
+#[test]
+fn stored_topics_beyond_their_budget_open_and_work() {
+    let mut f = Fixture::with(|setup| setup.small());
+    f.connect().create_topic("a", 200, &[]).expect("it fits");
+    let produce = |broker: &Broker| kafka(broker).produce("a", 199, &plain(&[b"v"])).base_offset;
+    assert_eq!(produce(&f.broker), 0);
+    f.broker.setup = f.broker.setup.clone().config("topic.memory.bytes", "1048576");
+    f.broker.kill_and_restart();
+    assert_eq!(produce(&f.broker), 1);
+    let records = kafka(&f.broker).fetch("a", 199, 0).records.expect("records");
+    assert_eq!(super::values_of(&records).len(), 2);
+    f.broker.run("topics alter a --config retention.ms=-1", "");
+    super::assert_refused(&f.broker, "topics create b", "topic.memory.bytes");
+    f.connect().delete_topic("a").expect("deletion works");
+    f.broker.run("topics create b", "");
+}
+
+#[test]
+fn unread_listings_wait_under_a_memory_limit_and_are_all_served() {
+    let f = Fixture::with(|setup| {
+        setup
+            .small()
+            .wrapper(&["prlimit", "--data=268435456", "--core=0"])
+    });
+    let entries = (0..300).map(|index| {
+        let client = EntityData::default()
+            .with_entity_type(text("client-id"))
+            .with_entity_name(Some(text(&format!("{index:01000}"))));
+        let rate = OpData::default()
+            .with_key(text("producer_byte_rate"))
+            .with_value(1024.0);
+        EntryData::default()
+            .with_entity(vec![client])
+            .with_ops(vec![rate])
+    });
+    let request = AlterClientQuotasRequest::default().with_entries(entries.collect());
+    kafka(&f.broker).call(1, &request).expect("a response");
+    let mut clients = [(); 8].map(|()| kafka(&f.broker));
+    for client in &mut clients {
+        for _ in 0..60 {
+            client
+                .send(1, &DescribeClientQuotasRequest::default())
+                .expect("it is sent");
+        }
+    }
+    wait_until("responses fill the shard", || {
+        f.broker.metric("ringfence_held_bytes") > 8e6
+    });
+    std::thread::scope(|scope| {
+        for mut client in clients {
+            scope.spawn(move || {
+                for _ in 0..60 {
+                    assert!(client.receive_frame().expect("a listing").len() > 300_000);
+                }
+            });
+        }
+    });
 }

@@ -201,3 +201,36 @@ fn plain_checks_the_credential_that_was_set_last() {
         assert_eq!(opens([(2, marked), (1, set(last, "new"))]), [false, true]);
     }
 }
+
+#[test]
+fn equal_filters_do_not_multiply_the_response_to_a_deletion() {
+    use crate::protocol::kafka::Api;
+    use crate::protocol::kafka::security::{AclFilter, DeleteAclsRequest};
+
+    let acl = |index: u32| Acl {
+        resource_type: 2,
+        name: format!("{index:0200}"),
+        pattern_type: PREFIXED,
+        principal: "User:a".to_owned(),
+        host: "*".to_owned(),
+        operation: 3,
+        permission: ALLOW,
+    };
+    let state = state_of((0..100).map(|index| write_acl(&acl(index), true)));
+    let any = AclFilter {
+        resource_type: ANY,
+        pattern_type: ANY,
+        operation: ANY,
+        permission: ANY,
+        ..AclFilter::default()
+    };
+    let request = admin::AdminRequest::DeleteAcls(DeleteAclsRequest {
+        filters: vec![any; 500],
+    });
+    let (budget, mut edits) = (crate::core::budget::Budgets::default().security, Vec::new());
+    let frame = Api::DeleteAcls
+        .header(1)
+        .encode_response(&*request.execute(Ok(&state), &budget, &mut edits));
+    assert_eq!(edits.len(), 100);
+    assert!(frame.iter().map(|piece| piece.len()).sum::<usize>() < 400_000);
+}
