@@ -49,6 +49,8 @@ use crate::core::work::{Work, WorkDone};
 use crate::protocol::Protocol;
 use crate::protocol::acl::AclOperation;
 use crate::protocol::error::WireError;
+use crate::protocol::kafka::RequestError;
+use crate::protocol::kafka::wire::DecodeError;
 use crate::protocol::native::json::JsonRequest;
 use crate::protocol::native::scenario::Kind;
 use crate::protocol::native::traffic::TrafficRequest;
@@ -548,6 +550,9 @@ impl Frontend {
         let error = match protocol {
             Protocol::Kafka => match self.on_kafka_frame(cx, &incoming) {
                 Ok(()) => return,
+                Err(RequestError::Malformed(DecodeError::TooMany)) => {
+                    self.report_too_many_items(cx.now, conn)
+                }
                 Err(error) => error.to_string(),
             },
             Protocol::Native => match Frame::open(incoming.frame, self.limits.max_request_bytes) {
@@ -589,6 +594,16 @@ impl Frontend {
             .close(conn, protocol == Protocol::Native, &mut cx.out.net);
     }
 
+    /// Logs and returns the cause, because the client sees only a disconnect.
+    #[cold]
+    fn report_too_many_items(&mut self, now: Now, conn: ConnId) -> String {
+        let cause = "a request has too many items; split it, or raise a small queued.max.request.bytes";
+        if self.failure_log.take(now.mono) {
+            tracing::warn!(peer = ?self.listener.peer(conn), "closing a connection: {cause}");
+        }
+        cause.to_owned()
+    }
+
     /// Drops a request whose login was not renewed in time. Its client connects again.
     fn close_expired(&mut self, cx: &mut Context<'_>, conn: ConnId, seq: Seq) {
         self.stats.logins_expired.add(1);
@@ -596,11 +611,7 @@ impl Frontend {
         self.listener.close(conn, false, &mut cx.out.net);
     }
 
-    fn on_kafka_frame(
-        &mut self,
-        cx: &mut Context<'_>,
-        incoming: &Incoming,
-    ) -> Result<(), crate::protocol::kafka::RequestError> {
+    fn on_kafka_frame(&mut self, cx: &mut Context<'_>, incoming: &Incoming) -> Result<(), RequestError> {
         let Incoming { conn, seq, .. } = *incoming;
         let Some(state) = self.listener.state_mut(conn) else {
             debug_assert!(false, "only an open connection has frames to dispatch");

@@ -104,13 +104,18 @@ impl RequestError {
 
 /// Decodes a request frame that includes its length.
 pub(crate) fn decode_request(frame: &BufSlice) -> Result<DecodedRequest, RequestError> {
-    decode_reusing(frame, &mut Spares::default())
+    decode_reusing(frame, &mut Spares::default(), wire::MAX_ITEMS)
 }
 
 /// Like [`decode_request`], in the memory of earlier requests.
 #[inline]
-pub(crate) fn decode_reusing(frame: &BufSlice, spares: &mut Spares) -> Result<DecodedRequest, RequestError> {
+pub(crate) fn decode_reusing(
+    frame: &BufSlice,
+    spares: &mut Spares,
+    max_items: usize,
+) -> Result<DecodedRequest, RequestError> {
     let mut input = Reader::new(frame, LENGTH, Shape::PLAIN);
+    input.max_items = max_items;
     let header = RequestHeader::take(&mut input)?;
     input.shape = header.shape;
     let body = match header.api {

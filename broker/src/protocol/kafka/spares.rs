@@ -124,7 +124,7 @@ mod tests {
                 version,
                 &mut Source::new(seed.unsigned_abs().into()),
             ));
-            let reused = decode_reusing(&frame, &mut spares).unwrap();
+            let reused = decode_reusing(&frame, &mut spares, usize::MAX).unwrap();
             assert_eq!(
                 format!("{reused:?}"),
                 format!("{:?}", decode_request(&frame).unwrap())

@@ -59,6 +59,7 @@ pub struct Reader<'a> {
     shared: Option<&'a BufSlice>,
     at: usize,
     items: usize,
+    pub(super) max_items: usize,
     /// See [`Shape`].
     pub shape: Shape,
 }
@@ -72,6 +73,7 @@ impl<'a> Reader<'a> {
             shared: Some(frame),
             at,
             items: 0,
+            max_items: MAX_ITEMS,
             shape,
         }
     }
@@ -82,6 +84,7 @@ impl<'a> Reader<'a> {
             shared: None,
             at: 0,
             items: 0,
+            max_items: MAX_ITEMS,
             shape,
         }
     }
@@ -201,7 +204,7 @@ impl<'a> Reader<'a> {
             return Err(DecodeError::Short);
         }
         self.items += count;
-        if self.items > MAX_ITEMS {
+        if self.items > self.max_items {
             return Err(DecodeError::TooMany);
         }
         items.truncate(count);

@@ -39,6 +39,11 @@ pub(super) const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
+/// What describing a resource takes. No state limits the number of these: any name is a group, and an id has many spellings.
+const GROUP_BYTES: usize = 512;
+const BROKER_BYTES: usize = 64 << 10;
+const TOO_MANY: &str = "the response would exceed queued.max.request.bytes; describe fewer resources at once";
+
 const RESOURCE_TWICE: &str = "it is named twice in this request";
 /// The request that changes one resource, or why it is refused; `None` if nothing changes.
 pub(super) type Change = AdminItem<Operation>;
@@ -96,10 +101,21 @@ impl Handler<'_> {
         request
             .resources
             .retain(|wanted| seen.insert((wanted.kind, wanted.name.clone())));
+        let per_shard = self.metadata.live_settings().config().limits.max_shard_bytes;
+        let bytes = per_shard.saturating_mul(usize::from(self.metadata.node().shards));
+        let (mut groups, mut brokers) = (0..bytes / GROUP_BYTES, 0..bytes / BROKER_BYTES);
         let resources = request.resources.iter().map(|wanted| {
+            let has_room = match wanted.kind {
+                GROUP => groups.next().is_some(),
+                BROKER | BROKER_LOGGER => brokers.next().is_some(),
+                _ => true,
+            };
             let described = self
                 .authorize(right, wanted.kind, &wanted.name)
-                .and_then(|()| self.settings(wanted));
+                .and_then(|()| match has_room {
+                    true => self.settings(wanted),
+                    false => Err(Refusal::because(WireError::InvalidRequest, TOO_MANY)),
+                });
             let (error, message) = described.as_ref().err().map_or((0, None), code_and_message);
             let keys = wanted.keys.as_deref().unwrap_or_default();
             let settings = described

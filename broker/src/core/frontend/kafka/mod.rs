@@ -64,6 +64,8 @@ use plan::{Finish, Plan, Results};
 
 /// The approximate memory of one request item, which may be only a few bytes on the wire.
 const ITEM_BYTES: usize = 96;
+/// A request may have this many items, however small the budget is.
+const MIN_ITEMS: usize = 1 << 16;
 /// The maximum number of operations of one request that the control thread has at a time.
 const MAX_ADMIN_PARTS: usize = 64;
 const TIMED_OUT: &str = "the request timed out; it may still take effect";
@@ -176,6 +178,8 @@ impl fmt::Debug for Pending {
 pub(super) struct KafkaApis {
     shard: ShardId,
     max_timeout_ms: u64,
+    /// The items of one request must fit the budgets of all shards together.
+    max_items: usize,
     groups: GroupConfig,
     sessions: FetchSessions,
     watchdog: OffsetsWatchdog,
@@ -194,6 +198,8 @@ impl KafkaApis {
         KafkaApis {
             shard: id,
             max_timeout_ms: limits.max_request_timeout_ms,
+            max_items: (limits.max_shard_bytes / ITEM_BYTES * usize::from(node.shards))
+                .clamp(MIN_ITEMS, kafka::wire::MAX_ITEMS),
             groups: BrokerSettings::of(&node.settings).groups,
             sessions: FetchSessions::new(id, node, limits, budgets.fetch_sessions.clone()),
             watchdog: OffsetsWatchdog::default(),
@@ -222,7 +228,7 @@ impl KafkaApis {
             header,
             mut body,
             items,
-        } = match kafka::decode_reusing(frame, &mut self.spares) {
+        } = match kafka::decode_reusing(frame, &mut self.spares, self.max_items) {
             Ok(request) => request,
             Err(error) => {
                 let response = error.response().ok_or(error)?;

@@ -12,6 +12,7 @@ use crate::protocol::kafka::Api;
 use crate::protocol::kafka::metadata::{MetadataRequest, MetadataResponse, TopicNamed};
 use crate::protocol::kafka::records::{FetchRequest, FetchResponse, FetchTopic, FetchTopicPartition};
 use crate::protocol::kafka::replicas::LogDirsRequest;
+use crate::protocol::kafka::topics::{ConfigResource, DescribeConfigsRequest, DescribeConfigsResponse};
 use crate::protocol::native::{Acks, Refusal, Request, Response};
 use crate::settings::memory::StateKind;
 
@@ -139,4 +140,30 @@ fn a_repeated_item_is_described_once() {
     assert_eq!(response.topics.len(), 1);
     let response = rig.call(client, &Request::DescribeProducers(vec![at(id, 0); 2]));
     assert!(matches!(response, Response::DescribeProducers(found) if found.len() == 1));
+}
+
+#[test]
+fn the_items_of_a_request_and_of_its_response_are_limited() {
+    let mut limits = limits();
+    limits.max_shard_bytes = 8 << 20;
+    let mut rig = Rig::with(1, limits);
+    let brokers = |count: usize| {
+        let broker = |index: usize| ConfigResource {
+            kind: 4,
+            name: index.to_string(),
+            keys: None,
+        };
+        DescribeConfigsRequest {
+            resources: (0..count).map(broker).collect(),
+            ..Default::default()
+        }
+    };
+    let sent = rig.send_kafka(Api::DescribeConfigs, 4, &brokers(90_000));
+    assert!(rig.is_closed(sent.client));
+    let response: DescribeConfigsResponse = Rig::new(1).call_kafka(Api::DescribeConfigs, 4, &brokers(5_000));
+    let mut messages = response
+        .resources
+        .into_iter()
+        .map(|it| it.message.unwrap_or_default());
+    assert_eq!(messages.position(|it| it.contains("describe fewer")), Some(4_096));
 }
