@@ -16,6 +16,8 @@ use std::sync::Arc;
 use crate::limits::BLOCK;
 pub use pool::{limit_memory, mapped_bytes};
 
+pub(crate) const CACHE_LINE: usize = 64;
+
 /// A block-aligned allocation from the pool.
 struct Memory {
     start: NonNull<u8>,
@@ -280,6 +282,27 @@ impl fmt::Debug for BufSlice {
         write!(f, "BufSlice({} bytes)", self.len)
     }
 }
+
+/// Starts to load the first of `bytes` into the processor's cache. Its own prefetcher follows only a few streams, not the
+/// tails of a hundred partitions.
+#[inline]
+pub(crate) fn prefetch(bytes: &[u8]) {
+    const MAX_LINES: usize = 8;
+    for line in (0..MAX_LINES).map_while(|index| bytes.get(index * CACHE_LINE)) {
+        prefetch_line(line);
+    }
+}
+
+#[cfg(target_arch = "x86_64")]
+#[inline]
+fn prefetch_line(byte: &u8) {
+    use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
+    // SAFETY: every x86-64 processor has SSE, and a prefetch changes no memory.
+    unsafe { _mm_prefetch::<_MM_HINT_T0>(std::ptr::from_ref(byte).cast()) };
+}
+
+#[cfg(not(target_arch = "x86_64"))]
+fn prefetch_line(_: &u8) {}
 
 #[cfg(test)]
 mod tests {

@@ -88,6 +88,7 @@ impl Log {
         let records = &bytes[HEADER_BYTES..];
         segment.tail.append_with(head, records.len(), room_ahead);
         segment.tail.append_with(records, 0, room_ahead);
+        segment.tail.prefetch_spare(bytes.len());
         segment.next = header.next_offset();
         segment.index_batch(partition, header, pos, head);
         let placed = PlacedBatch {

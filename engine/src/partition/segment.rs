@@ -11,7 +11,7 @@ use std::ops::Range;
 use crate::formats::batch::BatchHeader;
 use crate::formats::index::{IndexBuilder, SegmentIndex, SegmentKey};
 use crate::io::FileId;
-use crate::io::buf::{AppendBuf, BufSlice};
+use crate::io::buf::{AppendBuf, BufSlice, CACHE_LINE, prefetch};
 use crate::limits::BLOCK;
 use crate::names::SegmentName;
 use crate::partition::index_load::Load;
@@ -91,6 +91,20 @@ impl Tail {
                 self.end = self.end.plus(bytes.len() as u64);
             }
             _ => self.append_across_chunks(bytes, hint, room_ahead),
+        }
+    }
+
+    /// Prepares the memory for a next append of about `len` bytes.
+    #[inline]
+    pub(crate) fn prefetch_spare(&mut self, len: usize) {
+        if let Some(last) = self.chunks.back_mut() {
+            let spare = last.buf.spare();
+            // The line with the last byte is cached already.
+            prefetch(
+                spare
+                    .get(CACHE_LINE..spare.len().min(CACHE_LINE + len))
+                    .unwrap_or_default(),
+            );
         }
     }
 

@@ -10,11 +10,13 @@ use std::mem;
 use super::writer::FrameWriter;
 use super::{Body, Directory, FRAME_HEADER_BYTES, FrameHeader, FrameStamp, MAX_RECORDS, Record};
 use crate::formats::batch::LABEL_BYTES;
-use crate::io::buf::BufSlice;
+use crate::io::buf::{BufSlice, prefetch};
 use crate::limits::BLOCK;
 
 /// A shorter run is copied, because its gap would cost the device more than the copy costs the CPU.
 const MIN_RUN_BYTES: usize = 32 << 10;
+/// Copying this many small pieces takes about as long as a cache miss.
+const PREFETCH_DISTANCE: usize = 2;
 
 /// The journal space to reserve for a body: its bytes, and its share of the largest gap before a run.
 pub(crate) fn body_room(len: usize) -> usize {
@@ -208,6 +210,9 @@ impl Group {
             let mut unsummed = entry.record.full_batch().map_or(entry.len, |_| LABEL_BYTES);
             for _ in 0..entry.pieces {
                 let piece = self.pieces.pop_front().expect("entries count their pieces");
+                if let Some(later) = self.pieces.get(PREFETCH_DISTANCE) {
+                    prefetch(later);
+                }
                 let summed = unsummed.min(piece.len());
                 frame.sum(&piece[..summed]);
                 unsummed -= summed;
