@@ -33,6 +33,8 @@ use crate::types::{LeaderEpoch, Now, Offset, PartitionId, Pos, staggered};
 
 /// Segments of at least this size roll slightly early, so that evenly loaded partitions do not roll together.
 const STAGGERED_SEGMENT_BYTES: u64 = 256 << 20;
+/// The same for their age.
+const STAGGERED_SEGMENT_MS: u64 = 600_000;
 
 /// Whether the segments below the active one are known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -560,8 +562,15 @@ impl Log {
             partition: self.id,
             base: active.base,
         };
-        let old = active.first_append_ms > 0 && time.age(active.first_append_ms) >= self.settings.segment_ms;
+        let old = active.first_append_ms > 0 && time.age(active.first_append_ms) >= self.roll_ms();
         end.0 > self.roll_bytes() || !key.fits(end, next) || old
+    }
+
+    fn roll_ms(&self) -> u64 {
+        match self.settings.segment_ms {
+            ms @ STAGGERED_SEGMENT_MS.. => staggered(ms, ms / 256, self.id.index),
+            ms => ms,
+        }
     }
 
     fn roll_bytes(&self) -> u64 {
@@ -835,7 +844,7 @@ mod tests {
             segment_bytes: 1 << 30,
             ..LogSettings::default()
         };
-        let mut sizes = Vec::from_iter((0..100).map(|index| {
+        let logs = Vec::from_iter((0..100).map(|index| {
             let id = PartitionId {
                 index,
                 ..PartitionId::default()
@@ -847,8 +856,12 @@ mod tests {
                 EpochTable::default(),
                 ProducerTable::new(4),
             )
-            .roll_bytes()
         }));
+        let mut ages = Vec::from_iter(logs.iter().map(Log::roll_ms));
+        ages.sort_unstable();
+        assert!(ages[0] > settings.segment_ms / 100 * 99 && ages[99] <= settings.segment_ms);
+        assert!(ages.windows(2).all(|pair| pair[1] - pair[0] > 1000));
+        let mut sizes = Vec::from_iter(logs.iter().map(Log::roll_bytes));
         sizes.sort_unstable();
         assert!(sizes[0] > 1020 << 20 && sizes[99] <= 1 << 30);
         assert!(sizes.windows(2).all(|pair| pair[1] - pair[0] > 16 << 10));
