@@ -236,15 +236,23 @@ impl Trial<'_> {
         if let Some((topic, bytes)) = topic.clone().zip(self.lead_in_bytes) {
             fill(topic, workload, bytes)?;
         }
+        // After a lead-in, a run inherits about as many deferred writes as it leaves.
+        let settle = || match self.lead_in_bytes {
+            Some(_) => Ok(()),
+            None => cluster.settle(),
+        };
         let (measured, catch_up) = thread::scope(|scope| {
             let background = scope.spawn(|| {
                 thread::sleep(plan.warm_up);
                 disturbance.run(admin)
             });
             (
-                usage::during_on(&cluster.pids(), cluster.dir(), || {
-                    self.measure(cluster, plan, load)
-                }),
+                usage::during_on(
+                    &cluster.pids(),
+                    cluster.dir(),
+                    || self.measure(cluster, plan, load),
+                    settle,
+                ),
                 background.join(),
             )
         });

@@ -74,7 +74,7 @@ pub(super) fn run(args: &CompareArgs, minutes: f64) -> Outcome<()> {
 }
 
 fn sample(cluster: &Cluster, plan: &Plan<'_>, start: Instant) -> Outcome<Sample> {
-    let (measured, usage) = usage::during_on(&cluster.pids(), cluster.dir(), || plan.run())?;
+    let (measured, usage) = usage::during_on(&cluster.pids(), cluster.dir(), || plan.run(), || Ok(()))?;
     let produced = measured?.produce.expect("the plan has a topic");
     let minutes = start.elapsed().as_secs_f64() / 60.0;
     eprintln!(

@@ -32,14 +32,21 @@ impl Usage {
     }
 }
 
-/// Like [`during`], with the writes to the device of `dir`.
-pub(super) fn during_on<T>(pids: &[u32], dir: &Path, work: impl FnOnce() -> T) -> io::Result<(T, Usage)> {
+/// Like [`during`], with the writes to the device of `dir`. Those during `settle` count too, but not its time.
+pub(super) fn during_on<T>(
+    pids: &[u32],
+    dir: &Path,
+    work: impl FnOnce() -> T,
+    settle: impl FnOnce() -> io::Result<()>,
+) -> io::Result<(T, Usage)> {
     let (start, before) = (Instant::now(), written_sectors(dir));
     let (result, mut usage) = during(pids, work)?;
+    let seconds = start.elapsed().as_secs_f64();
+    settle()?;
     let sectors = before
         .zip(written_sectors(dir))
         .map(|(before, after)| after - before);
-    usage.block_write_mb_per_s = sectors.map(|sectors| sectors * 512.0 / 1e6 / start.elapsed().as_secs_f64());
+    usage.block_write_mb_per_s = sectors.map(|sectors| sectors * 512.0 / 1e6 / seconds);
     Ok((result, usage))
 }
 
