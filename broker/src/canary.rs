@@ -203,9 +203,7 @@ pub enum Mutant {
     StopEndsOutsideIsr,
     /// After a clean shutdown the logs are trusted, even if they no longer end where they did.
     ShutdownTrustsAnyLogs,
-    /// A restart takes high watermarks from the last checkpoint, even after a clean shutdown.
-    ShutdownForgetsWatermarks,
-    /// A restarted leader is verified and repaired only up to the high watermark of its last checkpoint.
+    /// A restarted leader is verified and repaired only up to the high watermark that it had stored.
     RepairEndsAtStaleWatermark,
     /// A stopped follower resyncs once its leader has deleted the offsets at which the logs differ.
     StopEndsAtLogStart,

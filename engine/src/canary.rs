@@ -145,6 +145,8 @@ pub enum Mutant {
     PassOutlivesLease,
     /// A cleaner pass goes on after its minimum lag or tombstone retention was raised.
     PassKeepsOldPolicy,
+    /// A restart takes high watermarks only from the last checkpoint.
+    ReplayForgetsWatermarks,
 }
 
 #[cfg(any(test, feature = "canary"))]

@@ -760,11 +760,6 @@ fn ignoring_missing_records_is_caught() {
             "restored logs",
         ),
         (
-            Mutant::ShutdownForgetsWatermarks,
-            Scenario::UndetectedRestore,
-            "are committed",
-        ),
-        (
             Mutant::StopEndsOutsideIsr,
             Scenario::UndetectedRestore,
             "are committed",
@@ -776,6 +771,16 @@ fn ignoring_missing_records_is_caught() {
             symptom,
         );
     }
+}
+
+#[test]
+fn a_restart_that_forgets_the_high_watermark_is_caught() {
+    let mode = RECORDS.with_scenario(Some(Scenario::UndetectedRestore));
+    assert_mode_catches(
+        Canary::Engine(Engine::ReplayForgetsWatermarks),
+        mode,
+        "are committed",
+    );
 }
 
 #[test]

@@ -72,7 +72,7 @@ fn a_stale_last_replica_does_not_lead() {
 #[test]
 fn a_leader_with_restored_logs_costs_no_record() {
     told(Scenario::PartialRestore, 2);
-    told(Scenario::UndetectedRestore, 2);
+    told(Scenario::UndetectedRestore, 4);
 }
 
 #[test]

@@ -372,6 +372,19 @@ impl Commit {
         self.taken += 1;
     }
 
+    pub(crate) fn takes_watermarks(&self) -> bool {
+        !self.group.has_watermarks() && self.has_command_room()
+    }
+
+    /// Adds a `Mark` with a table of high watermarks. Like any `Mark`, it has no sequence number.
+    pub(crate) fn push_watermarks(&mut self, now: Now, table: BufSlice) {
+        if self.group.is_empty() {
+            self.group_since = now.mono;
+        }
+        self.group.push_watermarks(table);
+        self.effects.push_back(Effect::None);
+    }
+
     /// The number of records pushed so far, which is also the sequence number of the last one.
     #[must_use]
     pub fn taken(&self) -> u64 {
@@ -481,7 +494,7 @@ impl Commit {
         debug_assert_eq!(self.unused, self.count_unused());
         self.stats.frames += 1;
         self.stats.bytes += len;
-        self.stats.payload_bytes += layout.body_bytes as u64;
+        self.stats.payload_bytes += layout.payload_bytes() as u64;
         let write = DiskOp::Write {
             file: self.files[self.current].file,
             pos,

@@ -6,6 +6,7 @@
 //! input. For the layout, see `docs/internals/formats.md`, section "Journal".
 
 mod group;
+pub(crate) mod watermarks;
 mod writer;
 
 use std::ops::Range;
@@ -246,7 +247,7 @@ pub enum Record {
     StartAt { partition: PartitionId, offset: Offset },
     /// A process start.
     Start { term: Term },
-    /// No content: its frame only records a `durable_lsn`.
+    /// No fields: its frame records a `durable_lsn`, and may hold high watermarks.
     Mark,
 }
 
@@ -484,7 +485,7 @@ pub(crate) fn frame_time(frame: &[u8]) -> Option<i64> {
 }
 
 impl FrameHeader {
-    fn encode(&self, wall_ms: i64) -> [u8; FRAME_HEADER_BYTES] {
+    fn encode(&self, wall_ms: i64, (table_at, table_len): (u32, u32)) -> [u8; FRAME_HEADER_BYTES] {
         let mut out = [0; FRAME_HEADER_BYTES];
         let mut bytes = &mut out[..];
         bytes.put_u32(FRAME_MAGIC);
@@ -504,6 +505,9 @@ impl FrameHeader {
         bytes.put_u32(self.body_crc);
         debug_assert_eq!(FRAME_HEADER_BYTES - bytes.len(), FRAME_TIME_AT);
         bytes.put_i64(wall_ms);
+        debug_assert_eq!(FRAME_HEADER_BYTES - bytes.len(), watermarks::PLACE_AT);
+        bytes.put_u32(table_at);
+        bytes.put_u32(table_len);
         let crc = crc32fast::hash(&out[..FRAME_HEADER_BYTES - 4]);
         out[FRAME_HEADER_BYTES - 4..].copy_from_slice(&crc.to_le_bytes());
         out

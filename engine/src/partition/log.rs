@@ -122,6 +122,8 @@ pub struct Log {
     pub(crate) takes_any_batch: bool,
     /// See [`crate::store::Store::set_stopped`].
     pub(crate) is_stopped: bool,
+    /// Its high watermark waits to be journaled.
+    pub(crate) has_new_watermark: bool,
     pub(crate) append_times: AppendTimes,
     pub(crate) compaction: Compaction,
     /// The truncation under way removes everything.
@@ -235,6 +237,7 @@ impl Log {
             is_catching_up: false,
             takes_any_batch: false,
             is_stopped: false,
+            has_new_watermark: false,
             append_times: AppendTimes::default(),
             compaction: Compaction::default(),
             is_clearing: false,
@@ -714,6 +717,15 @@ impl Log {
     /// journal.
     pub(crate) fn request_epoch_checkpoint(&mut self) {
         self.epochs_dirty |= !std::mem::replace(&mut self.epochs_told, true) && !self.epochs.is_empty();
+    }
+
+    /// Raises the high watermark, at most to the log end. Returns whether it rose.
+    #[inline]
+    pub(crate) fn raise_high_watermark(&mut self, offset: Offset) -> bool {
+        let before = self.high_watermark;
+        self.high_watermark = before.max(offset.min(self.log_end()));
+        self.producers.transactions.settle(self.high_watermark);
+        self.high_watermark > before
     }
 
     /// Raises the log start in memory.

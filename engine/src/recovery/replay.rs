@@ -10,6 +10,7 @@ use super::extents::{ExtentFiles, Found, FrameBytes};
 use super::ring::{Rebuilt, Ring};
 use super::unproven::Unproven;
 use super::{Files, RecoverError, RecoveryReport, Snapshots, incarnation};
+use crate::canary::Mutant;
 use crate::config::StoreConfig;
 use crate::error::FenceReason;
 use crate::formats::batch::{BatchHeader, batches, peek, verify_crc};
@@ -20,6 +21,7 @@ use crate::io::{DiskOp, Done};
 use crate::journal::commit::{Resume, RingFile, RingState};
 use crate::journal::{
     Directory, FRAME_HEADER_BYTES, FileHeader, Frame, FrameHeader, PlacedBatch, Record, frame_time,
+    watermarks,
 };
 use crate::partition::damage::{Cause, Damage};
 use crate::partition::log::Log;
@@ -430,6 +432,11 @@ impl Replay<'_> {
                 self.fill_gap_from_segments(files, batch, &header)?;
             }
             self.state.apply(lsn, record, found, wall_ms);
+            if matches!(record, Record::Mark) && frame.whole && !Mutant::ReplayForgetsWatermarks.is_on() {
+                for (id, offset) in watermarks::decode(frame.bytes) {
+                    self.state.raise_high_watermark(lsn, id, offset);
+                }
+            }
         }
         Ok(())
     }
@@ -879,6 +886,17 @@ impl State {
                 log.unnamed_loss = 0;
             }
             Record::Drop { .. } | Record::Start { .. } | Record::Mark => {}
+        }
+    }
+
+    /// Skips a log that may have lost a truncation, because its records at those offsets may not be the committed ones.
+    fn raise_high_watermark(&mut self, lsn: Lsn, id: PartitionId, offset: Offset) {
+        if let Some((log, applied)) = self.logs.get_mut(&id)
+            && lsn >= *applied
+            && log.fenced != Some(FenceReason::Damaged)
+            && !self.suspect.contains(&id)
+        {
+            log.raise_high_watermark(offset);
         }
     }
 

@@ -26,8 +26,8 @@ use crate::store::{Outbox, Pending, Store};
 use crate::types::LogNo;
 use crate::types::{Lsn, Now, Offset};
 
-/// Longest delay from new data to a checkpoint, however little was written. Journal records do not hold the high
-/// watermark, so otherwise a replica that restarts alone could not serve records that were committed hours ago.
+/// Longest delay from new data to a checkpoint, however little was written. Only snapshots hold the high watermarks
+/// that the owner does not journal.
 const MAX_INTERVAL_NS: u64 = 60_000_000_000;
 /// Partitions captured in one slice.
 const SLICE: usize = 64;
@@ -114,8 +114,6 @@ pub struct Checkpointer {
     began_at: u64,
     /// Monotonic deadline for the next checkpoint; set once there is new data.
     due_at: Option<u64>,
-    /// A high watermark has risen since the last checkpoint began.
-    pub(super) has_new_watermark: bool,
     /// A checkpoint was requested, regardless of the journal volume.
     wanted: bool,
     failed_until: u64,
@@ -163,7 +161,6 @@ impl Checkpointer {
             submitted: 0,
             began_at: 0,
             due_at: None,
-            has_new_watermark: false,
             wanted: false,
             failed_until: 0,
             sealed: Vec::new(),
@@ -306,7 +303,7 @@ impl Store {
     }
 
     fn checkpoint_due(&mut self, now: Now) -> bool {
-        let is_new = self.commit.volume() > self.checkpoint.began_at || self.checkpoint.has_new_watermark;
+        let is_new = self.commit.volume() > self.checkpoint.began_at;
         let due_at = self.checkpoint.due_at;
         let due_at = is_new.then(|| due_at.unwrap_or(now.mono + MAX_INTERVAL_NS));
         self.checkpoint.due_at = due_at;
@@ -336,7 +333,6 @@ impl Store {
         let lsn = self.commit.next_lsn();
         let checkpoint = &mut self.checkpoint;
         checkpoint.wanted = false;
-        checkpoint.has_new_watermark = false;
         checkpoint.began_at = self.commit.volume();
         checkpoint.due_at = None;
         checkpoint.carried = self.commit.carried();

@@ -26,6 +26,7 @@ mod time;
 pub(crate) mod truncate;
 pub(crate) mod validation;
 pub(crate) mod view;
+mod watermarks;
 pub(crate) mod writeback;
 
 use std::collections::VecDeque;
@@ -64,6 +65,7 @@ use crate::store::shortage::ShortageWatch;
 use crate::store::shutdown::ShutdownPhase;
 use crate::store::small_files::SmallFiles;
 use crate::store::stall::{Stalls, Wait};
+use crate::store::watermarks::WatermarkWriter;
 use crate::store::writeback::{Usage, WriteBack};
 use crate::types::LogNo;
 use crate::types::{LeaderEpoch, Now, Offset, PartitionId, Pos};
@@ -163,6 +165,7 @@ pub struct Store {
     pub(crate) io: IoScheduler,
     pub(crate) write_back: WriteBack,
     allocator: Allocator,
+    watermarks: WatermarkWriter,
     write_policy: WritePolicy,
     runs: RunQueue,
     /// Logs whose held records are released at the end of the turn.
@@ -212,6 +215,7 @@ impl Store {
             write_policy: WritePolicy::new(&cfg),
             write_back: WriteBack::new(&cfg),
             allocator: Allocator::default(),
+            watermarks: WatermarkWriter::default(),
             cfg,
             logs: Vec::new(),
             by_id: HashMap::default(),
@@ -431,12 +435,19 @@ impl Store {
     #[inline]
     pub fn set_high_watermark_at(&mut self, log: LogHandle, offset: Offset) {
         if let Some(log) = self.log_mut(log.0) {
-            let before = log.high_watermark;
-            log.high_watermark = before.max(offset.min(log.log_end()));
-            log.producers.transactions.settle(log.high_watermark);
-            if log.high_watermark > before {
-                self.checkpoint.has_new_watermark = true;
-            }
+            log.raise_high_watermark(offset);
+        }
+    }
+
+    /// Like [`Store::set_high_watermark_at`], for a replicated log: the value goes to the journal within about 100 ms,
+    /// instead of waiting for a checkpoint.
+    #[inline]
+    pub fn journal_high_watermark_at(&mut self, log: LogHandle, offset: Offset) {
+        let no = log.0;
+        if let Some(Some(log)) = self.logs.get_mut(no.0 as usize)
+            && log.raise_high_watermark(offset)
+        {
+            self.watermarks.on_rise(no, log);
         }
     }
 
@@ -744,6 +755,10 @@ impl Store {
         self.watch_for_stalls(now, out);
         self.watch_shortages(now, out);
         self.pump_extents(now, out);
+        let is_stopping = self.is_stopping();
+        if self.watermarks.is_due(now, &self.commit, is_stopping) && self.is_journal_open() {
+            self.watermarks.write(now, &mut self.logs, &mut self.commit);
+        }
         // Replay takes the times of appends from the frames. Reading the clock in every turn also notices its steps.
         let stamped = self.stamped(now);
         if self.fenced.is_none() && self.commit.may_issue(now) {
@@ -764,6 +779,10 @@ impl Store {
         self.pump_cleaner(now, out);
         self.io.dispatch(&mut out.ops);
         self.measure_device(now);
+    }
+
+    fn is_journal_open(&self) -> bool {
+        self.fenced.is_none() && !matches!(self.stop, ShutdownPhase::Finished)
     }
 
     /// Returns whether a full disk blocks the freeing of journal space or memory. This can last indefinitely.
@@ -822,6 +841,7 @@ impl Store {
     pub fn next_wake(&self) -> Option<u64> {
         let wakes = [
             self.commit.next_wake(),
+            self.watermarks.next_wake().filter(|_| self.is_journal_open()),
             self.runs.next_wake(),
             self.checkpoint
                 .next_wake()

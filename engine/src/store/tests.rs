@@ -27,6 +27,7 @@ mod shortages;
 mod stalls;
 mod timestamps;
 mod truncation;
+mod watermarks;
 
 use super::*;
 use crate::formats::batch::{self, BatchBuilder, NewRecord};

@@ -1,7 +1,7 @@
 //! What a broker in a cluster records about its logs at a clean shutdown.
 //!
 //! The next start trusts its replicas only if they still end there: the logs may have been restored from a backup without
-//! the metadata. It also recovers their high watermarks, which the store persists only at checkpoints.
+//! the metadata.
 
 use std::collections::BTreeMap;
 
@@ -13,8 +13,8 @@ use super::records::{CLEAN_SHUTDOWN, CleanShutdownRecord, fetch};
 use super::{MetadataError, MetadataStore};
 use crate::canary::Mutant;
 
-/// Partition index, leader epoch, log end and high watermark. A tuple keeps the record small.
-type StoppedLog = (u32, u32, u64, u64);
+/// Partition index, leader epoch and log end. A tuple keeps the record small.
+type StoppedLog = (u32, u32, u64);
 
 /// The logs of stopped stores, by topic id.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -28,7 +28,7 @@ impl StoppedLogs {
             .views()
             .filter(|(_, view)| view.fenced.is_none() && view.log_end > Offset(0))
         {
-            let log = (id.index, view.epoch.0, view.log_end.0, view.high_watermark.0);
+            let log = (id.index, view.epoch.0, view.log_end.0);
             logs.0.entry(id.topic.to_string()).or_default().push(log);
         }
         logs
@@ -72,20 +72,15 @@ impl LastShutdown {
         )
     }
 
-    /// Restores the high watermarks of a recovered shard. Returns whether a log changed while the broker was stopped.
-    pub(crate) fn apply(&self, store: &mut Store, shard: ShardId, shards: u16) -> bool {
+    /// Whether a log of a recovered shard changed while the broker was stopped.
+    pub(crate) fn has_changed(&self, store: &Store, shard: ShardId, shards: u16) -> bool {
         let views: BTreeMap<PartitionId, PartitionView> = store.views().collect();
-        let mut changed = None;
-        for (id, (_, epoch, end, high_watermark)) in
-            self.logs.iter().filter(|(id, _)| id.shard(shards) == shard)
-        {
-            if views.get(&id).map(|view| (view.epoch.0, view.log_end.0)) != Some((epoch, end)) {
-                changed = Some(id);
-            } else if !Mutant::ShutdownForgetsWatermarks.is_on() {
-                store.set_high_watermark(id, Offset(high_watermark));
-            }
-        }
-        let Some(partition) = changed.filter(|_| self.is_latest && !Mutant::ShutdownTrustsAnyLogs.is_on())
+        let mut own = self.logs.iter().filter(|(id, _)| id.shard(shards) == shard);
+        let changed = own.find(|(id, (_, epoch, end))| {
+            views.get(id).map(|view| (view.epoch.0, view.log_end.0)) != Some((*epoch, *end))
+        });
+        let Some((partition, _)) =
+            changed.filter(|_| self.is_latest && !Mutant::ShutdownTrustsAnyLogs.is_on())
         else {
             return false;
         };

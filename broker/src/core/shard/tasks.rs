@@ -151,7 +151,10 @@ impl Shard {
             && let (Some(leader), Some(log)) = (state.leader(), state.log())
         {
             self.watches.touch(state.id());
-            self.store.set_high_watermark_at(log, leader.high_watermark());
+            match leader.has_followers() {
+                true => self.store.journal_high_watermark_at(log, leader.high_watermark()),
+                false => self.store.set_high_watermark_at(log, leader.high_watermark()),
+            }
             self.wake(slot);
         }
     }

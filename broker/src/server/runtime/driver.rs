@@ -72,7 +72,7 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
     }
     let (mut store, report) = Store::recover(&mut reactor, setup.store, now())
         .map_err(|source| ServeError::Recover { shard: id, source })?;
-    let logs_changed = setup.last_shutdown.apply(&mut store, id, setup.node.shards);
+    let logs_changed = setup.last_shutdown.has_changed(&store, id, setup.node.shards);
     store.check_files();
     store.share_device(setup.device);
     let shards = usize::from(setup.node.shards);

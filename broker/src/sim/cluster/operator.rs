@@ -217,7 +217,7 @@ fn start_clone(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
         generation: u64::MAX,
         ..NodeInfo::default()
     };
-    let (boot, mut admin) = host.persisted.clone().boot(&info, &host.settings.config, &mut []);
+    let (boot, mut admin) = host.persisted.clone().boot(&info, &host.settings.config, &[]);
     let mut session = BrokerSession::join(&mut admin, &boot);
     let clone = BrokerInfo {
         generation: original.generation + 1,

@@ -69,7 +69,7 @@ impl PersistedState {
     }
 
     /// Starts the incarnation `node.generation`.
-    pub(super) fn boot(&self, node: &NodeInfo, config: &Config, stores: &mut [Store]) -> (Boot, Admin) {
+    pub(super) fn boot(&self, node: &NodeInfo, config: &Config, stores: &[Store]) -> (Boot, Admin) {
         let mut store = LocalStore(Rc::clone(&self.store));
         let start = Start {
             fresh_id: node.cluster.0,
@@ -82,7 +82,7 @@ impl PersistedState {
         let mut catalog = Catalog::new(store, node.node.0, boot.epoch, defaults, TopicLimits::default());
         let last_shutdown = catalog.last_shutdown().expect("memory does not fail");
         for (shard, store) in (0..).zip(stores) {
-            if last_shutdown.apply(store, ShardId(shard), node.shards) {
+            if last_shutdown.has_changed(store, ShardId(shard), node.shards) {
                 catalog.mark_unverified().expect("memory does not fail");
                 boot.rebooted = true;
             }

@@ -76,12 +76,12 @@ pub(super) struct Process {
 impl Process {
     pub(super) fn new(
         disk: SimDisk,
-        mut stores: Vec<Store>,
+        stores: Vec<Store>,
         info: &NodeInfo,
         config: &Config,
         persisted: &PersistedState,
     ) -> Process {
-        let (boot, admin) = persisted.boot(info, config, &mut stores);
+        let (boot, admin) = persisted.boot(info, config, &stores);
         let cores = (0..).zip(stores).map(|(id, store)| {
             let stats = Arc::new(ShardStats::default());
             Core {

@@ -67,7 +67,7 @@ pub enum Scenario {
     LostFrame,
     /// All nodes stop cleanly, and a leader's logs are restored from a backup without its metadata.
     PartialRestore,
-    /// The same, but the leader cannot notice. Its followers must keep their records, also if they return late.
+    /// The same, but the leader cannot notice. Its followers must keep their records, also if they crash or return late.
     UndetectedRestore,
     /// One of two ISR members loses its host and disk, and the other restarts before the controller notices.
     UnnoticedDeath,

@@ -49,6 +49,15 @@ pub(crate) struct Layout {
     room: usize,
     /// A lower bound on the bytes that are not copied.
     shared_bytes: usize,
+    /// The position and the length of the table of high watermarks, or zeros.
+    watermarks: (u32, u32),
+}
+
+impl Layout {
+    /// The bytes of batches.
+    pub(crate) fn payload_bytes(&self) -> usize {
+        self.body_bytes - self.watermarks.1 as usize
+    }
 }
 
 /// Bounds on the records of a frame, which do not apply to its first.
@@ -69,6 +78,7 @@ pub(crate) struct Group {
     /// The buffer for the next directory.
     directory: Vec<u8>,
     writer: FrameWriter,
+    has_watermarks: bool,
 }
 
 impl Group {
@@ -123,6 +133,16 @@ impl Group {
         });
     }
 
+    pub(crate) fn has_watermarks(&self) -> bool {
+        self.has_watermarks
+    }
+
+    pub(crate) fn push_watermarks(&mut self, table: BufSlice) {
+        assert!(!self.has_watermarks, "a frame header locates only one table");
+        self.has_watermarks = true;
+        self.push(Record::Mark, Some(table));
+    }
+
     /// Chooses the records of the next frame, and sets their `body_at`. They stay in the group.
     pub(crate) fn lay_out(&mut self, limits: Limits, prev_dir: usize, grain: usize) -> Layout {
         let mut layout = self.select(MAX_RECORDS, limits);
@@ -169,6 +189,8 @@ impl Group {
             }
             if let Record::Append { batch } | Record::Extent { batch } = &mut entry.record {
                 batch.body_at = at as u32;
+            } else if entry.len > 0 && matches!(entry.record, Record::Mark) {
+                layout.watermarks = (at as u32, entry.len as u32);
             }
             at += entry.len;
         }
@@ -239,7 +261,8 @@ impl Group {
         };
         self.entries.drain(..layout.records);
         self.room -= layout.room;
+        self.has_watermarks &= layout.watermarks.1 == 0;
         self.directory = mem::replace(prev, directory).bytes;
-        frame.finish(&header.encode(wall_ms))
+        frame.finish(&header.encode(wall_ms, layout.watermarks))
     }
 }

@@ -158,7 +158,8 @@ impl Shard {
         if let Some(state) = self.partitions.get(key)
             && let (Some(follower), Some(log)) = (state.follower(), state.log())
         {
-            self.store.set_high_watermark_at(log, follower.high_watermark());
+            self.store
+                .journal_high_watermark_at(log, follower.high_watermark());
             self.watches.touch(state.id());
             self.fetches.wake(state.slot());
         }

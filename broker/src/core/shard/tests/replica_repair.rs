@@ -306,7 +306,7 @@ fn the_committed_part_of_a_damaged_tail_is_repaired() {
     nodes.run_until("only the uncommitted record is damaged", |n| n.damaged(1) == [62]);
 }
 
-/// Below `min.insync.replicas`, a restarted leader's high watermark stays at its last checkpoint. A failed replica would
+/// Below `min.insync.replicas`, a restarted leader's high watermark stays at the stored value. A failed replica would
 /// be deleted after it has verified only that much.
 #[test]
 fn a_leader_repairs_and_supplies_records_above_a_stale_high_watermark() {
@@ -321,10 +321,13 @@ fn a_leader_repairs_and_supplies_records_above_a_stale_high_watermark() {
             .view(partition())
             .is_some_and(|view| view.high_watermark == Offset(60))
     });
+    nodes.settings[0] = ("min.insync.replicas", "2");
+    // The leader crashes before it has journaled the high watermark.
+    nodes.lead(1, 2, &[1], &[]);
+    nodes.restart(1, |_| ());
     nodes.store(2).request_checkpoint();
     nodes.run(500 * MS);
-    nodes.settings[0] = ("min.insync.replicas", "2");
-    nodes.lead(1, 2, &[1], &[]);
+    nodes.lead(1, 3, &[1], &[]);
     for (node, offset) in [(1, 25), (2, 40)] {
         nodes.restart(node, |disk| rot(disk, offset));
         nodes.scrub(node);

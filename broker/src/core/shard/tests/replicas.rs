@@ -997,9 +997,7 @@ fn a_high_watermark_that_rises_after_the_last_write_survives_a_crash() {
         Offset(0)
     );
     nodes.lead(1, 1, &[1, 2], &[1, 2]);
-    nodes.run(1_000 * MS);
-    nodes.time += 60_000 * MS;
-    nodes.run(500 * MS);
+    nodes.run(120 * MS);
     nodes.lead(1, 2, &[1, 2], &[]);
     nodes.restart(1, |disk| *disk = SimDisk::new(77, SimConfig::default()));
     nodes.restart(2, |_| ());

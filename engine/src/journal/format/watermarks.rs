@@ -1,0 +1,29 @@
+//! The table of high watermarks that a `Mark` may have as its body. Earlier releases checksum it and ignore it.
+
+use crate::formats::codec::{Put, Reader};
+use crate::types::{Offset, PartitionId, TopicId};
+
+/// Where a frame header holds the position and the length of the table.
+pub(super) const PLACE_AT: usize = 88;
+pub(crate) const ENTRY_BYTES: usize = 28;
+
+pub(crate) fn encode(partition: PartitionId, high_watermark: Offset, table: &mut Vec<u8>) {
+    table.put_u32(partition.index);
+    table.put(partition.topic.0);
+    table.put_u64(high_watermark.0);
+}
+
+/// The high watermarks in a verified frame.
+pub(crate) fn decode(frame: &[u8]) -> impl Iterator<Item = (PartitionId, Offset)> {
+    let mut reader = Reader::new(table_of(frame).unwrap_or_default());
+    std::iter::from_fn(move || {
+        let (index, topic) = (reader.u32()?, TopicId(reader.array()?));
+        Some((PartitionId { topic, index }, Offset(reader.u64()?)))
+    })
+}
+
+fn table_of(frame: &[u8]) -> Option<&[u8]> {
+    let mut place = Reader::new(frame.get(PLACE_AT..)?);
+    let (at, len) = (place.u32()? as usize, place.u32()? as usize);
+    frame.get(at..)?.get(..len)
+}
