@@ -120,15 +120,14 @@ fn violation_with(mutant: Mutant, script: Script) -> String {
     result.expect_err("the bug is noticed").to_string()
 }
 
-#[test]
-fn a_run_that_is_acknowledged_before_it_is_durable_is_caught() {
+fn assert_power_cuts_catch(script: Script, mutants: &[Mutant]) {
     let hunt = Hunt {
-        script: Script::Runs,
+        script,
         crashes: POWER,
         then_after: &[],
     };
     let plans = hunt.plans();
-    for mutant in [Mutant::ExtentWithoutFlush, Mutant::RunCoversLaterBatches] {
+    for &mutant in mutants {
         Mutant::set(Some(mutant));
         let found = plans.iter().find_map(|plan| Some((plan, run(plan).err()?)));
         Mutant::set(None);
@@ -136,6 +135,19 @@ fn a_run_that_is_acknowledged_before_it_is_durable_is_caught() {
         println!("{mutant:?}: {violation:.160}");
         passes(plan);
     }
+}
+
+#[test]
+fn a_run_that_is_acknowledged_before_it_is_durable_is_caught() {
+    assert_power_cuts_catch(
+        Script::Runs,
+        &[Mutant::ExtentWithoutFlush, Mutant::RunCoversLaterBatches],
+    );
+}
+
+#[test]
+fn a_checkpoint_that_overtakes_write_back_is_caught() {
+    assert_power_cuts_catch(Script::Snapshots, &[Mutant::CheckpointOvertakesWriteBack]);
 }
 
 #[test]

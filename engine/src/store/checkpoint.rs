@@ -11,7 +11,7 @@
 //! If the newest snapshot is corrupt, the older one therefore still has its journal, even while the third file is being
 //! overwritten. Only `Checkpointer::set_phase` changes the phase.
 
-use crate::canary::Canary;
+use crate::canary::{Canary, Mutant};
 use crate::error::FenceReason;
 use crate::io::buf::AppendBuf;
 use crate::io::scheduler::IoClass;
@@ -389,7 +389,8 @@ impl Store {
             .progress
             .encode(log.id, &mut self.checkpoint.compaction);
         self.checkpoint.count += 1;
-        if !carry && !log.is_dropping() && !log.is_written() {
+        if !carry && !log.is_dropping() && !log.is_written() && !Mutant::CheckpointOvertakesWriteBack.is_on()
+        {
             log.pin = Some((log.active().base, log.active().end().floor(BLOCK as u64)));
             self.checkpoint.pinned += 1;
             self.queue_write_back(no);

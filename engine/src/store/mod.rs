@@ -613,7 +613,7 @@ impl Store {
                 }
             }
             Pending::SyncWritten { piece } => {
-                if result.is_err() {
+                if result.is_err() && !crate::canary::Mutant::WriteBackSyncFailsAlone.is_on() {
                     // Other writes may be lost too, and the next checkpoint's sync would not report the error.
                     self.fence_shard(FenceReason::SyncFailed, out);
                 }

@@ -1,6 +1,7 @@
 //! A hanging disk: which appends wait, which fail, and how the stall ends.
 
 use super::*;
+use crate::canary::Mutant;
 use crate::io::sim::{Fault, FaultKind, OpKind, When};
 use crate::io::{DiskError, FileClass};
 use crate::store::stall::{StallCause, Wait};
@@ -287,9 +288,20 @@ fn while_there_is_time_write_back_goes_in_small_pieces_and_lets_others_go_first(
     let fails = Fault::new(FaultKind::Error(DiskError::Io(5)), When::Nth(0)).kind(OpKind::Sync);
     rig.disk.add_fault(fails.class(FileClass::Segment));
     rig.settle();
-    assert_eq!(rig.store.fenced, Some(FenceReason::SyncFailed));
+    assert_eq!(
+        rig.store.fenced,
+        Some(FenceReason::SyncFailed),
+        "the shard is not fenced"
+    );
     let mut rig = rig.restart(Crash::Power);
     assert_eq!(rig.read_all(), [vec![1; 100_000]]);
+}
+
+#[test]
+#[should_panic(expected = "the shard is not fenced")]
+fn a_failed_sync_of_a_write_back_that_spares_the_shard_is_caught() {
+    Mutant::set(Some(Mutant::WriteBackSyncFailsAlone));
+    while_there_is_time_write_back_goes_in_small_pieces_and_lets_others_go_first();
 }
 
 /// Frames after one that was never written survive a power loss, but are not part of the log.
