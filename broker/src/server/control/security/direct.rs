@@ -124,6 +124,10 @@ impl DirectAccess {
         } else {
             Budget::UNLIMITED
         };
+        self.write_in_parts(edits, budget).await
+    }
+
+    async fn write_in_parts(&mut self, edits: &[Edit], budget: Budget) -> Result<bool, MetadataError> {
         let mut rest = edits;
         while !rest.is_empty() {
             let (part, serial) = (
@@ -175,5 +179,69 @@ impl DirectAccess {
             .send(Task::WithStore(Box::new(|store| drop(sender.send(work(store))))))
             .map_err(ended)?;
         result.await.map_err(ended)?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+    use std::rc::Rc;
+
+    use super::*;
+    use crate::core::security::registry::Mirror;
+    use crate::core::security::registry::wire::{Page, Position, Start};
+    use crate::core::security::state::ListenersRecord;
+    use crate::protocol::native::{ControllerEpoch, SessionResponse};
+
+    fn hear_from_controller(mirror: &mut Mirror) {
+        let page = Page {
+            start: Start::Empty,
+            end: Position { term: 1, sequence: 1 },
+            is_last: false,
+            batch: Batch::default(),
+        };
+        let mut response = SessionResponse {
+            store: 1,
+            controller_epoch: ControllerEpoch(1),
+            revision: 1,
+            anew: true,
+            complete: false,
+            brokers: Vec::new(),
+            throttle: 0,
+            topics: vec![page.carrier()],
+            gone: Vec::new(),
+            asked: Vec::new(),
+        };
+        mirror.on_response(&mut response, ControllerEpoch(1));
+    }
+
+    /// Writes 100 records in two parts. A controller takes over after `commits` of them. Also returns how many are stored.
+    async fn write_until_takeover(commits: usize) -> (Result<bool, MetadataError>, usize) {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = Embedded::open(&dir.path().join("metadata.redb")).unwrap();
+        let mirror = Rc::new(RefCell::new(Mirror::of_single_node(&ListenersRecord::default())));
+        let (tasks, mut pending) = mpsc::unbounded_channel();
+        let mut direct = DirectAccess::new(None, tasks, Rc::clone(&mirror));
+        let record = |n: u32| Edit::from((format!("test/{n}"), Some(b"{}".to_vec())));
+        let edits: Vec<Edit> = (0..100).map(record).collect();
+        let serve = async {
+            for _ in 0..commits {
+                if let Some(Task::WithStore(work)) = pending.recv().await {
+                    work(&mut store);
+                }
+            }
+            hear_from_controller(&mut mirror.borrow_mut());
+            pending.close();
+        };
+        let ((), result) = tokio::join!(serve, direct.write_in_parts(&edits, Budget::TRANSACTION));
+        (result, store.list(&format!("{PREFIX}test/")).unwrap().len())
+    }
+
+    #[tokio::test]
+    async fn a_change_is_planned_again_only_if_no_part_of_it_was_written() {
+        let in_doubt = MetadataError::Storage("a controller took over during the change".to_owned());
+        assert_eq!(write_until_takeover(0).await, (Ok(false), 0));
+        assert_eq!(write_until_takeover(1).await, (Err(in_doubt), 60));
+        assert_eq!(write_until_takeover(2).await, (Ok(true), 100));
     }
 }
