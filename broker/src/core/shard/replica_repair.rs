@@ -255,11 +255,15 @@ impl Shard {
     }
 
     /// Whether the partition's damage may still be repaired: some live replica has not confirmed that it lacks the
-    /// range.
+    /// range, and the other replicas' logs do not all end before it.
     pub(super) fn may_repair(&self, id: PartitionId) -> bool {
         let attempt = self.replica_repairs.attempts.get(&id);
         let denied = |node: &u32| attempt.is_some_and(|attempt| attempt.denied.contains(node));
-        !self.sources(id).iter().all(denied) && self.store.repairable_range(id, 0, Offset(u64::MAX)).is_some()
+        !self.sources(id).iter().all(denied)
+            && self.store.repairable_range(id, 0, Offset(u64::MAX)).is_some()
+            && self
+                .replica_repairs
+                .may_restore_batches(&self.store, &self.metadata, id)
     }
 
     /// The other live replicas, in the order in which they are tried.
@@ -469,6 +473,7 @@ impl Shard {
     fn has_no_copy(&mut self, now: Now, from: u32, part: &FetchedPartition<BufSlice>) {
         let id = part.partition;
         tracing::debug!(partition = %id, from, error = ?part.error, "a replica has no copy of damaged offsets");
+        let was_repairable = self.may_repair(id);
         if let Some(attempt) = self.replica_repairs.attempts.get_mut(&id) {
             let is_denial = part.error.is_none_or(|error| error == WireError::DamagedRange);
             if is_denial {
@@ -477,6 +482,13 @@ impl Shard {
             if is_denial || part.log_end.is_some_and(|end| end <= attempt.first) {
                 attempt.lacking.insert((from, attempt.first));
             }
+        }
+        if was_repairable && !self.may_repair(id) {
+            tracing::error!(
+                partition = %id,
+                "no live replica has a copy of damaged offsets; consumers and followers cannot read past them. `ringfence cluster` \
+                 lists them, and `ringfence repair --skip-range` gives them up; see 'Damaged data' in docs/troubleshooting.md"
+            );
         }
         self.on_repair_failed(now, id);
     }

@@ -8,7 +8,7 @@ use super::replicas::{Nodes, partition};
 use super::rig::MS;
 use crate::core::work::{WorkKind, WorkResult};
 use crate::protocol::error::WireError;
-use crate::protocol::native::{RecordDeletion, RepairCommand, RepairKind};
+use crate::protocol::native::{FetchPartition, RecordDeletion, RepairCommand, RepairKind};
 
 /// Path and position of the middle of a record's batch in its segment file.
 fn place_of(disk: &SimDisk, offset: u64) -> (String, u64) {
@@ -365,6 +365,24 @@ fn a_lost_tail_that_no_replica_has_blocks_followers_until_it_is_given_up() {
     assert_eq!(
         (nodes.log_end(2), nodes.damaged(1)),
         (Offset(0), vec![0, 1, 2, 3, 4])
+    );
+    let first = FetchPartition {
+        partition: partition(),
+        epoch: None,
+        offset: Offset(0),
+        max_bytes: 1 << 20,
+        last_fetched_epoch: None,
+        durable_end: None,
+    };
+    let fetch = WorkKind::Fetch {
+        min_bytes: 1,
+        max_bytes: 1 << 20,
+        parts: vec![(0, first)],
+    };
+    let result = nodes.work(1, fetch);
+    assert!(
+        matches!(&result, WorkResult::Fetch(parts) if parts[0].1.error == Some(WireError::DamagedRange)),
+        "a consumer is not told that retrying is futile: {result:?}"
     );
     let command = RepairCommand {
         partition: partition(),
