@@ -40,7 +40,9 @@ fn simulated(canary: Canary) -> Option<String> {
         Canary::Replica(Replica::AckPastSession) => Some(Scenario::PastSession),
         Canary::Replica(Replica::EligibleBelowMinimum) => Some(Scenario::LoweredMinimum),
         Canary::Replica(Replica::DecidesAlone) => Some(Scenario::CutController),
-        Canary::Mutant(Mutant::DamagedStaysEligible) => Some(Scenario::DamagedEligible),
+        Canary::Mutant(Mutant::DamagedStaysEligible) | Canary::Replica(Replica::RangeBeforeDivergence) => {
+            Some(Scenario::DamagedEligible)
+        }
         Canary::Mutant(Mutant::ResyncTrustsLoneLeader) => Some(Scenario::FailedSource),
         Canary::Mutant(Mutant::ResyncTrustsLeaderCache) => Some(Scenario::CachedSource),
         Canary::Mutant(Mutant::NewLeaderKeepsFetching) => Some(Scenario::ElectedInBackoff),
@@ -721,7 +723,11 @@ fn a_trusted_wall_clock_is_caught_in_every_mode() {
         (GROUPS, "was acknowledged"),
         (COMPACTION, "tombstone"),
     ] {
-        assert_mode_catches(Canary::Engine(Engine::TrustsWallClock), mode, symptom);
+        assert_mode_catches(
+            Canary::Engine(Engine::TrustsWallClock),
+            mode.with_clock_drill(),
+            symptom,
+        );
     }
 }
 

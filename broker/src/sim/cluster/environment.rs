@@ -53,6 +53,7 @@ impl Workload for Clients<'_> {
 pub(super) enum Drill {
     FullDisks,
     LoweredLimits,
+    RacingClocks,
 }
 
 pub(super) struct Environment {
@@ -77,7 +78,10 @@ impl Environment {
             None,
             None,
         ];
-        let drill = rng.pick(&drills).filter(|_| is_enabled);
+        let drill = match plan.has_clock_drill {
+            true => Some(Drill::RacingClocks),
+            false => rng.pick(&drills).filter(|_| is_enabled),
+        };
         Environment {
             clocks: Clocks::new(is_enabled && rng.odds(1, 4)),
             limits: Limits::new(drill == Some(Drill::LoweredLimits) && !plan.groups),
@@ -103,8 +107,10 @@ impl Environment {
 
 /// Runs the drill that watches the partition `at`, if this run has one, and lets the random faults begin.
 pub(super) fn begin(workload: &mut impl Workload, at: PartitionId) -> Result<(), Violation> {
-    if workload.cluster().environment.drill == Some(Drill::FullDisks) {
-        resources::drill(workload, at)?;
+    match workload.cluster().environment.drill {
+        Some(Drill::FullDisks) => resources::drill(workload, at)?,
+        Some(Drill::RacingClocks) => clocks::drill(workload, at)?,
+        Some(Drill::LoweredLimits) | None => {}
     }
     let cluster = workload.cluster();
     if cluster.environment.is_enabled {

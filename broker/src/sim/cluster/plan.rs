@@ -29,6 +29,7 @@ pub struct Plan {
     pub canary: Option<Canary>,
     /// Whether the state machines check their own invariants; `None` leaves it to [`Plan::checks_invariants`].
     invariants: Option<bool>,
+    pub(super) has_clock_drill: bool,
 }
 
 impl Plan {
@@ -47,6 +48,7 @@ impl Plan {
             #[cfg(feature = "canary")]
             canary: None,
             invariants: None,
+            has_clock_drill: false,
         }
     }
 
@@ -70,6 +72,14 @@ impl Plan {
     #[must_use]
     pub const fn with_invariants(mut self, is_on: bool) -> Plan {
         self.invariants = Some(is_on);
+        self
+    }
+
+    /// Begins a run of random faults with wall clocks that race ahead on all nodes.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_clock_drill(mut self) -> Plan {
+        self.has_clock_drill = true;
         self
     }
 

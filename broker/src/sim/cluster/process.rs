@@ -196,6 +196,13 @@ impl Process {
         self.cores.iter().find_map(|core| core.shard.view(at))
     }
 
+    pub(super) fn roll_and_checkpoint(&mut self, at: PartitionId) {
+        let core = self.core(at.shard(self.cores.len() as u16));
+        let store = core.shard.store_mut();
+        store.begin_segment(at, &mut core.out.disk);
+        store.request_checkpoint();
+    }
+
     /// The store of the shard that owns a partition.
     pub(super) fn store(&self, at: PartitionId) -> &Store {
         self.cores[usize::from(at.shard(self.cores.len() as u16).0)]

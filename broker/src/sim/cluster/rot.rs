@@ -250,18 +250,15 @@ impl Cluster {
         self.await_isr(3)?;
         self.crash(3, Crash::Kill);
         self.await_isr(2)?;
-        let old = self.record(at).and_then(|record| record.leader).unwrap_or(1);
-        // After a checkpoint the journal no longer has all of the file that gets lost.
-        let checkpoints = |cluster: &Cluster| {
-            let host = &cluster.hosts[&old];
-            let shard = usize::from(at.shard(host.settings.shards).0);
-            Some(host.process.as_ref()?.stats().nth(shard)?.checkpoints.get())
-        };
         self.run_for(SECOND)?;
-        let before = checkpoints(self);
-        self.wait(CONVERGENCE_NS, |cluster| checkpoints(cluster) > before)?;
-        let old = self.record(at).and_then(|record| record.leader).unwrap_or(old);
+        self.clients.finish();
+        self.await_idle_clients()?;
+        let old = self.record(at).and_then(|record| record.leader).unwrap_or(1);
         self.network.fail_link(old, 3 - old);
+        self.clients.resume();
+        self.run_for(200 * MS)?;
+        // The block in which the logs diverge is then only in the file that gets lost.
+        self.process(old).expect("it leads").roll_and_checkpoint(at);
         self.run_for(200 * MS)?;
         self.crash(old, Crash::Kill);
         self.rotting = Some(old);

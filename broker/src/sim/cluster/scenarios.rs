@@ -365,40 +365,26 @@ impl Cluster {
     }
 
     fn outlive_session(&mut self) -> Result<(), Violation> {
-        // Disable random message loss: the followers need the whole session time to catch up.
-        self.healed = true;
-        let began = self.wait(CONVERGENCE_NS, |cluster| cluster.has_in_sync(3))?;
+        self.await_leader()?;
+        // The unclean election must lose only what is written from here on.
+        self.clients.finish();
+        self.await_idle_clients()?;
+        self.expect("all replicas are in sync", |cluster| cluster.has_in_sync(3))?;
         let mut others = self.nodes();
         let old = others.swap_remove(self.rng.index(others.len()));
         others.iter().for_each(|node| self.crash(*node, Crash::Kill));
-        let alone = self.wait(CONVERGENCE_NS, |cluster| cluster.has_in_sync(1))?;
-        self.clients.finish();
-        if !began || !alone || !self.wait(CONVERGENCE_NS, |cluster| cluster.clients.unfinished().is_none())? {
-            return Err(Violation(format!("node {old} does not lead alone")));
-        }
+        self.expect("one replica is left", |cluster| cluster.has_in_sync(1))?;
+        self.run_for(200 * MS)?;
         self.count("leader without controller");
         self.isolated.insert(old);
         let over = self.now + SESSION_MS * MS;
-        others.iter().for_each(|node| self.start(*node));
-        let copied = self.wait(SESSION_MS * MS * 3 / 4, |cluster| {
-            let equal = |index| {
-                let at = PartitionId {
-                    topic: cluster.topic,
-                    index,
-                };
-                let ends = cluster.ends(at);
-                ends.len() == 3 && ends.values().all(|end| *end == ends[&old])
-            };
-            (0..cluster.wanted.partitions).all(equal)
-        })?;
-        if !copied {
-            self.isolated.clear();
-            return Ok(());
-        }
+        // If they fetched, the leader would propose them for the ISR and wait for them.
         for node in others {
             self.network.fail_link(node, old);
             self.network.fail_link(old, node);
+            self.start(node);
         }
+        self.run_for(200 * MS)?;
         let stall = (over + 20 * MS).saturating_sub(self.now);
         self.inject_journal_fault(old, Fault::new(FaultKind::Stall(stall), When::From(0)));
         self.clients.resume();

@@ -3,6 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use ringfence_engine::types::PartitionId;
+
+use super::Workload;
+use crate::sim::Violation;
 use crate::sim::cluster::{Cluster, MS};
 
 const HOUR_MS: i64 = 3_600_000;
@@ -39,6 +43,25 @@ impl Clocks {
     pub(super) fn correct(&mut self, now: u64) {
         self.wrong.retain(|_, step| step.until > now);
     }
+}
+
+/// Steps every broker's clock by a month, ten times a second, for longer than the interval of any check for expiry.
+pub(super) fn drill(workload: &mut impl Workload, at: PartitionId) -> Result<(), Violation> {
+    workload.expect("records are committed", |cluster| cluster.high_watermark(at) > 0)?;
+    for months in 1..=80 {
+        let cluster = workload.cluster();
+        let (error_ms, next) = (months * YEAR_MS / 12, cluster.now + 100 * MS);
+        for node in cluster.nodes() {
+            let until = next + 100 * MS;
+            cluster
+                .environment
+                .clocks
+                .wrong
+                .insert(node, Step { error_ms, until });
+        }
+        workload.expect("the next step is due", |cluster| cluster.now >= next)?;
+    }
+    Ok(())
 }
 
 impl Cluster {
