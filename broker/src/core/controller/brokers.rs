@@ -466,6 +466,11 @@ impl Brokers {
         self.get(node)?.first_heartbeat_at
     }
 
+    /// Whether every registered broker has sent a heartbeat in this term. Otherwise one may yet reveal a restore.
+    pub(super) fn has_heard_all(&self) -> bool {
+        self.nodes().all(|node| self.first_heartbeat_at(node).is_some())
+    }
+
     /// Whether an arriving broker reuses a boot generation.
     pub(super) fn is_rewound(&self, node: u32) -> bool {
         self.get(node).is_some_and(|broker| broker.pending.rewound)

@@ -200,6 +200,13 @@ pub(super) fn reset_to_floor(record: &PartitionRecord, floor: u32) -> PartitionR
     }
 }
 
+/// The first leader epoch of a partition that a lost history may have added too. With equal epochs, replicas would take
+/// the two logs for one. With different ones, those with the losing log [stop](crate::core::replica::safety_stop) and keep it.
+pub(super) fn distinct_epoch(term: u64) -> u32 {
+    const SPAN: u32 = LEADER_EPOCH_STEP / 10;
+    SPAN + (term % u64::from(SPAN)) as u32
+}
+
 fn floor_above(epoch: u32) -> u32 {
     (epoch / LEADER_EPOCH_STEP + 1) * LEADER_EPOCH_STEP
 }

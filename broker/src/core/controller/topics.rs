@@ -9,6 +9,7 @@ use super::election::{PartitionInputs, next_record};
 use super::jobs::{Finish, put_topic, steps_of};
 use super::move_history::MoveHistory;
 use super::placement::{Candidate, Placement};
+use super::restored::distinct_epoch;
 use super::writes::Write;
 use super::{ChunkId, Controller, Outbox, StoredTopic, min_isr};
 use crate::canary::Mutant;
@@ -281,12 +282,19 @@ impl Controller {
                 .collect(),
             chosen => chosen.iter().map(|replicas| numbers(replicas)).collect(),
         };
+        let leader_epoch = match first > 0 && !self.brokers.has_heard_all() {
+            true => distinct_epoch(self.lineage.term()),
+            false => 0,
+        };
         for (index, replicas) in (first..).zip(places) {
             let at = PartitionId {
                 topic: topic.id,
                 index,
             };
-            let unled = PartitionRecord::without_leader(replicas);
+            let unled = PartitionRecord {
+                leader_epoch,
+                ..PartitionRecord::without_leader(replicas)
+            };
             let record = next_record(
                 &unled,
                 at,
@@ -442,10 +450,7 @@ impl Controller {
         transaction.guard(topic_key(&topic.name), stored.version);
         transaction.remove(topic_key(&topic.name));
         transaction.put(tombstone_key(id), encode(&tombstone));
-        let has_heard_all = self
-            .brokers
-            .nodes()
-            .all(|node| self.brokers.first_heartbeat_at(node).is_some());
+        let has_heard_all = self.brokers.has_heard_all();
         self.restore.note_deleted(id, has_heard_all, &mut transaction);
         chunks.into_iter().for_each(|chunk| self.writes.reserve(chunk));
         let steps = VecDeque::from([(transaction, Vec::new())]);

@@ -196,3 +196,52 @@ fn retention_waits_for_a_broker_that_missed_the_restore() {
         missing(&cluster) == 0.0 && !cluster.brokers[0].shown(&["cluster"]).contains(SUSPENDED)
     });
 }
+
+/// Only the broker that is down could reveal the restore, so the other adds the same partitions again.
+#[test]
+fn partitions_that_were_added_twice_keep_both_logs() {
+    let Some(mut cluster) = Members::start("partitions_added_twice", 2, |setup| setup) else {
+        return;
+    };
+    let topics = [("apart", 1), ("shared", 2)];
+    let added = topics.map(|(name, replicas)| partition(cluster.create_copied(name, 1, replicas, &[]), 1));
+    let grow = |cluster: &mut Members, node: u32| {
+        for (name, _) in topics {
+            let broker = cluster.node(node);
+            broker.run(&format!("topics add-partitions {name} --partitions 2"), "");
+            broker.run(
+                &format!("produce {name} --partition 1"),
+                &format!("only-on-{node}\n"),
+            );
+        }
+    };
+    assert!(cluster.node(1).stop().success());
+    let backup = cluster.etcd.snapshot();
+    grow(&mut cluster, 2);
+    assert!(cluster.node(2).stop().success());
+    cluster.etcd.restore(&backup);
+    cluster.restart(1);
+    grow(&mut cluster, 1);
+    cluster.restart(2);
+    wait_until("a report of the log that lost the comparison", || {
+        cluster
+            .brokers
+            .iter()
+            .any(|broker| broker.metric("ringfence_replicas_stopped_total") > 0.0)
+    });
+    wait_until("a report of the log that is no longer assigned", || {
+        cluster.brokers[0].metric("ringfence_partitions_stray") == 1.0
+    });
+    for node in 1..=2 {
+        let broker = cluster.node(node);
+        assert!(broker.stop().success());
+        for at in added {
+            let segment = format!("logs/{}/{:020}.log", at.dir_name(), 0);
+            let bytes = std::fs::read(broker.setup.data_dir().join(segment)).unwrap();
+            assert!(
+                String::from_utf8_lossy(&bytes).contains(&format!("only-on-{node}")),
+                "{at} on broker {node}"
+            );
+        }
+    }
+}
