@@ -18,6 +18,14 @@ use crate::protocol::native::Acks;
 /// The token of a retry whose command has already been reported.
 const NO_COMMAND: u64 = u64::MAX;
 
+/// Whether a node lost its replica without an order to delete it, as when a copy of the metadata is merged.
+fn is_displaced(node: u32, old: &PartitionRecord, new: &PartitionRecord) -> bool {
+    old.leader_epoch < new.leader_epoch
+        && old.replicas.contains(&node)
+        && !new.replicas.contains(&node)
+        && !new.dropping.contains(&node)
+}
+
 impl Shard {
     /// Those of a topic's `partitions` that belong to this shard.
     pub(super) fn owned(
@@ -55,6 +63,7 @@ impl Shard {
             if let Some(known) = &known {
                 self.record_changes(now, known, &topic);
             }
+            let previous = known.clone();
             let known = known.filter(|known| {
                 (&known.name, &known.settings, &known.config) == (&topic.name, &topic.settings, &topic.config)
             });
@@ -67,6 +76,12 @@ impl Shard {
                 let same = |known: &Arc<Topic>| known.partitions.get(at) == topic.partitions.get(at);
                 if !(known.as_ref().is_some_and(same) && self.is_up_to_date(id, epoch, &topic.partitions[at]))
                 {
+                    let old = previous.as_ref().and_then(|it| it.partitions.get(at));
+                    if old.is_some_and(|old| {
+                        is_displaced(self.metadata.node().node.0, old, &topic.partitions[at])
+                    }) {
+                        self.set_aside(now, id, &topic, out);
+                    }
                     self.apply_leader_and_isr(now, token, epoch, id, &topic, out);
                 }
             }
@@ -93,8 +108,13 @@ impl Shard {
         if std::mem::replace(&mut self.compaction_defaults, defaults) == defaults {
             return;
         }
+        let me = self.metadata.node().node.0;
         for id in self.partitions.keys() {
-            if let Some(topic) = self.metadata.topic(id.topic) {
+            let is_assigned = self
+                .metadata
+                .partition(*id)
+                .is_some_and(|it| it.replicas.contains(&me));
+            if let Some(topic) = self.metadata.topic(id.topic).filter(|_| is_assigned) {
                 self.store.set_compaction(*id, topic.config.compaction(defaults));
             }
         }
@@ -181,6 +201,28 @@ impl Shard {
         });
         self.commands.add_effect(token);
         self.store.begin_epoch(now, call, id, epoch, &mut out.disk);
+    }
+
+    /// Stops serving a displaced replica, and keeps its records. It is a stray from the next start on.
+    fn set_aside(&mut self, now: Now, id: PartitionId, topic: &Topic, out: &mut Outbox) {
+        let Some(state) = self.partitions.get(&id).filter(|it| it.role() != Role::Deleting) else {
+            return;
+        };
+        tracing::warn!(
+            topic = topic.name,
+            partition = %id,
+            "a replica is no longer assigned to this broker, although it was not moved; keeping its files, which `ringfence dump` reads"
+        );
+        // In its old epoch, so that a later assignment is a change of role.
+        let record = PartitionRecord {
+            leader_epoch: state.assigned_epoch().0,
+            ..PartitionRecord::without_leader(Vec::new())
+        };
+        let mut config = topic.config.clone();
+        config.is_suspended = true;
+        self.store.create(id, &topic.name, config.log(&topic.settings));
+        self.store.set_compaction(id, None);
+        self.make_follower(now, id, &record, out);
     }
 
     /// Registers a partition with the store and applies its topic's settings.

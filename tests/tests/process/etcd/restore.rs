@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use etcd_client::GetOptions;
 use ringfence_engine::types::PartitionId;
-use ringfence_tests::kafka::EARLIEST;
+use ringfence_tests::kafka::{Client, EARLIEST};
 use ringfence_tests::members::Members;
 use ringfence_tests::process::{Setup, wait_until};
 use serde_json::Value;
@@ -230,14 +230,21 @@ fn partitions_that_were_added_twice_keep_both_logs() {
             .any(|broker| broker.metric("ringfence_replicas_stopped_total") > 0.0)
     });
     wait_until("a report of the log that is no longer assigned", || {
-        cluster.brokers[0].metric("ringfence_partitions_stray") == 1.0
+        cluster.brokers[0]
+            .output()
+            .contains("no longer assigned to this broker")
     });
+    let late =
+        Client::connect(cluster.brokers[0].setup.kafka)
+            .unwrap()
+            .produce("apart", 1, &plain(&[b"late"]));
+    assert_eq!(late.error_code, 6, "NOT_LEADER_OR_FOLLOWER");
     for node in 1..=2 {
         let broker = cluster.node(node);
         assert!(broker.stop().success());
         for at in added {
             let segment = format!("logs/{}/{:020}.log", at.dir_name(), 0);
-            let bytes = std::fs::read(broker.setup.data_dir().join(segment)).unwrap();
+            let bytes = std::fs::read(broker.setup.data.join(segment)).unwrap();
             assert!(
                 String::from_utf8_lossy(&bytes).contains(&format!("only-on-{node}")),
                 "{at} on broker {node}"
