@@ -12,19 +12,22 @@
 //! overwritten. Only `Checkpointer::set_phase` changes the phase.
 
 use crate::canary::{Canary, Mutant};
+use crate::config::StoreConfig;
 use crate::error::FenceReason;
 use crate::io::buf::AppendBuf;
-use crate::io::scheduler::IoClass;
+use crate::io::scheduler::{IoClass, IoScheduler};
 use crate::io::{DiskError, DiskOp, Done, FileId};
+use crate::journal::commit::Commit;
 use crate::limits::BLOCK;
 use crate::names::SNAPSHOT_FILES;
 use crate::partition::append_times;
 use crate::partition::log::Log;
 use crate::partition::segment::{FileState, SegmentState};
 use crate::partition::snapshot::{SnapshotHeader, encode_entry, entry_seed};
-use crate::store::{Outbox, Pending, Store};
-use crate::types::LogNo;
-use crate::types::{Lsn, Now, Offset};
+use crate::stats::StoreStats;
+use crate::store::writeback::WriteBack;
+use crate::store::{Ops, Outbox, Pending, Store, log_in};
+use crate::types::{LogNo, Lsn, Now, Offset};
 
 /// Longest delay from new data to a checkpoint, however little was written. Only snapshots hold the high watermarks
 /// that the owner does not journal.
@@ -268,6 +271,282 @@ impl Checkpointer {
     pub fn begun(&self) -> u64 {
         self.completed + u64::from(self.phase != Phase::Idle)
     }
+
+    fn begin(&mut self, commit: &Commit) {
+        let lsn = commit.next_lsn();
+        self.wanted = false;
+        self.began_at = commit.volume();
+        self.due_at = None;
+        self.carried = commit.carried();
+        self.body.clear();
+        self.append_times.clear();
+        self.compaction.clear();
+        self.count = 0;
+        self.lsn = lsn;
+        self.applied = lsn;
+        self.pinned = 0;
+        self.submitted = 0;
+        self.set_phase(Phase::Capturing { next: 0 });
+    }
+
+    fn capture_log(
+        &mut self,
+        no: LogNo,
+        applied: Lsn,
+        cfg: &StoreConfig,
+        commit: &Commit,
+        logs: &mut [Option<Box<Log>>],
+        write_back: &mut WriteBack,
+    ) {
+        let Some(log) = logs[no.0 as usize].as_deref_mut() else {
+            return;
+        };
+        if log.is_dropping() && commit.is_issued(log.drop_seq) {
+            // The snapshot is written only after that frame is durable. A `Drop` that is not in a frame yet will be
+            // replayed.
+            return;
+        }
+        // The snapshot carries a fenced partition's dirty bytes, so that they never pin the journal. It also carries
+        // bytes without segment space on a full disk, because freeing space takes two checkpoints.
+        let carry = log.fenced.is_some() || self.can_carry(log);
+        let number = self.number + 1;
+        let seed = entry_seed(cfg, cfg.term, number);
+        let includes_dirty = carry && !(log.is_displaced && cfg.has(Canary::DisplacedLeftOut));
+        encode_entry(log, seed, applied, includes_dirty, &mut self.body);
+        append_times::encode(log, &mut self.append_times);
+        log.compaction.progress.encode(log.id, &mut self.compaction);
+        self.count += 1;
+        if !carry && !log.is_dropping() && !log.is_written() && !Mutant::CheckpointOvertakesWriteBack.is_on()
+        {
+            log.pin = Some((log.active().base, log.active().end().floor(BLOCK as u64)));
+            self.pinned += 1;
+            write_back.enqueue(no, log);
+        }
+    }
+
+    fn capture(
+        &mut self,
+        next: usize,
+        cfg: &StoreConfig,
+        commit: &Commit,
+        logs: &mut [Option<Box<Log>>],
+        write_back: &mut WriteBack,
+        stats: &mut StoreStats,
+    ) {
+        let applied = commit.next_lsn();
+        let last = (next + SLICE).min(logs.len());
+        for no in next..last {
+            self.capture_log(LogNo(no as u32), applied, cfg, commit, logs, write_back);
+        }
+        stats.checkpoint_slices += 1;
+        self.applied = applied;
+        let done = last == logs.len();
+        if done {
+            self.body.append(&mut self.append_times);
+            self.body.append(&mut self.compaction);
+        }
+        self.drained_at = stats.written_back_bytes + write_back.dirty();
+        self.set_phase(if done {
+            Phase::Draining
+        } else {
+            Phase::Capturing { next: last }
+        });
+    }
+
+    /// Stops a checkpoint from waiting for this log, if its captured bytes are written.
+    pub(crate) fn unpin(&mut self, no: LogNo, logs: &mut [Option<Box<Log>>]) {
+        if let Some(log) = log_in(logs, no)
+            && log.pin_satisfied()
+        {
+            log.pin = None;
+            self.release_pin();
+        }
+    }
+
+    fn sync_everything(&mut self, cfg: &StoreConfig, ops: &mut Ops, out: &mut Outbox) {
+        self.closing = std::mem::take(&mut self.sealed);
+        self.set_phase(Phase::Syncing);
+        let op = ops.id(Pending::Checkpoint);
+        let sync = match cfg.has(Canary::CheckpointBeforeSync) {
+            true => DiskOp::SyncDir { path: ".".to_owned() },
+            false => DiskOp::SyncAll,
+        };
+        out.ops.push((op, sync));
+    }
+
+    fn abandon(&mut self, now: Now) {
+        if self.outstanding == 0 {
+            let target = self.target();
+            // The file's allocation is no longer known.
+            self.allocated[target] = 0;
+            // Skip this snapshot's number, because parts of it may be on disk.
+            self.number += 1;
+            self.refused = false;
+            self.full = true;
+            self.failed_until = now.after_ms(1000);
+            self.wanted = true;
+            self.set_phase(Phase::Idle);
+        }
+    }
+
+    /// Restarts the checkpoint because captured bytes that it waits for will never be written.
+    ///
+    /// The new snapshot carries a fenced log's bytes, and waits for a truncation to be durable. Otherwise, after a
+    /// power loss, recovery could restore the old log end without the bytes below it.
+    pub(crate) fn restart(&mut self, logs: &mut [Option<Box<Log>>]) {
+        logs.iter_mut().flatten().for_each(|log| log.pin = None);
+        self.pinned = 0;
+        self.wanted = true;
+        self.set_phase(Phase::Idle);
+    }
+
+    /// Restarts the running checkpoint if it waits for a log that got no segment space, and the snapshot can carry that
+    /// log's dirty bytes.
+    pub(crate) fn carry_unallocated_bytes(&mut self, no: LogNo, logs: &mut [Option<Box<Log>>]) {
+        if log_in(logs, no).is_some_and(|log| log.pin.is_some() && self.can_carry(log)) {
+            self.restart(logs);
+        }
+    }
+
+    fn write_header(
+        &mut self,
+        file: FileId,
+        cfg: &StoreConfig,
+        ops: &mut Ops,
+        io: &mut IoScheduler,
+        out: &mut Outbox,
+    ) {
+        let header = SnapshotHeader {
+            node: cfg.node,
+            generation: cfg.generation,
+            shard: cfg.shard.0,
+            term: cfg.term,
+            number: self.number + 1,
+            lsn: self.lsn,
+            count: self.count,
+            body_bytes: self.body.len() as u64,
+            body_crc: crc32fast::hash(&self.body),
+        };
+        // Marks an empty body as submitted too.
+        self.submitted = self.submitted.max(1);
+        self.outstanding += 1;
+
+        io.submit(
+            IoClass::WriteBack,
+            ops.id(Pending::Checkpoint),
+            DiskOp::Write {
+                file,
+                pos: 0,
+                bufs: vec![header.encode()],
+                sync: false,
+            },
+            &mut out.ops,
+        );
+    }
+
+    /// Submits the next pieces of the body, and the header with the last ones.
+    fn write_pieces(
+        &mut self,
+        file: FileId,
+        cfg: &StoreConfig,
+        ops: &mut Ops,
+        io: &mut IoScheduler,
+        out: &mut Outbox,
+    ) {
+        const DEPTH: usize = 4;
+        for _ in 0..DEPTH {
+            let from = self.submitted;
+            let piece = &self.body[from..(from + PIECE).min(self.body.len())];
+            if piece.is_empty() {
+                break;
+            }
+            let mut buf = AppendBuf::with_capacity(piece.len());
+            buf.append(piece);
+            buf.append_zeros(piece.len().next_multiple_of(BLOCK) - piece.len());
+            self.submitted += piece.len();
+            self.outstanding += 1;
+
+            let pos = (BLOCK + from) as u64;
+            io.submit(
+                IoClass::WriteBack,
+                ops.id(Pending::Checkpoint),
+                DiskOp::Write {
+                    file,
+                    pos,
+                    bufs: vec![buf.freeze()],
+                    sync: false,
+                },
+                &mut out.ops,
+            );
+        }
+        if self.submitted == self.body.len() {
+            self.write_header(file, cfg, ops, io, out);
+        }
+    }
+
+    /// Writes body pieces, then header and sync, once the journal covers what was captured.
+    fn write_snapshot(
+        &mut self,
+        cfg: &StoreConfig,
+        commit: &Commit,
+        ops: &mut Ops,
+        io: &mut IoScheduler,
+        out: &mut Outbox,
+    ) {
+        let durable = commit.durable_lsn();
+        // The captured frames must be durable. Otherwise other frames could reuse their LSNs after a crash, and replay
+        // would skip those.
+        if self.outstanding > 0 || durable < self.applied {
+            return;
+        }
+        let file = self.files[self.target()];
+        if let Some((slot, len)) = self.next_growth() {
+            let file = self.files[slot];
+            let pos = std::mem::replace(&mut self.allocated[slot], len);
+            self.growing = Some((slot, pos));
+            self.outstanding += 1;
+            let op = ops.id(Pending::Checkpoint);
+            out.ops.push((
+                op,
+                DiskOp::Allocate {
+                    file,
+                    pos,
+                    len: len - pos,
+                },
+            ));
+            return;
+        }
+        if self.submitted < self.body.len() || self.submitted == 0 {
+            self.write_pieces(file, cfg, ops, io, out);
+            return;
+        }
+        self.outstanding += 1;
+        self.set_phase(Phase::Closing);
+        let op = ops.id(Pending::Checkpoint);
+        out.ops.push((op, DiskOp::Sync { file }));
+    }
+
+    fn complete(&mut self, cfg: &StoreConfig, commit: &mut Commit, stats: &mut StoreStats) {
+        let older = self.newer_lsn;
+        self.newer = self.target();
+        self.number += 1;
+        self.older_lsn = older;
+        self.newer_lsn = self.lsn;
+        let carried = std::mem::replace(&mut self.newer_carried, self.carried);
+        self.completed += 1;
+        self.full = false;
+        self.tight = false;
+        self.set_phase(Phase::Idle);
+        stats.checkpoints += 1;
+        stats.snapshot_bytes = self.body.len() as u64;
+        // Keep the buffer: the next snapshot is about as large, and fresh memory costs page faults.
+        self.body.clear();
+        let freed = match cfg.has(Canary::FreedBelowNewer) {
+            true => self.newer_lsn,
+            false => older,
+        };
+        commit.recycle(freed, carried);
+    }
 }
 
 impl Store {
@@ -283,14 +562,24 @@ impl Store {
         }
         let is_due = self.checkpoint.phase == Phase::Idle && self.checkpoint_due(now);
         match self.checkpoint.phase {
-            Phase::Idle if is_due => self.begin_checkpoint(),
+            Phase::Idle if is_due => self.checkpoint.begin(&self.commit),
             Phase::Idle | Phase::Syncing | Phase::Flushing | Phase::Closing => {}
             Phase::Capturing { next } => {
-                self.capture(next);
+                self.checkpoint.capture(
+                    next,
+                    &self.cfg,
+                    &self.commit,
+                    &mut self.logs,
+                    &mut self.write_back,
+                    &mut self.stats,
+                );
                 self.end_draining(out);
             }
             Phase::Draining => self.end_draining(out),
-            Phase::Writing => self.write_snapshot(out),
+            Phase::Writing => {
+                self.checkpoint
+                    .write_snapshot(&self.cfg, &self.commit, &mut self.ops, &mut self.io, out);
+            }
         }
     }
 
@@ -298,7 +587,7 @@ impl Store {
     fn end_draining(&mut self, out: &mut Outbox) {
         let checkpoint = &self.checkpoint;
         if checkpoint.phase == Phase::Draining && checkpoint.pinned == 0 && !self.clear_leftovers(out) {
-            self.sync_everything(out);
+            self.checkpoint.sync_everything(&self.cfg, &mut self.ops, out);
         }
     }
 
@@ -329,95 +618,6 @@ impl Store {
             || (full && helps)
     }
 
-    fn begin_checkpoint(&mut self) {
-        let lsn = self.commit.next_lsn();
-        let checkpoint = &mut self.checkpoint;
-        checkpoint.wanted = false;
-        checkpoint.began_at = self.commit.volume();
-        checkpoint.due_at = None;
-        checkpoint.carried = self.commit.carried();
-        checkpoint.body.clear();
-        checkpoint.append_times.clear();
-        checkpoint.compaction.clear();
-        checkpoint.count = 0;
-        checkpoint.lsn = lsn;
-        checkpoint.applied = lsn;
-        checkpoint.pinned = 0;
-        checkpoint.submitted = 0;
-        checkpoint.set_phase(Phase::Capturing { next: 0 });
-    }
-
-    fn capture(&mut self, next: usize) {
-        let applied = self.commit.next_lsn();
-        let last = (next + SLICE).min(self.logs.len());
-        for no in next..last {
-            self.capture_log(LogNo(no as u32), applied);
-        }
-        self.stats.checkpoint_slices += 1;
-        self.checkpoint.applied = applied;
-        let done = last == self.logs.len();
-        if done {
-            self.checkpoint.body.append(&mut self.checkpoint.append_times);
-            self.checkpoint.body.append(&mut self.checkpoint.compaction);
-        }
-        self.checkpoint.drained_at = self.stats.written_back_bytes + self.write_back.dirty();
-        self.checkpoint.set_phase(if done {
-            Phase::Draining
-        } else {
-            Phase::Capturing { next: last }
-        });
-    }
-
-    fn capture_log(&mut self, no: LogNo, applied: Lsn) {
-        let Some(log) = self.logs[no.0 as usize].as_deref_mut() else {
-            return;
-        };
-        if log.is_dropping() && self.commit.is_issued(log.drop_seq) {
-            // The snapshot is written only after that frame is durable. A `Drop` that is not in a frame yet will be
-            // replayed.
-            return;
-        }
-        // The snapshot carries a fenced partition's dirty bytes, so that they never pin the journal. It also carries
-        // bytes without segment space on a full disk, because freeing space takes two checkpoints.
-        let carry = log.fenced.is_some() || self.checkpoint.can_carry(log);
-        let number = self.checkpoint.number + 1;
-        let seed = entry_seed(&self.cfg, self.cfg.term, number);
-        let includes_dirty = carry && !(log.is_displaced && self.cfg.has(Canary::DisplacedLeftOut));
-        encode_entry(log, seed, applied, includes_dirty, &mut self.checkpoint.body);
-        append_times::encode(log, &mut self.checkpoint.append_times);
-        log.compaction
-            .progress
-            .encode(log.id, &mut self.checkpoint.compaction);
-        self.checkpoint.count += 1;
-        if !carry && !log.is_dropping() && !log.is_written() && !Mutant::CheckpointOvertakesWriteBack.is_on()
-        {
-            log.pin = Some((log.active().base, log.active().end().floor(BLOCK as u64)));
-            self.checkpoint.pinned += 1;
-            self.queue_write_back(no);
-        }
-    }
-
-    /// Stops a checkpoint from waiting for this log, if its captured bytes are written.
-    pub(crate) fn unpin(&mut self, no: LogNo) {
-        if let Some(log) = self.log_mut(no)
-            && log.pin_satisfied()
-        {
-            log.pin = None;
-            self.checkpoint.release_pin();
-        }
-    }
-
-    fn sync_everything(&mut self, out: &mut Outbox) {
-        self.checkpoint.closing = std::mem::take(&mut self.checkpoint.sealed);
-        self.checkpoint.set_phase(Phase::Syncing);
-        let op = self.ops.id(Pending::Checkpoint);
-        let sync = match self.cfg.has(Canary::CheckpointBeforeSync) {
-            true => DiskOp::SyncDir { path: ".".to_owned() },
-            false => DiskOp::SyncAll,
-        };
-        out.ops.push((op, sync));
-    }
-
     /// Handles the completion of a checkpoint operation.
     pub(crate) fn checkpoint_step(&mut self, now: Now, result: Result<Done, DiskError>, out: &mut Outbox) {
         self.checkpoint.outstanding = self.checkpoint.outstanding.saturating_sub(1);
@@ -426,12 +626,13 @@ impl Store {
             && full
         {
             self.checkpoint.growth_refused(slot, before);
-            self.write_snapshot(out);
+            self.checkpoint
+                .write_snapshot(&self.cfg, &self.commit, &mut self.ops, &mut self.io, out);
             return;
         }
         if self.checkpoint.phase == Phase::Writing && (full || (self.checkpoint.refused && result.is_ok())) {
             self.checkpoint.refused = true;
-            self.abandon_checkpoint(now);
+            self.checkpoint.abandon(now);
             return;
         }
         match (self.checkpoint.phase, result) {
@@ -448,52 +649,21 @@ impl Store {
             (Phase::Flushing, Ok(_)) => {
                 self.close_synced(out);
                 self.checkpoint.set_phase(Phase::Writing);
-                self.write_snapshot(out);
+                self.checkpoint
+                    .write_snapshot(&self.cfg, &self.commit, &mut self.ops, &mut self.io, out);
             }
-            (Phase::Writing, Ok(_)) => self.write_snapshot(out),
-            (Phase::Closing, Ok(_)) => self.checkpoint_completed(),
+            (Phase::Writing, Ok(_)) => {
+                self.checkpoint
+                    .write_snapshot(&self.cfg, &self.commit, &mut self.ops, &mut self.io, out);
+            }
+            (Phase::Closing, Ok(_)) => self
+                .checkpoint
+                .complete(&self.cfg, &mut self.commit, &mut self.stats),
             // A failed sync may have lost any write since the last one, so it is never retried. The journal still has
             // the data: the shard is fenced, and the next recovery replays it.
             (_, Err(_)) => self.fence_shard(FenceReason::SyncFailed, out),
             (Phase::Idle | Phase::Capturing { .. } | Phase::Draining, Ok(_)) => {}
         }
-    }
-
-    fn abandon_checkpoint(&mut self, now: Now) {
-        if self.checkpoint.outstanding == 0 {
-            let target = self.checkpoint.target();
-            // The file's allocation is no longer known.
-            self.checkpoint.allocated[target] = 0;
-            // Skip this snapshot's number, because parts of it may be on disk.
-            self.checkpoint.number += 1;
-            self.checkpoint.refused = false;
-            self.checkpoint.full = true;
-            self.checkpoint.failed_until = now.after_ms(1000);
-            self.checkpoint.wanted = true;
-            self.checkpoint.set_phase(Phase::Idle);
-        }
-    }
-
-    /// Restarts the running checkpoint if it waits for a log that got no segment space, and the snapshot can carry that
-    /// log's dirty bytes.
-    pub(crate) fn carry_unallocated_bytes(&mut self, no: LogNo) {
-        if self
-            .log(no)
-            .is_some_and(|log| log.pin.is_some() && self.checkpoint.can_carry(log))
-        {
-            self.restart_checkpoint();
-        }
-    }
-
-    /// Restarts the checkpoint because captured bytes that it waits for will never be written.
-    ///
-    /// The new snapshot carries a fenced log's bytes, and waits for a truncation to be durable. Otherwise, after a
-    /// power loss, recovery could restore the old log end without the bytes below it.
-    pub(crate) fn restart_checkpoint(&mut self) {
-        self.logs.iter_mut().flatten().for_each(|log| log.pin = None);
-        self.checkpoint.pinned = 0;
-        self.checkpoint.wanted = true;
-        self.checkpoint.set_phase(Phase::Idle);
     }
 
     /// Closes the files of segments that were sealed before the sync.
@@ -515,127 +685,5 @@ impl Store {
                 self.note_sealed_open(no, base, out);
             }
         }
-    }
-
-    /// Writes body pieces, then header and sync, once the journal covers what was captured.
-    fn write_snapshot(&mut self, out: &mut Outbox) {
-        let durable = self.commit.durable_lsn();
-        let checkpoint = &mut self.checkpoint;
-        // The captured frames must be durable. Otherwise other frames could reuse their LSNs after a crash, and replay
-        // would skip those.
-        if checkpoint.outstanding > 0 || durable < checkpoint.applied {
-            return;
-        }
-        let file = checkpoint.files[checkpoint.target()];
-        if let Some((slot, len)) = checkpoint.next_growth() {
-            let file = checkpoint.files[slot];
-            let pos = std::mem::replace(&mut checkpoint.allocated[slot], len);
-            checkpoint.growing = Some((slot, pos));
-            checkpoint.outstanding += 1;
-            let op = self.ops.id(Pending::Checkpoint);
-            out.ops.push((
-                op,
-                DiskOp::Allocate {
-                    file,
-                    pos,
-                    len: len - pos,
-                },
-            ));
-            return;
-        }
-        if checkpoint.submitted < checkpoint.body.len() || checkpoint.submitted == 0 {
-            self.write_pieces(file, out);
-            return;
-        }
-        checkpoint.outstanding += 1;
-        checkpoint.set_phase(Phase::Closing);
-        let op = self.ops.id(Pending::Checkpoint);
-        out.ops.push((op, DiskOp::Sync { file }));
-    }
-
-    /// Submits the next pieces of the body, and the header with the last ones.
-    fn write_pieces(&mut self, file: FileId, out: &mut Outbox) {
-        const DEPTH: usize = 4;
-        for _ in 0..DEPTH {
-            let from = self.checkpoint.submitted;
-            let piece = &self.checkpoint.body[from..(from + PIECE).min(self.checkpoint.body.len())];
-            if piece.is_empty() {
-                break;
-            }
-            let mut buf = AppendBuf::with_capacity(piece.len());
-            buf.append(piece);
-            buf.append_zeros(piece.len().next_multiple_of(BLOCK) - piece.len());
-            self.checkpoint.submitted += piece.len();
-            self.checkpoint.outstanding += 1;
-
-            let pos = (BLOCK + from) as u64;
-            self.schedule(
-                IoClass::WriteBack,
-                Pending::Checkpoint,
-                DiskOp::Write {
-                    file,
-                    pos,
-                    bufs: vec![buf.freeze()],
-                    sync: false,
-                },
-                out,
-            );
-        }
-        if self.checkpoint.submitted == self.checkpoint.body.len() {
-            self.write_header(file, out);
-        }
-    }
-
-    fn write_header(&mut self, file: FileId, out: &mut Outbox) {
-        let checkpoint = &mut self.checkpoint;
-        let header = SnapshotHeader {
-            node: self.cfg.node,
-            generation: self.cfg.generation,
-            shard: self.cfg.shard.0,
-            term: self.cfg.term,
-            number: checkpoint.number + 1,
-            lsn: checkpoint.lsn,
-            count: checkpoint.count,
-            body_bytes: checkpoint.body.len() as u64,
-            body_crc: crc32fast::hash(&checkpoint.body),
-        };
-        // Marks an empty body as submitted too.
-        checkpoint.submitted = checkpoint.submitted.max(1);
-        checkpoint.outstanding += 1;
-
-        self.schedule(
-            IoClass::WriteBack,
-            Pending::Checkpoint,
-            DiskOp::Write {
-                file,
-                pos: 0,
-                bufs: vec![header.encode()],
-                sync: false,
-            },
-            out,
-        );
-    }
-
-    fn checkpoint_completed(&mut self) {
-        let checkpoint = &mut self.checkpoint;
-        let older = checkpoint.newer_lsn;
-        checkpoint.newer = checkpoint.target();
-        checkpoint.number += 1;
-        checkpoint.older_lsn = older;
-        checkpoint.newer_lsn = checkpoint.lsn;
-        let carried = std::mem::replace(&mut checkpoint.newer_carried, checkpoint.carried);
-        checkpoint.completed += 1;
-        checkpoint.full = false;
-        checkpoint.tight = false;
-        checkpoint.set_phase(Phase::Idle);
-        self.stats.checkpoints += 1;
-        self.stats.snapshot_bytes = checkpoint.body.len() as u64;
-        // Keep the buffer: the next snapshot is about as large, and fresh memory costs page faults.
-        checkpoint.body.clear();
-        let freed = match self.cfg.has(Canary::FreedBelowNewer) {
-            true => checkpoint.newer_lsn,
-            false => older,
-        };
-        self.commit.recycle(freed, carried);
     }
 }

@@ -939,13 +939,19 @@ impl Store {
         let pinned = log.pin.is_some();
         self.write_back.remove(Usage::dirty(dirty));
         if pinned {
-            self.restart_checkpoint();
+            self.checkpoint.restart(&mut self.logs);
         }
         self.cancel_extents(no);
         self.refuse_truncation(no, reason, out);
         self.refuse_waiting(no, &AppendError::Fenced(reason), out);
         out.events.push(StoreEvent::PartitionFenced { partition, reason });
     }
+}
+
+/// [`Store::log_mut`] for a part that borrows only the logs.
+#[inline]
+fn log_in(logs: &mut [Option<Box<Log>>], no: LogNo) -> Option<&mut Log> {
+    logs.get_mut(no.0 as usize)?.as_deref_mut()
 }
 
 /// The earliest of some monotonic times. `u64::MAX` counts as never.

@@ -342,7 +342,7 @@ impl Store {
             if allocation::has_unwritten(log) {
                 self.write_back.set_full(true);
             }
-            self.carry_unallocated_bytes(no);
+            self.checkpoint.carry_unallocated_bytes(no, &mut self.logs);
         }
         self.refuse_waiting(no, &AppendError::of_allocation(error), out);
     }
@@ -501,7 +501,7 @@ impl Store {
         self.write_epochs(no, out);
         self.write_index_blocks(no, base, out);
         self.truncate_file(no, base, out);
-        self.unpin(no);
+        self.checkpoint.unpin(no, &mut self.logs);
     }
 
     /// Gives a sealing segment's file its exact length, if all of its bytes are written.
@@ -540,7 +540,7 @@ impl Store {
         self.checkpoint.sealed.push((no, base));
         // The next segment may have waited for this one to seal.
         self.queue_write_back(no);
-        self.unpin(no);
+        self.checkpoint.unpin(no, &mut self.logs);
     }
 
     /// Closes the active segment for appends and opens the next one in memory; its files follow before the first append.

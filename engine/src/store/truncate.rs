@@ -15,14 +15,12 @@ use crate::io::DiskError;
 use crate::journal::commit::Effect;
 use crate::journal::{Body, Record};
 use crate::limits::BLOCK;
-use crate::partition::log::Reach;
-use crate::partition::log::{Log, LogState};
+use crate::partition::log::{Log, LogState, Reach};
 use crate::partition::segment::IndexState;
 use crate::store::read::TruncationPoint;
 use crate::store::writeback::Usage;
 use crate::store::{Outbox, Store, StoreEvent};
-use crate::types::LogNo;
-use crate::types::{LeaderEpoch, Now, Offset, PartitionId, Pos};
+use crate::types::{LeaderEpoch, LogNo, Now, Offset, PartitionId, Pos};
 
 /// Journal room that a truncation needs on a full disk, for its record and the enclosing frame.
 const TRUNCATE_RECORD_ROOM: u64 = 256 << 10;
@@ -314,7 +312,7 @@ impl Store {
         self.defer_set_aside(no, gone);
         self.replan_reads(now, no, out);
         if awaited.is_some() {
-            self.restart_checkpoint();
+            self.checkpoint.restart(&mut self.logs);
         }
         let record = Record::StartAt { partition, offset };
         self.commit
@@ -376,8 +374,8 @@ impl Store {
         self.defer_set_aside(no, gone);
         self.replan_reads(now, no, out);
         match takes_awaited {
-            true => self.restart_checkpoint(),
-            false => self.unpin(no),
+            true => self.checkpoint.restart(&mut self.logs),
+            false => self.checkpoint.unpin(no, &mut self.logs),
         }
         let prefix = match self.cfg.has(Canary::TruncateWithoutPrefix) {
             true => vec![0; prefix.len()],
