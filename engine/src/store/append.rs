@@ -27,8 +27,7 @@ use crate::store::allocation::allocate_ahead;
 use crate::store::validation::{Checked, Validated};
 use crate::store::writeback::Usage;
 use crate::store::{LogHandle, Outbox, Store, StoreEvent};
-use crate::types::LogNo;
-use crate::types::{LeaderEpoch, Now, PartitionId};
+use crate::types::{LeaderEpoch, LogNo, Now, PartitionId};
 
 /// Limit on the bytes of waiting appends; beyond it, appends fail as busy.
 const MAX_WAITING_BYTES: u64 = 64 << 20;
@@ -132,7 +131,7 @@ impl Store {
             Ok(Verdict::Accepted(appended)) => Poll::Ready(Ok(appended)),
             Ok(Verdict::Wait(obstacle)) if self.waiting_bytes + bytes <= MAX_WAITING_BYTES => {
                 self.waiting_bytes += bytes;
-                self.watch_log(now, no);
+                self.stalls.watch_log(now, no, &mut self.logs);
                 target(&mut self.logs, no)
                     .waiting
                     .push_back(batch.to_waiting(now.mono));
@@ -173,7 +172,7 @@ impl Store {
         if let Some(reason) = self.fenced {
             return Err(AppendError::Fenced(reason));
         }
-        if self.is_stopping() {
+        if self.stop.has_begun() {
             return Err(AppendError::Busy);
         }
         if self.stalled().is_some() {

@@ -30,6 +30,16 @@ pub(crate) struct PendingRemovals {
     truncated_segments: Vec<(LogNo, SegmentName, FileState)>,
 }
 
+impl PendingRemovals {
+    /// Remembers the segments that a truncation removed. Their files are renamed once it is durable.
+    pub(crate) fn defer_set_aside(&mut self, no: LogNo, gone: Vec<Segment>) {
+        self.truncated_segments.extend(
+            gone.into_iter()
+                .map(|segment| (no, segment.file_name(), segment.file)),
+        );
+    }
+}
+
 impl Store {
     /// Renames a file or directory to a unique `-delete` name.
     pub(crate) fn set_aside(
@@ -169,14 +179,6 @@ impl Store {
         {
             self.set_aside(no, path, false, None, out);
         }
-    }
-
-    /// Remembers the segments that a truncation removed. Their files are renamed once it is durable.
-    pub(crate) fn defer_set_aside(&mut self, no: LogNo, gone: Vec<Segment>) {
-        self.pending_removals.truncated_segments.extend(
-            gone.into_iter()
-                .map(|segment| (no, segment.file_name(), segment.file)),
-        );
     }
 
     /// Sets aside the files of the segments that a durable truncation removed.

@@ -25,15 +25,34 @@ use crate::io::{DiskError, DiskOp, Done};
 use crate::journal::commit::Effect;
 use crate::journal::{Body, ExtentPlace, PlacedBatch, Record};
 use crate::partition::held::{DirectWrite, Held};
+use crate::partition::log::Log;
 use crate::partition::requests::AppendRequest;
 use crate::partition::segment::{Extent, FileState, NameState, Segment};
-use crate::store::{Outbox, Pending, Store};
-use crate::types::LogNo;
-use crate::types::{Now, Offset, Pos};
+use crate::store::{Outbox, Pending, Store, log_in};
+use crate::types::{LogNo, Now, Offset, Pos};
 
 /// Unwritten extents may use the dirty limit divided by this. A larger backlog would only add latency, and delay the
 /// next checkpoint, which waits for them.
 const BACKLOG_SHARE: u64 = 8;
+
+impl Run {
+    /// Marks the held batches of a run as ready: as extents if `written`, otherwise as ordinary journal records.
+    fn unblock(&self, logs: &mut [Option<Box<Log>>], written: bool) {
+        let Some(log) = log_in(logs, self.log) else { return };
+        for held in &mut log.held {
+            let Some(direct) = &mut held.direct else {
+                continue;
+            };
+            if !self.covers(direct.segment, direct.place.from) {
+                continue;
+            }
+            match written {
+                true => direct.written = true,
+                false => held.direct = None,
+            }
+        }
+    }
+}
 
 impl Store {
     /// Passes a log's record to the group commit, or holds it behind the log's pending extents.
@@ -210,7 +229,7 @@ impl Store {
             self.resume_after_io(now, run.log, out);
         }
         for small in self.runs.close_due(now.mono, self.write_policy.min_run_bytes()) {
-            self.unblock(&small, false);
+            small.unblock(&mut self.logs, false);
             self.release(now, small.log);
         }
         while self.fenced.is_none()
@@ -241,7 +260,7 @@ impl Store {
         });
         self.write_extent_piece(run, run.from, out);
         if self.cfg.has(Canary::ExtentBeforeWritten) {
-            self.unblock(&run, true);
+            run.unblock(&mut self.logs, true);
             self.release(now, run.log);
         }
     }
@@ -319,7 +338,7 @@ impl Store {
         if result.is_err_and(DiskError::may_be_failed_flush) {
             return self.fence_shard(FenceReason::SyncFailed, out);
         }
-        self.unblock(&extent, written);
+        extent.unblock(&mut self.logs, written);
         // Otherwise the partition was fenced meanwhile, or write-back will hit the same error and handle it.
         if written {
             self.stats.extents += extent.batches;
@@ -328,23 +347,6 @@ impl Store {
         self.release(now, no);
         self.pass_extents(no, base, out);
         self.queue_write_back(no);
-    }
-
-    /// Marks the held batches of a run as ready: as extents if `written`, otherwise as ordinary journal records.
-    fn unblock(&mut self, run: &Run, written: bool) {
-        let Some(log) = self.log_mut(run.log) else { return };
-        for held in &mut log.held {
-            let Some(direct) = &mut held.direct else {
-                continue;
-            };
-            if !run.covers(direct.segment, direct.place.from) {
-                continue;
-            }
-            match written {
-                true => direct.written = true,
-                false => held.direct = None,
-            }
-        }
     }
 
     /// Sends a log's pending extents through the journal instead, because the log is fenced or being deleted.

@@ -12,8 +12,7 @@ use crate::partition::index_load::{IndexLoader, Next, gap_after};
 use crate::partition::segment::{IndexState, Segment, SegmentState};
 use crate::store::small_files::SmallKind;
 use crate::store::{Outbox, Pending, Store};
-use crate::types::LogNo;
-use crate::types::{Now, Offset};
+use crate::types::{LogNo, Now, Offset};
 
 const B: u64 = BLOCK as u64;
 
@@ -85,7 +84,7 @@ impl Store {
                     if let DiskError::Io(_) = error {
                         self.note_unreadable(now, no, unread, out);
                     }
-                    return self.reads_of_segment_failed(now, no, base, error, out);
+                    return self.resume_reads(now, no, base, Some(error), out);
                 }
                 Next::Loaded => break,
             };
@@ -97,7 +96,7 @@ impl Store {
         if let Some(gap) = self.log(no).and_then(|log| gap_after(log, base)) {
             self.note_damage(now, no, gap);
         }
-        self.resume_reads(now, no, base, out);
+        self.resume_reads(now, no, base, None, out);
     }
 
     fn with_loader(
@@ -199,7 +198,7 @@ impl Store {
         }
         segment.index_blocks = index.full_blocks().min(to);
         segment.index_sealed = seal;
-        self.write_small(
+        self.small.write(
             no,
             kind,
             FileClass::Index,
@@ -207,6 +206,7 @@ impl Store {
             from as u64 * B,
             &bytes,
             seal,
+            &mut self.ops,
             out,
         );
     }

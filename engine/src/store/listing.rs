@@ -15,8 +15,7 @@ use crate::partition::damage::{Cause, Damage};
 use crate::partition::log::{Listing, Log};
 use crate::partition::segment::Segment;
 use crate::store::{Outbox, Pending, Store};
-use crate::types::LogNo;
-use crate::types::{Now, Offset};
+use crate::types::{LogNo, Now, Offset};
 
 impl Store {
     /// Lists a partition's directory to discover the segments below the active one.
@@ -64,7 +63,7 @@ impl Store {
                     self.fence_partition(no, FenceReason::SegmentFailed, out);
                 }
                 self.allocation_failed(now, no, error, out);
-                self.listing_failed(now, no, error, out);
+                self.resume_listing_reads(now, no, Some(error), out);
                 return;
             }
         };
@@ -97,7 +96,7 @@ impl Store {
         }
         self.write_epochs(no, out);
         self.advance_open_segments(now, no, out);
-        self.resume_listing_reads(now, no, out);
+        self.resume_listing_reads(now, no, None, out);
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::error::CommandError;
 use crate::formats::batch;
 use crate::io::buf::BufSlice;
+use crate::io::scheduler::IoClass;
 use crate::io::{DiskError, Done};
 use crate::maintenance::cleaner::Cleaner;
 use crate::maintenance::retention::{NeedsIndex, RetainedLog};
@@ -12,6 +13,7 @@ use crate::partition::compaction::Horizon;
 use crate::partition::repair::Repair;
 use crate::partition::repair::in_place::RepairableRange;
 use crate::partition::task::{Purpose, Task};
+use crate::store::read::JobKind;
 use crate::store::writeback::Usage;
 use crate::store::{Outbox, Pending, Store, StoreEvent, report_failure};
 use crate::types::{LogNo, Now, Offset, PartitionId};
@@ -209,7 +211,7 @@ impl Store {
     }
 
     pub(super) fn pump_inventory(&mut self, now: Now, out: &mut Outbox) {
-        if self.fenced.is_some() || self.is_stopping() {
+        if self.fenced.is_some() || self.stop.has_begun() {
             return;
         }
         while let Some((no, tasks)) = self.inventory.advance(&self.logs, &mut self.ops.files) {
@@ -221,8 +223,8 @@ impl Store {
 
     pub(super) fn pump_scrub(&mut self, now: Now, out: &mut Outbox) {
         let is_periodic = self.cfg.scrub_bytes_per_second > 0;
-        if self.scrub.is_due(now, is_periodic) && self.fenced.is_none() && !self.is_stopping() {
-            self.with_scrub(now, out, |scrub, cx| scrub.poll(now, cx));
+        if self.scrub.is_due(now, is_periodic) && self.fenced.is_none() && !self.stop.has_begun() {
+            self.with_context(now, out, |scrub, _, cx| scrub.poll(now, cx));
         }
     }
 
@@ -243,12 +245,12 @@ impl Store {
         match purpose {
             Purpose::Inventory => self.inventory.completed(result),
             Purpose::ScrubRead { segment, from, to } => {
-                self.with_scrub(now, out, |scrub, cx| {
+                self.with_context(now, out, |scrub, _, cx| {
                     scrub.read_done((no, segment), (from, to), result, cx);
                 });
             }
             Purpose::ScrubWrite { segment } => {
-                self.with_scrub(now, out, |scrub, cx| {
+                self.with_context(now, out, |scrub, _, cx| {
                     scrub.write_done((no, segment), &result, cx);
                 });
             }
@@ -263,10 +265,6 @@ impl Store {
                 _ = self.with_repair(now, no, out, |repair| repair.new_file_completed(result));
             }
         }
-    }
-
-    fn with_scrub(&mut self, now: Now, out: &mut Outbox, step: impl FnOnce(&mut Scrub, &mut Context<'_>)) {
-        self.with_context(now, out, |scrub, _, cx| step(scrub, cx));
     }
 
     fn with_cleaner<T>(
@@ -303,7 +301,7 @@ impl Store {
     fn conditions(&mut self, now: Now) -> Conditions {
         Conditions {
             time: self.wall_time(now),
-            is_halted: self.fenced.is_some() || self.is_stopping(),
+            is_halted: self.fenced.is_some() || self.stop.has_begun(),
             may_delete: self.retention.may_delete(now),
             has_journal_room: self.commit.has_command_room(),
             is_contended: self.io.is_contended(),
@@ -364,7 +362,13 @@ impl Store {
                 self.write_back.remove(Usage::memory(before));
             }
             Task::Checkpoint => self.request_checkpoint(),
-            Task::Read(job, request) => self.read_for_cleaner(now, job, request, out),
+            Task::Read(job, request) => self.start_job(
+                now,
+                IoClass::Compaction,
+                request.partition,
+                JobKind::Cleaner(job, request),
+                out,
+            ),
             Task::Roll => self.roll(no, out),
             Task::Scrub => {
                 let since_ms = self.wall_time(now).steady();

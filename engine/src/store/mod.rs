@@ -37,7 +37,7 @@ use crate::clock::{Clock, WallTime};
 use crate::config::StoreConfig;
 use crate::error::{AppendError, CommandError, FenceReason, ReadError};
 use crate::extents::policy::WritePolicy;
-use crate::extents::queue::{Run, RunQueue};
+use crate::extents::queue::RunQueue;
 use crate::formats::epochs::EpochTable;
 use crate::formats::producers::ProducerTable;
 use crate::io::scheduler::{DeviceQueue, IoClass, IoScheduler};
@@ -54,7 +54,6 @@ pub use crate::partition::log::PartitionView;
 use crate::partition::log::{Log, LogState};
 pub use crate::partition::requests::{AppendRequest, Appended, ReadBytes, ReadRequest};
 pub use crate::partition::settings::LogSettings;
-use crate::partition::task::Purpose;
 pub use crate::stats::{StoreGauges, StoreStats};
 use crate::store::allocation::Allocator;
 use crate::store::checkpoint::Checkpointer;
@@ -558,7 +557,7 @@ impl Store {
             }
             (pending, _) => pending,
         };
-        let owner = self.owner_of(&pending);
+        let owner = pending.owner(&self.small);
         match result {
             Err(error) => self.complete_failed(now, completion.op, pending, error, out),
             done => self.complete(now, completion.op, pending, done, out),
@@ -572,7 +571,7 @@ impl Store {
 
     /// Handles a failed operation. If it causes a fence, logs the error, which the [`FenceReason`] does not carry.
     fn complete_failed(&mut self, now: Now, op: OpId, pending: Pending, error: DiskError, out: &mut Outbox) {
-        let (owner, was_fenced) = (self.owner_of(&pending), self.fenced.is_some());
+        let (owner, was_fenced) = (pending.owner(&self.small), self.fenced.is_some());
         let writable = owner.filter(|no| self.log(*no).is_some_and(|log| log.fenced.is_none()));
         self.complete(now, op, pending, Err(error), out);
         if self.fenced.is_some() && !was_fenced {
@@ -635,32 +634,6 @@ impl Store {
             Pending::Remove => self.removal_step(now, result, out),
             Pending::Superseded { log, paths } => self.superseded_synced(log, paths, &result, out),
             Pending::Task { log, purpose } => self.task_completed(now, log, purpose, result, out),
-        }
-    }
-
-    /// Returns the log whose files an operation touches. Journal effects carry their own log number.
-    fn owner_of(&self, pending: &Pending) -> Option<LogNo> {
-        match pending {
-            Pending::MakeDir { log }
-            | Pending::OpenSegment { log, .. }
-            | Pending::Recreate { log, .. }
-            | Pending::Allocate { log, .. }
-            | Pending::Extent {
-                extent: Run { log, .. },
-                ..
-            }
-            | Pending::SyncName { log, .. }
-            | Pending::TruncateFile { log, .. }
-            | Pending::List { log }
-            | Pending::IndexLoad { log, .. }
-            | Pending::Rebuild { log }
-            | Pending::Read { log, .. }
-            | Pending::Superseded { log, .. }
-            | Pending::SetAside { log, .. } => Some(*log),
-            Pending::WriteBack { piece, .. } | Pending::SyncWritten { piece } => Some(piece.log),
-            Pending::Small { file } => self.small.owner(*file),
-            Pending::Journal | Pending::Close { .. } | Pending::Checkpoint | Pending::Remove => None,
-            Pending::Task { log, purpose } => (*purpose != Purpose::Inventory).then_some(*log),
         }
     }
 
@@ -755,7 +728,7 @@ impl Store {
         self.watch_for_stalls(now, out);
         self.watch_shortages(now, out);
         self.pump_extents(now, out);
-        let is_stopping = self.is_stopping();
+        let is_stopping = self.stop.has_begun();
         if self.watermarks.is_due(now, &self.commit, is_stopping) && self.is_journal_open() {
             self.watermarks.write(now, &mut self.logs, &mut self.commit);
         }
@@ -852,9 +825,9 @@ impl Store {
             self.cleaner.next_wake(),
             self.scrub
                 .next_wake()
-                .filter(|_| self.fenced.is_none() && !self.is_stopping()),
+                .filter(|_| self.fenced.is_none() && !self.stop.has_begun()),
             self.stall_due(),
-            self.shortage_due(),
+            self.shortages.next_wake().filter(|_| self.watches_shortages()),
             self.io.next_wake(),
             self.io.catch_up_resumes_at(),
             self.stop.next_wake(),
@@ -869,11 +842,6 @@ impl Store {
         if self.stop == ShutdownPhase::No {
             self.stop = ShutdownPhase::Draining;
         }
-    }
-
-    /// Whether a clean shutdown has begun.
-    pub(crate) fn is_stopping(&self) -> bool {
-        self.stop != ShutdownPhase::No
     }
 
     /// Whether the clean shutdown is complete: all accepted appends are durable, and no data write is in flight.
@@ -942,7 +910,9 @@ impl Store {
             self.checkpoint.restart(&mut self.logs);
         }
         self.cancel_extents(no);
-        self.refuse_truncation(no, reason, out);
+        if let Some(log) = self.log_mut(no) {
+            log.refuse_truncation(reason, out);
+        }
         self.refuse_waiting(no, &AppendError::Fenced(reason), out);
         out.events.push(StoreEvent::PartitionFenced { partition, reason });
     }

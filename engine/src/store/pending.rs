@@ -6,6 +6,7 @@ use crate::extents::queue::Run;
 use crate::io::{FileId, FileIds, OpId};
 use crate::maintenance::removal::Rename;
 use crate::partition::task::Purpose;
+use crate::store::small_files::SmallFiles;
 use crate::store::writeback::Piece;
 use crate::types::{LogNo, Offset, Pos};
 
@@ -59,6 +60,34 @@ pub(crate) enum Pending {
     Superseded { log: LogNo, paths: Vec<String> },
     /// A step of inventory, scrub, repair or the cleaner.
     Task { log: LogNo, purpose: Purpose },
+}
+
+impl Pending {
+    /// Returns the log whose files an operation touches. Journal effects carry their own log number.
+    pub(super) fn owner(&self, small: &SmallFiles) -> Option<LogNo> {
+        match self {
+            Pending::MakeDir { log }
+            | Pending::OpenSegment { log, .. }
+            | Pending::Recreate { log, .. }
+            | Pending::Allocate { log, .. }
+            | Pending::Extent {
+                extent: Run { log, .. },
+                ..
+            }
+            | Pending::SyncName { log, .. }
+            | Pending::TruncateFile { log, .. }
+            | Pending::List { log }
+            | Pending::IndexLoad { log, .. }
+            | Pending::Rebuild { log }
+            | Pending::Read { log, .. }
+            | Pending::Superseded { log, .. }
+            | Pending::SetAside { log, .. } => Some(*log),
+            Pending::WriteBack { piece, .. } | Pending::SyncWritten { piece } => Some(piece.log),
+            Pending::Small { file } => small.owner(*file),
+            Pending::Journal | Pending::Close { .. } | Pending::Checkpoint | Pending::Remove => None,
+            Pending::Task { log, purpose } => (*purpose != Purpose::Inventory).then_some(*log),
+        }
+    }
 }
 
 #[derive(Debug, Default)]

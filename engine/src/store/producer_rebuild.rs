@@ -21,15 +21,17 @@
 //!   that never became durable.
 //! - Memory use is one table and one read of about [`STEP`] bytes.
 
+use crate::config::StoreConfig;
 use crate::error::{AppendError, ReadError};
 use crate::formats::producers::{ProducerTable, decode_file};
+use crate::io::scheduler::IoClass;
 use crate::io::{DiskError, DiskOp, Done, FileClass, OpenHow};
 use crate::partition::log::{Listing, Log, LogState};
 use crate::partition::producer_rebuild::{Rebuild, Step};
 use crate::partition::requests::{ReadBytes, ReadRequest};
-use crate::store::{Outbox, Pending, Store};
-use crate::types::LogNo;
-use crate::types::{Now, Offset};
+use crate::store::read::JobKind;
+use crate::store::{Outbox, Pending, Store, log_in};
+use crate::types::{LogNo, Now, Offset};
 
 /// Bytes of one read of the log.
 const STEP: usize = 1 << 20;
@@ -73,6 +75,27 @@ impl Log {
         {
             rebuild.transactions = None;
         }
+    }
+
+    /// Starts the new table from a `.producers` file. Returns whether the file is valid.
+    fn take_producers_file(&mut self, bytes: &[u8], cfg: &StoreConfig) -> bool {
+        let Some(base) = self.trusted_producers.last().copied() else {
+            return false;
+        };
+        let Ok((end, table)) = decode_file(self.id, bytes, cfg.producers) else {
+            return false;
+        };
+        let log_end = self.log_end();
+        let Some(rebuild) = self.rebuild.as_mut() else {
+            return false;
+        };
+        let good = end == base && base <= log_end && !table.is_stale();
+        if good {
+            rebuild.table = table;
+            (rebuild.first, rebuild.next) = (base, base);
+            rebuild.complete = true;
+        }
+        good
     }
 }
 
@@ -160,7 +183,8 @@ impl Store {
                 self.close_file(file, out);
                 if let Ok(Done::Read(bytes)) = read
                     && is_open
-                    && self.take_producers_file(no, &bytes)
+                    && log_in(&mut self.logs, no)
+                        .is_some_and(|log| log.take_producers_file(&bytes, &self.cfg))
                 {
                     self.continue_rebuild(now, no, out);
                     return;
@@ -177,29 +201,6 @@ impl Store {
             log.trusted_producers.pop();
         }
         self.rebuild_from_newest_file(now, no, out);
-    }
-
-    /// Starts the new table from a `.producers` file. Returns whether the file is valid.
-    fn take_producers_file(&mut self, no: LogNo, bytes: &[u8]) -> bool {
-        let max_producers = self.cfg.producers;
-        let Some(log) = self.log_mut(no) else { return false };
-        let Some(base) = log.trusted_producers.last().copied() else {
-            return false;
-        };
-        let Ok((end, table)) = decode_file(log.id, bytes, max_producers) else {
-            return false;
-        };
-        let log_end = log.log_end();
-        let Some(rebuild) = log.rebuild.as_mut() else {
-            return false;
-        };
-        let good = end == base && base <= log_end && !table.is_stale();
-        if good {
-            rebuild.table = table;
-            (rebuild.first, rebuild.next) = (base, base);
-            rebuild.complete = true;
-        }
-        good
     }
 
     /// Reads the log until a read must wait or the table is complete.
@@ -229,7 +230,7 @@ impl Store {
                 limit: end,
                 max_bytes: STEP,
             };
-            self.read_for_rebuild(now, request, out);
+            self.start_job(now, IoClass::Read, partition, JobKind::Batches(request), out);
             let Some(rebuild) = self.log_mut(no).and_then(|log| log.rebuild.as_mut()) else {
                 return;
             };

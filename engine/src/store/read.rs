@@ -36,7 +36,7 @@ const B: u64 = BLOCK as u64;
 
 /// The purpose of a read job.
 #[derive(Debug, Clone)]
-enum JobKind {
+pub(super) enum JobKind {
     Bytes(ReadRequest),
     /// Read-ahead for a sequential reader.
     Ahead(ReadRequest),
@@ -136,6 +136,10 @@ impl JobResult {
 /// A truncation whose position is not known yet waits for the log's reads, so new ones could starve it.
 fn is_locating_truncation(log: &Log) -> bool {
     matches!(log.state, LogState::Cutting { recorded: false, .. })
+}
+
+fn after_wait(error: Option<DiskError>) -> Step {
+    error.map_or(Step::Advance, |error| Step::refuse(ReadError::Disk(error)))
 }
 
 impl Store {
@@ -256,28 +260,6 @@ impl Store {
         self.start_job(now, IoClass::Read, partition, JobKind::Epochs { token, of }, out);
     }
 
-    /// Reads batches, also below the log start, and delivers them to the rebuild of the producer table.
-    pub(crate) fn read_for_rebuild(&mut self, now: Now, request: ReadRequest, out: &mut Outbox) {
-        let partition = request.partition;
-        self.start_job(now, IoClass::Read, partition, JobKind::Batches(request), out);
-    }
-
-    pub(crate) fn read_for_cleaner(
-        &mut self,
-        now: Now,
-        job: task::Job,
-        request: ReadRequest,
-        out: &mut Outbox,
-    ) {
-        self.start_job(
-            now,
-            IoClass::Compaction,
-            request.partition,
-            JobKind::Cleaner(job, request),
-            out,
-        );
-    }
-
     /// Finds the file position of a truncation at `edge`.
     pub(crate) fn locate(&mut self, now: Now, no: LogNo, edge: BatchBoundary, out: &mut Outbox) {
         if let Some(partition) = self.log(no).map(|log| log.id) {
@@ -285,7 +267,7 @@ impl Store {
         }
     }
 
-    fn start_job(
+    pub(super) fn start_job(
         &mut self,
         now: Now,
         class: IoClass,
@@ -480,33 +462,6 @@ impl Store {
 
     // Resuming and failing blocked jobs.
 
-    /// Resumes the jobs that waited for a segment's file or index.
-    pub(crate) fn resume_reads(&mut self, now: Now, no: LogNo, base: Offset, out: &mut Outbox) {
-        for id in self
-            .reads
-            .of_log(no, |b| b == Blocked::File(base) || b == Blocked::Index(base))
-        {
-            self.drive_read(now, no, id, Step::Advance, out);
-        }
-    }
-
-    /// Fails the jobs that waited for a segment's file or index.
-    pub(crate) fn reads_of_segment_failed(
-        &mut self,
-        now: Now,
-        no: LogNo,
-        base: Offset,
-        error: DiskError,
-        out: &mut Outbox,
-    ) {
-        for id in self
-            .reads
-            .of_log(no, |b| b == Blocked::File(base) || b == Blocked::Index(base))
-        {
-            self.drive_read(now, no, id, Step::refuse(ReadError::Disk(error)), out);
-        }
-    }
-
     /// Fails every read job of a log with `error`.
     pub(crate) fn fail_reads(&mut self, now: Now, no: LogNo, error: &ReadError, out: &mut Outbox) {
         self.reads.forget_read_ahead(no);
@@ -527,17 +482,33 @@ impl Store {
         }
     }
 
-    /// Fails the jobs that waited for a directory listing.
-    pub(crate) fn listing_failed(&mut self, now: Now, no: LogNo, error: DiskError, out: &mut Outbox) {
-        for id in self.reads.of_log(no, |b| b == Blocked::Listing) {
-            self.drive_read(now, no, id, Step::refuse(ReadError::Disk(error)), out);
+    /// Resumes the jobs that waited for a segment's file or index, or fails them with `error`.
+    pub(crate) fn resume_reads(
+        &mut self,
+        now: Now,
+        no: LogNo,
+        base: Offset,
+        error: Option<DiskError>,
+        out: &mut Outbox,
+    ) {
+        for id in self
+            .reads
+            .of_log(no, |b| b == Blocked::File(base) || b == Blocked::Index(base))
+        {
+            self.drive_read(now, no, id, after_wait(error), out);
         }
     }
 
-    /// Resumes the jobs that waited for a directory listing.
-    pub(crate) fn resume_listing_reads(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+    /// Resumes the jobs that waited for a directory listing, or fails them with `error`.
+    pub(crate) fn resume_listing_reads(
+        &mut self,
+        now: Now,
+        no: LogNo,
+        error: Option<DiskError>,
+        out: &mut Outbox,
+    ) {
         for id in self.reads.of_log(no, |b| b == Blocked::Listing) {
-            self.drive_read(now, no, id, Step::Advance, out);
+            self.drive_read(now, no, id, after_wait(error), out);
         }
     }
 }

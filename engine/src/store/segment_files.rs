@@ -92,7 +92,7 @@ impl Store {
                     node_id: node,
                 };
                 let path = format!("{}/partition.meta", log.dir());
-                self.write_small(
+                self.small.write(
                     no,
                     SmallKind::PartitionMeta,
                     FileClass::Meta,
@@ -100,6 +100,7 @@ impl Store {
                     0,
                     &meta.encode(),
                     true,
+                    &mut self.ops,
                     out,
                 );
             }
@@ -184,7 +185,7 @@ impl Store {
         self.drive_index_load(now, no, base, out, |loader| loader.on_segment_file(false));
         let is_missing = matches!(error, DiskError::NotFound | DiskError::DANGLING_LINK)
             && self.note_missing_segment(now, no, base);
-        self.reads_of_segment_failed(now, no, base, error, out);
+        self.resume_reads(now, no, base, Some(error), out);
         if is_missing {
             return;
         }
@@ -271,7 +272,7 @@ impl Store {
                     false => self.ops.files.release(file),
                 }
                 self.drive_index_load(now, no, base, out, |loader| loader.on_segment_file(false));
-                self.reads_of_segment_failed(now, no, base, error, out);
+                self.resume_reads(now, no, base, Some(error), out);
                 match error {
                     DiskError::NoSpace | DiskError::TooManyFiles => {
                         self.allocation_failed(now, no, error, out);
@@ -315,7 +316,7 @@ impl Store {
         self.queue_write_back(no);
         self.drain_waiting(now, no, out);
         self.drive_index_load(now, no, base, out, |loader| loader.on_segment_file(true));
-        self.resume_reads(now, no, base, out);
+        self.resume_reads(now, no, base, None, out);
     }
 
     /// Resumes a truncation, deletion, segment removal or producer rebuild that waited for the log's I/O. Called after
@@ -411,7 +412,7 @@ impl Store {
 
     /// Returns the write-back bytes allowed per byte of a busy journal.
     pub(crate) fn write_back_share(&self) -> f64 {
-        if self.is_stopping() {
+        if self.stop.has_begun() {
             return URGENT_SHARE;
         }
         let draining = self.checkpoint.left_to_drain(self.stats.written_back_bytes);
@@ -564,7 +565,7 @@ impl Store {
             self.pending_removals.leftovers.push(no);
         }
         if !useless {
-            self.write_small(
+            self.small.write(
                 no,
                 SmallKind::Producers { segment: next },
                 FileClass::Epochs,
@@ -572,6 +573,7 @@ impl Store {
                 0,
                 &producers,
                 true,
+                &mut self.ops,
                 out,
             );
         }
@@ -594,7 +596,7 @@ impl Store {
         if let Some(log) = self.log_mut(no) {
             log.epochs_dirty = false;
         }
-        self.write_small(
+        self.small.write(
             no,
             SmallKind::Epochs,
             FileClass::Epochs,
@@ -602,6 +604,7 @@ impl Store {
             0,
             &bytes,
             true,
+            &mut self.ops,
             out,
         );
     }
@@ -610,7 +613,7 @@ impl Store {
     pub fn begin_segment(&mut self, partition: PartitionId, out: &mut Outbox) -> Option<Offset> {
         let no = self
             .find_no(partition)
-            .filter(|_| self.fenced.is_none() && !self.is_stopping())?;
+            .filter(|_| self.fenced.is_none() && !self.stop.has_begun())?;
         self.log(no)
             .filter(|log| log.served && log.fenced.is_none() && log.state == LogState::Open)?;
         self.roll(no, out);

@@ -125,7 +125,7 @@ impl ShortageWatch {
         }
     }
 
-    fn next_wake(&self) -> Option<u64> {
+    pub(super) fn next_wake(&self) -> Option<u64> {
         self.current.map(|_| match self.failed.is_empty() {
             true => self.failed_at + self.hold,
             false => self.probe_at,
@@ -148,12 +148,8 @@ impl Store {
         }
     }
 
-    fn watches_shortages(&self) -> bool {
-        self.fenced.is_none() && !self.is_stopping()
-    }
-
-    pub(super) fn shortage_due(&self) -> Option<u64> {
-        self.shortages.next_wake().filter(|_| self.watches_shortages())
+    pub(super) fn watches_shortages(&self) -> bool {
+        self.fenced.is_none() && !self.stop.has_begun()
     }
 
     /// Updates the shortage and issues probes; called once per turn.

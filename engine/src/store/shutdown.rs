@@ -11,8 +11,7 @@ use crate::io::FileId;
 use crate::partition::log::{Log, LogState};
 use crate::partition::segment::{Segment, SegmentState};
 use crate::store::{Outbox, Store};
-use crate::types::LogNo;
-use crate::types::Now;
+use crate::types::{LogNo, Now};
 
 /// Logs that are sealed concurrently.
 const MAX_CONCURRENT_SEALS: usize = 256;
@@ -56,6 +55,10 @@ impl ShutdownPhase {
             ShutdownPhase::Finishing(finishing) => Some(finishing.until),
             _ => None,
         }
+    }
+
+    pub(crate) fn has_begun(&self) -> bool {
+        !matches!(self, ShutdownPhase::No)
     }
 }
 

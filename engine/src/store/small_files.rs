@@ -8,9 +8,8 @@ use std::collections::HashMap;
 use crate::io::buf::BufSlice;
 use crate::io::{DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
 use crate::partition::log::DirState;
-use crate::store::{Outbox, Pending, Store};
-use crate::types::LogNo;
-use crate::types::{Now, Offset};
+use crate::store::{Ops, Outbox, Pending, Store};
+use crate::types::{LogNo, Now, Offset};
 
 /// What a small file is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,15 +70,13 @@ impl SmallFiles {
     pub(crate) fn is_writing_any(&self, log: LogNo) -> bool {
         self.writes.values().any(|w| w.log == log)
     }
-}
 
-impl Store {
     /// Writes `bytes` at `pos` of the file at `path`; with `exact` the file ends there.
     #[expect(
         clippy::too_many_arguments,
         reason = "one chain has that many properties; each call site names them"
     )]
-    pub(crate) fn write_small(
+    pub(crate) fn write(
         &mut self,
         log: LogNo,
         kind: SmallKind,
@@ -88,9 +85,10 @@ impl Store {
         pos: u64,
         bytes: &[u8],
         exact: bool,
+        ops: &mut Ops,
         out: &mut Outbox,
     ) {
-        let file = self.ops.files.take();
+        let file = ops.files.take();
         let bytes = BufSlice::copy_of(bytes);
         let write = SmallWrite {
             log,
@@ -101,8 +99,8 @@ impl Store {
             step: Step::Open,
             failed: None,
         };
-        self.small.writes.insert(file, write);
-        let op = self.ops.id(Pending::Small { file });
+        self.writes.insert(file, write);
+        let op = ops.id(Pending::Small { file });
         let how = OpenHow {
             class,
             create: true,
@@ -110,7 +108,9 @@ impl Store {
         };
         out.ops.push((op, DiskOp::Open { file, path, how }));
     }
+}
 
+impl Store {
     pub(crate) fn small_step(
         &mut self,
         now: Now,

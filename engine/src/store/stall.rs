@@ -18,9 +18,9 @@
 use std::collections::BTreeSet;
 
 use crate::error::AppendError;
-use crate::store::{Outbox, Store, StoreEvent, earliest};
-use crate::types::LogNo;
-use crate::types::Now;
+use crate::partition::log::Log;
+use crate::store::{Outbox, Store, StoreEvent, earliest, log_in};
+use crate::types::{LogNo, Now};
 
 /// What appends are waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -177,6 +177,14 @@ impl Stalls {
             waiting: BTreeSet::new(),
         }
     }
+
+    /// Starts the timeout for a log whose append begins to wait.
+    pub(crate) fn watch_log(&mut self, now: Now, no: LogNo, logs: &mut [Option<Box<Log>>]) {
+        if let Some(log) = log_in(logs, no).filter(|log| !log.watched) {
+            log.watched = true;
+            self.waiting.insert((now.mono, no));
+        }
+    }
 }
 
 impl Store {
@@ -247,14 +255,6 @@ impl Store {
             // size.
             true => since.filter(|_| !self.has_room(self.commit.max_batch_bytes() as u64)),
         };
-    }
-
-    /// Starts the timeout for a log whose append begins to wait.
-    pub(crate) fn watch_log(&mut self, now: Now, no: LogNo) {
-        if let Some(log) = self.log_mut(no).filter(|log| !log.watched) {
-            log.watched = true;
-            self.stalls.waiting.insert((now.mono, no));
-        }
     }
 
     fn refuse_all_waiting(&mut self, out: &mut Outbox) {

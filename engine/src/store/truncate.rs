@@ -12,14 +12,14 @@ use crate::canary::{Canary, Mutant};
 use crate::error::{CommandError, FenceReason, ReadError};
 use crate::formats::batch::BatchHeader;
 use crate::io::DiskError;
-use crate::journal::commit::Effect;
+use crate::journal::commit::{Commit, Effect};
 use crate::journal::{Body, Record};
 use crate::limits::BLOCK;
 use crate::partition::log::{Log, LogState, Reach};
 use crate::partition::segment::IndexState;
 use crate::store::read::TruncationPoint;
 use crate::store::writeback::Usage;
-use crate::store::{Outbox, Store, StoreEvent};
+use crate::store::{Outbox, Store, StoreEvent, log_in};
 use crate::types::{LeaderEpoch, LogNo, Now, Offset, PartitionId, Pos};
 
 /// Journal room that a truncation needs on a full disk, for its record and the enclosing frame.
@@ -82,6 +82,37 @@ impl Log {
         let (_, open) = builder.open_start();
         let closed = || builder.index().find_offset(offset).map(|interval| interval.first);
         (offset >= open).then_some(open).or_else(closed)
+    }
+
+    /// Fails a truncation that is not yet journaled, because the partition was fenced.
+    pub(crate) fn refuse_truncation(&mut self, reason: FenceReason, out: &mut Outbox) {
+        if let LogState::Cutting {
+            token,
+            recorded: false,
+            ..
+        } = self.state
+        {
+            self.state = LogState::Open;
+            out.events.push(StoreEvent::Done {
+                token,
+                partition: self.id,
+                result: Err(CommandError::Fenced(reason)),
+            });
+        }
+    }
+
+    /// Withdraws the accepted leader epoch. A truncation below damage may have removed committed records, so the log
+    /// can vouch only for the epochs that it still holds. The journal encodes this as an `EpochStart` of epoch 0, which
+    /// cannot otherwise follow another epoch.
+    fn withdraw_accepted_epoch(&mut self, now: Now, commit: &mut Commit) {
+        let (partition, epoch, start) = (self.id, LeaderEpoch(0), self.log_end());
+        self.epochs.set_accepted(epoch);
+        let record = Record::EpochStart {
+            partition,
+            epoch,
+            start,
+        };
+        commit.push(now, record, Body::None, Effect::None);
     }
 }
 
@@ -309,7 +340,7 @@ impl Store {
         }
         let gone = log.begin_at(offset);
         self.write_back.remove(before);
-        self.defer_set_aside(no, gone);
+        self.pending_removals.defer_set_aside(no, gone);
         self.replan_reads(now, no, out);
         if awaited.is_some() {
             self.checkpoint.restart(&mut self.logs);
@@ -371,7 +402,7 @@ impl Store {
         let after = Usage::of(log);
         self.write_back.add(after);
         self.write_back.remove(before);
-        self.defer_set_aside(no, gone);
+        self.pending_removals.defer_set_aside(no, gone);
         self.replan_reads(now, no, out);
         match takes_awaited {
             true => self.checkpoint.restart(&mut self.logs),
@@ -391,24 +422,12 @@ impl Store {
         self.commit
             .push(now, record, Body::None, Effect::Truncated { log: no });
         self.pending_removals.truncating.push((no, self.commit.taken()));
-        if reach == Reach::Readable && offset < to {
-            self.withdraw_accepted_epoch(now, no);
+        if reach == Reach::Readable
+            && offset < to
+            && let Some(log) = log_in(&mut self.logs, no)
+        {
+            log.withdraw_accepted_epoch(now, &mut self.commit);
         }
-    }
-
-    /// Withdraws the accepted leader epoch. A truncation below damage may have removed committed records, so the log
-    /// can vouch only for the epochs that it still holds. The journal encodes this as an `EpochStart` of epoch 0, which
-    /// cannot otherwise follow another epoch.
-    fn withdraw_accepted_epoch(&mut self, now: Now, no: LogNo) {
-        let Some(log) = self.log_mut(no) else { return };
-        let (partition, epoch, start) = (log.id, LeaderEpoch(0), log.log_end());
-        log.epochs.set_accepted(epoch);
-        let record = Record::EpochStart {
-            partition,
-            epoch,
-            start,
-        };
-        self.commit.push(now, record, Body::None, Effect::None);
     }
 
     /// Completes a durable truncation: sets the removed files aside and resumes appends.
@@ -464,24 +483,6 @@ impl Store {
             return;
         }
         self.abandon_truncation(now, no, token, CommandError::NoSpace, out);
-    }
-
-    /// Fails a truncation that is not yet journaled, because the partition was fenced.
-    pub(crate) fn refuse_truncation(&mut self, no: LogNo, reason: FenceReason, out: &mut Outbox) {
-        let Some(log) = self.log_mut(no) else { return };
-        if let LogState::Cutting {
-            token,
-            recorded: false,
-            ..
-        } = log.state
-        {
-            log.state = LogState::Open;
-            out.events.push(StoreEvent::Done {
-                token,
-                partition: log.id,
-                result: Err(CommandError::Fenced(reason)),
-            });
-        }
     }
 }
 

@@ -10,7 +10,7 @@ use crate::types::Offset;
 
 /// Which record a lookup wants.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Target {
+pub(in crate::store) enum Target {
     /// The first one at or after this timestamp.
     AtOrAfter(i64),
     /// The first one with the largest timestamp below the lookup's limit.
