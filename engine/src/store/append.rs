@@ -328,7 +328,7 @@ impl Store {
                 false => Ok(Verdict::Wait(Obstacle::Allocation)),
             };
         }
-        if self.is_oversized(len) && !self.has_durable_name(no, out) {
+        if self.is_oversized(len) && !self.files().has_durable_name(no, out) {
             return Ok(Verdict::Wait(Obstacle::Allocation));
         }
         if batch.is_copy {

@@ -680,9 +680,9 @@ impl Store {
             }
             if segment.readers == 0 && !segment.is_loading() {
                 segment.file = FileState::Closed;
-                self.close_file(file, out);
+                self.files().close_file(file, out);
             } else {
-                self.note_sealed_open(no, base, out);
+                self.files().note_sealed_open(no, base, out);
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Wires the [cleaner](crate::maintenance::cleaner) to the store, and lets the owner exchange horizons between replicas.
 use crate::canary::Mutant;
 use crate::error::{CommandError, FenceReason};
-use crate::io::{DiskError, DiskOp, Done};
+use crate::io::{DiskError, Done};
 use crate::journal::Body;
 use crate::journal::commit::Effect;
 use crate::maintenance::cleaner::CleanerStats;
@@ -9,7 +9,7 @@ use crate::partition::compaction::{CompactionPolicy, Horizon};
 use crate::partition::log::Log;
 use crate::partition::segment::{FileState, Segment};
 use crate::store::writeback::Usage;
-use crate::store::{LogHandle, Outbox, Pending, Store};
+use crate::store::{LogHandle, Outbox, Store};
 use crate::types::{LeaderEpoch, LogNo, Now, Offset, PartitionId};
 
 /// Why a follower must [clear](Store::clear) its log before it copies more.
@@ -160,30 +160,19 @@ impl Store {
             let offsets = segment.base..segment.next;
             let replaced = log.replace_segments(segment);
             self.scrub.restart_in(no, &offsets);
-            self.write_seal(no, offsets.start, out);
+            self.files().write_seal(no, offsets.start, out);
             for old in replaced {
                 self.write_back.remove(Usage::memory(old.tail.memory()));
                 self.open_files.note_closed(no, old.base);
                 if let FileState::Open(file) = old.file {
-                    self.close_file(file, out);
+                    self.files().close_file(file, out);
                 }
-                self.rename_segment(no, old.file_name(), old.base != offsets.start, out);
+                self.files()
+                    .rename_segment(no, old.file_name(), old.base != offsets.start, out);
             }
         }
         self.replan_reads(now, no, out);
         self.resume_after_io(now, no, out);
-    }
-
-    /// Removes the inputs of a swap that a listing found beside its output. Syncs the directory first, because the
-    /// output's name may not be durable yet.
-    pub(super) fn retire_superseded(&mut self, no: LogNo, paths: Vec<String>, out: &mut Outbox) {
-        let Some(log) = self.log_mut(no).filter(|_| !paths.is_empty()) else {
-            return;
-        };
-        log.renaming += 1;
-        let sync = DiskOp::SyncDir { path: log.dir() };
-        out.ops
-            .push((self.ops.id(Pending::Superseded { log: no, paths }), sync));
     }
 
     pub(super) fn superseded_synced(
@@ -199,7 +188,7 @@ impl Store {
         match result {
             Ok(_) => paths
                 .into_iter()
-                .for_each(|path| self.set_aside(no, path, false, None, out)),
+                .for_each(|path| self.files().set_aside(no, path, false, None, out)),
             Err(_) => self.fence_shard(FenceReason::SyncFailed, out),
         }
     }

@@ -8,9 +8,9 @@ use crate::canary::Mutant;
 use crate::error::{FenceReason, ReadError};
 use crate::io::scheduler::IoClass;
 use crate::io::{DiskError, Done};
-use crate::maintenance::removal::{Need, Rename, Waiter};
+use crate::maintenance::removal::{Need, Rename};
 use crate::names::SegmentName;
-use crate::partition::log::{Listing, LogState};
+use crate::partition::log::LogState;
 use crate::partition::segment::{FileState, Segment};
 use crate::store::checkpoint::Phase;
 use crate::store::writeback::Usage;
@@ -41,30 +41,6 @@ impl PendingRemovals {
 }
 
 impl Store {
-    /// Renames a file or directory to a unique `-delete` name.
-    pub(crate) fn set_aside(
-        &mut self,
-        no: LogNo,
-        path: String,
-        is_dir: bool,
-        waiter: Option<Waiter>,
-        out: &mut Outbox,
-    ) {
-        let Some(rename) = self.removal.begin_rename(path, is_dir, waiter, self.cfg.term) else {
-            return;
-        };
-        if let Some(log) = self.log_mut(no) {
-            log.renaming += 1;
-            log.relist |= log.listing == Listing::Pending;
-        }
-        self.submit_rename(no, rename, out);
-    }
-
-    fn submit_rename(&mut self, log: LogNo, rename: Rename, out: &mut Outbox) {
-        let op = rename.op();
-        out.ops.push((self.ops.id(Pending::SetAside { log, rename }), op));
-    }
-
     /// Handles a completed rename. `NotFound` means that the file never existed, or that an earlier run renamed it.
     pub(crate) fn was_set_aside(
         &mut self,
@@ -83,9 +59,9 @@ impl Store {
             // Under its old name, the file could be mistaken for a live segment once a later segment exists.
             Err(_) => self.fence_partition(no, FenceReason::SegmentFailed, out),
         }
-        self.list_again(no, out);
+        self.files().list_again(no, out);
         if self.log(no).is_some_and(|log| log.renaming == 0) {
-            self.write_seals(no, out);
+            self.files().write_seals(no, out);
         }
         self.advance_open_segments(now, no, out);
         if result.is_ok() {
@@ -110,7 +86,7 @@ impl Store {
 
     pub(crate) fn pump_removal(&mut self, now: Now, out: &mut Outbox) {
         while let Some((no, rename)) = self.removal.next_retry(now) {
-            self.submit_rename(no, rename, out);
+            self.files().submit_rename(no, rename, out);
         }
         match self
             .removal
@@ -140,7 +116,7 @@ impl Store {
                 .log(*no)
                 .is_some_and(|log| log.leftovers && log.fenced.is_none() && !log.is_dropping());
             if pending {
-                self.list_segments(*no, out);
+                self.files().list_segments(*no, out);
             }
             pending
         });
@@ -162,25 +138,6 @@ impl Store {
             || self.pending_removals.truncating.iter().any(recorded)
     }
 
-    /// Sets a segment's files aside. Its producer snapshot stays if another segment takes over its base.
-    pub(super) fn rename_segment(
-        &mut self,
-        no: LogNo,
-        name: SegmentName,
-        with_producers: bool,
-        out: &mut Outbox,
-    ) {
-        self.stats.segments_removed += 1;
-        let Some(log) = self.log(no) else { return };
-        let producers = with_producers.then(|| log.path(name.base(), "producers"));
-        for path in [log.path_of(name, "log"), log.path_of(name, "index")]
-            .into_iter()
-            .chain(producers)
-        {
-            self.set_aside(no, path, false, None, out);
-        }
-    }
-
     /// Sets aside the files of the segments that a durable truncation removed.
     pub(crate) fn set_aside_truncated(&mut self, no: LogNo, out: &mut Outbox) {
         let all = std::mem::take(&mut self.pending_removals.truncated_segments);
@@ -190,9 +147,9 @@ impl Store {
                 continue;
             }
             if let FileState::Open(file) = file {
-                self.close_file(file, out);
+                self.files().close_file(file, out);
             }
-            self.rename_segment(no, name, true, out);
+            self.files().rename_segment(no, name, true, out);
         }
     }
 
@@ -230,10 +187,11 @@ impl Store {
         self.write_back.remove(Usage::of(&log));
         for segment in &log.segments {
             if let FileState::Open(file) = segment.file {
-                self.close_file(file, out);
+                self.files().close_file(file, out);
             }
         }
         self.pending_removals.dropping.retain(|other| *other != no);
-        self.set_aside(no, dir, true, Some((token, partition)), out);
+        self.files()
+            .set_aside(no, dir, true, Some((token, partition)), out);
     }
 }

@@ -115,7 +115,7 @@ impl Store {
             is_behind: self.write_back.dirty() > self.cfg.burst_bytes / 4 || self.waiting_bytes > 0,
         };
         match self.write_policy.route(now.mono, batch) {
-            route if route != Route::Journal && self.has_durable_name(no, out) => route,
+            route if route != Route::Journal && self.files().has_durable_name(no, out) => route,
             _ => Route::Journal,
         }
     }
@@ -126,26 +126,6 @@ impl Store {
             && (self.write_policy.is_large(len as u64)
                 || self.is_oversized(len)
                 || self.log(no).is_some_and(|log| !log.held.is_empty()))
-    }
-
-    /// Returns whether the active segment's directory entry is durable, and starts to sync it if not.
-    pub(super) fn has_durable_name(&mut self, no: LogNo, out: &mut Outbox) -> bool {
-        if self.cfg.has(Canary::ExtentWithoutName) {
-            return true;
-        }
-        let Some(log) = self.log_mut(no) else { return false };
-        if log.active().name == NameState::Unsynced {
-            let paths = ["logs".to_owned(), log.dir()];
-            let active = log.active_mut();
-            active.name = NameState::Syncing(paths.len() as u8);
-            let base = active.base;
-            for path in paths {
-                let op = self.ops.id(Pending::SyncName { log: no, base });
-                out.ops.push((op, DiskOp::SyncDir { path }));
-            }
-            return false;
-        }
-        log.active().name == NameState::Durable
     }
 
     pub(crate) fn name_synced(

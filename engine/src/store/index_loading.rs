@@ -1,56 +1,13 @@
-//! Issues the I/O of [index loads](crate::partition::index_load), and writes segment indexes.
-//!
-//! An index is derived data and never evidence about the log: a missing or corrupt part only costs a scan. Full index
-//! blocks are written once write-back has passed them. A sealed segment's last block and seal are written after its
-//! last byte.
+//! Issues the I/O of [index loads](crate::partition::index_load).
 
-use crate::formats::index;
+use crate::io::DiskError;
 use crate::io::scheduler::IoClass;
-use crate::io::{DiskError, FileClass};
-use crate::limits::BLOCK;
 use crate::partition::index_load::{IndexLoader, Next, gap_after};
-use crate::partition::segment::{IndexState, Segment, SegmentState};
-use crate::store::small_files::SmallKind;
+use crate::partition::segment::SegmentState;
 use crate::store::{Outbox, Pending, Store};
 use crate::types::{LogNo, Now, Offset};
 
-const B: u64 = BLOCK as u64;
-
 impl Store {
-    /// Starts loading the index of a segment, unless it is loaded or being loaded.
-    pub(crate) fn load_index(&mut self, no: LogNo, base: Offset, out: &mut Outbox) {
-        if let Some(log) = self
-            .logs
-            .get_mut(no.0 as usize)
-            .and_then(|log| log.as_deref_mut())
-            && let Some(open) = IndexLoader::begin(log, base, || self.ops.files.take())
-        {
-            out.ops
-                .push((self.ops.id(Pending::IndexLoad { log: no, base }), open));
-        }
-    }
-
-    /// Discards an index that disagrees with valid batches. The next load scans the segment from its start.
-    pub(crate) fn drop_index(&mut self, no: LogNo, base: Offset) {
-        let segment = self.log_mut(no).and_then(|log| log.segment_mut(base));
-        if let Some(segment) = segment
-            && let IndexState::Ready(builder) = &segment.index
-        {
-            segment.index_hint = Some(builder.index().clone());
-            segment.index = IndexState::Unloaded;
-            segment.index_distrusted = true;
-            segment.index_blocks = 0;
-        }
-    }
-
-    /// Discards an index that is wrong or outdated, and has its file rewritten after the next scan.
-    pub(crate) fn invalidate_index(&mut self, no: LogNo, base: Offset) {
-        self.drop_index(no, base);
-        if let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base)) {
-            segment.index_sealed = false;
-        }
-    }
-
     /// Passes an event to the segment's index load, if it has one, and serves the load until it waits or ends.
     pub(crate) fn drive_index_load(
         &mut self,
@@ -67,10 +24,10 @@ impl Store {
                 Next::Read(op) => {
                     return self.schedule(IoClass::Read, Pending::IndexLoad { log: no, base }, op, out);
                 }
-                Next::OpenSegment => return self.open_segment(no, base, false, out),
+                Next::OpenSegment => return self.files().open_segment(no, base, false, out),
                 Next::Release { file, is_open } => {
                     match is_open {
-                        true => self.close_file(file, out),
+                        true => self.files().close_file(file, out),
                         false => self.ops.files.release(file),
                     }
                     self.with_loader(no, base, |loader| loader.scan())
@@ -91,7 +48,7 @@ impl Store {
         }
         let segment = self.log(no).and_then(|log| log.segment(base));
         if segment.is_some_and(|segment| segment.state() == SegmentState::Sealed) {
-            self.write_seal(no, base, out);
+            self.files().write_seal(no, base, out);
         }
         if let Some(gap) = self.log(no).and_then(|log| gap_after(log, base)) {
             self.note_damage(now, no, gap);
@@ -111,103 +68,5 @@ impl Store {
             .and_then(|log| log.as_deref_mut());
         log.and_then(|log| IndexLoader::run(log, base, &mut self.stats.read_bytes, step))
             .unwrap_or(Next::Wait)
-    }
-
-    /// Writes the full index blocks that write-back has passed.
-    pub(crate) fn write_index_blocks(&mut self, no: LogNo, base: Offset, out: &mut Outbox) {
-        let Some(segment) = self.log(no).and_then(|log| log.segment(base)) else {
-            return;
-        };
-        let IndexState::Ready(builder) = &segment.index else {
-            return;
-        };
-        let index = builder.index();
-        let from = segment.index_blocks;
-        let passed = |block: &usize| {
-            index
-                .get((block + 1) * index::BLOCK_ENTRIES - 1)
-                .is_some_and(|last| last.end <= segment.written)
-        };
-        let to = (from..index.full_blocks())
-            .take_while(passed)
-            .last()
-            .map_or(from, |block| block + 1);
-        self.write_blocks(no, base, from, to, false, out);
-    }
-
-    /// Writes the seals that waited for renames to end.
-    pub(crate) fn write_seals(&mut self, no: LogNo, out: &mut Outbox) {
-        let sealed = |s: &&Segment| s.state() == SegmentState::Sealed && !s.index_sealed;
-        let bases: Vec<Offset> = self.log(no).map_or_else(Vec::new, |log| {
-            log.segments.iter().filter(sealed).map(|s| s.base).collect()
-        });
-        for base in bases {
-            self.write_seal(no, base, out);
-        }
-    }
-
-    /// Writes the rest of a sealed segment's index, and its seal.
-    pub(crate) fn write_seal(&mut self, no: LogNo, base: Offset, out: &mut Outbox) {
-        let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base)) else {
-            return;
-        };
-        let end = segment.end();
-        let IndexState::Ready(builder) = &mut segment.index else {
-            return;
-        };
-        if segment.index_sealed || builder.end() < end {
-            return;
-        }
-        builder.close();
-        let (from, to) = (segment.index_blocks, builder.index().blocks());
-        self.write_blocks(no, base, from, to, true, out);
-    }
-
-    fn write_blocks(
-        &mut self,
-        no: LogNo,
-        base: Offset,
-        from: usize,
-        to: usize,
-        seal: bool,
-        out: &mut Outbox,
-    ) {
-        let kind = SmallKind::Index { segment: base };
-        if (from == to && !seal) || self.small.is_writing(no, kind) {
-            return;
-        }
-        let Some(log) = self.log_mut(no) else { return };
-        // A file of the same name may be about to be renamed for removal.
-        if log.renaming > 0 || log.stale_indexes.contains(&base) {
-            return;
-        }
-        let path = log.path(base, "index");
-        let Some(segment) = log.segment_mut(base) else {
-            return;
-        };
-        let IndexState::Ready(builder) = &segment.index else {
-            return;
-        };
-        let index = builder.index();
-        let mut bytes: Vec<u8> = (from..to)
-            .filter_map(|block| index.encode_block(block))
-            .flatten()
-            .collect();
-        if seal {
-            bytes.extend(index.encode_seal());
-        }
-        segment.index_blocks = index.full_blocks().min(to);
-        segment.index_sealed = seal;
-        self.small.write(
-            no,
-            kind,
-            FileClass::Index,
-            path,
-            from as u64 * B,
-            &bytes,
-            seal,
-            &mut self.ops,
-            out,
-        );
     }
 }

@@ -9,49 +9,22 @@
 use std::cmp::Reverse;
 
 use crate::error::FenceReason;
-use crate::io::{DirEntry, DiskError, DiskOp, Done};
+use crate::io::{DirEntry, DiskError, Done};
 use crate::names::{SegmentName, deleted_from, is_partition_file};
 use crate::partition::damage::{Cause, Damage};
 use crate::partition::log::{Listing, Log};
 use crate::partition::segment::Segment;
-use crate::store::{Outbox, Pending, Store};
+use crate::store::{Outbox, Store};
 use crate::types::{LogNo, Now, Offset};
 
 impl Store {
-    /// Lists a partition's directory to discover the segments below the active one.
-    pub(crate) fn list_segments(&mut self, no: LogNo, out: &mut Outbox) {
-        let Some(log) = self.log_mut(no) else { return };
-        if log.listing != Listing::Unknown {
-            return;
-        }
-        log.listing = Listing::Pending;
-        log.relist = true;
-        self.list_again(no, out);
-    }
-
-    /// Submits a deferred listing once no rename or undecided truncation is pending.
-    pub(crate) fn list_again(&mut self, no: LogNo, out: &mut Outbox) {
-        let due = |log: &Log| log.relist && log.renaming == 0 && !log.is_truncation_pending();
-        if self.log(no).is_some_and(due) {
-            self.submit_listing(no, out);
-        }
-    }
-
-    fn submit_listing(&mut self, no: LogNo, out: &mut Outbox) {
-        let Some(log) = self.log_mut(no) else { return };
-        log.relist = false;
-        let path = log.dir();
-        let op = self.ops.id(Pending::List { log: no });
-        out.ops.push((op, DiskOp::List { path }));
-    }
-
     pub(crate) fn listed(&mut self, now: Now, no: LogNo, result: Result<Done, DiskError>, out: &mut Outbox) {
         let Some(log) = self.log_mut(no) else { return };
         // List again after the truncation. Otherwise the segments that it removed from memory would be set aside as
         // leftovers.
         if log.relist || log.is_truncation_pending() {
             log.relist = true;
-            self.list_again(no, out);
+            self.files().list_again(no, out);
             return;
         }
         let mut names = match result {
@@ -86,15 +59,16 @@ impl Store {
             .filter(|_| self.fenced.is_none())
             .collect::<Vec<_>>()
         {
-            self.set_aside(no, format!("{dir}/{name}"), false, None, out);
+            self.files()
+                .set_aside(no, format!("{dir}/{name}"), false, None, out);
         }
         if self.fenced.is_none() {
-            self.retire_superseded(no, superseded, out);
+            self.files().retire_superseded(no, superseded, out);
         }
         if let Some(missing) = missing {
             self.note_damage(now, no, missing);
         }
-        self.write_epochs(no, out);
+        self.files().write_epochs(no, out);
         self.advance_open_segments(now, no, out);
         self.resume_listing_reads(now, no, None, out);
     }

@@ -77,9 +77,9 @@ impl Store {
             self.write_back.remove(Usage::memory(segment.tail.memory()));
             self.replan_reads(now, no, out);
             if let FileState::Open(file) = segment.file {
-                self.close_file(file, out);
+                self.files().close_file(file, out);
             }
-            self.rename_segment(no, segment.file_name(), true, out);
+            self.files().rename_segment(no, segment.file_name(), true, out);
         }
     }
 }

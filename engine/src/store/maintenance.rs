@@ -157,7 +157,7 @@ impl Store {
         }
         let unloaded = logs.filter_map(|no| Some((no, self.retained(no)?.needs_active_index(time)?)));
         for (no, NeedsIndex(base)) in unloaded.take(LOADS_PER_SLICE).collect::<Vec<_>>() {
-            self.load_index(no, base, out);
+            self.files().load_index(no, base, out);
         }
     }
 
@@ -196,13 +196,13 @@ impl Store {
         }
         let Some(log) = self.retained(no) else { return };
         if log.needs_listing() {
-            return self.list_segments(no, out);
+            return self.files().list_segments(no, out);
         }
         if log.needs_roll(time) {
             self.roll(no, out);
         }
         match self.retained(no).map(|log| log.new_start(time)) {
-            Some(Err(NeedsIndex(base))) => self.load_index(no, base, out),
+            Some(Err(NeedsIndex(base))) => self.files().load_index(no, base, out),
             Some(Ok(Some(start))) if self.retention.may_delete(now) && self.commit.has_command_room() => {
                 self.raise_log_start(now, no, start, None);
             }
@@ -340,19 +340,19 @@ impl Store {
             Task::Schedule(class, purpose, op) => {
                 self.schedule(class, Pending::Task { log: no, purpose }, op, out);
             }
-            Task::Close(file) => self.close_file(file, out),
+            Task::Close(file) => self.files().close_file(file, out),
             Task::CloseSegment(base, file) => {
                 self.open_files.note_closed(no, base);
-                self.close_file(file, out);
+                self.files().close_file(file, out);
             }
-            Task::ListSegments => self.list_segments(no, out),
+            Task::ListSegments => self.files().list_segments(no, out),
             Task::OpenDirectory => self.advance_active_allocation(now, no, out),
-            Task::OpenSegment(base) => self.open_segment(no, base, false, out),
-            Task::LoadIndex(base) => self.load_index(no, base, out),
-            Task::InvalidateIndex(base) => self.invalidate_index(no, base),
+            Task::OpenSegment(base) => self.files().open_segment(no, base, false, out),
+            Task::LoadIndex(base) => self.files().load_index(no, base, out),
+            Task::InvalidateIndex(base) => self.files().invalidate_index(no, base),
             Task::NoteDamage(damage) => self.note_damage(now, no, damage),
             Task::NoteUnreadable(damage) => self.note_unreadable(now, no, damage, out),
-            Task::SetAside(path) => self.set_aside(no, path, false, None, out),
+            Task::SetAside(path) => self.files().set_aside(no, path, false, None, out),
             Task::SegmentSuperseded => {
                 self.set_aside_below(now, no, out);
                 self.replan_reads(now, no, out);

@@ -10,6 +10,7 @@ pub(crate) mod compaction;
 mod damage;
 mod deletion;
 pub(crate) mod extent;
+mod files;
 pub(crate) mod index_loading;
 pub(crate) mod listing;
 mod log_start;
@@ -892,7 +893,7 @@ impl Store {
         log.state = LogState::Open;
         let partition = log.id;
         report_failure(token, partition, Err(CommandError::Fenced(reason)), out);
-        self.list_again(no, out);
+        self.files().list_again(no, out);
     }
 
     /// Fences one partition.

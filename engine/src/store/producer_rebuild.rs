@@ -111,7 +111,7 @@ impl Store {
             return;
         };
         if log.listing != Listing::Known && log.oldest < log.segments[0].base {
-            self.list_segments(no, out);
+            self.files().list_segments(no, out);
             return;
         }
         log.rebuild = Some(Box::new(Rebuild {
@@ -178,9 +178,9 @@ impl Store {
                 return;
             }
             (Step::Open { file }, Err(_)) => self.ops.files.release(file),
-            (Step::Open { file }, Ok(_)) => self.close_file(file, out),
+            (Step::Open { file }, Ok(_)) => self.files().close_file(file, out),
             (Step::Read { file }, read) => {
-                self.close_file(file, out);
+                self.files().close_file(file, out);
                 if let Ok(Done::Read(bytes)) = read
                     && is_open
                     && log_in(&mut self.logs, no)

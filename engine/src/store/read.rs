@@ -300,7 +300,7 @@ impl Store {
             match step {
                 Step::Advance => {}
                 Step::DropIndex(segment) => {
-                    self.drop_index(no, segment);
+                    self.files().drop_index(no, segment);
                 }
                 Step::NoteDamage(damage) => {
                     self.note_damage(now, no, damage);
@@ -330,15 +330,15 @@ impl Store {
     /// Starts the operation that a blocked job waits for.
     fn start_prerequisite(&mut self, no: LogNo, blocked: Blocked, out: &mut Outbox) {
         match blocked {
-            Blocked::Listing => self.list_segments(no, out),
-            Blocked::Index(base) => self.load_index(no, base, out),
+            Blocked::Listing => self.files().list_segments(no, out),
+            Blocked::Index(base) => self.files().load_index(no, base, out),
             Blocked::File(base) => {
                 let closed = self
                     .log(no)
                     .and_then(|l| l.segment(base))
                     .is_some_and(|s| s.file == FileState::Closed);
                 if closed {
-                    self.open_segment(no, base, false, out);
+                    self.files().open_segment(no, base, false, out);
                 }
             }
             Blocked::Nothing | Blocked::Disk { .. } | Blocked::Search | Blocked::Swap => {}
@@ -450,13 +450,6 @@ impl Store {
                 };
                 self.truncation_located(now, no, *edge, result, out);
             }
-        }
-    }
-
-    /// Registers a sealed segment's open file, and closes the oldest ones beyond the limit.
-    pub(crate) fn note_sealed_open(&mut self, no: LogNo, base: Offset, out: &mut Outbox) {
-        for file in self.open_files.note_opened(no, base, &mut self.logs) {
-            self.close_file(file, out);
         }
     }
 

@@ -2,7 +2,6 @@
 //! the work that waited for them.
 
 use crate::error::{AppendError, FenceReason};
-use crate::formats::epochs::{CHECKPOINT_NAME, encode_checkpoint};
 use crate::formats::meta::PartitionMeta;
 use crate::formats::producers::encode_file;
 use crate::io::scheduler::{IoClass, Pace};
@@ -41,9 +40,9 @@ impl Store {
                 let op = self.ops.id(Pending::MakeDir { log: no });
                 out.ops.push((op, DiskOp::MakeDir { path: log.dir() }));
             }
-            Need::Listing => self.list_segments(no, out),
+            Need::Listing => self.files().list_segments(no, out),
             Need::Descriptor => self.allocation_failed(now, no, DiskError::TooManyFiles, out),
-            Need::File { create } => self.open_segment(no, base, create, out),
+            Need::File { create } => self.files().open_segment(no, base, create, out),
             Need::Room { from, to } => {
                 if let Some(op) = allocation::extend(now, log, base, from, to) {
                     out.ops
@@ -134,15 +133,6 @@ impl Store {
         }
     }
 
-    pub(crate) fn open_segment(&mut self, no: LogNo, base: Offset, create: bool, out: &mut Outbox) {
-        let Some(log) = self.logs[no.0 as usize].as_deref_mut() else {
-            return;
-        };
-        let file = self.ops.files.take();
-        let op = self.ops.id(Pending::OpenSegment { log: no, base, file });
-        out.ops.push((op, allocation::open(log, base, file, create)));
-    }
-
     pub(crate) fn segment_opened(
         &mut self,
         now: Now,
@@ -156,7 +146,7 @@ impl Store {
         let Some(segment) = segment else {
             // The segment was removed meanwhile by retention, truncation or deletion.
             match result {
-                Ok(_) => self.close_file(file, out),
+                Ok(_) => self.files().close_file(file, out),
                 Err(_) => self.ops.files.release(file),
             }
             return;
@@ -168,7 +158,7 @@ impl Store {
                     segment.found = Pos(len);
                 }
                 if segment.state() == SegmentState::Sealed {
-                    self.note_sealed_open(no, base, out);
+                    self.files().note_sealed_open(no, base, out);
                 }
                 self.advance_allocation(now, no, base, out);
                 self.file_became_ready(now, no, base, out);
@@ -216,7 +206,7 @@ impl Store {
         };
         let lost = lost_with_file(log, segment);
         self.note_damage(now, no, lost);
-        self.invalidate_index(no, base);
+        self.files().invalidate_index(no, base);
         let file = self.ops.files.take();
         let Some(log) = self.log_mut(no) else { return };
         let open = allocation::open(log, base, file, true);
@@ -268,7 +258,7 @@ impl Store {
             Err(error) => {
                 segment.file = FileState::Closed;
                 match is_open {
-                    true => self.close_file(file, out),
+                    true => self.files().close_file(file, out),
                     false => self.ops.files.release(file),
                 }
                 self.drive_index_load(now, no, base, out, |loader| loader.on_segment_file(false));
@@ -366,11 +356,6 @@ impl Store {
         }
     }
 
-    pub(crate) fn close_file(&mut self, file: FileId, out: &mut Outbox) {
-        let op = self.ops.id(Pending::Close { file });
-        out.ops.push((op, DiskOp::Close { file }));
-    }
-
     /// Queues a log for write-back when it has something worth writing.
     pub(crate) fn queue_write_back(&mut self, no: LogNo) {
         if let Some(log) = self.logs[no.0 as usize].as_deref_mut() {
@@ -432,7 +417,7 @@ impl Store {
             let (piece, write) = match self.write_back.next_step(no, segment, pace.piece) {
                 Some(Step::Write(piece, write)) => (piece, write),
                 Some(Step::Allocate) => return self.advance_allocation(now, no, base, out),
-                Some(Step::Seal) => return self.truncate_file(no, base, out),
+                Some(Step::Seal) => return self.files().truncate_file(no, base, out),
                 None => return,
             };
             // A separate sync distinguishes a bad sector, which fences the partition, from a failed flush, which fences
@@ -499,25 +484,10 @@ impl Store {
     /// Follows up on write-back progress: writes epochs and index blocks, seals the segment, and releases a waiting
     /// checkpoint.
     fn segment_written(&mut self, no: LogNo, base: Offset, out: &mut Outbox) {
-        self.write_epochs(no, out);
-        self.write_index_blocks(no, base, out);
-        self.truncate_file(no, base, out);
+        self.files().write_epochs(no, out);
+        self.files().write_index_blocks(no, base, out);
+        self.files().truncate_file(no, base, out);
         self.checkpoint.unpin(no, &mut self.logs);
-    }
-
-    /// Gives a sealing segment's file its exact length, if all of its bytes are written.
-    fn truncate_file(&mut self, no: LogNo, base: Offset, out: &mut Outbox) {
-        // Segments seal in order, so the unsealed ones are always a suffix of the log.
-        let log = self.log_mut(no).filter(|log| log.first_unsealed() == Some(base));
-        if let Some(segment) = log.and_then(|log| log.segment_mut(base))
-            && segment.needs_final_truncation()
-            && let FileState::Open(file) = segment.file
-        {
-            segment.cutting = true;
-            let len = segment.end().0;
-            let op = self.ops.id(Pending::TruncateFile { log: no, base });
-            out.ops.push((op, DiskOp::Resize { file, len }));
-        }
     }
 
     pub(crate) fn file_truncated(
@@ -537,7 +507,7 @@ impl Store {
             return;
         }
         segment.set_state(SegmentState::Sealed);
-        self.write_seal(no, base, out);
+        self.files().write_seal(no, base, out);
         self.checkpoint.sealed.push((no, base));
         // The next segment may have waited for this one to seal.
         self.queue_write_back(no);
@@ -580,33 +550,6 @@ impl Store {
         // If the last block is already written, only the file's truncation remains.
         self.segment_written(no, base, out);
         self.queue_write_back(no);
-    }
-
-    /// Writes the leader epoch checkpoint file if the epochs have changed.
-    pub(crate) fn write_epochs(&mut self, no: LogNo, out: &mut Outbox) {
-        let Some(log) = self.log_mut(no) else { return };
-        if !log.epochs_dirty || log.dir != DirState::Made {
-            return;
-        }
-        let bytes = encode_checkpoint(log.id, log.epochs.iter());
-        let path = format!("{}/{CHECKPOINT_NAME}", log.dir());
-        if self.small.is_writing(no, SmallKind::Epochs) {
-            return;
-        }
-        if let Some(log) = self.log_mut(no) {
-            log.epochs_dirty = false;
-        }
-        self.small.write(
-            no,
-            SmallKind::Epochs,
-            FileClass::Epochs,
-            path,
-            0,
-            &bytes,
-            true,
-            &mut self.ops,
-            out,
-        );
     }
 
     /// Makes the partition's next batch the first of a segment, and returns that segment's base.

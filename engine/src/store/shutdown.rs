@@ -7,9 +7,7 @@
 
 use std::collections::VecDeque;
 
-use crate::io::FileId;
 use crate::partition::log::{Log, LogState};
-use crate::partition::segment::{Segment, SegmentState};
 use crate::store::{Outbox, Store};
 use crate::types::{LogNo, Now};
 
@@ -101,7 +99,7 @@ impl Store {
         for no in std::mem::take(&mut finishing.open) {
             match self.log(no) {
                 Some(log) if log.is_sealing() && log.fenced.is_none() => finishing.open.push_back(no),
-                _ => self.close_segments(no, out),
+                _ => self.files().close_segments(no, out),
             }
         }
         while finishing.open.len() < MAX_CONCURRENT_SEALS && finishing.next < self.logs.len() {
@@ -116,16 +114,5 @@ impl Store {
         }
         let is_whole = finishing.open.is_empty() && self.small.is_idle();
         is_whole || self.fenced.is_some() || self.is_out_of_space() || self.stalled().is_some()
-    }
-
-    /// Closes a finished log's files, because other logs need the descriptors.
-    fn close_segments(&mut self, no: LogNo, out: &mut Outbox) {
-        let segments = self.log_mut(no).into_iter().flat_map(|log| &mut log.segments);
-        let idle =
-            segments.filter(|s| s.state() == SegmentState::Sealed && s.readers == 0 && !s.is_loading());
-        let files: Vec<FileId> = idle.filter_map(Segment::take_file).collect();
-        for file in files {
-            self.close_file(file, out);
-        }
     }
 }

@@ -450,9 +450,9 @@ impl Store {
         self.pending_removals.truncating.retain(|(other, _)| *other != no);
         self.set_aside_truncated(no, out);
         for path in stale {
-            self.set_aside(no, path, false, None, out);
+            self.files().set_aside(no, path, false, None, out);
         }
-        self.list_again(no, out);
+        self.files().list_again(no, out);
         out.events.push(StoreEvent::Done {
             token,
             partition,

@@ -16,7 +16,7 @@ pub(crate) struct OpenFiles(VecDeque<(LogNo, Offset)>);
 
 impl OpenFiles {
     /// Registers an open file. Returns the oldest ones beyond the limit, which the caller must close.
-    pub(super) fn note_opened(
+    pub(crate) fn note_opened(
         &mut self,
         no: LogNo,
         base: Offset,

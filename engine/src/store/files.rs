@@ -1,0 +1,204 @@
+//! Issues the operations on a log's files: open, close, list and set aside.
+//!
+//! Nothing here resumes an append, a read or a command, so a caller's view of those stays valid. The store handles the
+//! completions.
+
+mod derived;
+
+use crate::canary::Canary;
+use crate::config::StoreConfig;
+use crate::io::{DiskOp, FileId};
+use crate::maintenance::removal::{Removal, Rename, Waiter};
+use crate::names::SegmentName;
+use crate::partition::log::{Listing, Log};
+use crate::partition::segment::{FileState, NameState, Segment, SegmentState};
+use crate::stats::StoreStats;
+use crate::store::read::open_files::OpenFiles;
+use crate::store::small_files::SmallFiles;
+use crate::store::{Ops, Outbox, Pending, Store, allocation, log_in};
+use crate::types::{LogNo, Offset};
+
+/// The part of a store that file operations may change.
+pub(super) struct LogFiles<'a> {
+    cfg: &'a StoreConfig,
+    logs: &'a mut [Option<Box<Log>>],
+    ops: &'a mut Ops,
+    small: &'a mut SmallFiles,
+    open_files: &'a mut OpenFiles,
+    removal: &'a mut Removal,
+    stats: &'a mut StoreStats,
+}
+
+impl Store {
+    #[inline]
+    pub(super) fn files(&mut self) -> LogFiles<'_> {
+        LogFiles {
+            cfg: &self.cfg,
+            logs: &mut self.logs,
+            ops: &mut self.ops,
+            small: &mut self.small,
+            open_files: &mut self.open_files,
+            removal: &mut self.removal,
+            stats: &mut self.stats,
+        }
+    }
+}
+
+impl LogFiles<'_> {
+    fn log(&self, no: LogNo) -> Option<&Log> {
+        self.logs.get(no.0 as usize)?.as_deref()
+    }
+
+    fn log_mut(&mut self, no: LogNo) -> Option<&mut Log> {
+        log_in(self.logs, no)
+    }
+
+    pub(super) fn open_segment(&mut self, no: LogNo, base: Offset, create: bool, out: &mut Outbox) {
+        let Some(log) = self.logs[no.0 as usize].as_deref_mut() else {
+            return;
+        };
+        let file = self.ops.files.take();
+        let op = self.ops.id(Pending::OpenSegment { log: no, base, file });
+        out.ops.push((op, allocation::open(log, base, file, create)));
+    }
+
+    pub(super) fn close_file(&mut self, file: FileId, out: &mut Outbox) {
+        let op = self.ops.id(Pending::Close { file });
+        out.ops.push((op, DiskOp::Close { file }));
+    }
+
+    /// Gives a sealing segment's file its exact length, if all of its bytes are written.
+    pub(super) fn truncate_file(&mut self, no: LogNo, base: Offset, out: &mut Outbox) {
+        // Segments seal in order, so the unsealed ones are always a suffix of the log.
+        let log = self.log_mut(no).filter(|log| log.first_unsealed() == Some(base));
+        if let Some(segment) = log.and_then(|log| log.segment_mut(base))
+            && segment.needs_final_truncation()
+            && let FileState::Open(file) = segment.file
+        {
+            segment.cutting = true;
+            let len = segment.end().0;
+            let op = self.ops.id(Pending::TruncateFile { log: no, base });
+            out.ops.push((op, DiskOp::Resize { file, len }));
+        }
+    }
+
+    /// Registers a sealed segment's open file, and closes the oldest ones beyond the limit.
+    pub(super) fn note_sealed_open(&mut self, no: LogNo, base: Offset, out: &mut Outbox) {
+        for file in self.open_files.note_opened(no, base, self.logs) {
+            self.close_file(file, out);
+        }
+    }
+
+    /// Closes a finished log's files, because other logs need the descriptors.
+    pub(super) fn close_segments(&mut self, no: LogNo, out: &mut Outbox) {
+        let segments = self.log_mut(no).into_iter().flat_map(|log| &mut log.segments);
+        let idle =
+            segments.filter(|s| s.state() == SegmentState::Sealed && s.readers == 0 && !s.is_loading());
+        let files: Vec<FileId> = idle.filter_map(Segment::take_file).collect();
+        for file in files {
+            self.close_file(file, out);
+        }
+    }
+
+    /// Returns whether the active segment's directory entry is durable, and starts to sync it if not.
+    pub(super) fn has_durable_name(&mut self, no: LogNo, out: &mut Outbox) -> bool {
+        if self.cfg.has(Canary::ExtentWithoutName) {
+            return true;
+        }
+        let Some(log) = self.log_mut(no) else { return false };
+        if log.active().name == NameState::Unsynced {
+            let paths = ["logs".to_owned(), log.dir()];
+            let active = log.active_mut();
+            active.name = NameState::Syncing(paths.len() as u8);
+            let base = active.base;
+            for path in paths {
+                let op = self.ops.id(Pending::SyncName { log: no, base });
+                out.ops.push((op, DiskOp::SyncDir { path }));
+            }
+            return false;
+        }
+        log.active().name == NameState::Durable
+    }
+
+    /// Lists a partition's directory to discover the segments below the active one.
+    pub(super) fn list_segments(&mut self, no: LogNo, out: &mut Outbox) {
+        let Some(log) = self.log_mut(no) else { return };
+        if log.listing != Listing::Unknown {
+            return;
+        }
+        log.listing = Listing::Pending;
+        log.relist = true;
+        self.list_again(no, out);
+    }
+
+    /// Submits a deferred listing once no rename or undecided truncation is pending.
+    pub(super) fn list_again(&mut self, no: LogNo, out: &mut Outbox) {
+        let due = |log: &Log| log.relist && log.renaming == 0 && !log.is_truncation_pending();
+        if self.log(no).is_some_and(due) {
+            self.submit_listing(no, out);
+        }
+    }
+
+    fn submit_listing(&mut self, no: LogNo, out: &mut Outbox) {
+        let Some(log) = self.log_mut(no) else { return };
+        log.relist = false;
+        let path = log.dir();
+        let op = self.ops.id(Pending::List { log: no });
+        out.ops.push((op, DiskOp::List { path }));
+    }
+
+    /// Renames a file or directory to a unique `-delete` name.
+    pub(super) fn set_aside(
+        &mut self,
+        no: LogNo,
+        path: String,
+        is_dir: bool,
+        waiter: Option<Waiter>,
+        out: &mut Outbox,
+    ) {
+        let Some(rename) = self.removal.begin_rename(path, is_dir, waiter, self.cfg.term) else {
+            return;
+        };
+        if let Some(log) = self.log_mut(no) {
+            log.renaming += 1;
+            log.relist |= log.listing == Listing::Pending;
+        }
+        self.submit_rename(no, rename, out);
+    }
+
+    pub(super) fn submit_rename(&mut self, log: LogNo, rename: Rename, out: &mut Outbox) {
+        let op = rename.op();
+        out.ops.push((self.ops.id(Pending::SetAside { log, rename }), op));
+    }
+
+    /// Sets a segment's files aside. Its producer snapshot stays if another segment takes over its base.
+    pub(super) fn rename_segment(
+        &mut self,
+        no: LogNo,
+        name: SegmentName,
+        with_producers: bool,
+        out: &mut Outbox,
+    ) {
+        self.stats.segments_removed += 1;
+        let Some(log) = self.log(no) else { return };
+        let producers = with_producers.then(|| log.path(name.base(), "producers"));
+        for path in [log.path_of(name, "log"), log.path_of(name, "index")]
+            .into_iter()
+            .chain(producers)
+        {
+            self.set_aside(no, path, false, None, out);
+        }
+    }
+
+    /// Removes the inputs of a swap that a listing found beside its output. Syncs the directory first, because the
+    /// output's name may not be durable yet.
+    pub(super) fn retire_superseded(&mut self, no: LogNo, paths: Vec<String>, out: &mut Outbox) {
+        let Some(log) = self.log_mut(no).filter(|_| !paths.is_empty()) else {
+            return;
+        };
+        log.renaming += 1;
+        let sync = DiskOp::SyncDir { path: log.dir() };
+        out.ops
+            .push((self.ops.id(Pending::Superseded { log: no, paths }), sync));
+    }
+}
