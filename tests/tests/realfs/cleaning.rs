@@ -137,9 +137,9 @@ fn cuts_during_cleaning(kind: FileSystem, test: &str) {
     let at = PartitionId { topic, index: 0 };
     let (files, mut end) = (keyed::directory(&broker.setup, at), 0);
     for step in [Step::Writing, Step::Swapping, Step::DeletingInputs].repeat(ROUNDS) {
-        // What the last cut has left does not count.
+        // What the last cut has left does not count. If it lost the directory, write-back creates that again.
         wait_until(&format!("the end of {step:?}"), || {
-            end == 0 || !step.is_under_way(&files)
+            end == 0 || (files.exists() && !step.is_under_way(&files))
         });
         assert_eq!(
             broker
