@@ -150,7 +150,7 @@ fn defaults_that_depend_on_the_host_are_shown_as_they_apply() {
         assert_eq!(json["settings"][0]["source"], "default");
         json["settings"][0]["value"].as_str().expect(key).to_owned()
     };
-    assert_eq!(shown("queued.max.request.bytes"), (24 << 20).to_string());
+    assert_eq!(shown("queued.max.request.bytes"), (21 << 20).to_string());
     let refusal = format!(
         "broker setting 'topic.memory.bytes' = '{}'",
         shown("topic.memory.bytes")

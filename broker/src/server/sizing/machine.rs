@@ -5,6 +5,9 @@ use std::path::{Path, PathBuf};
 
 use rustix::process::{Resource, getrlimit};
 
+/// Address space in the allocator's partly used pages, of which each thread has one per size class.
+const ALLOCATOR_PAGES: u64 = 96 << 20;
+
 /// Limits of the host, of the process and of its control groups.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Machine {
@@ -35,7 +38,7 @@ impl Machine {
 /// The part of a limit on address space to plan with. The allocator reserves up to as much again as it uses. It also
 /// begins with up to 1 GiB, which is among the `mapped` bytes, and which buffers cannot use.
 fn usable(limit: u64, mapped: u64) -> u64 {
-    (limit / 2).min(limit.saturating_sub(mapped))
+    (limit.saturating_sub(ALLOCATOR_PAGES) / 2).min(limit.saturating_sub(mapped))
 }
 
 /// The lowest memory limit according to `proc` and `sys` below `root`.
@@ -112,9 +115,7 @@ mod tests {
 
     #[test]
     fn address_space_that_the_allocator_has_reserved_is_not_planned_with() {
-        assert_eq!(
-            [usable(1000, 130), usable(1200, 1030), usable(4000, 1030)],
-            [500, 170, 2000]
-        );
+        let mib = |limit: u64, mapped: u64| usable(limit << 20, mapped << 20) >> 20;
+        assert_eq!([mib(256, 130), mib(1200, 1030), mib(4096, 1030)], [80, 170, 2000]);
     }
 }
