@@ -3,7 +3,7 @@
 use kafka_protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
 use kafka_protocol::messages::{AlterClientQuotasRequest, DescribeClientQuotasRequest};
 use ringfence_broker::error::WireError;
-use ringfence_tests::kafka::{Client, EARLIEST, text};
+use ringfence_tests::kafka::{Client, EARLIEST, fetch_request, text};
 use ringfence_tests::members::Members;
 use ringfence_tests::process::{Broker, wait_until};
 
@@ -215,4 +215,39 @@ fn unread_listings_wait_under_a_memory_limit_and_are_all_served() {
             });
         }
     });
+}
+
+#[test]
+fn a_burst_of_fetches_from_disk_fits_a_memory_limit() {
+    let mut f = Fixture::with(|setup| {
+        setup
+            .without("log.memory.bytes")
+            .wrapper(&["prlimit", "--data=268435456", "--core=0"])
+    });
+    f.connect().create_topic("a", 1, &[]).expect("it fits");
+    assert_eq!(
+        kafka(&f.broker)
+            .produce("a", 0, &plain(&[&vec![7; 500_000]]))
+            .error_code,
+        0
+    );
+    f.broker.stop();
+    f.broker = f.broker.setup.start();
+    let mut clients = [(); 12].map(|()| kafka(&f.broker));
+    f.broker.signal("STOP");
+    for client in &mut clients {
+        for _ in 0..60 {
+            client
+                .send(11, &fetch_request("a", &[(0, 0)]))
+                .expect("it is sent");
+        }
+    }
+    f.broker.signal("CONT");
+    std::thread::scope(|scope| {
+        for mut client in clients {
+            scope.spawn(move || (0..60).for_each(|_| drop(client.receive_frame().expect("a response"))));
+        }
+    });
+    let records = kafka(&f.broker).fetch("a", 0, 0).records.expect("records");
+    assert!(records.len() > 500_000);
 }

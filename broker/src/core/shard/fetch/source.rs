@@ -2,7 +2,7 @@
 
 use ringfence_engine::epochs::EpochOf;
 use ringfence_engine::store::{self, Store};
-use ringfence_engine::types::{LeaderEpoch, Offset};
+use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 
 use super::part::{FetchPart, compare, view_of};
 use crate::canary::Mutant;
@@ -14,6 +14,12 @@ use crate::core::stats::ShardStats;
 use crate::core::table::Table;
 use crate::protocol::error::WireError;
 use crate::protocol::native::FetchPartition;
+use crate::settings::is_internal_topic;
+
+/// What a fetch's first batch counts for until it is read.
+const FIRST_BATCH_BYTES: usize = 1 << 20;
+/// So many fetches may read from disk at once, however small the budget is.
+const MIN_READING: usize = 16;
 
 pub(in crate::core::shard) struct Source<'a> {
     pub(super) authority: Authority<'a>,
@@ -44,6 +50,17 @@ impl Source<'_> {
             .partitions
             .leading(self.authority.metadata, requested.partition, requested.epoch);
         FetchPart::validate(self.store, leading, requested)
+    }
+
+    /// Whether a fetch may read from disk beside `reading` others. Each gets its first batch whatever its limits, so
+    /// only their number bounds that memory. A coordinator that loads its log never waits.
+    pub(super) fn has_room_for_batch(&self, partition: PartitionId, reading: usize) -> bool {
+        reading < (self.max_bytes / FIRST_BATCH_BYTES).max(MIN_READING)
+            || self
+                .authority
+                .metadata
+                .topic(partition.topic)
+                .is_some_and(|topic| is_internal_topic(&topic.name))
     }
 
     /// Lets a follower in the consumer's rack serve a part, or sends the consumer to one.

@@ -35,6 +35,8 @@ const MAX_SPARE_PARTS: usize = 128;
 pub(super) struct Shared {
     /// Bytes that fetches hold or have reserved for reads in flight.
     pub(super) bytes: usize,
+    /// Fetches with a read in flight.
+    reading: usize,
     /// Consumers wait at these offsets while a fault scenario takes the batches there out of memory.
     pub(super) held: BTreeMap<PartitionId, Offset>,
     spare_parts: Vec<Part>,
@@ -210,6 +212,7 @@ impl FetchTask {
         let reserved = take(&mut part.reserved);
         self.budget.reserved -= reserved;
         shared.bytes -= reserved;
+        shared.reading -= usize::from(self.budget.reserved == 0);
         let end = part.fetch.state(source.partitions).and_then(|state| {
             let high_watermark = view_of(source.store, state)?.high_watermark;
             Some(source.read_limit(state, high_watermark, part.committed_from))
@@ -319,6 +322,11 @@ impl Part {
             {
                 shared.bytes += self.accept(source, budget, read, Some(end));
             } else {
+                if budget.used() == 0 && !source.has_room_for_batch(partition, shared.reading) {
+                    // It tries again when the partition changes, and at its deadline.
+                    return Ok(());
+                }
+                shared.reading += usize::from(budget.reserved == 0);
                 let max_bytes = hard_limit.min(expected_bytes(source.store, partition, offset, limit));
                 self.reserved = max_bytes;
                 budget.reserved += max_bytes;
