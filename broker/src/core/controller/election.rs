@@ -317,12 +317,12 @@ pub fn begin_reassignment(record: &mut PartitionRecord, target: &[u32]) {
     if record.adding.is_empty() && record.removing.is_empty() {
         record.before.clone_from(&record.replicas);
     }
-    let origin = std::mem::take(&mut record.before);
-    let target = match (target.is_empty(), origin.is_empty()) {
-        (false, _) => target,
-        (true, false) => &origin,
-        (true, true) => &before,
-    };
+    let mut origin = std::mem::take(&mut record.before);
+    if origin.is_empty() {
+        // A broker's copy lacks it. It must be stored now, because added replicas may pass to `removing`.
+        origin.clone_from(&before);
+    }
+    let target = if target.is_empty() { &origin[..] } else { target };
     let without = |all: &[u32], others: &[u32]| -> Vec<u32> {
         all.iter()
             .copied()

@@ -98,7 +98,8 @@ fn a_move_that_is_cancelled_before_the_election_deletes_no_replica() {
     rig.run(3);
     rig.kill(2);
     restore(&mut rig, Memory::default());
-    move_to(&mut rig, &[]);
+    // A repeated cancellation has the same target.
+    (0..2).for_each(|_| move_to(&mut rig, &[]));
     rig.brokers.get_mut(&2).unwrap().end = 10;
     rig.start(2, 2);
     run_terms(&mut rig);
