@@ -240,6 +240,13 @@ impl ClusterDefaults {
         transaction.put(KEPT_DEFAULTS, encode(&self.kept));
     }
 
+    /// Whether a broker runs 0.3.0 or later, and so understands what that release adds to a topic's settings.
+    pub(super) fn reads_carriers(&self, node: u32) -> bool {
+        self.profiles
+            .get(&node)
+            .is_some_and(|it| it.get(KNOWS_SOURCES).is_some())
+    }
+
     /// What a broker's copy needs for [`ClusterDefaults::recover`].
     pub(super) fn prevailing_over(&self, node: u32) -> PrevailingDefaults {
         let profile = self

@@ -319,7 +319,7 @@ pub fn begin_reassignment(record: &mut PartitionRecord, target: &[u32]) {
     }
     let mut origin = std::mem::take(&mut record.before);
     if origin.is_empty() {
-        // A broker's copy lacks it. It must be stored now, because added replicas may pass to `removing`.
+        // An older broker's copy lacks it. It must be stored now, because added replicas may pass to `removing`.
         origin.clone_from(&before);
     }
     let target = if target.is_empty() { &origin[..] } else { target };

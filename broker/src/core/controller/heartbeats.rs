@@ -250,7 +250,11 @@ impl Controller {
                 state
             });
             if let Some(index) = index {
-                state.add(index, &stored.topic.partitions[index as usize]);
+                let record = &stored.topic.partitions[index as usize];
+                state.add(index, record);
+                if !record.before.is_empty() && self.defaults.reads_carriers(node) {
+                    state.add_origin(index, &record.before);
+                }
             }
         }
         let prevailing = self.defaults.prevailing_over(node).carrier();

@@ -237,6 +237,7 @@ fn moved_from(copied: &Assignment, record: &PartitionRecord, has_left: impl Fn(u
         removing: without(&replicas, &target),
         dropping: without(&union(&record.dropping, &copied.dropping), &replicas),
         replicas,
+        before: Vec::new(),
     }
 }
 
@@ -244,7 +245,8 @@ fn moved_from(copied: &Assignment, record: &PartitionRecord, has_left: impl Fn(u
 fn origin(copied: &Assignment, merged: &Assignment) -> Vec<u32> {
     match merged.adding.is_empty() && merged.removing.is_empty() {
         true => Vec::new(),
-        false => without(&copied.replicas, &copied.adding),
+        false if copied.before.is_empty() => without(&copied.replicas, &copied.adding),
+        false => copied.before.clone(),
     }
 }
 
@@ -266,6 +268,7 @@ fn reassigned(record: &PartitionRecord, assignment: &Assignment) -> PartitionRec
         adding: assignment.adding.clone(),
         removing: assignment.removing.clone(),
         dropping: assignment.dropping.clone(),
+        before: assignment.before.clone(),
         ..PartitionRecord::without_leader(assignment.replicas.clone())
     }
 }

@@ -41,6 +41,9 @@ pub(crate) struct Assignment {
     pub(crate) removing: Vec<u32>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) dropping: Vec<u32>,
+    /// Where the move began; empty if an earlier release did not tell.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) before: Vec<u32>,
 }
 
 impl Assignment {
@@ -50,6 +53,7 @@ impl Assignment {
             adding: record.adding.clone(),
             removing: record.removing.clone(),
             dropping: record.dropping.clone(),
+            before: record.before.clone(),
         }
     }
 
@@ -61,6 +65,7 @@ impl Assignment {
                 &record.removing,
                 &record.dropping,
             )
+            && (self.before.is_empty() || self.before == record.before)
     }
 }
 

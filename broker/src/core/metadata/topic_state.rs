@@ -13,6 +13,8 @@ use crate::settings::{Inheritance, TopicConfig, TopicSettings};
 pub(crate) const GOAL: &str = "replica.goal";
 /// The prefix of the settings that carry one inherited value each, to brokers that report that they tell them from chosen ones.
 pub(crate) const INHERITED: &str = "inherited.";
+/// The same for the replicas that each moving partition had before its move. The key ends in the partition's index.
+const ORIGIN: &str = "origin.";
 
 impl TopicState {
     /// The wire form of a topic, without its partitions.
@@ -49,11 +51,20 @@ impl TopicState {
         });
     }
 
+    /// Adds where a partition's move began, so that a broker's copy knows what a cancellation returns to.
+    pub(crate) fn add_origin(&mut self, index: u32, replicas: &[u32]) {
+        self.settings.push(Setting {
+            key: format!("{ORIGIN}{index}"),
+            value: serde_json::json!(replicas).to_string(),
+        });
+    }
+
     /// Builds the topic over the receiving broker's `defaults`. Partitions that this update omits come from `known`.
     #[must_use]
     pub fn into_topic(mut self, known: Option<&Topic>, defaults: &TopicSettings) -> Topic {
         let goal = take_goal(&mut self.settings);
         let inherited = take_inherited(&mut self.settings);
+        let origins = take_origins(&mut self.settings);
         let pairs = self
             .settings
             .iter()
@@ -73,6 +84,11 @@ impl TopicState {
         for state in self.partitions {
             if let Some(place) = partitions.get_mut(state.index as usize) {
                 *place = state.into();
+            }
+        }
+        for (index, replicas) in origins {
+            if let Some(record) = partitions.get_mut(index) {
+                record.before = replicas;
             }
         }
         Topic {
@@ -102,6 +118,17 @@ impl From<PartitionState> for PartitionRecord {
             dropping: nodes(state.dropping),
         }
     }
+}
+
+fn take_origins(settings: &mut Vec<Setting>) -> Vec<(usize, Vec<u32>)> {
+    let carriers = settings.extract_if(.., |setting| setting.key.starts_with(ORIGIN));
+    let entry = |it: Setting| -> Option<(usize, Vec<u32>)> {
+        Some((
+            it.key.strip_prefix(ORIGIN)?.parse().ok()?,
+            serde_json::from_str(&it.value).ok()?,
+        ))
+    };
+    carriers.filter_map(entry).collect()
 }
 
 fn take_inherited(settings: &mut Vec<Setting>) -> Inheritance {

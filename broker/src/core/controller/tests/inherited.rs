@@ -284,3 +284,18 @@ fn kept_defaults_that_no_topic_uses_outlast_the_store() {
         );
     }
 }
+
+#[test]
+fn a_redirected_move_is_cancelled_to_its_origin_after_a_recovery() {
+    let mut rig = brokers("");
+    let id = rig.create_on("t", &[&[1]]);
+    rig.response(reassign(0, &[2, 3]));
+    rig.request_isr(id, &[(1, 0), (2, 0)]);
+    rig.response(reassign(0, &[3]));
+    assert_eq!(rig.record(id, 0).removing, [2, 1]);
+    rig.brokers.get_mut(&1).unwrap().end = 10;
+    restore(&mut rig, Memory::default());
+    rig.response(reassign(0, &[]));
+    rig.catch_up(id);
+    assert_eq!(rig.record(id, 0).replicas, [1]);
+}
