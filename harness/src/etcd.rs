@@ -17,7 +17,7 @@ use tempfile::TempDir;
 
 use crate::faulty_dir::FaultyDir;
 use crate::faulty_dir::fault::{Board, Effect, Fault, Operation};
-use crate::process::{PATIENCE, http_get, next_port, own_address, scratch, skip, wait_until};
+use crate::process::{PATIENCE, http_get, next_port, own_address, scratch, signal, skip, wait_until};
 
 /// Has etcd sync nothing: no test cuts the power, and a slow disk would make it miss the times that it has to keep.
 pub const UNSYNCED: &str = "--unsafe-no-fsync";
@@ -324,12 +324,6 @@ impl Drop for Slow {
             thread.join().expect("it only waits");
         }
     }
-}
-
-fn signal(process: u32, name: &str) {
-    let line = format!("kill -{name} {process}");
-    let status = Command::new("sh").args(["-c", &line]).status();
-    assert!(status.is_ok_and(|status| status.success()), "{line}");
 }
 
 impl Drop for Etcd {

@@ -347,9 +347,7 @@ impl Broker {
 
     /// Sends a signal by name, without waiting for its effect.
     pub fn signal(&self, name: &str) {
-        let line = format!("kill -{name} {}", self.pid());
-        let status = Command::new("sh").args(["-c", &line]).status();
-        assert!(status.is_ok_and(|s| s.success()), "{line}");
+        signal(self.pid(), name);
     }
 
     /// SIGTERM; the exit status of the clean stop.
@@ -495,6 +493,28 @@ pub(crate) fn memory(pid: u32, key: &str) -> io::Result<u64> {
     let kib = line.and_then(|rest| rest.trim().strip_suffix(" kB")?.parse::<u64>().ok());
     kib.map(|kib| kib * 1024)
         .ok_or_else(|| io::ErrorKind::NotFound.into())
+}
+
+/// Sends a signal. `STOP` wakes only one thread, and the others run on until that one gets a core, so this waits for all.
+pub(crate) fn signal(process: u32, name: &str) {
+    let line = format!("kill -{name} {process}");
+    let status = Command::new("sh").args(["-c", &line]).status();
+    assert!(status.is_ok_and(|status| status.success()), "{line}");
+    if name == "STOP" {
+        wait_until("every thread has stopped", || !has_active_thread(process));
+    }
+}
+
+fn has_active_thread(process: u32) -> bool {
+    let threads = std::fs::read_dir(format!("/proc/{process}/task"))
+        .into_iter()
+        .flatten();
+    threads
+        .filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("stat")).ok())
+        .any(|stat| {
+            stat.rsplit_once(") ")
+                .is_some_and(|(_, state)| state.starts_with(['R', 'S']))
+        })
 }
 
 /// User and system time of a process so far.
