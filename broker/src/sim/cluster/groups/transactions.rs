@@ -39,7 +39,22 @@ impl GroupRun<'_> {
             self.inject(scenario)?;
         }
         self.cluster.heal();
+        self.await_first_commit()?;
         self.finish_transactions()
+    }
+
+    /// Faults in quick succession may abort every transaction. The healed cluster must then commit one.
+    fn await_first_commit(&mut self) -> Result<(), Violation> {
+        let deadline = self.cluster.now + CONVERGENCE_NS;
+        while self.cluster.summary.acknowledged == 0 {
+            if self.cluster.now > deadline {
+                return Err(Violation(
+                    "in the healed cluster, no transaction commits".to_owned(),
+                ));
+            }
+            self.step()?;
+        }
+        Ok(())
     }
 
     fn begin_transactions(&mut self, scenario: Transactions) -> Result<(), Violation> {
