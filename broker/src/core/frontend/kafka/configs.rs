@@ -40,7 +40,7 @@ const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
 /// What describing a resource takes. No state limits the number of these: any name is a group, and an id has many spellings.
-const GROUP_BYTES: usize = 512;
+const GROUP_BYTES: usize = 2 << 10;
 const BROKER_BYTES: usize = 64 << 10;
 const TOO_MANY: &str = "the response would exceed queued.max.request.bytes; describe fewer resources at once";
 
