@@ -151,6 +151,8 @@ pub enum Mutant {
     CheckpointOvertakesWriteBack,
     /// A failed sync after a write-back fences only its partition.
     WriteBackSyncFailsAlone,
+    /// A log counts as clean up to the `purged` of a repair that never replaced its segment.
+    FailedSpliceCountsAsClean,
 }
 
 #[cfg(any(test, feature = "canary"))]

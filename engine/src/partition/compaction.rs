@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 use std::ops::Range;
 
+use crate::canary::Mutant;
 use crate::clock::{Correction, WallTime};
 use crate::formats::codec::{Put, Reader};
 use crate::journal::Record;
@@ -51,9 +52,10 @@ impl Default for CompactionPolicy {
 pub struct Horizon {
     /// Records below may have been removed, in favour of committed records that also lie below.
     pub removed: Offset,
-    /// Tombstones below may have been removed. No record that they delete is left.
+    /// Tombstones below may have been removed. No record is left that a removed one deletes.
     pub purged: Offset,
-    /// No record is left that a tombstone below this offset deletes. At least `purged`.
+    /// No record is left that a tombstone below this offset deletes. It can be below `purged` after an unfinished repair or a
+    /// restart.
     pub clean: Offset,
 }
 
@@ -90,7 +92,7 @@ pub(crate) struct Progress {
 
 impl Progress {
     pub(crate) fn horizon(&self) -> Horizon {
-        Horizon::new(self.removed, self.purged, self.deduplicated.max(self.purged))
+        Horizon::new(self.removed, self.purged, self.deduplicated)
     }
 
     pub(crate) fn deduplicated(&self) -> Offset {
@@ -272,6 +274,9 @@ pub(crate) struct CopiedPrefix {
 pub(crate) struct Compaction {
     pub(crate) policy: Option<CompactionPolicy>,
     pub(crate) progress: Progress,
+    /// How far the log is clean because it was copied from clean logs in this run. The stored `purged` does not prove
+    /// that: a repair raises it before its swap, which may fail.
+    pub(crate) copied_clean: Offset,
     /// A follower that is still copying needs the tombstones from here on.
     pub(crate) purge_limit: Option<Offset>,
     /// Another replica's repair waits until this one is cleaned up to here.
@@ -291,6 +296,17 @@ pub(crate) struct Compaction {
 }
 
 impl Compaction {
+    #[inline]
+    pub(crate) fn horizon(&self) -> Horizon {
+        let mut horizon = self.progress.horizon();
+        let copied = match Mutant::FailedSpliceCountsAsClean.is_on() {
+            true => horizon.purged,
+            false => self.copied_clean.min(horizon.purged),
+        };
+        horizon.clean = horizon.clean.max(copied);
+        horizon
+    }
+
     pub(crate) fn is_swapping(&self, offset: Offset) -> bool {
         self.swapping
             .as_ref()
@@ -301,6 +317,7 @@ impl Compaction {
     pub(crate) fn truncate(&mut self, end: Offset) {
         self.revision += 1;
         self.progress.dirty_from(end);
+        self.copied_clean = self.copied_clean.min(end);
         (self.prefix, self.recopy_to, self.requested) = Default::default();
     }
 }

@@ -65,7 +65,7 @@ impl Store {
     #[must_use]
     pub fn horizon_at(&self, log: LogHandle) -> Horizon {
         self.served(log)
-            .map(|log| log.compaction.progress.horizon())
+            .map(|log| log.compaction.horizon())
             .unwrap_or_default()
     }
 
@@ -134,6 +134,9 @@ impl Store {
         self.check_command_room()?;
         let inherit = |log: &mut Log| {
             let offsets = log.log_start..log.log_end();
+            if offsets.is_empty() {
+                log.compaction.copied_clean = source.clean;
+            }
             log.compaction.progress.inherit(&offsets, epoch, source)
         };
         if self.log_mut(no).is_some_and(inherit) {

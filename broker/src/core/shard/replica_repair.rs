@@ -546,6 +546,11 @@ impl Shard {
         if let Some(end) = request.durable_end {
             self.store.request_cleaning(partition, end);
         }
+        let own = self.store.horizon(partition);
+        if own.clean.max(request.offset) < own.purged {
+            // The requester refuses these batches until a pass has proved the log clean.
+            self.store.request_cleaning(partition, own.purged);
+        }
         let limit = match (self.repair_limit(partition), self.store.view(partition)) {
             (None, _) | (_, None) => Err(WireError::NotLeaderOrFollower),
             _ if request.last_fetched_epoch.is_some() && !self.scrub_for_resync(now, partition) => {
@@ -559,7 +564,7 @@ impl Shard {
                 let token = self.store_calls.insert(StoreCall::RepairRead {
                     call,
                     index,
-                    horizon: self.store.horizon(partition),
+                    horizon: own,
                 });
                 let read = ReadRequest {
                     token,

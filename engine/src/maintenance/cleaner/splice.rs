@@ -63,13 +63,15 @@ impl Mixture {
         if from <= log_start {
             (prefix.end, prefix.clean) = (from, source.clean);
         }
-        let has_no_victims = lacks_to <= own.clean || (from <= prefix.end && lacks_to <= prefix.clean);
+        // This also completes an earlier splice that raised `purged` and then failed.
+        let clean_to = lacks_to.max(own.purged.min(to));
+        let has_no_victims = clean_to <= own.clean || (from <= prefix.end && clean_to <= prefix.clean);
         if !Mutant::SpliceIgnoresHorizon.is_on() {
             if own.purged.max(lacks_to) > source.clean.max(from) {
                 return Err(Hazard::BringsVictims);
             }
             if !has_no_victims {
-                return Err(Hazard::LacksTombstones(lacks_to));
+                return Err(Hazard::LacksTombstones(clean_to));
             }
         }
         if from <= prefix.end {
@@ -80,7 +82,7 @@ impl Mixture {
             horizon: Horizon::new(
                 own.removed.max(source.removed),
                 own.purged.max(lacks_to),
-                own.clean.max(lacks_to).min(source.clean.max(from)),
+                own.clean.max(clean_to).min(source.clean.max(from)),
             ),
             first_copy: self.first_copy.or(Some(from)),
         })
@@ -142,7 +144,7 @@ impl Splice {
             revision: log.compaction.revision,
             input: Input::new(no, Job::Splice, offsets.start.max(log.log_start), offsets.end),
             mixture: Mixture {
-                horizon: log.compaction.progress.horizon(),
+                horizon: log.compaction.horizon(),
                 prefix: log.compaction.prefix,
                 first_copy: None,
             },
@@ -250,6 +252,7 @@ impl Splice {
         let (no, offsets) = (self.log, self.swap.offsets().clone());
         if let Some(state) = cx.compaction(no) {
             state.prefix = self.mixture.prefix;
+            state.copied_clean = self.mixture.horizon.clean;
             if state.recopy_to <= state.prefix.end {
                 state.recopy_to = Offset(0);
             }
@@ -295,7 +298,10 @@ impl Splice {
         let Mixture {
             horizon, first_copy, ..
         } = self.mixture;
-        let progress = &mut cx.compaction(self.log).ok_or(Failure::Stale)?.progress;
+        let state = cx.compaction(self.log).ok_or(Failure::Stale)?;
+        // Until the switch, only what holds for both the old and the new segment is known.
+        state.copied_clean = state.horizon().clean.min(horizon.clean);
+        let progress = &mut state.progress;
         progress.dirty_from(first_copy.unwrap_or(Offset(u64::MAX)));
         if progress.raise(horizon.removed.max(self.swap.offsets().end), horizon.purged) {
             cx.push(self.log, Task::RecordHorizon);

@@ -305,6 +305,16 @@ impl FollowerSessions {
         };
         let max_bytes = room.min(allowed).min(fetch.part.max_bytes).max(1);
         let horizon = cx.store.horizon_at(log);
+        if horizon.clean.max(fetch.part.next) < horizon.purged
+            && cx
+                .store
+                .repairable_range(fetch.part.partition, 0, limit)
+                .is_some()
+        {
+            // The repair may remove tombstones of these records without another change of `purged`.
+            fetch.part.error = Some(WireError::Overloaded);
+            return fetch.enter(FetchState::Ready, session, queues);
+        }
         let cached = cx.store.read_cached(log, fetch.part.next..limit, max_bytes);
         // A backlog takes its whole allowance. Otherwise the next partition would spend its turn on the remainder.
         let has_backlog = cached

@@ -1,6 +1,7 @@
 //! Copies and repairs between logs that are cleaned differently.
 
 use super::*;
+use crate::io::sim::{Fault, FaultKind, OpKind, When};
 use crate::store::compaction::MustResync;
 
 impl Rig {
@@ -216,6 +217,35 @@ fn repair_does_not_bring_a_deleted_key_back() {
         (true, true),
         "the canary is caught"
     );
+}
+
+#[test]
+fn a_failed_repair_does_not_let_the_next_one_bring_a_deleted_key_back() {
+    let has_returned = |restarts: bool| {
+        let (mut lender, mut rig) = (new_rig(1), new_rig(2));
+        lender.put("deleted", Some(b"1"));
+        lender.put("damaged", Some(&[7; 400]));
+        lender.put("deleted", None);
+        lender.churn(P, 20, 400);
+        lender.commit_all(P);
+        rig.copy_from(&mut lender, usize::MAX).unwrap();
+        purge(&mut lender);
+        let mut rig = rig.damaged_by(0, |disk, path| assert!(disk.flip_bit(path, 300, 1)));
+        let full = Fault::new(FaultKind::Error(DiskError::NoSpace), When::From(0));
+        rig.disk.add_fault(full.kind(OpKind::Write).path(".cleaning"));
+        assert!(!rig.repair_from(&mut lender));
+        assert!(rig.store.horizon(P).purged > Offset(2));
+        (0..120).for_each(|_| rig.pass(50));
+        rig.disk.clear_faults();
+        if restarts {
+            rig = rig.damaged_by(0, |_, _| {});
+        }
+        assert!(rig.repair_from(&mut lender));
+        rig.keys().contains(&"deleted".to_owned())
+    };
+    assert!(!has_returned(false) && !has_returned(true));
+    Mutant::set(Some(Mutant::FailedSpliceCountsAsClean));
+    assert!(has_returned(true), "the canary is caught");
 }
 
 #[test]
