@@ -30,21 +30,6 @@ pub(super) fn of(config: &Config) -> Vec<String> {
 
 /// Group settings that no member could meet.
 fn among_groups(config: &Config) -> Vec<String> {
-    let (groups, mut found) = (config.settings().groups, crossed_bounds(config));
-    let (heartbeat, session) = (
-        groups.consumer.heartbeat_interval_ms,
-        groups.consumer.session_timeout_ms,
-    );
-    if heartbeat >= session && config.given.contains_key("group.consumer.heartbeat.interval.ms") {
-        found.push(format!(
-            "group.consumer.heartbeat.interval.ms ({heartbeat}) must be below group.consumer.session.timeout.ms ({session})"
-        ));
-    }
-    found
-}
-
-/// Minimums of groups above their maximum. They also refuse the first start of a broker.
-pub(crate) fn crossed_bounds(config: &Config) -> Vec<String> {
     let (groups, mut found) = (config.settings().groups, Vec::new());
     for (prefix, name, Bounds { min, max }) in [
         ("group", "session.timeout.ms", groups.session_timeout_ms),
@@ -64,6 +49,15 @@ pub(crate) fn crossed_bounds(config: &Config) -> Vec<String> {
                 "{prefix}.min.{name} ({min}) is above {prefix}.max.{name} ({max}), so every value is refused; change one of them"
             ));
         }
+    }
+    let (heartbeat, session) = (
+        groups.consumer.heartbeat_interval_ms,
+        groups.consumer.session_timeout_ms,
+    );
+    if heartbeat >= session && config.given.contains_key("group.consumer.heartbeat.interval.ms") {
+        found.push(format!(
+            "group.consumer.heartbeat.interval.ms ({heartbeat}) must be below group.consumer.session.timeout.ms ({session})"
+        ));
     }
     found
 }

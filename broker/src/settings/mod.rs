@@ -10,7 +10,7 @@ pub(crate) mod agreement;
 mod broker;
 pub(crate) mod compaction;
 mod config;
-pub(crate) mod conflicts;
+mod conflicts;
 pub(crate) mod describe;
 mod draft;
 mod environment;

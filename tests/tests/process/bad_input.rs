@@ -494,15 +494,3 @@ fn a_client_that_never_reads() {
     let grown = w.fixture.resident().saturating_sub(before);
     assert!(grown < 160 << 20, "memory grew by {grown} bytes");
 }
-
-#[test]
-fn a_group_minimum_above_its_maximum_refuses_only_the_first_start() {
-    let dir = ringfence_tests::process::scratch();
-    let valid = super::setup(&dir).small();
-    let crossed = valid.clone().config("group.max.session.timeout.ms", "5999");
-    let cause = "is above group.max.session.timeout.ms (5999)";
-    let (status, output) = crossed.refused();
-    assert!(status.code() == Some(1) && output.contains(cause), "{output}");
-    valid.start().stop();
-    assert!(crossed.start().stop().success());
-}

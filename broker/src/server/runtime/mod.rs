@@ -63,7 +63,7 @@ use crate::protocol::native::{ClusterId, DiskId, NodeId};
 use crate::server::control::settings::{Host, SettingsService};
 use crate::server::store::embedded::Embedded;
 use crate::settings::live::{LiveSettings, StoredSettings};
-use crate::settings::{Config, Cores, MetadataChoice, conflicts, is_loopback};
+use crate::settings::{Config, Cores, MetadataChoice, is_loopback};
 
 /// Nice value of the control thread: it gets nine times a shard's CPU share when they compete for a core.
 const CONTROL_NICE: i32 = -10;
@@ -189,7 +189,6 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
     restart.let_cluster_fail_over(config);
     let gateway = open_gateway(config)?;
     let data = DataDir::open(&config.data_dir)?;
-    check_first_start(&data, config)?;
     let descriptors = raise_descriptor_limit().map_err(|source| ServeError::Io {
         what: "raising the limit of open files",
         source,
@@ -348,17 +347,6 @@ fn supervise(
         }
     }
     Ok(None)
-}
-
-/// A broker with data only warns of these settings, so that an upgrade does not keep it from starting.
-fn check_first_start(data: &DataDir, config: &Config) -> Result<(), ServeError> {
-    match conflicts::crossed_bounds(config).pop() {
-        Some(conflict) if !data.has_identity() => Err(ServeError::Io {
-            what: "invalid settings",
-            source: io::Error::new(io::ErrorKind::InvalidInput, conflict),
-        }),
-        _ => Ok(()),
-    }
 }
 
 fn open_gateway(config: &Config) -> Result<Arc<Gateway>, ServeError> {
