@@ -373,13 +373,14 @@ fn alter_users(state: Given<'_>, request: &AlterUsersRequest, writes: &mut Edits
     let users = by_user(changes).into_iter().map(|(name, change)| {
         let (error, message) = status(&state.and_then(|state| {
             // As in Kafka, a fault of the first item takes precedence over the repetition.
-            let write = alter_user(state, name, first[name])?;
+            let write = Edit::of_credential(alter_user(state, name, first[name])?);
             let (mechanism, new) = change?;
             push(state, writes, write, !state.users().contains_key(name))?;
             let set = Hash::from_code(mechanism).filter(|_| new.is_some());
-            writes
-                .list
-                .extend(set.and_then(|hash| state.supersede(name, hash)).map(Edit::from));
+            writes.list.extend(
+                set.and_then(|hash| state.supersede(name, hash))
+                    .map(Edit::of_superseded),
+            );
             Ok(())
         }));
         AlteredUser {

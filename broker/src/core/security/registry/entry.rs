@@ -18,7 +18,8 @@ const TIME_BITS: u32 = 48;
 /// The name of the only field of a record that changes as a whole.
 const WHOLE: &str = "";
 const VERIFIER: &str = "verifier";
-const CREDENTIAL_FIELDS: [&str; 2] = [VERIFIER, "superseded"];
+const SUPERSEDED: &str = "superseded";
+const CREDENTIAL_FIELDS: [&str; 2] = [VERIFIER, SUPERSEDED];
 
 /// Orders changes, also across the histories that a restore forks. It is a hybrid logical clock below a count of
 /// recoveries, so a change after a recovery outranks the lost ones whatever the clocks say.
@@ -54,9 +55,22 @@ impl Edit {
         if Mutant::LateUserOutlivesRevocation.is_on() {
             return removal.into();
         }
+        Edit::of_credential(removal)
+    }
+
+    /// Sets or removes a whole credential.
+    pub(crate) fn of_credential(write: Write) -> Edit {
         Edit {
             named: CREDENTIAL_FIELDS.map(str::to_owned).into(),
-            ..removal.into()
+            ..write.into()
+        }
+    }
+
+    /// Marks a credential as the older of its user's two, and leaves its verifier to a late copy.
+    pub(crate) fn of_superseded(write: Write) -> Edit {
+        Edit {
+            named: vec![SUPERSEDED.to_owned()],
+            ..write.into()
         }
     }
 

@@ -3,10 +3,16 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::core::budget::Budgets;
 use crate::core::metadata::MetadataStore;
 use crate::core::metadata::memory::Memory;
+use crate::core::security::SecurityState;
+use crate::core::security::admin::AdminRequest;
 use crate::core::security::broker_settings::write_settings;
+use crate::core::security::scram::Hash;
 use crate::core::security::state::ListenersRecord;
+use crate::protocol::kafka::security::{AlterUsersRequest, CredentialUpsertion};
+use crate::protocol::kafka::wire::Blob;
 use crate::settings::live::Scope;
 
 fn listing(store: &Memory) -> Listing {
@@ -93,6 +99,38 @@ proptest! {
         let mut store = Memory::default();
         order.iter().for_each(|fork| merge(&mut store, &forks[*fork]));
         prop_assert_eq!(stored(&store), expected);
+    }
+}
+
+fn set_password(store: &mut Memory, hash: Hash, password: u8, now: u64) {
+    let mut mirror = Mirror::load(&Memory::default(), &ListenersRecord::default()).unwrap();
+    mirror.on_listing(&listing(store).registry);
+    let (mut request, mut edits) = (AlterUsersRequest::default(), Vec::new());
+    request.upsertions.push(CredentialUpsertion {
+        name: "alice".to_owned(),
+        mechanism: hash as i8,
+        iterations: 4096,
+        salt: Blob(vec![1]),
+        salted_password: Blob(vec![password; hash.output_len()]),
+    });
+    let state: &SecurityState = mirror.state().expect("valid records");
+    AdminRequest::AlterUsers(request).execute(Ok(state), &Budgets::default().security, &mut edits);
+    assert!(!edits.is_empty());
+    edits.into_iter().for_each(|it| edit(store, it, now));
+}
+
+#[test]
+fn a_password_that_is_set_to_its_restored_value_outranks_a_late_copy() {
+    for (lost_hash, lost_password) in [(Hash::Sha256, 2), (Hash::Sha512, 1)] {
+        let mut store = Memory::default();
+        set_password(&mut store, Hash::Sha512, 1, 100);
+        set_password(&mut store, Hash::Sha256, 1, 200);
+        let mut copy = store.clone();
+        set_password(&mut copy, lost_hash, lost_password, 300);
+        set_password(&mut store, Hash::Sha256, 1, 400);
+        let acknowledged = values(&store);
+        merge(&mut store, &copy);
+        assert_eq!(values(&store), acknowledged);
     }
 }
 
