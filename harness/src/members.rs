@@ -16,6 +16,7 @@ use ringfence_broker::metadata::records::{
     BROKERS, CHUNK, CONTROLLER_EPOCH, ControllerEpochRecord, PartitionChunk, PartitionRecord, TopicRecord,
     fetch, partitions_key, topic_key,
 };
+use ringfence_broker::native::TIMESTAMP_LATEST;
 use ringfence_engine::types::{PartitionId, TopicId};
 use tempfile::TempDir;
 
@@ -287,9 +288,12 @@ impl Members {
         let mut bytes = None;
         wait_until("a whole read from one leader", || {
             let setup = &self.brokers[self.wait_other_leader(partition, 0) as usize - 1].setup;
-            bytes = Native::connect_as(setup.native, None, setup.identity())
-                .expect("the leader takes connections")
-                .read_from_leader(partition, 0);
+            let mut native = Native::connect_as(setup.native, None, setup.identity())
+                .expect("the leader takes connections");
+            // Until its followers have fetched, a new leader serves only up to the high watermark that it had stored.
+            if native.offset_at(partition, TIMESTAMP_LATEST).error.is_none() {
+                bytes = native.read_from_leader(partition, 0);
+            }
             bytes.is_some()
         });
         bytes.expect("it was read")

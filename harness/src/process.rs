@@ -345,7 +345,7 @@ impl Broker {
         let _ = self.child.wait();
     }
 
-    /// Sends a signal by name, without waiting for its effect.
+    /// Sends a signal by name. Only `STOP` waits for its effect.
     pub fn signal(&self, name: &str) {
         signal(self.pid(), name);
     }
