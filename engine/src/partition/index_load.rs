@@ -200,7 +200,7 @@ impl IndexLoader<'_> {
         }
     }
 
-    /// Handles the result of opening the segment's file, whoever asked for that.
+    /// Handles the result of opening the segment's file, also if a read or an append opened it.
     pub(crate) fn on_segment_file(&mut self, is_open: bool) -> Next {
         match self.load.step {
             Step::Segment if is_open => self.scan(),

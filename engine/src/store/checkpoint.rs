@@ -14,7 +14,7 @@
 use crate::canary::{Canary, Mutant};
 use crate::config::StoreConfig;
 use crate::error::FenceReason;
-use crate::io::buf::AppendBuf;
+use crate::io::buf::{AppendBuf, BufSlice};
 use crate::io::scheduler::{IoClass, IoScheduler};
 use crate::io::{DiskError, DiskOp, Done, FileId};
 use crate::journal::commit::Commit;
@@ -408,14 +408,7 @@ impl Checkpointer {
         }
     }
 
-    fn write_header(
-        &mut self,
-        file: FileId,
-        cfg: &StoreConfig,
-        ops: &mut Ops,
-        io: &mut IoScheduler,
-        out: &mut Outbox,
-    ) {
+    fn write_header(&mut self, cfg: &StoreConfig, ops: &mut Ops, io: &mut IoScheduler, out: &mut Outbox) {
         let header = SnapshotHeader {
             node: cfg.node,
             generation: cfg.generation,
@@ -429,30 +422,27 @@ impl Checkpointer {
         };
         // Marks an empty body as submitted too.
         self.submitted = self.submitted.max(1);
-        self.outstanding += 1;
+        self.write_at(0, header.encode(), ops, io, out);
+    }
 
+    fn write_at(&mut self, pos: u64, buf: BufSlice, ops: &mut Ops, io: &mut IoScheduler, out: &mut Outbox) {
+        self.outstanding += 1;
+        let write = DiskOp::Write {
+            file: self.files[self.target()],
+            pos,
+            bufs: vec![buf],
+            sync: false,
+        };
         io.submit(
             IoClass::WriteBack,
             ops.id(Pending::Checkpoint),
-            DiskOp::Write {
-                file,
-                pos: 0,
-                bufs: vec![header.encode()],
-                sync: false,
-            },
+            write,
             &mut out.ops,
         );
     }
 
     /// Submits the next pieces of the body, and the header with the last ones.
-    fn write_pieces(
-        &mut self,
-        file: FileId,
-        cfg: &StoreConfig,
-        ops: &mut Ops,
-        io: &mut IoScheduler,
-        out: &mut Outbox,
-    ) {
+    fn write_pieces(&mut self, cfg: &StoreConfig, ops: &mut Ops, io: &mut IoScheduler, out: &mut Outbox) {
         const DEPTH: usize = 4;
         for _ in 0..DEPTH {
             let from = self.submitted;
@@ -464,23 +454,10 @@ impl Checkpointer {
             buf.append(piece);
             buf.append_zeros(piece.len().next_multiple_of(BLOCK) - piece.len());
             self.submitted += piece.len();
-            self.outstanding += 1;
-
-            let pos = (BLOCK + from) as u64;
-            io.submit(
-                IoClass::WriteBack,
-                ops.id(Pending::Checkpoint),
-                DiskOp::Write {
-                    file,
-                    pos,
-                    bufs: vec![buf.freeze()],
-                    sync: false,
-                },
-                &mut out.ops,
-            );
+            self.write_at((BLOCK + from) as u64, buf.freeze(), ops, io, out);
         }
         if self.submitted == self.body.len() {
-            self.write_header(file, cfg, ops, io, out);
+            self.write_header(cfg, ops, io, out);
         }
     }
 
@@ -517,7 +494,7 @@ impl Checkpointer {
             return;
         }
         if self.submitted < self.body.len() || self.submitted == 0 {
-            self.write_pieces(file, cfg, ops, io, out);
+            self.write_pieces(cfg, ops, io, out);
             return;
         }
         self.outstanding += 1;

@@ -249,10 +249,7 @@ impl ClusterDefaults {
 
     /// What a broker's copy needs for [`ClusterDefaults::recover`].
     pub(super) fn prevailing_over(&self, node: u32) -> PrevailingDefaults {
-        let profile = self
-            .profiles
-            .get(&node)
-            .filter(|it| it.get(KNOWS_SOURCES).is_some());
+        let profile = self.profiles.get(&node).filter(|_| self.reads_carriers(node));
         let ranks = kept_keys().filter_map(|key| {
             let own = profile?.get(key)?;
             let rank = self.largest(key).filter(|rank| *rank != own)?;

@@ -303,6 +303,13 @@ pub fn set_isr(record: &mut PartitionRecord, isr: Vec<u32>, min_isr: u32) {
     record.eligible.retain(|node| !isr.contains(node));
 }
 
+pub(super) fn without(all: &[u32], others: &[u32]) -> Vec<u32> {
+    all.iter()
+        .copied()
+        .filter(|node| !others.contains(node))
+        .collect()
+}
+
 /// Starts a reassignment: the replicas of `target` are added, and the others are removed once those are in the ISR.
 ///
 /// An empty `target` cancels the reassignment. Replicas that were being added are dropped at once, unless they are in
@@ -323,12 +330,6 @@ pub fn begin_reassignment(record: &mut PartitionRecord, target: &[u32]) {
         origin.clone_from(&before);
     }
     let target = if target.is_empty() { &origin[..] } else { target };
-    let without = |all: &[u32], others: &[u32]| -> Vec<u32> {
-        all.iter()
-            .copied()
-            .filter(|node| !others.contains(node))
-            .collect()
-    };
     let needed = |node: &u32| {
         before.contains(node)
             || record.has_no_candidate()

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use ringfence_engine::types::TopicId;
 
-use super::election::target_of;
+use super::election::{target_of, without};
 use super::jobs::{put_topic, steps_of};
 use super::move_history::MoveHistory;
 use super::restored::Recovery;
@@ -212,13 +212,6 @@ impl<'a> Merge<'a> {
         let is_missing = self.late.is_some() && self.controller.restore.awaited().contains(&node);
         is_missing && !copy.brokers().is_empty() && !copy.brokers().contains(&node)
     }
-}
-
-fn without(all: &[u32], others: &[u32]) -> Vec<u32> {
-    all.iter()
-        .copied()
-        .filter(|node| !others.contains(node))
-        .collect()
 }
 
 fn union(first: &[u32], second: &[u32]) -> Vec<u32> {

@@ -65,7 +65,7 @@ use plan::{Finish, Plan, Results};
 /// The approximate memory of one request item, which may be only a few bytes on the wire.
 const ITEM_BYTES: usize = 96;
 /// The same with its part of the response.
-const ANSWERED_ITEM_BYTES: usize = 256;
+const ITEM_WITH_RESPONSE_BYTES: usize = 256;
 /// A request may have this many items, however small the budget is.
 const MIN_ITEMS: usize = 1 << 15;
 /// The maximum number of operations of one request that the control thread has at a time.
@@ -200,7 +200,7 @@ impl KafkaApis {
         KafkaApis {
             shard: id,
             max_timeout_ms: limits.max_request_timeout_ms,
-            max_items: (limits.max_shard_bytes / ANSWERED_ITEM_BYTES * usize::from(node.shards))
+            max_items: (limits.max_shard_bytes / ITEM_WITH_RESPONSE_BYTES * usize::from(node.shards))
                 .clamp(MIN_ITEMS, kafka::wire::MAX_ITEMS),
             groups: BrokerSettings::of(&node.settings).groups,
             sessions: FetchSessions::new(id, node, limits, budgets.fetch_sessions.clone()),
