@@ -216,6 +216,8 @@ pub(super) fn over_time(title: &str, series: &[(&str, Vec<Point>)]) -> String {
     const PLOT: f64 = 85.0;
     let mut svg = Svg::default();
     for (index, (name, points)) in (0..).zip(series) {
+        // An interval without an acknowledgement has no ratio.
+        let points = Vec::from_iter(points.iter().copied().filter(|point| point.1.is_finite()));
         let bottom = 55.0 + PLOT + PANEL * f64::from(index);
         let most = |axis: fn(&Point) -> f64| points.iter().map(axis).fold(f64::EPSILON, f64::max);
         let (minutes, top) = (most(|point| point.0), most(|point| point.1));
@@ -255,4 +257,14 @@ pub(super) fn escape(text: &str) -> String {
     text.replace('&', "&amp;")
         .replace('<', "&lt;")
         .replace('>', "&gt;")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_sample_without_a_value_is_not_plotted() {
+        let plot = |points: &[super::Point]| super::over_time("soak", &[("ratio", points.to_vec())]);
+        let stalled = [(1.0, 2.0), (2.0, f64::INFINITY), (3.0, f64::NAN), (4.0, 3.0)];
+        assert_eq!(plot(&stalled), plot(&[(1.0, 2.0), (4.0, 3.0)]));
+    }
 }
