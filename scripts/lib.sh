@@ -123,7 +123,7 @@ need_semver_checks() {
     PATH=$PATH:$PWD/target/tools/bin
     command -v cargo-semver-checks >/dev/null ||
         cargo install --quiet --debug --locked --root target/tools --target-dir target/tools/build cargo-semver-checks@0.46.0 \
-            --config=profile.dev.{debug,debug-assertions,overflow-checks}=false \
+            --config=profile.dev.{debug,debug-assertions,overflow-checks}=false --config 'profile.dev.panic="abort"' \
             --config 'profile.dev.package."*".opt-level=0' --config profile.dev.package.trustfall_core.opt-level=1
 }
 

@@ -101,8 +101,12 @@ impl Log {
 
     /// The length of the common prefix.
     fn common(&self, other: &Log) -> u8 {
-        let pairs = self.epochs.iter().zip(&other.epochs);
-        pairs.take_while(|(a, b)| **a != 0 && a == b).count() as u8
+        // The hottest function of the search, and the development build does not inline iterators.
+        let mut end = 0;
+        while end < MAX_RECORDS && self.epochs[end] != 0 && self.epochs[end] == other.epochs[end] {
+            end += 1;
+        }
+        end as u8
     }
 
     fn last_epoch(&self) -> u8 {
