@@ -433,8 +433,9 @@ impl Replay<'_> {
             }
             self.state.apply(lsn, record, found, wall_ms);
             if matches!(record, Record::Mark) && frame.whole && !Mutant::ReplayForgetsWatermarks.is_on() {
-                for (id, offset) in watermarks::decode(frame.bytes) {
+                for (id, offset, is_stopped) in watermarks::decode(frame.bytes) {
                     self.state.raise_high_watermark(lsn, id, offset);
+                    self.state.set_stopped(lsn, id, is_stopped);
                 }
             }
         }
@@ -897,6 +898,14 @@ impl State {
             && !self.suspect.contains(&id)
         {
             log.raise_high_watermark(offset);
+        }
+    }
+
+    fn set_stopped(&mut self, lsn: Lsn, id: PartitionId, is_stopped: bool) {
+        if let Some((log, applied)) = self.logs.get_mut(&id)
+            && lsn >= *applied
+        {
+            log.is_stopped = is_stopped;
         }
     }
 

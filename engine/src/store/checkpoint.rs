@@ -125,6 +125,8 @@ pub struct Checkpointer {
     closing: Vec<(LogNo, Offset)>,
     /// Checkpoints completed in this run; file removal waits on this count.
     completed: u64,
+    /// The value of `completed` that a clean shutdown waits for.
+    required: u64,
 }
 
 impl Checkpointer {
@@ -169,6 +171,7 @@ impl Checkpointer {
             sealed: Vec::new(),
             closing: Vec::new(),
             completed: 0,
+            required: 0,
         }
     }
 
@@ -272,9 +275,21 @@ impl Checkpointer {
         self.completed + u64::from(self.phase != Phase::Idle)
     }
 
+    /// Requests a checkpoint that a clean shutdown waits for.
+    pub(crate) fn require(&mut self) {
+        self.wanted = true;
+        self.required = self.begun() + 1;
+    }
+
+    pub(crate) fn is_required(&self) -> bool {
+        self.completed < self.required
+    }
+
     fn begin(&mut self, commit: &Commit) {
         let lsn = commit.next_lsn();
         self.wanted = false;
+        // If the previous checkpoint was abandoned, this one takes its number.
+        self.required = self.required.min(self.completed + 1);
         self.began_at = commit.volume();
         self.due_at = None;
         self.carried = commit.carried();

@@ -451,12 +451,15 @@ impl Store {
         }
     }
 
-    /// Notes whether this replica has committed records that its leader lacks. A change requests a checkpoint, which
-    /// stores it together with the high watermark.
+    /// Notes whether this replica has committed records that its leader lacks. A change is journaled at once, with
+    /// the high watermark. Earlier releases read that only from a checkpoint, so one follows, even during a shutdown.
     pub fn set_stopped(&mut self, partition: PartitionId, is_stopped: bool) {
-        let log = self.find_no(partition).and_then(|no| self.log_mut(no));
-        if log.is_some_and(|log| std::mem::replace(&mut log.is_stopped, is_stopped) != is_stopped) {
-            self.request_checkpoint();
+        if let Some(no) = self.find_no(partition)
+            && let Some(log) = log_in(&mut self.logs, no)
+            && std::mem::replace(&mut log.is_stopped, is_stopped) != is_stopped
+        {
+            self.watermarks.on_stop_changed(no, log);
+            self.checkpoint.require();
         }
     }
 

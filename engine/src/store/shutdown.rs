@@ -15,6 +15,8 @@ use crate::types::{LogNo, Now};
 const MAX_CONCURRENT_SEALS: usize = 256;
 /// After this time, the remaining segments stay unsealed, so that they do not delay the broker's shutdown.
 const SEAL_TIMEOUT_NS: u64 = 10_000_000_000;
+/// The longest wait for a required checkpoint. The journal has the same state.
+const CHECKPOINT_TIMEOUT_NS: u64 = 5_000_000_000;
 
 /// The phase of a clean shutdown.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -24,6 +26,8 @@ pub(crate) enum ShutdownPhase {
     No,
     /// New appends are rejected; accepted ones become durable.
     Draining,
+    /// A required checkpoint may complete until this monotonic time.
+    Checkpointing { until: u64 },
     /// Active segments are being sealed.
     Finishing(Finishing),
     /// The shutdown issues no more work.
@@ -47,10 +51,11 @@ impl ShutdownPhase {
         matches!(self, ShutdownPhase::Finishing(_) | ShutdownPhase::Finished)
     }
 
-    /// The deadline for sealing.
+    /// The deadline of this phase.
     pub(crate) fn next_wake(&self) -> Option<u64> {
         match self {
             ShutdownPhase::Finishing(finishing) => Some(finishing.until),
+            ShutdownPhase::Checkpointing { until } => Some(*until),
             _ => None,
         }
     }
@@ -71,6 +76,13 @@ impl Store {
     pub(crate) fn pump_stop(&mut self, now: Now, out: &mut Outbox) {
         let captures = self.checkpoint.is_capturing() && self.fenced.is_none();
         if self.stop == ShutdownPhase::Draining && self.is_drained() && !captures {
+            let until = now.mono.saturating_add(CHECKPOINT_TIMEOUT_NS);
+            self.stop = ShutdownPhase::Checkpointing { until };
+        }
+        if let ShutdownPhase::Checkpointing { until } = self.stop
+            && !captures
+            && (!self.checkpoint.is_required() || self.fenced.is_some() || now.mono >= until)
+        {
             self.stop = ShutdownPhase::Finishing(Finishing {
                 next: 0,
                 open: VecDeque::new(),

@@ -31,6 +31,12 @@ impl WatermarkWriter {
         }
     }
 
+    /// The start or end of a safety stop waits for no other frame.
+    pub(super) fn on_stop_changed(&mut self, no: LogNo, log: &mut Log) {
+        self.on_rise(no, log);
+        self.deadline = Some(0);
+    }
+
     #[inline]
     pub(super) fn next_wake(&self) -> Option<u64> {
         (!self.risen.is_empty()).then_some(self.deadline.unwrap_or(0))
@@ -70,7 +76,7 @@ impl WatermarkWriter {
             let overtakes = !log.held.is_empty() && log.high_watermark > log.durable_end;
             log.has_new_watermark = overtakes || table.len() + ENTRY_BYTES > max_bytes;
             if !log.has_new_watermark && !log.is_dropping() {
-                encode(log.id, log.high_watermark, table);
+                encode(log.id, log.high_watermark, log.is_stopped, table);
             }
             log.has_new_watermark
         });

@@ -99,9 +99,6 @@ pub(super) fn open_stopped_replica(release: Release) {
     wait_until("the stop", || {
         members.node(3).output().contains("replication stopped")
     });
-    wait_until("the snapshot of the stop", || {
-        members.node(3).metric("ringfence_checkpoints_total") > 0.0
-    });
 
     for node in [3, 2, 1] {
         assert!(members.node(node).stop().success());

@@ -91,3 +91,34 @@ fn high_watermarks_that_exceed_one_table_are_all_journaled() {
         .filter(|(_, view)| view.high_watermark == Offset(1));
     assert_eq!(committed.count(), ids.len());
 }
+
+#[test]
+fn the_start_and_end_of_a_safety_stop_survive_a_crash_without_a_checkpoint() {
+    let mut rig = Rig::with_five_records();
+    for is_stopped in [true, false] {
+        rig.settle();
+        rig.commit_up_to(P, 4);
+        let (lsn, checkpoints) = (rig.store.commit.next_lsn(), rig.store.stats().checkpoints);
+        rig.store.set_stopped(P, is_stopped);
+        while rig.store.commit.durable_lsn() <= lsn {
+            rig.turn();
+        }
+        assert_eq!(rig.store.stats().checkpoints, checkpoints);
+        rig = rig.restart(Crash::Power);
+        assert_eq!(rig.store.has_stopped(P), is_stopped);
+        assert_eq!(rig.view(P).high_watermark, Offset(4));
+    }
+}
+
+#[test]
+fn a_clean_shutdown_completes_the_checkpoint_of_a_safety_stop() {
+    let mut rig = Rig::with_five_records();
+    let begun = rig.store.checkpoint.begun();
+    rig.store.set_stopped(P, true);
+    rig.store.begin_stop();
+    while !rig.store.is_stopped() {
+        rig.turn();
+    }
+    assert_eq!(rig.store.checkpoint.completed(), begun + 1);
+    assert!(rig.restart(Crash::Power).store.has_stopped(P));
+}
