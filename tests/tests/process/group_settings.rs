@@ -114,6 +114,18 @@ fn a_setting_applies_to_its_group_and_survives_a_restart() {
 }
 
 #[test]
+fn every_shard_has_a_setting_when_it_is_acknowledged() {
+    let f = Fixture::with(|setup| setup.small().cores("2"));
+    for round in 0..60 {
+        // The coordinators of these groups are on both shards.
+        let (group, interval) = (format!("g{}", round % 4), 6_000 + round);
+        let change = resource(GROUP, &group, HEARTBEAT, Some(&interval.to_string()));
+        assert_eq!(alter(&f.broker, vec![change]), [0]);
+        assert_eq!(join(&f.broker, &group), interval);
+    }
+}
+
+#[test]
 fn a_setting_reaches_every_broker() {
     let Some(cluster) = Members::start("a_setting_reaches_every_broker", 2, |setup| setup) else {
         return;

@@ -434,6 +434,7 @@ impl Control {
                 | Post::Listen(_)
                 | Post::StopListening
                 | Post::Scenarios(..)
+                | Post::Barrier(_)
                 | Post::Fault { .. } => {}
             }
         }
@@ -526,6 +527,14 @@ impl Control {
                         Some(store) => self.enter(store)?,
                         None => self.open_own_topics()?,
                     }
+                }
+            }
+            // A shard that has ended would never drop its receipt.
+            Task::Barrier(_) if self.phase == Phase::Stopping => {}
+            Task::Barrier(receipt) => {
+                for shard in 0..usize::from(self.node.shards) {
+                    self.outgoing
+                        .send(&mut self.endpoint, shard, Post::Barrier(receipt.clone()));
                 }
             }
             Task::Respond(shard, response) => self.send_message(shard, response),

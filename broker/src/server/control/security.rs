@@ -29,6 +29,7 @@ use crate::core::security::scram::{Hash, Verifier};
 use crate::core::security::state::write_user;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{Refusal, Response};
+use crate::server::runtime::mailbox::{Post, Receipt};
 use crate::server::store::embedded::Embedded;
 use crate::server::store::etcd::Etcd;
 use crate::settings::BrokerSettings;
@@ -56,10 +57,12 @@ pub(super) type WaitingCall = (ShardId, SecurityCall, Instant);
 pub(crate) enum Task {
     /// The mirror has been merged with the store.
     Publish,
+    /// Every shard drops a clone once it has applied what was published before.
+    Barrier(Receipt),
     Respond(ShardId, Message),
     WithStore(Box<dyn FnOnce(&mut Embedded) + Send>),
     Connect(ringfence_engine::io::Socket),
-    Post(ShardId, crate::server::runtime::mailbox::Post),
+    Post(ShardId, Post),
 }
 
 pub(super) struct SecurityService {
@@ -97,6 +100,15 @@ pub(super) fn failure(call: &SecurityCall) -> Message {
         SecurityCall::Admin(call) => response(call, &*call.request.refuse(STORE_FAILED)).into(),
         SecurityCall::AlterSettings(call, _) => settings_response(*call, Err(store_failed())),
     }
+}
+
+/// Waits for all shards, because any of them may serve the client's next request.
+async fn respond_once_applied(tasks: mpsc::UnboundedSender<Task>, shard: ShardId, response: Message) {
+    let (receipt, mut receipts) = mpsc::channel(1);
+    // Sending fails only when the control loop has ended.
+    let _ = tasks.send(Task::Barrier(receipt));
+    receipts.recv().await;
+    let _ = tasks.send(Task::Respond(shard, response));
 }
 
 /// Refuses while a registered broker would ignore stored topic defaults.
@@ -208,7 +220,7 @@ impl SecurityService {
             }
         };
         self.publish();
-        let _ = self.tasks.send(Task::Respond(shard, response));
+        tokio::task::spawn_local(respond_once_applied(self.tasks.clone(), shard, response));
     }
 
     async fn alter_settings(&mut self, change: Arc<SettingsChange>, arrived: Instant) -> Result<(), Refusal> {

@@ -238,6 +238,7 @@ impl Driver {
                     self.scenarios
                         .set(now(), (armed, receipt), &mut self.shard, &mut self.reactor);
                 }
+                Post::Barrier(receipt) => drop(receipt),
                 Post::Local(socket) => self.tls.adopt_local(socket),
                 Post::Listening { .. } | Post::FaultCounts { .. } | Post::Ended(_) => {}
             }

@@ -45,6 +45,8 @@ pub(crate) enum Post {
     },
     /// To a shard's driver: the fault scenarios from now on.
     Scenarios(std::sync::Arc<crate::core::scenario::ArmedScenarios>, Receipt),
+    /// To a shard's driver: drop this after all earlier posts.
+    Barrier(Receipt),
     /// To control: the fault command was applied; carries the counts per rule.
     FaultCounts {
         token: u64,
