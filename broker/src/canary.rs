@@ -231,6 +231,10 @@ pub enum Mutant {
     LateAclOutlivesRevocation,
     /// So does the deletion of a user.
     LateUserOutlivesRevocation,
+    /// A late copy restores the replicas from before a move that has finished since.
+    LateCopyUndoesMove,
+    /// A move that is cancelled during a recovery drops its new replicas before the logs are compared.
+    CancelPrecedesComparison,
 }
 
 #[cfg(feature = "canary")]

@@ -817,6 +817,20 @@ fn an_isr_that_shrinks_to_a_dead_broker_is_caught() {
 }
 
 #[test]
+fn a_move_that_loses_records_during_a_recovery_is_caught() {
+    for (mutant, scenario) in [
+        (Mutant::LateCopyUndoesMove, Scenario::FinishedMove),
+        (Mutant::CancelPrecedesComparison, Scenario::CancelledMove),
+    ] {
+        assert_mode_catches(
+            Canary::Mutant(mutant),
+            RECORDS.with_scenario(Some(scenario)),
+            "committed",
+        );
+    }
+}
+
+#[test]
 fn restored_metadata_that_is_believed_is_caught() {
     let retention = RECORDS.with_scenario(Some(Scenario::StaleRetention));
     for mutant in [

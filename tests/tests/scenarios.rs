@@ -283,6 +283,12 @@ fn revocations_hold_against_a_late_copy() {
 }
 
 #[test]
+fn moves_during_a_recovery_lose_no_record() {
+    told(Scenario::FinishedMove, 2);
+    told(Scenario::CancelledMove, 2);
+}
+
+#[test]
 fn a_change_during_a_recovery_discards_no_other() {
     told(Scenario::LateSettings, 4);
 }

@@ -9,7 +9,7 @@ use ringfence_engine::types::{LeaderEpoch, PartitionId};
 use super::brokers::Brokers;
 use super::comparison::{Verdict, candidates};
 use super::restored::reset_to_floor;
-use crate::canary::{self, Canary};
+use crate::canary::{self, Canary, Mutant};
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::replica::failed::is_replaceable;
 use crate::settings::{Durability, TopicSettings};
@@ -332,7 +332,7 @@ pub fn begin_reassignment(record: &mut PartitionRecord, target: &[u32]) {
     let target = if target.is_empty() { &origin[..] } else { target };
     let needed = |node: &u32| {
         before.contains(node)
-            || record.has_no_candidate()
+            || (record.has_no_candidate() && !Mutant::CancelPrecedesComparison.is_on())
             || ((record.isr.contains(node) || record.eligible.contains(node))
                 && !canary::has(Canary::DropsNeededCopy))
     };

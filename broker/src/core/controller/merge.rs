@@ -14,6 +14,7 @@ use super::restored::Recovery;
 use super::topics::tombstone_of;
 use super::writes::MetadataBatch;
 use super::{Controller, StoredTopic};
+use crate::canary::Mutant;
 use crate::core::metadata::copy::{Assignment, CopiedTopic, MetadataCopy};
 use crate::core::metadata::records::{
     CHUNK, PartitionRecord, encode, partitions_key, tombstone_key, topic_key,
@@ -195,7 +196,7 @@ impl<'a> Merge<'a> {
             }
             if copy.head.is_partial {
                 add_holder(record, assignment, holder.copied());
-            } else if stored.moved.is_after(index, copy) {
+            } else if stored.moved.is_after(index, copy) && !Mutant::LateCopyUndoesMove.is_on() {
                 let merged = moved_from(assignment, record, |node| self.has_left(node, copy));
                 if !merged.matches(record) {
                     *record = reassigned(record, &merged);

@@ -18,6 +18,7 @@ mod faults;
 mod groups;
 mod invariants;
 mod judge;
+mod late_moves;
 mod lost_frame;
 mod mailbox;
 mod moved_back;

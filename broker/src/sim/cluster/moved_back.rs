@@ -49,7 +49,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     Ok(())
 }
 
-fn reassign(cluster: &mut Cluster, at: PartitionId, replicas: &[u32]) {
+pub(super) fn reassign(cluster: &mut Cluster, at: PartitionId, replicas: &[u32]) {
     let request = ReassignRequest {
         topic: cluster.wanted.name.clone(),
         moves: vec![Move {

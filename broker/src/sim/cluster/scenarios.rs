@@ -83,6 +83,10 @@ pub enum Scenario {
     AwaitedRetention,
     /// The store is lost, and a user and an ACL are deleted before the only broker that has them returns.
     LateGrants,
+    /// The store is restored, and a partition is moved before the only broker that can reveal the restore returns.
+    FinishedMove,
+    /// The store is lost, and a move is cancelled while the new replica, which alone has every record, is down.
+    CancelledMove,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -104,6 +108,8 @@ impl Cluster {
             Scenario::ManyShards => self.run_random_faults(6),
             Scenario::Balancing => self.run_random_faults(2),
             Scenario::MovedBack => (0..4).try_for_each(|_| super::moved_back::run(self)),
+            Scenario::FinishedMove => super::late_moves::finish(self),
+            Scenario::CancelledMove => super::late_moves::cancel(self),
             Scenario::LostFrame => super::lost_frame::run(self),
             Scenario::PartialRestore => super::partial_restore::run(self, true),
             Scenario::UndetectedRestore => super::partial_restore::run(self, false),
@@ -544,9 +550,11 @@ impl Scenario {
                 ("min.insync.replicas", "1"),
                 ("unclean.leader.election.enable", "true"),
             ],
-            Scenario::StaleFork | Scenario::StaleStart | Scenario::UnnoticedDeath => {
-                [("min.insync.replicas", "1"), ("durability", "sync")]
-            }
+            Scenario::StaleFork
+            | Scenario::StaleStart
+            | Scenario::UnnoticedDeath
+            | Scenario::FinishedMove
+            | Scenario::CancelledMove => [("min.insync.replicas", "1"), ("durability", "sync")],
             _ => [("min.insync.replicas", "2"), ("durability", "sync")],
         }
     }

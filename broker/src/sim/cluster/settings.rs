@@ -145,6 +145,7 @@ pub(super) fn topic(rng: &mut Rng, plan: Plan) -> CreateTopic {
         partitions: match plan.scenario {
             Some(Scenario::ManyShards) => 64,
             Some(Scenario::Balancing) => 8,
+            Some(Scenario::FinishedMove | Scenario::CancelledMove) => 1,
             _ => 2,
         },
         replication_factor: copies,

@@ -13,7 +13,7 @@ use crate::core::metadata::topic::Topic;
 use crate::sim::Violation;
 
 /// The step by which a restore raises leader epochs.
-const EPOCH_STEP: u32 = 1_000_000;
+pub(super) const EPOCH_STEP: u32 = 1_000_000;
 
 #[derive(Clone, Default)]
 pub(super) struct Backup {
@@ -118,6 +118,14 @@ impl Cluster {
             revision: self.control.last_write().0,
             topic: self.topic,
         }
+    }
+
+    /// Replaces the store while all brokers are down. No partition may have changed since the backup.
+    pub(super) fn restore_store_unnoticed(&mut self, backup: Backup) {
+        self.count("restored store");
+        self.store_operator.restores += 1;
+        self.control.kill();
+        self.control.restore(backup.store, 0);
     }
 
     /// Whether a running broker has seen more than the backup has, and knows every topic as of the last recovery.
