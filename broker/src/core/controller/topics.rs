@@ -30,7 +30,8 @@ use crate::settings::compaction::Cleanup;
 use crate::settings::goal::{Factors, MIN_ISR};
 use crate::settings::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC, is_internal_topic};
 
-const RETENTION_KEYS: [&str; 5] = [
+const AWAITED_KEYS: [&str; 6] = [
+    "durability",
     "retention.ms",
     "retention.bytes",
     "cleanup.policy",
@@ -409,7 +410,7 @@ impl Controller {
         let steps = VecDeque::from([(transaction, Vec::new())]);
         let finish = Finish::Alter {
             topic: Box::new(changed.topic),
-            awaits_brokers: requested.is_some_and(|(_, request)| concerns_retention(request))
+            awaits_brokers: requested.is_some_and(|(_, request)| protects_records(request))
                 && !Mutant::RetentionAckedAtCommit.is_on(),
         };
         self.begin(requested.map(|(call, _)| call), steps, finish, out);
@@ -459,12 +460,12 @@ impl Controller {
     }
 }
 
-/// Whether a broker that misses the change may delete records that it keeps. The old values do not tell, because the
+/// Whether a broker that misses the change may lose records that it keeps. The old values do not tell, because the
 /// request may repeat one that timed out.
-fn concerns_retention(request: &AlterTopic) -> bool {
+fn protects_records(request: &AlterTopic) -> bool {
     let set = request.set.iter().map(|setting| &setting.key);
     set.chain(&request.unset)
-        .any(|key| RETENTION_KEYS.contains(&key.as_str()))
+        .any(|key| AWAITED_KEYS.contains(&key.as_str()))
 }
 
 pub(super) fn tombstone_of(topic: &Topic, deleted_ms: i64) -> Tombstone {

@@ -161,6 +161,15 @@ fn the_response_waits_for_every_live_broker_but_not_for_ever() {
 }
 
 #[test]
+fn a_topics_durability_is_not_acknowledged_while_a_live_broker_lacks_it() {
+    let mut rig = mirrored(3);
+    rig.create("t", 1, &[("durability", "memory")]);
+    rig.brokers.get_mut(&3).unwrap().deaf = true;
+    let call = rig.call(super::restores::alter("t", "durability", Some("sync")));
+    assert_eq!(error(&mut rig, call), Some(WireError::RequestTimedOut));
+}
+
+#[test]
 fn the_response_waits_for_the_topics_that_inherit_a_minimum_isr() {
     let mut rig = mirrored(3);
     rig.create("t", 1, &[]);
