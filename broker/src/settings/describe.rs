@@ -239,6 +239,7 @@ impl<'a> Describer<'a> {
                     value: Some(if inherited.is_some() { chosen } else { &value }.to_owned()),
                     origin: Origin::Topic,
                 });
+            let fallback = config.fallbacks.get(name).filter(|_| own.is_some());
             Described {
                 name: name.to_owned(),
                 value: Some(value),
@@ -246,6 +247,7 @@ impl<'a> Describer<'a> {
                 candidates: inherited
                     .into_iter()
                     .chain(own)
+                    .chain(fallback.and_then(|it| Candidate::inherited(name, it)))
                     .chain(self.candidates(&BrokerEntry::inherited_by(name)))
                     .collect(),
                 doc: TopicKey::find(name).map(|key| key.doc),

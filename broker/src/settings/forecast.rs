@@ -104,6 +104,8 @@ pub(crate) struct TopicView {
     pub(crate) factor: u16,
     pub(crate) values: Overrides,
     pub(crate) chosen: BTreeSet<String>,
+    /// For chosen settings, the prevailing default of another broker, which may be down or gone.
+    pub(crate) fallbacks: Overrides,
 }
 
 /// The limits of a topic that a change tightens.
@@ -175,7 +177,11 @@ impl Forecast {
             if topic.chosen.contains(key) {
                 let default = match agreement::rule(key) {
                     Some(_) if key == MIN_ISR => None,
-                    Some(rule) => Some(rule.show_rank(agreed(brokers, &rule))),
+                    Some(rule) => topic
+                        .fallbacks
+                        .get(key)
+                        .cloned()
+                        .or_else(|| Some(rule.show_rank(agreed(brokers, &rule)))),
                     None => TopicKey::find(key).map(|row| row.default.to_owned()),
                 };
                 after.values.remove(key);
@@ -360,6 +366,7 @@ mod tests {
             factor: 1,
             values: pairs(&format!("{followed} {own}")),
             chosen: pairs(own).into_keys().collect(),
+            fallbacks: Overrides::new(),
         }
     }
 

@@ -134,6 +134,17 @@ fn kafkas_request_unregisters_a_stopped_broker_and_keeps_its_defaults() {
         let is_kept = |line: &str| line.contains(key) && line.contains("kept from broker 3");
         assert!(text.lines().any(is_kept), "{text}");
     }
+    // The preview knows the kept default although no topic follows it.
+    let alter = |args: &[&str]| {
+        value(
+            &cluster,
+            &[&["topics", "alter", "t", "--json"][..], args].concat(),
+        )
+    };
+    alter(&["--config", "retention.ms=172800000"]);
+    let preview = || alter(&["--delete-config", "retention.ms", "--dry-run"])["changes"][0].clone();
+    wait_until("the override applies", || preview()["old"] == "172800000");
+    assert_eq!(preview()["new"], "-1");
 }
 
 /// And comes back.

@@ -197,8 +197,13 @@ impl Endpoint {
         let described = self.describe(&resources, Some(keys)).await?;
         for (topic, settings) in topics.iter_mut().zip(described) {
             for setting in settings {
-                if setting.synonyms.iter().any(|it| it.source == Origin::Topic as i8) {
+                let mut synonyms = setting.synonyms.into_iter();
+                if synonyms.any(|it| it.source == Origin::Topic as i8) {
                     topic.chosen.insert(setting.name.clone());
+                    let fallback = synonyms.next().filter(|it| remark(&it.name).is_some());
+                    if let Some(value) = fallback.and_then(|it| it.value) {
+                        topic.fallbacks.insert(setting.name.clone(), value);
+                    }
                 }
                 topic
                     .values

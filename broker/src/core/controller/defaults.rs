@@ -20,14 +20,16 @@ use crate::core::metadata::copy::MetadataCopy;
 use crate::core::metadata::prevailing::PrevailingDefaults;
 use crate::core::metadata::records::encode;
 use crate::core::metadata::topic::Topic;
-use crate::core::metadata::topic_state::{GOAL, INHERITED};
+use crate::core::metadata::topic_state::{FALLBACK, GOAL, INHERITED};
 use crate::protocol::native::{ReplicaEnd, Setting};
 use crate::settings::agreement::{self, EXTRAS, Extra, RULES, Rule};
+use crate::settings::forecast::DELETING;
 use crate::settings::goal::{DEFAULT_FACTOR, DEFAULT_REPLICAS, Factors, MIN_ISR, OFFSETS_FACTOR};
 use crate::settings::live::{LiveSettings, Scope};
 use crate::settings::min_isr::MinIsrDefault;
 use crate::settings::{
-    BrokerSettings, Holder, MAX_MESSAGE_BYTES, TopicConfig, TopicSettings, TopicValues, ValueSource,
+    BrokerSettings, Holder, Inherited, MAX_MESSAGE_BYTES, TopicConfig, TopicSettings, TopicValues,
+    ValueSource,
 };
 
 const CARRIER: TopicId = TopicId(*b"broker-defaults.");
@@ -437,14 +439,30 @@ impl ClusterDefaults {
             key: format!("{INHERITED}{key}"),
             value: serde_json::json!(inherited).to_string(),
         });
+        let chosen = DELETING.into_iter().filter(|key| config.is_chosen(key));
+        let carriers = inherited.chain(chosen.filter_map(|key| self.fallback(profile, key)));
         *settings = match profile.get(KNOWS_SOURCES) {
-            Some(_) => config.overrides().map(setting).chain(inherited).collect(),
+            Some(_) => config.overrides().map(setting).chain(carriers).collect(),
             None => config.applied().map(setting).collect(),
         };
         let goal = config.goal.filter(|_| profile.get(DEFAULT_FACTOR).is_some());
         if let Some(goal) = goal.and_then(|goal| serde_json::to_string(&goal).ok()) {
             settings.push(setting((GOAL, &goal)));
         }
+    }
+
+    /// Carries the agreed default of a setting, if this profile has another.
+    fn fallback(&self, profile: &Profile, key: &'static str) -> Option<Setting> {
+        let own = profile.get(key)?;
+        let rank = self.largest(key).filter(|rank| *rank != own)?;
+        let fallback = Inherited {
+            value: agreement::rule(key)?.show_rank(rank),
+            source: self.source(key, Some(rank)),
+        };
+        Some(Setting {
+            key: format!("{FALLBACK}{key}"),
+            value: serde_json::json!(fallback).to_string(),
+        })
     }
 
     /// A topic's settings with all that it inherits on a broker with this profile.

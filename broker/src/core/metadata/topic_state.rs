@@ -13,6 +13,8 @@ use crate::settings::{Inheritance, TopicConfig, TopicSettings};
 pub(crate) const GOAL: &str = "replica.goal";
 /// The prefix of the settings that carry one inherited value each, to brokers that report that they tell them from chosen ones.
 pub(crate) const INHERITED: &str = "inherited.";
+/// The same for the value that a topic would inherit without its override.
+pub(crate) const FALLBACK: &str = "fallback.";
 /// The same for the replicas that each moving partition had before its move. The key ends in the partition's index.
 const ORIGIN: &str = "origin.";
 
@@ -63,7 +65,8 @@ impl TopicState {
     #[must_use]
     pub fn into_topic(mut self, known: Option<&Topic>, defaults: &TopicSettings) -> Topic {
         let goal = take_goal(&mut self.settings);
-        let inherited = take_inherited(&mut self.settings);
+        let inherited = take_inherited(&mut self.settings, INHERITED);
+        let fallbacks = take_inherited(&mut self.settings, FALLBACK);
         let origins = take_origins(&mut self.settings);
         let pairs = self
             .settings
@@ -75,6 +78,7 @@ impl TopicState {
             TopicConfig::default()
         });
         config.goal = goal;
+        config.fallbacks = fallbacks;
         config.replace_inherited(inherited);
         let mut partitions = known.map_or_else(Vec::new, |known| known.partitions.clone());
         partitions.resize_with(
@@ -131,11 +135,11 @@ fn take_origins(settings: &mut Vec<Setting>) -> Vec<(usize, Vec<u32>)> {
     carriers.filter_map(entry).collect()
 }
 
-fn take_inherited(settings: &mut Vec<Setting>) -> Inheritance {
-    let carriers = settings.extract_if(.., |setting| setting.key.starts_with(INHERITED));
+fn take_inherited(settings: &mut Vec<Setting>, prefix: &str) -> Inheritance {
+    let carriers = settings.extract_if(.., |setting| setting.key.starts_with(prefix));
     let entry = |it: Setting| {
         Some((
-            it.key.strip_prefix(INHERITED)?.to_owned(),
+            it.key.strip_prefix(prefix)?.to_owned(),
             serde_json::from_str(&it.value).ok()?,
         ))
     };

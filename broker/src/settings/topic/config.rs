@@ -45,6 +45,9 @@ pub struct TopicConfig {
     /// Parsed from both whenever they change.
     #[serde(skip)]
     options: TopicOptions,
+    /// The defaults of other brokers that would replace overrides which decide what is deleted. They are only described.
+    #[serde(skip)]
+    pub(crate) fallbacks: Inheritance,
     /// Stored and sent apart from the settings: older brokers discard all of them when one is unknown.
     #[serde(skip)]
     pub(crate) goal: Option<ReplicaGoal>,
@@ -70,6 +73,7 @@ impl fmt::Debug for TopicConfig {
         f.debug_struct("TopicConfig")
             .field("overrides", &self.overrides)
             .field("inherited", &self.inherited)
+            .field("fallbacks", &self.fallbacks)
             .field("goal", &self.goal)
             .field("is_suspended", &self.is_suspended)
             .finish()
