@@ -235,6 +235,8 @@ pub enum Mutant {
     LateCopyUndoesMove,
     /// A move that is cancelled during a recovery drops its new replicas before the logs are compared.
     CancelPrecedesComparison,
+    /// A follower continues a copy although its leader has since removed the tombstones that a failed repair left.
+    UncleanCopyContinues,
 }
 
 #[cfg(feature = "canary")]

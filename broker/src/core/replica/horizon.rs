@@ -4,6 +4,7 @@
 //! If `diverging_epoch` is absent, `diverging_end` carries `removed` and `log_end` carries `purged`. A repair response
 //! also carries `clean` in `high_watermark`.
 use ringfence_engine::compaction::Horizon;
+use ringfence_engine::types::Offset;
 
 use crate::protocol::native::FetchedPartition;
 
@@ -25,9 +26,10 @@ pub(crate) fn put_for_repair<B>(part: &mut FetchedPartition<B>, horizon: Horizon
     }
 }
 
+/// A follower is not told how far its leader is clean, which may be below `purged`.
 pub(crate) fn of_leader<B>(part: &FetchedPartition<B>) -> Horizon {
     match (part.diverging_epoch, part.diverging_end, part.log_end) {
-        (None, Some(removed), Some(purged)) => Horizon::new(removed, purged, purged),
+        (None, Some(removed), Some(purged)) => Horizon::new(removed, purged, Offset(0)),
         _ => Horizon::default(),
     }
 }

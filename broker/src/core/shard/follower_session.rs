@@ -13,6 +13,7 @@
 mod parked;
 mod session;
 mod sessions;
+mod unclean_copies;
 
 use std::collections::BTreeSet;
 

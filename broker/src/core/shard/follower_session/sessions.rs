@@ -13,6 +13,7 @@ use ringfence_engine::types::{Now, Offset, PartitionId};
 
 use super::parked::{FetchKey, FetchState, ParkedFetch, ParkedFetches, Queues};
 use super::session::{BufferedBytes, Session};
+use super::unclean_copies::{UncleanCopies, purgeable};
 use super::{Context, PendingRequest};
 use crate::canary::{self, Canary};
 use crate::core::replica::acceptance::Acceptance;
@@ -40,6 +41,8 @@ pub(in crate::core::shard) struct FollowerRead {
     outside_isr: bool,
     /// The log's `Horizon::purged` when the read began.
     purged: Offset,
+    /// The same for [`purgeable`].
+    purgeable: Offset,
 }
 
 /// The follower fetch sessions of a shard.
@@ -49,6 +52,7 @@ pub(in crate::core::shard) struct FollowerSessions {
     sessions: Vec<Session>,
     parked: ParkedFetches,
     queues: Queues,
+    unclean_copies: UncleanCopies,
     throttle: Throttle,
     /// (partition, trim task, part) of deletions that wait for the followers' log starts.
     pub(in crate::core::shard) parked_deletions: BTreeSet<(PartitionId, u64, u32)>,
@@ -72,6 +76,7 @@ impl FollowerSessions {
             sessions: Vec::new(),
             parked: ParkedFetches::default(),
             queues: Queues::default(),
+            unclean_copies: UncleanCopies::default(),
             throttle: Throttle::new(rate),
             parked_deletions: BTreeSet::new(),
         }
@@ -326,6 +331,9 @@ impl FollowerSessions {
                 if outside_isr {
                     cx.stats.catch_up_bytes.add(bytes as u64);
                 }
+                let horizon =
+                    self.unclean_copies
+                        .horizon_for(cx.store, follower_id.node, &fetch.part, horizon);
                 (bytes, take_records(fetch, records, horizon))
             }
             None => begin_read(
@@ -337,6 +345,7 @@ impl FollowerSessions {
                     max_bytes,
                     outside_isr,
                     purged: horizon.purged,
+                    purgeable: purgeable(horizon),
                 },
             ),
         };
@@ -382,12 +391,18 @@ impl FollowerSessions {
                 FetchState::Ready
             }
             // Read again: the batches may hold records whose tombstones have since been purged.
-            Ok(_) if horizon.purged != read.purged => {
+            Ok(_) if (horizon.purged, purgeable(horizon)) != (read.purged, read.purgeable) => {
                 fetch.set_buffered(BufferedBytes::default(), session);
                 fetch.wake(&mut self.queues);
                 FetchState::Parked
             }
-            Ok(records) => take_records(fetch, records, horizon),
+            Ok(records) => {
+                let node = session.follower_id.node;
+                let horizon = self
+                    .unclean_copies
+                    .horizon_for(cx.store, node, &fetch.part, horizon);
+                take_records(fetch, records, horizon)
+            }
         };
         fetch.enter(state, session, &mut self.queues);
     }

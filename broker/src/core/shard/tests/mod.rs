@@ -3,6 +3,7 @@
 mod administration;
 mod budgets;
 pub(crate) mod costs;
+mod failed_repair;
 mod fetch_sessions;
 mod follower_sessions;
 mod frugality;

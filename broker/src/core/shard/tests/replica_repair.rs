@@ -28,7 +28,7 @@ fn place_of(disk: &SimDisk, offset: u64) -> (String, u64) {
     panic!("offset {offset} is in no file");
 }
 
-fn rot(disk: &mut SimDisk, offset: u64) {
+pub(super) fn rot(disk: &mut SimDisk, offset: u64) {
     let (path, pos) = place_of(disk, offset);
     assert!(disk.flip_bit(&path, pos, 3));
 }
@@ -70,7 +70,7 @@ impl Nodes {
     }
 
     /// Scrubs the node's whole log.
-    fn scrub(&mut self, node: u32) {
+    pub(super) fn scrub(&mut self, node: u32) {
         let since = self.now().wall_ms;
         self.run_until("the scrub is done", |n| {
             n.store(node)

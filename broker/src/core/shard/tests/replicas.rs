@@ -65,6 +65,8 @@ pub(super) struct Nodes {
     /// The number of partitions, which share `record`.
     pub(super) partitions: usize,
     results: Vec<WorkResult>,
+    /// Packets for this node wait.
+    pub(super) stalled: Option<u32>,
 }
 
 pub(super) fn partition() -> PartitionId {
@@ -98,6 +100,7 @@ impl Nodes {
             ],
             partitions: 1,
             results: Vec::new(),
+            stalled: None,
         };
         all.catch_up();
         all
@@ -160,7 +163,7 @@ impl Nodes {
         self.command(node, topics);
     }
 
-    fn command(&mut self, node: u32, command: ControlCommand) {
+    pub(super) fn command(&mut self, node: u32, command: ControlCommand) {
         let from = Peer::Control;
         let message = Message::Command(command);
         self.step(node, Event::Message { from, message });
@@ -333,8 +336,16 @@ impl Nodes {
         }
     }
 
+    fn next_packet(&mut self) -> Option<(usize, usize, Packet)> {
+        let at = self
+            .packets
+            .iter()
+            .position(|(wire, side, _)| self.stalled != Some(self.wires[*wire][*side].node))?;
+        self.packets.remove(at)
+    }
+
     fn deliver(&mut self) {
-        while let Some((wire, side, packet)) = self.packets.pop_front() {
+        while let Some((wire, side, packet)) = self.next_packet() {
             let end = &mut self.wires[wire][side];
             let (node, Some(conn)) = (end.node, end.conn) else {
                 continue;
