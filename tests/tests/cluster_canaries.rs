@@ -618,6 +618,10 @@ fn compaction_that_lets_a_deleted_key_return_is_caught() {
             Compaction::AbsentReplica,
         ),
         (Canary::Engine(Engine::SpliceIgnoresHorizon), Compaction::Splice),
+        (
+            Canary::Engine(Engine::FailedSpliceCountsAsClean),
+            Compaction::FailedSplice,
+        ),
     ] {
         assert_compaction_catches(canary, script, &["returns"]);
     }

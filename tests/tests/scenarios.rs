@@ -195,6 +195,7 @@ fn compaction_stops_only_for_the_damaged_partition() {
 #[test]
 fn compaction_allows_repair_between_differently_cleaned_replicas() {
     compacted(Compaction::Splice, 2);
+    compacted(Compaction::FailedSplice, 1);
 }
 
 #[test]

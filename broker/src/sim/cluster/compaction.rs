@@ -1,5 +1,6 @@
 //! Compacted topics in a simulated cluster. Replicas clean on their own, so the judge compares the state per key instead of bytes.
 
+mod failed_splice;
 mod faults;
 mod files;
 mod history;

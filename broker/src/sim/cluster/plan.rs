@@ -127,7 +127,10 @@ impl Plan {
         }
         match self.compaction {
             None | Some(Compaction::Random) => self.rots,
-            Some(script) => matches!(script, Compaction::Damage | Compaction::Splice),
+            Some(script) => matches!(
+                script,
+                Compaction::Damage | Compaction::Splice | Compaction::FailedSplice
+            ),
         }
     }
 

@@ -40,10 +40,12 @@ pub enum Compaction {
     SwapSteps,
     /// A broker loses its session during a pass, and the minimum lag is raised during another.
     OutdatedSettings,
+    /// The repair of a segment that holds a value and its tombstone fails once.
+    FailedSplice,
 }
 
 /// How often a scenario tries to reach the state that it tests.
-const ATTEMPTS: u32 = 30;
+pub(super) const ATTEMPTS: u32 = 30;
 
 impl Cluster {
     /// Runs the fault phase.
@@ -60,6 +62,7 @@ impl Cluster {
             Compaction::Splice => Cluster::splice,
             Compaction::SwapSteps => Cluster::swap_steps,
             Compaction::OutdatedSettings => super::outdated::run,
+            Compaction::FailedSplice => super::failed_splice::run,
         };
         // Disable random message loss, so that the script injects the only faults.
         self.healed = true;
@@ -97,7 +100,7 @@ impl Cluster {
         self.view_on(node).map_or(0, |view| view.log_end.0)
     }
 
-    fn metric_on(&self, node: u32, name: &str) -> u64 {
+    pub(super) fn metric_on(&self, node: u32, name: &str) -> u64 {
         let process = self.hosts[&node].process.as_ref();
         process.map_or(0, |process| metric(process, name))
     }
@@ -115,7 +118,7 @@ impl Cluster {
     }
 
     /// Stops the producers, and waits until these nodes have removed all that they may.
-    fn clean_completely(&mut self, nodes: &[u32]) -> Result<(), Violation> {
+    pub(super) fn clean_completely(&mut self, nodes: &[u32]) -> Result<(), Violation> {
         self.clients.finish();
         self.expect("all writes are acknowledged", |cluster| {
             cluster.clients.unfinished().is_none()
@@ -384,16 +387,21 @@ impl Cluster {
         self.run_for(100 * MS)
     }
 
+    /// Leaves a node down with all records, and with values whose tombstones the others have purged.
+    pub(super) fn fall_behind_in_cleaning(&mut self, node: u32, id: PartitionId) -> Result<(), Violation> {
+        self.expect("a segment is cleaned", |it| it.cleaned_end_on(node, id) > 0)?;
+        self.stop_cleaner(node);
+        self.run_for(1_500 * MS)?;
+        self.clean_to(node, id)?;
+        self.crash(node, Crash::Power);
+        self.await_isr(2)?;
+        self.clean_completely(&self.others(node))
+    }
+
     fn splice(&mut self, node: u32) -> Result<(), Violation> {
         let id = self.first_partition();
         for _ in 0..ATTEMPTS {
-            self.expect("a segment is cleaned", |it| it.cleaned_end_on(node, id) > 0)?;
-            self.stop_cleaner(node);
-            self.run_for(1_500 * MS)?;
-            self.clean_to(node, id)?;
-            self.crash(node, Crash::Power);
-            self.await_isr(2)?;
-            self.clean_completely(&self.others(node))?;
+            self.fall_behind_in_cleaning(node, id)?;
             // Values in the older segments outlive the tombstones in the newer ones.
             let mut segments = self.committed_segments(node, id);
             let newer = segments.split_off(segments.len() / 2);
