@@ -30,7 +30,8 @@ use crate::settings::compaction::Cleanup;
 use crate::settings::goal::{Factors, MIN_ISR};
 use crate::settings::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC, is_internal_topic};
 
-const AWAITED_KEYS: [&str; 6] = [
+const AWAITED_KEYS: [&str; 7] = [
+    MIN_ISR,
     "durability",
     "retention.ms",
     "retention.bytes",

@@ -165,8 +165,10 @@ fn a_topics_durability_is_not_acknowledged_while_a_live_broker_lacks_it() {
     let mut rig = mirrored(3);
     rig.create("t", 1, &[("durability", "memory")]);
     rig.brokers.get_mut(&3).unwrap().deaf = true;
-    let call = rig.call(super::restores::alter("t", "durability", Some("sync")));
-    assert_eq!(error(&mut rig, call), Some(WireError::RequestTimedOut));
+    for (key, value) in [("durability", "sync"), ("min.insync.replicas", "3")] {
+        let call = rig.call(super::restores::alter("t", key, Some(value)));
+        assert_eq!(error(&mut rig, call), Some(WireError::RequestTimedOut), "{key}");
+    }
 }
 
 #[test]
