@@ -3,6 +3,8 @@
 //! It is sans-IO: it takes shard events and emits control commands. A change is durable in the metadata before a shard
 //! learns of it, and its response waits until every shard has made its part durable.
 
+mod relay;
+
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
@@ -12,6 +14,8 @@ use ringfence_engine::error::{CommandError, FenceReason};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId, TopicId};
 
+use self::relay::Relay;
+pub(crate) use self::relay::TopicChange;
 use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::metadata::assignment::{Assignable, of_new};
 use crate::core::metadata::catalog::{Catalog, NewTopic};
@@ -113,8 +117,7 @@ pub(crate) struct AdminService<S> {
     is_verified: bool,
     /// Chosen when the first block is needed.
     producer_ids: Option<ProducerIds>,
-    /// Topic creations whose response waits until the local shards serve the topic.
-    created: Vec<(RequestOrigin, TopicCreated)>,
+    relay: Relay,
     node: NodeInfo,
     epoch: LeaderEpoch,
     default_partitions: u32,
@@ -149,7 +152,7 @@ impl<S: MetadataStore> AdminService<S> {
             suspects: FailedReplicas::default(),
             is_verified: false,
             producer_ids: None,
-            created: Vec::new(),
+            relay: Relay::default(),
             shard_load: None,
             factors: Factors::new(&BrokerSettings::of(&node.settings)),
             node,
@@ -482,21 +485,27 @@ impl<S: MetadataStore> AdminService<S> {
         record.map_or(0, |record| record.leader_epoch)
     }
 
-    /// Relays the controller's response. A client uses a new topic at once, so that response waits until the topic is
-    /// served here.
+    /// Relays the controller's response, once this broker has the change that the request made.
     pub(crate) fn on_controller_response(
         &mut self,
         origin: RequestOrigin,
         response: Response<BufSlice>,
+        change: Option<TopicChange>,
         commands: &mut Commands,
     ) {
-        match response {
-            Response::CreateTopic(created) if created.id != TopicId::default() => {
-                self.created.push((origin, created));
-                self.respond_to_creations(commands);
+        match change.filter(|_| !matches!(response, Response::Refused(_))) {
+            Some(change) => {
+                self.relay.hold(origin, response, change);
+                self.release_responses(commands);
             }
-            response => respond(origin, response, commands),
+            None => respond(origin, response, commands),
         }
+    }
+
+    /// Relays a response whose change has not arrived in time, if it is still held.
+    pub(crate) fn on_change_overdue(&mut self, origin: RequestOrigin, commands: &mut Commands) {
+        self.relay.expire(origin);
+        self.release_responses(commands);
     }
 
     /// Whether a shard has yet to apply a metadata update.
@@ -504,18 +513,13 @@ impl<S: MetadataStore> AdminService<S> {
         self.open.values().any(|open| matches!(open.job, Job::Records))
     }
 
-    fn respond_to_creations(&mut self, commands: &mut Commands) {
-        let busy = self.is_applying();
-        let Some(records) = self.records.as_ref().filter(|_| !busy) else {
-            return;
-        };
-        self.created.retain(|(origin, created)| {
-            let served = records.topic(created.id).is_some();
-            if served {
-                respond(*origin, Response::CreateTopic(created.clone()), commands);
+    fn release_responses(&mut self, commands: &mut Commands) {
+        let is_applying = self.is_applying();
+        if let Some(records) = &self.records {
+            for (origin, response) in self.relay.release(records, is_applying) {
+                respond(origin, response, commands);
             }
-            !served
-        });
+        }
     }
 
     /// Whether the shards have applied the first metadata from the controller.
@@ -904,7 +908,7 @@ impl<S: MetadataStore> AdminService<S> {
             Job::Start => self.serving = true,
             Job::Records => {
                 self.joined = true;
-                self.respond_to_creations(commands);
+                self.release_responses(commands);
             }
             Job::Respond { origin, response } => respond(origin, *response, commands),
             Job::Clear(dropped, initiator) if open.failed.is_empty() => {

@@ -4,7 +4,7 @@ use super::*;
 use crate::core::metadata::boot::{Start, boot};
 use crate::core::metadata::validation::TopicLimits;
 use crate::protocol::native::{
-    ClusterId, ControllerEpoch, DescribeTopic, PartitionState, Setting, TopicState,
+    AddPartitions, ClusterId, ControllerEpoch, DescribeTopic, PartitionState, Setting, TopicState,
 };
 use crate::server::store::embedded::Embedded;
 use crate::settings::TopicSettings;
@@ -254,7 +254,9 @@ fn a_member_applies_the_controllers_metadata_before_it_responds() {
         call: 9,
     };
     let mut commands = Commands::new();
-    bench.service.on_controller_response(origin, made, &mut commands);
+    bench
+        .service
+        .on_controller_response(origin, made, Some(TopicChange::Create), &mut commands);
     assert!(commands.is_empty(), "nobody serves it yet");
     let partition = PartitionState {
         index: 0,
@@ -302,6 +304,99 @@ fn a_member_applies_the_controllers_metadata_before_it_responds() {
     match response_of(bench.call(Request::ListTopics)) {
         Response::ListTopics(list) => assert_eq!(list[0].name, "theirs"),
         other => panic!("{other:?}"),
+    }
+}
+
+impl Bench {
+    /// Applies full metadata on both shards: the topic "t", unless it has no partitions.
+    fn update(&mut self, count: u32, settings: Vec<Setting>) -> Commands {
+        let partition = |index| PartitionState {
+            index,
+            leader: Some(NodeId(1)),
+            leader_epoch: LeaderEpoch(1),
+            partition_epoch: 1,
+            replicas: vec![NodeId(1)],
+            isr: vec![NodeId(1)],
+            eligible: Vec::new(),
+            unclean: false,
+            adding: Vec::new(),
+            removing: Vec::new(),
+            dropping: Vec::new(),
+        };
+        let topic = TopicState {
+            id: TopicId(ID),
+            name: "t".into(),
+            settings,
+            count,
+            partitions: (0..count).map(partition).collect(),
+        };
+        let response = SessionResponse {
+            store: 1,
+            controller_epoch: ControllerEpoch(1),
+            revision: 1,
+            anew: true,
+            complete: true,
+            brokers: vec![broker_info(&self.service.node)],
+            throttle: 0,
+            topics: Vec::from_iter((count > 0).then_some(topic)),
+            gone: Vec::new(),
+            asked: Vec::new(),
+        };
+        let mut commands = Commands::new();
+        self.service
+            .on_metadata_update(NodeId(1), response, &mut commands)
+            .unwrap();
+        commands.retain(|(_, command)| matches!(command, ControlCommand::Topics { .. }));
+        self.done(&commands)
+    }
+}
+
+#[test]
+fn a_response_that_overtakes_its_change_waits_for_it_but_not_for_ever() {
+    let origin = RequestOrigin {
+        shard: ShardId(1),
+        call: 9,
+    };
+    let setting = Setting {
+        key: "max.message.bytes".into(),
+        value: "5000".into(),
+    };
+    for arrives in [true, false] {
+        let grow = Request::AddPartitions(AddPartitions {
+            name: "t".into(),
+            total: 2,
+            assignment: Vec::new(),
+            validate_only: false,
+        });
+        let alter = Request::AlterTopic(AlterTopic {
+            name: "t".into(),
+            set: vec![setting.clone()],
+            unset: Vec::new(),
+        });
+        let delete = Request::DeleteTopic(DeleteTopic {
+            name: "t".into(),
+            id: TopicId::default(),
+        });
+        for (request, response, count) in [
+            (grow, Response::AddPartitions, 2),
+            (alter, Response::AlterTopic, 1),
+            (delete, Response::DeleteTopic, 0),
+        ] {
+            let (mut bench, mut commands) = (bench(), Commands::new());
+            bench.service.join().unwrap();
+            bench.update(1, Vec::new());
+            let kind = std::mem::discriminant(&response);
+            bench
+                .service
+                .on_controller_response(origin, response, TopicChange::of(&request), &mut commands);
+            commands.extend(bench.update(1, Vec::new()));
+            assert!(commands.is_empty(), "{request:?}");
+            match arrives {
+                true => commands = bench.update(count, vec![setting.clone()]),
+                false => bench.service.on_change_overdue(origin, &mut commands),
+            }
+            assert_eq!(std::mem::discriminant(&response_of(commands)), kind);
+        }
     }
 }
 

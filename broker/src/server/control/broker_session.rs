@@ -23,7 +23,7 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use super::controller_watch::ControllerWatch;
 use crate::client::ClientError;
-use crate::core::admin::RequestOrigin;
+use crate::core::admin::{RequestOrigin, TopicChange};
 use crate::core::command::ShardEvent;
 use crate::core::metadata::copy::MetadataCopy;
 use crate::core::metadata::records::FollowedRecord;
@@ -77,7 +77,10 @@ pub(super) enum SessionEvent {
     AdminResponse {
         origin: RequestOrigin,
         response: Box<Response<BufSlice>>,
+        change: Option<TopicChange>,
     },
+    /// The change that this request made should have arrived by now.
+    ChangeOverdue(RequestOrigin),
 }
 
 /// The content of the next heartbeat, and a signal to send it at once.

@@ -866,9 +866,16 @@ impl Control {
                 let post = Post::with_tls(Message::Command(command), state);
                 self.outgoing.send(&mut self.endpoint, origin.0.into(), post);
             }
-            SessionEvent::AdminResponse { origin, response } => {
+            SessionEvent::ChangeOverdue(origin) => {
+                self.admin_service.on_change_overdue(origin, &mut commands)
+            }
+            SessionEvent::AdminResponse {
+                origin,
+                response,
+                change,
+            } => {
                 self.admin_service
-                    .on_controller_response(origin, *response, &mut commands);
+                    .on_controller_response(origin, *response, change, &mut commands);
             }
         }
         self.send(commands);

@@ -9,7 +9,7 @@ use ringfence_engine::types::ShardId;
 use super::{BrokerSession, DIAL_TIMEOUT, SessionEvent, not_controller, timeout_error};
 use crate::client::client_hello;
 use crate::client::{Bytes, ClientConfig, ClientError, Connection};
-use crate::core::admin::RequestOrigin;
+use crate::core::admin::{RequestOrigin, TopicChange};
 use crate::core::message::{JsonResult, Message};
 use crate::protocol::error::WireError;
 use crate::protocol::native::balance::BalanceRequest;
@@ -23,6 +23,8 @@ use crate::server::tls::Gateway;
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(60);
 /// Shorter, because these requests may be repeated.
 const BALANCE_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long a response waits for the metadata update with its change.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends JSON requests to whichever node is the controller.
 pub(in crate::server::control) struct ControllerLink {
@@ -84,6 +86,7 @@ impl BrokerSession {
         let session_events = self.session_events.clone();
         tokio::task::spawn_local(async move {
             let active = controller_watch.borrow().clone();
+            let change = TopicChange::of(&request);
             let response = match (active, to_client_request(request)) {
                 (Some(active), Some(request)) => {
                     // A frozen controller never responds, and its successor does not know the request.
@@ -99,7 +102,16 @@ impl BrokerSession {
             let response = Box::new(
                 response.map_or_else(|error| Response::Refused(refusal(error)), from_client_response),
             );
-            let _ = session_events.send(SessionEvent::AdminResponse { origin, response });
+            let may_be_held = change.is_some();
+            let _ = session_events.send(SessionEvent::AdminResponse {
+                origin,
+                response,
+                change,
+            });
+            if may_be_held {
+                tokio::time::sleep(CHANGE_TIMEOUT).await;
+                let _ = session_events.send(SessionEvent::ChangeOverdue(origin));
+            }
         });
     }
 }
