@@ -294,7 +294,7 @@ fn a_topics_retention_is_acknowledged_when_no_live_broker_has_the_old_one() {
         let call = rig.call(unlimited());
         assert_eq!(error(&mut rig, call), Some(WireError::RequestTimedOut));
     }
-    let call = rig.call(alter("t", "min.insync.replicas", Some("1")));
+    let call = rig.call(alter("t", "max.message.bytes", Some("5000")));
     assert_eq!(error(&mut rig, call), None);
     rig.vanish(3);
     let call = rig.call(unlimited());
