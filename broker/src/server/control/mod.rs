@@ -867,7 +867,7 @@ impl Control {
                 self.outgoing.send(&mut self.endpoint, origin.0.into(), post);
             }
             SessionEvent::ChangeOverdue(origin) => {
-                self.admin_service.on_change_overdue(origin, &mut commands)
+                self.admin_service.on_change_overdue(origin, &mut commands);
             }
             SessionEvent::AdminResponse {
                 origin,
