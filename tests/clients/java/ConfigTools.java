@@ -4,7 +4,7 @@ import org.apache.kafka.tools.ConfigCommand;
 
 /** kafka-configs on brokers, loggers and quotas. Other suites share the brokers, so no value limits anything. */
 final class ConfigTools {
-    private static final String RETENTION = "log.retention.bytes";
+    private static final String RETENTION = "log.cleaner.delete.retention.ms";
     private static final String LOGGER = "ringfence_engine";
 
     private final Report report;
