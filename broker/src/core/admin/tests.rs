@@ -258,37 +258,7 @@ fn a_member_applies_the_controllers_metadata_before_it_responds() {
         .service
         .on_controller_response(origin, made, Some(TopicChange::Create), &mut commands);
     assert!(commands.is_empty(), "nobody serves it yet");
-    let partition = PartitionState {
-        index: 0,
-        leader: Some(NodeId(1)),
-        leader_epoch: LeaderEpoch(4),
-        partition_epoch: 2,
-        replicas: vec![NodeId(1), NodeId(2)],
-        isr: vec![NodeId(1)],
-        eligible: Vec::new(),
-        unclean: false,
-        adding: Vec::new(),
-        removing: Vec::new(),
-        dropping: Vec::new(),
-    };
-    let response = SessionResponse {
-        store: 88,
-        controller_epoch: ControllerEpoch(1),
-        revision: 3,
-        anew: true,
-        complete: true,
-        brokers: vec![broker_info(&bench.service.node)],
-        throttle: 7,
-        topics: vec![TopicState {
-            id,
-            name: "theirs".into(),
-            settings: Vec::new(),
-            count: 1,
-            partitions: vec![partition],
-        }],
-        gone: Vec::new(),
-        asked: Vec::new(),
-    };
+    let response = bench.full_update(id, "theirs", 1, Vec::new());
     bench
         .service
         .on_metadata_update(NodeId(1), response, &mut commands)
@@ -308,8 +278,7 @@ fn a_member_applies_the_controllers_metadata_before_it_responds() {
 }
 
 impl Bench {
-    /// Applies full metadata on both shards: the topic "t", unless it has no partitions.
-    fn update(&mut self, count: u32, settings: Vec<Setting>) -> Commands {
+    fn full_update(&self, id: TopicId, name: &str, count: u32, settings: Vec<Setting>) -> SessionResponse {
         let partition = |index| PartitionState {
             index,
             leader: Some(NodeId(1)),
@@ -324,24 +293,29 @@ impl Bench {
             dropping: Vec::new(),
         };
         let topic = TopicState {
-            id: TopicId(ID),
-            name: "t".into(),
+            id,
+            name: name.into(),
             settings,
             count,
             partitions: (0..count).map(partition).collect(),
         };
-        let response = SessionResponse {
+        SessionResponse {
             store: 1,
             controller_epoch: ControllerEpoch(1),
             revision: 1,
             anew: true,
             complete: true,
             brokers: vec![broker_info(&self.service.node)],
-            throttle: 0,
+            throttle: 7,
             topics: Vec::from_iter((count > 0).then_some(topic)),
             gone: Vec::new(),
             asked: Vec::new(),
-        };
+        }
+    }
+
+    /// Applies full metadata on both shards: the topic "t", unless it has no partitions.
+    fn update(&mut self, count: u32, settings: Vec<Setting>) -> Commands {
+        let response = self.full_update(TopicId(ID), "t", count, settings);
         let mut commands = Commands::new();
         self.service
             .on_metadata_update(NodeId(1), response, &mut commands)
