@@ -67,7 +67,25 @@ fn refuse_all(request: ProduceRequest, error: GroupError) -> ProduceResponse {
 
 /// Refuses the batches for which Kafka has a different error than the native protocol. The partition's owner checks the
 /// rest.
+#[inline]
 fn check_framing(records: &[u8], knows_zstd: bool) -> Result<(), WireError> {
+    match is_one_batch(records) && (knows_zstd || attributes(records) & attribute::CODEC != ZSTD) {
+        true => Ok(()),
+        false => check_header(records, knows_zstd),
+    }
+}
+
+/// Reads only the length and the magic.
+#[inline]
+fn is_one_batch(records: &[u8]) -> bool {
+    records.len() >= batch::HEADER_BYTES
+        && records[field::MAGIC] == batch::MAGIC
+        && i32::try_from(records.len() - field::LEADER_EPOCH)
+            .is_ok_and(|length| records[field::BATCH_LENGTH..field::LEADER_EPOCH] == length.to_be_bytes())
+}
+
+#[cold]
+fn check_header(records: &[u8], knows_zstd: bool) -> Result<(), WireError> {
     match BatchHeader::parse(records) {
         Err(BatchError::TooShort { .. }) => Err(WireError::InvalidRecord),
         Err(BatchError::Length(_) | BatchError::Magic(3..)) => Err(WireError::CorruptMessage),
@@ -79,12 +97,17 @@ fn check_framing(records: &[u8], knows_zstd: bool) -> Result<(), WireError> {
     }
 }
 
-fn is_transactional(records: &[u8]) -> bool {
-    let attributes = records
+/// None are set in a batch that is too short.
+#[inline]
+fn attributes(records: &[u8]) -> u16 {
+    let bytes = records
         .get(field::ATTRIBUTES..)
         .and_then(|rest| rest.first_chunk());
-    attributes.is_some_and(|bytes| u16::from_be_bytes(*bytes) & attribute::TRANSACTIONAL != 0)
-        && batch::peek(records).is_some()
+    bytes.map_or(0, |bytes| u16::from_be_bytes(*bytes))
+}
+
+fn is_transactional(records: &[u8]) -> bool {
+    attributes(records) & attribute::TRANSACTIONAL != 0 && batch::peek(records).is_some()
 }
 
 /// The batches of a request that go on to their partitions.
@@ -272,4 +295,39 @@ fn report_error(
         true => error.message().to_owned(),
         false => details.message,
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use ringfence_engine::batch::{BatchBuilder, NewRecord};
+
+    use super::*;
+
+    #[test]
+    fn the_quick_framing_check_agrees_with_the_parsed_header() {
+        let mut builder = BatchBuilder::new();
+        builder.push(NewRecord::default()).unwrap();
+        let valid = builder.finish().unwrap();
+        assert!(is_one_batch(&valid));
+        let compare = |bytes: &[u8]| {
+            for knows_zstd in [false, true] {
+                assert_eq!(
+                    check_framing(bytes, knows_zstd),
+                    check_header(bytes, knows_zstd),
+                    "{bytes:?}"
+                );
+            }
+        };
+        for at in 0..batch::HEADER_BYTES {
+            let mut two = valid.repeat(2);
+            for value in 0..=u8::MAX {
+                two[at] = value;
+                compare(&two[..valid.len()]);
+                compare(&two);
+                if at == field::LEADER_EPOCH - 1 {
+                    (0..two.len()).for_each(|len| compare(&two[..len]));
+                }
+            }
+        }
+    }
 }
