@@ -1,12 +1,13 @@
-//! The controller's responses to topic changes, held until this broker has the change.
+//! The controller's responses to metadata changes, held until this broker has the change.
 //!
 //! The response and the metadata update travel on different connections, and a client relies on its change at once.
 
 use ringfence_engine::io::buf::BufSlice;
 
 use super::RequestOrigin;
+use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata::view::Records;
-use crate::protocol::native::{AlterTopic, Request, Response};
+use crate::protocol::native::{AlterTopic, NodeId, ReassignRequest, Request, Response};
 use crate::settings::TopicConfig;
 use crate::settings::goal::MIN_ISR;
 
@@ -17,6 +18,9 @@ pub(crate) enum TopicChange {
     Grow { name: String, total: u32 },
     Alter(AlterTopic),
     Delete { name: String },
+    Elect { name: String },
+    Reassign(ReassignRequest),
+    Throttle(u64),
 }
 
 impl TopicChange {
@@ -31,8 +35,21 @@ impl TopicChange {
             Request::DeleteTopic(request) => TopicChange::Delete {
                 name: request.name.clone(),
             },
+            Request::Elect(request) => TopicChange::Elect {
+                name: request.topic.clone(),
+            },
+            Request::Reassign(request) => TopicChange::Reassign(request.clone()),
+            Request::Throttle(request) => TopicChange::Throttle(request.bytes_per_second),
             _ => return None,
         })
+    }
+
+    /// Whether the controller itself may replace the change, so that this broker never sees it.
+    pub(crate) fn is_transient(&self) -> bool {
+        matches!(
+            self,
+            TopicChange::Elect { .. } | TopicChange::Reassign(_) | TopicChange::Throttle(_)
+        )
     }
 }
 
@@ -49,7 +66,13 @@ impl HeldResponse {
         let named = |name: &str| records.topics().find(|topic| topic.name == name);
         match (&self.change, &self.response) {
             (TopicChange::Create, Response::CreateTopic(created)) => records.topic(created.id).is_some(),
-            (TopicChange::Create, _) => true,
+            (TopicChange::Elect { name }, Response::Elect(results)) => named(name).is_some_and(|topic| {
+                results.iter().filter(|it| it.error.is_none()).all(|elected| {
+                    let record = topic.partitions.get(elected.partition as usize);
+                    record.is_some_and(|record| record.leader.map(NodeId) == elected.leader)
+                })
+            }),
+            (TopicChange::Create | TopicChange::Elect { .. }, _) => true,
             (TopicChange::Grow { name, total }, _) => {
                 named(name).is_some_and(|topic| topic.partitions.len() >= *total as usize)
             }
@@ -57,11 +80,30 @@ impl HeldResponse {
                 named(&request.name).is_some_and(|topic| reflects(&topic.config, request))
             }
             (TopicChange::Delete { name }, _) => named(name).is_none(),
+            (TopicChange::Reassign(request), _) => named(&request.topic).is_some_and(|topic| {
+                request.moves.iter().all(|wanted| {
+                    let record = topic.partitions.get(wanted.partition as usize);
+                    record.is_some_and(|record| has_target(record, &wanted.replicas))
+                })
+            }),
+            (TopicChange::Throttle(rate), _) => records.throttle() == *rate,
         }
     }
 
     fn adds_partitions(&self) -> bool {
         matches!(self.change, TopicChange::Create | TopicChange::Grow { .. })
+    }
+}
+
+/// Whether a partition is moving to these replicas, or has them. No replicas stand for a cancellation.
+fn has_target(record: &PartitionRecord, wanted: &[NodeId]) -> bool {
+    let target = record
+        .replicas
+        .iter()
+        .filter(|node| !record.removing.contains(node));
+    match wanted {
+        [] => (record.adding.is_empty() && record.removing.is_empty()) || target.eq(&record.before),
+        _ => target.eq(wanted.iter().map(|node| &node.0)),
     }
 }
 

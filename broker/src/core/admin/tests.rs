@@ -4,7 +4,8 @@ use super::*;
 use crate::core::metadata::boot::{Start, boot};
 use crate::core::metadata::validation::TopicLimits;
 use crate::protocol::native::{
-    AddPartitions, ClusterId, ControllerEpoch, DescribeTopic, PartitionState, Setting, TopicState,
+    AddPartitions, ClusterId, ControllerEpoch, DescribeTopic, ElectRequest, ElectionKind, ElectionResult,
+    Move, PartitionState, ReassignRequest, Setting, ThrottleRequest, TopicState,
 };
 use crate::server::store::embedded::Embedded;
 use crate::settings::TopicSettings;
@@ -315,7 +316,10 @@ impl Bench {
 
     /// Applies full metadata on both shards: the topic "t", unless it has no partitions.
     fn update(&mut self, count: u32, settings: Vec<Setting>) -> Commands {
-        let response = self.full_update(TopicId(ID), "t", count, settings);
+        self.apply(self.full_update(TopicId(ID), "t", count, settings))
+    }
+
+    fn apply(&mut self, response: SessionResponse) -> Commands {
         let mut commands = Commands::new();
         self.service
             .on_metadata_update(NodeId(1), response, &mut commands)
@@ -372,6 +376,91 @@ fn a_response_that_overtakes_its_change_waits_for_it_but_not_for_ever() {
             assert_eq!(std::mem::discriminant(&response_of(commands)), kind);
         }
     }
+}
+
+/// A change to metadata in which broker 1 alone has the only partition.
+type Edit = fn(&mut SessionResponse);
+
+/// The position of the first of these updates that releases the response, which arrives after update 0.
+fn released_by(request: &Request<BufSlice>, response: Response<BufSlice>, updates: &[Edit]) -> Option<usize> {
+    let (mut bench, mut response) = (bench(), Some(response));
+    bench.service.join().unwrap();
+    let origin = RequestOrigin {
+        shard: ShardId(1),
+        call: 9,
+    };
+    assert!(TopicChange::of(request).unwrap().is_transient());
+    updates.iter().position(|edit| {
+        let mut update = bench.full_update(TopicId(ID), "t", 1, Vec::new());
+        edit(&mut update);
+        let mut commands = bench.apply(update);
+        if let Some(response) = response.take() {
+            bench
+                .service
+                .on_controller_response(origin, response, TopicChange::of(request), &mut commands);
+        }
+        matches!(commands[..], [(_, ControlCommand::AdminResponse { .. })])
+    })
+}
+
+const UNCHANGED: Edit = |_| {};
+const MOVING: Edit = |update| {
+    let state = &mut update.topics[0].partitions[0];
+    state.replicas.insert(0, NodeId(2));
+    (state.adding, state.removing) = (vec![NodeId(2)], vec![NodeId(1)]);
+};
+const MOVED: Edit = |update| {
+    let state = &mut update.topics[0].partitions[0];
+    (state.leader, state.replicas, state.isr) = (Some(NodeId(2)), vec![NodeId(2)], vec![NodeId(2)]);
+};
+
+#[test]
+fn an_election_waits_for_its_leader_unless_it_failed() {
+    let request = Request::Elect(ElectRequest {
+        kind: ElectionKind::Preferred,
+        topic: "t".into(),
+        partitions: Vec::new(),
+    });
+    for (error, expected) in [(None, 2), (Some(WireError::PreferredLeaderNotAvailable), 0)] {
+        let response = Response::Elect(vec![ElectionResult {
+            partition: 0,
+            error,
+            leader: Some(NodeId(2)),
+        }]);
+        assert_eq!(
+            released_by(&request, response, &[UNCHANGED, MOVING, MOVED]),
+            Some(expected)
+        );
+    }
+}
+
+#[test]
+fn a_reassignment_waits_until_it_has_begun_finished_or_is_cancelled() {
+    for (replicas, updates, expected) in [
+        (vec![NodeId(2)], [UNCHANGED, MOVING], 1),
+        (vec![NodeId(2)], [UNCHANGED, MOVED], 1),
+        (vec![NodeId(2)], [MOVED, MOVED], 0),
+        (Vec::new(), [MOVING, UNCHANGED], 1),
+    ] {
+        let request = Request::Reassign(ReassignRequest {
+            topic: "t".into(),
+            moves: vec![Move {
+                partition: 0,
+                replicas,
+            }],
+        });
+        assert_eq!(
+            released_by(&request, Response::Reassign, &updates),
+            Some(expected)
+        );
+    }
+}
+
+#[test]
+fn a_throttle_waits_for_its_rate() {
+    let request = Request::Throttle(ThrottleRequest { bytes_per_second: 0 });
+    let updates: [Edit; 3] = [UNCHANGED, UNCHANGED, |update| update.throttle = 0];
+    assert_eq!(released_by(&request, Response::Throttle, &updates), Some(2));
 }
 
 #[test]

@@ -6,6 +6,7 @@
 //! records, and a leader repeats an ISR request that has no result.
 
 mod forward;
+mod freshness;
 mod heartbeat;
 
 use std::cell::{Cell, RefCell};
@@ -90,6 +91,7 @@ struct PendingHeartbeat {
     send_now: Notify,
     /// See [`BrokerSession::request_full_update`].
     wants_full_update: Cell<bool>,
+    freshness: freshness::Freshness,
 }
 
 #[derive(Debug, Default, Clone)]

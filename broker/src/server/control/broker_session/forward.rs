@@ -1,9 +1,11 @@
 //! Forwarding of admin requests to the controller.
 
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::io::uring::now;
 use ringfence_engine::types::ShardId;
 
 use super::{BrokerSession, DIAL_TIMEOUT, SessionEvent, not_controller, timeout_error};
@@ -82,6 +84,7 @@ impl BrokerSession {
     /// must delay neither other requests nor heartbeats.
     pub(in crate::server::control) fn forward(&self, origin: RequestOrigin, request: Request<BufSlice>) {
         let mut controller_watch = self.controller_watch.clone();
+        let pending = Rc::clone(&self.pending);
         let gateway = Arc::clone(&self.gateway);
         let session_events = self.session_events.clone();
         tokio::task::spawn_local(async move {
@@ -102,14 +105,17 @@ impl BrokerSession {
             let response = Box::new(
                 response.map_or_else(|error| Response::Refused(refusal(error)), from_client_response),
             );
-            let may_be_held = change.is_some();
+            let is_transient = change.as_ref().map(TopicChange::is_transient);
             let _ = session_events.send(SessionEvent::AdminResponse {
                 origin,
                 response,
                 change,
             });
-            if may_be_held {
-                tokio::time::sleep(CHANGE_TIMEOUT).await;
+            if let Some(is_transient) = is_transient {
+                tokio::select! {
+                    () = tokio::time::sleep(CHANGE_TIMEOUT) => {}
+                    () = pending.freshness.passed(now().mono), if is_transient => {}
+                }
                 let _ = session_events.send(SessionEvent::ChangeOverdue(origin));
             }
         });

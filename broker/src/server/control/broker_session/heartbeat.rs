@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use ringfence_engine::io::uring::now;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
+use super::freshness::Carried;
 use super::{DIAL_TIMEOUT, PendingHeartbeat, SessionEvent, SessionSetup, not_controller, timeout_error};
 use crate::client::{Bytes, ClientConfig, ClientError, Connection};
 use crate::core::controller::{SHORT_SESSION_NS, defaults};
@@ -323,14 +324,14 @@ impl HeartbeatTask {
 
     /// Extends the session after a response. It counts from when the heartbeat was sent, so it expires here no later
     /// than at the controller. The shards are updated only every eighth of a session.
-    fn extend_session(&mut self) {
+    fn extend_session(&mut self, sent_at: u64) {
         // A partitioned controller still responds to its own broker, for which the next controller waits only
         // `SHORT_SESSION_NS`.
         let session_ns = match self.is_controller_local {
             true => self.setup.session_ns.min(SHORT_SESSION_NS),
             false => self.setup.session_ns,
         };
-        let until = self.sent_at.pop_front().unwrap_or(0) + session_ns;
+        let until = sent_at + session_ns;
         if until > self.published_deadline + session_ns / 8 {
             self.published_deadline = until;
             // Fails only while the thread shuts down.
@@ -345,7 +346,8 @@ impl HeartbeatTask {
         };
         self.refused_since = None;
         self.setup.last_response_at.set(Instant::now());
-        self.extend_session();
+        let sent_at = self.sent_at.pop_front().unwrap_or(0);
+        self.extend_session(sent_at);
         if response.controller_epoch > self.epoch || response.store > self.setup.followed.seen {
             // A new controller may use a restored store, whose revisions are lower.
             self.setup.followed.seen = response.store;
@@ -367,12 +369,20 @@ impl HeartbeatTask {
             || !response.topics.is_empty()
             || !response.gone.is_empty()
             || !response.asked.is_empty();
+        let carried = match (response.complete, has_update) {
+            (true, _) => Carried::LastPage,
+            (false, true) => Carried::EarlierPage,
+            (false, false) => Carried::Nothing,
+        };
         (self.epoch, self.known) = (response.controller_epoch, response.revision);
         let controller = connection.hello().node;
         let event = SessionEvent::Metadata { controller, response };
         if has_update && self.session_events.send(event).is_err() {
             return Err(timeout_error(connection.address(), HEARTBEAT_TIMEOUT));
         }
+        self.pending
+            .freshness
+            .on_response(sent_at, carried, self.sent_at.is_empty());
         Ok(())
     }
 }
