@@ -190,6 +190,12 @@ impl MetadataCache {
         &self.live
     }
 
+    /// The bytes that all shards together have for requests and unsent responses.
+    pub(crate) fn request_memory(&self) -> usize {
+        let per_shard = self.live.config().limits.max_shard_bytes;
+        per_shard.saturating_mul(usize::from(self.node.shards))
+    }
+
     pub(crate) fn set_live_settings(&mut self, live: Arc<LiveSettings>) {
         self.node.creates_topics = live.config().creates_topics;
         self.live = live;

@@ -803,7 +803,7 @@ impl Frontend {
         let access = self
             .access(cx.now, conn)
             .ok_or_else(|| Refusal::because(DENIED, login::LOGIN_REQUIRED))?;
-        native::dedup(&mut request);
+        native::limit_items(cx.metadata, &mut request)?;
         if access.is_enforced() && !access.caller().is_broker {
             self.screens
                 .insert((conn, seq), Screen::request(access, cx.metadata, &mut request)?);

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use ringfence_engine::io::buf::BufSlice;
 
+use super::kafka::max_items;
 use super::operation::{Fetch, Inspect, Operation, Produce, numbered};
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::topic_state::partition_infos;
@@ -23,6 +24,11 @@ use crate::settings::ValueSource;
 const NOT_A_BROKER: &str = "the replica id does not match this connection's Hello";
 const JOINING: &str = "this broker is still joining its cluster; retry, or use another broker";
 const NOT_FOR_REPAIR: &str = "a repair fetch must come from a broker and name one partition";
+const TOO_MANY: &str = "the response would exceed queued.max.request.bytes; name fewer topics at once";
+const REPEATED_REPAIRS: &str = "too many commands repeat a partition; split the request";
+
+/// Commands for one partition may name different ranges, so none can be dropped. Each may list all its losses.
+const MAX_REPEATED_REPAIRS: usize = 64;
 
 pub(super) enum Dispatch {
     Respond(Response<BufSlice>),
@@ -106,17 +112,28 @@ fn invalid(message: &str) -> Refusal {
     Refusal::because(WireError::InvalidRequest, message)
 }
 
-/// Removes repeated topics and partitions, so that a small request cannot have a huge response.
+/// Removes or refuses repeated and excess items, so that a small request cannot have a huge response.
 #[inline]
-pub(super) fn dedup(request: &mut Request<BufSlice>) {
+pub(super) fn limit_items(cache: &MetadataCache, request: &mut Request<BufSlice>) -> Result<(), Refusal> {
     match request {
         Request::Metadata(request) => {
+            if request.names.len() + request.ids.len() > max_items(cache.request_memory()) {
+                return Err(invalid(TOO_MANY));
+            }
             keep_first(&mut request.names);
             keep_first(&mut request.ids);
         }
         Request::DescribeProducers(partitions) => keep_first(partitions),
+        Request::Inspect(request) => keep_first(&mut request.partitions),
+        Request::Repair(commands) => {
+            let distinct = BTreeSet::from_iter(commands.iter().map(|command| command.partition));
+            if commands.len() - distinct.len() > MAX_REPEATED_REPAIRS {
+                return Err(invalid(REPEATED_REPAIRS));
+            }
+        }
         _ => {}
     }
+    Ok(())
 }
 
 #[cold]

@@ -195,13 +195,17 @@ pub(super) struct KafkaApis {
     outputs: VecDeque<Output>,
 }
 
+/// The items that one request may have, given the memory of all shards for requests.
+pub(super) fn max_items(request_memory: usize) -> usize {
+    (request_memory / ITEM_WITH_RESPONSE_BYTES).clamp(MIN_ITEMS, kafka::wire::MAX_ITEMS)
+}
+
 impl KafkaApis {
     pub(super) fn new(id: ShardId, node: &NodeInfo, limits: &Limits, budgets: &Budgets) -> KafkaApis {
         KafkaApis {
             shard: id,
             max_timeout_ms: limits.max_request_timeout_ms,
-            max_items: (limits.max_shard_bytes / ITEM_WITH_RESPONSE_BYTES * usize::from(node.shards))
-                .clamp(MIN_ITEMS, kafka::wire::MAX_ITEMS),
+            max_items: max_items(limits.max_shard_bytes.saturating_mul(usize::from(node.shards))),
             groups: BrokerSettings::of(&node.settings).groups,
             sessions: FetchSessions::new(id, node, limits, budgets.fetch_sessions.clone()),
             watchdog: OffsetsWatchdog::default(),

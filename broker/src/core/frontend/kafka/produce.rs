@@ -39,6 +39,9 @@ const PRODUCE_KNOWS_STORAGE_ERROR: i16 = 4;
 const PRODUCE_KNOWS_ABORTABLE: i16 = 11;
 const FIRST_THAT_ADDS_PARTITIONS: i16 = 12;
 
+/// The memory of an invalid record in a response. Compressed, the record may take a byte or two of the request.
+const RECORD_ERROR_BYTES: usize = 128;
+
 /// The error for a batch whose transaction was not admitted, and that was therefore not appended.
 fn admission_error(version: i16, code: i16) -> i16 {
     match (GroupError { code, message: "" }) {
@@ -246,7 +249,7 @@ impl ProduceDraft {
             OperationResult::Produce(results) => Outcomes::of(results.into_numbered()),
             other => Outcomes::refused(&other),
         };
-        let mut leaders = Leaders::default();
+        let (mut leaders, mut listed) = (Leaders::default(), 0);
         for topic in &mut self.0 {
             for part in &mut topic.partitions {
                 match outcomes.next(part.error) {
@@ -255,7 +258,9 @@ impl ProduceDraft {
                         part.log_append_time = result.log_append_time;
                         part.log_start = offset_or_minus_1(result.log_start);
                         match result.error {
-                            Some(error) => report_error(handler, error, result, part, &mut leaders),
+                            Some(error) => {
+                                report_error(handler, error, result, part, &mut leaders, &mut listed)
+                            }
                             None => debug_assert!(result.in_doubt.is_none() && result.not_admitted.is_none()),
                         }
                     }
@@ -274,6 +279,7 @@ impl ProduceDraft {
     }
 }
 
+/// `listed` counts the invalid records that the response names.
 #[cold]
 fn report_error(
     handler: &Handler<'_>,
@@ -281,6 +287,7 @@ fn report_error(
     result: &mut ProduceResult,
     part: &mut PartitionAppended,
     leaders: &mut Leaders,
+    listed: &mut usize,
 ) {
     let for_client = handler.client_error(result.partition, error);
     part.leader = leaders.note(handler, result.partition, for_client);
@@ -290,7 +297,11 @@ fn report_error(
         (None, None) => error_code(handler.version >= PRODUCE_KNOWS_STORAGE_ERROR, for_client),
     };
     let details = result.details.take().map(|it| *it).unwrap_or_default();
-    part.record_errors = details.invalid_records.into_iter().map(record_error).collect();
+    // All or none, because clients take the records that a list omits for valid.
+    if *listed * RECORD_ERROR_BYTES < handler.metadata.request_memory() {
+        *listed += details.invalid_records.len();
+        part.record_errors = details.invalid_records.into_iter().map(record_error).collect();
+    }
     part.message = Some(match details.message.is_empty() {
         true => error.message().to_owned(),
         false => details.message,

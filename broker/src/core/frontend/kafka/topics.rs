@@ -29,6 +29,8 @@ const GAPS: &str = "the assignment must list each partition once, starting at 0"
 
 /// A request that validates more topics gets none of their settings, which would be a hundred times its size.
 const MAX_PREVIEWED_TOPICS: usize = 10_000;
+/// The memory of one topic's settings, which lowers that limit on a small broker.
+const PREVIEW_BYTES: usize = 8 << 10;
 
 /// From this version on clients know that deletion may be disabled.
 const KNOWS_DISABLED: i16 = 3;
@@ -79,7 +81,8 @@ impl Handler<'_> {
                 false => creation_request(self.view(), topic, validate_only),
             });
         let admin_items = admin_items.collect();
-        let omits_settings = validate_only && request.topics.len() > MAX_PREVIEWED_TOPICS;
+        let max_previewed = MAX_PREVIEWED_TOPICS.min(self.metadata.request_memory() / PREVIEW_BYTES);
+        let omits_settings = validate_only && request.topics.len() > max_previewed;
         let respond = move |handler: &Handler<'_>, outcomes: Vec<_>| {
             let topics = request.topics.into_iter().zip(outcomes);
             let topics = topics.map(|(topic, mut outcome)| {

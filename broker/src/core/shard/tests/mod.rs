@@ -13,6 +13,7 @@ mod meter;
 mod replica_repair;
 mod replicas;
 mod request_limits;
+mod response_limits;
 pub(crate) mod rig;
 mod stages;
 mod stalls;

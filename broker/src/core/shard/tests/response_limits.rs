@@ -1,0 +1,219 @@
+//! A small request cannot have a response that is much larger than the state which it describes.
+
+use std::sync::Arc;
+
+use ringfence_engine::types::{Offset, TopicId};
+
+use super::rig::{Rig, at, batch};
+use crate::protocol::error::WireError;
+use crate::protocol::kafka::Api;
+use crate::protocol::kafka::groups::{
+    ConsumerDescribeRequest, ConsumerDescribeResponse, DescribeGroupsRequest, DescribeGroupsResponse,
+    OffsetFetchGroup, OffsetFetchRequest, OffsetFetchResponse,
+};
+use crate::protocol::kafka::offsets::{DescribeProducersRequest, DescribeProducersResponse, TopicIndexes};
+use crate::protocol::kafka::records::{PartitionProduced, ProduceRequest, ProduceResponse, TopicProduced};
+use crate::protocol::kafka::topics::{
+    AlterConfigsResponse, ConfigResource, CreatableTopic, CreateTopicsRequest, CreateTopicsResponse,
+    DescribeConfigsRequest, DescribeConfigsResponse, IncrementalAlterConfigsRequest, ResourceToAlter,
+};
+use crate::protocol::kafka::transactions::{DescribeTransactionsRequest, DescribeTransactionsResponse};
+use crate::protocol::kafka::wire::Records;
+use crate::protocol::native::{
+    InspectRequest, Inspection, MetadataRequest, RepairCommand, RepairKind, Request, Response, Scope,
+    TopicCreated,
+};
+use crate::settings::live::{LiveSettings, StoredSettings};
+
+const INVALID: WireError = WireError::InvalidRequest;
+
+/// Only the handlers see this limit, so the listener delays nothing.
+fn with_request_memory(bytes: usize) -> Rig {
+    let mut rig = Rig::new(1);
+    let metadata = &mut rig.shard_mut(0).metadata;
+    let mut config = metadata.live_settings().config().clone();
+    config.limits.max_shard_bytes = bytes;
+    metadata.set_live_settings(Arc::new(LiveSettings::new(
+        config,
+        StoredSettings::default(),
+        usize::MAX,
+    )));
+    assert_eq!(metadata.request_memory(), bytes);
+    rig
+}
+
+#[test]
+fn a_repeated_group_or_transactional_id_is_described_once() {
+    let (mut rig, names) = (Rig::new(1), || vec!["a".to_owned(); 100]);
+    let request = DescribeGroupsRequest {
+        groups: names(),
+        operations: false,
+    };
+    let response: DescribeGroupsResponse = rig.call_kafka(Api::DescribeGroups, 5, &request);
+    assert_eq!(response.groups.len(), 1);
+    let request = ConsumerDescribeRequest {
+        groups: names(),
+        operations: false,
+    };
+    let response: ConsumerDescribeResponse = rig.call_kafka(Api::ConsumerGroupDescribe, 0, &request);
+    assert_eq!(response.groups.len(), 1);
+    let request = OffsetFetchRequest {
+        groups: vec![OffsetFetchGroup::default(); 100],
+        ..Default::default()
+    };
+    let response: OffsetFetchResponse = rig.call_kafka(Api::OffsetFetch, 8, &request);
+    assert_eq!(response.groups.len(), 1);
+    let request = DescribeTransactionsRequest {
+        transactional_ids: names(),
+    };
+    let response: DescribeTransactionsResponse = rig.call_kafka(Api::DescribeTransactions, 0, &request);
+    assert_eq!(response.transactions.len(), 1);
+}
+
+#[test]
+fn a_repeated_partition_is_described_once_or_refused() {
+    let mut rig = Rig::new(1);
+    let (partition, client) = (at(rig.topic(1, 1, &[]), 0), rig.connect(0));
+    let topic = TopicIndexes {
+        name: "topic-1".into(),
+        partitions: vec![0; 10],
+    };
+    let request = DescribeProducersRequest {
+        topics: vec![topic; 10],
+    };
+    let response: DescribeProducersResponse = rig.call_kafka(Api::DescribeProducers, 0, &request);
+    assert_eq!(response.topics.iter().flat_map(|it| &it.partitions).count(), 1);
+    let request = Request::Inspect(InspectRequest {
+        inspection: Inspection::Tell,
+        since_ms: -1,
+        partitions: vec![partition; 100],
+    });
+    assert!(matches!(rig.call(client, &request), Response::Inspect(found) if found.len() == 1));
+    let command = |_| RepairCommand {
+        partition,
+        kind: RepairKind::Damaged,
+        first: Offset(0),
+        next: Offset(0),
+        confirmed: false,
+    };
+    let mut repair = |count: u32| rig.call(client, &Request::Repair((0..count).map(command).collect()));
+    assert!(matches!(repair(65), Response::Repair(found) if found.len() == 65));
+    assert!(matches!(repair(66), Response::Refused(it) if it.error == Some(INVALID)));
+}
+
+#[test]
+fn a_repeated_change_is_refused_once() {
+    let mut rig = Rig::new(1);
+    rig.topic(1, 1, &[]);
+    let resource = ResourceToAlter {
+        kind: 2,
+        name: "topic-1".into(),
+        ..Default::default()
+    };
+    let request = IncrementalAlterConfigsRequest {
+        resources: vec![resource; 100],
+        validate_only: true,
+    };
+    let response: AlterConfigsResponse = rig.call_kafka(Api::IncrementalAlterConfigs, 1, &request);
+    assert!(matches!(&response.resources[..], [only] if only.error == INVALID.code()));
+}
+
+#[test]
+fn native_metadata_names_a_limited_number_of_topics() {
+    let mut rig = with_request_memory(8 << 20);
+    let client = rig.connect(0);
+    let mut call = |count| {
+        let request = MetadataRequest {
+            scope: Scope::Listed,
+            names: vec![String::new(); count],
+            ids: Vec::new(),
+        };
+        rig.call(client, &Request::Metadata(request))
+    };
+    assert!(matches!(call(32_768), Response::Metadata(it) if it.topics.len() == 1));
+    assert!(matches!(call(32_769), Response::Refused(it) if it.error == Some(INVALID)));
+}
+
+#[test]
+fn only_descriptions_that_outweigh_their_topics_are_limited() {
+    let mut rig = with_request_memory(1);
+    let resources = [1, 2].map(|id| {
+        rig.topic(id, 1, &[]);
+        vec![
+            ConfigResource {
+                kind: 2,
+                name: format!("topic-{id}"),
+                keys: None
+            };
+            50
+        ]
+    });
+    for (is_verbose, last) in [(false, 0), (true, INVALID.code())] {
+        let request = DescribeConfigsRequest {
+            resources: resources.concat(),
+            synonyms: is_verbose,
+            documentation: is_verbose,
+        };
+        let response: DescribeConfigsResponse = rig.call_kafka(Api::DescribeConfigs, 4, &request);
+        assert_eq!(
+            Vec::from_iter(response.resources.iter().map(|it| it.error)),
+            [0, last],
+            "{response:?}"
+        );
+    }
+}
+
+#[test]
+fn a_validation_omits_the_settings_that_would_not_fit() {
+    let mut rig = with_request_memory(16 << 10);
+    let topic = |number: u32| CreatableTopic {
+        name: format!("new-{number}"),
+        partitions: 1,
+        replication_factor: 1,
+        ..Default::default()
+    };
+    for (count, is_omitted) in [(2, false), (3, true)] {
+        let request = CreateTopicsRequest {
+            topics: (0..count).map(topic).collect(),
+            validate_only: true,
+            ..Default::default()
+        };
+        let response: CreateTopicsResponse = rig.administer(Api::CreateTopics, 7, &request, |_| {
+            Response::CreateTopic(TopicCreated {
+                id: TopicId::default(),
+                partitions: 1,
+                replication_factor: 1,
+            })
+        });
+        assert_eq!(
+            response.topics[0].settings.as_ref().map(Vec::is_empty),
+            Some(is_omitted)
+        );
+    }
+}
+
+#[test]
+fn a_produce_response_names_only_the_invalid_records_that_fit() {
+    let mut rig = with_request_memory(256);
+    let keyless = |index| PartitionProduced {
+        index,
+        records: Records(vec![batch(1)]),
+    };
+    let topic = TopicProduced {
+        id: rig.topic(1, 3, &[("cleanup.policy", "compact")]),
+        name: "topic-1".into(),
+        partitions: (0..3).map(keyless).collect(),
+    };
+    let request = ProduceRequest {
+        acks: 1,
+        topics: vec![topic],
+        ..Default::default()
+    };
+    let response: ProduceResponse = rig.call_kafka(Api::Produce, 9, &request);
+    let parts = &response.topics[0].partitions;
+    assert!(parts.iter().all(|it| it.error == WireError::InvalidRecord.code()));
+    assert_eq!(
+        Vec::from_iter(parts.iter().map(|it| it.record_errors.len())),
+        [1, 1, 0]
+    );
+}
