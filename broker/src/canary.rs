@@ -237,6 +237,22 @@ pub enum Mutant {
     CancelPrecedesComparison,
     /// A follower continues a copy although its leader has since removed the tombstones that a failed repair left.
     UncleanCopyContinues,
+    /// A merged copy does not tell where a move began, so a cancellation keeps replicas that the move added.
+    MergeForgetsOrigin,
+    /// A late copy cancels the drains that were requested since the recovery began.
+    LateCopyUndoesDrain,
+    /// A late copy makes the recovery wait for a broker that was removed since.
+    LateCopyUndoesRemoval,
+    /// A recovery ignores the kept defaults in the brokers' copies.
+    DefaultsLeaveWithStore,
+    /// A late copy also replaces the defaults that were kept since the recovery began.
+    LateCopyDropsKeptDefaults,
+    /// A password that is set to its value in a restored store yields to a late copy.
+    LateCopyUndoesPassword,
+    /// A topic's new `durability` is acknowledged while a live broker has the old one.
+    DurabilityAckedAtCommit,
+    /// So is its `min.insync.replicas`.
+    MinIsrAckedAtCommit,
 }
 
 #[cfg(feature = "canary")]

@@ -383,7 +383,7 @@ fn outdated_settings_and_rights_are_caught_by_the_first_seed() {
         (
             broker(Mutant::RetentionAckedAtCommit),
             retention,
-            "the old retention",
+            "the old TopicRetention",
         ),
         (broker(Mutant::LateAclOutlivesRevocation), grants, "for Acl"),
         (
@@ -413,6 +413,7 @@ fn defaults_that_stop_applying_are_caught() {
     let rebuilt = RECORDS.with_scenario(Some(Scenario::RebuiltHost));
     for (mutant, symptom) in [
         (Mutant::DefaultsLeaveWithBroker, "nobody deleted beyond"),
+        (Mutant::DefaultsLeaveWithStore, "nobody deleted beyond"),
         (Mutant::MinIsrIgnoresDefault, "min.insync.replicas"),
     ] {
         assert_mode_catches(Canary::Mutant(mutant), rebuilt, symptom);
@@ -628,6 +629,12 @@ fn compaction_that_lets_a_deleted_key_return_is_caught() {
 }
 
 #[test]
+fn a_copy_that_outlasts_its_tombstones_is_caught() {
+    let canary = Canary::Mutant(Mutant::UncleanCopyContinues);
+    assert_compaction_catches(canary, Compaction::UncleanCopy, &["returns"]);
+}
+
+#[test]
 fn compaction_that_changes_offsets_is_caught() {
     let canary = Canary::Engine(Engine::CleanerRenumbers);
     assert_compaction_catches(canary, Compaction::Random, &["offsets changed"]);
@@ -831,6 +838,42 @@ fn a_move_that_loses_records_during_a_recovery_is_caught() {
             RECORDS.with_scenario(Some(scenario)),
             "committed",
         );
+    }
+}
+
+#[test]
+fn a_late_copy_that_undoes_a_change_is_caught() {
+    for (mutant, scenario, symptom) in [
+        (Mutant::MergeForgetsOrigin, Scenario::RedirectedMove, "its origin"),
+        (Mutant::LateCopyUndoesDrain, Scenario::LateDrain, "undoes a drain"),
+        (Mutant::LateCopyUndoesRemoval, Scenario::LateDrain, "is awaited"),
+        (
+            Mutant::LateCopyUndoesPassword,
+            Scenario::LatePassword,
+            "password returns",
+        ),
+        (
+            Mutant::LateCopyDropsKeptDefaults,
+            Scenario::LateDefaults,
+            "nobody deleted beyond",
+        ),
+    ] {
+        assert_mode_catches(
+            Canary::Mutant(mutant),
+            RECORDS.with_scenario(Some(scenario)),
+            symptom,
+        );
+    }
+}
+
+#[test]
+fn durability_that_is_acknowledged_before_it_applies_is_caught() {
+    let mode = RECORDS.with_scenario(Some(Scenario::AwaitedDurability));
+    for (mutant, symptom) in [
+        (Mutant::DurabilityAckedAtCommit, "the old Durability"),
+        (Mutant::MinIsrAckedAtCommit, "the old MinIsr"),
+    ] {
+        assert_mode_catches(Canary::Mutant(mutant), mode, symptom);
     }
 }
 

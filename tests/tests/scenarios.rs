@@ -284,6 +284,24 @@ fn revocations_hold_against_a_late_copy() {
 }
 
 #[test]
+fn a_late_copy_undoes_no_change() {
+    told(Scenario::RedirectedMove, 1);
+    told(Scenario::LateDrain, 1);
+    told(Scenario::LateDefaults, 1);
+    told(Scenario::LatePassword, 1);
+}
+
+#[test]
+fn durability_is_acknowledged_once_the_live_brokers_have_it() {
+    told(Scenario::AwaitedDurability, 2);
+}
+
+#[test]
+fn a_copy_that_outlasts_its_tombstones_resyncs() {
+    compacted(Compaction::UncleanCopy, 1);
+}
+
+#[test]
 fn moves_during_a_recovery_lose_no_record() {
     told(Scenario::FinishedMove, 2);
     told(Scenario::CancelledMove, 2);

@@ -225,7 +225,8 @@ impl ClusterDefaults {
 
     /// Keeps the defaults that applied according to a broker's copy, because their brokers may never return.
     pub(super) fn recover(&mut self, copy: &MetadataCopy, transaction: &mut Transaction) {
-        let Some(defaults) = copy.defaults.as_ref().filter(|_| !copy.head.is_partial) else {
+        let is_usable = !copy.head.is_partial && !Mutant::DefaultsLeaveWithStore.is_on();
+        let Some(defaults) = copy.defaults.as_ref().filter(|_| is_usable) else {
             return;
         };
         self.kept.drop_recovered();

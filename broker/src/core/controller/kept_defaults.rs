@@ -115,7 +115,8 @@ impl KeptDefaults {
     }
 
     pub(super) fn drop_recovered(&mut self) {
-        self.kept.retain(|_, kept| !kept.is_recovered);
+        self.kept
+            .retain(|_, kept| !kept.is_recovered && !Mutant::LateCopyDropsKeptDefaults.is_on());
     }
 
     /// Drops a value that the `cluster`'s stored default has replaced, or that the `strongest` member has too.

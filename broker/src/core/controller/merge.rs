@@ -262,7 +262,10 @@ fn reassigned(record: &PartitionRecord, assignment: &Assignment) -> PartitionRec
         adding: assignment.adding.clone(),
         removing: assignment.removing.clone(),
         dropping: assignment.dropping.clone(),
-        before: assignment.before.clone(),
+        before: match Mutant::MergeForgetsOrigin.is_on() {
+            true => Vec::new(),
+            false => assignment.before.clone(),
+        },
         ..PartitionRecord::without_leader(assignment.replicas.clone())
     }
 }

@@ -336,7 +336,9 @@ impl Controller {
             recovery.pending.extend(holders);
         }
         recovery.pending.extend(copy.brokers());
-        recovery.pending.retain(|node| !recovery.removed.contains(node));
+        recovery
+            .pending
+            .retain(|node| !recovery.removed.contains(node) || Mutant::LateCopyUndoesRemoval.is_on());
         recovery.floor = recovery.floor.max(floor_above(copy.head.leader_epoch));
         recovery.is_manual &= copy.head.is_partial || !copy.exists();
         recovery.merged_at = MERGING;
@@ -397,7 +399,7 @@ impl Controller {
         let epoch = forgotten.max(self.epoch.0).max(followed.0);
         let mut transaction = Transaction::default();
         transaction.put(RESTORED, encode(RestoredRecord { floor, forgotten }));
-        if !is_late {
+        if !is_late || Mutant::LateCopyUndoesDrain.is_on() {
             // They may have been cancelled since the backup.
             transaction.remove(super::balancer::GOALS);
         }

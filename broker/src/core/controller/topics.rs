@@ -466,6 +466,8 @@ impl Controller {
 fn protects_records(request: &AlterTopic) -> bool {
     let set = request.set.iter().map(|setting| &setting.key);
     set.chain(&request.unset)
+        .filter(|key| !(Mutant::DurabilityAckedAtCommit.is_on() && *key == "durability"))
+        .filter(|key| !(Mutant::MinIsrAckedAtCommit.is_on() && *key == MIN_ISR))
         .any(|key| AWAITED_KEYS.contains(&key.as_str()))
 }
 

@@ -15,8 +15,8 @@ use crate::core::security::registry::wire::Proposal;
 use crate::core::security::scram::Hash;
 use crate::protocol::native::{AlterTopic, BrokerInfo, Request};
 use crate::sim::Violation;
+use subject::set_or_unset;
 pub(super) use subject::{FOREVER, Subject, Value};
-use subject::{TOPIC_SETTING, set_or_unset};
 
 const SUBJECTS: [Subject; 8] = [
     Subject::Setting("num.io.threads"),
@@ -118,12 +118,7 @@ impl Cluster {
             base: mirror.position(),
             edits: subject.plan(retention, value, mirror.state().expect("valid records")),
         };
-        if subject.is_of_topic() {
-            let key = if subject == Subject::TopicRetention {
-                retention
-            } else {
-                TOPIC_SETTING
-            };
+        if let Some(key) = subject.topic_key(retention) {
             let (name, (set, unset)) = (self.wanted.name.clone(), set_or_unset(key, value));
             self.control
                 .request(now, Request::AlterTopic(AlterTopic { name, set, unset }));
@@ -163,7 +158,7 @@ impl Cluster {
             subject.read(self.administrator.retention, state),
             self.judge.requests.possible(subject),
         );
-        (!subject.is_of_topic() && !possible.contains(&found)).then(|| {
+        (subject.topic_key(self.administrator.retention).is_none() && !possible.contains(&found)).then(|| {
             format!("node {node} has {found:?} for {subject:?}, and the operator asked for {possible:?}")
         })
     }

@@ -9,6 +9,7 @@ mod outdated;
 mod profile;
 mod scan;
 mod scenarios;
+mod unclean_copy;
 
 use std::collections::{BTreeMap, BTreeSet};
 

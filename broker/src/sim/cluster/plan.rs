@@ -129,7 +129,7 @@ impl Plan {
             None | Some(Compaction::Random) => self.rots,
             Some(script) => matches!(
                 script,
-                Compaction::Damage | Compaction::Splice | Compaction::FailedSplice
+                Compaction::Damage | Compaction::Splice | Compaction::FailedSplice | Compaction::UncleanCopy
             ),
         }
     }

@@ -1,11 +1,11 @@
-//! The scenario `rebuilt-host`. One broker's file has the defaults that the operator relies on; the others would delete
-//! records after a second. Nobody ever lowers them, so the judge allows no deletion.
+//! The scenarios `rebuilt-host` and `late-defaults`. One broker's file has the defaults that the operator relies on; the
+//! others would delete records after a second. Nobody ever lowers them, so the judge allows no deletion.
 
 use ringfence_engine::config::StoreConfig;
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::{PartitionId, ShardId, TopicId};
 
-use super::{Cluster, SECOND, environment, store};
+use super::{Cluster, SECOND, environment, late_moves, store};
 use crate::core::controller::defaults;
 use crate::protocol::native::{AlterTopic, Request};
 use crate::settings::TopicSettings;
@@ -56,7 +56,38 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     Ok(())
 }
 
+/// Node 3's copy is from before any broker had the long retention.
+pub(super) fn run_during_recovery(cluster: &mut Cluster) -> Result<(), Violation> {
+    let plain = file(Some(1_000), 1);
+    cluster.healed = true;
+    cluster.control.defaults = plain.clone();
+    cluster.control.kill();
+    (1..=3).try_for_each(|node| restart(cluster, node, plain.clone()))?;
+    let at = late_moves::move_to_node_1(cluster)?;
+    late_moves::leave_node_3_alone(cluster, at)?;
+    late_moves::lose_store_and_node_3(cluster)?;
+    late_moves::await_recovery(cluster, at)?;
+
+    restart_with_isr(cluster, 2, file(None, 1), 1)?;
+    leave_to_defaults(cluster)?;
+    cluster.crash(2, Crash::Kill);
+    cluster.wipe(2);
+    restart_with_isr(cluster, 2, plain, 1)?;
+    cluster.data_lost.remove(&2);
+    late_moves::merge_late_copy(cluster, at)?;
+    cluster.run_for(2 * RETENTION_NS)
+}
+
 fn restart(cluster: &mut Cluster, node: u32, file: TopicSettings) -> Result<(), Violation> {
+    restart_with_isr(cluster, node, file, 3)
+}
+
+fn restart_with_isr(
+    cluster: &mut Cluster,
+    node: u32,
+    file: TopicSettings,
+    size: usize,
+) -> Result<(), Violation> {
     cluster.crash(node, Crash::Kill);
     let settings = &mut cluster.hosts.get_mut(&node).expect("it is a member").settings;
     let store = StoreConfig {
@@ -67,7 +98,7 @@ fn restart(cluster: &mut Cluster, node: u32, file: TopicSettings) -> Result<(), 
     settings.config.topic_defaults = file;
     cluster.start(node);
     cluster.expect("the broker is back in sync", |cluster| {
-        cluster.control.is_live(&cluster.info(node)) && cluster.has_in_sync(3)
+        cluster.control.is_live(&cluster.info(node)) && cluster.has_in_sync(size)
     })
 }
 

@@ -87,6 +87,16 @@ pub enum Scenario {
     FinishedMove,
     /// The store is lost, and a move is cancelled while the new replica, which alone has every record, is down.
     CancelledMove,
+    /// The store is lost during a move whose target has changed, and the move is cancelled after a late copy is merged.
+    RedirectedMove,
+    /// The store is lost, and one broker is drained and another removed before a late copy arrives.
+    LateDrain,
+    /// The store is lost, and the only broker with a long retention is rebuilt without it before a late copy arrives.
+    LateDefaults,
+    /// The store is restored, and a password is set back before the only broker with the newer one returns.
+    LatePassword,
+    /// A topic's `durability` and `min.insync.replicas` are each raised just after a broker was cut off.
+    AwaitedDurability,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -110,6 +120,11 @@ impl Cluster {
             Scenario::MovedBack => (0..4).try_for_each(|_| super::moved_back::run(self)),
             Scenario::FinishedMove => super::late_moves::finish(self),
             Scenario::CancelledMove => super::late_moves::cancel(self),
+            Scenario::RedirectedMove => super::late_moves::redirect(self),
+            Scenario::LateDrain => super::late_moves::drain(self),
+            Scenario::LateDefaults => super::rebuilt_host::run_during_recovery(self),
+            Scenario::LatePassword => super::administrator::scenarios::repeat_password(self),
+            Scenario::AwaitedDurability => super::administrator::scenarios::await_durability(self),
             Scenario::LostFrame => super::lost_frame::run(self),
             Scenario::PartialRestore => super::partial_restore::run(self, true),
             Scenario::UndetectedRestore => super::partial_restore::run(self, false),
@@ -554,6 +569,9 @@ impl Scenario {
             | Scenario::StaleStart
             | Scenario::UnnoticedDeath
             | Scenario::FinishedMove
+            | Scenario::RedirectedMove
+            | Scenario::LateDrain
+            | Scenario::LateDefaults
             | Scenario::CancelledMove => [("min.insync.replicas", "1"), ("durability", "sync")],
             _ => [("min.insync.replicas", "2"), ("durability", "sync")],
         }

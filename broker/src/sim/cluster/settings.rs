@@ -7,7 +7,7 @@ use ringfence_engine::io::rng::Rng;
 use ringfence_engine::types::ShardId;
 
 use super::compaction::Profile;
-use super::{Plan, RETENTION_BYTES, Scenario};
+use super::{Compaction, Plan, RETENTION_BYTES, Scenario};
 use crate::core::controller::defaults;
 use crate::protocol::native::{CreateTopic, ReplicaEnd, Setting};
 use crate::settings::{Config, Layer};
@@ -107,7 +107,11 @@ impl Variety {
 
     /// Sometimes changes a broker's settings before it starts, as an operator might.
     pub(super) fn reconfigure(&mut self, settings: &mut NodeSettings) {
-        if self.rng.odds(1, 4) && self.plan.scenario != Some(Scenario::RebuiltHost) {
+        let is_fixed = matches!(
+            self.plan.scenario,
+            Some(Scenario::RebuiltHost | Scenario::LateDefaults)
+        );
+        if self.rng.odds(1, 4) && !is_fixed {
             *settings = self.settings();
         }
     }
@@ -145,7 +149,14 @@ pub(super) fn topic(rng: &mut Rng, plan: Plan) -> CreateTopic {
         partitions: match plan.scenario {
             Some(Scenario::ManyShards) => 64,
             Some(Scenario::Balancing) => 8,
-            Some(Scenario::FinishedMove | Scenario::CancelledMove) => 1,
+            Some(
+                Scenario::FinishedMove
+                | Scenario::CancelledMove
+                | Scenario::RedirectedMove
+                | Scenario::LateDrain
+                | Scenario::LateDefaults,
+            ) => 1,
+            None if plan.compaction == Some(Compaction::UncleanCopy) => 1,
             _ => 2,
         },
         replication_factor: copies,

@@ -60,6 +60,9 @@ impl Edit {
 
     /// Sets or removes a whole credential.
     pub(crate) fn of_credential(write: Write) -> Edit {
+        if Mutant::LateCopyUndoesPassword.is_on() {
+            return write.into();
+        }
         Edit {
             named: CREDENTIAL_FIELDS.map(str::to_owned).into(),
             ..write.into()

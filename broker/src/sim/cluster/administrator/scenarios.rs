@@ -5,6 +5,7 @@ use ringfence_engine::io::sim::Crash;
 use super::{FOREVER, Subject, Value};
 use crate::core::quota::Resource;
 use crate::core::security::scram::Hash;
+use crate::settings::{Durability, TopicSettings};
 use crate::sim::Violation;
 use crate::sim::cluster::{CONVERGENCE_NS, Cluster, MS, SECOND, environment, store};
 
@@ -143,24 +144,49 @@ pub(in crate::sim::cluster) fn merge_late_settings(cluster: &mut Cluster) -> Res
 
 pub(in crate::sim::cluster) fn await_retention(cluster: &mut Cluster) -> Result<(), Violation> {
     write_records(cluster)?;
-    acknowledge(cluster, &[(Subject::TopicRetention, Some(3_600_000))])?;
+    let values = [Some(3_600_000), FOREVER];
+    await_change(cluster, Subject::TopicRetention, values, |it| {
+        it.retention_ms.is_some()
+    })
+}
+
+pub(in crate::sim::cluster) fn await_durability(cluster: &mut Cluster) -> Result<(), Violation> {
+    write_records(cluster)?;
+    cluster.await_idle_clients()?;
+    await_change(cluster, Subject::Durability, [Some(0), Some(1)], |it| {
+        it.durability == Durability::Memory
+    })?;
+    cluster.await_isr(3)?;
+    await_change(cluster, Subject::MinIsr, [Some(1), Some(2)], |it| {
+        it.min_insync_replicas == 1
+    })
+}
+
+/// Changes a setting of the topic while node 3 is cut off but still live.
+fn await_change(
+    cluster: &mut Cluster,
+    subject: Subject,
+    [old, new]: [Value; 2],
+    is_old: fn(&TopicSettings) -> bool,
+) -> Result<(), Violation> {
+    acknowledge(cluster, &[(subject, old)])?;
     cluster.run_for(SECOND)?;
     cluster.isolated.insert(3);
     // Its parked heartbeat expires meanwhile.
     cluster.run_for(300 * MS)?;
-    acknowledge(cluster, &[(Subject::TopicRetention, FOREVER)])?;
+    acknowledge(cluster, &[(subject, new)])?;
     for node in cluster.nodes() {
         let process = cluster.hosts[&node]
             .process
             .as_ref()
             .expect("no node was stopped");
         let topics = process.admin.topics().expect("it has joined");
-        let is_limited = topics
+        let has_old = topics
             .iter()
-            .any(|it| it.id == cluster.topic && it.settings.retention_ms.is_some());
-        if is_limited && cluster.control.is_live(&cluster.info(node)) {
+            .any(|it| it.id == cluster.topic && is_old(&it.settings));
+        if has_old && cluster.control.is_live(&cluster.info(node)) {
             return Err(Violation(format!(
-                "a response precedes its effect: node {node} has the old retention"
+                "a response precedes its effect: node {node} has the old {subject:?}"
             )));
         }
     }
@@ -194,6 +220,31 @@ pub(in crate::sim::cluster) fn revoke_late_grants(cluster: &mut Cluster) -> Resu
         .find_map(|subject| cluster.unrequested_value(1, subject))
     {
         Some(problem) => Err(Violation(format!("a revoked right returns: {problem}"))),
+        None => Ok(()),
+    }
+}
+
+pub(in crate::sim::cluster) fn repeat_password(cluster: &mut Cluster) -> Result<(), Violation> {
+    let password = Subject::Credential(Hash::Sha256);
+    write_records(cluster)?;
+    insist(cluster, &[(password, Some(5_000))])?;
+    let backup = cluster.back_up_store();
+    // This change lets every broker reveal the restore.
+    insist(cluster, &[(Subject::TopicSetting, Some(50_000))])?;
+    cluster.run_for(SECOND)?;
+    (1..=2).for_each(|node| cluster.crash(node, Crash::Kill));
+    insist(cluster, &[(password, Some(6_000)), (Subject::Acl, Some(1))])?;
+    cluster.crash(3, Crash::Kill);
+
+    (1..=2).for_each(|node| cluster.start(node));
+    store::restore(&mut environment::Clients(cluster), backup)?;
+    insist(cluster, &[(password, Some(5_000))])?;
+    cluster.start(3);
+    cluster.expect("the late copy is merged", |it| {
+        it.unrequested_value(1, Subject::Acl).is_none()
+    })?;
+    match cluster.unrequested_value(1, password) {
+        Some(problem) => Err(Violation(format!("a replaced password returns: {problem}"))),
         None => Ok(()),
     }
 }

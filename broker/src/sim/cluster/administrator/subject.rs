@@ -14,12 +14,13 @@ use crate::protocol::acl::{ALLOW, ANY, AclOperation, LITERAL, ResourceType, WILD
 use crate::protocol::kafka::security::*;
 use crate::protocol::kafka::wire::Blob;
 use crate::protocol::native::Setting;
+use crate::settings::goal::MIN_ISR;
 use crate::settings::live::{LiveSettings, Overrides, Scope};
 
 /// The name of the user, client, group and ACL resource. No simulated client has it.
 const NAME: &str = "administered";
+const DURABILITY: &str = "durability";
 const GROUP_SETTING: &str = "consumer.heartbeat.interval.ms";
-pub(super) const TOPIC_SETTING: &str = "max.message.bytes";
 
 /// `None` removes the subject.
 pub(in crate::sim::cluster) type Value = Option<i64>;
@@ -30,6 +31,9 @@ pub(in crate::sim::cluster) enum Subject {
     DefaultRetention,
     TopicRetention,
     TopicSetting,
+    /// The value is 0 for `memory` and 1 for `sync`.
+    Durability,
+    MinIsr,
     Setting(&'static str),
     GroupSetting,
     Quota(Resource),
@@ -41,14 +45,12 @@ pub(in crate::sim::cluster) enum Subject {
 
 /// The `set` and `unset` of a request for one setting.
 pub(super) fn set_or_unset(key: &str, value: Value) -> (Vec<Setting>, Vec<String>) {
+    let value = value.map(|value| match key {
+        DURABILITY => ["memory", "sync"][value as usize].to_owned(),
+        _ => value.to_string(),
+    });
     match (key.to_owned(), value) {
-        (key, Some(value)) => (
-            vec![Setting {
-                key,
-                value: value.to_string(),
-            }],
-            Vec::new(),
-        ),
+        (key, Some(value)) => (vec![Setting { key, value }], Vec::new()),
         (key, None) => (Vec::new(), vec![key]),
     }
 }
@@ -60,7 +62,9 @@ impl Subject {
             Subject::DefaultRetention => return plan_setting(&format!("log.{retention}"), value, state),
             Subject::Setting(key) => return plan_setting(key, value, state),
             Subject::GroupSetting => return plan_setting(GROUP_SETTING, value, state),
-            Subject::TopicRetention | Subject::TopicSetting => return Vec::new(),
+            Subject::TopicRetention | Subject::TopicSetting | Subject::Durability | Subject::MinIsr => {
+                return Vec::new();
+            }
             Subject::Quota(resource) => alter_quota(resource, value),
             Subject::Credential(hash) => alter_user(hash, value),
             Subject::Acl => alter_acl(value.is_some()),
@@ -77,7 +81,7 @@ impl Subject {
             Subject::DefaultRetention => setting(&format!("log.{retention}")),
             Subject::Setting(key) => setting(key),
             Subject::GroupSetting => state.group_settings(NAME)?.get(GROUP_SETTING)?.parse().ok(),
-            Subject::TopicRetention | Subject::TopicSetting => None,
+            Subject::TopicRetention | Subject::TopicSetting | Subject::Durability | Subject::MinIsr => None,
             Subject::Quota(resource) => {
                 let entity = Entity {
                     user: Name::Absent,
@@ -96,8 +100,15 @@ impl Subject {
         }
     }
 
-    pub(super) fn is_of_topic(self) -> bool {
-        matches!(self, Subject::TopicRetention | Subject::TopicSetting)
+    /// Its key, if it is a setting of the topic.
+    pub(super) fn topic_key(self, retention: &str) -> Option<&str> {
+        match self {
+            Subject::TopicRetention => Some(retention),
+            Subject::TopicSetting => Some("max.message.bytes"),
+            Subject::Durability => Some(DURABILITY),
+            Subject::MinIsr => Some(MIN_ISR),
+            _ => None,
+        }
     }
 }
 

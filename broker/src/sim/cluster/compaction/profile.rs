@@ -64,6 +64,14 @@ impl Profile {
                 retention_ms: LONG_MS,
                 ..scripted
             },
+            // One segment and one pass, so that every replica purges up to the same offset.
+            Compaction::UncleanCopy => Profile {
+                max_value_bytes: 1_500,
+                map_bytes: SLOT_BYTES * 4_096,
+                segment_bytes: 4 << 20,
+                max_lag_ms: LONG_MS,
+                ..scripted
+            },
             _ => scripted,
         })
     }

@@ -42,6 +42,8 @@ pub enum Compaction {
     OutdatedSettings,
     /// The repair of a segment that holds a value and its tombstone fails once.
     FailedSplice,
+    /// A follower stalls in copying such a segment, while its leader removes the tombstones that the repair left.
+    UncleanCopy,
 }
 
 /// How often a scenario tries to reach the state that it tests.
@@ -63,6 +65,7 @@ impl Cluster {
             Compaction::SwapSteps => Cluster::swap_steps,
             Compaction::OutdatedSettings => super::outdated::run,
             Compaction::FailedSplice => super::failed_splice::run,
+            Compaction::UncleanCopy => super::unclean_copy::run,
         };
         // Disable random message loss, so that the script injects the only faults.
         self.healed = true;
@@ -88,7 +91,7 @@ impl Cluster {
         self.record(self.first_partition())?.leader
     }
 
-    fn others(&self, node: u32) -> Vec<u32> {
+    pub(super) fn others(&self, node: u32) -> Vec<u32> {
         self.nodes().into_iter().filter(|other| *other != node).collect()
     }
 
@@ -96,7 +99,7 @@ impl Cluster {
         self.hosts[&node].process.as_ref()?.view(self.first_partition())
     }
 
-    fn end_on(&self, node: u32) -> u64 {
+    pub(super) fn end_on(&self, node: u32) -> u64 {
         self.view_on(node).map_or(0, |view| view.log_end.0)
     }
 
@@ -148,7 +151,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn lead_alone(&mut self, node: u32) -> Result<(), Violation> {
+    pub(super) fn lead_alone(&mut self, node: u32) -> Result<(), Violation> {
         self.others(node)
             .into_iter()
             .for_each(|other| self.crash(other, Crash::Kill));
