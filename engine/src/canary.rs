@@ -147,6 +147,8 @@ pub enum Mutant {
     PassKeepsOldPolicy,
     /// A restart takes high watermarks only from the last checkpoint.
     ReplayForgetsWatermarks,
+    /// Batches that are saved before a truncation are not synced.
+    DivergedNotSynced,
     /// A checkpoint syncs without waiting for the write-back of the bytes that it has captured.
     CheckpointOvertakesWriteBack,
     /// A failed sync after a write-back fences only its partition.

@@ -20,6 +20,9 @@ pub(crate) const REFILL: &str = "refill";
 
 /// Extension of a segment file that the cleaner is still writing.
 pub const CLEANING: &str = "cleaning";
+/// Extension of a file with batches that were [saved before a truncation](crate::store::Store::save_diverged). Its name
+/// has the form of a cleaned segment's, with a leader epoch as the generation.
+pub(crate) const DIVERGED: &str = "diverged";
 
 /// The name of a segment's log and index without the extension: `<base>`, or `<base>.<next>.<generation>` once it is cleaned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -124,7 +127,7 @@ pub fn is_partition_dir(name: &str) -> bool {
 pub fn is_partition_file(name: &str) -> bool {
     let name = deleted_from(name).unwrap_or(name);
     ["partition.meta", "leader-epoch-checkpoint"].contains(&name)
-        || ["log", "index", CLEANING]
+        || ["log", "index", CLEANING, DIVERGED]
             .iter()
             .any(|extension| SegmentName::parse(name, extension).is_some())
         || ["producers", REFILL]

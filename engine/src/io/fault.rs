@@ -77,6 +77,7 @@ impl FileClass {
         match name.split('.').skip(1).find(|part| part.parse::<u64>().is_err()) {
             Some("log" | crate::names::CLEANING) => return Some(FileClass::Segment),
             Some("index") => return Some(FileClass::Index),
+            Some(crate::names::DIVERGED) => return Some(FileClass::Meta),
             Some("producers") => return Some(FileClass::Epochs),
             _ => {}
         }

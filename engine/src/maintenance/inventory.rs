@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use crate::formats::index::{SegmentKey, decode_seal};
 use crate::io::{DirEntry, DiskError, DiskOp, Done, FileClass, FileId, FileIds, OpenHow};
 use crate::limits::BLOCK;
-use crate::names::{SegmentName, deleted_from};
+use crate::names::{DIVERGED, SegmentName, deleted_from};
 use crate::partition::log::{Listing, Log, LogState};
 use crate::partition::segment::{FileState, IndexState, Segment, SegmentState};
 use crate::partition::task::{Purpose, Task};
@@ -153,12 +153,16 @@ fn compare(log: &Log, listing: Option<Result<Done, DiskError>>) -> Vec<Task> {
         .filter_map(|entry| SegmentName::parse(&entry.name, "log").map(SegmentName::base))
         .collect();
     let is_leftover = |entry: &DirEntry| log.is_leftover(&entry.name) || deleted_from(&entry.name).is_some();
+    let diverged = entries
+        .iter()
+        .filter_map(|entry| SegmentName::parse(&entry.name, DIVERGED));
     log.segments
         .iter()
         .filter(|segment| segment.written > Pos(0) && segment.file == FileState::Closed)
         .filter(|segment| listed.binary_search(&segment.base).is_err())
         .map(|segment| Task::OpenSegment(segment.base))
         .chain(entries.iter().any(is_leftover).then_some(Task::ListSegments))
+        .chain(diverged.map(Task::NoteDiverged))
         .collect()
 }
 

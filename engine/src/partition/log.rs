@@ -16,7 +16,7 @@ use crate::formats::index::SegmentKey;
 use crate::formats::producers::ProducerTable;
 use crate::io::DiskError;
 use crate::limits::BLOCK;
-use crate::names::{CLEANING, REFILL, SegmentName, segment_base};
+use crate::names::{CLEANING, DIVERGED, REFILL, SegmentName, segment_base};
 use crate::partition::append_times::AppendTimes;
 use crate::partition::compaction::Compaction;
 use crate::partition::damage::{Damage, GivenUp};
@@ -128,6 +128,8 @@ pub struct Log {
     pub(crate) compaction: Compaction,
     /// The truncation under way removes everything.
     pub(crate) is_clearing: bool,
+    /// The known files of batches that were saved before a truncation.
+    pub(crate) diverged: Vec<SegmentName>,
     pub listing: Listing,
     /// Recovery dropped segments whose files may still exist under their original names. The next listing renames those
     /// files for deletion.
@@ -241,6 +243,7 @@ impl Log {
             append_times: AppendTimes::default(),
             compaction: Compaction::default(),
             is_clearing: false,
+            diverged: Vec::new(),
             listing: Listing::Known,
             leftovers: false,
             vouched: Vec::new(),
@@ -405,6 +408,21 @@ impl Log {
             || segment_base(file, "producers").is_some_and(|base| self.segment(base).is_none())
             || segment_base(file, REFILL).is_some()
             || SegmentName::parse(file, CLEANING).is_some()
+    }
+
+    pub(crate) fn note_diverged(&mut self, name: SegmentName) {
+        if !self.diverged.contains(&name) {
+            self.diverged.push(name);
+        }
+    }
+
+    /// Forgets a file of diverged batches that the durable log start has passed, and returns its path.
+    pub(crate) fn take_expired_diverged(&mut self) -> Option<String> {
+        let has_expired =
+            |name: &SegmentName| name.next() <= Some(self.durable_start) && self.state == LogState::Open;
+        let at = self.diverged.iter().position(has_expired)?;
+        let name = self.diverged.swap_remove(at);
+        Some(self.path_of(name, DIVERGED))
     }
 
     /// Whether a repair is writing to one of the log's files.

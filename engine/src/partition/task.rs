@@ -4,6 +4,7 @@
 use crate::error::{CommandError, FenceReason};
 use crate::io::scheduler::IoClass;
 use crate::io::{DiskOp, FileId};
+use crate::names::SegmentName;
 use crate::partition::damage::Damage;
 use crate::partition::requests::ReadRequest;
 use crate::partition::segment::Segment;
@@ -41,6 +42,8 @@ pub(crate) enum Task {
     /// Goes through the I/O scheduler.
     Schedule(IoClass, Purpose, DiskOp),
     Close(FileId),
+    /// Registers a file of diverged batches from an earlier run, so that it expires.
+    NoteDiverged(SegmentName),
     /// Closes the file of a segment.
     CloseSegment(Offset, FileId),
     ListSegments,

@@ -2,6 +2,7 @@
 
 use crate::journal::commit::Effect;
 use crate::journal::{Body, Record};
+use crate::partition::log::Log;
 use crate::partition::segment::{FileState, SegmentState};
 use crate::store::writeback::Usage;
 use crate::store::{Outbox, Store, StoreEvent};
@@ -52,8 +53,14 @@ impl Store {
         self.set_aside_below(now, no, out);
     }
 
-    /// Sets aside the files of segments that lie entirely below the durable log start.
+    /// Sets aside the files that lie entirely below the durable log start.
     pub(crate) fn set_aside_below(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+        while self.log(no).is_some_and(|log| !log.diverged.is_empty())
+            && !self.small.is_writing_any(no)
+            && let Some(path) = self.log_mut(no).and_then(Log::take_expired_diverged)
+        {
+            self.files().set_aside(no, path, false, None, out);
+        }
         loop {
             let Some(log) = self.log_mut(no) else { return };
             let start = log.durable_start;

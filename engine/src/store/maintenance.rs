@@ -346,6 +346,12 @@ impl Store {
                 self.files().close_file(file, out);
             }
             Task::ListSegments => self.files().list_segments(no, out),
+            Task::NoteDiverged(name) => {
+                if let Some(log) = self.log_mut(no) {
+                    log.note_diverged(name);
+                }
+                self.set_aside_below(now, no, out);
+            }
             Task::OpenDirectory => self.advance_active_allocation(now, no, out),
             Task::OpenSegment(base) => self.files().open_segment(no, base, false, out),
             Task::LoadIndex(base) => self.files().load_index(no, base, out),

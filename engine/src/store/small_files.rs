@@ -2,14 +2,18 @@
 //!
 //! They are hints or derived data (leader-epoch checkpoint, index blocks, producer snapshots) or written once
 //! (`partition.meta`); a checkpoint's sync makes them durable, and a failed write costs a rewrite, never data.
+//! Only diverged batches are synced by their own chain, with their name, because a truncation waits for them.
 
 use std::collections::HashMap;
 
+use crate::canary::Mutant;
+use crate::error::{CommandError, FenceReason};
 use crate::io::buf::BufSlice;
 use crate::io::{DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
+use crate::names::LOGS;
 use crate::partition::log::DirState;
-use crate::store::{Ops, Outbox, Pending, Store};
-use crate::types::{LogNo, Now, Offset};
+use crate::store::{Ops, Outbox, Pending, Store, StoreEvent};
+use crate::types::{LogNo, Now, Offset, PartitionId};
 
 /// What a small file is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,6 +26,8 @@ pub(crate) enum SmallKind {
     Index { segment: Offset },
     /// A segment's `.producers`.
     Producers { segment: Offset },
+    /// A `.diverged` file, for the command with this token.
+    Diverged { token: u64, partition: PartitionId },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,6 +36,9 @@ enum Step {
     Resize,
     Write,
     Close,
+    SyncDirectory(PartitionId),
+    /// A power cut could still undo the creation of the directory.
+    SyncParent,
 }
 
 #[derive(Debug)]
@@ -42,6 +51,59 @@ struct SmallWrite {
     exact: bool,
     step: Step,
     failed: Option<DiskError>,
+}
+
+impl SmallWrite {
+    /// The partition, if the chain has to sync.
+    fn synced_in(&self) -> Option<PartitionId> {
+        match self.kind {
+            SmallKind::Diverged { partition, .. } if !Mutant::DivergedNotSynced.is_on() => Some(partition),
+            _ => None,
+        }
+    }
+
+    fn is_failed_sync(&self, error: DiskError) -> bool {
+        match self.step {
+            Step::Write => self.synced_in().is_some() && error.may_be_failed_flush(),
+            // These two come from opening the directory.
+            Step::SyncDirectory(_) | Step::SyncParent => {
+                !matches!(error, DiskError::NotFound | DiskError::TooManyFiles)
+            }
+            Step::Open | Step::Resize | Step::Close => false,
+        }
+    }
+
+    /// Returns the operation after one that ended with `error`, or `None` at the end of the chain.
+    fn advance(&mut self, file: FileId, error: Option<DiskError>) -> Option<DiskOp> {
+        self.failed = self.failed.or(error);
+        self.step = match (self.step, self.failed) {
+            (Step::Open, None) if self.exact => Step::Resize,
+            (Step::Open | Step::Resize, None) => Step::Write,
+            (Step::Resize | Step::Write, _) => Step::Close,
+            (Step::Close, None) => Step::SyncDirectory(self.synced_in()?),
+            (Step::SyncDirectory(_), None) => Step::SyncParent,
+            _ => return None,
+        };
+        Some(match self.step {
+            Step::Resize => DiskOp::Resize {
+                file,
+                len: self.pos + self.bytes.len() as u64,
+            },
+            Step::Write => DiskOp::Write {
+                file,
+                pos: self.pos,
+                bufs: vec![self.bytes.clone()],
+                sync: self.synced_in().is_some(),
+            },
+            Step::Open | Step::Close => DiskOp::Close { file },
+            Step::SyncDirectory(partition) => DiskOp::SyncDir {
+                path: format!("{LOGS}/{}", partition.dir_name()),
+            },
+            Step::SyncParent => DiskOp::SyncDir {
+                path: LOGS.to_owned(),
+            },
+        })
+    }
 }
 
 /// Chains in flight, by their descriptor.
@@ -121,37 +183,17 @@ impl Store {
         let Some(write) = self.small.writes.get_mut(&file) else {
             return;
         };
-        let opened = !(write.step == Step::Open && result.is_err());
-        if let Err(error) = result {
-            write.failed = write.failed.or(Some(error));
+        let error = result.err();
+        let is_failed_sync = error.is_some_and(|error| write.is_failed_sync(error));
+        if let Some(next) = write.advance(file, error) {
+            out.ops.push((self.ops.id(Pending::Small { file }), next));
+        } else if let Some(write) = self.small.writes.remove(&file) {
+            self.ops.files.release(file);
+            self.small_written(now, &write, out);
         }
-        write.step = match (write.step, write.failed) {
-            (Step::Open, None) if write.exact => Step::Resize,
-            (Step::Open | Step::Resize, None) => Step::Write,
-            (Step::Open | Step::Resize | Step::Write, _) if opened => Step::Close,
-            _ => {
-                if let Some(write) = self.small.writes.remove(&file) {
-                    self.ops.files.release(file);
-                    self.small_written(now, &write, out);
-                }
-                return;
-            }
-        };
-        let next = match write.step {
-            Step::Resize => DiskOp::Resize {
-                file,
-                len: write.pos + write.bytes.len() as u64,
-            },
-            Step::Write => DiskOp::Write {
-                file,
-                pos: write.pos,
-                bufs: vec![write.bytes.clone()],
-                sync: false,
-            },
-            Step::Open | Step::Close => DiskOp::Close { file },
-        };
-        let op = self.ops.id(Pending::Small { file });
-        out.ops.push((op, next));
+        if is_failed_sync {
+            self.fence_shard(FenceReason::SyncFailed, out);
+        }
     }
 
     fn small_written(&mut self, now: Now, write: &SmallWrite, out: &mut Outbox) {
@@ -167,6 +209,18 @@ impl Store {
                 if let Some(log) = self.log_mut(write.log) {
                     log.epochs_dirty = true;
                 }
+            }
+            (SmallKind::Diverged { token, partition }, failed) => {
+                if failed == Some(DiskError::NotFound) {
+                    // A power cut has undone the directory. The retry needs it.
+                    self.advance_active_allocation(now, write.log, out);
+                }
+                let result = failed.map_or(Ok(()), |error| Err(CommandError::Disk(error)));
+                out.events.push(StoreEvent::Done {
+                    token,
+                    partition,
+                    result,
+                });
             }
             // A missing index block or producer snapshot is rebuilt on demand.
             (SmallKind::Producers { segment }, None) => {

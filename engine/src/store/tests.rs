@@ -6,6 +6,7 @@ mod belief;
 mod clocks;
 mod compaction;
 mod damage;
+mod diverged;
 mod extents;
 mod faults;
 mod following;

@@ -10,16 +10,18 @@
 
 use crate::canary::{Canary, Mutant};
 use crate::error::{CommandError, FenceReason, ReadError};
-use crate::formats::batch::BatchHeader;
-use crate::io::DiskError;
+use crate::formats::batch::{self, BatchHeader};
+use crate::io::{DiskError, FileClass};
 use crate::journal::commit::{Commit, Effect};
 use crate::journal::{Body, Record};
 use crate::limits::BLOCK;
+use crate::names::{DIVERGED, SegmentName};
 use crate::partition::log::{Log, LogState, Reach};
 use crate::partition::segment::IndexState;
 use crate::store::read::TruncationPoint;
+use crate::store::small_files::SmallKind;
 use crate::store::writeback::Usage;
-use crate::store::{Outbox, Store, StoreEvent, log_in};
+use crate::store::{Outbox, ReadBytes, Store, StoreEvent, log_in};
 use crate::types::{LeaderEpoch, LogNo, Now, Offset, PartitionId, Pos};
 
 /// Journal room that a truncation needs on a full disk, for its record and the enclosing frame.
@@ -144,6 +146,52 @@ impl Store {
         out: &mut Outbox,
     ) {
         self.truncate_to(now, token, partition, offset, Reach::Readable, out);
+    }
+
+    /// Writes batches that the leader of `epoch` lacks to a `.diverged` file in the partition's directory; `Done` when it
+    /// is durable. The file is deleted with the partition, or when the log start passes it. Expiry across a restart needs
+    /// [`Store::check_files`].
+    pub fn save_diverged(
+        &mut self,
+        token: u64,
+        partition: PartitionId,
+        epoch: LeaderEpoch,
+        read: &ReadBytes,
+        out: &mut Outbox,
+    ) {
+        let bytes = Vec::from_iter(read.batches.iter().map(|piece| &**piece)).concat();
+        let result = self.command_target(partition).and_then(|no| {
+            let log = self
+                .log_mut(no)
+                .ok_or(CommandError::UnknownPartition(partition))?;
+            let Some(first) = batch::peek(&bytes) else {
+                out.events.push(StoreEvent::Done {
+                    token,
+                    partition,
+                    result: Ok(()),
+                });
+                return Ok(());
+            };
+            let name = SegmentName::cleaned(&(first.base_offset..read.next), epoch.0.max(1).into());
+            log.note_diverged(name);
+            let (kind, path) = (
+                SmallKind::Diverged { token, partition },
+                log.path_of(name, DIVERGED),
+            );
+            self.small.write(
+                no,
+                kind,
+                FileClass::Meta,
+                path,
+                0,
+                &bytes,
+                false,
+                &mut self.ops,
+                out,
+            );
+            Ok(())
+        });
+        crate::store::report_failure(token, partition, result, out);
     }
 
     fn truncate_to(

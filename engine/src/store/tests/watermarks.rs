@@ -8,7 +8,7 @@ impl Rig {
         self.store.journal_high_watermark_at(log, Offset(offset));
     }
 
-    fn with_five_records() -> Rig {
+    pub(super) fn with_five_records() -> Rig {
         let mut rig = Rig::new();
         (0..5).for_each(|i| rig.append_durably(&small(i)));
         rig
