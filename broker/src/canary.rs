@@ -201,6 +201,8 @@ pub enum Mutant {
     SequenceIgnoresLostBatches,
     /// A follower truncates committed records once it has left the ISR.
     StopEndsOutsideIsr,
+    /// A replica that was absent at an election truncates its divergent tail without saving it.
+    TruncatesWithoutSaving,
     /// After a clean shutdown the logs are trusted, even if they no longer end where they did.
     ShutdownTrustsAnyLogs,
     /// A restarted leader is verified and repaired only up to the high watermark that it had stored.

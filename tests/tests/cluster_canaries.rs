@@ -791,6 +791,17 @@ fn ignoring_missing_records_is_caught() {
 }
 
 #[test]
+fn a_truncation_of_the_last_copy_is_caught() {
+    let mode = RECORDS.with_scenario(Some(Scenario::TwoRestored));
+    for canary in [
+        Canary::Mutant(Mutant::TruncatesWithoutSaving),
+        Canary::Engine(Engine::DivergedNotSynced),
+    ] {
+        assert_mode_catches(canary, mode, "the last copy");
+    }
+}
+
+#[test]
 fn a_restart_that_forgets_the_high_watermark_is_caught() {
     let mode = RECORDS.with_scenario(Some(Scenario::UndetectedRestore));
     assert_mode_catches(

@@ -73,6 +73,7 @@ fn a_stale_last_replica_does_not_lead() {
 fn a_leader_with_restored_logs_costs_no_record() {
     told(Scenario::PartialRestore, 2);
     told(Scenario::UndetectedRestore, 4);
+    told(Scenario::TwoRestored, 3);
 }
 
 #[test]

@@ -43,7 +43,7 @@ const RECHECK_PAUSE: Duration = Duration::from_millis(300);
 Knows segments, indexes, epoch checkpoints, producer snapshots, identity files, journal files and checkpoints;
 a directory means all of those below it. The broker may be running: --verify then reports only damage that
 it finds twice. Ranges given up with `ringfence repair` are not damage. Files that compaction has not finished
-or has superseded are listed but not read.")]
+or has superseded are listed but not read. A .diverged file is read only if you name it.")]
 pub(super) struct Dump {
     /// Files or directories
     #[arg(required = true)]
@@ -71,6 +71,10 @@ enum Kind {
     Unfinished,
     /// A segment or index that a cleaned segment has replaced.
     Superseded,
+    /// Batches that a follower saved before it truncated them. Among other files they would pass for part of the log.
+    Diverged {
+        is_named: bool,
+    },
     Producers,
     Epochs,
     Journal,
@@ -98,6 +102,7 @@ impl Kind {
             "log" => Some(Kind::Segment(base)),
             "index" => Some(Kind::Index(base)),
             "producers" => Some(Kind::Producers),
+            "diverged" => Some(Kind::Diverged { is_named: true }),
             "cleaning" => Some(Kind::Unfinished),
             _ => None,
         }
@@ -112,6 +117,7 @@ impl Kind {
             Kind::Index(_) => "index",
             Kind::Unfinished => "unfinished",
             Kind::Superseded => "superseded",
+            Kind::Diverged { .. } => "diverged",
             Kind::Producers => "producer snapshot",
             Kind::Epochs => "leader-epoch checkpoint",
             Kind::Journal => "journal file",
@@ -221,7 +227,11 @@ impl Report {
     fn file(&mut self, path: &Path, kind: Kind) -> Result<(), CliError> {
         self.path = path.to_owned();
         self.files += 1;
-        if matches!(kind, Kind::Unfinished | Kind::Superseded) && (self.verify || self.json) {
+        if matches!(
+            kind,
+            Kind::Unfinished | Kind::Superseded | Kind::Diverged { is_named: false }
+        ) && (self.verify || self.json)
+        {
             return self.write("file", vec![("verdict", json!(kind.name()))]);
         }
         if self.verify {
@@ -274,7 +284,8 @@ impl Report {
         let looked = match kind {
             Kind::Segment(base) => segment::dump(self, path, base),
             Kind::Index(base) => small::index(self, path, base),
-            Kind::Unfinished | Kind::Superseded => Ok(()),
+            Kind::Diverged { is_named: true } => segment::dump_diverged(self, path),
+            Kind::Unfinished | Kind::Superseded | Kind::Diverged { .. } => Ok(()),
             Kind::Journal => journal::dump(self, path),
             Kind::Snapshot => small::snapshot(self, path),
             Kind::NodeMeta => small::node_meta(self, path),

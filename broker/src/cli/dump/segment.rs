@@ -59,6 +59,29 @@ pub(super) fn dump(report: &mut Report, path: &Path, base: Offset) -> Result<(),
     Ok(())
 }
 
+pub(super) fn dump_diverged(report: &mut Report, path: &Path) -> Result<(), DumpError> {
+    let file = File::open(path)?;
+    let name = path
+        .file_name()
+        .and_then(|name| SegmentName::parse(name.to_str()?, "diverged"));
+    let key = SegmentKey {
+        partition: PartitionId::default(),
+        base: name.map_or(Offset(0), SegmentName::base),
+    };
+    let mut walk = Walk {
+        file: &file,
+        len: file.metadata()?.len(),
+        builder: IndexBuilder::new(key),
+    };
+    let fault = walk.run(report)?;
+    let next = walk.builder.next_offset();
+    if name.and_then(SegmentName::next) != Some(next) {
+        let cause = fault.as_deref().unwrap_or("the file ends early");
+        report.problem(format!("at offset {next}: {cause}; if a crash interrupted this file, a later one or the log has its records"))?;
+    }
+    Ok(())
+}
+
 struct Walk<'a> {
     file: &'a File,
     len: u64,

@@ -260,3 +260,12 @@ fn files_are_known_by_name() {
         assert_eq!(Kind::of(Path::new(name)), kind, "{name}");
     }
 }
+
+#[test]
+fn a_diverged_file_is_read_only_if_it_is_named() {
+    let (root, bytes) = (tempfile::tempdir().unwrap(), segment(2));
+    let name = format!("{:020}.{:020}.3.diverged", 0, 4);
+    check(&name, &bytes, [bytes.len() * 8 - 20].into_iter());
+    let half = put(root.path(), &name, &bytes[..bytes.len() / 2]);
+    assert_eq!((problems(&half), problems(root.path())), (1, 0));
+}

@@ -24,12 +24,15 @@ pub(super) fn collect(path: &Path) -> io::Result<Vec<(PathBuf, Kind)>> {
     Ok(walk.found)
 }
 
-/// Marks the unfinished and superseded files of compaction among the files of one directory.
+/// Marks the files of one directory that are not part of its log.
 fn mark_leftovers(files: &mut [(PathBuf, Kind)]) {
     let named = |path: &Path, extension| SegmentName::parse(path.file_name()?.to_str()?, extension);
     let segments = files.iter().filter_map(|(path, _)| named(path, "log"));
     let cleaned: Vec<SegmentName> = segments.filter(|name| name.generation() > 0).collect();
     for (path, kind) in files {
+        if let Kind::Diverged { is_named } = kind {
+            *is_named = false;
+        }
         let Some(name) = named(path, "log").or_else(|| named(path, "index")) else {
             continue;
         };

@@ -9,6 +9,8 @@
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
 
+use std::ops::Range;
+
 use ringfence_engine::store::PartitionView;
 use ringfence_engine::types::{LeaderEpoch, Offset};
 
@@ -186,6 +188,18 @@ impl Follower {
     pub(crate) fn last_protected(&self, own: &PartitionView) -> Option<Offset> {
         let end = self.high_watermark.min(own.log_end);
         (own.log_start < end && !self.may_lose_committed()).then(|| Offset(end.0 - 1))
+    }
+
+    /// The offsets that must be saved before `step` resolves a divergence. An ISR member was present at the election, so
+    /// no restored replica can have won over it.
+    pub(crate) fn offsets_to_save(&self, step: Step, own: &PartitionView) -> Option<Range<Offset>> {
+        let from = match step {
+            Step::Cut(offset) => offset,
+            Step::StartAt(_) => own.log_start,
+            _ => return None,
+        };
+        let may_discard = self.in_sync || self.may_lose_committed() || Mutant::TruncatesWithoutSaving.is_on();
+        (from < own.log_end && !may_discard).then_some(from..own.log_end)
     }
 
     fn resume_if_allowed(&mut self) {

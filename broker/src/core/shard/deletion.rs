@@ -186,6 +186,7 @@ impl Shard {
         if result.is_ok() && self.still_exists(deletion, id) {
             self.remove_from_fetchers(id);
             self.partitions.remove(&id);
+            self.diverged_tails.forget(id);
         }
         self.commands.finish_effect(command, id, result);
         self.commands.report_if_done(command, out);

@@ -284,6 +284,9 @@ impl Shard {
             Some(StoreCall::RepairRead { call, index, horizon }) => {
                 return self.on_repair_read(now, (call, index), (partition, horizon), result, out);
             }
+            Some(StoreCall::SaveDiverged) => {
+                return self.with_diverged_tails(now, out, |tails, cx| tails.on_read(cx, partition, result));
+            }
             Some(StoreCall::OwnCopy) => return self.on_own_copy(now, partition, result, out),
             Some(StoreCall::Read { task, part }) => (task, part),
             Some(StoreCall::FollowerRead(read)) => {

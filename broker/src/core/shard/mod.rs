@@ -12,6 +12,7 @@ mod commands;
 mod coordinator;
 mod delete_records;
 mod deletion;
+mod diverged_tails;
 mod epochs;
 mod fetch;
 mod follower_session;
@@ -62,6 +63,7 @@ use crate::core::transaction::TransactionCoordinator;
 use crate::protocol::timeline::Report;
 use crate::settings::{BrokerSettings, Limits, TopicOptions};
 use commands::PendingCommands;
+use diverged_tails::DivergedTails;
 use fetch::Fetches;
 use follower_session::{FollowerSessions, PendingRequest};
 use partitions::{Partitions, Slot};
@@ -114,6 +116,7 @@ pub(crate) struct Shard {
     links: Links,
     replica_repairs: ReplicaRepairs,
     resync_guard: ResyncGuard,
+    diverged_tails: DivergedTails,
     /// When the next ISR check is due.
     isr_check_at: u64,
     /// When the next check of all partitions and of repairs is due, and the partitions whose ISR is checked sooner.
@@ -205,6 +208,7 @@ impl Shard {
             follower_sessions,
             replica_repairs: ReplicaRepairs::default(),
             resync_guard: ResyncGuard::default(),
+            diverged_tails: DivergedTails::default(),
             isr_check_at: 0,
             full_isr_check_at: 0,
             unstable_isrs: BTreeSet::new(),

@@ -50,6 +50,8 @@ pub(super) enum StoreCall {
     FollowerAppend,
     /// A truncation, a log start or an epoch that a leader's response demands.
     LogChange,
+    /// A read or a write of batches that are about to be truncated.
+    SaveDiverged,
     /// A log start that the controller demands before an election.
     AdoptStart,
 }
@@ -146,6 +148,9 @@ impl Shard {
             Some(StoreCall::Restore) => self.on_restored(now, id, &result, out),
             Some(StoreCall::DeleteRecords { task, part }) => {
                 self.on_records_deleted(now, (task, part), result, out);
+            }
+            Some(StoreCall::SaveDiverged) => {
+                self.with_diverged_tails(now, out, |tails, cx| tails.on_written(cx, id, &result));
             }
             Some(StoreCall::LogChange) => {
                 self.on_log_changed(now, id, &result, out);

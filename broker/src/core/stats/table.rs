@@ -94,6 +94,7 @@ define_metrics! {
     Gauge pub partitions_under_min_isr "Partitions led here whose ISR is below min.insync.replicas: acks=all is refused.";
     Counter pub catch_up_bytes "Bytes of record batches read for replicas outside the ISR.";
     Counter pub replicas_stopped "Replicas that stopped following instead of truncating committed records.";
+    Counter pub(crate) diverged_records_saved "Records that the leader lacked, saved to files before their truncation.";
     Counter pub(crate) logins_expired "Connections closed because their login was not renewed in time.";
     Counter pub handovers "Connections handed to the shard their Hello named.";
     Counter pub kafka_requests "Kafka protocol requests.";

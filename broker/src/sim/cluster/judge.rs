@@ -101,6 +101,19 @@ impl Judge {
         Ok(())
     }
 
+    pub(super) fn has_promised(&self, partition: PartitionId, offset: u64) -> bool {
+        self.promised
+            .get(&partition)
+            .is_some_and(|known| known.contains_key(&offset))
+    }
+
+    /// Leaves the check of all records so far to the caller. Returns their numbers by offset.
+    pub(super) fn take_promises(&mut self) -> BTreeMap<PartitionId, BTreeMap<u64, u64>> {
+        self.leaderships.clear();
+        self.served.clear();
+        std::mem::take(&mut self.promised)
+    }
+
     pub(super) fn served(&mut self, partition: PartitionId, end: u64) {
         let known = self.served.entry(partition).or_default();
         *known = end.max(*known);

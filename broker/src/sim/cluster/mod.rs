@@ -37,6 +37,7 @@ mod settings;
 mod stale;
 mod store;
 mod succession;
+mod two_restored;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -69,6 +69,8 @@ pub enum Scenario {
     PartialRestore,
     /// The same, but the leader cannot notice. Its followers must keep their records, also if they crash or return late.
     UndetectedRestore,
+    /// All nodes crash just after a commit, and two return from snapshots without it. The third must keep those records.
+    TwoRestored,
     /// One of two ISR members loses its host and disk, and the other restarts before the controller notices.
     UnnoticedDeath,
     /// The default retention is raised, and the topic's own is removed as soon as that is acknowledged.
@@ -128,6 +130,7 @@ impl Cluster {
             Scenario::LostFrame => super::lost_frame::run(self),
             Scenario::PartialRestore => super::partial_restore::run(self, true),
             Scenario::UndetectedRestore => super::partial_restore::run(self, false),
+            Scenario::TwoRestored => super::two_restored::run(self),
             Scenario::RebuiltHost => super::rebuilt_host::run(self),
             Scenario::Restored => self.restore_store(),
             Scenario::PastSession => self.outlive_session(),

@@ -19,6 +19,7 @@ use crate::core::message::{Message, Peer};
 use crate::core::replica::follower::{Follower, Stage, Step};
 use crate::core::replica::horizon;
 use crate::core::replica::log_start::is_copied_whole;
+use crate::core::shard::diverged_tails::{self, DivergedTails, Tail};
 use crate::core::shard::epochs::EpochLookupWaiter;
 use crate::core::shard::partitions::{Key, Slot};
 use crate::core::shard::{Shard, StoreCall};
@@ -113,7 +114,18 @@ impl Shard {
         if step == Step::Take && oldest.is_some_and(|epoch| epoch < view.epoch) {
             step = Step::Cut(view.log_end);
         }
+        let to_save = part
+            .diverging_epoch
+            .and_then(|_| follower.offsets_to_save(step, &view));
         step = self.review_stop(step, part);
+        if let Some(offsets) = to_save
+            && step != Step::Stop
+            && !self.with_diverged_tails(now, out, |tails, cx| {
+                tails.ensure_saved(cx, id, Tail { epoch, offsets })
+            })
+        {
+            step = Step::Rest;
+        }
         if step == Step::Take && !part.records.is_empty() {
             let source = horizon::of_leader(part);
             if let Some(reason) = resync_reason(&self.store, log, epoch, source) {
@@ -124,6 +136,22 @@ impl Shard {
             }
         }
         self.apply_step(now, from, step, &fetched, out);
+    }
+
+    pub(in crate::core::shard) fn with_diverged_tails<T>(
+        &mut self,
+        now: Now,
+        out: &mut Outbox,
+        call: impl FnOnce(&mut DivergedTails, &mut diverged_tails::Context<'_>) -> T,
+    ) -> T {
+        let mut cx = diverged_tails::Context {
+            now,
+            store: &mut self.store,
+            store_calls: &mut self.store_calls,
+            stats: &self.stats,
+            out: &mut out.disk,
+        };
+        call(&mut self.diverged_tails, &mut cx)
     }
 
     /// The last committed offset of a replica that has stopped, in any epoch or run, and that waits for an operator.

@@ -1071,3 +1071,34 @@ fn a_resync_without_a_comparison_is_caught() {
     Mutant::set(Some(Mutant::ResyncSkipsComparison));
     assert_kept_until_the_loss_is_accepted(true, &[1, 3], 8);
 }
+
+#[test]
+fn a_returning_leader_truncates_only_once_its_tail_is_saved() {
+    use ringfence_engine::io::DiskError;
+    use ringfence_engine::io::fault::{Fault, FaultKind, When};
+
+    let mut nodes = Nodes::new(2);
+    nodes.lead(1, 1, &[1, 2], &[1]);
+    nodes.write(1, 60, 20_000);
+    let tail = nodes.log(1).unwrap();
+    let full = Fault::new(FaultKind::Error(DiskError::NoSpace), When::From(0));
+    nodes.disk(1).add_fault(full.path(".diverged"));
+    nodes.lead(2, 2, &[2], &[1, 2]);
+    nodes.write(2, 1, 100);
+    nodes.run(300 * MS);
+    assert_eq!(nodes.log_end(1), Offset(60));
+    nodes.disk(1).clear_faults();
+    nodes.run_until("it follows", |n| n.log_end(1) == Offset(1));
+    assert_eq!(nodes.stats(1).diverged_records_saved.get(), 60);
+    nodes.restart(1, |_| ());
+    let (disk, dir) = (nodes.disk(1), format!("logs/{}", partition()));
+    let mut files = disk.names(&dir).unwrap();
+    files.retain(|file| file.name.ends_with(".diverged"));
+    let saved = files
+        .iter()
+        .map(|file| disk.peek(&format!("{dir}/{}", file.name)).unwrap());
+    assert!(
+        files.len() > 1 && Vec::from_iter(saved).concat() == tail,
+        "{files:?}"
+    );
+}

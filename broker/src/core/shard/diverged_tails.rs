@@ -1,0 +1,167 @@
+//! Saves a follower's divergent tail to files before it is truncated.
+//!
+//! A replica that was absent at an election may hold records whose commit it never learned of. If the other replicas were
+//! restored from backups, those are the last copies, and nothing tells them from an uncommitted tail.
+//!
+//! The follower backs off meanwhile, and asks again with each response that demands the truncation. So a save blocks no
+//! change of role, and needs no timer for its retries.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use ringfence_engine::error::{CommandError, ReadError};
+use ringfence_engine::io::DiskError;
+use ringfence_engine::scheduler::IoClass;
+use ringfence_engine::store::{Outbox, ReadBytes, ReadRequest, Store};
+use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
+
+use super::StoreCall;
+use crate::core::stats::ShardStats;
+use crate::core::table::Table;
+
+/// Together these bound the memory of all saves.
+const FILE_BYTES: usize = 1 << 20;
+const MAX_IN_FLIGHT: usize = 16;
+/// After so many I/O errors at one offset, the rest of a tail counts as unreadable.
+const MAX_READ_FAILURES: u8 = 5;
+
+/// What a save borrows from its shard.
+pub(super) struct Context<'a> {
+    pub(super) now: Now,
+    pub(super) store: &'a mut Store,
+    pub(super) store_calls: &'a mut Table<StoreCall>,
+    pub(super) stats: &'a ShardStats,
+    pub(super) out: &'a mut Outbox,
+}
+
+/// The offsets that the leader of `epoch` lacks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Tail {
+    pub(super) epoch: LeaderEpoch,
+    pub(super) offsets: Range<Offset>,
+}
+
+#[derive(Debug)]
+struct Save {
+    tail: Tail,
+    /// The offsets below this are saved or unreadable.
+    next: Offset,
+    /// The end of the batches that are being written.
+    writing_to: Offset,
+    read_failures: u8,
+    has_warned: bool,
+}
+
+impl Save {
+    fn new(tail: Tail) -> Save {
+        let next = tail.offsets.start;
+        Save {
+            tail,
+            next,
+            writing_to: next,
+            read_failures: 0,
+            has_warned: false,
+        }
+    }
+
+    fn skip_to(&mut self, id: PartitionId, to: Offset) {
+        tracing::warn!(partition = %id, from = self.next.0, to = to.0, "diverged records are unreadable and cannot be saved");
+        self.next = to;
+    }
+}
+
+/// The latest save of each partition.
+#[derive(Debug, Default)]
+pub(super) struct DivergedTails {
+    in_flight: BTreeMap<PartitionId, Save>,
+    /// Complete, or to be continued.
+    idle: BTreeMap<PartitionId, Save>,
+}
+
+impl DivergedTails {
+    /// Returns whether the tail is saved, and otherwise starts or continues that.
+    pub(super) fn ensure_saved(&mut self, cx: &mut Context<'_>, id: PartitionId, tail: Tail) -> bool {
+        if self.in_flight.contains_key(&id) {
+            return false;
+        }
+        let save = self.idle.remove(&id).filter(|save| save.tail == tail);
+        self.advance(cx, id, save.unwrap_or_else(|| Save::new(tail)))
+    }
+
+    /// Forgets a deleted replica.
+    pub(super) fn forget(&mut self, id: PartitionId) {
+        self.idle.remove(&id);
+    }
+
+    /// Reads the next batches. Returns whether the save is complete.
+    fn advance(&mut self, cx: &mut Context<'_>, id: PartitionId, save: Save) -> bool {
+        let is_complete = save.next >= save.tail.offsets.end;
+        if is_complete || self.in_flight.len() >= MAX_IN_FLIGHT {
+            self.idle.insert(id, save);
+            return is_complete;
+        }
+        let request = ReadRequest {
+            token: cx.store_calls.insert(StoreCall::SaveDiverged),
+            partition: id,
+            offset: save.next,
+            limit: save.tail.offsets.end,
+            max_bytes: FILE_BYTES,
+        };
+        self.in_flight.insert(id, save);
+        cx.store.read_as(cx.now, IoClass::CatchUp, request, cx.out);
+        false
+    }
+
+    pub(super) fn on_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        id: PartitionId,
+        result: Result<ReadBytes, ReadError>,
+    ) {
+        let Some(mut save) = self.in_flight.remove(&id) else {
+            return;
+        };
+        match result {
+            Ok(read) if read.next > save.next => {
+                let token = cx.store_calls.insert(StoreCall::SaveDiverged);
+                cx.store.save_diverged(token, id, save.tail.epoch, &read, cx.out);
+                (save.writing_to, save.read_failures) = (read.next, 0);
+                self.in_flight.insert(id, save);
+                return;
+            }
+            Err(ReadError::UnknownPartition(_) | ReadError::OutOfRange { .. }) => return,
+            Err(ReadError::Damaged { to, .. }) => save.skip_to(id, to.max(save.next.plus(1))),
+            Err(ReadError::Busy | ReadError::Disk(DiskError::TooManyFiles)) => {}
+            Ok(_) | Err(ReadError::Disk(_)) => {
+                save.read_failures += 1;
+                if save.read_failures >= MAX_READ_FAILURES {
+                    save.skip_to(id, save.tail.offsets.end);
+                }
+            }
+        }
+        self.idle.insert(id, save);
+    }
+
+    pub(super) fn on_written(
+        &mut self,
+        cx: &mut Context<'_>,
+        id: PartitionId,
+        result: &Result<(), CommandError>,
+    ) {
+        let Some(mut save) = self.in_flight.remove(&id) else {
+            return;
+        };
+        if let Err(error) = result {
+            if !std::mem::replace(&mut save.has_warned, true) {
+                tracing::warn!(partition = %id, %error, "cannot save diverged records, so the replica waits and retries; check its disk");
+            }
+            self.idle.insert(id, save);
+            return;
+        }
+        let (from, to) = (save.next.0, save.writing_to.0);
+        tracing::info!(partition = %id, from, to, "saved records that the leader lacks to a .diverged file");
+        cx.stats.diverged_records_saved.add(to - from);
+        save.next = save.writing_to;
+        self.advance(cx, id, save);
+    }
+}
