@@ -44,6 +44,9 @@ pub struct CompareArgs {
     /// Systems to measure.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = System::DEFAULT)]
     systems: Vec<System>,
+    /// Leave out the floor, which takes as long as a system.
+    #[arg(long)]
+    no_floor: bool,
     /// Replication factors; each gets clusters of as many brokers.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 3], value_parser = value_parser!(i16).range(1..=9))]
     replicas: Vec<i16>,

@@ -262,7 +262,7 @@ impl Trial<'_> {
         let wants_device = (workload, system) == (Workload::Moderate, System::Ringfence);
         let device_p99_ms = wants_device.then(|| device_p99_ms(cluster, &plan)).transpose()?;
         let mut run = run?;
-        if system == System::Ringfence {
+        if system == System::Ringfence && !args.no_floor {
             cluster.settle()?;
             run.floor = floor::measure(workload, &plan, cluster.dir(), cluster.size)?;
         }
