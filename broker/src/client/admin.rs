@@ -223,7 +223,7 @@ impl Client {
         call!(self, Request::FaultClear(FaultClear { ids }), Response::FaultClear(cleared) => cleared.rules)
     }
 
-    /// Reports damage in partitions, with one result per distinct partition in request order; see [`InspectRequest`].
+    /// Reports damage in partitions, with one result per partition in request order; see [`InspectRequest`].
     pub async fn inspect(
         &self,
         inspection: Inspection,

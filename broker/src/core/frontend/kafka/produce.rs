@@ -259,7 +259,7 @@ impl ProduceDraft {
                         part.log_start = offset_or_minus_1(result.log_start);
                         match result.error {
                             Some(error) => {
-                                report_error(handler, error, result, part, &mut leaders, &mut listed)
+                                report_error(handler, error, result, part, &mut leaders, &mut listed);
                             }
                             None => debug_assert!(result.in_doubt.is_none() && result.not_admitted.is_none()),
                         }

@@ -83,12 +83,15 @@ fn a_repeated_partition_is_described_once_or_refused() {
     };
     let response: DescribeProducersResponse = rig.call_kafka(Api::DescribeProducers, 0, &request);
     assert_eq!(response.topics.iter().flat_map(|it| &it.partitions).count(), 1);
-    let request = Request::Inspect(InspectRequest {
-        inspection: Inspection::Tell,
-        since_ms: -1,
-        partitions: vec![partition; 100],
-    });
-    assert!(matches!(rig.call(client, &request), Response::Inspect(found) if found.len() == 1));
+    let inspect = |count| {
+        Request::Inspect(InspectRequest {
+            inspection: Inspection::Tell,
+            since_ms: -1,
+            partitions: vec![partition; count],
+        })
+    };
+    assert!(matches!(rig.call(client, &inspect(65)), Response::Inspect(found) if found.len() == 65));
+    assert!(matches!(rig.call(client, &inspect(66)), Response::Refused(it) if it.error == Some(INVALID)));
     let command = |_| RepairCommand {
         partition,
         kind: RepairKind::Damaged,
