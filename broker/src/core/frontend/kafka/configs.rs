@@ -42,8 +42,6 @@ const SUBTRACT: i8 = 3;
 /// What describing a resource takes. No state limits the number of these: any name is a group, and an id has many spellings.
 const GROUP_BYTES: usize = 2 << 10;
 const BROKER_BYTES: usize = 64 << 10;
-/// What a topic with one replica weighs in its own budget. Synonyms and documentation can make its description larger.
-const TOPIC_BYTES: usize = 12 << 10;
 const TOO_MANY: &str = "the response would exceed queued.max.request.bytes; describe fewer resources at once";
 
 const RESOURCE_TWICE: &str = "it is named twice in this request";
@@ -104,13 +102,11 @@ impl Handler<'_> {
             .resources
             .retain(|wanted| seen.insert((wanted.kind, wanted.name.clone())));
         let bytes = self.metadata.request_memory();
-        let mut topic_excess = 0;
         let (mut groups, mut brokers) = (0..bytes / GROUP_BYTES, 0..bytes / BROKER_BYTES);
         let resources = request.resources.iter().map(|wanted| {
             let has_room = match wanted.kind {
                 GROUP => groups.next().is_some(),
                 BROKER | BROKER_LOGGER => brokers.next().is_some(),
-                TOPIC => topic_excess < bytes,
                 _ => true,
             };
             let described = self
@@ -121,19 +117,12 @@ impl Handler<'_> {
                 });
             let (error, message) = described.as_ref().err().map_or((0, None), code_and_message);
             let keys = wanted.keys.as_deref().unwrap_or_default();
-            let settings: Vec<_> = described
+            let settings = described
                 .into_iter()
                 .flatten()
                 .filter(|setting| keys.is_empty() || keys.contains(&setting.name))
                 .map(|setting| to_wire(setting, wanted.kind, &request))
                 .collect();
-            if wanted.kind == TOPIC {
-                topic_excess += settings
-                    .iter()
-                    .map(weight)
-                    .sum::<usize>()
-                    .saturating_sub(TOPIC_BYTES);
-            }
             ResourceDescribed {
                 error: code_for(wanted.kind, error),
                 message,
@@ -317,21 +306,6 @@ fn to_wire(setting: Described, resource: i8, request: &DescribeConfigsRequest) -
         kind: if is_logger { 0 } else { setting.value_type as i8 },
         documentation: setting.doc.filter(|_| request.documentation).map(str::to_owned),
     }
-}
-
-/// The memory of a setting in a response. Its text is there twice while the response is encoded.
-fn weight(setting: &SettingDescribed) -> usize {
-    let synonyms = setting
-        .synonyms
-        .iter()
-        .flat_map(|it| [Some(&it.name), it.value.as_ref()]);
-    let own = [
-        Some(&setting.name),
-        setting.value.as_ref(),
-        setting.documentation.as_ref(),
-    ];
-    let text: usize = synonyms.chain(own).flatten().map(String::len).sum();
-    size_of_val(setting) + size_of_val(&setting.synonyms[..]) + 2 * text
 }
 
 fn unsupported(kind: i8) -> Refusal {

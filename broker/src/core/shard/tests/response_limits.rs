@@ -16,6 +16,7 @@ use crate::protocol::kafka::records::{PartitionProduced, ProduceRequest, Produce
 use crate::protocol::kafka::topics::{
     AlterConfigsResponse, ConfigResource, CreatableTopic, CreateTopicsRequest, CreateTopicsResponse,
     DescribeConfigsRequest, DescribeConfigsResponse, IncrementalAlterConfigsRequest, ResourceToAlter,
+    SettingDescribed,
 };
 use crate::protocol::kafka::transactions::{DescribeTransactionsRequest, DescribeTransactionsResponse};
 use crate::protocol::kafka::wire::Records;
@@ -137,33 +138,40 @@ fn native_metadata_names_a_limited_number_of_topics() {
     assert!(matches!(call(32_769), Response::Refused(it) if it.error == Some(INVALID)));
 }
 
+/// The memory of a setting in a response. Its text is there twice while the response is encoded.
+fn weight(setting: &SettingDescribed) -> usize {
+    let synonyms = setting
+        .synonyms
+        .iter()
+        .flat_map(|it| [Some(&it.name), it.value.as_ref()]);
+    let own = [
+        Some(&setting.name),
+        setting.value.as_ref(),
+        setting.documentation.as_ref(),
+    ];
+    let text: usize = synonyms.chain(own).flatten().map(String::len).sum();
+    size_of_val(setting) + size_of_val(&setting.synonyms[..]) + 2 * text
+}
+
 #[test]
-fn only_descriptions_that_outweigh_their_topics_are_limited() {
-    let mut rig = with_request_memory(1);
-    let resources = [1, 2].map(|id| {
-        rig.topic(id, 1, &[]);
-        vec![
-            ConfigResource {
-                kind: 2,
-                name: format!("topic-{id}"),
-                keys: None
-            };
-            50
-        ]
-    });
-    for (is_verbose, last) in [(false, 0), (true, INVALID.code())] {
-        let request = DescribeConfigsRequest {
-            resources: resources.concat(),
-            synonyms: is_verbose,
-            documentation: is_verbose,
-        };
-        let response: DescribeConfigsResponse = rig.call_kafka(Api::DescribeConfigs, 4, &request);
-        assert_eq!(
-            Vec::from_iter(response.resources.iter().map(|it| it.error)),
-            [0, last],
-            "{response:?}"
-        );
-    }
+fn a_topics_settings_are_described_once_and_weigh_less_than_the_topic() {
+    let mut rig = Rig::new(1);
+    rig.topic(1, 1, &[]);
+    let resource = ConfigResource {
+        kind: 2,
+        name: "topic-1".into(),
+        keys: None,
+    };
+    let request = DescribeConfigsRequest {
+        resources: vec![resource; 100],
+        synonyms: true,
+        documentation: true,
+    };
+    let response: DescribeConfigsResponse = rig.call_kafka(Api::DescribeConfigs, 4, &request);
+    assert_eq!(response.resources.len(), 1);
+    let bytes: usize = response.resources[0].settings.iter().map(weight).sum();
+    // What a topic and one replica take of `topic.memory.bytes`.
+    assert!((1..12 * 1024).contains(&bytes), "{bytes}");
 }
 
 #[test]
