@@ -66,7 +66,8 @@ fn check_kept(
     let disk = host.disk.clone().expect("it is down");
     let saved = diverged(&disk, id);
     let mut log = Recovered::new(node, host.settings.shards, disk)?.read_log(id, u64::MAX)?;
-    for (_, bytes) in batches(&saved).map_while(Result::ok) {
+    let whole = batches(&saved).map_while(Result::ok);
+    for (_, bytes) in whole.filter(|(header, bytes)| header.crc == batch::crc(bytes)) {
         log.batches.extend_from_slice(bytes);
     }
     let records = batch::records(&log.batches).into_iter();
