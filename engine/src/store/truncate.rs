@@ -148,6 +148,22 @@ impl Store {
         self.truncate_to(now, token, partition, offset, Reach::Readable, out);
     }
 
+    /// Where to read on after a disk error at `offset`: at the next index interval, which is the unit in which reads fail,
+    /// or at the next segment if the index is not loaded. `None` if the log does not reach `offset`.
+    #[must_use]
+    pub fn offset_after_unreadable(&self, partition: PartitionId, offset: Offset) -> Option<Offset> {
+        let log = self.log(self.find_no(partition)?)?;
+        let Some(segment) = log.segment_at(offset).map(|at| &log.segments[at]) else {
+            return log.segments.front().map(|first| first.base);
+        };
+        let interval = match &segment.index {
+            IndexState::Ready(builder) => builder.index().find_offset(offset),
+            IndexState::Unloaded | IndexState::Loading(_) => None,
+        };
+        let ends = interval.map(|it| it.next).into_iter();
+        ends.chain([segment.next]).find(|end| *end > offset)
+    }
+
     /// Writes batches that the leader of `epoch` lacks to a `.diverged` file in the partition's directory; `Done` when it
     /// is durable. The file is deleted with the partition, or when the log start passes it. Expiry across a restart needs
     /// [`Store::check_files`].

@@ -22,7 +22,8 @@ use crate::core::table::Table;
 /// Together these bound the memory of all saves.
 const FILE_BYTES: usize = 1 << 20;
 const MAX_IN_FLIGHT: usize = 16;
-/// After so many I/O errors at one offset, the rest of a tail counts as unreadable.
+/// After so many I/O errors at one offset, its index interval counts as unreadable. The intervals that follow get one
+/// attempt each, without a backoff, until a read succeeds.
 const MAX_READ_FAILURES: u8 = 5;
 
 /// What a save borrows from its shard.
@@ -48,7 +49,10 @@ struct Save {
     next: Offset,
     /// The end of the batches that are being written.
     writing_to: Offset,
+    /// Since the last successful read.
     read_failures: u8,
+    /// The start of the skipped offsets that end at `next` and are not logged yet.
+    skipped_from: Option<Offset>,
     has_warned: bool,
 }
 
@@ -60,13 +64,20 @@ impl Save {
             next,
             writing_to: next,
             read_failures: 0,
+            skipped_from: None,
             has_warned: false,
         }
     }
 
-    fn skip_to(&mut self, id: PartitionId, to: Offset) {
-        tracing::warn!(partition = %id, from = self.next.0, to = to.0, "diverged records are unreadable and cannot be saved");
-        self.next = to;
+    fn skip_to(&mut self, to: Offset) {
+        self.skipped_from.get_or_insert(self.next);
+        self.next = to.max(self.next.plus(1)).min(self.tail.offsets.end);
+    }
+
+    fn log_skipped(&mut self, id: PartitionId) {
+        if let Some(from) = self.skipped_from.take() {
+            tracing::warn!(partition = %id, from = from.0, to = self.next.0, "diverged records are unreadable and cannot be saved");
+        }
     }
 }
 
@@ -94,8 +105,11 @@ impl DivergedTails {
     }
 
     /// Reads the next batches. Returns whether the save is complete.
-    fn advance(&mut self, cx: &mut Context<'_>, id: PartitionId, save: Save) -> bool {
+    fn advance(&mut self, cx: &mut Context<'_>, id: PartitionId, mut save: Save) -> bool {
         let is_complete = save.next >= save.tail.offsets.end;
+        if is_complete {
+            save.log_skipped(id);
+        }
         if is_complete || self.in_flight.len() >= MAX_IN_FLIGHT {
             self.idle.insert(id, save);
             return is_complete;
@@ -121,25 +135,38 @@ impl DivergedTails {
         let Some(mut save) = self.in_flight.remove(&id) else {
             return;
         };
+        let offset = save.next;
         match result {
-            Ok(read) if read.next > save.next => {
+            Ok(read) if read.next > offset => {
+                save.log_skipped(id);
                 let token = cx.store_calls.insert(StoreCall::SaveDiverged);
                 cx.store.save_diverged(token, id, save.tail.epoch, &read, cx.out);
                 (save.writing_to, save.read_failures) = (read.next, 0);
                 self.in_flight.insert(id, save);
                 return;
             }
-            Err(ReadError::UnknownPartition(_) | ReadError::OutOfRange { .. }) => return,
-            Err(ReadError::Damaged { to, .. }) => save.skip_to(id, to.max(save.next.plus(1))),
-            Err(ReadError::Busy | ReadError::Disk(DiskError::TooManyFiles)) => {}
-            Ok(_) | Err(ReadError::Disk(_)) => {
-                save.read_failures += 1;
-                if save.read_failures >= MAX_READ_FAILURES {
-                    save.skip_to(id, save.tail.offsets.end);
-                }
+            // Records below the log start were deleted on request.
+            Err(ReadError::OutOfRange { log_start, .. }) if log_start > offset => {
+                save.log_skipped(id);
+                save.next = log_start;
             }
+            Err(ReadError::UnknownPartition(_) | ReadError::OutOfRange { .. }) => return,
+            Err(ReadError::Damaged { to, .. }) => save.skip_to(to),
+            Err(ReadError::Busy | ReadError::Disk(DiskError::TooManyFiles)) => {}
+            Ok(_) | Err(ReadError::Disk(_)) if save.read_failures + 1 < MAX_READ_FAILURES => {
+                save.read_failures += 1
+            }
+            Ok(_) | Err(ReadError::Disk(_)) => match cx.store.offset_after_unreadable(id, offset) {
+                Some(to) => save.skip_to(to),
+                // The log has become shorter, so the next response names another tail.
+                None => return,
+            },
         }
-        self.idle.insert(id, save);
+        if save.next > offset {
+            self.advance(cx, id, save);
+        } else {
+            self.idle.insert(id, save);
+        }
     }
 
     pub(super) fn on_written(
