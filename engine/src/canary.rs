@@ -155,6 +155,8 @@ pub enum Mutant {
     WriteBackSyncFailsAlone,
     /// A log counts as clean up to the `purged` of a repair that never replaced its segment.
     FailedSpliceCountsAsClean,
+    /// A `.diverged` file expires when the log start passes its first record, not its last.
+    DivergedExpiresEarly,
 }
 
 #[cfg(any(test, feature = "canary"))]

@@ -7,6 +7,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
+use crate::canary::Mutant;
 use crate::clock::{Correction, WallTime};
 use crate::error::FenceReason;
 use crate::formats::batch::BatchHeader;
@@ -418,8 +419,12 @@ impl Log {
 
     /// Forgets a file of diverged batches that the durable log start has passed, and returns its path.
     pub(crate) fn take_expired_diverged(&mut self) -> Option<String> {
+        let end = |name: &SegmentName| match Mutant::DivergedExpiresEarly.is_on() {
+            true => Some(name.base().plus(1)),
+            false => name.next(),
+        };
         let has_expired =
-            |name: &SegmentName| name.next() <= Some(self.durable_start) && self.state == LogState::Open;
+            |name: &SegmentName| end(name) <= Some(self.durable_start) && self.state == LogState::Open;
         let at = self.diverged.iter().position(has_expired)?;
         let name = self.diverged.swap_remove(at);
         Some(self.path_of(name, DIVERGED))

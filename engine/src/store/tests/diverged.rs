@@ -1,6 +1,7 @@
 //! Batches that are saved before a truncation.
 
 use super::*;
+use crate::canary::Mutant;
 use crate::io::fault::{Fault, FaultKind, OpKind, When};
 
 fn path() -> String {
@@ -14,23 +15,36 @@ fn save(rig: &mut Rig) -> Result<Vec<u8>, CommandError> {
     rig.done(70).map(|()| joined(&read.batches))
 }
 
+/// Whether the file of offsets 3 and 4 exists once the log starts at 3, at 4 and at 5.
+fn kept_as_the_log_start_rises(restarts: bool) -> [bool; 3] {
+    let mut rig = Rig::with_five_records();
+    let saved = save(&mut rig).unwrap();
+    if restarts {
+        rig = rig.restart(Crash::Power);
+        rig.store.check_files();
+    }
+    [3, 4, 5].map(|start| {
+        rig.store.set_high_watermark(P, Offset(5));
+        rig.call(|store, now, out| store.set_log_start(now, 71, P, Offset(start), out));
+        rig.done(71).unwrap();
+        rig.pass(100);
+        let left = rig.disk.peek(&path());
+        assert!(left.iter().all(|bytes| *bytes == saved));
+        left.is_some()
+    })
+}
+
 #[test]
 fn saved_batches_survive_a_power_cut_and_expire_with_the_log_start() {
     for restarts in [false, true] {
-        let mut rig = Rig::with_five_records();
-        let saved = save(&mut rig).unwrap();
-        if restarts {
-            rig = rig.restart(Crash::Power);
-            rig.store.check_files();
-        }
-        for (start, left) in [(4, Some(saved)), (5, None)] {
-            rig.store.set_high_watermark(P, Offset(5));
-            rig.call(|store, now, out| store.set_log_start(now, 71, P, Offset(start), out));
-            rig.done(71).unwrap();
-            rig.pass(100);
-            assert_eq!(rig.disk.peek(&path()), left);
-        }
+        assert_eq!(kept_as_the_log_start_rises(restarts), [true, true, false]);
     }
+}
+
+#[test]
+fn the_canary_that_expires_saved_batches_early_is_caught() {
+    Mutant::set(Some(Mutant::DivergedExpiresEarly));
+    assert_eq!(kept_as_the_log_start_rises(false), [true, false, false]);
 }
 
 #[test]
