@@ -25,10 +25,6 @@ const NOT_A_BROKER: &str = "the replica id does not match this connection's Hell
 const JOINING: &str = "this broker is still joining its cluster; retry, or use another broker";
 const NOT_FOR_REPAIR: &str = "a repair fetch must come from a broker and name one partition";
 const TOO_MANY: &str = "the response would exceed queued.max.request.bytes; name fewer topics at once";
-const REPEATED: &str = "too many items repeat a partition; split the request";
-
-/// Inspect and Repair have one result per item, so none can be dropped. Each may list all losses of its partition.
-const MAX_REPEATS: usize = 64;
 
 pub(super) enum Dispatch {
     Respond(Response<BufSlice>),
@@ -124,19 +120,9 @@ pub(super) fn limit_items(cache: &MetadataCache, request: &mut Request<BufSlice>
             keep_first(&mut request.ids);
         }
         Request::DescribeProducers(partitions) => keep_first(partitions),
-        Request::Inspect(request) => limit_repeats(request.partitions.iter())?,
-        Request::Repair(commands) => limit_repeats(commands.iter().map(|command| command.partition))?,
         _ => {}
     }
     Ok(())
-}
-
-#[cold]
-fn limit_repeats<T: Ord>(items: impl ExactSizeIterator<Item = T>) -> Result<(), Refusal> {
-    match items.len() - BTreeSet::from_iter(items).len() > MAX_REPEATS {
-        true => Err(invalid(REPEATED)),
-        false => Ok(()),
-    }
 }
 
 #[cold]

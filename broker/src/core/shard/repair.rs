@@ -4,6 +4,7 @@
 //! affected. Only a confirmed repair changes anything. The response is sent once the change is durable, and the report
 //! is logged.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use ringfence_engine::batch;
@@ -16,6 +17,7 @@ use super::{Shard, StoreCall, Task};
 use crate::core::call::CallRef;
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
+use crate::core::metadata_cache::MetadataCache;
 use crate::core::work::WorkResult;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
@@ -26,6 +28,39 @@ use crate::protocol::native::{
 const MAX_REPORTED_RANGES: usize = 1000;
 /// Maximum ranges per repair whose neighbouring batches are read.
 const MAX_RANGES_WITH_NEIGHBOURS: usize = 32;
+
+const REPEATED: &str = "the response would exceed queued.max.request.bytes; repeat this partition less often";
+
+/// Bounds the losses and messages in the results for partitions that a request repeats. Clients match results by
+/// position, so an item beyond the budget fails and is not dropped.
+struct RepeatBudget {
+    seen: BTreeSet<PartitionId>,
+    bytes_left: usize,
+}
+
+impl RepeatBudget {
+    fn new(metadata: &MetadataCache) -> RepeatBudget {
+        RepeatBudget {
+            seen: BTreeSet::new(),
+            bytes_left: metadata.live_settings().config().limits.max_shard_bytes,
+        }
+    }
+
+    /// Builds an item's result, unless it repeats a partition and the budget is spent.
+    fn admit<T>(
+        &mut self,
+        partition: PartitionId,
+        bytes: fn(&T) -> usize,
+        build: impl FnOnce() -> T,
+    ) -> Option<T> {
+        if self.seen.insert(partition) {
+            return Some(build());
+        }
+        let result = (self.bytes_left > 0).then(build)?;
+        self.bytes_left = self.bytes_left.saturating_sub(bytes(&result));
+        Some(result)
+    }
+}
 
 /// The repairs of one request.
 #[derive(Debug)]
@@ -74,9 +109,17 @@ impl Shard {
         } else {
             since_ms
         };
+        let mut budget = RepeatBudget::new(&self.metadata);
         let responses = parts
             .into_iter()
-            .map(|(index, partition)| (index, self.inspect(partition, inspection, since_ms)))
+            .map(|(index, partition)| {
+                let response = budget
+                    .admit(partition, Inspected::heap_bytes, || {
+                        self.inspect(partition, inspection, since_ms)
+                    })
+                    .unwrap_or_else(|| Inspected::failed(partition, WireError::InvalidRequest));
+                (index, response)
+            })
             .collect();
         self.finish(now, call, WorkResult::Inspect(responses), out);
     }
@@ -110,10 +153,18 @@ impl Shard {
         orders: Vec<(u32, RepairCommand)>,
         out: &mut Outbox,
     ) {
+        let mut budget = RepeatBudget::new(&self.metadata);
         let parts = orders
             .into_iter()
             .map(|(index, command)| {
-                let response = self.to_be_repaired(&command);
+                let response = budget
+                    .admit(command.partition, Repaired::heap_bytes, || {
+                        self.to_be_repaired(&command)
+                    })
+                    .unwrap_or_else(|| Repaired {
+                        message: REPEATED.to_owned(),
+                        ..Repaired::failed(command.partition, WireError::InvalidRequest)
+                    });
                 (index, command, response)
             })
             .collect();
@@ -422,6 +473,13 @@ fn describe_neighbour(side: &[Neighbour]) -> String {
 }
 
 impl Inspected {
+    fn heap_bytes(&self) -> usize {
+        self.losses
+            .iter()
+            .map(|loss| size_of::<Loss>() + loss.cause.len())
+            .sum()
+    }
+
     pub(crate) fn failed(partition: PartitionId, error: WireError) -> Inspected {
         Inspected {
             partition,
@@ -438,6 +496,13 @@ impl Inspected {
 }
 
 impl Repaired {
+    /// Includes the neighbours that are yet to be read.
+    fn heap_bytes(&self) -> usize {
+        let fixed = size_of::<LossReport>() + 2 * size_of::<Neighbour>();
+        let losses = self.losses.iter().map(|report| fixed + report.loss.cause.len());
+        self.message.len() + losses.sum::<usize>()
+    }
+
     pub(crate) fn failed(partition: PartitionId, error: WireError) -> Repaired {
         Repaired {
             partition,

@@ -72,8 +72,8 @@ fn a_repeated_group_or_transactional_id_is_described_once() {
 }
 
 #[test]
-fn a_repeated_partition_is_described_once_or_refused() {
-    let mut rig = Rig::new(1);
+fn a_repeated_partition_is_described_once_or_within_a_budget() {
+    let mut rig = with_request_memory(16 << 10);
     let (partition, client) = (at(rig.topic(1, 1, &[]), 0), rig.connect(0));
     let topic = TopicIndexes {
         name: "topic-1".into(),
@@ -84,15 +84,15 @@ fn a_repeated_partition_is_described_once_or_refused() {
     };
     let response: DescribeProducersResponse = rig.call_kafka(Api::DescribeProducers, 0, &request);
     assert_eq!(response.topics.iter().flat_map(|it| &it.partitions).count(), 1);
-    let inspect = |count| {
-        Request::Inspect(InspectRequest {
-            inspection: Inspection::Tell,
-            since_ms: -1,
-            partitions: vec![partition; count],
-        })
+    let request = Request::Inspect(InspectRequest {
+        inspection: Inspection::Tell,
+        since_ms: -1,
+        partitions: vec![partition; 200],
+    });
+    let Response::Inspect(found) = rig.call(client, &request) else {
+        panic!("Inspect is refused");
     };
-    assert!(matches!(rig.call(client, &inspect(65)), Response::Inspect(found) if found.len() == 65));
-    assert!(matches!(rig.call(client, &inspect(66)), Response::Refused(it) if it.error == Some(INVALID)));
+    assert_eq!(found.iter().filter(|it| it.error.is_none()).count(), 200);
     let command = |_| RepairCommand {
         partition,
         kind: RepairKind::Damaged,
@@ -100,9 +100,20 @@ fn a_repeated_partition_is_described_once_or_refused() {
         next: Offset(0),
         confirmed: false,
     };
-    let mut repair = |count: u32| rig.call(client, &Request::Repair((0..count).map(command).collect()));
-    assert!(matches!(repair(65), Response::Repair(found) if found.len() == 65));
-    assert!(matches!(repair(66), Response::Refused(it) if it.error == Some(INVALID)));
+    let request = Request::Repair((0..1_000).map(command).collect());
+    let Response::Repair(found) = rig.call(client, &request) else {
+        panic!("Repair is refused");
+    };
+    assert_eq!(found.len(), 1_000);
+    // Each admitted result says that nothing is damaged.
+    let (admitted, rest) = found.split_at(1 + (16_usize << 10).div_ceil(found[0].message.len()));
+    assert!(admitted.len() > 65 && admitted.iter().all(|it| it.message == found[0].message));
+    assert!(
+        !rest.is_empty()
+            && rest
+                .iter()
+                .all(|it| it.error == Some(INVALID) && it.message.contains("less often"))
+    );
 }
 
 #[test]
