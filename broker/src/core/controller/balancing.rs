@@ -100,6 +100,9 @@ impl Controller {
             true => Err(RESTORED.to_owned()),
             false => self.balancer.goals_after(request, self.state()),
         };
+        if let (BalanceRequest::Drain { node, .. }, Ok(_)) = (request, &goals) {
+            self.restore.note_drain(node);
+        }
         match goals {
             Ok(goals) if goals == *self.balancer.goals() => respond(call, Response::Reassign, out),
             Ok(goals) => self.store_goals(Some(call), goals, None, out),

@@ -10,6 +10,7 @@ use std::collections::{BTreeSet, VecDeque};
 use ringfence_engine::types::TopicId;
 use serde::{Deserialize, Serialize};
 
+use super::balancer::{GOALS, Goals};
 use super::changes::Item;
 use super::merge::Merge;
 use super::writes::Write;
@@ -99,6 +100,8 @@ pub(super) struct RestoreState {
     has_lost_writes: bool,
     /// Records from the backup still name leaders.
     has_restored_records: bool,
+    /// Brokers whose drain was requested in this term, and so is not from a backup.
+    requested_drains: BTreeSet<u32>,
 }
 
 impl RestoreState {
@@ -174,6 +177,10 @@ impl RestoreState {
             self.recovery.deleted.truncate(MAX_DELETED);
             transaction.put(RECOVERY, encode(&self.recovery));
         }
+    }
+
+    pub(super) fn note_drain(&mut self, node: u32) {
+        self.requested_drains.insert(node);
     }
 
     pub(super) fn on_deletion_refused(&mut self, id: TopicId) {
@@ -399,13 +406,24 @@ impl Controller {
         let epoch = forgotten.max(self.epoch.0).max(followed.0);
         let mut transaction = Transaction::default();
         transaction.put(RESTORED, encode(RestoredRecord { floor, forgotten }));
-        if !is_late || Mutant::LateCopyUndoesDrain.is_on() {
-            // They may have been cancelled since the backup.
-            transaction.remove(super::balancer::GOALS);
+        if !is_late {
+            self.reset_goals(&mut transaction);
+        } else if Mutant::LateCopyUndoesDrain.is_on() {
+            transaction.remove(GOALS);
         }
         transaction.put(CONTROLLER_EPOCH, encode(ControllerEpochRecord { epoch }));
         transaction.put(RECOVERY, encode(&self.restore.recovery));
         transaction
+    }
+
+    /// Drops the balancer's goals, which may have been cancelled since the backup, except the drains of this term.
+    fn reset_goals(&self, transaction: &mut Transaction) {
+        let drained = &self.balancer.goals().drained & &self.restore.requested_drains;
+        if drained.is_empty() {
+            transaction.remove(GOALS);
+        } else {
+            transaction.put(GOALS, encode(Goals::draining(drained)));
+        }
     }
 
     pub(super) fn notice(&self) -> Notice {

@@ -22,6 +22,13 @@ pub(in crate::core::controller) struct Goals {
 }
 
 impl Goals {
+    pub(in crate::core::controller) fn draining(drained: BTreeSet<u32>) -> Goals {
+        Goals {
+            drained,
+            ..Goals::default()
+        }
+    }
+
     pub(super) fn has_work(&self) -> bool {
         self.rebalancing || !self.decommissioning.is_empty()
     }

@@ -134,3 +134,26 @@ fn a_topic_that_was_deleted_before_the_restore_was_noticed_stays_deleted() {
     return_late(&mut rig, &[3, 4]);
     assert_eq!(rig.controller.topics().count(), 0);
 }
+
+#[test]
+fn a_restore_keeps_only_the_drains_of_the_term_that_notices_it() {
+    let (mut rig, _) = without_newest_copies(&[1], false, touch);
+    for node in [2, 1] {
+        rig.take_over();
+        run_terms(&mut rig);
+        rig.step(Event::Balance {
+            call: u64::MAX - u64::from(node),
+            request: BalanceRequest::Drain { node, force: true },
+        });
+        rig.run(10);
+        assert!(rig.controller.brokers.is_drained(node));
+    }
+    assert!(rig.controller.epoch.0 < 1_000, "the restore is unnoticed");
+    (3..=4).for_each(|node| rig.start(node, node as u8));
+    run_terms(&mut rig);
+    assert!(rig.controller.epoch.0 > 1_000, "the restore was noticed");
+    assert_eq!(
+        [1, 2].map(|node| rig.controller.brokers.is_drained(node)),
+        [true, false]
+    );
+}
