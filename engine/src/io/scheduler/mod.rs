@@ -313,11 +313,10 @@ impl IoScheduler {
         self.write_back_due().filter(|due| *due <= self.now)?;
         let sync = self.journal.is_empty() && !self.is_write_back_urgent();
         Some(match self.is_write_back_paced() {
-            // One piece costs the next journal write less than a sync in its way would.
             true => Pace {
                 piece: calm_bytes,
                 depth: 1,
-                sync: sync && self.pacer.has_written(),
+                sync: sync && self.pacer.wants_sync(),
             },
             false => Pace {
                 piece: self.piece().min(MAX_WRITE),

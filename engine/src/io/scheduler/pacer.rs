@@ -11,6 +11,8 @@ const MAX_SAVED: f64 = (128 << 10) as f64;
 const MIN_COST: u64 = 8 << 10;
 /// After this long without a journal write, there are no producers to follow.
 const SILENCE_NS: u64 = 4_000_000;
+/// Write-back is rare if this many journal writes lie between two pieces.
+const RARE_AFTER_WRITES: u64 = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Pacer {
@@ -19,6 +21,8 @@ pub(super) struct Pacer {
     earned_at: u64,
     backlog: u64,
     has_written: bool,
+    /// Journal writes since the last write-back.
+    journal_writes: u64,
 }
 
 impl Pacer {
@@ -29,6 +33,7 @@ impl Pacer {
         self.credit = self.credit.min(MAX_SAVED) + bytes as f64 * LEAD + rate as f64 * elapsed as f64 / 1e9;
         self.earned_at = now;
         self.has_written = false;
+        self.journal_writes += 1;
     }
 
     /// Records an issued write-back, and the dirty bytes at that time.
@@ -36,6 +41,7 @@ impl Pacer {
         self.credit = self.credit.max(0.0) - bytes.max(MIN_COST) as f64;
         self.backlog = backlog;
         self.has_written = true;
+        self.journal_writes = 0;
     }
 
     /// The earliest time of the next write-back, unless a journal write completes before.
@@ -47,8 +53,24 @@ impl Pacer {
         }
     }
 
-    /// Whether a write-back was issued since a journal write last flushed the device's cache.
-    pub(super) fn has_written(&self) -> bool {
-        self.has_written
+    /// Whether the next piece needs a sync of its own. Under load, flushing one piece costs the next journal write less
+    /// than a sync in its way would. When write-back is rare, the device has time between journal writes.
+    pub(super) fn wants_sync(&self) -> bool {
+        self.has_written || self.journal_writes >= RARE_AFTER_WRITES
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_frequent_piece_is_left_for_the_journal_to_flush() {
+        for (journal_writes, wants_sync) in [(0, true), (1, false), (8, false), (120, true)] {
+            let mut pacer = Pacer::default();
+            pacer.spend(128 << 10, 0);
+            (0..journal_writes).for_each(|at| pacer.earn(at * 1_000_000, 4096));
+            assert_eq!(pacer.wants_sync(), wants_sync, "after {journal_writes} writes");
+        }
     }
 }
