@@ -21,6 +21,7 @@ use crate::core::coordinator::topic;
 use crate::core::event::Outbox;
 use crate::core::group::{GroupCall, GroupRequest, GroupResult};
 use crate::core::message::{Message, SecurityCall};
+use crate::core::metadata::producer_ids::mix_with_time;
 use crate::core::stats::ShardStats;
 use crate::core::table::Table;
 use crate::core::transaction::TransactionResult;
@@ -33,8 +34,15 @@ use crate::protocol::native::{
 };
 use crate::settings::Limits;
 
-/// A call that wants a producer id, the partition that the id must name, and the number of partitions.
-type ProducerCall = (u64, u32, u32);
+/// A request for a producer id that maps to `index` of the coordinators' `partitions`.
+#[derive(Debug, Clone, Copy)]
+struct ProducerCall {
+    key: u64,
+    index: u32,
+    partitions: u32,
+    /// The monotonic time of the request, in a cluster.
+    mixed_with: Option<u64>,
+}
 
 /// Requests of one shard that the control thread may have at once.
 const MAX_ADMIN_CALLS: usize = 256;
@@ -260,9 +268,9 @@ impl Router {
                 numbered(items),
                 Scatter::new(WorkResult::Producers, WorkKind::Producers),
             ),
-            Operation::InitProducer => self.init_producer((key, 0, 1), cx.out),
+            Operation::InitProducer => self.init_producer(cx, key, 0, 1),
             Operation::TransactionalProducerId { index, partitions } => {
-                self.init_producer((key, index, partitions), cx.out);
+                self.init_producer(cx, key, index, partitions);
             }
             Operation::Admin(request) => self.call_control(key, request, cx.out),
             Operation::CreateInternalTopic(name, factor) => self.call_control(
@@ -663,13 +671,18 @@ impl Router {
         self.complete(key, result);
     }
 
-    fn init_producer(&mut self, call @ (key, ..): ProducerCall, out: &mut Outbox) {
+    fn init_producer(&mut self, cx: &mut Context<'_>, key: u64, index: u32, partitions: u32) {
         if self.producer_calls.len() >= MAX_PRODUCER_CALLS {
             return self.complete(key, OperationResult::refused(WireError::Overloaded));
         }
-        self.producer_calls.push_back(call);
+        self.producer_calls.push_back(ProducerCall {
+            key,
+            index,
+            partitions,
+            mixed_with: cx.metadata.is_clustered().then_some(cx.now.mono),
+        });
         if self.producer_calls.len() == 1 {
-            self.assign_producer_ids(out);
+            self.assign_producer_ids(cx.out);
         }
     }
 
@@ -679,16 +692,18 @@ impl Router {
             self.producer_ids = ids;
             return self.assign_producer_ids(out);
         }
-        while let Some((key, ..)) = self.producer_calls.pop_front() {
+        while let Some(ProducerCall { key, .. }) = self.producer_calls.pop_front() {
             self.complete(key, OperationResult::refused(WireError::StorageError));
         }
     }
 
     fn assign_producer_ids(&mut self, out: &mut Outbox) {
-        while let Some(&(key, index, partitions)) = self.producer_calls.front() {
+        while let Some(&call) = self.producer_calls.front() {
             let Some(producer_id) = self
                 .producer_ids
-                .find(|id| topic::index_of_producer(*id, partitions) == index)
+                .by_ref()
+                .map(|id| call.mixed_with.map_or(id, |mono| mix_with_time(id, mono)))
+                .find(|id| topic::index_of_producer(*id, call.partitions) == call.index)
             else {
                 return out.send_event(ShardEvent::ProducerIdsWanted);
             };
@@ -697,7 +712,7 @@ impl Router {
                 producer_id,
                 producer_epoch: 0,
             };
-            self.complete(key, OperationResult::InitProducer(assigned));
+            self.complete(call.key, OperationResult::InitProducer(assigned));
         }
     }
 }

@@ -5,6 +5,8 @@
 
 use std::ops::Range;
 
+use ringfence_engine::io::rng::Rng;
+
 use super::catalog::PRODUCER_BLOCK;
 use crate::canary::Mutant;
 
@@ -40,6 +42,16 @@ impl ProducerIds {
         let first = ((bits / MARKER) << 32 | MARKER | (bits % MARKER)).cast_signed();
         first..first + PRODUCER_BLOCK
     }
+}
+
+/// Mixes the nanosecond of its request into an id. A process whose memory is rolled back repeats its blocks, and other
+/// brokers would take a new producer's batches for retries of an old one's.
+pub(crate) fn mix_with_time(id: i64, mono: u64) -> i64 {
+    if Mutant::ProducerIdsFromDisk.is_on() {
+        return id;
+    }
+    let bits = Rng::new(id.cast_unsigned()).bits() ^ Rng::new(mono).bits();
+    ((bits >> 1) | MARKER).cast_signed()
 }
 
 #[cfg(test)]

@@ -836,6 +836,26 @@ fn producer_ids_come_from_control_and_are_given_once() {
 }
 
 #[test]
+fn a_member_that_repeats_a_block_repeats_no_producer_id() {
+    let mut rig = Rig::new(1);
+    let client = rig.connect(0);
+    rig.post(ControlCommand::InSession { until: 0 });
+    for _ in 0..2 {
+        rig.post(ControlCommand::ProducerIds(10..12));
+        rig.run(MS);
+        rig.send(client, &Request::InitProducer);
+        rig.run(MS);
+    }
+    match &rig.responses(client)[..] {
+        [Response::InitProducer(a), Response::InitProducer(b)] => {
+            assert_ne!(a.producer_id, b.producer_id);
+            assert!(a.producer_id.min(b.producer_id) > 0);
+        }
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
 fn a_stop_completes_every_request_and_ends() {
     let mut rig = Rig::new(2);
     let id = rig.topic(1, 2, &[]);
