@@ -255,6 +255,8 @@ pub enum Mutant {
     DurabilityAckedAtCommit,
     /// So is its `min.insync.replicas`.
     MinIsrAckedAtCommit,
+    /// A follower assumes that equal epochs and offsets mean equal records.
+    SkipsForkCheck,
 }
 
 #[cfg(feature = "canary")]

@@ -802,6 +802,12 @@ fn a_truncation_of_the_last_copy_is_caught() {
 }
 
 #[test]
+fn a_fork_within_an_epoch_is_caught() {
+    let mode = RECORDS.with_scenario(Some(Scenario::ResumedSnapshot));
+    assert_mode_catches(Canary::Mutant(Mutant::SkipsForkCheck), mode, "differ");
+}
+
+#[test]
 fn a_restart_that_forgets_the_high_watermark_is_caught() {
     let mode = RECORDS.with_scenario(Some(Scenario::UndetectedRestore));
     assert_mode_catches(

@@ -77,6 +77,11 @@ fn a_leader_with_restored_logs_costs_no_record() {
 }
 
 #[test]
+fn a_leader_that_resumes_old_memory_costs_no_record() {
+    told(Scenario::ResumedSnapshot, 8);
+}
+
+#[test]
 fn a_retry_of_a_lost_batch_is_stored_once() {
     told(Scenario::LostFrame, 2);
 }

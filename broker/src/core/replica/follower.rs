@@ -191,14 +191,21 @@ impl Follower {
     }
 
     /// The offsets that must be saved before `step` resolves a divergence. An ISR member was present at the election, so
-    /// no restored replica can have won over it.
-    pub(crate) fn offsets_to_save(&self, step: Step, own: &PartitionView) -> Option<Range<Offset>> {
+    /// no restored replica can have won over it, unless the `common` epoch is the current one and so shows a fork.
+    pub(crate) fn offsets_to_save(
+        &self,
+        step: Step,
+        common: LeaderEpoch,
+        own: &PartitionView,
+    ) -> Option<Range<Offset>> {
         let from = match step {
             Step::Cut(offset) => offset,
             Step::StartAt(_) => own.log_start,
             _ => return None,
         };
-        let may_discard = self.in_sync || self.may_lose_committed() || Mutant::TruncatesWithoutSaving.is_on();
+        let may_discard = (self.in_sync && common < self.epoch)
+            || self.may_lose_committed()
+            || Mutant::TruncatesWithoutSaving.is_on();
         (from < own.log_end && !may_discard).then_some(from..own.log_end)
     }
 
@@ -296,7 +303,12 @@ impl Follower {
         let own_end = end_of(epoch).map_or(own.log_start, |(_, end)| end);
         let truncate_to = end.min(own_end);
         let has_committed = self.in_sync || own.log_start < self.high_watermark;
-        if truncate_to < self.high_watermark && has_committed && !self.may_lose_committed() {
+        // A leader that has forgotten records of its own epoch may have forgotten their commit too.
+        let is_rolled_back = (epoch, own.epoch) == (self.epoch, self.epoch) && end < own.log_end;
+        let can_replace = (self.in_sync || self.eligible) && response.high_watermark <= Some(end);
+        let must_keep =
+            (truncate_to < self.high_watermark && has_committed) || (is_rolled_back && can_replace);
+        if must_keep && !self.may_lose_committed() {
             return Step::Stop;
         }
         match truncate_to < own.log_start && !canary::has(Canary::GapBelowStart) {

@@ -287,6 +287,10 @@ impl Shard {
             Some(StoreCall::SaveDiverged) => {
                 return self.with_diverged_tails(now, out, |tails, cx| tails.on_read(cx, partition, result));
             }
+            Some(StoreCall::ForkCheck) => {
+                return self
+                    .on_fork_check_read(now, partition, out, |check| check.on_own_read(token, result));
+            }
             Some(StoreCall::OwnCopy) => return self.on_own_copy(now, partition, result, out),
             Some(StoreCall::Read { task, part }) => (task, part),
             Some(StoreCall::FollowerRead(read)) => {

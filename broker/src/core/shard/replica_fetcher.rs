@@ -14,6 +14,7 @@ mod apply;
 mod link;
 mod link_id;
 mod links;
+mod probe;
 
 use ringfence_engine::compaction::Horizon;
 use ringfence_engine::epochs::EpochOf;
@@ -32,6 +33,7 @@ use crate::core::in_doubt::InDoubt;
 use crate::core::listener::assembler;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::replica::follower::{Follower, Stage};
+use crate::core::replica::fork_check::PROBE_OFFSET;
 use crate::core::replica::log_start::REPORT_EPOCH;
 use crate::protocol::native::{self, Ack, FetchPartition, FetchRequest, Isolation};
 use link::{MAX_RESPONSE_BYTES, WAIT_MS};
@@ -297,10 +299,19 @@ impl Shard {
             return None;
         }
         follower.enter(Stage::Asking(view.log_end));
+        let epoch = Some(follower.epoch());
+        let (offset, last_fetched_epoch) = match state
+            .attachment
+            .probing
+            .begin_fetch(view.log_start == view.log_end)
+        {
+            true => (PROBE_OFFSET, None),
+            false => (view.log_end, last_fetched_epoch),
+        };
         Some(FetchPartition {
             partition: id,
-            epoch: Some(follower.epoch()),
-            offset: view.log_end,
+            epoch,
+            offset,
             max_bytes,
             last_fetched_epoch,
             durable_end: Some(view.durable_end),
@@ -318,7 +329,7 @@ impl Shard {
         }
         let states = self.partitions.values_mut();
         let lost: Vec<Slot> = states
-            .filter_map(|state| self.links.unregister(no, state).then_some(state.slot()))
+            .filter_map(|state| self.links.on_disconnected(no, state).then_some(state.slot()))
             .collect();
         for slot in lost {
             self.refetch(slot);
@@ -360,12 +371,17 @@ impl Shard {
     /// Handles a response. Returns whether to keep the connection.
     fn on_link_frame(&mut self, now: Now, no: LinkNo, bytes: BufSlice, out: &mut Outbox) -> bool {
         let LinkId { node, lane, .. } = self.links.get(no).id;
+        let fork_check = self.links.get(no).awaited_fork_check();
         let Some(parts) = self.links.get(no).on_frame(bytes) else {
             return false;
         };
         for part in &parts {
             if lane == LinkId::REPAIR_LANE {
                 self.on_copy(now, node, part, out);
+            } else if let Some(token) = fork_check {
+                self.on_fork_check_read(now, part.partition, out, |check| {
+                    check.on_leader_read(token, part)
+                });
             } else if lane == LinkId::VERIFICATION_LANE {
                 self.compare_failed_replica(now, node, part);
                 self.review_resync(now, part.partition, out);

@@ -38,7 +38,8 @@ use crate::core::event::Outbox;
 use crate::core::metadata_cache::MetadataCache;
 use crate::core::metadata_cache::NodeInfo;
 use crate::core::replica::follower::Follower;
-use crate::core::replica::horizon;
+use crate::core::replica::leader::Leader;
+use crate::core::replica::{fork_check, horizon};
 use crate::core::work::{FetchResult, WorkResult};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{FetchPartition, FetchRequest, FetchedPartition, Isolation, Request};
@@ -165,6 +166,8 @@ pub(super) struct Piece {
     scrub_for: Option<LeaderEpoch>,
     /// The source must be cleaned up to here, because the tombstones below are purged in this log.
     clean_to: Option<Offset>,
+    /// The leader epoch and the token of a fork check.
+    fork_check: Option<(LeaderEpoch, u64)>,
 }
 
 impl Piece {
@@ -175,7 +178,21 @@ impl Piece {
             bytes: PIECE as u32,
             scrub_for,
             clean_to: None,
+            fork_check: None,
         }
+    }
+
+    /// A read of the log of `epoch`'s leader, including its uncommitted records.
+    pub(super) fn for_fork_check(first: Offset, epoch: LeaderEpoch, token: u64) -> Piece {
+        Piece {
+            bytes: fork_check::PIECE_BYTES as u32,
+            fork_check: Some((epoch, token)),
+            ..Piece::for_verification(first, None)
+        }
+    }
+
+    pub(super) fn fork_check_token(self) -> Option<u64> {
+        self.fork_check.map(|(_, token)| token)
     }
 
     /// Builds the fetch request for the piece.
@@ -189,7 +206,7 @@ impl Piece {
             generation: me.generation,
             partitions: vec![FetchPartition {
                 partition,
-                epoch: None,
+                epoch: self.fork_check.map(|(epoch, _)| epoch),
                 offset: self.first,
                 max_bytes: self.bytes,
                 last_fetched_epoch: self.scrub_for,
@@ -307,6 +324,7 @@ impl Shard {
             bytes: damage.bytes.unwrap_or(PIECE).min(PIECE) as u32,
             scrub_for: None,
             clean_to: Some(self.store.horizon(id).purged).filter(|purged| *purged > attempt.first),
+            fork_check: None,
         };
         if damage.ask_yourself && !attempt.tried_local {
             attempt.stage = RepairState::Reading;
@@ -551,7 +569,16 @@ impl Shard {
             // The requester refuses these batches until a pass has proved the log clean.
             self.store.request_cleaning(partition, own.purged);
         }
-        let limit = match (self.repair_limit(partition), self.store.view(partition)) {
+        let end = match request.epoch {
+            // A fork check, which stores nothing of what it reads.
+            Some(_) => self
+                .leading(partition, request.epoch)
+                .ok()
+                .and_then(Partition::leader)
+                .map(Leader::accepted_end),
+            None => self.repair_limit(partition),
+        };
+        let limit = match (end, self.store.view(partition)) {
             (None, _) | (_, None) => Err(WireError::NotLeaderOrFollower),
             _ if request.last_fetched_epoch.is_some() && !self.scrub_for_resync(now, partition) => {
                 Err(WireError::Overloaded)

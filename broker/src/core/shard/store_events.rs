@@ -52,6 +52,8 @@ pub(super) enum StoreCall {
     LogChange,
     /// A read or a write of batches that are about to be truncated.
     SaveDiverged,
+    /// A read of batches to compare with the leader's.
+    ForkCheck,
     /// A log start that the controller demands before an election.
     AdoptStart,
 }

@@ -31,6 +31,7 @@ mod process;
 mod rebuilt_host;
 mod recovered;
 mod refusals;
+mod resumed_snapshot;
 mod rot;
 mod scenarios;
 mod settings;
@@ -212,11 +213,7 @@ struct Cluster {
 pub fn run(plan: Plan) -> Result<Summary, Violation> {
     #[cfg(feature = "canary")]
     Canary::set(plan.canary);
-    let mut cluster = Cluster::new(plan);
-    cluster.run_for(200 * MS)?;
-    if !plan.groups {
-        cluster.begin_environment()?;
-    }
+    let mut cluster = Cluster::boot(plan)?;
     if plan.groups {
         groups::GroupRun::run(&mut cluster)?;
     } else if let Some(compaction) = plan.compaction {
@@ -229,6 +226,15 @@ pub fn run(plan: Plan) -> Result<Summary, Violation> {
 }
 
 impl Cluster {
+    fn boot(plan: Plan) -> Result<Cluster, Violation> {
+        let mut cluster = Cluster::new(plan);
+        cluster.run_for(200 * MS)?;
+        if !plan.groups {
+            cluster.begin_environment()?;
+        }
+        Ok(cluster)
+    }
+
     fn run_replication(&mut self) -> Result<(), Violation> {
         match self.plan.scenario {
             Some(scenario) => self.run_scenario(scenario)?,

@@ -213,6 +213,15 @@ impl Network {
         self.forget(wire, 0);
     }
 
+    /// The open connections of a node.
+    pub(super) fn conns_of(&self, node: u32) -> impl Iterator<Item = ConnId> {
+        let ends = self.wires.values().flat_map(|wire| &wire.ends);
+        ends.filter_map(move |end| match end.owner {
+            Owner::Shard(conn) if end.node == node => Some(conn),
+            _ => None,
+        })
+    }
+
     /// Closes the connections of a crashed process. The peers notice unless their link is down.
     pub(super) fn host_died(&mut self, now: u64, node: u32) {
         let of_node = |(id, wire): (&u64, &Wire)| {

@@ -99,6 +99,8 @@ pub enum Scenario {
     LatePassword,
     /// A topic's `durability` and `min.insync.replicas` are each raised just after a broker was cut off.
     AwaitedDurability,
+    /// A leader's memory and disk are rolled back together, and it writes other records at offsets that it has committed.
+    ResumedSnapshot,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -131,6 +133,7 @@ impl Cluster {
             Scenario::PartialRestore => super::partial_restore::run(self, true),
             Scenario::UndetectedRestore => super::partial_restore::run(self, false),
             Scenario::TwoRestored => super::two_restored::run(self),
+            Scenario::ResumedSnapshot => super::resumed_snapshot::run(self),
             Scenario::RebuiltHost => super::rebuilt_host::run(self),
             Scenario::Restored => self.restore_store(),
             Scenario::PastSession => self.outlive_session(),

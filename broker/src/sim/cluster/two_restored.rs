@@ -40,7 +40,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
 }
 
 /// Stops so soon after the acknowledgement of a new record that the followers have rarely stored its commit.
-fn await_next_commit(cluster: &mut Cluster, leader: u32) -> Result<(), Violation> {
+pub(super) fn await_next_commit(cluster: &mut Cluster, leader: u32) -> Result<(), Violation> {
     let id = PartitionId {
         topic: cluster.topic,
         index: 0,

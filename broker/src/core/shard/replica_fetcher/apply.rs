@@ -24,6 +24,7 @@ use crate::core::shard::epochs::EpochLookupWaiter;
 use crate::core::shard::partitions::{Key, Slot};
 use crate::core::shard::{Shard, StoreCall};
 use crate::core::stats::TruncationKind;
+use crate::protocol::error::WireError;
 use crate::protocol::native::FetchedPartition;
 use crate::protocol::timeline::TruncationCause;
 
@@ -116,7 +117,15 @@ impl Shard {
         }
         let to_save = part
             .diverging_epoch
-            .and_then(|_| follower.offsets_to_save(step, &view));
+            .and_then(|common| follower.offsets_to_save(step, common, &view));
+        if part.error == Some(WireError::OffsetOutOfRange)
+            && let Some(probed) = self.on_probed(now, part, out)
+        {
+            return match probed {
+                Step::Cut(offset) => self.on_fork(now, from, (epoch, offset), part, out),
+                _ => self.apply_step(now, from, probed, &fetched, out),
+            };
+        }
         step = self.review_stop(step, part);
         if let Some(offsets) = to_save
             && step != Step::Stop
@@ -136,6 +145,25 @@ impl Shard {
             }
         }
         self.apply_step(now, from, step, &fetched, out);
+    }
+
+    /// Treats a fork as a divergence that the leader has reported in its own epoch.
+    #[cold]
+    fn on_fork(
+        &mut self,
+        now: Now,
+        from: u32,
+        (epoch, offset): (LeaderEpoch, Offset),
+        probe: &FetchedPartition<BufSlice>,
+        out: &mut Outbox,
+    ) {
+        let response = FetchedPartition {
+            error: None,
+            diverging_epoch: Some(epoch),
+            diverging_end: Some(offset),
+            ..probe.clone()
+        };
+        self.on_fetched(now, &probe.partition, from, &response, out);
     }
 
     pub(in crate::core::shard) fn with_diverged_tails<T>(

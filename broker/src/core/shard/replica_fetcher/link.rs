@@ -22,7 +22,7 @@ use crate::protocol::native::{
 };
 
 /// Maximum fetches in flight per link.
-const MAX_IN_FLIGHT: usize = 3;
+pub(super) const MAX_IN_FLIGHT: usize = 3;
 /// The maximum wait of a fetch, and how much longer a response may take before the connection counts as dead.
 pub(super) const WAIT_MS: u64 = 500;
 const REQUEST_TIMEOUT_MS: u64 = 5_000;
@@ -54,6 +54,8 @@ struct InFlightRequest {
     deadline: u64,
     /// For a repair read: the damaged partition.
     copy: Option<PartitionId>,
+    /// For the read of a fork check: its token.
+    fork_check: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -185,12 +187,20 @@ impl Link {
     }
 
     /// Encodes a request that gets a response.
-    fn call(&mut self, request: &Request<BufSlice>, deadline: u64, copy: Option<PartitionId>) -> BufSlice {
+    fn call(
+        &mut self,
+        request: &Request<BufSlice>,
+        deadline: u64,
+        read: Option<(PartitionId, Piece)>,
+    ) -> BufSlice {
         let frame = self.encode(request);
         self.in_flight.push_back(InFlightRequest {
             correlation: self.correlation,
             deadline,
-            copy,
+            copy: read
+                .filter(|_| self.id.lane == LinkId::REPAIR_LANE)
+                .map(|(id, _)| id),
+            fork_check: read.and_then(|(_, piece)| piece.fork_check_token()),
         });
         frame
     }
@@ -218,8 +228,16 @@ impl Link {
             return None;
         }
         let (id, piece) = self.repair_reads.pop_first()?;
-        let copy = (self.id.lane == LinkId::REPAIR_LANE).then_some(id);
-        Some(self.call(&piece.request(id, me), now.after_ms(REQUEST_TIMEOUT_MS), copy))
+        Some(self.call(
+            &piece.request(id, me),
+            now.after_ms(REQUEST_TIMEOUT_MS),
+            Some((id, piece)),
+        ))
+    }
+
+    /// The token of the fork check that the next response is for.
+    pub(super) fn awaited_fork_check(&self) -> Option<u64> {
+        self.in_flight.front()?.fork_check
     }
 
     /// Decodes the response to the oldest request in flight and returns its partitions. `None` closes the connection.

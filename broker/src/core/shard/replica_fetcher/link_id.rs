@@ -11,11 +11,11 @@ pub(in crate::core::shard) struct LinkId {
 }
 
 impl LinkId {
-    /// The lanes for repair reads, and for the reads that precede a resync. Lanes for replication have lower numbers.
+    /// The lanes for repair reads, and for the reads that precede a resync or a first fetch. Lanes for replication have lower numbers.
     pub(super) const REPAIR_LANE: u16 = 0x7fff;
     pub(super) const VERIFICATION_LANE: u16 = 0x7ffe;
 
-    /// The link on which a failed replica [reads its leader's log](crate::core::replica::resync).
+    /// The link on which a replica reads its leader's log, for a [resync](crate::core::replica::resync) or a fork check.
     pub(in crate::core::shard) fn for_verification(id: PartitionId, node: u32, shards: u16) -> LinkId {
         LinkId {
             lane: LinkId::VERIFICATION_LANE,

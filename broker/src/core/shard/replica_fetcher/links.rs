@@ -7,6 +7,7 @@ use ringfence_engine::types::{Now, PartitionId, ShardId};
 
 use super::LinkId;
 use super::link::Link;
+use super::probe::Probing;
 use crate::core::event::Outbox;
 use crate::core::metadata_cache::{MetadataCache, NodeInfo};
 use crate::core::replica::follower::Stage;
@@ -28,6 +29,7 @@ pub(in crate::core::shard) struct Attachment {
     is_ready: bool,
     is_registered: bool,
     is_unacked: bool,
+    pub(super) probing: Probing,
 }
 
 #[derive(Debug)]
@@ -97,6 +99,7 @@ impl Links {
 
     /// Removes the partition's fetch and acknowledgement from its link.
     pub(super) fn detach(&mut self, state: &mut Partition) {
+        self.reset_probing(state);
         let attachment = std::mem::take(&mut state.attachment);
         let Some(no) = attachment.link else { return };
         let link = self.get(no);
@@ -175,6 +178,20 @@ impl Links {
         was_registered
     }
 
+    /// Handles the end of a link's connection. Returns whether the partition was registered on it.
+    pub(super) fn on_disconnected(&mut self, no: LinkNo, state: &mut Partition) -> bool {
+        if state.attachment.link == Some(no) {
+            self.reset_probing(state);
+        }
+        self.unregister(no, state)
+    }
+
+    fn reset_probing(&mut self, state: &mut Partition) {
+        if std::mem::take(&mut state.attachment.probing).is_comparing() {
+            self.cancel_reads(LinkId::VERIFICATION_LANE, state.id());
+        }
+    }
+
     /// Delays the partition's next fetch.
     pub(super) fn back_off(&mut self, state: &mut Partition, until: u64) {
         if let Some(follower) = state.follower_mut() {
@@ -201,11 +218,11 @@ impl Links {
 
     /// Cancels a partition's queued repair reads.
     pub(in crate::core::shard) fn cancel_repair_reads(&mut self, id: PartitionId) {
-        for link in self
-            .links
-            .iter_mut()
-            .filter(|link| link.id.lane == LinkId::REPAIR_LANE)
-        {
+        self.cancel_reads(LinkId::REPAIR_LANE, id);
+    }
+
+    fn cancel_reads(&mut self, lane: u16, id: PartitionId) {
+        for link in self.links.iter_mut().filter(|link| link.id.lane == lane) {
             link.repair_reads.remove(&id);
         }
     }

@@ -1,0 +1,118 @@
+//! Runs [`super::Scenario::ResumedSnapshot`].
+//!
+//! A process cannot be cloned. The snapshot is a second run of the same seed, which stops earlier.
+
+use ringfence_engine::batch::{BatchBuilder, NewRecord};
+use ringfence_engine::io::NetEvent;
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::io::sim::Crash;
+use ringfence_engine::types::PartitionId;
+
+use super::clients::Clients;
+use super::two_restored::await_next_commit;
+use super::{Cluster, EPOCH_MS, MS, SECOND, SimEvent};
+use crate::client::client_hello;
+use crate::protocol::native::{Acks, ProduceBatch, ProduceRequest, Request};
+use crate::sim::Violation;
+
+pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
+    let mut snapshot = Cluster::boot(cluster.plan)?;
+    snapshot.run_for(cluster.now - snapshot.now)?;
+    snapshot.await_leader()?;
+    let (leader, followers) = cluster.await_leader()?;
+    assert_eq!(
+        (snapshot.now, snapshot.scheduled),
+        (cluster.now, cluster.scheduled),
+        "a seed repeats"
+    );
+    await_next_commit(cluster, leader)?;
+    let load = *cluster.rng.pick(&[0, 50, 1_000]) * MS;
+    cluster.run_for(load)?;
+    let [is_deposed, crashes, loses_controller] = [1, 2, 4].map(|bit| cluster.plan.seed & bit != 0);
+    cluster.crash(leader, Crash::Power);
+    if is_deposed {
+        cluster.expect("the others go on", |cluster| cluster.has_in_sync(2))?;
+        cluster.run_for(load)?;
+    }
+    if loses_controller {
+        cluster.control.kill();
+    }
+    // A stale leader would tell consumers that their offsets are out of range. The judge remembers what they read.
+    cluster.clients = Clients::new(cluster.rng.fork(), &[], 0, cluster.plan);
+    cluster.isolated.insert(leader);
+    followers
+        .iter()
+        .for_each(|node| cluster.network.fail_link(*node, leader));
+    resume(cluster, snapshot, leader);
+    write_fork(cluster, leader)?;
+    if crashes {
+        cluster.crash(leader, Crash::Power);
+    }
+    cluster.heal();
+    cluster.run_for(5 * SECOND)
+}
+
+/// Replaces a node that is down with its state in `snapshot`. Its clocks continue from there.
+fn resume(cluster: &mut Cluster, mut snapshot: Cluster, node: u32) {
+    let mut host = snapshot.hosts.remove(&node).expect("both have the same nodes");
+    let elapsed = cluster.now - snapshot.now;
+    host.clock -= elapsed.cast_signed();
+    host.skew_ms -= (elapsed / MS).cast_signed();
+    cluster.hosts.insert(node, host);
+    cluster.data_lost.insert(node);
+    let is_local = |event: &SimEvent| matches!(event, SimEvent::Message { node: on, .. } if *on == node);
+    let is_inbound = |event: &SimEvent| matches!(event, SimEvent::Response { to, .. } if to.node == node);
+    cluster
+        .queue
+        .retain(|_, event| !is_local(event) && !is_inbound(event));
+    for event in snapshot.queue.into_values().filter(is_local) {
+        cluster.schedule(0, event);
+    }
+    for conn in snapshot.network.conns_of(node) {
+        cluster.step_net(node, conn, NetEvent::Closed { conn });
+    }
+}
+
+/// Appends records that the judge accepts nowhere.
+fn write_fork(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
+    let partition = PartitionId {
+        topic: cluster.topic,
+        index: 0,
+    };
+    let view = |cluster: &Cluster| cluster.hosts[&node].process.as_ref()?.view(partition);
+    let count = *cluster.rng.pick(&[1, 2, 4, 100]);
+    let end = view(cluster).expect("it leads").log_end.plus(count);
+    let conn = cluster.incoming_conn(node);
+    let wire = cluster.network.dial((node, conn));
+    cluster.accept(node, conn, 0);
+    let requests = std::iter::once(Request::Hello(client_hello(None, "tests")))
+        .chain((0..count).map(|_| produce(partition)));
+    let bytes = (1..)
+        .zip(requests)
+        .flat_map(|(correlation, request)| request.encode(correlation).into_vec());
+    cluster
+        .network
+        .send_from_client(cluster.now, wire, bytes.collect());
+    cluster.expect("the fork is written", |cluster| {
+        view(cluster).is_some_and(|view| view.durable_end >= end)
+    })
+}
+
+fn produce(partition: PartitionId) -> Request<BufSlice> {
+    let mut builder = BatchBuilder::new();
+    let record = NewRecord {
+        timestamp: EPOCH_MS,
+        ..NewRecord::default()
+    };
+    builder.push(record).expect("the batch is small");
+    let records = BufSlice::copy_of(&builder.finish().expect("it has a record"));
+    Request::Produce(ProduceRequest {
+        acks: Acks::Leader,
+        timeout_ms: 1_000,
+        batches: vec![ProduceBatch {
+            partition,
+            epoch: None,
+            records,
+        }],
+    })
+}
