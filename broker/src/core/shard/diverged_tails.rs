@@ -154,7 +154,7 @@ impl DivergedTails {
             Err(ReadError::Damaged { to, .. }) => save.skip_to(to),
             Err(ReadError::Busy | ReadError::Disk(DiskError::TooManyFiles)) => {}
             Ok(_) | Err(ReadError::Disk(_)) if save.read_failures + 1 < MAX_READ_FAILURES => {
-                save.read_failures += 1
+                save.read_failures += 1;
             }
             Ok(_) | Err(ReadError::Disk(_)) => match cx.store.offset_after_unreadable(id, offset) {
                 Some(to) => save.skip_to(to),

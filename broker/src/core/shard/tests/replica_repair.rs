@@ -414,7 +414,7 @@ fn a_divergent_tail_is_saved_around_its_unreadable_batches() {
     nodes.store(1).request_checkpoint();
     nodes.run(1_000 * MS);
     nodes.restart(1, |disk| {
-        unreadable.iter().for_each(|offset| spoil(disk, *offset))
+        unreadable.iter().for_each(|offset| spoil(disk, *offset));
     });
     nodes.lead(2, 2, &[2], &[1, 2]);
     nodes.write(2, 1, 100);
