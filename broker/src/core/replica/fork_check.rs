@@ -109,7 +109,7 @@ impl ForkCheck {
             }
             Err(ReadError::Busy | ReadError::Disk(DiskError::TooManyFiles)) => return false,
             Err(ReadError::Damaged { to, .. } | ReadError::OutOfRange { log_start: to, .. }) => {
-                self.advance_to(Some(to))
+                self.advance_to(Some(to));
             }
             Err(ReadError::Disk(_) | ReadError::UnknownPartition(_)) => self.advance_to(None),
         }
