@@ -3,7 +3,6 @@
 pub(crate) mod acceptance;
 pub(crate) mod failed;
 pub(crate) mod follower;
-pub(crate) mod fork_check;
 pub(crate) mod horizon;
 pub(crate) mod leader;
 pub(crate) mod log_start;

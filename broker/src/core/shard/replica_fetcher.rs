@@ -11,6 +11,7 @@
 //! divergence check therefore covers the whole log, and with it everything that the follower acknowledges later.
 
 mod apply;
+mod fork_check;
 mod link;
 mod link_id;
 mod links;
@@ -33,9 +34,9 @@ use crate::core::in_doubt::InDoubt;
 use crate::core::listener::assembler;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::replica::follower::{Follower, Stage};
-use crate::core::replica::fork_check::PROBE_OFFSET;
 use crate::core::replica::log_start::REPORT_EPOCH;
 use crate::protocol::native::{self, Ack, FetchPartition, FetchRequest, Isolation};
+use fork_check::PROBE_OFFSET;
 use link::{MAX_RESPONSE_BYTES, WAIT_MS};
 use links::LinkNo;
 

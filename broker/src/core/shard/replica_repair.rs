@@ -38,8 +38,8 @@ use crate::core::event::Outbox;
 use crate::core::metadata_cache::MetadataCache;
 use crate::core::metadata_cache::NodeInfo;
 use crate::core::replica::follower::Follower;
+use crate::core::replica::horizon;
 use crate::core::replica::leader::Leader;
-use crate::core::replica::{fork_check, horizon};
 use crate::core::work::{FetchResult, WorkResult};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{FetchPartition, FetchRequest, FetchedPartition, Isolation, Request};
@@ -183,9 +183,9 @@ impl Piece {
     }
 
     /// A read of the log of `epoch`'s leader, including its uncommitted records.
-    pub(super) fn for_fork_check(first: Offset, epoch: LeaderEpoch, token: u64) -> Piece {
+    pub(super) fn for_fork_check(first: Offset, bytes: u32, epoch: LeaderEpoch, token: u64) -> Piece {
         Piece {
-            bytes: fork_check::PIECE_BYTES as u32,
+            bytes,
             fork_check: Some((epoch, token)),
             ..Piece::for_verification(first, None)
         }

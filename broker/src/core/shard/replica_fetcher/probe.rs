@@ -1,4 +1,4 @@
-//! Connects a follower's [fork check](crate::core::replica::fork_check) to the store and the links.
+//! Connects a follower's [fork check](super::fork_check) to the store and the links.
 
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::scheduler::IoClass;
@@ -6,11 +6,11 @@ use ringfence_engine::store::ReadRequest;
 use ringfence_engine::types::{Now, Offset, PartitionId};
 
 use super::LinkId;
+use super::fork_check::{ForkCheck, Next, PIECE_BYTES};
 use super::link::MAX_IN_FLIGHT;
 use crate::canary::Mutant;
 use crate::core::event::Outbox;
 use crate::core::replica::follower::{Stage, Step};
-use crate::core::replica::fork_check::{ForkCheck, Next, PIECE_BYTES};
 use crate::core::shard::partition::Partition;
 use crate::core::shard::replica_repair::Piece;
 use crate::core::shard::{Shard, StoreCall};
@@ -117,9 +117,9 @@ impl Shard {
                 };
                 self.store.read_as(now, IoClass::Read, request, &mut out.disk);
             }
-            Next::ReadLeader { token, from } => {
+            Next::ReadLeader { token, from, bytes } => {
                 let shards = self.metadata.brokers().get(&leader)?.shards.max(1);
-                let piece = Piece::for_fork_check(*from, epoch, *token);
+                let piece = Piece::for_fork_check(*from, *bytes, epoch, *token);
                 self.links
                     .queue_repair_read(LinkId::for_verification(id, leader, shards), id, piece);
             }

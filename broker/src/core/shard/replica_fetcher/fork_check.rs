@@ -7,28 +7,29 @@
 
 use std::ops::Range;
 
-use ringfence_engine::batch::{self, BatchHeader};
+use ringfence_engine::batch::BatchHeader;
 use ringfence_engine::error::ReadError;
 use ringfence_engine::io::DiskError;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::{PartitionView, ReadBytes};
 use ringfence_engine::types::{Now, Offset};
 
+use crate::core::frontend::fetch_plan::headers;
 use crate::protocol::error::WireError;
 use crate::protocol::native::FetchedPartition;
 
-pub(crate) const PROBE_OFFSET: Offset = Offset(i64::MAX as u64);
+pub(super) const PROBE_OFFSET: Offset = Offset(i64::MAX as u64);
 /// The limits of one step of a comparison.
-pub(crate) const PIECE_BYTES: usize = 256 << 10;
+pub(super) const PIECE_BYTES: usize = 256 << 10;
 const PIECE_BATCHES: usize = 128;
 /// A read from the leader is repeated after this long, because its connection may have closed.
 const RETRY_MS: u64 = 250;
 
 /// What a check needs next.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Next {
+pub(super) enum Next {
     ReadOwn(Range<Offset>),
-    ReadLeader { token: u64, from: Offset },
+    ReadLeader { token: u64, from: Offset, bytes: u32 },
     Wait,
     Passed,
     ForksAt(Offset),
@@ -50,7 +51,7 @@ enum Piece {
 
 /// One comparison of a follower's log with its leader's.
 #[derive(Debug)]
-pub(crate) struct ForkCheck {
+pub(in crate::core::shard) struct ForkCheck {
     unchecked: Range<Offset>,
     /// The local log has accepted the leader's epoch, so it must be a prefix of the leader's.
     has_accepted: bool,
@@ -60,7 +61,7 @@ pub(crate) struct ForkCheck {
 
 impl ForkCheck {
     /// The local log `own` is known to be committed below `committed`. `probe` is the leader's response.
-    pub(crate) fn new<B>(own: &PartitionView, committed: Offset, probe: &FetchedPartition<B>) -> ForkCheck {
+    pub(super) fn new<B>(own: &PartitionView, committed: Offset, probe: &FetchedPartition<B>) -> ForkCheck {
         let from = committed.min(probe.high_watermark.unwrap_or(committed));
         let from = from.max(own.log_start).max(probe.log_start.unwrap_or_default());
         let has_accepted = probe.epoch == Some(own.epoch);
@@ -74,18 +75,19 @@ impl ForkCheck {
     }
 
     /// `token` is the one that a local read would get.
-    pub(crate) fn poll(&mut self, now: Now, token: u64) -> Next {
+    pub(super) fn poll(&mut self, now: Now, token: u64) -> Next {
         match &mut self.piece {
             Piece::Due if self.unchecked.is_empty() => self.fork.map_or(Next::Passed, Next::ForksAt),
             Piece::Due => {
                 self.piece = Piece::Own { token };
                 Next::ReadOwn(self.unchecked.clone())
             }
-            Piece::Leader { token, send_at, .. } if *send_at <= now.mono => {
+            Piece::Leader { token, own, send_at } if *send_at <= now.mono => {
                 *send_at = now.after_ms(RETRY_MS);
                 Next::ReadLeader {
                     token: *token,
                     from: self.unchecked.start,
+                    bytes: own.iter().map(|header| header.size as u32).sum(),
                 }
             }
             Piece::Own { .. } | Piece::Leader { .. } => Next::Wait,
@@ -93,7 +95,11 @@ impl ForkCheck {
     }
 
     /// Returns whether to poll at once. Unreadable batches are skipped, because their repair may need replication.
-    pub(crate) fn on_own_read(&mut self, token: u64, result: Result<ReadBytes, ReadError>) -> bool {
+    pub(in crate::core::shard) fn on_own_read(
+        &mut self,
+        token: u64,
+        result: Result<ReadBytes, ReadError>,
+    ) -> bool {
         if !matches!(self.piece, Piece::Own { token: awaited } if awaited == token) {
             return false;
         }
@@ -117,7 +123,7 @@ impl ForkCheck {
     }
 
     /// Returns whether to poll at once.
-    pub(crate) fn on_leader_read(&mut self, token: u64, response: &FetchedPartition<BufSlice>) -> bool {
+    pub(super) fn on_leader_read(&mut self, token: u64, response: &FetchedPartition<BufSlice>) -> bool {
         let Piece::Leader {
             token: awaited, own, ..
         } = &self.piece
@@ -172,11 +178,4 @@ impl ForkCheck {
         let is_whole = |it: &BatchHeader| it.count > it.last_offset_delta;
         identity(own) != identity(other) || (is_whole(own) && is_whole(other) && own.crc != other.crc)
     }
-}
-
-fn headers(pieces: &[BufSlice]) -> impl Iterator<Item = BatchHeader> {
-    let batches = pieces
-        .iter()
-        .flat_map(|piece| batch::batches(piece).map_while(Result::ok));
-    batches.map(|(header, _)| header)
 }
