@@ -31,6 +31,10 @@ enum Step {
     Walk {
         from: Pos,
     },
+    /// That read has failed, and is repeated block by block.
+    Salvage {
+        from: Pos,
+    },
 }
 
 /// An index load in progress.
@@ -45,6 +49,8 @@ pub struct Load {
     from_file: bool,
     /// The position from which the segment was scanned, if it was.
     walked: Option<Pos>,
+    /// The blocks so far of a window that is read block by block.
+    salvaged: Vec<u8>,
 }
 
 impl Load {
@@ -113,6 +119,7 @@ impl IndexLoader<'_> {
             window: STEP,
             needed: 0,
             walked: None,
+            salvaged: Vec::new(),
         }));
         let how = OpenHow {
             class: FileClass::Index,
@@ -159,6 +166,7 @@ impl IndexLoader<'_> {
         let (base, walked) = (segment.base, self.load.walked);
         segment.index = IndexState::Ready(self.load.builder);
         segment.index_distrusted = false;
+        segment.index_salvages = false;
         segment.index_hint = None;
         if let Some(walked) = walked {
             // The scan has read the ranges that were recorded as unreadable.
@@ -190,13 +198,41 @@ impl IndexLoader<'_> {
                 *self.read_bytes += bytes.len() as u64;
                 self.scan_window(&self.window(from, &bytes))
             }
-            (Step::Walk { .. }, Err(error)) => {
+            (Step::Walk { from }, Err(DiskError::Io(_))) if segment.index_salvages => {
+                self.load.salvaged.clear();
+                self.salvage(from, &[])
+            }
+            (Step::Salvage { from }, Ok(Done::Read(block))) if !block.is_empty() => {
+                self.salvage(from, &block)
+            }
+            (Step::Salvage { from }, Ok(_) | Err(DiskError::Io(_))) => self.salvage(from, &[0; BLOCK]),
+            (Step::Walk { .. } | Step::Salvage { .. }, Err(error)) => {
                 let unread = self
                     .load
                     .damage_until(segment.tail.end(), segment.next, Cause::Unreadable);
                 Next::Failed(unread, error)
             }
             (Step::Segment | Step::Walk { .. }, _) => Next::Wait,
+        }
+    }
+
+    /// Adds a block to the window that starts at `from`, and reads the next one. Zeros fail the scan like any damage.
+    fn salvage(&mut self, from: Pos, block: &[u8]) -> Next {
+        let (segment, load) = (&self.log.segments[self.at], &mut *self.load);
+        load.step = Step::Salvage { from };
+        load.salvaged.extend_from_slice(block);
+        let pos = from.plus(load.salvaged.len() as u64);
+        if pos >= load.window_end(segment.end()).min(segment.tail.start()) || pos != pos.floor(B) {
+            let bytes = std::mem::take(&mut load.salvaged);
+            return self.scan_window(&self.window(from, &bytes));
+        }
+        match segment.file {
+            FileState::Open(file) => Next::Read(DiskOp::Read {
+                file,
+                pos: pos.0,
+                len: BLOCK,
+            }),
+            FileState::Closed | FileState::Opening => self.scan(),
         }
     }
 

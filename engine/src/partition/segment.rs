@@ -427,6 +427,8 @@ pub struct Segment {
     pub index_sealed: bool,
     /// The index file disagreed with valid batches, so it is not read again.
     pub index_distrusted: bool,
+    /// The next index load takes unreadable blocks for damage, because the segment is about to be truncated.
+    pub index_salvages: bool,
     /// The part of the index that survived a truncation. The next load continues from it.
     pub index_kept: Option<SegmentIndex>,
     /// The distrusted index. When a scan meets damage, it suggests where batches may begin again.
@@ -481,6 +483,7 @@ impl Segment {
             index_blocks: 0,
             index_sealed: false,
             index_distrusted: false,
+            index_salvages: false,
             index_kept: None,
             index_hint: None,
             readers: 0,

@@ -148,17 +148,24 @@ impl Store {
         self.truncate_to(now, token, partition, offset, Reach::Readable, out);
     }
 
-    /// Where to read on after a disk error at `offset`: at the next index interval, which is the unit in which reads fail,
-    /// or at the next segment if the index is not loaded. `None` if the log does not reach `offset`.
+    /// Where to read on after lasting disk errors at `offset` of a tail that will be truncated: at the next index interval,
+    /// which is the unit in which reads fail. If the errors keep the index from loading, that is `offset` again, and
+    /// the next load takes the unreadable blocks for damage. `None` if the log does not reach `offset`.
     #[must_use]
-    pub fn offset_after_unreadable(&self, partition: PartitionId, offset: Offset) -> Option<Offset> {
-        let log = self.log(self.find_no(partition)?)?;
-        let Some(segment) = log.segment_at(offset).map(|at| &log.segments[at]) else {
+    pub fn skip_unreadable(&mut self, partition: PartitionId, offset: Offset) -> Option<Offset> {
+        let log = self.log_mut(self.find_no(partition)?)?;
+        let Some(at) = log.segment_at(offset) else {
             return log.segments.front().map(|first| first.base);
         };
+        let segment = &mut log.segments[at];
         let interval = match &segment.index {
             IndexState::Ready(builder) => builder.index().find_offset(offset),
-            IndexState::Unloaded | IndexState::Loading(_) => None,
+            // Not even the file can be opened.
+            _ if segment.index_salvages => None,
+            _ => {
+                segment.index_salvages = true;
+                return Some(offset);
+            }
         };
         let ends = interval.map(|it| it.next).into_iter();
         ends.chain([segment.next]).find(|end| *end > offset)

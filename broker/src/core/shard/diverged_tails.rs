@@ -156,7 +156,8 @@ impl DivergedTails {
             Ok(_) | Err(ReadError::Disk(_)) if save.read_failures + 1 < MAX_READ_FAILURES => {
                 save.read_failures += 1;
             }
-            Ok(_) | Err(ReadError::Disk(_)) => match cx.store.offset_after_unreadable(id, offset) {
+            Ok(_) | Err(ReadError::Disk(_)) => match cx.store.skip_unreadable(id, offset) {
+                Some(to) if to == offset => {}
                 Some(to) => save.skip_to(to),
                 // The log has become shorter, so the next response names another tail.
                 None => return,

@@ -407,10 +407,10 @@ fn a_divergent_tail_is_saved_around_its_unreadable_batches() {
     nodes.settings.retain(|(key, _)| *key != "segment.bytes");
     nodes.settings.push(("segment.bytes", "420000"));
     nodes.lead(1, 1, &[1, 2], &[1]);
-    // Each batch fills an index interval. The longer unreadable run crosses into the second segment.
+    // Each batch fills an index interval. The longer unreadable run crosses into the second segment. The third has no index file.
     nodes.write(1, 25, 40_000);
     let (unreadable, readable): (Vec<u64>, Vec<u64>) =
-        (0..25).partition(|offset| matches!(offset, 4..=12 | 15));
+        (0..25).partition(|offset| matches!(offset, 4..=12 | 15 | 22));
     nodes.store(1).request_checkpoint();
     nodes.run(1_000 * MS);
     nodes.restart(1, |disk| {
