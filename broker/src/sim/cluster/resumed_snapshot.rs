@@ -18,8 +18,8 @@ use crate::sim::Violation;
 pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     let mut snapshot = Cluster::boot(cluster.plan)?;
     snapshot.run_for(cluster.now - snapshot.now)?;
-    snapshot.await_leader()?;
-    let (leader, followers) = cluster.await_leader()?;
+    await_load(&mut snapshot)?;
+    let (leader, followers) = await_load(cluster)?;
     assert_eq!(
         (snapshot.now, snapshot.scheduled),
         (cluster.now, cluster.scheduled),
@@ -50,6 +50,18 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     }
     cluster.heal();
     cluster.run_for(5 * SECOND)
+}
+
+/// Returns the leader and the followers of the first partition, once it has records.
+fn await_load(cluster: &mut Cluster) -> Result<(u32, Vec<u32>), Violation> {
+    let partition = PartitionId {
+        topic: cluster.topic,
+        index: 0,
+    };
+    cluster.expect("a record is acknowledged", |cluster| {
+        cluster.judge.has_promised(partition, 0)
+    })?;
+    cluster.await_leader()
 }
 
 /// Replaces a node that is down with its state in `snapshot`. Its clocks continue from there.
