@@ -55,6 +55,9 @@ pub(in crate::core::shard) struct ForkCheck {
     unchecked: Range<Offset>,
     /// The local log has accepted the leader's epoch, so it must be a prefix of the leader's.
     has_accepted: bool,
+    /// From here on, a batch that the leader has compacted counts as different, because it cannot be compared. That is
+    /// safe only for a log that lacks committed records anyway.
+    distrusts_from: Option<Offset>,
     fork: Option<Offset>,
     piece: Piece,
 }
@@ -68,6 +71,7 @@ impl ForkCheck {
         ForkCheck {
             unchecked: from..own.log_end.min(probe.log_end.unwrap_or_default()),
             has_accepted,
+            distrusts_from: (!has_accepted && probe.high_watermark > Some(own.log_end)).then_some(committed),
             // By the next fetch, the leader could have filled these offsets again.
             fork: probe.log_end.filter(|end| has_accepted && *end < own.log_end),
             piece: Piece::Due,
@@ -160,11 +164,18 @@ impl ForkCheck {
     /// Whether two batches hold different records at the same offset, in a way that a fetch would not reveal.
     fn conflicts(&self, own: &BatchHeader, other: &BatchHeader) -> bool {
         let overlaps = own.base_offset < other.next_offset() && other.base_offset < own.next_offset();
-        if !overlaps || own.count == 0 || other.count == 0 {
+        if !overlaps || own.count == 0 || other.is_given_up() {
             return false;
         }
         if own.leader_epoch != other.leader_epoch {
-            return self.has_accepted;
+            return self.has_accepted && other.count > 0;
+        }
+        let is_whole = |it: &BatchHeader| it.count > it.last_offset_delta;
+        if is_whole(own)
+            && !is_whole(other)
+            && self.distrusts_from.is_some_and(|from| from <= own.base_offset)
+        {
+            return true;
         }
         // Compaction changes a batch's CRC, but none of these fields.
         let identity = |it: &BatchHeader| {
@@ -175,7 +186,64 @@ impl ForkCheck {
                 it.base_sequence,
             )
         };
-        let is_whole = |it: &BatchHeader| it.count > it.last_offset_delta;
-        identity(own) != identity(other) || (is_whole(own) && is_whole(other) && own.crc != other.crc)
+        (other.count > 0 && identity(own) != identity(other))
+            || (is_whole(own) && is_whole(other) && own.crc != other.crc)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringfence_engine::types::{LeaderEpoch, PartitionId};
+
+    use super::*;
+
+    /// Offsets 10 and 11.
+    fn batch(count: u32, crc: u32) -> BatchHeader {
+        BatchHeader {
+            base_offset: Offset(10),
+            size: 100,
+            leader_epoch: Some(LeaderEpoch(1)),
+            crc,
+            attributes: 0,
+            last_offset_delta: 1,
+            base_timestamp: 0,
+            max_timestamp: 0,
+            producer_id: -1,
+            producer_epoch: -1,
+            base_sequence: -1,
+            count,
+        }
+    }
+
+    fn check(committed: u64, leader_high_watermark: u64) -> ForkCheck {
+        let own = PartitionView {
+            log_start: Offset(0),
+            log_end: Offset(12),
+            durable_end: Offset(12),
+            high_watermark: Offset(committed),
+            epoch: LeaderEpoch(1),
+            fenced: None,
+        };
+        let probe = FetchedPartition::<BufSlice> {
+            epoch: Some(LeaderEpoch(2)),
+            high_watermark: Some(Offset(leader_high_watermark)),
+            ..FetchedPartition::failed(PartitionId::default(), WireError::OffsetOutOfRange)
+        };
+        ForkCheck::new(&own, Offset(committed), &probe)
+    }
+
+    #[test]
+    fn whole_batches_are_compared_by_their_crc() {
+        assert!(!check(10, 50).conflicts(&batch(2, 7), &batch(2, 7)));
+        assert!(check(10, 12).conflicts(&batch(2, 7), &batch(2, 8)));
+    }
+
+    #[test]
+    fn a_compacted_batch_replaces_only_the_uncommitted_tail_of_an_incomplete_log() {
+        for compacted in [batch(1, 8), batch(0, 8)] {
+            let conflicts = [check(10, 50), check(12, 50), check(10, 12)]
+                .map(|check| check.conflicts(&batch(2, 7), &compacted));
+            assert_eq!(conflicts, [true, false, false]);
+        }
     }
 }
