@@ -257,6 +257,16 @@ pub enum Mutant {
     MinIsrAckedAtCommit,
     /// A follower assumes that equal epochs and offsets mean equal records.
     SkipsForkCheck,
+    /// A fork check skips the batches that one read has failed to return.
+    ForkCheckSkipsErrors,
+    /// A follower that was absent keeps uncommitted batches that it cannot compare, because its leader has compacted them.
+    ForkCheckTrustsCompacted,
+    /// A follower gives up its side of a fork in an earlier epoch, although the leader has not committed the other side.
+    EarlierForkFollowsLeader,
+    /// A divergent tail is truncated without the batches that one read has failed to return.
+    SaveSkipsErrors,
+    /// A divergent tail is saved only up to its first unreadable batch.
+    SaveEndsAtDamage,
 }
 
 #[cfg(feature = "canary")]

@@ -795,6 +795,7 @@ fn a_truncation_of_the_last_copy_is_caught() {
     let mode = RECORDS.with_scenario(Some(Scenario::TwoRestored));
     for canary in [
         Canary::Mutant(Mutant::TruncatesWithoutSaving),
+        Canary::Mutant(Mutant::SaveSkipsErrors),
         Canary::Engine(Engine::DivergedNotSynced),
     ] {
         assert_mode_catches(canary, mode, "the last copy");
@@ -804,7 +805,16 @@ fn a_truncation_of_the_last_copy_is_caught() {
 #[test]
 fn a_fork_within_an_epoch_is_caught() {
     let mode = RECORDS.with_scenario(Some(Scenario::ResumedSnapshot));
-    assert_mode_catches(Canary::Mutant(Mutant::SkipsForkCheck), mode, "differ");
+    for mutant in [Mutant::SkipsForkCheck, Mutant::ForkCheckSkipsErrors] {
+        assert_mode_catches(Canary::Mutant(mutant), mode, "differ");
+    }
+    assert_mode_catches(
+        Canary::Mutant(Mutant::EarlierForkFollowsLeader),
+        mode,
+        "belongs to",
+    );
+    let mode = RECORDS.with_compaction(Some(Compaction::CompactedFork));
+    assert_mode_catches(Canary::Mutant(Mutant::ForkCheckTrustsCompacted), mode, "on node");
 }
 
 #[test]

@@ -78,7 +78,8 @@ fn a_leader_with_restored_logs_costs_no_record() {
 
 #[test]
 fn a_leader_that_resumes_old_memory_costs_no_record() {
-    told(Scenario::ResumedSnapshot, 8);
+    told(Scenario::ResumedSnapshot, 12);
+    compacted(Compaction::CompactedFork, 2);
 }
 
 #[test]

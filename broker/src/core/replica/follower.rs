@@ -73,7 +73,7 @@ pub struct Follower {
     unclean: bool,
     /// The topic's settings let a replica outside the ISR give up committed records.
     accepts_loss: bool,
-    /// The follower has stopped, and the leader has also committed records that this log lacks.
+    /// The follower has stopped, and the leader may have committed records that this log lacks.
     is_forked: bool,
     high_watermark: Offset,
     /// The leader's high watermark, which may be beyond the local log end.
@@ -215,9 +215,13 @@ impl Follower {
         }
     }
 
-    /// Stops because `response` asks for the truncation of committed records.
-    pub(crate) fn stop<B>(&mut self, response: &FetchedPartition<B>) {
-        self.is_forked = response.high_watermark > response.diverging_end;
+    /// Stops because `response` asks for the truncation of records in `own` that may be committed.
+    pub(crate) fn stop<B>(&mut self, response: &FetchedPartition<B>, own: &PartitionView) {
+        // Of a fork in an earlier epoch, either side may be the one that was written after the rollback.
+        let is_in_doubt = response.diverging_epoch == Some(self.epoch)
+            && own.epoch != self.epoch
+            && response.diverging_end >= Some(self.high_watermark);
+        self.is_forked = is_in_doubt || response.high_watermark > response.diverging_end;
         self.enter(Stage::Stopped);
     }
 
@@ -303,11 +307,12 @@ impl Follower {
         let own_end = end_of(epoch).map_or(own.log_start, |(_, end)| end);
         let truncate_to = end.min(own_end);
         let has_committed = self.in_sync || own.log_start < self.high_watermark;
-        // A leader that has forgotten records of its own epoch may have forgotten their commit too.
-        let is_rolled_back = (epoch, own.epoch) == (self.epoch, self.epoch) && end < own.log_end;
-        let can_replace = (self.in_sync || self.eligible) && response.high_watermark <= Some(end);
-        let must_keep =
-            (truncate_to < self.high_watermark && has_committed) || (is_rolled_back && can_replace);
+        // Only a fork is reported in the leader's own epoch. Unless the leader's side is committed, this side may be.
+        let is_undecided = epoch == self.epoch
+            && end < own.log_end
+            && response.high_watermark <= Some(end)
+            && (own.epoch == self.epoch || !Mutant::EarlierForkFollowsLeader.is_on());
+        let must_keep = (truncate_to < self.high_watermark && has_committed) || is_undecided;
         if must_keep && !self.may_lose_committed() {
             return Step::Stop;
         }
@@ -431,8 +436,26 @@ mod tests {
             (&[1], 250, false),
         ] {
             let mut follower = following(isr, 260);
-            follower.stop(&response(Some((2, end))));
+            follower.stop(&response(Some((2, end))), &own(0, 300));
             assert_eq!(follower.claims_leadership(), claims, "{isr:?}, {end}");
+        }
+    }
+
+    #[test]
+    fn a_fork_that_no_commit_has_decided_stops_the_follower() {
+        for (own_epoch, fork, step, claims) in [
+            (7, 250, Step::Stop, true),
+            (2, 250, Step::Stop, false),
+            (2, 249, Step::Cut(Offset(249)), false),
+        ] {
+            let (mut follower, response) = (following(&[1, 2], 100), response(Some((7, fork))));
+            let own = PartitionView {
+                epoch: LeaderEpoch(own_epoch),
+                ..own(0, 300)
+            };
+            assert_eq!(follower.next_step(&response, &own, end_of), step);
+            follower.stop(&response, &own);
+            assert_eq!(follower.claims_leadership(), claims, "{own_epoch}, {fork}");
         }
     }
 

@@ -16,15 +16,14 @@ use ringfence_engine::store::{Outbox, ReadBytes, ReadRequest, Store};
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
 use super::StoreCall;
+use crate::canary::Mutant;
+use crate::core::replica::read_failures::{Failure, ReadFailures};
 use crate::core::stats::ShardStats;
 use crate::core::table::Table;
 
 /// Together these bound the memory of all saves.
 const FILE_BYTES: usize = 1 << 20;
 const MAX_IN_FLIGHT: usize = 16;
-/// After so many I/O errors at one offset, its index interval counts as unreadable. The intervals that follow get one
-/// attempt each, without a backoff, until a read succeeds.
-const MAX_READ_FAILURES: u8 = 5;
 
 /// What a save borrows from its shard.
 pub(super) struct Context<'a> {
@@ -49,8 +48,8 @@ struct Save {
     next: Offset,
     /// The end of the batches that are being written.
     writing_to: Offset,
-    /// Since the last successful read.
-    read_failures: u8,
+    /// Once they last, the following index intervals get one attempt each, without a backoff, until a read succeeds.
+    read_failures: ReadFailures,
     /// The start of the skipped offsets that end at `next` and are not logged yet.
     skipped_from: Option<Offset>,
     has_warned: bool,
@@ -63,13 +62,27 @@ impl Save {
             tail,
             next,
             writing_to: next,
-            read_failures: 0,
+            read_failures: ReadFailures::default(),
             skipped_from: None,
             has_warned: false,
         }
     }
 
+    /// Records a failed read, and returns whether its records count as unreadable.
+    fn gives_up(&mut self, now: Now, id: PartitionId) -> bool {
+        let failure = self.read_failures.record(now);
+        if failure == Failure::First {
+            tracing::warn!(partition = %id, offset = self.next.0, "cannot read diverged records to save them; retrying. Check the disk");
+        }
+        failure == Failure::Lasting || Mutant::SaveSkipsErrors.is_on()
+    }
+
     fn skip_to(&mut self, to: Offset) {
+        let to = if Mutant::SaveEndsAtDamage.is_on() {
+            self.tail.offsets.end
+        } else {
+            to
+        };
         self.skipped_from.get_or_insert(self.next);
         self.next = to.max(self.next.plus(1)).min(self.tail.offsets.end);
     }
@@ -141,7 +154,8 @@ impl DivergedTails {
                 save.log_skipped(id);
                 let token = cx.store_calls.insert(StoreCall::SaveDiverged);
                 cx.store.save_diverged(token, id, save.tail.epoch, &read, cx.out);
-                (save.writing_to, save.read_failures) = (read.next, 0);
+                save.writing_to = read.next;
+                save.read_failures.reset();
                 self.in_flight.insert(id, save);
                 return;
             }
@@ -153,9 +167,7 @@ impl DivergedTails {
             Err(ReadError::UnknownPartition(_) | ReadError::OutOfRange { .. }) => return,
             Err(ReadError::Damaged { to, .. }) => save.skip_to(to),
             Err(ReadError::Busy | ReadError::Disk(DiskError::TooManyFiles)) => {}
-            Ok(_) | Err(ReadError::Disk(_)) if save.read_failures + 1 < MAX_READ_FAILURES => {
-                save.read_failures += 1;
-            }
+            Ok(_) | Err(ReadError::Disk(_)) if !save.gives_up(cx.now, id) => {}
             Ok(_) | Err(ReadError::Disk(_)) => match cx.store.skip_unreadable(id, offset) {
                 Some(to) if to == offset => {}
                 Some(to) => save.skip_to(to),

@@ -289,7 +289,7 @@ impl Shard {
             }
             Some(StoreCall::ForkCheck) => {
                 return self
-                    .on_fork_check_read(now, partition, out, |check| check.on_own_read(token, result));
+                    .on_fork_check_read(now, partition, out, |check| check.on_own_read(now, token, result));
             }
             Some(StoreCall::OwnCopy) => return self.on_own_copy(now, partition, result, out),
             Some(StoreCall::Read { task, part }) => (task, part),

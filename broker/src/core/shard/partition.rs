@@ -47,6 +47,8 @@ pub(super) struct Partition {
     role: Role,
     /// The newest leader epoch assigned by the controller.
     assigned_epoch: LeaderEpoch,
+    /// The newest epoch that this process has led.
+    led_epoch: Option<LeaderEpoch>,
     leader: Option<Leader>,
     follower: Option<Follower>,
     /// The number of appends, replicated batches and truncations pending in the store, and whether one of the latter
@@ -72,6 +74,7 @@ impl Partition {
             log: None,
             role: Role::BecomingLeader,
             assigned_epoch: LeaderEpoch(0),
+            led_epoch: None,
             leader: None,
             follower: None,
             pending: 0,
@@ -151,6 +154,10 @@ impl Partition {
         self.assigned_epoch
     }
 
+    pub(super) fn led_epoch(&self) -> Option<LeaderEpoch> {
+        self.led_epoch
+    }
+
     /// Starts becoming the leader of `epoch`, which is not yet durable.
     pub(super) fn begin_become_leader(&mut self, epoch: LeaderEpoch) {
         self.enter(Role::BecomingLeader);
@@ -160,6 +167,7 @@ impl Partition {
     /// Becomes the leader, once the epoch is durable.
     pub(super) fn lead(&mut self, leader: Leader) {
         self.enter(Role::Leading);
+        self.led_epoch = Some(leader.epoch());
         self.leader = Some(leader);
         self.follower = None;
     }
@@ -188,6 +196,10 @@ impl Partition {
 
     pub(super) fn follower(&self) -> Option<&Follower> {
         self.follower.as_ref()
+    }
+
+    pub(super) fn follower_with_attachment(&mut self) -> Option<(&Follower, &mut Attachment)> {
+        Some((self.follower.as_ref()?, &mut self.attachment))
     }
 
     pub(super) fn follower_mut(&mut self) -> Option<&mut Follower> {

@@ -36,10 +36,12 @@ use crate::core::metadata::records::PartitionRecord;
 use crate::core::replica::follower::{Follower, Stage};
 use crate::core::replica::log_start::REPORT_EPOCH;
 use crate::protocol::native::{self, Ack, FetchPartition, FetchRequest, Isolation};
-use fork_check::PROBE_OFFSET;
+use fork_check::ForkCheck;
 use link::{MAX_RESPONSE_BYTES, WAIT_MS};
 use links::LinkNo;
+use probe::Probing;
 
+pub(super) use fork_check::PROBE_OFFSET;
 pub(super) use link_id::LinkId;
 pub(super) use links::{Attachment, Links};
 
@@ -381,7 +383,7 @@ impl Shard {
                 self.on_copy(now, node, part, out);
             } else if let Some(token) = fork_check {
                 self.on_fork_check_read(now, part.partition, out, |check| {
-                    check.on_leader_read(token, part)
+                    check.on_leader_read(now, token, part)
                 });
             } else if lane == LinkId::VERIFICATION_LANE {
                 self.compare_failed_replica(now, node, part);
@@ -395,6 +397,47 @@ impl Shard {
             }
         }
         true
+    }
+
+    /// Passes a read to a partition's fork check. Once that has a result, the follower's backoff ends.
+    pub(super) fn on_fork_check_read(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        out: &mut Outbox,
+        apply: impl FnOnce(&mut ForkCheck) -> bool,
+    ) {
+        if self.with_probing(now, id, out, |probing, cx| probing.on_read(cx, apply)) == Some(true)
+            && let Some(follower) = self.partitions.get_mut(&id).and_then(Partition::follower_mut)
+            && let Stage::Resting(_) = follower.stage()
+        {
+            follower.enter(Stage::Ready);
+            self.queue_fetch(&id);
+        }
+    }
+
+    fn with_probing<T>(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        out: &mut Outbox,
+        call: impl FnOnce(&mut Probing, &mut probe::Context<'_>) -> T,
+    ) -> Option<T> {
+        let state = self.partitions.get_mut(&id)?;
+        let led_epoch = state.led_epoch();
+        let (follower, attachment) = state.follower_with_attachment()?;
+        let mut cx = probe::Context {
+            now,
+            id,
+            follower,
+            led_epoch,
+            metadata: &self.metadata,
+            links: &mut self.links,
+            store: &mut self.store,
+            store_calls: &mut self.store_calls,
+            out: &mut out.disk,
+        };
+        Some(call(&mut attachment.probing, &mut cx))
     }
 
     /// Fetches again after a backoff, by which time a problem with the local log may be resolved.

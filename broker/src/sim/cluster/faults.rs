@@ -3,11 +3,12 @@
 use ringfence_engine::io::fault::{Fault, FaultKind, OpKind, When};
 use ringfence_engine::io::sim::{Crash, SimConfig, SimDisk};
 use ringfence_engine::io::{DiskError, FileClass};
-use ringfence_engine::types::TopicId;
+use ringfence_engine::types::{PartitionId, TopicId};
 
 use super::persisted::PersistedState;
-use super::{Cluster, MS, Process, SESSION_MS};
+use super::{Cluster, MS, Process, SECOND, SESSION_MS};
 use crate::protocol::native::{AlterTopic, DeleteTopic, Move, NodeId, ReassignRequest, Request, Setting};
+use crate::sim::Violation;
 
 impl Cluster {
     pub(super) fn count(&mut self, fault: &'static str) {
@@ -133,6 +134,37 @@ impl Cluster {
 
     pub(super) fn inject_journal_fault(&mut self, node: u32, fault: Fault) {
         self.inject_fault(node, fault.class(FileClass::Journal).kind(OpKind::Write));
+    }
+
+    /// Restarts these nodes with the partition's records on their disks only.
+    pub(super) fn restart_uncached(&mut self, nodes: &[u32], id: PartitionId) -> Result<(), Violation> {
+        for node in nodes {
+            self.process(*node).expect("it runs").roll_and_checkpoint(id);
+        }
+        self.run_for(300 * MS)?;
+        for node in nodes {
+            self.crash(*node, Crash::Kill);
+            self.start(*node);
+        }
+        Ok(())
+    }
+
+    /// Fails all reads of the partition's segments on these nodes for a few seconds.
+    pub(super) fn interrupt_reads(&mut self, nodes: &[u32], id: PartitionId) -> Result<(), Violation> {
+        let fault = Fault::new(FaultKind::Error(DiskError::Io(5)), When::From(0));
+        let fault = fault
+            .class(FileClass::Segment)
+            .kind(OpKind::Read)
+            .path(&id.dir_name());
+        nodes
+            .iter()
+            .for_each(|node| self.inject_fault(*node, fault.clone()));
+        self.count("read outage");
+        self.run_for(4 * SECOND)?;
+        for node in nodes {
+            self.disk_of(*node).into_iter().for_each(SimDisk::clear_faults);
+        }
+        Ok(())
     }
 
     pub(super) fn inject_fault(&mut self, node: u32, fault: Fault) {

@@ -28,7 +28,8 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     await_next_commit(cluster, leader)?;
     let load = *cluster.rng.pick(&[0, 50, 1_000]) * MS;
     cluster.run_for(load)?;
-    let [is_deposed, crashes, loses_controller] = [1, 2, 4].map(|bit| cluster.plan.seed & bit != 0);
+    let [is_deposed, crashes, loses_controller, fails_reads] =
+        [1, 2, 4, 8].map(|bit| cluster.plan.seed & bit != 0);
     cluster.crash(leader, Crash::Power);
     if is_deposed {
         cluster.expect("the others go on", |cluster| cluster.has_in_sync(2))?;
@@ -44,12 +45,39 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
         .iter()
         .for_each(|node| cluster.network.fail_link(*node, leader));
     resume(cluster, snapshot, leader);
-    write_fork(cluster, leader)?;
+    let count = *cluster.rng.pick(&[1, 2, 4, 100]);
+    write_fork(cluster, leader, count)?;
+    let (id, nodes) = (cluster.partitions()[0], cluster.nodes());
+    if fails_reads {
+        cluster.restart_uncached(&nodes, id)?;
+    }
     if crashes {
         cluster.crash(leader, Crash::Power);
     }
     cluster.heal();
-    cluster.run_for(5 * SECOND)
+    if fails_reads {
+        let node = *cluster.rng.pick(&nodes);
+        cluster.interrupt_reads(&[node], id)?;
+    }
+    cluster.run_for(5 * SECOND)?;
+    if fails_reads {
+        decide_fork(cluster, leader)?;
+    }
+    Ok(())
+}
+
+/// After a restart of all replicas, none may know which side was committed. The operator does, and discards the other.
+fn decide_fork(cluster: &mut Cluster, resumed: u32) -> Result<(), Violation> {
+    let id = cluster.partitions()[0];
+    let mut processes = cluster.hosts.values().filter_map(|host| host.process.as_ref());
+    if !processes.any(|process| process.store(id).has_stopped(id)) {
+        return Ok(());
+    }
+    cluster.count("fork decided by the operator");
+    cluster.crash(resumed, Crash::Kill);
+    cluster.run_for(2 * SECOND)?;
+    cluster.alter(&[("unclean.leader.election.enable", "true".to_owned())]);
+    cluster.expect("the others go on", |cluster| cluster.has_in_sync(2))
 }
 
 /// Returns the leader and the followers of the first partition, once it has records.
@@ -65,7 +93,7 @@ fn await_load(cluster: &mut Cluster) -> Result<(u32, Vec<u32>), Violation> {
 }
 
 /// Replaces a node that is down with its state in `snapshot`. Its clocks continue from there.
-fn resume(cluster: &mut Cluster, mut snapshot: Cluster, node: u32) {
+pub(super) fn resume(cluster: &mut Cluster, mut snapshot: Cluster, node: u32) {
     let mut host = snapshot.hosts.remove(&node).expect("both have the same nodes");
     let elapsed = cluster.now - snapshot.now;
     host.clock -= elapsed.cast_signed();
@@ -86,13 +114,12 @@ fn resume(cluster: &mut Cluster, mut snapshot: Cluster, node: u32) {
 }
 
 /// Appends records that the judge accepts nowhere.
-fn write_fork(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
+pub(super) fn write_fork(cluster: &mut Cluster, node: u32, count: u64) -> Result<(), Violation> {
     let partition = PartitionId {
         topic: cluster.topic,
         index: 0,
     };
     let view = |cluster: &Cluster| cluster.hosts[&node].process.as_ref()?.view(partition);
-    let count = *cluster.rng.pick(&[1, 2, 4, 100]);
     let end = view(cluster).expect("it leads").log_end.plus(count);
     let conn = cluster.incoming_conn(node);
     let wire = cluster.network.dial((node, conn));
@@ -113,6 +140,7 @@ fn write_fork(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
 fn produce(partition: PartitionId) -> Request<BufSlice> {
     let mut builder = BatchBuilder::new();
     let record = NewRecord {
+        key: Some(b"fork"),
         timestamp: EPOCH_MS,
         ..NewRecord::default()
     };

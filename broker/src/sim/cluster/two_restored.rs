@@ -29,6 +29,14 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     }
     cluster.expect("the restored replicas go on", |cluster| cluster.has_in_sync(2))?;
     cluster.start(intact);
+    if cluster.plan.seed.is_multiple_of(2) {
+        let id = cluster.partitions()[0];
+        cluster.isolated.insert(intact);
+        cluster.run_for(200 * MS)?;
+        cluster.restart_uncached(&[intact], id)?;
+        cluster.isolated.remove(&intact);
+        cluster.interrupt_reads(&[intact], id)?;
+    }
     cluster.wait(3_000 * MS, |cluster| cluster.has_in_sync(3))?;
     cluster.crash(intact, Crash::Power);
     for (id, records) in &promised {

@@ -24,7 +24,8 @@ pub(in crate::core::shard) struct FetchPart {
     pub(crate) next: Offset,
     pub(crate) max_bytes: usize,
     pub(crate) error: Option<WireError>,
-    diverging: Option<(LeaderEpoch, Offset)>,
+    diverging_epoch: Option<LeaderEpoch>,
+    diverging_end: Option<Offset>,
     pub(crate) records: Vec<BufSlice>,
     /// For a follower: the log's horizon when `records` were read.
     pub(crate) horizon: Horizon,
@@ -39,7 +40,8 @@ impl FetchPart {
             next: requested.offset,
             max_bytes: requested.max_bytes as usize,
             error: None,
-            diverging: None,
+            diverging_epoch: None,
+            diverging_end: None,
             records: Vec::new(),
             horizon: Horizon::default(),
         }
@@ -68,10 +70,15 @@ impl FetchPart {
             Ok((slot, Some(view))) => match compare(store, &view, requested)? {
                 None if (view.log_start..=view.log_end).contains(&part.next) => part.slot = Some(slot),
                 None => part.error = Some(WireError::OffsetOutOfRange),
-                diverging => part.diverging = diverging,
+                diverging => (part.diverging_epoch, part.diverging_end) = diverging.unzip(),
             },
         }
         Ok(part)
+    }
+
+    /// Tells a probing follower that records may have been committed without it.
+    pub(crate) fn mark_no_candidate(&mut self) {
+        self.diverging_end = Some(self.next);
     }
 
     #[inline]
@@ -99,8 +106,8 @@ impl FetchPart {
             high_watermark: leader.map(|leader| leader.high_watermark()),
             log_start: view.map(|view| view.log_start),
             log_end: view.map(|view| view.log_end),
-            diverging_epoch: self.diverging.map(|(epoch, _)| epoch),
-            diverging_end: self.diverging.map(|(_, end)| end),
+            diverging_epoch: self.diverging_epoch,
+            diverging_end: self.diverging_end,
             records: std::mem::take(&mut self.records),
         }
     }

@@ -16,6 +16,7 @@ use super::session::{BufferedBytes, Session};
 use super::unclean_copies::{UncleanCopies, purgeable};
 use super::{Context, PendingRequest};
 use crate::canary::{self, Canary};
+use crate::core::metadata_cache::MetadataCache;
 use crate::core::replica::acceptance::Acceptance;
 use crate::core::replica::horizon;
 use crate::core::replica::leader::{FollowerIdentity, Leader};
@@ -26,6 +27,7 @@ use crate::core::shard::epochs::EpochLookupWaiter;
 use crate::core::shard::fetch::{FetchPart, expected_bytes};
 use crate::core::shard::partition::Partition;
 use crate::core::shard::partitions::{Slot, not_hosted};
+use crate::core::shard::replica_fetcher::PROBE_OFFSET;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{FetchPartition, FetchedPartition};
 
@@ -218,7 +220,7 @@ impl FollowerSessions {
         let is_valid = part.slot.is_some();
         match is_valid {
             true => self.parked.park((id, slot), part, &mut self.queues),
-            false => session.refused.push(part),
+            false => refuse(cx.metadata, state, session, part),
         }
         record_fetch(cx.now, state.leader_mut()?, session, requested, is_valid).then_some(slot)
     }
@@ -445,6 +447,20 @@ impl FollowerSessions {
 
 fn len_of(pieces: &[BufSlice]) -> usize {
     pieces.iter().map(|piece| piece.len()).sum()
+}
+
+/// Queues the response to a fetch that is invalid or has diverged.
+#[cold]
+fn refuse(metadata: &MetadataCache, state: &Partition, session: &mut Session, mut part: FetchPart) {
+    if part.next == PROBE_OFFSET {
+        let node = session.follower_id.node;
+        let is_awaited = state.leader().is_some_and(|leader| leader.waits_for(node));
+        let record = metadata.partition(part.partition);
+        if !is_awaited && !record.is_some_and(|record| record.eligible.contains(&node)) {
+            part.mark_no_candidate();
+        }
+    }
+    session.refused.push(part);
 }
 
 #[cold]

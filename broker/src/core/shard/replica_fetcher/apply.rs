@@ -12,6 +12,7 @@ use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 use ringfence_engine::validation::Checked;
 
 use super::STORE_ERROR_BACKOFF_MS;
+use super::probe::Probed;
 use crate::canary::Mutant;
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
@@ -119,11 +120,13 @@ impl Shard {
             .diverging_epoch
             .and_then(|common| follower.offsets_to_save(step, common, &view));
         if part.error == Some(WireError::OffsetOutOfRange)
-            && let Some(probed) = self.on_probed(now, part, out)
+            && let Some(Some(probed)) =
+                self.with_probing(now, id, out, |probing, cx| probing.on_probed(cx, part))
         {
             return match probed {
-                Step::Cut(offset) => self.on_fork(now, from, (epoch, offset), part, out),
-                _ => self.apply_step(now, from, probed, &fetched, out),
+                Probed::Passed => self.apply_step(now, from, Step::Again, &fetched, out),
+                Probed::Comparing => self.apply_step(now, from, Step::Rest, &fetched, out),
+                Probed::Forked(fork) => self.on_fetched(now, &id, from, &fork.as_response(epoch, part), out),
             };
         }
         step = self.review_stop(step, part);
@@ -145,25 +148,6 @@ impl Shard {
             }
         }
         self.apply_step(now, from, step, &fetched, out);
-    }
-
-    /// Treats a fork as a divergence that the leader has reported in its own epoch.
-    #[cold]
-    fn on_fork(
-        &mut self,
-        now: Now,
-        from: u32,
-        (epoch, offset): (LeaderEpoch, Offset),
-        probe: &FetchedPartition<BufSlice>,
-        out: &mut Outbox,
-    ) {
-        let response = FetchedPartition {
-            error: None,
-            diverging_epoch: Some(epoch),
-            diverging_end: Some(offset),
-            ..probe.clone()
-        };
-        self.on_fetched(now, &probe.partition, from, &response, out);
     }
 
     pub(in crate::core::shard) fn with_diverged_tails<T>(
@@ -311,11 +295,11 @@ impl Shard {
             Step::Stop => {
                 tracing::error!(
                     partition = %id, leader = from,
-                    "the leader lacks committed records; refusing to truncate, replication stopped. Unless a replica that has them \
+                    "the leader lacks records that may be committed; refusing to truncate, replication stopped. Unless a replica that has them \
                      is elected now, see 'A replica has stopped' in docs/troubleshooting.md"
                 );
                 self.stats.replicas_stopped.add(1);
-                follower.stop(part);
+                follower.stop(part, &view);
                 self.store.set_stopped(id, true);
             }
         }

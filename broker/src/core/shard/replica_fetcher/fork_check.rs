@@ -4,6 +4,9 @@
 //! used in its epoch. They lie above its high watermark, and the rollback breaks its connections. So in each epoch and on
 //! each connection, a follower first compares the batches above the lower of the two high watermarks. Until then it sends
 //! only *probes*: fetches out of range, which return the leader's offsets and count as no progress.
+//!
+//! A *candidate* is a follower without which the leader commits nothing: it is in the ISR, in a proposed one, or eligible.
+//! It therefore has every record that this leader has committed.
 
 use std::ops::Range;
 
@@ -12,27 +15,78 @@ use ringfence_engine::error::ReadError;
 use ringfence_engine::io::DiskError;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::{PartitionView, ReadBytes};
-use ringfence_engine::types::{Now, Offset};
+use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
+use crate::canary::Mutant;
 use crate::core::frontend::fetch_plan::headers;
+use crate::core::replica::read_failures::{Failure, ReadFailures};
 use crate::protocol::error::WireError;
 use crate::protocol::native::FetchedPartition;
 
-pub(super) const PROBE_OFFSET: Offset = Offset(i64::MAX as u64);
+pub(in crate::core::shard) const PROBE_OFFSET: Offset = Offset(i64::MAX as u64);
 /// The limits of one step of a comparison.
 pub(super) const PIECE_BYTES: usize = 256 << 10;
 const PIECE_BATCHES: usize = 128;
-/// A read from the leader is repeated after this long, because its connection may have closed.
+/// A read from the leader is repeated after this long, because it has failed or its connection may have closed.
 const RETRY_MS: u64 = 250;
 
+/// The follower's log when a check begins.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct OwnLog {
+    pub(super) view: PartitionView,
+    /// The records below this are known to be committed.
+    pub(super) committed: Offset,
+    pub(super) accepted: Option<LeaderEpoch>,
+    /// The newest epoch that this process has led, and of which it therefore knows every commit.
+    pub(super) led: Option<LeaderEpoch>,
+}
+
+/// The first offset from which the logs may differ.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Fork {
+    offset: Offset,
+    /// Whatever the leader's high watermark: it has compacted its side, or this replica wrote its own and never committed it.
+    leader_prevails: bool,
+}
+
+impl Fork {
+    fn at(offset: Offset) -> Fork {
+        Fork {
+            offset,
+            leader_prevails: false,
+        }
+    }
+
+    /// Whether the leader's side is known to be the right one.
+    pub(super) fn is_decided(self, probe: &FetchedPartition<BufSlice>) -> bool {
+        self.leader_prevails || probe.high_watermark > Some(self.offset)
+    }
+
+    /// A divergence that the leader reports in its own `epoch`.
+    pub(super) fn as_response(
+        self,
+        epoch: LeaderEpoch,
+        probe: &FetchedPartition<BufSlice>,
+    ) -> FetchedPartition<BufSlice> {
+        let proven = self.leader_prevails.then(|| self.offset.plus(1));
+        FetchedPartition {
+            error: None,
+            high_watermark: probe.high_watermark.max(proven),
+            diverging_epoch: Some(epoch),
+            diverging_end: Some(self.offset),
+            ..probe.clone()
+        }
+    }
+}
+
 /// What a check needs next.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Next {
-    ReadOwn(Range<Offset>),
+    ReadOwn(Offset),
     ReadLeader { token: u64, from: Offset, bytes: u32 },
     Wait,
     Passed,
-    ForksAt(Offset),
+    Forked(Fork),
 }
 
 /// The token of the local read identifies both reads of a piece.
@@ -52,39 +106,59 @@ enum Piece {
 /// One comparison of a follower's log with its leader's.
 #[derive(Debug)]
 pub(in crate::core::shard) struct ForkCheck {
+    id: PartitionId,
+    own: OwnLog,
+    leader_epoch: Option<LeaderEpoch>,
+    leader_high_watermark: Offset,
+    is_candidate: bool,
     unchecked: Range<Offset>,
-    /// The local log has accepted the leader's epoch, so it must be a prefix of the leader's.
-    has_accepted: bool,
-    /// From here on, a batch that the leader has compacted counts as different, because it cannot be compared. That is
-    /// safe only for a log that lacks committed records anyway.
-    distrusts_from: Option<Offset>,
-    fork: Option<Offset>,
+    /// The start of the unreadable offsets that end where the unchecked ones begin.
+    skipped_from: Option<Offset>,
+    failures: ReadFailures,
+    fork: Option<Fork>,
     piece: Piece,
 }
 
 impl ForkCheck {
-    /// The local log `own` is known to be committed below `committed`. `probe` is the leader's response.
-    pub(super) fn new<B>(own: &PartitionView, committed: Offset, probe: &FetchedPartition<B>) -> ForkCheck {
-        let from = committed.min(probe.high_watermark.unwrap_or(committed));
-        let from = from.max(own.log_start).max(probe.log_start.unwrap_or_default());
-        let has_accepted = probe.epoch == Some(own.epoch);
+    /// `probe` is the leader's response.
+    pub(super) fn new<B>(own: OwnLog, probe: &FetchedPartition<B>) -> ForkCheck {
+        let leader_high_watermark = probe.high_watermark.unwrap_or(own.committed);
+        let from = own.committed.min(leader_high_watermark);
+        let from = from
+            .max(own.view.log_start)
+            .max(probe.log_start.unwrap_or_default());
+        let has_accepted = probe.epoch == Some(own.view.epoch);
         ForkCheck {
-            unchecked: from..own.log_end.min(probe.log_end.unwrap_or_default()),
-            has_accepted,
-            distrusts_from: (!has_accepted && probe.high_watermark > Some(own.log_end)).then_some(committed),
+            id: probe.partition,
+            own,
+            leader_epoch: probe.epoch,
+            leader_high_watermark,
+            is_candidate: true,
+            unchecked: from..own.view.log_end.min(probe.log_end.unwrap_or_default()),
+            skipped_from: None,
+            failures: ReadFailures::default(),
             // By the next fetch, the leader could have filled these offsets again.
-            fork: probe.log_end.filter(|end| has_accepted && *end < own.log_end),
+            fork: probe
+                .log_end
+                .filter(|end| has_accepted && *end < own.view.log_end)
+                .map(Fork::at),
             piece: Piece::Due,
         }
+    }
+
+    /// Only the leader knows its candidates in time. A leader before 0.3.0 does not say, but its offsets may show it.
+    pub(super) fn on_probed<B>(&mut self, probe: &FetchedPartition<B>) {
+        self.is_candidate =
+            probe.diverging_end.is_none() && probe.high_watermark <= Some(self.own.view.log_end);
     }
 
     /// `token` is the one that a local read would get.
     pub(super) fn poll(&mut self, now: Now, token: u64) -> Next {
         match &mut self.piece {
-            Piece::Due if self.unchecked.is_empty() => self.fork.map_or(Next::Passed, Next::ForksAt),
+            Piece::Due if self.unchecked.is_empty() => self.verdict(),
             Piece::Due => {
                 self.piece = Piece::Own { token };
-                Next::ReadOwn(self.unchecked.clone())
+                Next::ReadOwn(self.unchecked.start)
             }
             Piece::Leader { token, own, send_at } if *send_at <= now.mono => {
                 *send_at = now.after_ms(RETRY_MS);
@@ -98,9 +172,21 @@ impl ForkCheck {
         }
     }
 
-    /// Returns whether to poll at once. Unreadable batches are skipped, because their repair may need replication.
+    /// A fork may begin in the unreadable offsets before it, unless they are committed.
+    fn verdict(&self) -> Next {
+        let Some(mut fork) = self.fork else {
+            return Next::Passed;
+        };
+        if let Some(skipped) = self.skipped_from {
+            fork.offset = fork.offset.min(skipped.max(self.own.committed));
+        }
+        Next::Forked(fork)
+    }
+
+    /// Returns whether to poll at once.
     pub(in crate::core::shard) fn on_own_read(
         &mut self,
+        now: Now,
         token: u64,
         result: Result<ReadBytes, ReadError>,
     ) -> bool {
@@ -108,74 +194,146 @@ impl ForkCheck {
             return false;
         }
         self.piece = Piece::Due;
+        let from = self.unchecked.start;
         match result {
-            Ok(read) => {
-                let own = headers(&read.batches).take(PIECE_BATCHES).collect();
+            Ok(read) if read.next > from => {
                 self.piece = Piece::Leader {
                     token,
-                    own,
+                    own: headers(&read.batches).take(PIECE_BATCHES).collect(),
                     send_at: 0,
                 };
             }
-            Err(ReadError::Busy | ReadError::Disk(DiskError::TooManyFiles)) => return false,
-            Err(ReadError::Damaged { to, .. } | ReadError::OutOfRange { log_start: to, .. }) => {
-                self.advance_to(Some(to));
+            // A repair replaces these with the leader's records.
+            Err(ReadError::Damaged { to, .. }) => self.skip_to(to),
+            Err(ReadError::OutOfRange { log_start, .. }) => self.continue_at_log_start(Some(log_start)),
+            Err(
+                ReadError::Busy | ReadError::Disk(DiskError::TooManyFiles) | ReadError::UnknownPartition(_),
+            ) => {
+                return false;
             }
-            Err(ReadError::Disk(_) | ReadError::UnknownPartition(_)) => self.advance_to(None),
+            Ok(_) | Err(ReadError::Disk(_)) => return self.on_failure(now, "this replica"),
         }
         true
     }
 
     /// Returns whether to poll at once.
-    pub(super) fn on_leader_read(&mut self, token: u64, response: &FetchedPartition<BufSlice>) -> bool {
-        let Piece::Leader {
-            token: awaited, own, ..
-        } = &self.piece
-        else {
-            return false;
-        };
-        if *awaited != token
-            || matches!(
-                response.error,
-                Some(WireError::Overloaded | WireError::NotLeaderOrFollower)
-            )
-        {
+    pub(super) fn on_leader_read(
+        &mut self,
+        now: Now,
+        token: u64,
+        response: &FetchedPartition<BufSlice>,
+    ) -> bool {
+        if !matches!(self.piece, Piece::Leader { token: awaited, .. } if awaited == token) {
             return false;
         }
         let leader: Vec<BatchHeader> = headers(&response.records).take(PIECE_BATCHES).collect();
-        let conflict = own
-            .iter()
-            .find(|own| leader.iter().any(|other| self.conflicts(own, other)));
-        let conflict = conflict.map(|header| header.base_offset);
-        let ends = own.last().into_iter().chain(leader.last());
-        let end = ends.map(|header| header.next_offset()).min();
-        self.fork = conflict.or(self.fork);
-        self.piece = Piece::Due;
-        self.advance_to(end.filter(|_| conflict.is_none()));
+        match response.error {
+            None if leader
+                .last()
+                .is_some_and(|last| last.next_offset() > self.unchecked.start) =>
+            {
+                self.compare(&leader);
+            }
+            Some(WireError::OffsetOutOfRange) => self.continue_at_log_start(response.log_start),
+            // The leader's repair may need this copy, which is served only once it is known to be committed.
+            Some(WireError::DamagedRange) if self.is_candidate => self.skip_some(),
+            Some(WireError::Overloaded | WireError::NotLeaderOrFollower) => return false,
+            _ => return self.on_failure(now, "the leader"),
+        }
         true
     }
 
-    /// Without progress, the comparison ends.
-    fn advance_to(&mut self, offset: Option<Offset>) {
-        let offset = offset.filter(|offset| *offset > self.unchecked.start);
-        self.unchecked.start = offset.unwrap_or(self.unchecked.end);
+    fn compare(&mut self, leader: &[BatchHeader]) {
+        let Piece::Leader { own, .. } = std::mem::replace(&mut self.piece, Piece::Due) else {
+            return;
+        };
+        self.failures.reset();
+        for own in &own {
+            let Some(end) = leader
+                .last()
+                .map(BatchHeader::next_offset)
+                .filter(|end| *end > own.base_offset)
+            else {
+                return;
+            };
+            let others = || leader.iter().filter(|other| overlap(own, other));
+            if others().any(|other| self.conflicts(own, other)) {
+                return self.end_with(Fork {
+                    offset: own.base_offset,
+                    leader_prevails: self.own.led.is_some() && self.own.led == own.leader_epoch,
+                });
+            }
+            self.skipped_from = None;
+            if others().any(|other| self.distrusts(own, other)) {
+                return self.end_with(Fork {
+                    offset: own.base_offset,
+                    leader_prevails: true,
+                });
+            }
+            self.unchecked.start = end.min(own.next_offset());
+        }
     }
 
-    /// Whether two batches hold different records at the same offset, in a way that a fetch would not reveal.
+    fn end_with(&mut self, fork: Fork) {
+        self.fork = Some(fork);
+        self.unchecked.start = self.unchecked.end;
+    }
+
+    /// Deleted records need no comparison. Otherwise the log supplies nothing more: a leader before 0.3.0 serves only
+    /// committed records.
+    fn continue_at_log_start(&mut self, start: Option<Offset>) {
+        let start = start.filter(|start| *start > self.unchecked.start);
+        self.unchecked.start = start.unwrap_or(self.unchecked.end);
+        self.piece = Piece::Due;
+    }
+
+    /// Returns whether the read is given up. That must happen in the end, because a repair may need replication.
+    fn on_failure(&mut self, now: Now, side: &str) -> bool {
+        let failure = self.failures.record(now);
+        if failure == Failure::First {
+            tracing::warn!(
+                partition = %self.id, offset = self.unchecked.start.0,
+                "{side} cannot read the records to compare before replication continues; retrying. Check its disk"
+            );
+        }
+        let gives_up = failure == Failure::Lasting || Mutant::ForkCheckSkipsErrors.is_on();
+        if gives_up {
+            self.skip_some();
+        }
+        gives_up
+    }
+
+    /// The extent of the damage is unknown. The steps double, and shrink again so that the last offset is tried.
+    fn skip_some(&mut self) {
+        let Range { start, end } = self.unchecked;
+        let skipped = start.0 - self.skipped_from.unwrap_or(start).0;
+        self.skip_to(start.plus(skipped.min(end.0.saturating_sub(start.0) / 2)));
+    }
+
+    fn skip_to(&mut self, to: Offset) {
+        self.skipped_from.get_or_insert(self.unchecked.start);
+        self.unchecked.start = to.max(self.unchecked.start.plus(1));
+        self.piece = Piece::Due;
+    }
+
+    /// Whether two overlapping batches hold different records, in a way that a fetch would not reveal.
     fn conflicts(&self, own: &BatchHeader, other: &BatchHeader) -> bool {
-        let overlaps = own.base_offset < other.next_offset() && other.base_offset < own.next_offset();
-        if !overlaps || own.count == 0 || other.is_given_up() {
+        if own.is_given_up() || other.is_given_up() {
+            return false;
+        }
+        // Only committed records are compacted, and within its epoch a leader's high watermark never falls.
+        if !is_whole(own)
+            && own.leader_epoch == self.leader_epoch
+            && own.base_offset >= self.leader_high_watermark
+        {
+            return true;
+        }
+        if own.count == 0 || other.count == 0 {
             return false;
         }
         if own.leader_epoch != other.leader_epoch {
-            return self.has_accepted && other.count > 0;
-        }
-        let is_whole = |it: &BatchHeader| it.count > it.last_offset_delta;
-        if is_whole(own)
-            && !is_whole(other)
-            && self.distrusts_from.is_some_and(|from| from <= own.base_offset)
-        {
-            return true;
+            // A log that has accepted the leader's epoch must be a prefix of the leader's.
+            return self.leader_epoch == Some(self.own.view.epoch);
         }
         // Compaction changes a batch's CRC, but none of these fields.
         let identity = |it: &BatchHeader| {
@@ -186,18 +344,36 @@ impl ForkCheck {
                 it.base_sequence,
             )
         };
-        (other.count > 0 && identity(own) != identity(other))
-            || (is_whole(own) && is_whole(other) && own.crc != other.crc)
+        identity(own) != identity(other) || (is_whole(own) && is_whole(other) && own.crc != other.crc)
     }
+
+    /// Whether a batch must be copied again because the leader has compacted its own, and may have committed it without
+    /// this replica. Batches before the accepted epoch stay: they were compared then, and elections rely on them.
+    fn distrusts(&self, own: &BatchHeader, other: &BatchHeader) -> bool {
+        let is_unproven = own.base_offset >= self.own.committed && own.leader_epoch >= self.own.accepted;
+        let is_compacted = !is_whole(other) && !other.is_given_up() && own.leader_epoch == other.leader_epoch;
+        !self.is_candidate
+            && is_unproven
+            && is_whole(own)
+            && is_compacted
+            && !Mutant::ForkCheckTrustsCompacted.is_on()
+    }
+}
+
+fn overlap(a: &BatchHeader, b: &BatchHeader) -> bool {
+    a.base_offset < b.next_offset() && b.base_offset < a.next_offset()
+}
+
+/// Whether compaction has removed none of the batch's records.
+fn is_whole(header: &BatchHeader) -> bool {
+    header.count > header.last_offset_delta
 }
 
 #[cfg(test)]
 mod tests {
-    use ringfence_engine::types::{LeaderEpoch, PartitionId};
-
     use super::*;
 
-    /// Offsets 10 and 11.
+    /// Offsets 10 and 11 of epoch 1.
     fn batch(count: u32, crc: u32) -> BatchHeader {
         BatchHeader {
             base_offset: Offset(10),
@@ -208,42 +384,86 @@ mod tests {
             last_offset_delta: 1,
             base_timestamp: 0,
             max_timestamp: 0,
-            producer_id: -1,
-            producer_epoch: -1,
-            base_sequence: -1,
+            producer_id: 5,
+            producer_epoch: 0,
+            base_sequence: 0,
             count,
         }
     }
 
-    fn check(committed: u64, leader_high_watermark: u64) -> ForkCheck {
-        let own = PartitionView {
+    fn probe(epoch: u32, high_watermark: u64) -> FetchedPartition<BufSlice> {
+        FetchedPartition {
+            epoch: Some(LeaderEpoch(epoch)),
+            high_watermark: Some(Offset(high_watermark)),
+            log_end: Some(Offset(50)),
+            ..FetchedPartition::failed(PartitionId::default(), WireError::OffsetOutOfRange)
+        }
+    }
+
+    /// The local log ends at 12.
+    fn check(committed: u64, accepted: u32, probe: &FetchedPartition<BufSlice>) -> ForkCheck {
+        let view = PartitionView {
             log_start: Offset(0),
             log_end: Offset(12),
             durable_end: Offset(12),
             high_watermark: Offset(committed),
-            epoch: LeaderEpoch(1),
+            epoch: LeaderEpoch(accepted),
             fenced: None,
         };
-        let probe = FetchedPartition::<BufSlice> {
-            epoch: Some(LeaderEpoch(2)),
-            high_watermark: Some(Offset(leader_high_watermark)),
-            ..FetchedPartition::failed(PartitionId::default(), WireError::OffsetOutOfRange)
+        let own = OwnLog {
+            view,
+            committed: Offset(committed),
+            accepted: Some(view.epoch),
+            led: None,
         };
-        ForkCheck::new(&own, Offset(committed), &probe)
+        let mut check = ForkCheck::new(own, probe);
+        check.on_probed(probe);
+        check
     }
 
     #[test]
     fn whole_batches_are_compared_by_their_crc() {
-        assert!(!check(10, 50).conflicts(&batch(2, 7), &batch(2, 7)));
-        assert!(check(10, 12).conflicts(&batch(2, 7), &batch(2, 8)));
+        assert!(!check(10, 1, &probe(2, 50)).conflicts(&batch(2, 7), &batch(2, 7)));
+        assert!(check(10, 1, &probe(2, 12)).conflicts(&batch(2, 7), &batch(2, 8)));
     }
 
     #[test]
-    fn a_compacted_batch_replaces_only_the_uncommitted_tail_of_an_incomplete_log() {
-        for compacted in [batch(1, 8), batch(0, 8)] {
-            let conflicts = [check(10, 50), check(12, 50), check(10, 12)]
-                .map(|check| check.conflicts(&batch(2, 7), &compacted));
-            assert_eq!(conflicts, [true, false, false]);
+    fn a_compacted_batch_replaces_only_what_no_election_relies_on() {
+        let rejected = FetchedPartition {
+            diverging_end: Some(PROBE_OFFSET),
+            ..probe(1, 12)
+        };
+        for (what, check, replaces) in [
+            ("lacks commits", check(10, 1, &probe(2, 50)), true),
+            ("in the same epoch", check(10, 1, &probe(1, 50)), true),
+            ("no candidate", check(10, 1, &rejected), true),
+            ("a candidate", check(10, 1, &probe(2, 12)), false),
+            ("committed", check(12, 1, &probe(2, 50)), false),
+            ("before the accepted epoch", check(10, 2, &probe(3, 50)), false),
+        ] {
+            for compacted in [batch(1, 8), batch(0, 8)] {
+                assert!(!check.conflicts(&batch(2, 7), &compacted), "{what}");
+                assert_eq!(check.distrusts(&batch(2, 7), &compacted), replaces, "{what}");
+            }
         }
+    }
+
+    #[test]
+    fn a_locally_compacted_batch_proves_a_commit_that_its_leader_must_know() {
+        for (probe, is_rolled_back) in [(probe(1, 10), true), (probe(1, 12), false), (probe(2, 10), false)] {
+            let conflicts = check(12, 1, &probe).conflicts(&batch(0, 8), &batch(2, 7));
+            assert_eq!(conflicts, is_rolled_back, "{probe:?}");
+        }
+    }
+
+    #[test]
+    fn skipping_always_tries_the_last_offset() {
+        let mut check = check(0, 1, &probe(1, 0));
+        let mut tried = Vec::new();
+        while !check.unchecked.is_empty() {
+            tried.push(check.unchecked.start.0);
+            check.skip_some();
+        }
+        assert_eq!(tried, [0, 1, 2, 4, 8, 10, 11]);
     }
 }

@@ -2,19 +2,59 @@
 
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::scheduler::IoClass;
-use ringfence_engine::store::ReadRequest;
-use ringfence_engine::types::{Now, Offset, PartitionId};
+use ringfence_engine::store::{Outbox, ReadRequest, Store};
+use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
-use super::LinkId;
-use super::fork_check::{ForkCheck, Next, PIECE_BYTES};
+use super::fork_check::{Fork, ForkCheck, Next, OwnLog, PIECE_BYTES};
 use super::link::MAX_IN_FLIGHT;
+use super::{LinkId, Links};
 use crate::canary::Mutant;
-use crate::core::event::Outbox;
-use crate::core::replica::follower::{Stage, Step};
-use crate::core::shard::partition::Partition;
+use crate::core::metadata_cache::MetadataCache;
+use crate::core::replica::follower::Follower;
+use crate::core::shard::StoreCall;
 use crate::core::shard::replica_repair::Piece;
-use crate::core::shard::{Shard, StoreCall};
+use crate::core::table::Table;
 use crate::protocol::native::FetchedPartition;
+
+/// What a check borrows from its shard.
+pub(super) struct Context<'a> {
+    pub(super) now: Now,
+    pub(super) id: PartitionId,
+    pub(super) follower: &'a Follower,
+    pub(super) led_epoch: Option<LeaderEpoch>,
+    pub(super) metadata: &'a MetadataCache,
+    pub(super) links: &'a mut Links,
+    pub(super) store: &'a mut Store,
+    pub(super) store_calls: &'a mut Table<StoreCall>,
+    pub(super) out: &'a mut Outbox,
+}
+
+impl Context<'_> {
+    fn own_log(&self) -> Option<OwnLog> {
+        // After a stop, the leader may have committed its side of the fork.
+        let doubted = u64::from(self.store.has_stopped(self.id));
+        Some(OwnLog {
+            view: self.store.view(self.id)?,
+            committed: Offset(self.follower.high_watermark().0.saturating_sub(doubted)),
+            accepted: self.store.accepted_epoch(self.id),
+            led: self.led_epoch,
+        })
+    }
+
+    /// Whether an ISR without this replica has a follower. That one either commits the leader's side of a fork, or stops.
+    fn has_other_witness(&self) -> bool {
+        let is_candidate = self.follower.is_in_sync() || self.follower.is_eligible();
+        let record = self.metadata.partition(self.id);
+        !is_candidate && record.is_some_and(|record| record.isr.len() > 1)
+    }
+}
+
+/// The state of a check after the response to a probe.
+pub(super) enum Probed {
+    Comparing,
+    Passed,
+    Forked(Fork),
+}
 
 /// How far a partition is checked in this epoch and on this connection.
 #[derive(Debug, Default)]
@@ -39,92 +79,67 @@ impl Probing {
     pub(super) fn is_comparing(&self) -> bool {
         self.check.is_some()
     }
-}
 
-impl Shard {
-    /// Handles `OffsetOutOfRange`, unless it cannot be the response to a probe. `Cut` stands for a fork.
+    /// Handles `OffsetOutOfRange`, unless it cannot be the response to a probe.
     #[cold]
     pub(super) fn on_probed(
         &mut self,
-        now: Now,
-        part: &FetchedPartition<BufSlice>,
-        out: &mut Outbox,
-    ) -> Option<Step> {
-        let id = part.partition;
-        let (state, view) = self.partitions.get_mut(&id).zip(self.store.view(id))?;
-        let follower = state
-            .follower()
-            .filter(|it| part.epoch.is_none_or(|epoch| epoch == it.epoch()))?;
-        // After a stop, the leader may have committed its side of the fork.
-        let committed = Offset(
-            follower
-                .high_watermark()
-                .0
-                .saturating_sub(u64::from(self.store.has_stopped(id))),
-        );
-        let probing = &mut state.attachment.probing;
-        probing.outstanding = probing.outstanding.checked_sub(1)?;
-        if probing.has_passed {
-            return Some(Step::Again);
+        cx: &mut Context<'_>,
+        probe: &FetchedPartition<BufSlice>,
+    ) -> Option<Probed> {
+        let own = cx.own_log()?;
+        if probe.epoch.is_some_and(|epoch| epoch != cx.follower.epoch()) {
+            return None;
         }
-        probing
-            .check
-            .get_or_insert_with(|| Box::new(ForkCheck::new(&view, committed, part)));
-        Some(match self.poll_fork_check(now, id, out) {
-            Some(Next::Passed) => Step::Again,
-            Some(Next::ForksAt(offset)) => {
-                self.partitions.get_mut(&id)?.attachment.probing.check = None;
-                Step::Cut(offset)
+        self.outstanding = self.outstanding.checked_sub(1)?;
+        if self.has_passed {
+            return Some(Probed::Passed);
+        }
+        self.check
+            .get_or_insert_with(|| Box::new(ForkCheck::new(own, probe)))
+            .on_probed(probe);
+        Some(match self.poll(cx) {
+            Some(Next::Passed) => Probed::Passed,
+            Some(Next::Forked(fork)) if fork.is_decided(probe) || !cx.has_other_witness() => {
+                self.check = None;
+                Probed::Forked(fork)
             }
-            _ => Step::Rest,
+            _ => Probed::Comparing,
         })
     }
 
-    /// Passes a read to a partition's check. Once that has a result, the follower's backoff ends.
-    pub(in crate::core::shard) fn on_fork_check_read(
+    /// Passes a read to the check. Returns whether the check has a result.
+    pub(super) fn on_read(
         &mut self,
-        now: Now,
-        id: PartitionId,
-        out: &mut Outbox,
+        cx: &mut Context<'_>,
         apply: impl FnOnce(&mut ForkCheck) -> bool,
-    ) {
-        let state = self.partitions.get_mut(&id);
-        if state
-            .and_then(|it| it.attachment.probing.check.as_deref_mut())
-            .is_some_and(apply)
-            && let Some(Next::Passed | Next::ForksAt(_)) = self.poll_fork_check(now, id, out)
-            && let Some(follower) = self.partitions.get_mut(&id).and_then(Partition::follower_mut)
-            && let Stage::Resting(_) = follower.stage()
-        {
-            follower.enter(Stage::Ready);
-            self.queue_fetch(&id);
-        }
+    ) -> bool {
+        self.check.as_deref_mut().is_some_and(apply)
+            && matches!(self.poll(cx), Some(Next::Passed | Next::Forked(_)))
     }
 
-    fn poll_fork_check(&mut self, now: Now, id: PartitionId, out: &mut Outbox) -> Option<Next> {
-        let state = self.partitions.get_mut(&id)?;
-        let (leader, epoch) = (state.follower()?.leader()?, state.assigned_epoch());
-        let probing = &mut state.attachment.probing;
-        let next = probing.check.as_mut()?.poll(now, self.store_calls.next_key());
-        match &next {
-            Next::ReadOwn(offsets) => {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Option<Next> {
+        let (id, leader) = (cx.id, cx.follower.leader()?);
+        let next = self.check.as_mut()?.poll(cx.now, cx.store_calls.next_key());
+        match next {
+            Next::ReadOwn(offset) => {
                 let request = ReadRequest {
-                    token: self.store_calls.insert(StoreCall::ForkCheck),
+                    token: cx.store_calls.insert(StoreCall::ForkCheck),
                     partition: id,
-                    offset: offsets.start,
-                    limit: self.store.view(id).map_or(offsets.end, |view| view.log_end),
+                    offset,
+                    limit: cx.store.view(id).map_or(offset, |view| view.log_end),
                     max_bytes: PIECE_BYTES,
                 };
-                self.store.read_as(now, IoClass::Read, request, &mut out.disk);
+                cx.store.read_as(cx.now, IoClass::Read, request, cx.out);
             }
             Next::ReadLeader { token, from, bytes } => {
-                let shards = self.metadata.brokers().get(&leader)?.shards.max(1);
-                let piece = Piece::for_fork_check(*from, *bytes, epoch, *token);
-                self.links
+                let shards = cx.metadata.brokers().get(&leader)?.shards.max(1);
+                let piece = Piece::for_fork_check(from, bytes, cx.follower.epoch(), token);
+                cx.links
                     .queue_repair_read(LinkId::for_verification(id, leader, shards), id, piece);
             }
-            Next::Passed => (probing.has_passed, probing.check) = (true, None),
-            Next::Wait | Next::ForksAt(_) => {}
+            Next::Passed => (self.has_passed, self.check) = (true, None),
+            Next::Wait | Next::Forked(_) => {}
         }
         Some(next)
     }

@@ -3,9 +3,11 @@
 mod administration;
 mod budgets;
 pub(crate) mod costs;
+mod diverged_tails;
 mod failed_repair;
 mod fetch_sessions;
 mod follower_sessions;
+mod forks;
 mod frugality;
 mod kafka;
 mod leaders;

@@ -34,7 +34,7 @@ pub(super) fn rot(disk: &mut SimDisk, offset: u64) {
 }
 
 /// Makes the sector in the middle of the record's batch unreadable.
-fn spoil(disk: &mut SimDisk, offset: u64) {
+pub(super) fn spoil(disk: &mut SimDisk, offset: u64) {
     let (path, pos) = place_of(disk, offset);
     disk.spoil(&path, pos);
 }
@@ -399,42 +399,4 @@ fn a_lost_tail_that_no_replica_has_blocks_followers_until_it_is_given_up() {
     nodes.run_until("the next record is committed", |n| {
         n.store(2).view(partition()).unwrap().high_watermark == Offset(6)
     });
-}
-
-#[test]
-fn a_divergent_tail_is_saved_around_its_unreadable_batches() {
-    let mut nodes = Nodes::new(2);
-    nodes.settings.retain(|(key, _)| *key != "segment.bytes");
-    nodes.settings.push(("segment.bytes", "420000"));
-    nodes.lead(1, 1, &[1, 2], &[1]);
-    // Each batch fills an index interval. The longer unreadable run crosses into the second segment. The third has no index file.
-    nodes.write(1, 25, 40_000);
-    let (unreadable, readable): (Vec<u64>, Vec<u64>) =
-        (0..25).partition(|offset| matches!(offset, 4..=12 | 15 | 22));
-    nodes.store(1).request_checkpoint();
-    nodes.run(1_000 * MS);
-    nodes.restart(1, |disk| {
-        unreadable.iter().for_each(|offset| spoil(disk, *offset));
-    });
-    nodes.lead(2, 2, &[2], &[1, 2]);
-    nodes.write(2, 1, 100);
-    let since = nodes.now().mono;
-    nodes.run_until("it follows", |n| n.log_end(1) == Offset(1));
-    assert!(
-        nodes.now().mono - since < 3_000 * MS,
-        "it backs off for each interval"
-    );
-    let (disk, dir) = (nodes.disk(1), format!("logs/{}", partition()));
-    let mut saved = Vec::new();
-    for file in disk.names(&dir).unwrap() {
-        if file.name.ends_with(".diverged") {
-            let bytes = disk.peek(&format!("{dir}/{}", file.name)).unwrap();
-            saved.extend(
-                batch::batches(&bytes)
-                    .map_while(Result::ok)
-                    .map(|(header, _)| header.base_offset.0),
-            );
-        }
-    }
-    assert_eq!(saved, readable);
 }

@@ -377,9 +377,18 @@ impl Nodes {
 
     /// Lets time pass.
     pub(super) fn run(&mut self, nanos: u64) {
+        self.run_in_steps(nanos, STEP);
+    }
+
+    /// Lets many seconds pass at little cost.
+    pub(super) fn wait(&mut self, seconds: u64) {
+        self.run_in_steps(seconds * 1_000 * MS, 5 * MS);
+    }
+
+    fn run_in_steps(&mut self, nanos: u64, step: u64) {
         let end = self.time + nanos;
         while self.time < end {
-            self.time = (self.time + STEP).min(end);
+            self.time = (self.time + step).min(end);
             for node in 1..=self.nodes.len() as u32 {
                 let time = self.time;
                 while let Some(completion) = self.at(node).disk.step(time) {

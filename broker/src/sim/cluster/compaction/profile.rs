@@ -55,7 +55,7 @@ impl Profile {
         };
         Some(match plan.compaction? {
             Compaction::Random => random,
-            Compaction::InsideFiller => Profile {
+            Compaction::InsideFiller | Compaction::CompactedFork => Profile {
                 short_lived: 0,
                 retention_ms: LONG_MS,
                 ..scripted

@@ -12,7 +12,7 @@ use crate::protocol::native::{ElectRequest, ElectionKind, Request};
 use crate::sim::Violation;
 use crate::sim::cluster::clients::Clients;
 use crate::sim::cluster::judge::Judge;
-use crate::sim::cluster::{CONVERGENCE_NS, Cluster, MS, SECOND};
+use crate::sim::cluster::{CONVERGENCE_NS, Cluster, MS, SECOND, resumed_snapshot};
 
 /// What happens to a cluster with a compacted topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -44,6 +44,8 @@ pub enum Compaction {
     FailedSplice,
     /// A follower stalls in copying such a segment, while its leader removes the tombstones that the repair left.
     UncleanCopy,
+    /// A deposed leader resumes old memory, and writes other records at offsets that its successor has compacted.
+    CompactedFork,
 }
 
 /// How often a scenario tries to reach the state that it tests.
@@ -66,15 +68,53 @@ impl Cluster {
             Compaction::OutdatedSettings => super::outdated::run,
             Compaction::FailedSplice => super::failed_splice::run,
             Compaction::UncleanCopy => super::unclean_copy::run,
+            Compaction::CompactedFork => Cluster::compacted_fork,
         };
+        let node = self.begin_script()?;
+        script(self, node)?;
+        self.inspect_tables()
+    }
+
+    /// Runs some load, and returns the node that the script is about.
+    fn begin_script(&mut self) -> Result<u32, Violation> {
         // Disable random message loss, so that the script injects the only faults.
         self.healed = true;
         self.await_isr(3)?;
         let load = self.rng.between(500, 2_500) * MS;
         self.run_for(load)?;
-        let node = self.rotting.unwrap_or(self.rng.between(1, 3) as u32);
-        script(self, node)?;
-        self.inspect_tables()
+        Ok(self.rotting.unwrap_or(self.rng.between(1, 3) as u32))
+    }
+
+    fn compacted_fork(&mut self, _: u32) -> Result<(), Violation> {
+        let mut snapshot = Cluster::boot(self.plan)?;
+        snapshot.begin_script()?;
+        assert_eq!(
+            (snapshot.now, snapshot.scheduled),
+            (self.now, self.scheduled),
+            "a seed repeats"
+        );
+        let leader = self.leader().expect("all replicas are in sync");
+        self.run_for(SECOND)?;
+        self.crash(leader, Crash::Power);
+        self.await_isr(2)?;
+        let (fork, others) = (snapshot.end_on(leader), self.others(leader));
+        self.wait(15 * SECOND, |it| {
+            it.fillers().iter().any(|filler| filler.contains(&fork))
+        })?;
+        self.clients.finish();
+        self.await_idle_clients()?;
+        self.isolated.insert(leader);
+        others
+            .iter()
+            .for_each(|node| self.network.fail_link(*node, leader));
+        self.keyed().stale.insert(leader);
+        resumed_snapshot::resume(self, snapshot, leader);
+        resumed_snapshot::write_fork(self, leader, 1)?;
+        self.crash(leader, Crash::Power);
+        self.heal();
+        self.await_isr(3)?;
+        self.keyed().stale.clear();
+        Ok(())
     }
 
     pub(in crate::sim::cluster) fn await_isr(&mut self, size: usize) -> Result<(), Violation> {

@@ -1,0 +1,39 @@
+//! Tells unreadable records from an outage of their disk.
+
+use ringfence_engine::types::Now;
+
+/// Linux's default timeout of a disk command, within which a device is expected to come back from a reset.
+const OUTAGE_MS: u64 = 30_000;
+
+/// What one more failed read means.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Failure {
+    First,
+    Repeated,
+    /// The failures have outlasted an outage, so the records count as unreadable.
+    Lasting,
+}
+
+/// An unbroken series of failed reads.
+#[derive(Debug, Default)]
+pub(crate) struct ReadFailures {
+    lasting_from: Option<u64>,
+}
+
+impl ReadFailures {
+    pub(crate) fn record(&mut self, now: Now) -> Failure {
+        match self.lasting_from {
+            Some(from) if from <= now.mono => Failure::Lasting,
+            Some(_) => Failure::Repeated,
+            None => {
+                self.lasting_from = Some(now.after_ms(OUTAGE_MS));
+                Failure::First
+            }
+        }
+    }
+
+    /// Ends the series after a successful read.
+    pub(crate) fn reset(&mut self) {
+        self.lasting_from = None;
+    }
+}

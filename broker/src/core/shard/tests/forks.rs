@@ -1,0 +1,93 @@
+//! A leader is rolled back within its epoch, and the forked batches are hard to compare.
+
+use ringfence_engine::io::sim::{Crash, SimDisk};
+use ringfence_engine::types::Offset;
+
+use super::diverged_tails::{read_errors, saved};
+use super::replica_repair::{rot, spoil};
+use super::replicas::{Nodes, partition};
+use super::rig::MS;
+
+/// Each batch fills an index interval and a segment.
+const BYTES: usize = 40_000;
+const END: Offset = Offset(8);
+
+/// Node 1 leads. From offset 2 on, node 2 has `other_bytes` in each batch, and does not know of their commit. Nothing is
+/// cached, and node 2 has not fetched yet.
+fn forked(isr: &[u32], other_bytes: usize, touch: impl Fn(u32, &mut SimDisk)) -> Nodes {
+    let mut nodes = Nodes::new(3);
+    nodes.lead(1, 1, &[1, 2], &[1, 2]);
+    nodes.write(1, 2, BYTES);
+    nodes.run(300 * MS);
+    nodes.lead(1, 1, &[1, 2, 3], &[1, 2]);
+    let snapshot = nodes.disk(1).clone().crash(Crash::Kill, 1);
+    nodes.write(1, 6, other_bytes);
+    nodes.run_until("it is copied", |n| n.log_end(2) == END);
+    nodes.stalled = Some(2);
+    nodes.restart(1, |disk| *disk = snapshot);
+    nodes.write(1, 6, BYTES);
+    nodes.lead(1, 1, isr, &[1, 2]);
+    for node in [1, 2] {
+        nodes.store(node).request_checkpoint();
+    }
+    nodes.wait(1);
+    for node in [1, 2] {
+        nodes.restart(node, |disk| touch(node, disk));
+    }
+    nodes
+}
+
+fn high_watermark(nodes: &mut Nodes, node: u32) -> Offset {
+    nodes.store(node).view(partition()).unwrap().high_watermark
+}
+
+#[test]
+fn an_outage_of_either_disk_hides_no_fork() {
+    for failing in [1, 2] {
+        let mut nodes = forked(&[1], BYTES + 1, |_, _| ());
+        nodes.disk(failing).add_fault(read_errors());
+        nodes.stalled = None;
+        nodes.wait(25);
+        nodes.disk(failing).clear_faults();
+        nodes.wait(2);
+        assert!(
+            nodes.log(1) == nodes.log(2),
+            "the disk of node {failing} hid the fork"
+        );
+        assert_eq!(saved(&mut nodes, 2), Vec::from_iter(2..END.0));
+    }
+}
+
+#[test]
+fn a_fork_that_begins_in_unreadable_batches_is_truncated_whole() {
+    for damage in [rot, spoil] {
+        let mut nodes = forked(&[1], BYTES + 1, |node, disk| {
+            if node == 2 {
+                damage(disk, 2);
+            }
+        });
+        nodes.stalled = None;
+        // The check, the save and a second check after the failed truncation each wait for an outage to end.
+        nodes.wait(100);
+        assert!(nodes.log(1) == nodes.log(2), "the logs differ");
+        assert_eq!(saved(&mut nodes, 2), Vec::from_iter(3..END.0));
+    }
+}
+
+#[test]
+fn damage_on_the_leader_delays_only_a_follower_that_may_lack_the_record() {
+    for (isr, waits) in [(&[1, 2][..], false), (&[1], true)] {
+        let mut nodes = forked(isr, BYTES, |node, disk| {
+            if node == 1 {
+                rot(disk, 3);
+            }
+        });
+        nodes.stalled = None;
+        nodes.wait(2);
+        assert_eq!(high_watermark(&mut nodes, 2) < END, waits, "{isr:?}");
+        // No other replica has the record, so this copy must be used in the end.
+        nodes.wait(100);
+        assert_eq!(high_watermark(&mut nodes, 2), END);
+        assert!(nodes.log(1).is_ok() && nodes.log(1) == nodes.log(2), "{isr:?}");
+    }
+}
