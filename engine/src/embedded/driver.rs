@@ -158,7 +158,10 @@ struct Driver {
 
 impl Driver {
     fn open(ring: &RingConfig, options: &Options) -> Result<Driver, EngineError> {
-        let mut reactor = Reactor::new(ring)?;
+        let mut reactor = match options.driver {
+            Some(driver) => Reactor::with_driver(ring, driver)?,
+            None => Reactor::new(ring)?,
+        };
         if let Some((seed, plan)) = &options.faults {
             reactor.inject(Injector::new(0, *seed));
             set_faults(&mut reactor, plan.clone())?;

@@ -47,6 +47,8 @@ pub enum EngineError {
     /// The operation may or may not have become durable.
     #[error("{0}; open the directory again to see what is durable")]
     Fenced(#[from] FenceReason),
+    #[error("log {0} was deleted; `Engine::log` creates an empty one")]
+    Deleted(u32),
     #[error("the engine is closed")]
     Closed,
 }

@@ -47,6 +47,10 @@ impl<T> Reply<T> {
         // The caller may have dropped its end.
         let _ = self.0.send(result);
     }
+
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.0.is_canceled()
+    }
 }
 
 /// The offsets and epoch of a log.
@@ -98,6 +102,11 @@ impl LogHandle {
         self.call(|reply| Operation::Query(Query::Read(offset, max_bytes, reply)))
     }
 
+    /// Resolves once the log is durable beyond `offset`, which may be at once. Drop the result to stop waiting.
+    pub fn wait_for(&self, offset: Offset) -> Pending<()> {
+        self.call(|reply| Operation::Query(Query::WaitFor(offset, reply)))
+    }
+
     /// The log's start, end and epoch.
     pub fn status(&self) -> Pending<LogStatus> {
         self.call(|reply| Operation::Query(Query::Status(reply)))
@@ -121,6 +130,12 @@ impl LogHandle {
     /// Removes the records below `offset`, durably.
     pub fn trim(&self, offset: Offset) -> Pending<()> {
         self.change(Change::Trim(offset))
+    }
+
+    /// Deletes the log, durably. Waits and later calls fail with [`EngineError::Deleted`], until
+    /// [`Engine::log`](super::Engine::log) creates an empty log with this number.
+    pub fn delete(&self) -> Pending<()> {
+        self.change(Change::Delete)
     }
 
     fn change(&self, change: Change) -> Pending<()> {

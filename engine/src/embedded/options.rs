@@ -3,6 +3,7 @@
 use super::EngineError;
 use crate::config::StoreConfig;
 use crate::io::fault::Fault;
+use crate::io::uring::Driver;
 use crate::limits::{MAX_BATCH_BYTES, MAX_SEGMENT_BYTES};
 use crate::partition::settings::LogSettings;
 use crate::types::ShardId;
@@ -16,6 +17,7 @@ pub struct Options {
     journal_bytes: u64,
     memory_bytes: u64,
     segment_bytes: u64,
+    pub(super) driver: Option<Driver>,
     pub(super) faults: Option<(u64, Vec<Fault>)>,
 }
 
@@ -25,6 +27,7 @@ impl Default for Options {
             journal_bytes: 128 * MIB,
             memory_bytes: 256 * MIB,
             segment_bytes: 256 * MIB,
+            driver: None,
             faults: None,
         }
     }
@@ -48,6 +51,14 @@ impl Options {
     pub fn segment_bytes(self, segment_bytes: u64) -> Options {
         Options {
             segment_bytes,
+            ..self
+        }
+    }
+
+    /// How system calls are made; io_uring by default. [`Driver::Portable`] works where that is forbidden, as in most containers.
+    pub fn driver(self, driver: Driver) -> Options {
+        Options {
+            driver: Some(driver),
             ..self
         }
     }

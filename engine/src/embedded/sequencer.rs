@@ -36,6 +36,7 @@ pub(super) enum Operation {
 pub(super) enum Query {
     Read(Offset, usize, Reply<Fetched>),
     Status(Reply<LogStatus>),
+    WaitFor(Offset, Reply<()>),
     EpochEnd(LeaderEpoch, Reply<Option<(LeaderEpoch, Offset)>>),
 }
 
@@ -44,6 +45,20 @@ pub(super) enum Change {
     StartEpoch(LeaderEpoch),
     Truncate(Offset),
     Trim(Offset),
+    Delete,
+}
+
+impl Operation {
+    fn fail(self, error: EngineError) {
+        match self {
+            Operation::Open(done) | Operation::Change(_, done) => done(Err(error)),
+            Operation::Append(_, reply) => reply.send(Err(error)),
+            Operation::Query(Query::Read(.., reply)) => reply.send(Err(error)),
+            Operation::Query(Query::Status(reply)) => reply.send(Err(error)),
+            Operation::Query(Query::WaitFor(_, reply)) => reply.send(Err(error)),
+            Operation::Query(Query::EpochEnd(_, reply)) => reply.send(Err(error)),
+        }
+    }
 }
 
 #[derive(Default)]
@@ -55,6 +70,8 @@ struct Queue {
     is_listed: bool,
     /// Accepted appends with their base and end.
     unsynced: VecDeque<(Offset, Offset, Reply<Offset>)>,
+    /// Each waits until the log is durable beyond its offset.
+    waiters: Vec<(Offset, Reply<()>)>,
 }
 
 impl Queue {
@@ -70,6 +87,13 @@ impl Queue {
         self.unsynced
             .drain(..)
             .for_each(|(.., reply)| reply.send(Err(reason.into())));
+        self.fail_waiters(|| reason.into());
+    }
+
+    fn fail_waiters(&mut self, error: impl Fn() -> EngineError) {
+        self.waiters
+            .drain(..)
+            .for_each(|(_, reply)| reply.send(Err(error())));
     }
 }
 
@@ -187,7 +211,7 @@ impl Sequencer {
     fn view(&self, id: PartitionId) -> PartitionView {
         self.store
             .view(id)
-            .expect("a log is opened first and never dropped")
+            .expect("operations on a deleted log fail before they start")
     }
 
     /// Keeps an operation until the event with the returned token.
@@ -215,6 +239,8 @@ impl Sequencer {
                 self.store.create(id, "log", self.settings.clone());
                 self.ensure_epoch(now, id, done);
             }
+            _ if self.store.view(id).is_none() => operation.fail(EngineError::Deleted(id.index)),
+            Operation::Query(Query::WaitFor(offset, reply)) => self.wait_for(id, offset, reply),
             Operation::Append(ref batch, _) => {
                 self.unaccepted_bytes += batch.size();
                 let request = AppendRequest {
@@ -257,6 +283,21 @@ impl Sequencer {
         }
     }
 
+    fn wait_for(&mut self, id: PartitionId, offset: Offset, reply: Reply<()>) {
+        let view = self.view(id);
+        if view.durable_end > offset {
+            return reply.send(Ok(()));
+        }
+        if let Some(reason) = view.fenced.or(self.store.fenced()) {
+            return reply.send(Err(reason.into()));
+        }
+        let waiters = &mut self.queue(id.index).waiters;
+        if waiters.len() == waiters.capacity() {
+            waiters.retain(|(_, reply)| !reply.is_abandoned());
+        }
+        waiters.push((offset, reply));
+    }
+
     fn read(&mut self, now: Now, id: PartitionId, offset: Offset, max_bytes: usize, operation: Operation) {
         let request = ReadRequest {
             token: self.park(id, operation),
@@ -273,6 +314,7 @@ impl Sequencer {
         match change {
             Change::StartEpoch(epoch) => self.store.begin_epoch(now, token, id, epoch, &mut self.out),
             Change::Truncate(offset) => self.store.truncate(now, token, id, offset, &mut self.out),
+            Change::Delete => self.store.drop_partition(now, token, id, &mut self.out),
             Change::Trim(offset) => {
                 self.store.set_high_watermark(id, offset);
                 self.store.set_log_start(now, token, id, offset, &mut self.out);
@@ -327,6 +369,10 @@ impl Sequencer {
                 unsynced
                     .drain(..count)
                     .for_each(|(base, _, reply)| reply.send(Ok(base)));
+                let waiters = &mut self.queue(partition.index).waiters;
+                waiters
+                    .extract_if(.., |(offset, _)| *offset < end)
+                    .for_each(|(_, reply)| reply.send(Ok(())));
                 self.wake(partition.index);
             }
             StoreEvent::Read {
@@ -383,6 +429,11 @@ impl Sequencer {
     fn was_changed(&mut self, now: Now, id: PartitionId, token: u64, result: Result<(), CommandError>) {
         match (self.unpark(id, token), result) {
             (Some(Operation::Change(Change::Truncate(_), done)), Ok(())) => self.ensure_epoch(now, id, done),
+            (Some(Operation::Change(Change::Delete, done)), Ok(())) => {
+                self.queue(id.index)
+                    .fail_waiters(|| EngineError::Deleted(id.index));
+                done(Ok(()));
+            }
             (Some(Operation::Change(_, done)), Err(CommandError::Fenced(reason))) => done(Err(reason.into())),
             (Some(Operation::Change(_, done)), result) => done(result.map_err(Into::into)),
             _ => {}

@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-use super::sequencer::{Query, Sequencer};
+use super::sequencer::{Change, Query, Sequencer};
 use super::*;
 use crate::canary::Mutant;
 use crate::io::sim::{Crash, SimConfig, SimDisk};
@@ -130,6 +130,41 @@ fn bad_calls_are_refused_and_change_nothing() {
     assert_eq!(values(&log), [b"a", b"b"]);
 }
 
+#[test]
+fn a_wait_ends_with_its_record_a_deletion_or_the_close() {
+    let dir = tempfile::tempdir().unwrap();
+    let (engine, log) = open(&dir);
+    let (first, mut second) = (log.wait_for(Offset(0)), log.wait_for(Offset(1)));
+    log.append("a").wait().unwrap();
+    first.wait().and(log.wait_for(Offset(0)).wait()).unwrap();
+    assert!(
+        Pin::new(&mut second)
+            .poll(&mut Context::from_waker(Waker::noop()))
+            .is_pending()
+    );
+    log.delete().wait().unwrap();
+    assert!(matches!(second.wait(), Err(EngineError::Deleted(7))));
+    let third = engine.log(7).wait().unwrap().wait_for(Offset(0));
+    engine.close().unwrap();
+    assert!(matches!(third.wait(), Err(EngineError::Closed)));
+}
+
+#[test]
+fn a_deleted_log_refuses_calls_and_its_number_starts_afresh() {
+    let dir = tempfile::tempdir().unwrap();
+    let (engine, log) = open(&dir);
+    let (before, deletion, after) = (log.append("old"), log.delete(), log.append("refused"));
+    before.wait().and(deletion.wait()).unwrap();
+    assert!(matches!(after.wait(), Err(EngineError::Deleted(7))));
+    assert!(engine.logs().wait().unwrap().is_empty());
+    assert_eq!(
+        engine.log(7).wait().unwrap().append("new").wait().unwrap(),
+        Offset(0)
+    );
+    drop(engine);
+    assert_eq!(values(&open(&dir).1), [b"new"]);
+}
+
 struct Simulated(SimDisk, Sequencer);
 
 impl Simulated {
@@ -198,4 +233,21 @@ fn concurrent_appends_share_a_sync() {
     let mut pending: Vec<_> = (0..1000).map(|_| node.append()).collect();
     node.wait(pending.pop().unwrap());
     assert!(node.0.boundaries() - before < 200);
+}
+
+#[test]
+fn an_acknowledged_deletion_survives_power_cuts() {
+    for seed in 0..20 {
+        let mut node = Simulated::open(SimDisk::new(seed, SimConfig::default()));
+        let append = node.append();
+        node.wait(append);
+        let (reply, deletion) = Pending::new();
+        node.1.submit(
+            0,
+            Operation::Change(Change::Delete, Box::new(|result| reply.send(result))),
+        );
+        node.wait(deletion);
+        let node = Simulated::open(node.0.crash(Crash::Power, seed));
+        assert!(node.1.logs().is_empty(), "seed {seed}");
+    }
 }
