@@ -1,6 +1,7 @@
 //! Runs a command that may not set up a ring, as below the default seccomp profile of container runtimes.
 //!
-//! `without-io-uring PROGRAM ARGUMENTS...`: `io_uring_setup` fails with EPERM, everything else works.
+//! `without-io-uring [--no-pwritev2 | --no-fallocate] PROGRAM ARGUMENTS...`: `io_uring_setup` fails with EPERM, and the
+//! named call with EOPNOTSUPP. Everything else works.
 
 #![forbid(unsafe_code)]
 
@@ -10,20 +11,28 @@ use std::process::{Command, ExitCode};
 
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter, TargetArch};
 
-fn filter() -> Result<BpfProgram, Box<dyn std::error::Error>> {
+fn deny(call: i64, errno: i32) -> Result<(), Box<dyn std::error::Error>> {
     let arch = TargetArch::try_from(std::env::consts::ARCH)?;
-    let denied = BTreeMap::from([(libc::SYS_io_uring_setup, Vec::new())]);
-    let eperm = SeccompAction::Errno(libc::EPERM.unsigned_abs());
-    let filter = SeccompFilter::new(denied, SeccompAction::Allow, eperm, arch)?;
-    Ok(BpfProgram::try_from(filter)?)
+    let denied = BTreeMap::from([(call, Vec::new())]);
+    let failure = SeccompAction::Errno(errno.unsigned_abs());
+    let filter = SeccompFilter::new(denied, SeccompAction::Allow, failure, arch)?;
+    Ok(seccompiler::apply_filter(&BpfProgram::try_from(filter)?)?)
 }
 
 fn run() -> Result<(), Box<dyn std::error::Error>> {
-    let mut args = std::env::args_os().skip(1);
+    let mut args = std::env::args_os().skip(1).peekable();
+    for (flag, call) in [
+        ("--no-pwritev2", libc::SYS_pwritev2),
+        ("--no-fallocate", libc::SYS_fallocate),
+    ] {
+        if args.next_if(|arg| arg == flag).is_some() {
+            deny(call, libc::EOPNOTSUPP)?;
+        }
+    }
     let program = args
         .next()
         .ok_or("usage: without-io-uring PROGRAM ARGUMENTS...")?;
-    seccompiler::apply_filter(&filter()?)?;
+    deny(libc::SYS_io_uring_setup, libc::EPERM)?;
     Err(Command::new(program).args(args).exec().into())
 }
 

@@ -323,6 +323,16 @@ fn io_uring_disabled() {
     );
 }
 
+#[test]
+fn a_file_system_without_fallocate() {
+    let dir = scratch();
+    let wrapper = [env!("CARGO_BIN_EXE_without-io-uring"), "--no-fallocate"];
+    assert_refused(
+        &setup(&dir).wrapper(&wrapper).args(&["--io-driver", "portable"]),
+        &["fallocate", "XFS"],
+    );
+}
+
 /// Without direct I/O the broker works, and says what that costs.
 #[test]
 fn tmpfs_works_with_a_warning() {

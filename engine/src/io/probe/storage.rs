@@ -181,8 +181,29 @@ pub(super) fn findings(dir: &Path) -> Vec<Finding> {
     if let Ok(stat) = statx(&file) {
         findings.extend(write_cache(stat.stx_dev_major, stat.stx_dev_minor));
     }
+    findings.extend(preallocation(&file));
     findings.push(sharing(dir));
     findings
+}
+
+/// The journal and the segments need their space before a write is accepted. Other errors, such as a full disk, are
+/// handled at run time.
+fn preallocation(file: &File) -> Option<Finding> {
+    // SAFETY: the descriptor is open.
+    let error = (unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, BLOCK as i64) } < 0)
+        .then(io::Error::last_os_error)?;
+    matches!(
+        error.raw_os_error(),
+        Some(libc::EOPNOTSUPP | libc::ENOSYS | libc::EPERM)
+    )
+    .then(|| {
+        Finding::fail(
+            "preallocation",
+            format!("fallocate fails: {error}"),
+            "put the directory on XFS, or on ext4 with extents; ext2, ext3 and some sandboxes lack this call"
+                .to_owned(),
+        )
+    })
 }
 
 /// Where other programs usually write.

@@ -124,9 +124,7 @@ unsafe fn execute(fd: RawFd, call: FileCall) -> isize {
             FileCall::Read { into, len, pos } => {
                 return libc::pread(fd, into.cast(), len as usize, pos.cast_signed());
             }
-            FileCall::Write { iovecs, pos, flags } => {
-                return libc::pwritev2(fd, iovecs.cast(), iovecs.len() as i32, pos.cast_signed(), flags);
-            }
+            FileCall::Write { iovecs, pos, flags } => return write(fd, iovecs, pos.cast_signed(), flags),
             FileCall::Open { path, flags, mode } => libc::openat(fd, path, flags, mode),
             FileCall::Close => libc::close(fd),
             FileCall::Sync => libc::fsync(fd),
@@ -139,4 +137,24 @@ unsafe fn execute(fd: RawFd, call: FileCall) -> isize {
         }
     };
     status as isize
+}
+
+/// Some sandboxes refuse `pwritev2` or its flags before they write anything. A separate sync is as durable.
+unsafe fn write(fd: RawFd, iovecs: *const [libc::iovec], pos: i64, flags: i32) -> isize {
+    debug_assert!(matches!(flags, 0 | libc::RWF_DSYNC));
+    let (first, count) = (iovecs.cast(), iovecs.len() as i32);
+    // SAFETY: the caller's.
+    unsafe {
+        if flags != 0 {
+            let written = libc::pwritev2(fd, first, count, pos, flags);
+            if !matches!(-outcome(written), libc::ENOSYS | libc::EOPNOTSUPP) {
+                return written;
+            }
+        }
+        let written = libc::pwritev(fd, first, count, pos);
+        match written > 0 && flags != 0 && libc::fdatasync(fd) < 0 {
+            true => -1,
+            false => written,
+        }
+    }
 }
