@@ -12,7 +12,7 @@ use crate::protocol::kafka::security::{
     AlterQuotasRequest, AlterQuotasResponse, DescribeQuotasRequest, DescribeQuotasResponse, EntityPart,
     QuotaChange, QuotaEntry, QuotaOperation,
 };
-use crate::settings::units::size;
+use crate::settings::units::{percent, rate};
 
 const ENTITY_TYPES: [&str; 2] = ["user", "client-id"];
 
@@ -41,13 +41,13 @@ enum Action {
     )]
     Set {
         /// Bytes per second of produce requests
-        #[arg(long, group = "limits", value_name = "BYTES", value_parser = size::<u64, 1>)]
+        #[arg(long, group = "limits", value_name = "BYTES", value_parser = rate)]
         produce: Option<u64>,
         /// Bytes per second of fetch responses
-        #[arg(long, group = "limits", value_name = "BYTES", value_parser = size::<u64, 1>)]
+        #[arg(long, group = "limits", value_name = "BYTES", value_parser = rate)]
         fetch: Option<u64>,
         /// Share of one core's time
-        #[arg(long, group = "limits", value_name = "PERCENT")]
+        #[arg(long, group = "limits", value_name = "PERCENT", value_parser = percent)]
         request_percent: Option<f64>,
         #[command(flatten)]
         whom: Whom,
@@ -106,29 +106,71 @@ impl Quotas {
                     .into_iter()
                     .zip(values)
                     .filter_map(|(it, value)| Some(operation(it, value?, false)));
-                whom.alter(given.collect(), "set").await
+                whom.alter(whom.entity(), given.collect(), "set").await
             }
-            Action::Delete(whom) => {
-                whom.alter(Resource::ALL.map(|it| operation(it, 0.0, true)).into(), "deleted")
+            Action::Delete(whom) => match whom.stored_entity().await? {
+                Some(entity) => {
+                    whom.alter(
+                        entity,
+                        Resource::ALL.map(|it| operation(it, 0.0, true)).into(),
+                        "deleted",
+                    )
                     .await
-            }
+                }
+                None if whom.remote.json => output::json(&json!({"deleted": false})),
+                None => line("there is no such quota, so nothing was deleted; see `ringfence quotas list`"),
+            },
         }
     }
 }
 
 impl Whom {
-    async fn alter(self, operations: Vec<QuotaOperation>, done: &str) -> Result<(), CliError> {
-        let parts = ENTITY_TYPES.into_iter().zip([
-            (self.user, self.default_user),
-            (self.client_id, self.default_client_id),
-        ]);
-        let entity = parts.filter(|(_, (name, is_default))| name.is_some() || *is_default);
-        let entity = entity
+    fn entity_of(&self, user: Option<&str>) -> Vec<EntityPart> {
+        let names = [
+            (user, self.default_user),
+            (self.client_id.as_deref(), self.default_client_id),
+        ];
+        let parts = ENTITY_TYPES.into_iter().zip(names);
+        let given = parts.filter(|(_, (name, is_default))| name.is_some() || *is_default);
+        given
             .map(|(kind, (name, _))| EntityPart {
                 entity_type: kind.to_owned(),
-                name,
+                name: name.map(str::to_owned),
             })
-            .collect();
+            .collect()
+    }
+
+    /// ACLs name a user as `User:NAME`, which would match nobody here.
+    fn entity(&self) -> Vec<EntityPart> {
+        self.entity_of(
+            self.user
+                .as_deref()
+                .map(|name| name.strip_prefix("User:").unwrap_or(name)),
+        )
+    }
+
+    /// The entity with quotas, if there is one. Other tools may have stored the prefix.
+    async fn stored_entity(&self) -> Result<Option<Vec<EntityPart>>, CliError> {
+        let entries = describe(&self.remote).await?;
+        let is_same = |a: &EntityPart, b: &EntityPart| (&a.entity_type, &a.name) == (&b.entity_type, &b.name);
+        let is_stored = |parts: &Vec<EntityPart>| {
+            let mut stored = entries
+                .iter()
+                .map(|it| &it.entity)
+                .filter(|it| it.len() == parts.len());
+            stored.any(|stored| parts.iter().all(|part| stored.iter().any(|it| is_same(it, part))))
+        };
+        Ok([self.entity_of(self.user.as_deref()), self.entity()]
+            .into_iter()
+            .find(is_stored))
+    }
+
+    async fn alter(
+        &self,
+        entity: Vec<EntityPart>,
+        operations: Vec<QuotaOperation>,
+        done: &str,
+    ) -> Result<(), CliError> {
         let request = AlterQuotasRequest {
             entries: vec![QuotaChange { entity, operations }],
             validate_only: false,
@@ -149,7 +191,7 @@ impl Whom {
     }
 }
 
-async fn list(remote: &Remote) -> Result<(), CliError> {
+async fn describe(remote: &Remote) -> Result<Vec<QuotaEntry>, CliError> {
     let response: DescribeQuotasResponse = remote
         .call(
             Api::DescribeClientQuotas.header(1),
@@ -157,7 +199,11 @@ async fn list(remote: &Remote) -> Result<(), CliError> {
         )
         .await?;
     CliError::check(response.error, response.message.as_ref())?;
-    let entries = response.entries.unwrap_or_default();
+    Ok(response.entries.unwrap_or_default())
+}
+
+async fn list(remote: &Remote) -> Result<(), CliError> {
+    let entries = describe(remote).await?;
     if remote.json {
         let object = |entry: &QuotaEntry| {
             let names = entry

@@ -30,6 +30,18 @@ pub fn size<T: TryFrom<u128>, const UNIT: u128>(text: &str) -> Result<T, String>
     )
 }
 
+/// Bytes per second, with or without `/s`.
+pub(crate) fn rate(text: &str) -> Result<u64, String> {
+    size::<u64, 1>(text.strip_suffix("/s").unwrap_or(text).trim_end())
+        .map_err(|_| "expected a whole number of bytes per second, or a rate such as 50MB/s".to_owned())
+}
+
+/// A percentage, with or without `%`.
+pub(crate) fn percent(text: &str) -> Result<f64, String> {
+    let number = text.strip_suffix('%').unwrap_or(text).trim_end().parse();
+    number.map_err(|_| "expected a percentage such as 20 or 20%".to_owned())
+}
+
 /// A duration, counted in `MICROS` microseconds.
 ///
 /// # Errors
@@ -71,9 +83,8 @@ pub fn normalize(key: &str, value: &str) -> Result<String, String> {
         Some("seconds") => duration::<u64, 1_000_000>,
         Some("minutes") => duration::<u64, 60_000_000>,
         Some("hours") => duration::<u64, 3_600_000_000>,
-        _ if key.contains(".bytes") || key.ends_with(".throttled.rate") || key.ends_with(".buffer.size") => {
-            size::<u64, 1>
-        }
+        _ if key.ends_with(".throttled.rate") || key.ends_with(".bytes.per.second") => rate,
+        _ if key.contains(".bytes") || key.ends_with(".buffer.size") => size::<u64, 1>,
         _ => return Ok(value.to_owned()),
     };
     Ok(convert(value.trim())?.to_string())
@@ -124,6 +135,8 @@ mod tests {
             ("log.linger.us", "1ms", "1000"),
             ("segment.bytes", "1.5 GiB", "1610612736"),
             ("log.scrub.bytes.per.second", "2mb", "2000000"),
+            ("balance.throttled.rate", "50MB/s", "50000000"),
+            ("log.scrub.bytes.per.second", "100/s", "100"),
             ("broker.rack", "1d", "1d"),
         ] {
             assert_eq!(normalize(key, typed).as_deref(), Ok(stored));
@@ -131,6 +144,7 @@ mod tests {
         for (key, typed) in [
             ("retention.ms", "7GiB"),
             ("segment.bytes", "7d"),
+            ("segment.bytes", "7MB/s"),
             ("log.retention.hours", "30m"),
             ("segment.bytes", "99999EiB"),
         ] {

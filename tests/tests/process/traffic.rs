@@ -1,5 +1,7 @@
 //! Who causes the load, and quotas on it.
 
+use std::time::{Duration, Instant};
+
 use kafka_protocol::messages::MetadataRequest;
 use ringfence_harness::kafka::{
     self, Client, FETCH_VERSION, PRODUCE_VERSION, fetch_request, produce_request,
@@ -69,20 +71,42 @@ fn top_names_the_noisy_client_and_its_topic() {
     });
 }
 
-/// Each request takes 500 s of the quota, so the host's speed does not matter.
+/// Each request takes half a second of the quota. The first is saved up, and the last is paid for afterwards.
 #[test]
-fn all_shards_share_a_quota_which_survives_a_restart() {
+fn new_connections_on_all_shards_share_a_quota_which_survives_a_restart() {
     let mut f = broker_with_topic();
     assert_refused(&f.broker, "quotas set --user u --produce 0", "above 0");
     f.broker
-        .run("quotas set --client-id ringfence-tests --produce 100", "");
+        .run("quotas set --client-id ringfence-tests --produce 100KB/s", "");
     f.broker.kill_and_restart();
-    assert_eq!(json(&f.broker, "quotas list")[0]["producer_byte_rate"], 100.0);
-    for round in 1..=8 {
-        assert_eq!((produce(&f, 50_000) + 250_000) / 500_000, round);
+    assert_eq!(json(&f.broker, "quotas list")[0]["producer_byte_rate"], 100_000.0);
+    let begun = Instant::now();
+    for _ in 0..8 {
+        produce(&f, 50_000);
     }
+    assert!(begun.elapsed() >= Duration::from_millis(2_900));
+
+    f.broker
+        .run("quotas set --client-id ringfence-tests --produce 100", "");
+    assert!(produce(&f, 50_000) > 490_000);
     f.broker.run("produce t", "another client is not throttled\n");
     f.broker.run("quotas delete --client-id ringfence-tests", "");
+    assert_eq!(produce(&f, 50_000), 0);
+}
+
+#[test]
+fn a_quota_takes_a_principal_and_deleting_none_says_so() {
+    let f = broker_with_topic();
+    f.broker.run(
+        "quotas set --user User:ANONYMOUS --produce 100 --request-percent 900%",
+        "",
+    );
+    assert!(produce(&f, 50_000) > 490_000);
+    assert_eq!(json(&f.broker, "quotas delete --user other")["deleted"], false);
+    assert_eq!(
+        json(&f.broker, "quotas delete --user User:ANONYMOUS")["deleted"],
+        true
+    );
     assert_eq!(produce(&f, 50_000), 0);
 }
 
@@ -99,7 +123,7 @@ fn a_client_that_ignores_its_throttle_time_waits_until_the_quota_is_lifted() {
     client.send(12, &MetadataRequest::default()).expect("a request");
     let set_timeout =
         |client: &Client, timeout| client.stream().set_read_timeout(Some(timeout)).expect("a socket");
-    set_timeout(&client, std::time::Duration::from_millis(300));
+    set_timeout(&client, Duration::from_millis(300));
     client.receive_frame().expect_err("the connection is muted");
     set_timeout(&client, ringfence_harness::process::PATIENCE);
     f.broker.run("quotas delete --default-user", "");

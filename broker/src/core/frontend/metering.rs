@@ -10,12 +10,14 @@ use super::Context;
 use super::connections::{ConnectionState, Listener};
 use super::fetch_plan::length;
 use super::operation::{NativeCall, Operation, OperationResult};
+use crate::core::listener::Incoming;
 use crate::core::quota::Resource;
 use crate::core::security::{Access, Caller};
 use crate::core::stats::ShardStats;
+use crate::core::stats::latency::{self, ApiIndex, Timer};
 use crate::core::stats::meter::Count;
 use crate::core::traffic::{Account, Accounting, Stopwatch};
-use crate::protocol::kafka::RequestHeader;
+use crate::protocol::kafka::{self, RequestHeader};
 use crate::protocol::native::Api;
 use crate::protocol::native::traffic::{Traffic, TrafficRequest};
 
@@ -30,6 +32,24 @@ pub(crate) struct Metering {
 
 fn account(listener: &Listener, conn: ConnId) -> Option<&Arc<Account>> {
     listener.state(conn)?.account.as_ref()
+}
+
+/// The quota of a produce or a fetch, and its Kafka frame if it has one.
+fn metered_request(incoming: &Incoming) -> Option<(Resource, Option<&[u8]>)> {
+    let (api, frame) = (
+        Timer::start(0, incoming.protocol, &incoming.frame)?.api(),
+        &incoming.frame[..],
+    );
+    let apis = [
+        (Resource::ProducedBytes, Api::Produce, kafka::Api::Produce),
+        (Resource::FetchedBytes, Api::Fetch, kafka::Api::Fetch),
+    ];
+    apis.into_iter()
+        .find_map(|(resource, native, kafka)| match ApiIndex::of_kafka(kafka) {
+            [plain, _] if api == plain => Some((resource, Some(frame))),
+            [_, enveloped] if api == enveloped => Some((resource, latency::tail(frame))),
+            _ => (api == ApiIndex::of_native(native)).then_some((resource, None)),
+        })
 }
 
 impl Metering {
@@ -113,6 +133,36 @@ impl Metering {
             }
             self.enforce(cx, listener, call.conn);
         }
+    }
+
+    /// The time until which a connection's first produce or fetch must wait, if its quota is in debt.
+    #[inline]
+    pub(super) fn entry_wait(
+        &mut self,
+        cx: &Context<'_>,
+        listener: &mut Listener,
+        incoming: &Incoming,
+    ) -> Option<u64> {
+        match self.has_quotas && incoming.greeted {
+            true => self.enter(cx, listener, incoming),
+            false => None,
+        }
+    }
+
+    #[cold]
+    fn enter(&mut self, cx: &Context<'_>, listener: &mut Listener, incoming: &Incoming) -> Option<u64> {
+        let state = listener
+            .state_mut(incoming.conn)
+            .filter(|it| it.replica.is_none())?;
+        let caller = state.session.caller()?;
+        let (resource, kafka) = metered_request(incoming)?;
+        let client = kafka.map_or(state.software.as_bytes(), RequestHeader::peek_client);
+        let account = self
+            .accounting
+            .account(cx.now.mono, cx.metadata, &mut state.account, (caller, client));
+        let until = account.enter(cx.now.mono, resource)?;
+        self.stats.quota_throttles.add(1);
+        Some(until)
     }
 
     /// Counts the failure of a request without a response.

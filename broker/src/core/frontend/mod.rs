@@ -501,7 +501,10 @@ impl Frontend {
             } else if self.listener.may_have_frames()
                 && let Some(incoming) = self.listener.next_frame()
             {
-                self.on_frame(cx, incoming);
+                match self.metering.entry_wait(cx, &mut self.listener, &incoming) {
+                    Some(until) => self.listener.postpone(incoming, until),
+                    None => self.on_frame(cx, incoming),
+                }
             } else {
                 return None;
             }

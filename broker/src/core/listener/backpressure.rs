@@ -52,8 +52,8 @@ impl<S> Listener<S> {
         if !conn.paused {
             conn.paused = true;
             self.stats.paused_connections.add(1);
-            net.push(NetOp::Pause { conn: id });
         }
+        conn.stop_reading(id, net);
         let is_crowded_out = is_starved && conn.held.total() < self.limits.max_shard_bytes / 4;
         self.backlog_bytes += data.len();
         self.hold(data.len());
@@ -138,7 +138,9 @@ impl<S> Listener<S> {
         if conn.paused && !conn.assembler.has_backlog() && conn.stage == Stage::Open {
             conn.paused = false;
             self.stats.paused_connections.sub(1);
-            net.push(NetOp::Resume { conn: id });
+            if std::mem::take(&mut conn.reads_stopped) {
+                net.push(NetOp::Resume { conn: id });
+            }
         }
     }
 

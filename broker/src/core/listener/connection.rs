@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 
 use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::io::{ConnId, NetOp};
 use ringfence_engine::types::Now;
 
 use super::address::{self, Share};
@@ -17,6 +18,8 @@ use crate::settings::Limits;
 
 /// The largest request before authentication.
 const LOGIN_MAX_FRAME: usize = 16 << 10;
+
+const MUTED_BACKLOG_BYTES: usize = 64 << 10;
 
 /// A peer that reads none of its responses for this long is disconnected.
 const UNREAD_NS: u64 = 60_000_000_000;
@@ -74,13 +77,17 @@ pub(super) struct Connection<S> {
     pub(super) held: Share,
     /// Set until TLS and SASL are complete.
     pub(super) login_deadline: Option<u64>,
+    /// A renewal of the login waits behind earlier requests, so its deadline has not begun.
+    pub(super) is_login_queued: bool,
     /// Bytes passed to the network but not yet sent, and the time of the last progress.
     pub(super) unsent: (usize, u64),
     /// All bytes sent so far.
     pub(super) sent: u64,
     /// For each produce among the unsent responses: `sent` at its end, and when its response stage began.
     pub(super) unsent_produces: VecDeque<(u64, u64)>,
+    /// Input goes to the backlog.
     pub(super) paused: bool,
+    pub(super) reads_stopped: bool,
     pub(super) starved: bool,
     /// The peer is a broker, so client requests may depend on its requests.
     pub(super) is_broker: bool,
@@ -91,6 +98,8 @@ pub(super) struct Connection<S> {
     /// Dispatch is suspended because `busy` exceeds the connection's budget, or because it is muted.
     pub(super) dispatch_paused: bool,
     pub(super) muted_until: Option<u64>,
+    /// It is muted before its request, for the debt of other connections.
+    pub(super) is_postponed: bool,
     /// No more bytes will be read.
     pub(super) eof: bool,
     /// Counts towards `max.connections`; `None` if the connection was refused.
@@ -122,16 +131,19 @@ impl<S> Connection<S> {
             in_flight: 0,
             held,
             login_deadline: None,
+            is_login_queued: false,
             unsent: (0, 0),
             sent: 0,
             unsent_produces: VecDeque::new(),
             paused: false,
+            reads_stopped: false,
             starved: false,
             is_broker: false,
             busy: 0,
             response_bytes: 0,
             dispatch_paused: false,
             muted_until: None,
+            is_postponed: false,
             eof: false,
             permit: None,
             last_activity: now.mono,
@@ -173,8 +185,23 @@ impl<S> Connection<S> {
     pub(super) fn hard_deadline(&self) -> u64 {
         let unread = (self.unsent.0 > 0).then(|| self.unsent.1 + UNREAD_NS);
         self.login_deadline
+            .filter(|_| !self.is_login_queued)
             .unwrap_or(u64::MAX)
             .min(unread.unwrap_or(u64::MAX))
+    }
+
+    /// Gives a login that could not proceed before this monotonic time its full timeout from then on.
+    pub(super) fn delay_login(&mut self, until: u64, limits: &Limits) {
+        let deadline = until.saturating_add(limits.handshake_ms.saturating_mul(1_000_000));
+        self.login_deadline = self.login_deadline.map(|earlier| earlier.max(deadline));
+    }
+
+    /// Stops the driver's reads of a paused connection. A muted one is read a little further, to notice its peer's close.
+    pub(super) fn stop_reading(&mut self, id: ConnId, net: &mut Vec<NetOp>) {
+        let awaits_close = self.waits_for_quota() && self.assembler.backlog_len() <= MUTED_BACKLOG_BYTES;
+        if self.paused && !awaits_close && !std::mem::replace(&mut self.reads_stopped, true) {
+            net.push(NetOp::Pause { conn: id });
+        }
     }
 
     /// The bytes of the shard's budget that the peer's address may still use.

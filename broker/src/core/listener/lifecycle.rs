@@ -102,6 +102,7 @@ impl<S> Listener<S> {
     /// Until its peer is authenticated, a connection has a deadline and one small request at a time.
     pub(crate) fn set_authenticated(&mut self, now: Now, id: ConnId, is_authenticated: bool) {
         if let Some(conn) = self.conns.get_mut(&id) {
+            conn.is_login_queued = !is_authenticated && conn.slots.len() > 1;
             conn.login_deadline = (!is_authenticated).then(|| {
                 conn.login_deadline
                     .unwrap_or(now.after_ms(self.limits.handshake_ms))
@@ -133,6 +134,7 @@ impl<S> Listener<S> {
         if conn.in_flight > 0 || conn.assembler.has_backlog() {
             self.stats.connections_drained.add(1);
         }
+        self.shorten_mute(id);
         self.close_if_drained(id, net);
     }
 

@@ -35,6 +35,7 @@ impl<S> Listener<S> {
         if conn.paused || conn.stage == Stage::Leaving || conn.assembler.has_backlog() {
             conn.assembler.keep(data);
             conn.held += data.len();
+            conn.stop_reading(id, net);
             self.backlog_bytes += data.len();
             self.hold(data.len());
             return;

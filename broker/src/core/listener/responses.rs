@@ -63,6 +63,10 @@ impl<S> Listener<S> {
         self.response_bytes += bytes;
         conn.last_activity = now.mono;
         let ready = conn.take_ready(now);
+        if conn.is_login_queued && conn.slots.is_empty() {
+            conn.is_login_queued = false;
+            conn.delay_login(now.mono, &self.limits);
+        }
         if !ready.is_empty() {
             if conn.armed > conn.hard_deadline() {
                 self.arm(id);

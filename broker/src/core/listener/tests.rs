@@ -759,3 +759,74 @@ fn only_two_shards_hold_a_listing_that_exceeds_their_budget() {
     assert_eq!(shards[0].listener.next_deadline(), Some(at(30).mono));
     assert_eq!(served(&mut shards, 30), [0, 0, 1]);
 }
+
+const SECOND: u64 = 1_000_000_000;
+
+fn closes(op: &NetOp) -> bool {
+    matches!(op, NetOp::Close { .. })
+}
+
+#[test]
+fn the_deadline_of_a_renewal_begins_after_the_requests_before_it() {
+    let mut bench = bench(limits());
+    bench.open(CONN);
+    bench.receive(CONN, &[request(1), request(2)].concat());
+    let frames = bench.frames();
+    bench.listener.set_authenticated(at(1), CONN, false);
+    bench.answer(frames[1].seq, 2);
+    bench.listener.tick(at(5_000), &mut bench.net);
+    let response = vec![BufSlice::copy_of(b"late")];
+    bench
+        .listener
+        .answer(at(5_000), CONN, frames[0].seq, response, &mut bench.net);
+    for (ms, count) in [(5_999, 0), (6_001, 1)] {
+        bench.listener.tick(at(ms), &mut bench.net);
+        assert_eq!(bench.count(closes), count, "at {ms} ms");
+    }
+}
+
+#[test]
+fn a_muted_connection_ends_with_its_peer_and_loses_no_request() {
+    let mut bench = bench(limits());
+    bench.open(CONN);
+    bench.listener.mute(CONN, 1_000 * SECOND);
+    bench.receive(CONN, &request(1));
+    assert!(
+        bench.frames().is_empty() && bench.net.is_empty(),
+        "it is still read"
+    );
+    bench.listener.end_of_input(CONN, &mut bench.net);
+    bench.listener.tick(at(2), &mut bench.net);
+    let frames = bench.frames();
+    bench.answer(frames[0].seq, 1);
+    assert_eq!(bench.count(closes), 1);
+}
+
+#[test]
+fn a_muted_connection_buffers_little() {
+    let mut bench = bench(limits());
+    bench.open(CONN);
+    bench.listener.mute(CONN, SECOND);
+    for pauses in [0, 1, 1] {
+        bench.receive(CONN, &frame_of(40_000));
+        assert_eq!(bench.count(|op| matches!(op, NetOp::Pause { .. })), pauses);
+    }
+    bench.listener.tick(at(1_000), &mut bench.net);
+    assert_eq!(bench.frames().len(), 3);
+    assert_eq!(bench.count(|op| matches!(op, NetOp::Resume { .. })), 1);
+}
+
+#[test]
+fn a_postponed_request_waits_even_if_its_peer_closes() {
+    let mut bench = bench(limits());
+    bench.open(CONN);
+    bench.receive(CONN, &request(1));
+    let first = bench.frames().remove(0);
+    let seq = first.seq;
+    bench.listener.postpone(first, SECOND);
+    bench.listener.end_of_input(CONN, &mut bench.net);
+    for (ms, expected) in [(999, None), (1_000, Some(seq))] {
+        bench.listener.tick(at(ms), &mut bench.net);
+        assert_eq!(bench.frames().first().map(|it| it.seq), expected);
+    }
+}

@@ -4,6 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// How much unused quota a client saves up.
 const BURST_NS: u64 = 500_000_000;
+/// The most that a connection waits for what others have used. Kafka forgets usage after as long.
+const MAX_DEBT_NS: u64 = 11_000_000_000;
 
 #[derive(Debug)]
 pub(crate) struct Bucket {
@@ -20,13 +22,13 @@ impl Bucket {
         }
     }
 
-    /// Returns the time until which the client has to wait; it may be past.
+    /// Returns the time until which the client has to wait; it may be past. Its own `amount` counts in full.
     pub(crate) fn charge(&self, now: u64, amount: u64) -> u64 {
         let cost = (amount as f64 * 1e9 / self.per_second) as u64;
         let after = |paid_at: u64| paid_at.max(now.saturating_sub(BURST_NS)).saturating_add(cost);
-        let (Ok(before) | Err(before)) = self
-            .paid_at
-            .fetch_update(Relaxed, Relaxed, |paid_at| Some(after(paid_at)));
+        let (Ok(before) | Err(before)) = self.paid_at.fetch_update(Relaxed, Relaxed, |paid_at| {
+            Some(after(paid_at).min(now + MAX_DEBT_NS))
+        });
         after(before)
     }
 
@@ -44,6 +46,17 @@ impl Bucket {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_debt_ends_with_the_window_but_its_cause_waits_in_full() {
+        const SECOND: u64 = 1_000_000_000;
+        let (bucket, now) = (Bucket::new(100.0), 100 * SECOND);
+        assert!(bucket.charge(now, 50_000) > now + 499 * SECOND);
+        assert_eq!(
+            [now, now + MAX_DEBT_NS].map(|at| bucket.debt(at)),
+            [MAX_DEBT_NS, 0]
+        );
+    }
 
     #[test]
     fn any_number_of_connections_share_the_rate_evenly() {

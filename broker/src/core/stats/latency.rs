@@ -78,7 +78,8 @@ fn kafka_key(frame: &[u8]) -> Option<usize> {
     Some(usize::from(u16::from_be_bytes(*key)))
 }
 
-fn tail(frame: &[u8]) -> Option<&[u8]> {
+/// What follows the head of a native frame.
+pub(crate) fn tail(frame: &[u8]) -> Option<&[u8]> {
     let (head_len, rest) = frame.get(native::HEADER..)?.split_first_chunk()?;
     rest.get(usize::try_from(u32::from_le_bytes(*head_len)).ok()?..)
 }

@@ -23,6 +23,8 @@ pub(crate) struct Account {
     pub(super) buckets: Option<Buckets>,
     /// The end of a wait that the connection has not begun yet; otherwise 0.
     pub(super) wait_until: MetricCell,
+    /// By [`Resource`]: the end of the wait for its latest charge, or 0 before it has entered.
+    pub(super) paid_at: [MetricCell; 3],
 }
 
 impl Account {
@@ -56,9 +58,34 @@ impl Account {
             return;
         };
         let wait = capped(resource, bucket.charge(now, amount).saturating_sub(now));
+        let until = now.saturating_add(wait);
+        self.paid_at[resource as usize].set(until.max(1));
         if wait >= MIN_WAIT_NS {
-            self.wait_until.set(self.wait_until.get().max(now + wait));
+            self.wait_until.set(self.wait_until.get().max(until));
         }
+    }
+
+    /// Before the connection's first use of `resource`: the time at which earlier connections will have paid for theirs.
+    /// Otherwise each new connection would get one request for free.
+    pub(crate) fn enter(&self, now: u64, resource: Resource) -> Option<u64> {
+        let paid_at = &self.paid_at[resource as usize];
+        if paid_at.get() > 0 {
+            return None;
+        }
+        paid_at.set(1);
+        let wait = self.debt(now, resource)?;
+        self.count(now, [(Count::Throttled, 1)]);
+        Some(now + wait)
+    }
+
+    fn debt(&self, now: u64, resource: Resource) -> Option<u64> {
+        let of = |it: Resource| {
+            let own = self.paid_at[it as usize].get().saturating_sub(now);
+            Some(capped(it, self.bucket(it)?.debt(now).max(own)))
+        };
+        of(resource)
+            .max(of(Resource::RequestTime))
+            .filter(|debt| *debt >= MIN_WAIT_NS)
     }
 
     /// The time until which the connection has to be muted for its latest charges.
@@ -71,8 +98,7 @@ impl Account {
 
     /// The throttle time for the response to a request that used `resource`.
     pub(crate) fn throttle_ms(&self, now: u64, resource: Resource) -> Option<i32> {
-        let debts = [resource, Resource::RequestTime].map(|it| Some(capped(it, self.bucket(it)?.debt(now))));
-        let debt = debts[0].max(debts[1]).filter(|debt| *debt >= MIN_WAIT_NS)?;
+        let debt = self.debt(now, resource)?;
         Some(i32::try_from(debt / 1_000_000).unwrap_or(i32::MAX))
     }
 }

@@ -102,6 +102,7 @@ impl Accounting {
             security_version: metadata.security_version(),
             buckets: security.and_then(|it| it.quotas().buckets(now, user, &String::from_utf8_lossy(id))),
             wait_until: Default::default(),
+            paid_at: Default::default(),
         })
     }
 
