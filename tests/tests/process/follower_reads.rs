@@ -1,5 +1,8 @@
 //! Consumers that read from a follower in their rack (KIP-392).
 
+use std::time::{Duration, Instant};
+
+use kafka_protocol::ResponseError::OffsetOutOfRange;
 use kafka_protocol::messages::FetchRequest;
 use kafka_protocol::messages::fetch_response::PartitionData;
 use ringfence_harness::kafka::{
@@ -83,4 +86,38 @@ fn a_follower_serves_a_record_once_it_is_committed_and_not_before() {
         send(&mut to_leader, near, 0, 0);
         bytes(&receive(&mut to_leader)) > 0
     });
+}
+
+#[test]
+fn a_follower_reports_deleted_offsets_and_serves_without_etcd() {
+    let folders = vec![scratch(), scratch()];
+    let Some(mut cluster) = Members::of("a_follower_reports", program(), folders, |node, setup| {
+        setup.text("broker.rack", node)
+    }) else {
+        return;
+    };
+    let topic = cluster.create_copied("t", 1, 2, &[]);
+    let (at, batch) = (partition(topic, 0), plain(&[b"value"]));
+    cluster.wait_in_sync(topic, 1);
+    let (mut to_leader, near) = (leader_client(&cluster, at), 3 - cluster.wait_other_leader(at, 0));
+    for _ in 0..2 {
+        assert_eq!(to_leader.produce("t", 0, &batch).error_code, 0);
+    }
+    assert_eq!(to_leader.delete_records("t", 0, 1).error_code, 0);
+    let mut to_follower = Client::connect(cluster.node(near).setup.kafka).expect("a connection");
+    let mut fetch = |offset| {
+        send(&mut to_follower, near, offset, 0);
+        receive(&mut to_follower)
+    };
+    wait_until("OFFSET_OUT_OF_RANGE", || {
+        fetch(0).error_code == OffsetOutOfRange.code()
+    });
+
+    cluster.etcd.kill();
+    // Sessions end after three seconds.
+    let begun = Instant::now();
+    while begun.elapsed() < Duration::from_secs(6) {
+        wait_until("the follower serves", || bytes(&fetch(1)) == batch.len());
+        std::thread::sleep(Duration::from_millis(200));
+    }
 }

@@ -38,8 +38,8 @@ impl Authority<'_> {
         leader.filter(|leader| !self.may_be_deposed(at, leader))
     }
 
-    /// The high watermark of a follower that may serve consumers. One outside the ISR, or without a session that would
-    /// tell it so, could keep them waiting for ever.
+    /// The high watermark of a follower that may serve consumers. One outside the ISR could keep them waiting for ever, and
+    /// so could one that hears neither the controller nor its leader.
     pub(super) fn follower_watermark(
         &self,
         store: &Store,
@@ -47,8 +47,9 @@ impl Authority<'_> {
         epoch: Option<LeaderEpoch>,
     ) -> Result<Offset, WireError> {
         let follower = state.and_then(Partition::follower);
-        let follower =
-            follower.filter(|it| it.is_in_sync() && it.leader().is_some() && !self.is_session_expired());
+        let is_informed =
+            !self.is_session_expired() || state.is_some_and(|state| state.attachment.is_fetching());
+        let follower = follower.filter(|it| it.is_in_sync() && it.leader().is_some() && is_informed);
         let (follower, view) = follower
             .zip(state.and_then(|state| store.view_at(state.log()?)))
             .ok_or(WireError::NotLeaderOrFollower)?;

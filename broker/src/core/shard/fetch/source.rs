@@ -85,21 +85,25 @@ impl Source<'_> {
             part.error = self.follower_watermark(Some(state), part.epoch).err();
             if part.error.is_none() {
                 part.slot = Some(state.slot());
+                let is_deleted = view_of(self.store, state).is_some_and(|view| part.next < view.log_start);
+                part.error = is_deleted.then_some(WireError::OffsetOutOfRange);
                 return Replica::Follower;
             }
         }
         Replica::Leader
     }
 
-    /// Only the leader tells a consumer that its position is wrong, which makes it skip or repeat records.
+    /// Only the leader tells a consumer that it is ahead of the log, which makes it skip or repeat records. Below the log
+    /// start the follower must do so, because some clients would never ask the leader.
     fn has_position(&self, state: &Partition, requested: &FetchPartition) -> bool {
         view_of(self.store, state).is_some_and(|view| {
-            (view.log_start..=view.log_end).contains(&requested.offset)
-                && !matches!(compare(self.store, &view, requested), Ok(Some(_)))
+            requested.offset < view.log_start
+                || (requested.offset <= view.log_end
+                    && !matches!(compare(self.store, &view, requested), Ok(Some(_))))
         })
     }
 
-    /// An ISR member among `nearby` that has the offset. Without a controller there is none: followers then refuse.
+    /// An ISR member among `nearby` that has the offset. Without a controller the ISR may be outdated, so there is none.
     fn preferred_replica(&self, nearby: &[u32], state: &Partition, offset: Offset) -> Option<u32> {
         let authority = &self.authority;
         let leader = state

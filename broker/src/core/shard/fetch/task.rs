@@ -126,7 +126,7 @@ impl FetchTask {
                 Some(nearby) => source.select_replica(nearby, requested, &mut fetch),
                 None => Replica::Leader,
             };
-            self.budget.completes_now |= fetch.slot.is_none();
+            self.budget.completes_now |= fetch.slot.is_none() || fetch.error.is_some();
             opened.push(Part::new(*index, fetch, replica, &self.reader));
         }
         self.parts = opened;
@@ -457,8 +457,12 @@ impl Part {
             error,
             ..
         } = self.fetch;
+        let view = state.and_then(|state| view_of(source.store, state));
+        let is_deleted = view.is_some_and(|view| self.fetch.next < view.log_start);
         let high_watermark = match (source.follower_watermark(state, epoch), error) {
             (Err(error), _) => return FetchedPartition::failed(partition, error),
+            // Without offsets, as on Kafka: clients then check with the leader.
+            _ if is_deleted => return FetchedPartition::failed(partition, WireError::OffsetOutOfRange),
             (_, Some(WireError::OffsetOutOfRange)) => {
                 return FetchedPartition::failed(partition, WireError::NotLeaderOrFollower);
             }

@@ -32,6 +32,13 @@ pub(in crate::core::shard) struct Attachment {
     pub(super) probing: Probing,
 }
 
+impl Attachment {
+    /// Whether the partition is replicated on an open connection.
+    pub(in crate::core::shard) fn is_fetching(&self) -> bool {
+        self.probing.has_passed()
+    }
+}
+
 #[derive(Debug)]
 pub(in crate::core::shard) struct Links {
     links: Vec<Link>,

@@ -76,6 +76,10 @@ impl Probing {
         !self.has_passed
     }
 
+    pub(super) fn has_passed(&self) -> bool {
+        self.has_passed
+    }
+
     pub(super) fn is_comparing(&self) -> bool {
         self.check.is_some()
     }
