@@ -97,6 +97,7 @@ impl Client {
         )
         .await
         .ok()
+        .map(|status| cluster.measure(status))
     }
 
     /// The traffic of all shards of these brokers, and why some are missing. Fails only if all are.

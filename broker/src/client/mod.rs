@@ -22,6 +22,7 @@ pub(crate) mod groups;
 pub(crate) mod json;
 mod login;
 mod lookups;
+mod moves;
 mod partitioner;
 mod producer;
 pub(crate) mod scenarios;

@@ -110,6 +110,39 @@ fn a_throttled_decommission_survives_a_failover_and_can_be_cancelled() {
 }
 
 #[test]
+fn moves_report_their_progress_and_their_obstacle_and_keep_their_throttle_after_a_cancel() {
+    let Some(mut cluster) = filled("moves_report") else {
+        return;
+    };
+    add_ballast(cluster.node(1));
+    cluster.node(1).run("cluster decommission 3 --wait", "");
+    cluster.node(3).wait_exit();
+    cluster.node(1).run("cluster decommission 3 --cancel", "");
+    cluster.restart(3);
+    cluster
+        .node(1)
+        .run("cluster rebalance --execute --throttle 50KB/s", "");
+    let status = |cluster: &mut Members| json(cluster.node(1), "cluster status");
+    wait_until("all moves run", || status(&mut cluster)["moves_running"] == 4);
+    let left = status(&mut cluster)["bytes_left"].as_u64();
+    cluster.node(1).run("cluster rebalance --cancel", "");
+    wait_until("progress", || status(&mut cluster)["bytes_left"].as_u64() < left);
+    assert_eq!(status(&mut cluster)["throttle"], 50_000);
+
+    assert!(cluster.node(3).stop().success());
+    wait_until("the obstacle", || {
+        status(&mut cluster)["blocked"]
+            .as_str()
+            .is_some_and(|why| why.contains("broker 3 is down"))
+    });
+    wait_until("the warning", || {
+        super::console::get(cluster.node(1), "health")
+            .to_string()
+            .contains("4 moves standing still")
+    });
+}
+
+#[test]
 fn a_drained_broker_leads_nothing_even_after_a_restart() {
     let Some(mut cluster) = filled("a_drained_broker") else {
         return;

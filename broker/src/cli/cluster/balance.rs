@@ -48,7 +48,7 @@ pub(super) struct Moving {
     #[arg(long)]
     pub(super) wait: bool,
     /// What each broker may send to new replicas; 0 is unlimited [default: balance.throttled.rate]
-    #[arg(long, value_name = "BYTES_PER_SECOND", value_parser = crate::settings::units::size::<u64, 1>)]
+    #[arg(long, value_name = "BYTES_PER_SECOND", value_parser = crate::settings::units::rate)]
     pub(super) throttle: Option<u64>,
 }
 
@@ -195,12 +195,8 @@ pub(super) struct Status {
 
 impl Status {
     pub(super) async fn run(self) -> Result<(), CliError> {
-        let status = self
-            .remote
-            .connect()
-            .await?
-            .balance(BalanceRequest::Status)
-            .await?;
+        let client = self.remote.connect().await?;
+        let status = measured(&client, client.balance(BalanceRequest::Status).await?).await;
         let mut table = Table::new(&["BROKER", "RACK", "STATE", "MODE", "REPLICAS", "LEADERS"]);
         for broker in &status.brokers {
             table.row(vec![
@@ -217,6 +213,14 @@ impl Status {
             &status,
             &format!("{}\n{}", table.text(), progress(&status)),
         )
+    }
+}
+
+/// The controller's own figures stay if no broker responds in time.
+async fn measured(client: &Client, status: BalanceStatus) -> BalanceStatus {
+    match client.look(REQUEST_TIMEOUT).await {
+        Ok(cluster) => cluster.measure(status),
+        Err(_) => status,
     }
 }
 
@@ -281,9 +285,13 @@ pub(super) async fn wait(
         if is_done(&status) {
             return Ok(status);
         }
-        if Instant::now() >= show_at && progress(&status) != shown {
-            (shown, show_at) = (progress(&status), Instant::now() + REPORT_EVERY);
-            eprintln!("{shown}");
+        if Instant::now() >= show_at {
+            let text = progress(&measured(client, status).await);
+            if text != shown {
+                eprintln!("{text}");
+                shown = text;
+            }
+            show_at = Instant::now() + REPORT_EVERY;
         }
         tokio::time::sleep(POLL).await;
     }

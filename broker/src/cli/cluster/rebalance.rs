@@ -208,7 +208,10 @@ fn layout(cluster: &ClusterView, status: &BalanceStatus) -> Layout {
     let broker = |broker: &BrokerStatus| planner::Broker {
         node: broker.node,
         rack: broker.rack.clone(),
-        availability: Availability::of(broker.decommissioning, broker.takes_replicas),
+        shards: (cluster.info.brokers.iter())
+            .find(|it| it.node.0 == broker.node)
+            .map_or(1, |it| it.shards),
+        availability: Availability::of(broker.decommissioning, broker.takes_replicas, broker.drained),
     };
     let partition = |status: &PartitionStatus| {
         let replicas = target(status);

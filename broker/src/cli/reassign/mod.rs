@@ -2,7 +2,6 @@
 
 mod plan;
 mod progress;
-mod shards;
 mod spread;
 
 use std::collections::BTreeSet;
@@ -18,11 +17,12 @@ use super::Remote;
 use super::cluster;
 use super::output::{self, CliError, Table, line};
 use crate::client::{Client, ClusterView};
+use crate::core::planner::shards::{Planned, Shards, avoidable_imbalance, balance_leaders};
 use crate::core::text::joined;
+use crate::protocol::native::balance::BalanceStatus;
 use crate::protocol::native::{Move, NodeId, PartitionStatus};
 use plan::{Assignment, Plan};
 use progress::{Progress, progress};
-use shards::{Planned, Shards, avoidable_imbalance, balance_leaders};
 use spread::{CurrentAssignment, Racks, spread};
 
 /// Poll interval while waiting for reassignments.
@@ -86,9 +86,9 @@ pub(super) struct Reassign {
     /// Wait until all moves are complete
     #[arg(long, conflicts_with_all = ["generate", "verify", "cancel"], requires = "execute")]
     wait: bool,
-    /// Limit what each broker sends to replicas outside the ISR, until --verify or --cancel finds no move in progress; on its
+    /// Limit what each broker sends to new replicas, until --verify or --cancel finds no move in progress; on its
     /// own, changes the limit for running moves
-    #[arg(long, value_name = "BYTES_PER_SECOND", conflicts_with_all = ["generate", "verify", "cancel"], value_parser = |text: &str| crate::settings::units::size::<u64, 1>(text).and_then(super::positive))]
+    #[arg(long, value_name = "BYTES_PER_SECOND", conflicts_with_all = ["generate", "verify", "cancel"], value_parser = |text: &str| crate::settings::units::rate(text).and_then(super::positive))]
     throttle: Option<u64>,
     #[command(flatten)]
     remote: Remote,
@@ -118,7 +118,12 @@ impl Reassign {
 
     async fn generate(&self, client: &Client) -> Result<(), CliError> {
         let look = cluster::look(client).await?;
-        let brokers = self.chosen_brokers(&look)?;
+        let mut brokers = self.chosen_brokers(&look)?;
+        if self.brokers.is_empty()
+            && let Some(status) = client.balance_status(&look).await
+        {
+            leave_out_unavailable(&mut brokers, &status);
+        }
         let (mut names, mut partitions, mut current) = (Vec::new(), Vec::new(), Vec::new());
         let all = look
             .info
@@ -143,7 +148,11 @@ impl Reassign {
             }
             for standing in standings {
                 let replicas = target(standing);
-                current.push(CurrentAssignment { replicas, factor });
+                current.push(CurrentAssignment {
+                    topic: standing.partition.topic,
+                    replicas,
+                    factor,
+                });
                 partitions.push(unchanged(standing));
                 names.push(topic);
             }
@@ -270,6 +279,7 @@ impl Reassign {
                 ]);
             }
             table.print()?;
+            look.why_moves_wait().inspect(|why| eprintln!("{why}"));
         }
         let moving = found
             .iter()
@@ -318,6 +328,21 @@ impl Reassign {
         line(&format!(
             "{cancelled} move(s) cancelled; {others} partition(s) of the plan were not being moved"
         ))
+    }
+}
+
+fn leave_out_unavailable(brokers: &mut Racks, status: &BalanceStatus) {
+    for node in status
+        .brokers
+        .iter()
+        .filter(|it| !it.takes_replicas)
+        .map(|it| it.node)
+    {
+        if brokers.remove(&node).is_some() {
+            eprintln!(
+                "Broker {node} is leaving or refuses writes, so this plan moves its replicas away. --brokers overrides that."
+            );
+        }
     }
 }
 
@@ -476,9 +501,13 @@ async fn wait(client: &Client, plan: &Plan) -> Result<(), CliError> {
     if let Ok(style) = ProgressStyle::with_template("{bar:40} {pos} of {len} moves, {elapsed}, {msg}") {
         bar.set_style(style);
     }
-    let begun = Instant::now();
+    let (begun, mut obstacle) = (Instant::now(), None);
     loop {
         let look = cluster::look(client).await?;
+        let earlier = std::mem::replace(&mut obstacle, look.why_moves_wait());
+        if let Some(why) = obstacle.as_ref().filter(|_| obstacle != earlier) {
+            bar.suspend(|| eprintln!("{why}"));
+        }
         let open = plan
             .partitions
             .iter()

@@ -12,6 +12,7 @@ pub(super) type Racks = BTreeMap<u32, String>;
 /// A partition to reassign.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct CurrentAssignment {
+    pub(super) topic: TopicId,
     /// The current replicas, preferred leader first.
     pub(super) replicas: Vec<u32>,
     /// The target replication factor.
@@ -24,11 +25,13 @@ pub(super) fn spread(current: &[CurrentAssignment], racks: &Racks) -> Vec<Vec<u3
     let broker = |(node, rack): (&u32, &String)| Broker {
         node: *node,
         rack: rack.clone(),
+        // The caller evens out the shards, because the ids below are not those of the partitions.
+        shards: 1,
         availability: Availability::Open,
     };
     let partition = |(index, assignment): (u32, &CurrentAssignment)| Partition {
         id: PartitionId {
-            topic: TopicId::default(),
+            topic: assignment.topic,
             index,
         },
         replicas: assignment.replicas.clone(),
@@ -70,6 +73,7 @@ mod tests {
 
     fn all(replicas: &[Vec<u32>], factor: usize) -> Vec<CurrentAssignment> {
         let current = |replicas: &Vec<u32>| CurrentAssignment {
+            topic: TopicId::default(),
             replicas: replicas.clone(),
             factor,
         };
@@ -110,8 +114,11 @@ mod tests {
         let racks: Racks = (1..=6)
             .map(|node| (node, if node <= 3 { "a" } else { "b" }.to_owned()))
             .collect();
-        let current = [vec![1, 2, 3, 4], vec![1], vec![4, 5, 6]]
-            .map(|replicas| CurrentAssignment { replicas, factor: 4 });
+        let current = [vec![1, 2, 3, 4], vec![1], vec![4, 5, 6]].map(|replicas| CurrentAssignment {
+            topic: TopicId::default(),
+            replicas,
+            factor: 4,
+        });
         for assignment in spread(&current, &racks) {
             assert_eq!(
                 assignment.iter().filter(|node| **node <= 3).count(),

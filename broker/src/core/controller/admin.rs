@@ -6,6 +6,7 @@ use ringfence_engine::types::{Now, TopicId};
 use super::{Controller, Outbox, StoredTopic, respond};
 use crate::core::metadata::assignment::Assignable;
 use crate::core::metadata::validation::TopicError;
+use crate::core::planner::Availability;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{NodeId, Refusal, Request, Response};
 
@@ -83,21 +84,22 @@ impl Controller {
     }
 
     fn stays(&self, node: u32) -> bool {
-        !self.balancer.goals().decommissioning.contains(&node)
+        self.brokers.availability(node) != Availability::Leaving
     }
 
     /// Brokers that can get replicas, with their racks.
     pub(super) fn usable_brokers(&self) -> Vec<(u32, &str)> {
-        let live = self.brokers.live().filter(|broker| {
-            !self.brokers.is_shutting_down(broker.info.node.0) && self.stays(broker.info.node.0)
-        });
+        let live = self.brokers.live();
+        let live = live.filter(|broker| self.brokers.availability(broker.info.node.0).takes_replicas());
         live.map(|broker| (broker.info.node.0, broker.info.rack.as_str()))
             .collect()
     }
 
-    /// The brokers that an explicit assignment may name.
+    /// The brokers that an explicit assignment may name. It may choose one that refuses writes for now.
     pub(super) fn assignable(&self) -> Assignable {
-        let live = nodes(&self.usable_brokers());
+        let running = self.brokers.live().map(|broker| broker.info.node.0);
+        let live =
+            Vec::from_iter(running.filter(|node| !self.brokers.is_shutting_down(*node) && self.stays(*node)));
         let absent = self
             .brokers
             .nodes()

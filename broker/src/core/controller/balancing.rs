@@ -166,7 +166,7 @@ impl Controller {
         for node in &goals.drained ^ &self.balancer.goals().drained {
             self.mark_broker_dirty(node);
         }
-        self.brokers.set_drained(goals.drained.clone());
+        self.brokers.set_goals(&goals);
         let state = ClusterState {
             topics: &self.topics,
             brokers: &self.brokers,

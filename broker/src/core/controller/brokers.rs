@@ -7,10 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId};
 
+use super::balancer::Goals;
 use crate::canary::Mutant;
 use crate::core::features::FeatureLevel;
 use crate::core::metadata::Version;
 use crate::core::metadata::records::BrokerRecord;
+use crate::core::planner::Availability;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{BrokerInfo, DiskId, NodeId, SessionRequest};
 
@@ -157,6 +159,7 @@ pub(super) struct Brokers {
     contested: bool,
     /// Brokers that lead only what no other can.
     drained: BTreeSet<u32>,
+    decommissioning: BTreeSet<u32>,
 }
 
 impl Brokers {
@@ -520,13 +523,24 @@ impl Brokers {
         })
     }
 
-    /// Whether any of a broker's shards accepts no writes.
-    pub(super) fn is_impaired(&self, node: u32) -> bool {
-        self.get(node).is_some_and(|broker| !broker.fenced.is_empty())
+    /// Whether a broker is in session, stays so, and accepts writes on all its shards.
+    pub(super) fn can_write(&self, node: u32) -> bool {
+        self.get(node)
+            .is_some_and(|broker| broker.state == BrokerState::Live && broker.fenced.is_empty())
     }
 
-    pub(super) fn set_drained(&mut self, nodes: BTreeSet<u32>) {
-        self.drained = nodes;
+    /// What a broker may be given. Everything that picks brokers for replicas goes by this.
+    pub(super) fn availability(&self, node: u32) -> Availability {
+        Availability::of(
+            self.decommissioning.contains(&node),
+            self.can_write(node),
+            self.is_drained(node),
+        )
+    }
+
+    pub(super) fn set_goals(&mut self, goals: &Goals) {
+        self.drained.clone_from(&goals.drained);
+        self.decommissioning.clone_from(&goals.decommissioning);
     }
 
     pub(super) fn is_drained(&self, node: u32) -> bool {

@@ -2,7 +2,7 @@
 
 use ringfence_engine::types::{Now, PartitionId};
 
-use super::admin::{Outcome, Result, nodes, numbers, refuse};
+use super::admin::{Outcome, Result, numbers, refuse};
 use super::election::RequestedElection;
 use super::shortfall;
 use super::unclean::SurveyScope;
@@ -72,7 +72,7 @@ impl Controller {
                 .iter()
                 .map(|record| record.target_replica_count()),
         );
-        let usable_brokers = nodes(&self.usable_brokers());
+        let live = self.assignable().live;
         let mut moves = Vec::new();
         for wanted in &request.moves {
             let target = numbers(&wanted.replicas);
@@ -87,7 +87,7 @@ impl Controller {
             };
             counts[wanted.partition as usize] = u16::try_from(copies).unwrap_or(u16::MAX);
             // An existing replica may stay even if its broker is down.
-            let able = [&usable_brokers[..], &record.replicas].concat();
+            let able = [&live[..], &record.replicas].concat();
             check_brokers(&wanted.replicas, &able).map_err(|error| refuse(&error))?;
             let at = PartitionId {
                 topic: id,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use ringfence_engine::types::{PartitionId, TopicId};
 
 use crate::core::metadata::shard_load::ShardLoad;
+use crate::core::planner::Availability;
 
 /// A broker that can get replicas.
 #[derive(Debug, Clone, Copy)]
@@ -12,6 +13,7 @@ pub(super) struct Candidate<'a> {
     pub(super) node: u32,
     pub(super) rack: &'a str,
     pub(super) shards: u16,
+    pub(super) availability: Availability,
 }
 
 /// Spreads a topic's leaders evenly over the live brokers and their shards, and the replicas of each partition evenly over
@@ -114,9 +116,14 @@ impl<'a> Placement<'a> {
         let rank = |candidate: &Candidate<'_>| {
             let is_offline = self.offline.iter().any(|it| it.node == candidate.node);
             let on_rack = chosen.iter().filter(|it| it.rack == candidate.rack).count();
-            (needs_live && is_offline, on_rack, is_offline)
+            (
+                needs_live && is_offline,
+                on_rack,
+                is_offline,
+                candidate.availability.is_last_resort(factor),
+            )
         };
-        let (mut best, mut suitable) = ((true, usize::MAX, true), Vec::with_capacity(free.len()));
+        let (mut best, mut suitable) = ((true, usize::MAX, true, true), Vec::with_capacity(free.len()));
         for candidate in free {
             let rank = rank(candidate);
             if rank < best {
@@ -171,6 +178,7 @@ mod tests {
             node,
             rack,
             shards: 1,
+            availability: Availability::Open,
         };
         brokers.iter().map(candidate).collect()
     }
@@ -181,6 +189,7 @@ mod tests {
             node,
             rack: "",
             shards,
+            availability: Availability::Open,
         };
         (0..).zip(shards).map(candidate).collect()
     }
@@ -369,6 +378,17 @@ mod tests {
         let two = [(1, "a"), (2, "a"), (3, "b")];
         let all = place(&two, 3, 0..3, 0);
         assert!(all.iter().all(|place| place.len() == 3));
+    }
+
+    #[test]
+    fn a_drained_broker_gets_no_partition_that_it_alone_could_lead() {
+        let mut live = with_shards(&[1, 1]);
+        live[0].availability = Availability::Drained;
+        for (factor, count) in [(1, 0), (2, 8)] {
+            let mut placement = Placement::new(topic(0), &live, Vec::new(), 1);
+            let drained = (0..8).filter(|index| placement.place(*index, factor).contains(&0));
+            assert_eq!(drained.count(), count);
+        }
     }
 
     #[test]

@@ -118,6 +118,7 @@ impl Controller {
             tracing::info!(topic = %topic.name, partitions = moves.len(), factor, "adding replicas to reach the default replication factor");
         }
         self.dirty.extend(moves.iter().map(|(at, _)| chunk_of(*at)));
+        moves.iter().for_each(|(at, _)| self.balancer.adopt(*at));
         self.moves.extend(moves);
     }
 }

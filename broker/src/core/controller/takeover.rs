@@ -54,7 +54,7 @@ impl Controller {
             self.defaults.load(decode(key, &found.value)?);
         }
         self.balancer.load(goals);
-        self.brokers.set_drained(self.balancer.goals().drained.clone());
+        self.brokers.set_goals(self.balancer.goals());
         self.exempt_former_members();
         for (key, found) in &records {
             if let Some(name) = key.strip_prefix(TOPICS) {

@@ -59,7 +59,12 @@ impl Controller {
         let candidate = |node| {
             let info = &self.brokers.get(node)?.info;
             let (rack, shards) = (info.rack.as_str(), info.shards);
-            Some(Candidate { node, rack, shards })
+            Some(Candidate {
+                node,
+                rack,
+                shards,
+                availability: self.brokers.availability(node),
+            })
         };
         nodes.into_iter().filter_map(candidate).collect()
     }

@@ -1,10 +1,11 @@
-//! A plan in the making. Brokers and partitions are named by their position.
+//! A plan in the making. Brokers, topics and partitions are named by their position.
 
 use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
 
-use super::{Availability, Layout, Move, Partition};
+use super::shards::Planned;
+use super::{Availability, Layout, Partition};
 
 /// 2^32 divided by the golden ratio.
 const GOLDEN: u32 = 0x9e37_79b9;
@@ -22,10 +23,12 @@ pub(super) enum Copying {
 pub(super) struct Load {
     node: u32,
     rack: usize,
+    shards: u16,
     pub(super) availability: Availability,
     pub(super) replicas: usize,
+    pub(super) by_topic: Vec<u32>,
     pub(super) bytes: u64,
-    /// Every partition that it has had. Only grows, so that a search can resume.
+    /// Every partition that it has had.
     pub(super) history: Vec<usize>,
 }
 
@@ -35,11 +38,20 @@ pub(super) struct Board<'a> {
     brokers: Vec<Load>,
     replicas: Vec<Replicas>,
     order: Vec<usize>,
+    topic_of: Vec<usize>,
+    /// The partitions of each topic, in the order of [`Board::movable`].
+    topics: Vec<Vec<usize>>,
 }
 
 impl<'a> Board<'a> {
     pub(super) fn new(layout: &'a Layout) -> Board<'a> {
+        let topics = || layout.partitions.chunk_by(|a, b| a.id.topic == b.id.topic);
         let mut board = Board {
+            topic_of: (0..)
+                .zip(topics())
+                .flat_map(|(topic, all)| all.iter().map(move |_| topic))
+                .collect(),
+            topics: topics().map(|_| Vec::new()).collect(),
             partitions: &layout.partitions,
             brokers: Vec::new(),
             replicas: vec![Replicas::new(); layout.partitions.len()],
@@ -53,12 +65,13 @@ impl<'a> Board<'a> {
             let rack = *racks.entry(&broker.rack).or_insert(position);
             positions.insert(
                 broker.node,
-                board.add_broker(broker.node, rack, broker.availability),
+                board.add_broker((broker.node, broker.shards), rack, broker.availability),
             );
         }
         for at in board.order.clone() {
+            board.topics[board.topic_of[at]].push(at);
             for node in &layout.partitions[at].replicas {
-                let unlisted = || board.add_broker(*node, usize::MAX, Availability::Leaving);
+                let unlisted = || board.add_broker((*node, 1), usize::MAX, Availability::Leaving);
                 let broker = *positions.entry(*node).or_insert_with(unlisted);
                 board.add(at, broker);
             }
@@ -67,12 +80,14 @@ impl<'a> Board<'a> {
         board
     }
 
-    fn add_broker(&mut self, node: u32, rack: usize, availability: Availability) -> usize {
+    fn add_broker(&mut self, (node, shards): (u32, u16), rack: usize, availability: Availability) -> usize {
         self.brokers.push(Load {
             node,
             rack,
+            shards,
             availability,
             replicas: 0,
+            by_topic: vec![0; self.topics.len()],
             bytes: 0,
             history: Vec::new(),
         });
@@ -89,7 +104,7 @@ impl<'a> Board<'a> {
 
     /// The brokers that take replicas.
     pub(super) fn open(&self) -> impl Iterator<Item = usize> {
-        (0..self.brokers.len()).filter(|broker| self.brokers[*broker].availability == Availability::Open)
+        (0..self.brokers.len()).filter(|broker| self.brokers[*broker].availability.takes_replicas())
     }
 
     pub(super) fn is_leaving(&self, broker: usize) -> bool {
@@ -109,10 +124,26 @@ impl<'a> Board<'a> {
         &self.replicas[at]
     }
 
-    pub(super) fn leaders(&self) -> impl Iterator<Item = usize> {
-        self.replicas
-            .iter()
-            .filter_map(|replicas| replicas.first().copied())
+    pub(super) fn topic_count(&self) -> usize {
+        self.topics.len()
+    }
+
+    pub(super) fn topic_of(&self, at: usize) -> usize {
+        self.topic_of[at]
+    }
+
+    /// All partitions of a topic, movable or not.
+    pub(super) fn topic(&self, topic: usize) -> &[usize] {
+        &self.topics[topic]
+    }
+
+    /// A broker's replicas of the partition's topic.
+    pub(super) fn alike(&self, at: usize, broker: usize) -> u32 {
+        self.brokers[broker].by_topic[self.topic_of[at]]
+    }
+
+    pub(super) fn shard_count(&self, broker: usize) -> u16 {
+        self.brokers[broker].shards
     }
 
     /// The staying replicas of a partition in a broker's rack, apart from the one on `except`.
@@ -132,6 +163,7 @@ impl<'a> Board<'a> {
             && !replicas.contains(&to)
             && self.in_rack(at, to, Some(from)) <= self.in_rack(at, from, Some(from))
             && self.partitions[at].is_movable
+            && !self.brokers[to].availability.is_last_resort(replicas.len())
     }
 
     fn needs_copy(&self, at: usize, broker: usize) -> bool {
@@ -153,6 +185,7 @@ impl<'a> Board<'a> {
         self.replicas[at].push(broker);
         let load = &mut self.brokers[broker];
         load.replicas += 1;
+        load.by_topic[self.topic_of[at]] += 1;
         load.bytes += self.partitions[at].bytes;
         load.history.push(at);
     }
@@ -161,6 +194,7 @@ impl<'a> Board<'a> {
         self.replicas[at].retain(|other| *other != broker);
         let load = &mut self.brokers[broker];
         load.replicas -= 1;
+        load.by_topic[self.topic_of[at]] -= 1;
         load.bytes -= self.partitions[at].bytes;
     }
 
@@ -182,20 +216,12 @@ impl<'a> Board<'a> {
         position.expect("the caller names a replica of the partition")
     }
 
-    pub(super) fn into_moves(self) -> Vec<Move> {
-        let moves = self
-            .partitions
-            .iter()
-            .zip(&self.replicas)
-            .filter_map(|(partition, replicas)| {
-                let to: Vec<u32> = replicas.iter().map(|broker| self.brokers[*broker].node).collect();
-                (to != partition.replicas).then(|| Move {
-                    partition: partition.id,
-                    from: partition.replicas.clone(),
-                    to,
-                    bytes: partition.bytes,
-                })
-            });
-        moves.collect()
+    pub(super) fn into_planned(self) -> Vec<Planned> {
+        let planned = |(partition, replicas): (&Partition, &Replicas)| Planned {
+            partition: partition.id,
+            current: partition.replicas.clone(),
+            replicas: replicas.iter().map(|broker| self.brokers[*broker].node).collect(),
+        };
+        self.partitions.iter().zip(&self.replicas).map(planned).collect()
     }
 }

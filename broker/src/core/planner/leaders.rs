@@ -2,63 +2,104 @@
 
 use std::collections::VecDeque;
 
+use super::Scope;
 use super::board::Board;
-use super::{Availability, Scope};
 
+/// Evens out each topic, and then the sum of all as far as each topic stays even.
 pub(super) fn even_out(board: &mut Board<'_>, scope: Scope) {
-    let mut graph = Handovers::new(board, scope);
-    let mut givers: Vec<usize> = (0..board.broker_count()).collect();
-    while let Some(&from) = givers.iter().max_by_key(|broker| graph.leads[**broker]) {
-        let path = graph.path_from(board, from);
-        if path.is_empty() {
-            givers.retain(|broker| *broker != from);
-        }
-        for (at, to) in path {
-            graph.hand_over(board, at, to);
+    let mut by_topic = vec![vec![0; board.broker_count()]; board.topic_count()];
+    for (topic, leads) in by_topic.iter_mut().enumerate() {
+        let leaders = board
+            .topic(topic)
+            .iter()
+            .filter_map(|at| board.replicas(*at).first());
+        leaders.for_each(|leader| leads[*leader] += 1);
+    }
+    for topic in 0..board.topic_count() {
+        let leads = &by_topic[topic];
+        if board
+            .open()
+            .any(|broker| leads.iter().any(|most| *most > leads[broker] + 1))
+        {
+            Handovers::new(board, scope, Some(topic), &mut by_topic).run(board);
         }
     }
+    // A handover can make one possible that the search has dropped.
+    while Handovers::new(board, scope, None, &mut by_topic).run(board) {}
 }
 
 /// Which broker can pass a partition to which.
-struct Handovers {
+struct Handovers<'a> {
+    /// By broker: in the one topic, or in all.
     leads: Vec<usize>,
+    by_topic: &'a mut [Vec<usize>],
+    covers_all: bool,
     /// Per leader and follower, their partitions. An entry is stale once its partition has another leader.
     edges: Vec<Vec<Vec<usize>>>,
 }
 
-impl Handovers {
-    fn new(board: &Board<'_>, scope: Scope) -> Handovers {
+impl<'a> Handovers<'a> {
+    fn new(
+        board: &Board<'_>,
+        scope: Scope,
+        topic: Option<usize>,
+        by_topic: &'a mut [Vec<usize>],
+    ) -> Handovers<'a> {
         let count = board.broker_count();
+        let (leads, mut partitions) = match topic {
+            Some(topic) => (by_topic[topic].clone(), board.topic(topic).to_vec()),
+            None => {
+                let total = |broker: usize| by_topic.iter().map(|leads| leads[broker]).sum();
+                ((0..count).map(total).collect(), board.movable())
+            }
+        };
         let mut graph = Handovers {
-            leads: vec![0; count],
+            leads,
+            by_topic,
+            covers_all: topic.is_none(),
             edges: vec![vec![Vec::new(); count]; count],
         };
-        board.leaders().for_each(|leader| graph.leads[leader] += 1);
+        partitions.retain(|at| {
+            board.partition(*at).is_movable && (scope == Scope::Rebalance || board.has_copy(*at))
+        });
         // Partitions that move anyway are added last, and so are taken first.
-        let (moving, others): (Vec<_>, Vec<_>) =
-            board.movable().into_iter().partition(|at| board.has_copy(*at));
-        for at in others
-            .into_iter()
-            .filter(|_| scope == Scope::Rebalance)
-            .chain(moving)
-        {
-            graph.link(board, at);
-        }
+        partitions.sort_by_cached_key(|at| board.has_copy(*at));
+        partitions.into_iter().for_each(|at| graph.link(board, at));
         graph
+    }
+
+    /// Returns whether any leader changed.
+    fn run(mut self, board: &mut Board<'_>) -> bool {
+        let (mut givers, mut has_changed) = (Vec::from_iter(0..board.broker_count()), false);
+        while let Some(&from) = givers.iter().max_by_key(|broker| self.leads[**broker]) {
+            let path = self.path_from(board, from);
+            if path.is_empty() {
+                givers.retain(|broker| *broker != from);
+            }
+            for (at, to) in path {
+                self.hand_over(board, at, to);
+                has_changed = true;
+            }
+        }
+        has_changed
     }
 
     fn link(&mut self, board: &Board<'_>, at: usize) {
         if let Some((leader, followers)) = board.replicas(at).split_first() {
             let open = followers
                 .iter()
-                .filter(|it| board.broker(**it).availability == Availability::Open);
+                .filter(|it| board.broker(**it).availability.takes_replicas());
             open.for_each(|follower| self.edges[*leader][*follower].push(at));
         }
     }
 
     fn edge(&mut self, board: &Board<'_>, from: usize, to: usize) -> Option<usize> {
+        let is_usable = |at: usize| {
+            let leads = &self.by_topic[board.topic_of(at)];
+            board.replicas(at)[0] == from && (!self.covers_all || leads[from] > leads[to])
+        };
         let partitions = &mut self.edges[from][to];
-        while partitions.pop_if(|at| board.replicas(*at)[0] != from).is_some() {}
+        while partitions.pop_if(|at| !is_usable(*at)).is_some() {}
         partitions.last().copied()
     }
 
@@ -85,8 +126,10 @@ impl Handovers {
     }
 
     fn hand_over(&mut self, board: &mut Board<'_>, at: usize, to: usize) {
-        self.leads[board.replicas(at)[0]] -= 1;
-        self.leads[to] += 1;
+        for leads in [&mut self.leads, &mut self.by_topic[board.topic_of(at)]] {
+            leads[board.replicas(at)[0]] -= 1;
+            leads[to] += 1;
+        }
         board.prefer(at, to);
         self.link(board, at);
     }

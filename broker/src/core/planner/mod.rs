@@ -1,24 +1,29 @@
 //! Plans where replicas belong: a pure function of brokers and partitions.
 //!
-//! In order of priority, a plan empties leaving brokers, keeps a partition's replicas on different racks, evens out
-//! the number of replicas, then their bytes, then the preferred leaders. Only copying costs anything, so each step
-//! first revises the copies that earlier steps chose.
+//! In order of priority, a plan empties leaving brokers, keeps a partition's replicas on different racks, and evens out
+//! the replicas of each topic and of all. The preferred leaders follow likewise, and then each topic's leaders by shard.
+//! Bytes are evened out as far as that leaves room. Only copying costs anything, so each step first revises the copies
+//! that earlier steps chose.
 
 mod board;
 mod bytes;
 mod leaders;
 mod replicas;
+pub(crate) mod shards;
 #[cfg(test)]
 mod tests;
 
 use ringfence_engine::types::PartitionId;
 
 use board::{Board, Copying};
+use shards::{Planned, Shards};
 
-/// What a plan may do with a broker.
+/// What a broker may be given.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Availability {
     Open,
+    /// Like `Open`, but it is to lead nothing for now.
+    Drained,
     /// Gets no further replica: it is down, or its disk is full.
     Closed,
     /// Loses all its replicas.
@@ -26,12 +31,22 @@ pub(crate) enum Availability {
 }
 
 impl Availability {
-    pub(crate) fn of(is_leaving: bool, is_open: bool) -> Availability {
-        match (is_leaving, is_open) {
-            (true, _) => Availability::Leaving,
-            (false, true) => Availability::Open,
-            (false, false) => Availability::Closed,
+    pub(crate) fn of(is_leaving: bool, can_write: bool, is_drained: bool) -> Availability {
+        match (is_leaving, can_write, is_drained) {
+            (true, ..) => Availability::Leaving,
+            (false, false, _) => Availability::Closed,
+            (false, true, true) => Availability::Drained,
+            (false, true, false) => Availability::Open,
         }
+    }
+
+    pub(crate) fn takes_replicas(self) -> bool {
+        matches!(self, Availability::Open | Availability::Drained)
+    }
+
+    /// Whether any other broker is better for a partition with `factor` replicas, because this one would have to lead it.
+    pub(crate) fn is_last_resort(self, factor: usize) -> bool {
+        self == Availability::Drained && factor == 1
     }
 }
 
@@ -39,6 +54,7 @@ impl Availability {
 pub(crate) struct Broker {
     pub(crate) node: u32,
     pub(crate) rack: String,
+    pub(crate) shards: u16,
     pub(crate) availability: Availability,
 }
 
@@ -92,14 +108,61 @@ pub(crate) fn plan(layout: &Layout) -> Vec<Move> {
     if layout.scope == Scope::Rebalance {
         replicas::separate_racks(&mut board);
     }
-    replicas::even_out(&mut board, Copying::NoMore);
-    if layout.scope == Scope::Rebalance {
-        replicas::even_out(&mut board, Copying::Allowed);
-    }
-    bytes::even_out(&mut board, Copying::NoMore);
-    if layout.scope == Scope::Rebalance {
-        bytes::even_out(&mut board, Copying::Allowed);
-    }
+    let passes: &[Copying] = match layout.scope {
+        Scope::Evacuate => &[Copying::NoMore],
+        Scope::Rebalance => &[Copying::NoMore, Copying::Allowed],
+    };
+    passes
+        .iter()
+        .for_each(|copying| replicas::even_out_topics(&mut board, *copying));
+    passes
+        .iter()
+        .for_each(|copying| replicas::even_out(&mut board, *copying));
+    passes
+        .iter()
+        .for_each(|copying| bytes::even_out(&mut board, *copying));
     leaders::even_out(&mut board, layout.scope);
-    board.into_moves()
+    let mut planned = board.into_planned();
+    if layout.scope == Scope::Rebalance {
+        even_out_shards(layout, &mut planned);
+    }
+    let changed = (layout.partitions.iter().zip(planned)).filter(|(_, it)| it.replicas != it.current);
+    let to_move = |(partition, planned): (&Partition, Planned)| Move {
+        partition: partition.id,
+        from: planned.current,
+        to: planned.replicas,
+        bytes: partition.bytes,
+    };
+    changed.map(to_move).collect()
+}
+
+/// An exchange can give any of its replicas to another partition, so it leaves out those on brokers that are not open.
+fn even_out_shards(layout: &Layout, planned: &mut [Planned]) {
+    let open = layout
+        .brokers
+        .iter()
+        .filter(|it| it.availability == Availability::Open);
+    let counts: Shards = open.map(|it| (it.node, it.shards)).collect();
+    if counts.values().all(|count| *count <= 1) {
+        return;
+    }
+    let is_free = |at: &usize| {
+        let replicas = &planned[*at].replicas;
+        layout.partitions[*at].is_movable
+            && !replicas.is_empty()
+            && replicas.iter().all(|node| counts.contains_key(node))
+    };
+    let mut free: Vec<_> = (0..planned.len())
+        .filter(is_free)
+        .map(|at| ((planned[at].partition.topic, planned[at].replicas.len()), at))
+        .collect();
+    free.sort_unstable();
+    for alike in free.chunk_by(|a, b| a.0 == b.0) {
+        let mut topic: Vec<Planned> = alike.iter().map(|(_, at)| planned[*at].clone()).collect();
+        shards::balance_leaders(&mut topic, &counts);
+        alike
+            .iter()
+            .zip(topic)
+            .for_each(|((_, at), new)| planned[*at] = new);
+    }
 }

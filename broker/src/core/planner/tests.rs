@@ -14,6 +14,7 @@ fn layout(partitions: u32, factor: u32, (used, brokers): (u32, u32), racks: u32)
     let broker = |node| Broker {
         node,
         rack: (node % racks).to_string(),
+        shards: 1,
         availability: Availability::Open,
     };
     let partition = |index| Partition {
@@ -36,10 +37,10 @@ fn layout(partitions: u32, factor: u32, (used, brokers): (u32, u32), racks: u32)
 /// Returns the number of copies.
 fn execute(layout: &mut Layout) -> u64 {
     let moves = plan(layout);
+    let mut partitions = layout.partitions.iter_mut();
     for step in &moves {
-        layout.partitions[step.partition.index as usize]
-            .replicas
-            .clone_from(&step.to);
+        let partition = partitions.find(|it| it.id == step.partition).unwrap();
+        partition.replicas.clone_from(&step.to);
     }
     moves.iter().map(Move::copies).sum()
 }
@@ -139,7 +140,68 @@ fn a_replica_that_nobody_can_take_stays() {
     assert_eq!(plan(&small), []);
 }
 
+/// Divides the partitions into topics of these sizes.
+fn split(layout: &mut Layout, sizes: &[u32]) {
+    let ids = (1u8..).zip(sizes).flat_map(|(topic, size)| {
+        let topic = TopicId([topic; 16]);
+        (0..*size).map(move |index| PartitionId { topic, index })
+    });
+    layout
+        .partitions
+        .iter_mut()
+        .zip(ids)
+        .for_each(|(it, id)| it.id = id);
+}
+
+#[test]
+fn single_partitions_of_different_topics_are_exchanged_for_their_bytes() {
+    let mut lopsided = layout(18, 1, (3, 3), 1);
+    split(&mut lopsided, &[1; 18]);
+    lopsided.brokers.iter_mut().for_each(|it| it.shards = 4);
+    lopsided
+        .partitions
+        .iter_mut()
+        .step_by(3)
+        .for_each(|it| it.bytes = GIB);
+    assert_eq!((execute(&mut lopsided), gap(&lopsided, bytes)), (8, 0));
+}
+
+#[test]
+fn a_drained_broker_gets_no_partition_that_it_alone_could_lead() {
+    for (factor, is_used) in [(1, false), (2, true)] {
+        let mut grown = layout(12, factor, (3, 4), 1);
+        grown.brokers[3].availability = Availability::Drained;
+        assert_eq!(execute(&mut grown) > 0, is_used);
+    }
+}
+
 proptest! {
+    #[test]
+    fn each_topic_comes_to_rest_evenly_by_broker_and_by_shard(
+        sizes in prop::collection::vec(1..30u32, 1..7),
+        bits in prop::collection::vec(0..34u32, 180),
+        (factor, used, added, shards) in (1..4u32, 3..6u32, 0..3u32, 1..5u16),
+    ) {
+        let mut cluster = layout(sizes.iter().sum(), factor, (used, used + added), 1);
+        split(&mut cluster, &sizes);
+        cluster.brokers.iter_mut().for_each(|it| it.shards = shards);
+        cluster.partitions.iter_mut().zip(bits).for_each(|(it, bits)| it.bytes = 1 << bits);
+        for _ in 0..20 {
+            execute(&mut cluster);
+        }
+        prop_assert_eq!(plan(&cluster), []);
+        prop_assert!(gap(&cluster, replicas) <= 1);
+        for topic in cluster.partitions.chunk_by(|a, b| a.id.topic == b.id.topic) {
+            let alone = Layout { partitions: topic.to_vec(), ..cluster.clone() };
+            prop_assert!(gap(&alone, replicas) <= 1 && gap(&alone, leaders) <= 1, "{:?}", topic);
+            for node in 0..used + added {
+                let led = |shard| topic.iter().filter(|it| it.replicas[0] == node && it.id.shard(shards).0 == shard).count();
+                let counts = BTreeSet::from_iter((0..shards).map(led));
+                prop_assert!(counts.last().unwrap() - counts.first().unwrap() <= 1, "{:?}", topic);
+            }
+        }
+    }
+
     #[test]
     fn plans_keep_factors_separate_racks_and_come_to_rest(
         sizes in prop::collection::vec(0..34u32, 1..80),

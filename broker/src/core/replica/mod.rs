@@ -6,6 +6,7 @@ pub(crate) mod follower;
 pub(crate) mod horizon;
 pub(crate) mod leader;
 pub(crate) mod log_start;
+pub(crate) mod moves;
 pub(crate) mod read_failures;
 pub(crate) mod resync;
 pub(crate) mod safety_stop;

@@ -162,7 +162,7 @@ impl Shard {
         }
     }
 
-    /// Applies the controller's throttle rate for replicas outside the ISR. With 0 the node's configured rate applies.
+    /// Applies the controller's throttle rate for moves. With 0 the node's configured rate applies.
     pub(super) fn throttle(&mut self, granted: u64) {
         self.metadata.set_throttle(granted);
         let rate = if granted > 0 {
@@ -179,14 +179,18 @@ impl Shard {
         self.throttle(self.metadata.throttle());
     }
 
-    /// Counts this shard and the others that lead a partition with a live replica outside the ISR. All shards have the
+    /// Counts this shard and the others that lead a partition with a throttled replica. All shards have the
     /// same metadata, so they agree.
     fn throttled_shards(&self) -> u16 {
         let mut shards = BTreeSet::from([self.id]);
         for topic in self.metadata.topics() {
             for (index, record) in (0..).zip(&topic.partitions) {
-                let catches_up =
-                    |node| !record.isr.contains(node) && self.metadata.brokers().contains_key(node);
+                let is_limited = |node| self.metadata.throttle() == 0 || record.adding.contains(node);
+                let catches_up = |node| {
+                    is_limited(node)
+                        && !record.isr.contains(node)
+                        && self.metadata.brokers().contains_key(node)
+                };
                 if record.leader == Some(self.metadata.node().node.0)
                     && record.replicas.iter().any(catches_up)
                 {

@@ -9,15 +9,17 @@ use ringfence_engine::types::Now;
 
 use super::Shard;
 use super::partition::Role;
+use crate::core::metadata::records::PartitionRecord;
+use crate::core::replica::moves::Backlog;
 use crate::core::stats::FollowerLag;
 use crate::protocol::native::MetricValue;
 
 impl Shard {
     /// Publishes the partition counts, the under-replication counts and each follower's lag.
-    pub(super) fn publish_partitions(&self, now: Now) {
+    pub(super) fn publish_partitions(&mut self, now: Now) {
         let mut nodes: BTreeMap<u32, FollowerLag> = BTreeMap::new();
         let (mut leading, mut memory, mut under_replicated, mut under_min) = (0, 0, 0, 0);
-        let mut short = 0;
+        let (mut short, mut backlog) = (0, Backlog::default());
         for (id, state) in self.partitions.iter() {
             let Some(leader) = state.leader() else { continue };
             let topic = self.metadata.topic(id.topic);
@@ -35,6 +37,11 @@ impl Shard {
                 let log_start = self.store.view(*id).map_or(end, |view| view.log_start);
                 let from = behind.end.max(log_start).min(end);
                 let bytes = self.store.bytes_between(*id, from, end);
+                let is_new = |record: &PartitionRecord| record.adding.contains(&behind.node);
+                if !leader.waits_for(behind.node) && self.metadata.partition(*id).is_some_and(is_new) {
+                    backlog.replicas += 1;
+                    backlog.bytes += bytes;
+                }
                 nodes.entry(behind.node).or_default().add(&FollowerLag {
                     node: behind.node,
                     partitions: 1,
@@ -51,6 +58,9 @@ impl Shard {
         self.stats.partitions_memory.set(memory);
         self.stats.partitions_under_replicated.set(under_replicated);
         self.stats.partitions_under_min_isr.set(under_min);
+        self.stats
+            .moves_stalled
+            .set(self.move_progress.observe(now, backlog));
         // Nodes without lag are reported too.
         for node in self
             .metadata

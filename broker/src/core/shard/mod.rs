@@ -55,6 +55,7 @@ use crate::core::frontend::{Action, Context, Frontend};
 use crate::core::group::GroupCoordinator;
 use crate::core::listener::ConnectionQuota;
 use crate::core::metadata_cache::{MetadataCache, NodeInfo};
+use crate::core::replica::moves::MoveProgress;
 use crate::core::replica::resync::ResyncGuard;
 use crate::core::stats::stages::RecentStages;
 use crate::core::stats::{RecentLatency, ShardStats};
@@ -117,6 +118,7 @@ pub(crate) struct Shard {
     replica_repairs: ReplicaRepairs,
     resync_guard: ResyncGuard,
     diverged_tails: DivergedTails,
+    move_progress: MoveProgress,
     /// When the next ISR check is due.
     isr_check_at: u64,
     /// When the next check of all partitions and of repairs is due, and the partitions whose ISR is checked sooner.
@@ -209,6 +211,7 @@ impl Shard {
             replica_repairs: ReplicaRepairs::default(),
             resync_guard: ResyncGuard::default(),
             diverged_tails: DivergedTails::default(),
+            move_progress: MoveProgress::default(),
             isr_check_at: 0,
             full_isr_check_at: 0,
             unstable_isrs: BTreeSet::new(),

@@ -52,8 +52,10 @@ pub(crate) struct BalanceStatus {
     pub(crate) rebalancing: bool,
     pub(crate) moves_running: usize,
     pub(crate) moves_waiting: usize,
-    /// The size of the replicas that those moves copy.
+    /// What those moves still have to copy. The controller estimates it, and a client with a view of the cluster measures it.
     pub(crate) bytes_left: u64,
+    /// The share of the moves that have not started; `None` from a controller before 0.3.0.
+    pub(crate) bytes_waiting: Option<u64>,
     /// Bytes per second and broker; 0 is unlimited.
     pub(crate) throttle: u64,
     /// Why the work cannot finish.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use ringfence_engine::clock::SETTLE_MS;
 use ringfence_engine::io::uring::now;
+use ringfence_engine::types::PartitionId;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -75,6 +76,7 @@ pub(super) async fn get(cluster: &Cluster, request: &ApiRequest) -> Value {
         Ok(snapshot) => {
             problems.extend(of_brokers(snapshot));
             problems.extend(of_partitions(snapshot, &request.access));
+            problems.extend(of_moves(snapshot, &request.access));
             problems.extend(of_shards(snapshot));
             problems.extend(of_metrics(snapshot));
             problems.extend(of_clocks(snapshot));
@@ -163,6 +165,26 @@ fn of_partitions(snapshot: &Snapshot, access: &Access) -> Vec<Problem> {
         }
     });
     kinds.collect()
+}
+
+fn of_moves(snapshot: &Snapshot, access: &Access) -> Option<Problem> {
+    let blocked: Vec<_> = snapshot.look.blocked_moves().collect();
+    let example = |(partition, _): &(PartitionId, _)| {
+        let mut topics = snapshot.look.info.topics.iter();
+        let topic = topics
+            .find(|it| it.id == partition.topic)
+            .filter(|it| access.sees(&it.name))?;
+        Some(json!({"topic": topic.name, "partition": partition.index}))
+    };
+    let title = format!("{} standing still", count(blocked.len() as u64, "move"));
+    Some(Problem {
+        partitions: blocked.iter().filter_map(example).take(MAX_EXAMPLES).collect(),
+        ..problem(
+            Severity::Warning,
+            title,
+            format!("The first waits because {}.", blocked.first()?.1),
+        )
+    })
 }
 
 fn explain(state: &State) -> (&'static str, String) {

@@ -88,6 +88,9 @@ impl Variety {
                 );
             }
         }
+        if self.plan.compaction == Some(super::Compaction::UncleanCopy) {
+            flags.insert("leader.replication.throttled.rate", "100000");
+        }
         let flags = flags
             .into_iter()
             .map(|(key, value)| (key.to_owned(), value.to_owned()));

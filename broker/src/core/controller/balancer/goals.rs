@@ -17,7 +17,7 @@ pub(in crate::core::controller) struct Goals {
     /// Decommissioned brokers, with the ids of their data directories.
     pub(super) removed: Vec<(u32, String)>,
     pub(super) rebalancing: bool,
-    /// Replaces `balance.throttled.rate` until the work is done.
+    /// Replaces `balance.throttled.rate` until its moves have ended.
     pub(super) throttle: Option<u64>,
 }
 
@@ -100,7 +100,7 @@ impl Goals {
         let open: Vec<u32> = cluster
             .brokers
             .nodes()
-            .filter(|it| stays(it) && cluster.is_open(*it))
+            .filter(|it| stays(it) && cluster.takes_replicas(*it))
             .collect();
         if open.is_empty() {
             return Err(format!(

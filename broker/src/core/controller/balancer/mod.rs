@@ -102,7 +102,17 @@ impl Balancer {
         request: BalanceRequest,
         cluster: ClusterState<'_>,
     ) -> Result<Goals, String> {
-        self.goals.after(request, cluster)
+        let mut goals = self.goals.after(request, cluster)?;
+        if !goals.has_work() && !self.running.is_empty() {
+            // Moves outlast a cancelled goal, and keep its throttle.
+            goals.throttle = self.goals.throttle;
+        }
+        Ok(goals)
+    }
+
+    /// Throttles and reports a move that the controller has started to reach a topic's replication factor.
+    pub(super) fn adopt(&mut self, at: PartitionId) {
+        self.running.entry(at).or_default();
     }
 
     /// Adopts committed goals, and undoes what was begun for those that are gone.
@@ -202,14 +212,14 @@ impl Balancer {
             (node, known.copied().unwrap_or((cluster.is_live(node), now)))
         });
         let liveness = dated.collect();
-        if self.liveness.is_empty() && (self.goals.has_work() || self.config.is_continuous) {
+        if self.liveness.is_empty() {
             // The previous controller's moves stay throttled, and count towards the limit.
-            self.running.extend(
-                cluster
-                    .partitions()
-                    .filter(|it| it.is_moving())
-                    .map(|it| (it.at, 0)),
-            );
+            let was_working =
+                self.goals.has_work() || self.goals.throttle.is_some() || self.config.is_continuous;
+            let inherited = cluster
+                .partitions()
+                .filter(|it| it.is_moving() && (was_working || cluster.is_growing(*it)));
+            self.running.extend(inherited.map(|it| (it.at, 0)));
         }
         if self.liveness != liveness {
             self.liveness = liveness;
@@ -257,7 +267,7 @@ impl Balancer {
                 || next
                     .to
                     .iter()
-                    .any(|node| !next.from.contains(node) && !cluster.is_open(*node))
+                    .any(|node| !next.from.contains(node) && !cluster.takes_replicas(*node))
             {
                 continue;
             }
@@ -295,6 +305,9 @@ impl Balancer {
             .find(|node| is_empty(**node, cluster))
         {
             return Some(Action::Unregister(node, without(node)));
+        }
+        if !self.goals.has_work() && self.goals.throttle.is_some() && self.running.is_empty() {
+            return Some(Action::Store(self.goals.changed(|goals| goals.throttle = None)));
         }
         if !(self.goals.rebalancing && self.is_balanced && self.running.is_empty()) {
             return None;
@@ -348,7 +361,7 @@ impl Balancer {
     }
 
     pub(super) fn status(&self, cluster: ClusterState<'_>) -> BalanceStatus {
-        let waiting = self.waiting.iter().map(|it| it.copies() * it.bytes);
+        let waiting: u64 = self.waiting.iter().map(|it| it.copies() * it.bytes).sum();
         let removed = self.goals.removed.iter().map(|(node, _)| *node);
         BalanceStatus {
             brokers: self.broker_statuses(cluster),
@@ -358,7 +371,8 @@ impl Balancer {
             rebalancing: self.goals.rebalancing,
             moves_running: self.running.len(),
             moves_waiting: self.waiting.len(),
-            bytes_left: waiting.chain(self.running.values().copied()).sum(),
+            bytes_left: waiting + self.running.values().sum::<u64>(),
+            bytes_waiting: Some(waiting),
             throttle: self.throttle(),
             blocked: self.check_progress(cluster).err(),
         }
@@ -369,7 +383,7 @@ impl Balancer {
             node,
             rack: cluster.rack(node).to_owned(),
             live: cluster.brokers.is_alive(node),
-            takes_replicas: cluster.is_open(node) && !self.goals.decommissioning.contains(&node),
+            takes_replicas: cluster.takes_replicas(node),
             drained: self.goals.drained.contains(&node),
             decommissioning: self.goals.decommissioning.contains(&node),
             replicas: 0,
@@ -400,7 +414,7 @@ impl Balancer {
 
 /// Whether a broker has no replica, and has deleted those that it had if it can.
 fn is_empty(node: u32, cluster: ClusterState<'_>) -> bool {
-    let deletes = cluster.is_open(node);
+    let deletes = cluster.brokers.can_write(node);
     cluster.partitions().map(|it| it.record).all(|record| {
         let is_ignored = Mutant::DecommissionEndsEarly.is_on() && record.removing.contains(&node);
         is_ignored || !(record.replicas.contains(&node) || (deletes && record.dropping.contains(&node)))

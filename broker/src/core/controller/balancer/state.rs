@@ -77,9 +77,14 @@ impl<'a> ClusterState<'a> {
             .is_some_and(|broker| broker.state == BrokerState::Live)
     }
 
-    /// Whether a broker can store further replicas.
-    pub(super) fn is_open(self, node: u32) -> bool {
-        self.is_live(node) && !self.brokers.is_impaired(node)
+    pub(super) fn takes_replicas(self, node: u32) -> bool {
+        self.brokers.availability(node).takes_replicas()
+    }
+
+    /// Whether a partition is gaining the replicas that its topic lacked for want of brokers.
+    pub(super) fn is_growing(self, partition: Partition<'_>) -> bool {
+        let has_goal = |it: &StoredTopic| it.topic.config.goal.is_some_and(|goal| goal.replicas > 0);
+        partition.record.removing.is_empty() && self.topics.get(&partition.at.topic).is_some_and(has_goal)
     }
 
     /// Whether a move is copying records, as opposed to waiting for a broker.
@@ -119,7 +124,11 @@ impl<'a> ClusterState<'a> {
         let broker = |node| planner::Broker {
             node,
             rack: self.rack(node).to_owned(),
-            availability: Availability::of(leaving.contains(&node), self.is_open(node)),
+            shards: self.brokers.get(node).map_or(1, |broker| broker.info.shards),
+            availability: match leaving.contains(&node) {
+                true => Availability::Leaving,
+                false => self.brokers.availability(node),
+            },
         };
         let partition = |partition: Partition<'_>| {
             let replicas = partition.target();

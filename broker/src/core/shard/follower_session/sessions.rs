@@ -21,6 +21,7 @@ use crate::core::replica::acceptance::Acceptance;
 use crate::core::replica::horizon;
 use crate::core::replica::leader::{FollowerIdentity, Leader};
 use crate::core::replica::log_start::is_copied_whole;
+use crate::core::replica::moves::is_optional_copy;
 use crate::core::replica::throttle::Throttle;
 use crate::core::shard::StoreCall;
 use crate::core::shard::epochs::EpochLookupWaiter;
@@ -41,6 +42,7 @@ pub(in crate::core::shard) struct FollowerRead {
     key: FetchKey,
     max_bytes: usize,
     outside_isr: bool,
+    is_throttled: bool,
     /// The log's `Horizon::purged` when the read began.
     purged: Offset,
     /// The same for [`purgeable`].
@@ -72,7 +74,7 @@ fn find(sessions: &mut [Session], id: u64) -> Option<&mut Session> {
 }
 
 impl FollowerSessions {
-    /// `rate` limits the bytes per second to replicas outside the ISR; 0 is unlimited.
+    /// `rate` limits the bytes per second of [throttled](is_throttled) replicas; 0 is unlimited.
     pub(in crate::core::shard) fn new(rate: u64) -> FollowerSessions {
         FollowerSessions {
             sessions: Vec::new(),
@@ -296,7 +298,9 @@ impl FollowerSessions {
             return fetch.enter(state, session, queues);
         }
         let outside_isr = !leader.waits_for(follower_id.node);
-        if outside_isr && !released && (!queues.throttled.is_empty() || !self.throttle.is_open(cx.now.mono)) {
+        let is_throttled = outside_isr && is_throttled(cx, leader, fetch.part.partition, follower_id.node);
+        if is_throttled && !released && (!queues.throttled.is_empty() || !self.throttle.is_open(cx.now.mono))
+        {
             return fetch.enter(FetchState::Throttled, session, queues);
         }
         // While producers are active, catch-up reads are small: new records queue behind them on this connection and at
@@ -305,7 +309,7 @@ impl FollowerSessions {
         let Some(room) = session.room(piece) else {
             return fetch.enter(FetchState::NoRoom, session, queues);
         };
-        let allowed = if outside_isr {
+        let allowed = if is_throttled {
             self.throttle.max_read_bytes()
         } else {
             usize::MAX
@@ -346,12 +350,13 @@ impl FollowerSessions {
                     key,
                     max_bytes,
                     outside_isr,
+                    is_throttled,
                     purged: horizon.purged,
                     purgeable: purgeable(horizon),
                 },
             ),
         };
-        if outside_isr {
+        if is_throttled {
             self.throttle.charge(cx.now.mono, bytes);
         }
         let share = if has_backlog { bytes.max(max_bytes) } else { bytes };
@@ -367,9 +372,11 @@ impl FollowerSessions {
         result: Result<ReadBytes, ReadError>,
     ) {
         let bytes = result.as_ref().map_or(0, |records| len_of(&records.batches));
-        if read.outside_isr {
+        if read.is_throttled {
             self.throttle.refund(read.max_bytes);
             self.throttle.charge(cx.now.mono, bytes);
+        }
+        if read.outside_isr {
             cx.stats.catch_up_bytes.add(bytes as u64);
         }
         let fetch = self
@@ -447,6 +454,18 @@ impl FollowerSessions {
 
 fn len_of(pieces: &[BufSlice]) -> usize {
     pieces.iter().map(|piece| piece.len()).sum()
+}
+
+/// Whether the rate limit applies to a replica outside the ISR. The cluster's is for moves. The broker's own is for every
+/// catch-up that producers do not wait for.
+#[cold]
+fn is_throttled(cx: &Context<'_>, leader: &Leader, id: PartitionId, node: u32) -> bool {
+    if cx.metadata.throttle() == 0 {
+        return leader.has_min_isr();
+    }
+    let is_live = |node| cx.metadata.brokers().contains_key(&node);
+    let record = cx.metadata.partition(id);
+    record.is_some_and(|record| is_optional_copy(cx.now, (leader, record), node, is_live))
 }
 
 /// Queues the response to a fetch that is invalid or has diverged.

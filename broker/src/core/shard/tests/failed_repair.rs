@@ -12,7 +12,6 @@ use super::replicas::{Nodes, partition};
 use super::rig::MS;
 #[cfg(feature = "canary")]
 use crate::canary::Mutant;
-use crate::core::command::ControlCommand;
 use crate::core::work::WorkKind;
 use crate::protocol::native::{Acks, ProduceBatch};
 
@@ -117,7 +116,7 @@ fn a_follower_that_stalls_between_a_value_and_its_tombstone_resyncs() {
     let has_returned = || {
         let mut nodes = vanished_damage();
         // Otherwise one fetch copies the whole log.
-        nodes.command(1, ControlCommand::Throttle(4 << 20));
+        nodes.throttle_copy(1, 3, 4 << 20);
         nodes.send_metadata(3);
         let has_begun = (0..50_000).any(|_| {
             nodes.run(MS / 10);

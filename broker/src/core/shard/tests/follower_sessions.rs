@@ -33,6 +33,15 @@ fn copied(sets: &[&[u32]], partition_epoch: u32) -> Arc<Topic> {
     copied
 }
 
+/// The same, but node 3 is being added unless it is in the ISR.
+fn moving(sets: &[&[u32]]) -> Arc<Topic> {
+    let mut topic = copied(sets, 0);
+    for record in &mut Arc::make_mut(&mut topic).partitions {
+        record.adding.extend((!record.isr.contains(&3)).then_some(3));
+    }
+    topic
+}
+
 fn serve(rig: &mut Rig, topic: &Arc<Topic>) -> TopicId {
     let brokers = (1..=3).map(|node| BrokerInfo {
         node: NodeId(node),
@@ -194,17 +203,53 @@ fn a_follower_outside_the_isr_is_throttled_and_still_joins() {
     assert!((2_000_000..=follower.bytes(outside)).contains(&held), "{held}");
 }
 
+/// Writes 2 MB.
+fn fill(rig: &mut Rig, id: PartitionId) {
+    let writer = rig.connect(0);
+    for _ in 0..20 {
+        rig.send(writer, &produce(Acks::Leader, vec![(id, record(100_000))]));
+        rig.run(20 * MS);
+        assert_eq!(produced(rig.response(writer)).len(), 1);
+    }
+}
+
+#[test]
+fn the_throttle_of_a_move_spares_a_replica_that_recovers() {
+    let mut rig = Rig::new(1);
+    let mut topic = moving(&[&[1], &[1]]);
+    Arc::make_mut(&mut topic).partitions[1].adding.clear();
+    let id = serve(&mut rig, &topic);
+    let (moved, recovering) = (at(id, 0), at(id, 1));
+    [moved, recovering].into_iter().for_each(|id| fill(&mut rig, id));
+    rig.post(ControlCommand::Throttle(RATE));
+    let mut follower = Follower::connect(&mut rig, 3);
+    follower.call(&mut rig, &[moved, recovering]);
+    follower.run(&mut rig, 300);
+    assert!(follower.bytes(recovering) > 2_000_000 && follower.bytes(moved) < 1_000_000);
+}
+
+#[test]
+fn the_brokers_own_throttle_spares_a_replica_that_producers_wait_for() {
+    let limits = Limits {
+        catch_up_rate: RATE,
+        ..limits()
+    };
+    let (mut rig, mut needing_two) = (Rig::with(1, limits), topic(1, 1, &[("min.insync.replicas", "2")]));
+    Arc::make_mut(&mut needing_two).partitions = copied(&[&[1]], 0).partitions.clone();
+    let id = at(serve(&mut rig, &needing_two), 0);
+    fill(&mut rig, id);
+    let mut follower = Follower::connect(&mut rig, 3);
+    follower.call(&mut rig, &[id]);
+    follower.run(&mut rig, 300);
+    assert!(follower.bytes(id) > 2_000_000, "{}", follower.bytes(id));
+}
+
 /// The controller's rate overrides the node's setting, also during a catch-up.
 #[test]
 fn the_cluster_changes_the_pace_of_copies() {
     let mut rig = Rig::new(1);
-    let id = serve(&mut rig, &copied(&[&[1]], 0));
-    let writer = rig.connect(0);
-    for _ in 0..20 {
-        rig.send(writer, &produce(Acks::Leader, vec![(at(id, 0), record(100_000))]));
-        rig.run(20 * MS);
-        assert_eq!(produced(rig.response(writer)).len(), 1);
-    }
+    let id = serve(&mut rig, &moving(&[&[1]]));
+    fill(&mut rig, at(id, 0));
     rig.post(ControlCommand::Throttle(RATE));
     let mut follower = Follower::connect(&mut rig, 3);
     follower.call(&mut rig, &[at(id, 0)]);

@@ -150,6 +150,14 @@ impl Nodes {
         self.run(3 * MS);
     }
 
+    /// Makes the leader treat a replica as the target of a throttled move.
+    pub(super) fn throttle_copy(&mut self, leader: u32, node: u32, rate: u64) {
+        self.record.adding = vec![node];
+        self.record.partition_epoch += 1;
+        self.send_metadata(leader);
+        self.command(leader, ControlCommand::Throttle(rate));
+    }
+
     /// Sends the current partition record to a node.
     pub(super) fn send_metadata(&mut self, node: u32) {
         let mut topic = topic(1, 1, &self.settings);

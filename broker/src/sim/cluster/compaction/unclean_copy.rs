@@ -3,10 +3,9 @@
 use ringfence_engine::io::DiskError;
 use ringfence_engine::io::fault::{Fault, FaultKind, OpKind, When};
 use ringfence_engine::io::sim::Crash;
-use ringfence_engine::types::{Offset, PartitionId, TopicId};
+use ringfence_engine::types::{Offset, PartitionId};
 
 use super::files;
-use crate::protocol::native::{Request, ThrottleRequest};
 use crate::sim::Violation;
 use crate::sim::cluster::{Cluster, Process, SECOND};
 
@@ -20,12 +19,6 @@ pub(super) fn run(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
     cluster.lead_alone(node)?;
 
     let follower = cluster.others(node)[0];
-    let throttle = Request::Throttle(ThrottleRequest {
-        bytes_per_second: 100_000,
-    });
-    cluster
-        .control
-        .administer(cluster.now_at(0), throttle, TopicId::default());
     cluster.run_for(SECOND)?;
     cluster.wipe(follower);
     cluster.start(follower);

@@ -12,19 +12,19 @@ use ringfence_engine::types::PartitionId;
 const CANDIDATES: usize = 64;
 
 /// Shard counts by broker.
-pub(super) type Shards = BTreeMap<u32, u16>;
+pub(crate) type Shards = BTreeMap<u32, u16>;
 
 /// A partition with its replicas now and in the plan, the preferred leader first.
 #[derive(Debug, Clone)]
-pub(super) struct Planned {
-    pub(super) partition: PartitionId,
-    pub(super) current: Vec<u32>,
-    pub(super) replicas: Vec<u32>,
+pub(crate) struct Planned {
+    pub(crate) partition: PartitionId,
+    pub(crate) current: Vec<u32>,
+    pub(crate) replicas: Vec<u32>,
 }
 
 impl Planned {
     /// How many of `replicas` would have to be copied.
-    pub(super) fn copies(&self, replicas: &[u32]) -> usize {
+    pub(crate) fn copies(&self, replicas: &[u32]) -> usize {
         replicas
             .iter()
             .filter(|node| !self.current.contains(node))
@@ -144,7 +144,7 @@ fn exchange_all(topic: &mut [Planned], leaders: &mut Leaders, limit: usize) -> O
 }
 
 /// Changes the plan for all partitions of one topic, which have the same number of replicas. Cheap exchanges go first.
-pub(super) fn balance_leaders(topic: &mut [Planned], shards: &Shards) {
+pub(crate) fn balance_leaders(topic: &mut [Planned], shards: &Shards) {
     let mut leaders = Leaders::of(topic, shards);
     let mut limit = 0;
     while let Some(next) = exchange_all(topic, &mut leaders, limit) {
@@ -153,7 +153,7 @@ pub(super) fn balance_leaders(topic: &mut [Planned], shards: &Shards) {
 }
 
 /// A broker whose shards would lead more unevenly than they need to, and the leaders of each shard.
-pub(super) fn avoidable_imbalance(topic: &[Planned], shards: &Shards) -> Option<(u32, Vec<isize>)> {
+pub(crate) fn avoidable_imbalance(topic: &[Planned], shards: &Shards) -> Option<(u32, Vec<isize>)> {
     let leaders = Leaders::of(topic, shards);
     let mut crowded = (0..topic.len()).filter(|at| leaders.is_crowded(&topic[*at]));
     let node = topic[crowded.find(|at| partner(topic, &leaders, *at).is_some())?].replicas[0];
@@ -164,7 +164,7 @@ pub(super) fn avoidable_imbalance(topic: &[Planned], shards: &Shards) -> Option<
 mod tests {
     use ringfence_engine::types::TopicId;
 
-    use super::super::spread::{CurrentAssignment, spread};
+    use super::super::{Availability, Broker, Layout, Partition, Scope, plan};
     use super::*;
 
     /// As Kafka's tools assign them: partition `p` is on the brokers from `p % brokers` on.
@@ -226,14 +226,26 @@ mod tests {
     fn leaders_are_even_after_a_broker_is_added_or_removed() {
         for (old, new, shards) in [(1, 2, 2), (3, 4, 24), (4, 3, 6), (7, 8, 64)] {
             let mut topic = round_robin(1_000, old, 3);
-            let current = topic.iter().map(|it| CurrentAssignment {
+            let broker = |node| Broker {
+                node,
+                rack: String::new(),
+                shards: 1,
+                availability: Availability::Open,
+            };
+            let partition = |it: &Planned| Partition {
+                id: it.partition,
                 replicas: it.current.clone(),
                 factor: it.current.len(),
-            });
-            let racks = (0..new).map(|node| (node, String::new())).collect();
-            let planned = spread(&current.collect::<Vec<_>>(), &racks);
-            for (partition, replicas) in topic.iter_mut().zip(planned) {
-                partition.replicas = replicas;
+                bytes: 0,
+                is_movable: true,
+            };
+            let layout = Layout {
+                brokers: (0..new).map(broker).collect(),
+                partitions: topic.iter().map(partition).collect(),
+                scope: Scope::Rebalance,
+            };
+            for step in plan(&layout) {
+                topic[step.partition.index as usize].replicas = step.to;
             }
             assert_balances(topic, &equal(new, shards));
         }
