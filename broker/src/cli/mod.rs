@@ -156,15 +156,15 @@ pub fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(CliError::Gone) => ExitCode::SUCCESS,
         Err(CliError::Usage(message)) => {
-            eprintln!("error: {message}");
+            eprintln!("error: {}", output::escaped(message.as_bytes()));
             ExitCode::from(USAGE)
         }
         Err(CliError::Failed(message)) => {
-            eprintln!("error: {message}");
+            eprintln!("error: {}", output::escaped(message.as_bytes()));
             ExitCode::FAILURE
         }
         Err(CliError::Broke { status, message }) => {
-            eprintln!("error: {message}");
+            eprintln!("error: {}", output::escaped(message.as_bytes()));
             ExitCode::from(status)
         }
     }

@@ -1,7 +1,7 @@
 //! What commands print, and how they fail.
 
 use std::fmt::Write as _;
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, IsTerminal, Write};
 
 use serde::Serialize;
 
@@ -55,16 +55,53 @@ impl From<io::Error> for CliError {
     }
 }
 
+/// Standard output. A terminal gets no control but tab and newline, because clients choose names and records.
+pub(super) fn stdout() -> Box<dyn Write> {
+    let out = io::stdout().lock();
+    match out.is_terminal() {
+        true => Box::new(Escaping(out)),
+        false => Box::new(out),
+    }
+}
+
+/// Each write must consist of whole characters.
+struct Escaping<W>(W);
+
+impl<W: Write> Write for Escaping<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write_all(escaped(bytes).as_bytes())?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+/// Text that is safe for a terminal. JSON stays valid.
+pub(super) fn escaped(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            match controls_terminal(c) && !matches!(c, '\n' | '\t') {
+                true => text += &format!("\\u{:04x}", u32::from(c)),
+                false => text.push(c),
+            }
+        }
+        text.extend(chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}")));
+    }
+    text
+}
+
 /// Prints text without adding a newline.
 pub(super) fn print(text: &str) -> Result<(), CliError> {
-    io::stdout().lock().write_all(text.as_bytes())?;
+    stdout().write_all(text.as_bytes())?;
     Ok(())
 }
 
 /// Prints one line of text.
 pub(super) fn line(text: &str) -> Result<(), CliError> {
-    let mut out = io::stdout().lock();
-    writeln!(out, "{text}")?;
+    writeln!(stdout(), "{text}")?;
     Ok(())
 }
 
@@ -72,14 +109,7 @@ pub(super) fn line(text: &str) -> Result<(), CliError> {
 pub(super) fn json(value: &impl Serialize) -> Result<(), CliError> {
     let text = serde_json::to_string(value)
         .map_err(|error| CliError::failed(format!("cannot write JSON: {error}")))?;
-    let mut escaped = String::with_capacity(text.len());
-    for c in text.chars() {
-        match controls_terminal(c) {
-            true => escaped += &format!("\\u{:04x}", u32::from(c)),
-            false => escaped.push(c),
-        }
-    }
-    line(&escaped)
+    line(&escaped(text.as_bytes()))
 }
 
 /// Control characters, and those that change the direction of text.
@@ -146,4 +176,19 @@ impl Table {
 /// A number, or a dash.
 pub(super) fn or_dash<T: ToString>(value: Option<T>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_terminal_gets_text_and_no_controls() {
+        let mut screen = Escaping(Vec::new());
+        screen
+            .write_all("é\t\x1b[2J\u{9b}\u{202e}\r\n".as_bytes())
+            .unwrap();
+        screen.write_all(b"\x9b").unwrap();
+        assert_eq!(screen.0, "é\t\\u001b[2J\\u009b\\u202e\\u000d\n\\x9b".as_bytes());
+    }
 }

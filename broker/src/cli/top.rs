@@ -118,10 +118,20 @@ impl Top {
 
 fn name(text: &Option<String>) -> String {
     let text = text.as_deref().filter(|text| !text.is_empty()).unwrap_or("-");
-    match text.char_indices().nth(MAX_NAME_CHARS) {
-        Some((end, _)) => format!("{}...", printable(&text[..end])),
-        None => printable(text),
+    // The ids of one application differ at their ends.
+    let chars: Vec<char> = text.chars().collect();
+    if chars.len() <= MAX_NAME_CHARS {
+        return printable(text);
     }
+    let (start, end) = (
+        &chars[..MAX_NAME_CHARS / 3],
+        &chars[chars.len() - MAX_NAME_CHARS / 3 * 2..],
+    );
+    printable(&format!(
+        "{}...{}",
+        String::from_iter(start),
+        String::from_iter(end)
+    ))
 }
 
 fn table<const N: usize>(heads: [&str; N], rows: &[Row], names: impl Fn(&Source) -> [String; N]) -> String {
@@ -148,4 +158,18 @@ fn table<const N: usize>(heads: [&str; N], rows: &[Row], names: impl Fn(&Source)
         table.row(cells);
     }
     table.text()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn long_names_keep_their_ends() {
+        let [a, b] = [1, 2].map(|thread| {
+            super::name(&Some(format!(
+                "app-{}-StreamThread-{thread}-producer",
+                "é".repeat(99)
+            )))
+        });
+        assert!(a != b && a.starts_with("app-") && a.chars().count() < 64, "{a}");
+    }
 }

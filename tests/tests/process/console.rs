@@ -96,6 +96,10 @@ fn a_single_node_of_two_shards_shows_topics_records_groups_and_faults() {
     );
     wait_for(broker, "groups", |list| list["groups"][0]["lag"] == 1);
     assert_eq!(get(broker, "group?id=a%2Fb%26c")["partitions"][0]["committed"], 3);
+    assert_eq!(
+        get(broker, "topic?name=__consumer_offsets")["partitions"][0]["partition"],
+        0
+    );
     wait_for(broker, "operations", |shown| {
         shown["faults"][0]["fired"] == 0 && shown["errors"] == json!([])
     });

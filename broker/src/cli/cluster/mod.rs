@@ -141,7 +141,7 @@ pub(super) fn redraw(text: &str) -> Result<(), CliError> {
     };
     let mut screen = "\x1b[H".to_owned();
     for line in fit(text, rows - 1) {
-        screen.extend(line.chars().take(columns));
+        screen.extend(output::escaped(line.as_bytes()).chars().take(columns));
         // Erase to the end of the line.
         screen += "\x1b[K\n";
     }

@@ -5,7 +5,7 @@ mod position;
 mod reader;
 mod stable;
 
-use std::io::{BufWriter, StdoutLock, Write};
+use std::io::{BufWriter, Write};
 
 use clap::Args;
 use ringfence_engine::batch::Record;
@@ -92,7 +92,7 @@ impl Consume {
         let client = self.remote.connect().await?;
         let topic = client.topic(&self.topic).await?;
         let mut printer = Printer {
-            out: BufWriter::new(std::io::stdout().lock()),
+            out: BufWriter::new(super::output::stdout()),
             json: self.remote.json,
             key_separator: self.key_separator.as_deref(),
             null_marker: self.null_marker.as_deref().unwrap_or_default().as_bytes(),
@@ -142,7 +142,7 @@ pub(super) fn choose_partitions(topic: &Topic, numbers: &[u32]) -> Result<Vec<Pa
 }
 
 struct Printer<'a> {
-    out: BufWriter<StdoutLock<'static>>,
+    out: BufWriter<Box<dyn Write>>,
     json: bool,
     key_separator: Option<&'a str>,
     null_marker: &'a [u8],

@@ -150,7 +150,7 @@ impl From<CliError> for DumpError {
 impl Dump {
     pub(super) fn run(&self) -> Result<(), CliError> {
         let mut report = Report {
-            out: BufWriter::new(Box::new(std::io::stdout().lock())),
+            out: BufWriter::new(super::output::stdout()),
             json: self.json,
             verify: self.verify,
             records: self.records,

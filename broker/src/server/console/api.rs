@@ -15,7 +15,7 @@ use crate::core::security::Access;
 use crate::protocol::acl::{AclOperation, ResourceType};
 use crate::protocol::error::WireError;
 use crate::protocol::native::traffic::Sort;
-use crate::settings::check_topic_name;
+use crate::settings::{check_topic_name, is_internal_topic};
 
 const ROUTES: &str = "health, brokers, traffic, topics, topic, throughput, epochs, records, topic-records, \
                       groups, group, transactions, operations";
@@ -137,7 +137,9 @@ fn forbidden(access: &Access, right: &str) -> ApiError {
 
 /// Checked before the topic is looked up, so that a denial does not reveal whether it exists.
 fn allowed_topic<'a>(access: &Access, operation: AclOperation, name: &'a str) -> Result<&'a str, ApiError> {
-    check_topic_name(name).map_err(|error| ApiError::Invalid(error.to_string()))?;
+    if !is_internal_topic(name) {
+        check_topic_name(name).map_err(|error| ApiError::Invalid(error.to_string()))?;
+    }
     access
         .topic(operation, name)
         .then_some(name)

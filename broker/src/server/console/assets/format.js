@@ -13,6 +13,12 @@ export function plural(value, noun) {
   return `${count(value)} ${noun}${value === 1 ? '' : 's'}`;
 }
 
+/** Keeps both ends of a long name, because the ids of one application differ at their ends. @param {string} name */
+export function shortened(name) {
+  const characters = [...name];
+  return characters.length <= 120 ? name : `${characters.slice(0, 40).join('')}…${characters.slice(-80).join('')}`;
+}
+
 /** @param {number} value @param {string[]} units each a thousand times the one before */
 function scaled(value, units) {
   let unit = 0;

@@ -2,7 +2,7 @@
 
 import { get } from './api.js';
 import { h } from './dom.js';
-import { UNKNOWN, bytes, count, plural, rate } from './format.js';
+import { UNKNOWN, bytes, count, plural, rate, shortened } from './format.js';
 import { changed } from './route.js';
 import { badge, card, heading, incomplete, step, table, tabs, topicLink } from './widgets.js';
 
@@ -11,9 +11,9 @@ import { badge, card, heading, incomplete, step, table, tabs, topicLink } from '
 const FEW = 10;
 const MANY = 100;
 /** @type {Column} */
-const CLIENT = ['Client id', (row) => row.client_id || UNKNOWN, 'name'];
+const CLIENT = ['Client id', (row) => shortened(row.client_id || UNKNOWN), 'name'];
 /** @type {Column} */
-const USER = ['User', (row) => row.user ?? UNKNOWN, 'name'];
+const USER = ['User', (row) => shortened(row.user ?? UNKNOWN), 'name'];
 
 /** The total shows trouble that is over, or too rare for a rate. @param {Row} row @param {'errors' | 'throttled'} kind */
 function trouble({ per_second: now, total }, kind) {
