@@ -8,8 +8,7 @@ use ringfence_engine::types::{PartitionId, TopicId};
 
 use super::fault::MAX_STALL_MS;
 use crate::protocol::error::WireError;
-use crate::protocol::group_error::GroupError;
-use crate::protocol::kafka::Api;
+use crate::protocol::kafka::{Api, error_names};
 use crate::protocol::native::scenario::{Kind, Moment, Scenario, Started};
 
 const DEFAULT_DELAY_MS: u32 = 1_000;
@@ -63,7 +62,7 @@ fn error_code(scenario: &Scenario) -> Result<i16, ScenarioError> {
         .iter()
         .map(|error| (error.name(), error.in_kafka().code()));
     let named = of_partitions
-        .chain(GroupError::NAMES.iter().copied())
+        .chain(error_names::all())
         .find(|(name, _)| is_named(name, text));
     let code = named.map(|(_, code)| code).or(text.parse().ok());
     code.filter(|code| *code != 0)

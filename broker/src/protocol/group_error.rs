@@ -11,12 +11,9 @@ pub(crate) struct GroupError {
 }
 
 macro_rules! errors {
-    ($($name:ident $(as $kafka:ident)? = $code:literal $message:literal;)*) => {
+    ($($name:ident = $code:literal $message:literal;)*) => {
         impl GroupError {
             $(pub(crate) const $name: GroupError = GroupError { code: $code, message: $message };)*
-
-            /// Kafka's name and code of each.
-            pub(crate) const NAMES: &[(&str, i16)] = &[$(([$(stringify!($kafka),)? stringify!($name)][0], $code)),*];
 
             pub(crate) fn from_code(code: i16) -> Option<GroupError> {
                 [$(GroupError::$name),*].into_iter().find(|error| error.code == code)
@@ -26,44 +23,44 @@ macro_rules! errors {
 }
 
 errors! {
-    RECORD_TOO_LARGE as UNKNOWN_SERVER_ERROR = -1 "the group's metadata exceed max.message.bytes of __consumer_offsets; raise it";
+    RECORD_TOO_LARGE = -1 "the group's metadata exceed max.message.bytes of __consumer_offsets; raise it";
     OFFSET_METADATA_TOO_LARGE = 12 "the offset's metadata exceed offset.metadata.max.bytes";
-    LOAD_IN_PROGRESS as COORDINATOR_LOAD_IN_PROGRESS = 14 "the coordinator is loading its groups; retry";
-    NOT_AVAILABLE as COORDINATOR_NOT_AVAILABLE = 15 "the coordinator is not available; check the leaders, ISR and disks of __consumer_offsets";
+    LOAD_IN_PROGRESS = 14 "the coordinator is loading its groups; retry";
+    NOT_AVAILABLE = 15 "the coordinator is not available; check the leaders, ISR and disks of __consumer_offsets";
     NOT_COORDINATOR = 16 "this broker does not coordinate the group; find its coordinator again";
     ILLEGAL_GENERATION = 22 "the generation is not the group's; rejoin";
-    INCONSISTENT_PROTOCOL as INCONSISTENT_GROUP_PROTOCOL = 23 "the member has no protocol in common with the group; use the other members' protocol and assignor, or another group";
+    INCONSISTENT_PROTOCOL = 23 "the member has no protocol in common with the group; use the other members' protocol and assignor, or another group";
     INVALID_GROUP_ID = 24 "the group id is empty";
-    UNKNOWN_MEMBER as UNKNOWN_MEMBER_ID = 25 "the group has no such member";
+    UNKNOWN_MEMBER = 25 "the group has no such member";
     INVALID_SESSION_TIMEOUT = 26 "the session timeout is outside group.min.session.timeout.ms and group.max.session.timeout.ms";
     REBALANCE_IN_PROGRESS = 27 "the group is rebalancing; rejoin";
-    COMMIT_TOO_LARGE as INVALID_COMMIT_OFFSET_SIZE = 28 "the commit exceeds max.message.bytes of __consumer_offsets; commit fewer partitions at once";
-    TOPIC_DENIED as TOPIC_AUTHORIZATION_FAILED = 29 "not authorized for a topic; see `ringfence acls`";
-    GROUP_DENIED as GROUP_AUTHORIZATION_FAILED = 30 "not authorized for the group; see `ringfence acls`";
+    COMMIT_TOO_LARGE = 28 "the commit exceeds max.message.bytes of __consumer_offsets; commit fewer partitions at once";
+    TOPIC_DENIED = 29 "not authorized for a topic; see `ringfence acls`";
+    GROUP_DENIED = 30 "not authorized for the group; see `ringfence acls`";
     INVALID_REQUEST = 42 "the request is not valid";
     INVALID_PRODUCER_EPOCH = 47 "a newer epoch of this producer has taken over";
     INVALID_TXN_STATE = 48 "the transaction is not in a state that allows this";
     INVALID_PRODUCER_ID_MAPPING = 49 "the producer id does not belong to this transactional id, which may have expired; start a new producer";
     INVALID_TRANSACTION_TIMEOUT = 50 "transaction.timeout.ms is not between 1 and the brokers' transaction.max.timeout.ms";
     CONCURRENT_TRANSACTIONS = 51 "the previous transaction is still ending; retry";
-    COORDINATOR_FENCED as TRANSACTION_COORDINATOR_FENCED = 52 "a newer transaction coordinator has taken over";
-    TRANSACTIONAL_ID_DENIED as TRANSACTIONAL_ID_AUTHORIZATION_FAILED = 53 "not authorized for the transactional id; see `ringfence acls`";
-    NOT_ATTEMPTED as OPERATION_NOT_ATTEMPTED = 55 "another partition of the request was refused";
-    UNSTABLE_OFFSET as UNSTABLE_OFFSET_COMMIT = 88 "an open transaction has committed this offset; retry";
+    COORDINATOR_FENCED = 52 "a newer transaction coordinator has taken over";
+    TRANSACTIONAL_ID_DENIED = 53 "not authorized for the transactional id; see `ringfence acls`";
+    NOT_ATTEMPTED = 55 "another partition of the request was refused";
+    UNSTABLE_OFFSET = 88 "an open transaction has committed this offset; retry";
     PRODUCER_FENCED = 90 "a newer producer has this transactional id, or the transaction timed out";
     TRANSACTIONAL_ID_NOT_FOUND = 105 "the transactional id does not exist; `ringfence transactions list` shows those that do";
     TRANSACTION_ABORTABLE = 120 "the partition is not part of an open transaction; abort it";
     NON_EMPTY_GROUP = 68 "the group has members; stop its consumers first";
-    GROUP_NOT_FOUND as GROUP_ID_NOT_FOUND = 69 "the group does not exist; `ringfence groups list` shows those that do";
+    GROUP_NOT_FOUND = 69 "the group does not exist; `ringfence groups list` shows those that do";
     MEMBER_ID_REQUIRED = 79 "join again with this member id";
-    MAX_SIZE_REACHED as GROUP_MAX_SIZE_REACHED = 81 "group.max.size or offsets.partition.max.groups is reached; raise it, or remove members or groups";
-    FENCED_INSTANCE as FENCED_INSTANCE_ID = 82 "another consumer has this group.instance.id";
-    SUBSCRIBED_TO_TOPIC as GROUP_SUBSCRIBED_TO_TOPIC = 86 "the group subscribes to the topic; stop its consumers first";
+    MAX_SIZE_REACHED = 81 "group.max.size or offsets.partition.max.groups is reached; raise it, or remove members or groups";
+    FENCED_INSTANCE = 82 "another consumer has this group.instance.id";
+    SUBSCRIBED_TO_TOPIC = 86 "the group subscribes to the topic; stop its consumers first";
     FENCED_MEMBER_EPOCH = 110 "the member epoch is fenced; give up all partitions and rejoin";
-    UNRELEASED_INSTANCE as UNRELEASED_INSTANCE_ID = 111 "a member with this group.instance.id has not left yet";
+    UNRELEASED_INSTANCE = 111 "a member with this group.instance.id has not left yet";
     UNSUPPORTED_ASSIGNOR = 112 "the assignor is unknown; use uniform or range";
     STALE_MEMBER_EPOCH = 113 "the member epoch is stale; retry after the next heartbeat";
-    INVALID_REGEX as INVALID_REGULAR_EXPRESSION = 128 "the subscription is not a valid regular expression in RE2 syntax";
+    INVALID_REGEX = 128 "the subscription is not a valid regular expression in RE2 syntax";
     UNSUPPORTED_VERSION = 35 "members of this group commit with OffsetCommit version 9 or later";
 }
 

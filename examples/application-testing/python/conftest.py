@@ -50,8 +50,9 @@ def ringfence() -> Iterator[StartCluster]:
     with ExitStack() as cleanup:
 
         def start(*flags: str) -> Cluster:
-            command = [os.environ.get("RINGFENCE", "ringfence"), "dev", "--json", *flags]
-            process = cleanup.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE))
+            command = [os.environ.get("RINGFENCE", "ringfence"), "dev", "--json", "--stop-on-eof", *flags]
+            # Its input closes even if this process is killed.
+            process = cleanup.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
             # SIGTERM lets it remove its data directory.
             cleanup.callback(process.terminate)
             assert process.stdout is not None

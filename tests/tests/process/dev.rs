@@ -9,7 +9,7 @@ use ringfence_harness::dev::Dev;
 use ringfence_harness::http;
 use ringfence_harness::kafka::{Client, PRODUCE_VERSION, produce_request, topic_name};
 use ringfence_harness::process::wait_until;
-use ringfence_harness::process::{cli, program, scratch};
+use ringfence_harness::process::{cli, free_address, program, scratch};
 use ringfence_harness::security::Identity;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -30,10 +30,11 @@ impl Sandbox {
     }
 
     fn of(program: Command, brokers: u32) -> Sandbox {
-        let (dir, options) = (
-            scratch(),
-            format!("--brokers {brokers} --topic t:2 --topic other"),
-        );
+        Sandbox::with(program, &format!("--brokers {brokers}"))
+    }
+
+    fn with(program: Command, options: &str) -> Sandbox {
+        let (dir, options) = (scratch(), format!("{options} --topic t:2 --topic other"));
         let dev = Dev::start(program, &options, dir.path()).expect("dev starts");
         Sandbox { dev, dir }
     }
@@ -156,6 +157,9 @@ fn it_refuses_bad_options_and_those_of_a_lasting_cluster() {
         ("--brokers 10", "1..=9"),
         ("--topic t:0", "partitions"),
         ("--topic a/b", "a/b"),
+        ("--advertise kafka", "--port"),
+        ("--port 9092 --advertise kafka:9092", "without a port"),
+        ("--port 65535 --brokers 2", "choose a lower one"),
     ] {
         let error = Dev::start(Command::new(program()), options, dir.path()).expect_err(options);
         assert!(error.to_string().contains(cause), "{options}: {error}");
@@ -180,4 +184,66 @@ fn it_falls_back_where_seccomp_forbids_io_uring() {
         sandbox.clear();
         assert_eq!(sandbox.values(), "a");
     }
+}
+
+#[test]
+fn the_portable_driver_works_without_pwritev2() {
+    let mut filtered = Command::new(env!("CARGO_BIN_EXE_without-io-uring"));
+    filtered.arg("--no-pwritev2").arg(program());
+    let sandbox = Sandbox::of(filtered, 1);
+    sandbox.append("a");
+    sandbox.fault("scenario power-cut --when now");
+    sandbox.clear();
+    assert_eq!(sandbox.values(), "a");
+}
+
+#[test]
+fn it_ends_with_its_input() {
+    let (reader, writer) = io::pipe().expect("a pipe");
+    let mut command = Command::new(program());
+    command.stdin(reader);
+    let sandbox = Sandbox::with(command, "--stop-on-eof");
+    sandbox.append("a");
+    drop(writer);
+    wait_until("its end", || !sandbox.dev.ready.directory.exists());
+}
+
+#[test]
+fn it_takes_fixed_ports_and_advertises_them() {
+    for brokers in [1, 3] {
+        let (kafka, admin) = (free_address(), free_address());
+        let (ip, port) = (kafka.ip(), kafka.port());
+        let options = format!(
+            "--brokers {brokers} --bind {ip} --port {port} --admin-port {} --advertise {ip}",
+            admin.port()
+        );
+        let sandbox = Sandbox::with(Command::new(program()), &options);
+        assert_eq!((sandbox.dev.ready.kafka, sandbox.dev.ready.admin), (kafka, admin));
+        let metadata = sandbox
+            .connect()
+            .call(9, &MetadataRequest::default())
+            .expect("a response");
+        assert_eq!(metadata.brokers.len(), brokers);
+        for broker in metadata.brokers {
+            let offset = if brokers == 1 { 0 } else { broker.node_id.0 };
+            assert_eq!(
+                (broker.host.to_string(), broker.port),
+                (ip.to_string(), i32::from(port) + offset)
+            );
+        }
+        assert_eq!(
+            sandbox.http("POST", &[JSON], r#"{"scenario": "disconnect"}"#).0,
+            200
+        );
+        sandbox.produce(("t", 0), "a", 1).expect_err("the scenario fires");
+    }
+}
+
+#[test]
+fn its_journal_fits_a_raised_message_limit() {
+    let sandbox = Sandbox::with(Command::new(program()), "--set message.max.bytes=3MB");
+    assert_eq!(
+        sandbox.produce(("t", 0), &"x".repeat(2_900_000), -1).ok(),
+        Some(0)
+    );
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use kafka_protocol::ResponseError::{CorruptMessage, KafkaStorageError, NotEnoughReplicas, RequestTimedOut};
 use ringfence_harness::http;
 use ringfence_harness::process::wait_until;
+use ringfence_harness::security::Identity;
 
 use super::Fixture;
 use super::dev::{JSON, Sandbox};
@@ -205,6 +206,30 @@ fn http_starts_lists_and_clears() {
         assert!(!sandbox.http("GET", &[], "").1.contains("fired"));
     }
     assert_eq!(sandbox.values(), "a a");
+}
+
+#[test]
+fn clearing_one_scenario_leaves_the_others_even_if_the_broker_restarts() {
+    for other in ["slow-disk --delay-ms 10m", "kill-leader"] {
+        let sandbox = after_one_record(1, "fail-requests --error NOT_ENOUGH_REPLICAS");
+        sandbox.fault(&format!("scenario {other}"));
+        let name = other.split(' ').next().expect("a name");
+        assert_eq!(
+            sandbox.fault(&format!("clear --scenario {name}"))["scenarios"][0]["scenario"],
+            name
+        );
+        for code in [NotEnoughReplicas.code(), 0] {
+            assert_eq!(sandbox.produce(T, "b", ALL).ok(), Some(code), "after {other}");
+        }
+        let delete = |name| {
+            let target = format!("DELETE /api/v1/faults?scenario={name}");
+            http::send(sandbox.dev.ready.admin, &target, &[], "", &Identity::default())
+                .expect("a response")
+                .0
+        };
+        assert_eq!(["no-such", "fail-requests"].map(delete), [400, 200]);
+        assert!(!sandbox.http("GET", &[], "").1.contains("fired"));
+    }
 }
 
 #[test]

@@ -6,25 +6,27 @@ use std::net::{Ipv4Addr, SocketAddr};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::broker::Addresses;
+use super::network::Network;
 
 type Port = fn(&Addresses) -> SocketAddr;
 
-pub(super) async fn start(brokers: &[Addresses]) -> io::Result<Addresses> {
-    match brokers {
-        [only] => Ok(*only),
+pub(super) async fn start(brokers: &[Addresses], network: &Network) -> io::Result<Addresses> {
+    match (brokers, network.admin()) {
+        ([only], None) => Ok(*only),
+        ([only], Some(admin)) => Ok(Addresses {
+            admin: listen(admin, brokers, |it| it.admin).await?,
+            ..*only
+        }),
         _ => Ok(Addresses {
-            kafka: listen(brokers, |it| it.kafka).await?,
-            native: listen(brokers, |it| it.native).await?,
-            admin: listen(brokers, |it| it.admin).await?,
+            kafka: listen(network.kafka(), brokers, |it| it.kafka).await?,
+            native: listen((Ipv4Addr::LOCALHOST, 0).into(), brokers, |it| it.native).await?,
+            admin: listen(network.any_admin(), brokers, |it| it.admin).await?,
         }),
     }
 }
 
-async fn listen(brokers: &[Addresses], port: Port) -> io::Result<SocketAddr> {
-    let (listener, brokers) = (
-        TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?,
-        brokers.to_vec(),
-    );
+async fn listen(address: SocketAddr, brokers: &[Addresses], port: Port) -> io::Result<SocketAddr> {
+    let (listener, brokers) = (TcpListener::bind(address).await?, brokers.to_vec());
     let address = listener.local_addr()?;
     tokio::spawn(async move {
         loop {

@@ -43,7 +43,7 @@ impl Addresses {
 pub(super) struct Broker(Child);
 
 impl Broker {
-    pub(super) fn spawn(id: u32, directory: &Path, settings: &[(String, String)]) -> io::Result<Broker> {
+    pub(super) fn spawn(id: u32, directory: &Path, flags: &[String]) -> io::Result<Broker> {
         let mut command = Command::new(std::env::current_exe()?);
         command.args([
             "serve",
@@ -55,11 +55,11 @@ impl Broker {
         ]);
         command.arg("--data-dir").arg(directory.join(id.to_string()));
         command.args(
-            ["--kafka", "--native", "--admin", "--control"]
+            ["--native", "--admin", "--control"]
                 .into_iter()
                 .flat_map(|flag| [flag, "127.0.0.1:0"]),
         );
-        command.args(settings.iter().map(|(key, value)| format!("--set={key}={value}")));
+        command.args(flags);
         // These may describe a real broker.
         for (name, _) in std::env::vars_os()
             .filter(|(name, _)| name.as_encoded_bytes().starts_with(b"RINGFENCE_") || name == "NOTIFY_SOCKET")

@@ -3,6 +3,7 @@
 mod bootstrap;
 mod broker;
 mod directory;
+mod network;
 mod settings;
 mod topics;
 
@@ -17,14 +18,16 @@ use super::output::{self, CliError, line};
 pub(super) use broker::end_with;
 use broker::{Addresses, Broker};
 use directory::Directory;
+use network::Network;
 
 /// Run disposable brokers for tests, with fault injection, until SIGTERM or SIGINT
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence dev
-  ringfence dev --brokers 3 --topic orders:6 --topic events --json
+  ringfence dev --brokers 3 --topic orders:6 --topic events --json --stop-on-eof
+  ringfence dev --bind 0.0.0.0 --port 9092 --admin-port 9644 --advertise kafka
 
-The brokers listen on free loopback ports. Their data is in a temporary directory below TMPDIR, which is removed at the
+By default the brokers listen on free loopback ports. Their data is in a temporary directory below TMPDIR, which is removed at the
 end. See `ringfence fault scenario --help` for the faults. RINGFENCE_LOG=info shows the brokers' logs.")]
 pub(super) struct Dev {
     /// Number of brokers; topics get up to three replicas
@@ -39,6 +42,11 @@ pub(super) struct Dev {
     /// Override a broker setting; may be repeated
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = settings::parse)]
     settings: Vec<(String, String)>,
+    #[command(flatten)]
+    network: Network,
+    /// Also end when standard input closes, as it does when the process that holds the pipe is killed
+    #[arg(long)]
+    stop_on_eof: bool,
     /// Print one line of JSON when the brokers are ready
     #[arg(long)]
     json: bool,
@@ -46,6 +54,17 @@ pub(super) struct Dev {
 
 fn failed(what: &str) -> impl FnOnce(io::Error) -> CliError {
     move |error| CliError::failed(format!("cannot {what}: {error}"))
+}
+
+/// Reads on a thread of its own, because a blocked task would keep the runtime from ending.
+async fn end_of_input() {
+    let (sender, closed) = tokio::sync::oneshot::channel::<()>();
+    std::thread::spawn(move || {
+        // An error is as final as the end.
+        let _ = io::copy(&mut io::stdin(), &mut io::sink());
+        drop(sender);
+    });
+    let _ = closed.await;
 }
 
 impl Dev {
@@ -63,6 +82,7 @@ impl Dev {
             _ = terminate.recv() => Ok(()),
             _ = interrupt.recv() => Ok(()),
             _ = hangup.recv() => Ok(()),
+            () = end_of_input(), if self.stop_on_eof => Ok(()),
         }
     }
 
@@ -77,14 +97,12 @@ impl Dev {
             ),
         };
         let settings = settings::of(self, directory, store)?;
-        let brokers =
-            (1..=self.brokers).map(|id| Broker::spawn(id, directory, &Vec::from_iter(settings.clone())));
-        let (mut brokers, mut addresses) = (
-            brokers
-                .collect::<io::Result<Vec<_>>>()
-                .map_err(failed("start a broker"))?,
-            Vec::new(),
-        );
+        let (mut brokers, mut addresses) = (Vec::new(), Vec::new());
+        for id in 1..=self.brokers {
+            let mut flags = self.network.flags(id, self.brokers)?;
+            flags.extend(settings.iter().map(|(key, value)| format!("--set={key}={value}")));
+            brokers.push(Broker::spawn(id, directory, &flags).map_err(failed("start a broker"))?);
+        }
         for broker in &mut brokers {
             addresses.push(
                 broker
@@ -94,14 +112,14 @@ impl Dev {
             );
         }
         topics::create(&addresses, &self.topics).await?;
-        let entry = bootstrap::start(&addresses)
+        let entry = bootstrap::start(&addresses, &self.network)
             .await
-            .map_err(failed("listen on loopback"))?;
+            .map_err(failed("listen; check --bind, --port and --admin-port"))?;
         match self.json {
             true => output::json(&json!({
-                "kafka": entry.kafka,
+                "kafka": self.network.shown(entry.kafka),
                 "native": entry.native,
-                "admin": entry.admin,
+                "admin": self.network.shown(entry.admin),
                 "directory": directory.to_string_lossy(),
                 "io_driver": settings[settings::IO_DRIVER],
                 "brokers": Vec::from_iter((1..).zip(brokers.iter().zip(&addresses)).map(describe)),
@@ -119,6 +137,7 @@ impl Dev {
         Addresses { kafka, native, admin }: Addresses,
         directory: &Path,
     ) -> Result<(), CliError> {
+        let [kafka, admin] = [kafka, admin].map(|address| self.network.shown(address));
         line(&format!(
             "{} broker(s) ready, for tests only. Ctrl-C removes all data in {}.\n\n  \
              Kafka clients  bootstrap.servers={kafka}\n  \

@@ -8,14 +8,14 @@ use ringfence_engine::io::uring::{Reactor, RingConfig};
 
 use super::Dev;
 use crate::cli::output::CliError;
-use crate::settings::{Config, Layer};
+use crate::server::runtime::max_batch_bytes;
+use crate::settings::{Config, Layer, TopicSettings};
 
 pub(super) const IO_DRIVER: &str = "io.driver";
 
-const DEFAULTS: [(&str, &str); 4] = [
-    // The smallest that takes batches of Kafka's default maximum.
-    ("log.journal.bytes", "42MiB"),
-    ("log.memory.bytes", "16MiB"),
+/// In MiB. The journal is the smallest that takes batches of Kafka's default maximum.
+const SIZES: [(&str, usize); 2] = [("log.journal.bytes", 42), ("log.memory.bytes", 16)];
+const DEFAULTS: [(&str, &str); 2] = [
     ("group.initial.rebalance.delay.ms", "0"),
     ("file.delete.delay.ms", "0"),
 ];
@@ -34,7 +34,7 @@ const FIXED: [&str; 8] = [
 
 pub(super) fn parse(text: &str) -> Result<(String, String), String> {
     match FIXED.iter().any(|prefix| text.trim_start().starts_with(prefix)) {
-        true => Err("these brokers are disposable and local; use `ringfence serve` to choose addresses, directories or a metadata store".to_owned()),
+        true => Err("these brokers are disposable; see --port and --bind, or use `ringfence serve` to choose listeners, directories or a metadata store".to_owned()),
         false => crate::cli::key_value(text),
     }
 }
@@ -45,6 +45,7 @@ pub(super) fn of(
     store: Option<SocketAddr>,
 ) -> Result<BTreeMap<String, String>, CliError> {
     let mut settings = Vec::from(DEFAULTS.map(|(key, value)| (key, value.to_owned())));
+    settings.extend(SIZES.map(|(key, mebibytes)| (key, format!("{mebibytes}MiB"))));
     if let Some(store) = store {
         settings.extend([
             ("metadata.store", format!("etcd://{store}")),
@@ -64,13 +65,36 @@ pub(super) fn of(
     settings
         .entry(IO_DRIVER.to_owned())
         .or_insert_with(|| working_driver(directory).to_owned());
+    fit_messages(dev, &mut settings)?;
+    Ok(settings)
+}
+
+fn config(settings: &BTreeMap<String, String>) -> Result<Config, CliError> {
     let all = settings
         .clone()
         .into_iter()
         .chain([("log.dirs".to_owned(), "unused".to_owned())]);
-    Config::from_layers(&[Layer::flags(all.collect())])
-        .map_err(|error| CliError::Usage(error.to_string()))?;
-    Ok(settings)
+    Config::from_layers(&[Layer::flags(all.collect())]).map_err(|error| CliError::Usage(error.to_string()))
+}
+
+/// Grows the journal and the memory with a raised `message.max.bytes`, unless their sizes are given too.
+fn fit_messages(dev: &Dev, settings: &mut BTreeMap<String, String>) -> Result<(), CliError> {
+    let wanted = config(settings)?.topic_defaults.max_message_bytes;
+    let scale = wanted.div_ceil(TopicSettings::default().max_message_bytes);
+    if scale <= 1 {
+        return Ok(());
+    }
+    for (key, mebibytes) in SIZES {
+        if dev.settings.iter().all(|(given, _)| given != key) {
+            settings.insert(key.to_owned(), format!("{}MiB", 2 * mebibytes * scale));
+        }
+    }
+    match max_batch_bytes(&config(settings)?) {
+        most if most < wanted => Err(CliError::Usage(format!(
+            "the journal takes batches of at most {most} bytes; lower message.max.bytes, or raise log.journal.bytes"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 fn working_driver(directory: &Path) -> &'static str {

@@ -16,7 +16,7 @@ use super::{Remote, read_plan};
 use crate::client::Client;
 use crate::core::fault::{MAX_STALL_MS, bound, per_million, sentence};
 use crate::core::text::joined;
-use crate::protocol::native::scenario::ScenarioRequest;
+use crate::protocol::native::scenario::{Kind, ScenarioRequest};
 use crate::protocol::native::{FaultPlanInfo, FaultRule};
 use crate::server::scenarios::listing::{self, why_unmatched};
 
@@ -111,11 +111,15 @@ struct List {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence fault clear
-  ringfence fault clear 2 5")]
+  ringfence fault clear 2 5
+  ringfence fault clear --scenario disk-full")]
 struct Clear {
     /// Only these rules [default: all, and all scenarios]
     #[arg(value_name = "RULE")]
     rules: Vec<u32>,
+    /// End only the scenarios with this name
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["rules", "restart"])]
+    scenario: Option<Kind>,
     /// Also restart brokers that a rule has fenced, as `ringfence dev` always does
     #[arg(long, conflicts_with = "rules")]
     restart: bool,
@@ -250,27 +254,32 @@ impl List {
 
 impl Clear {
     async fn run(self) -> Result<(), CliError> {
-        let is_all = self.rules.is_empty();
-        let cleared = match scenario::connect_unless_down(&self.remote).await? {
-            Some(client) => client.clear_faults(self.rules).await?,
-            None => 0,
+        let request = match self.scenario {
+            Some(kind) => Some(ScenarioRequest::End(kind)),
+            None => self.rules.is_empty().then_some(ScenarioRequest::Clear {
+                restart: self.restart,
+            }),
         };
-        let report = match is_all {
-            true => {
-                scenario::call(
-                    &self.remote,
-                    ScenarioRequest::Clear {
-                        restart: self.restart,
-                    },
-                )
-                .await?
-            }
-            false => Default::default(),
+        let mut cleared = 0;
+        if self.scenario.is_none()
+            && let Some(client) = scenario::connect_unless_down(&self.remote).await?
+        {
+            cleared = client.clear_faults(self.rules).await?;
+        }
+        let report = match request {
+            Some(request) => scenario::call(&self.remote, request).await?,
+            None => Default::default(),
         };
         if self.remote.json {
             return output::json(&listing::cleared(cleared, &report));
         }
-        line(&format!("cleared {cleared} rule(s)"))?;
+        match self.scenario {
+            None => line(&format!("cleared {cleared} rule(s)"))?,
+            Some(kind) if report.scenarios.is_empty() => line(&format!(
+                "there is no scenario {kind}; see `ringfence fault list`"
+            ))?,
+            Some(_) => {}
+        }
         report.scenarios.iter().try_for_each(|it| {
             line(&format!(
                 "ended scenario {}, which fired {} time(s)",

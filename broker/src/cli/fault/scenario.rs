@@ -52,7 +52,7 @@ async fn request(remote: &Remote, request: &ScenarioRequest) -> Result<ScenarioR
     match client.call(request, PATIENCE).await {
         // Such a broker has rules only.
         Err(error)
-            if !matches!(request, ScenarioRequest::Start(_))
+            if !matches!(request, ScenarioRequest::Start(_) | ScenarioRequest::End(_))
                 && error.refusal_cause() == Some(RefusalCause::TooOld) =>
         {
             Ok(ScenarioReport::default())

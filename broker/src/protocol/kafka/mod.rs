@@ -8,6 +8,7 @@
 
 mod api;
 mod encoder;
+pub(crate) mod error_names;
 pub(crate) mod groups;
 mod header;
 pub(crate) mod metadata;

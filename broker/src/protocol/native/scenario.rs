@@ -89,11 +89,16 @@ pub(crate) struct Scenario {
     #[serde(default, deserialize_with = "name_or_number")]
     pub(crate) error: Option<String>,
     /// The delay of slow-disk [default: 1000]
-    #[arg(long, value_name = "MS")]
+    #[arg(long, value_name = "MS", value_parser = delay_ms)]
     pub(crate) delay_ms: Option<u32>,
     /// When the broker goes down [default: now for kill-leader, next-record for power-cut]
     #[arg(long)]
     pub(crate) when: Option<Moment>,
+}
+
+fn delay_ms(text: &str) -> Result<u32, &'static str> {
+    let with_unit = || u32::try_from(humantime::parse_duration(text).ok()?.as_millis()).ok();
+    (text.parse().ok().or_else(with_unit)).ok_or("expected milliseconds, or a duration such as 500ms or 2s")
 }
 
 fn name_or_number<'de, D: Deserializer<'de>>(input: D) -> Result<Option<String>, D::Error> {
@@ -110,6 +115,8 @@ pub(crate) enum ScenarioRequest {
     Clear {
         restart: bool,
     },
+    /// Ends only the scenarios of this kind.
+    End(Kind),
     /// What the broker that took one of the above asks of each broker.
     Local(LocalRequest),
 }
@@ -120,6 +127,7 @@ pub(crate) enum LocalRequest {
     Arm(Started),
     List,
     Clear { restart: bool },
+    End(Kind),
 }
 
 impl ScenarioRequest {

@@ -12,7 +12,7 @@ use crate::core::security::Access;
 use crate::protocol::acl::AclOperation;
 use crate::protocol::error::WireError;
 use crate::protocol::native::Refusal;
-use crate::protocol::native::scenario::{LocalRequest, ScenarioRequest};
+use crate::protocol::native::scenario::{Kind, LocalRequest, ScenarioRequest};
 use crate::server::scenarios::{ScenarioService, listing};
 
 pub(super) const PATH: &str = "/api/v1/faults";
@@ -21,6 +21,13 @@ const MAX_BODY_BYTES: usize = 2 << 10;
 
 /// A status, and why.
 pub(super) struct Failure(pub(super) u16, pub(super) String);
+
+/// The query of a `DELETE` that ends only some scenarios.
+#[derive(serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Selection {
+    scenario: Kind,
+}
 
 fn bad_request(why: impl ToString) -> Failure {
     Failure(400, why.to_string())
@@ -83,6 +90,14 @@ pub(super) async fn respond(
             ))
         }
         Method::POST => start(service, read_json(request, body).await?).await,
+        Method::DELETE if request.uri.query().is_some_and(|query| !query.is_empty()) => {
+            let Selection { scenario } =
+                serde_urlencoded::from_str(request.uri.query().unwrap_or_default()).map_err(bad_request)?;
+            Ok(listing::cleared(
+                0,
+                &service.handle(ScenarioRequest::End(scenario)).await?,
+            ))
+        }
         Method::DELETE => {
             let rules = match client(service).await? {
                 Some(client) => client.clear_faults(Vec::new()).await?,

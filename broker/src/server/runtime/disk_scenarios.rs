@@ -77,17 +77,19 @@ impl DiskScenarios {
         shard: &mut Shard,
         reactor: &mut Reactor,
     ) {
-        if armed.all.is_empty() && !armed.is_down {
-            if !self.rules.is_empty() {
+        if !armed.is_down {
+            let has_ended = |id: &u32| armed.all.iter().all(|it| rule_id(it) != *id);
+            for id in Vec::from_iter(self.rules.keys().copied().filter(has_ended)) {
+                self.rules.remove(&id);
                 // Otherwise the broker would go on handing its partitions over for some seconds.
                 shard.forget_shortage(now);
-            }
-            for id in std::mem::take(&mut self.rules).into_keys() {
                 if let Some(injector) = reactor.injector() {
                     injector.remove(id);
                 }
                 reactor.end_stalls(id);
             }
+        }
+        if !armed.is_down && armed.all.iter().all(|it| it.kind() != Kind::CorruptRecord) {
             let since_ms = shard.store_mut().wall_time(now).steady() + 1;
             for at in std::mem::take(&mut self.corrupted).into_keys() {
                 shard.release_reads(at);

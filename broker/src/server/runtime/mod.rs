@@ -671,10 +671,15 @@ fn device_queue(config: &Config) -> DeviceQueue {
     DeviceQueue::new(config.settings().io_queue_bytes)
 }
 
+/// The largest batch that fits into the journal.
+pub(crate) fn max_batch_bytes(config: &Config) -> usize {
+    store_config(config, ShardId(0)).max_batch_bytes(JOURNAL_STEP as usize)
+}
+
 fn topic_limits(config: &Config) -> TopicLimits {
     TopicLimits {
         partitions: config.max_partitions_per_topic,
-        message_bytes: store_config(config, ShardId(0)).max_batch_bytes(JOURNAL_STEP as usize),
+        message_bytes: max_batch_bytes(config),
         deletion: config.cluster.deletion,
     }
 }

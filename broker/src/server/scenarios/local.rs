@@ -77,7 +77,10 @@ impl LocalScenarios {
         match request {
             LocalRequest::Arm(started) => self.arm(started).await,
             LocalRequest::List => Ok(self.report(&self.known.borrow())),
-            LocalRequest::Clear { restart } => Ok(self.clear(restart).await),
+            LocalRequest::Clear { restart } => {
+                Ok(self.clear(|_| true, restart || self.setup.is_disposable).await)
+            }
+            LocalRequest::End(kind) => Ok(self.clear(|it| it == kind, false).await),
         }
     }
 
@@ -177,8 +180,30 @@ impl LocalScenarios {
         }
     }
 
-    async fn clear(self: &Rc<Self>, restart: bool) -> ScenarioReport {
-        let ended = self.known.take();
+    /// Applies the scenarios that were left when this process replaced another.
+    pub(super) async fn resume(self: &Rc<Self>) {
+        for armed in self
+            .known
+            .borrow()
+            .iter()
+            .filter(|it| self.is_own(it) && it.kind().is_crash())
+        {
+            tokio::task::spawn_local(Rc::clone(self).crash_when_fired(Arc::clone(armed)));
+        }
+        self.apply().await;
+    }
+
+    pub(super) fn may_keep_replicas_out(&self) -> bool {
+        self.known.borrow().iter().any(|it| !it.kind().hits_requests())
+    }
+
+    async fn clear(self: &Rc<Self>, ends: impl Fn(Kind) -> bool, restart: bool) -> ScenarioReport {
+        let (ended, left): (Vec<_>, Vec<_>) = self.known.take().into_iter().partition(|it| ends(it.kind()));
+        let stays_down = left.iter().any(|it| it.kind().is_crash() && it.fired() > 0);
+        self.known.replace(left);
+        if stays_down {
+            return self.report(&ended);
+        }
         if ended.iter().any(|it| !it.kind().hits_requests()) {
             self.is_recovering.set(true);
         }
@@ -192,7 +217,7 @@ impl LocalScenarios {
         if has_hit_disk && !has_crashed() {
             sleep(ALLOCATION_BACKOFF).await;
         }
-        if has_crashed() || (self.is_fenced() && (restart || has_hit_disk || self.setup.is_disposable)) {
+        if has_crashed() || (self.is_fenced() && (restart || has_hit_disk)) {
             self.restart(None);
             self.apply().await;
         }

@@ -85,8 +85,17 @@ impl ScenarioService {
         self.etcd.get_or_init(|| etcd.clone());
     }
 
-    pub(crate) fn set_ready(&self) {
-        self.is_ready.send_replace(true);
+    /// Scenarios that have outlasted a restart apply before any request about them is handled.
+    pub(crate) fn set_ready(self: &Rc<Self>) {
+        if self.setup().is_down() || self.local.last_id() == 0 {
+            self.is_ready.send_replace(true);
+            return;
+        }
+        let service = Rc::clone(self);
+        tokio::task::spawn_local(async move {
+            service.local.resume().await;
+            service.is_ready.send_replace(true);
+        });
     }
 
     pub(crate) async fn ready(&self) {
@@ -125,12 +134,14 @@ impl ScenarioService {
             ),
             ScenarioRequest::List => (self.turn.lock().await, LocalRequest::List),
             ScenarioRequest::Clear { restart } => (self.turn.lock().await, LocalRequest::Clear { restart }),
+            ScenarioRequest::End(kind) => (self.turn.lock().await, LocalRequest::End(kind)),
         };
         let (mut report, have_peers_restarted) = self.ask_peers(&request).await?;
         // Last, because it may end this process.
         report.merge(self.local.handle(request).await?);
         let is_recovering = self.local.take_recovering() || have_peers_restarted;
         if is_recovering
+            && !self.local.may_keep_replicas_out()
             && self.etcd.get().is_some()
             && report.down.is_empty()
             && report.restarting.is_empty()

@@ -30,9 +30,12 @@ func Start(t testing.TB, flags ...string) *Cluster {
 	t.Helper()
 	c := &Cluster{t: t}
 	program := cmp.Or(os.Getenv("RINGFENCE"), "ringfence")
-	cmd := exec.Command(program, append([]string{"dev", "--json"}, flags...)...)
+	cmd := exec.Command(program, append([]string{"dev", "--json", "--stop-on-eof"}, flags...)...)
 	cmd.Stderr = t.Output()
 	stdout, err := cmd.StdoutPipe()
+	c.check("open a pipe", err)
+	// Its input closes even if this process is killed.
+	_, err = cmd.StdinPipe()
 	c.check("open a pipe", err)
 	c.check("start", cmd.Start())
 	t.Cleanup(func() {

@@ -28,6 +28,8 @@ public final class Ringfence implements AfterEachCallback {
             throw new IllegalStateException("ringfence dev is already running");
         }
         var command = new ArrayList<>(List.of(System.getenv().getOrDefault("RINGFENCE", "ringfence"), "dev", "--json"));
+        // Its input closes even if this JVM is killed.
+        command.add("--stop-on-eof");
         command.addAll(List.of(flags));
         process = new ProcessBuilder(command).redirectError(ProcessBuilder.Redirect.INHERIT).start();
         String line = process.inputReader(UTF_8).readLine();
