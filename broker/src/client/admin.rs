@@ -183,7 +183,7 @@ impl Client {
         call!(self, request, Response::ForgetBroker => ())
     }
 
-    /// Limits the rate at which each broker sends to replicas outside the ISR; 0 restores the brokers' own settings.
+    /// Limits the rate at which each broker sends to the new replicas of moves; 0 restores the brokers' own settings.
     pub async fn throttle(&self, bytes_per_second: u64) -> Result<(), ClientError> {
         let request = Request::Throttle(ThrottleRequest { bytes_per_second });
         call!(self, request, Response::Throttle => ())

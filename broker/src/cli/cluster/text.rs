@@ -29,7 +29,7 @@ pub(super) fn cluster(look: &ClusterView, figures: bool) -> String {
     text += &brokers(look);
     if info.throttle > 0 {
         text += &format!(
-            "each broker sends at most {} bytes per second to replicas outside the ISR; `ringfence reassign --verify --plan FILE` removes the throttle\n",
+            "each broker sends at most {} bytes per second to new replicas; `ringfence reassign --verify --plan FILE` removes the throttle\n",
             info.throttle
         );
     }

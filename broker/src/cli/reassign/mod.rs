@@ -389,7 +389,7 @@ async fn settled(client: &Client, plan: &Plan) -> Result<ClusterView, CliError> 
 /// The message that describes a throttle.
 fn throttled(bytes_per_second: u64) -> String {
     format!(
-        "Each broker sends at most {bytes_per_second} bytes per second to replicas outside the ISR, until \
+        "Each broker sends at most {bytes_per_second} bytes per second to new replicas, until \
          --verify finds no move in progress."
     )
 }

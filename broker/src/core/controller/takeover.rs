@@ -54,6 +54,7 @@ impl Controller {
             self.defaults.load(decode(key, &found.value)?);
         }
         self.balancer.load(goals);
+        self.balancer_throttle = self.balancer.throttle();
         self.brokers.set_goals(self.balancer.goals());
         self.exempt_former_members();
         for (key, found) in &records {

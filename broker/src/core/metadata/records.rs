@@ -178,7 +178,7 @@ pub struct RestoredRecord {
     pub forgotten: u32,
 }
 
-/// The cluster-wide throttle on replication to replicas outside the ISR.
+/// The cluster-wide throttle on replication to the new replicas of moves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ThrottleRecord {
     /// The limit per broker.

@@ -19,7 +19,9 @@ pub(crate) fn is_optional_copy(
 ) -> bool {
     let is_lost =
         |other: u32| !record.adding.contains(&other) && !leader.isr().contains(&other) && !is_live(other);
-    record.adding.contains(&node)
+    // A new replica may learn of its move before the leader does.
+    let is_new = record.adding.contains(&node) || !record.replicas.contains(&node);
+    is_new
         && !leader
             .replica_lags(now.mono)
             .any(|lag| lag.lasts > RESTART_NS && is_lost(lag.node))
@@ -80,6 +82,7 @@ mod tests {
         for (what, node, seconds, down, is_optional) in [
             ("an old replica catches up", 2, 1, 0, false),
             ("beside one that catches up", 3, 60, 0, true),
+            ("before the leader knows of it", 4, 1, 0, true),
             ("during a restart", 3, 1, 2, true),
             ("for a dead broker", 3, 60, 2, false),
         ] {

@@ -177,7 +177,7 @@ layout! {
         pub node: NodeId,
     }
 
-    /// Throttles replication to replicas outside the ISR.
+    /// Throttles replication to the new replicas of moves.
     pub struct ThrottleRequest {
         /// The limit per broker; 0 reverts to each broker's own setting.
         pub bytes_per_second: u64,

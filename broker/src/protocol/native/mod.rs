@@ -151,7 +151,7 @@ apis! {
     ListDeletions = 24, 1..=1;
     /// Unregisters a broker permanently.
     ForgetBroker = 25, 1..=1;
-    /// Throttles replication to replicas outside the ISR.
+    /// Throttles replication to the new replicas of moves.
     Throttle = 26, 1..=1;
     /// The state of brokers, shards and partitions.
     ClusterInfo = 32, 1..=1;

@@ -90,7 +90,9 @@ impl Balancer {
 
     /// Bytes per second and broker while replicas are moved; 0 is unlimited.
     pub(super) fn throttle(&self) -> u64 {
-        match self.running.is_empty() && self.waiting.is_empty() {
+        // Brokers hear from a new controller before it has looked for its predecessor's moves.
+        let may_inherit = self.liveness.is_empty() && self.was_working();
+        match self.running.is_empty() && self.waiting.is_empty() && !may_inherit {
             true => 0,
             false => self.goals.throttle.unwrap_or(self.config.throttle),
         }
@@ -203,6 +205,10 @@ impl Balancer {
     }
 
     /// A broker that comes or goes outdates the plan.
+    fn was_working(&self) -> bool {
+        self.goals.has_work() || self.goals.throttle.is_some() || self.config.is_continuous
+    }
+
     fn track_brokers(&mut self, now: u64, cluster: ClusterState<'_>) {
         let dated = cluster.brokers.nodes().map(|node| {
             let known = self
@@ -214,8 +220,7 @@ impl Balancer {
         let liveness = dated.collect();
         if self.liveness.is_empty() {
             // The previous controller's moves stay throttled, and count towards the limit.
-            let was_working =
-                self.goals.has_work() || self.goals.throttle.is_some() || self.config.is_continuous;
+            let was_working = self.was_working();
             let inherited = cluster
                 .partitions()
                 .filter(|it| it.is_moving() && (was_working || cluster.is_growing(*it)));

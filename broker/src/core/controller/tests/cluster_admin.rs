@@ -2,8 +2,10 @@
 
 use super::rig::Rig;
 use super::{delete, reassign};
+use crate::core::controller::Event;
 use crate::core::metadata::records::{BROKERS, THROTTLE, TOMBSTONES};
 use crate::protocol::error::WireError;
+use crate::protocol::native::balance::BalanceRequest;
 use crate::protocol::native::{ForgetBroker, NodeId, Refusal, Request, Response, ThrottleRequest};
 use ringfence_engine::io::buf::BufSlice;
 
@@ -129,6 +131,24 @@ fn a_take_over_gives_no_place_to_a_second_process() {
     rig.run(3);
     *rig.brokers.get_mut(&2).unwrap() = first;
     assert_eq!(refused(&mut rig, 2), Some(WireError::DuplicateBrokerRegistration));
+}
+
+#[test]
+fn a_new_controller_has_the_throttle_of_a_decommission_from_its_first_response() {
+    let mut rig = Rig::new(3);
+    rig.create_on("t", &[&[1, 3]]);
+    let request = BalanceRequest::Decommission {
+        node: 3,
+        force: false,
+        throttle: Some(1_000),
+    };
+    rig.step(Event::Balance {
+        call: u64::MAX,
+        request,
+    });
+    rig.run(10);
+    rig.take_over();
+    assert_eq!(rig.controller.effective_throttle(), 1_000);
 }
 
 #[test]
