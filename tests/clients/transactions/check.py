@@ -87,6 +87,10 @@ class Copier:
     def commits(self):
         return self.output.read_text().split()
 
+    def log_tail(self):
+        """For CI, which keeps no logs."""
+        return " | ".join(line.strip() for line in self.log.read_text().splitlines()[-14:])[-900:]
+
     def has_ended(self):
         return self.process.poll() is not None
 
@@ -100,7 +104,7 @@ class Copier:
             self.close()
 
     def verify(self):
-        assert not self.failure, f"{self.failure}; see {self.log}"
+        assert not self.failure, f"{self.failure}; {self.log} ends with: {self.log_tail()}"
         wait_for(self.has_ended, "no last commit")
         assert self.process.returncode == 0, f"it ended with status {self.process.returncode}; see {self.log}"
         # A successor starts only once the last markers are written.

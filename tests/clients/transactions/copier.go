@@ -3,8 +3,11 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"log"
+	"net"
 	"os"
 	"strconv"
 	"strings"
@@ -81,11 +84,24 @@ func saramaConfig() *sarama.Config {
 	return config
 }
 
-// consumeSarama starts at the committed offset.
-func consumeSarama(client sarama.Client) sarama.PartitionConsumer {
+// committedSarama outlasts a failover: sarama spends its own retries without a pause while connections are refused.
+func committedSarama(client sarama.Client) int64 {
 	offsets := must(sarama.NewOffsetManagerFromClient(name, client))
 	defer offsets.Close()
-	offset, _ := must(offsets.ManagePartition(source, 0)).NextOffset()
+	for {
+		partition, err := offsets.ManagePartition(source, 0)
+		if network := net.Error(nil); !errors.As(err, &network) && !errors.Is(err, io.EOF) {
+			offset, _ := must(partition, err).NextOffset()
+			return offset
+		}
+		log.Print(err)
+		time.Sleep(open)
+	}
+}
+
+// consumeSarama starts at the committed offset.
+func consumeSarama(client sarama.Client) sarama.PartitionConsumer {
+	offset := committedSarama(client)
 	consumer := must(sarama.NewConsumerFromClient(client))
 	for {
 		partition, err := consumer.ConsumePartition(source, 0, offset)

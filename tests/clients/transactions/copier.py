@@ -114,7 +114,10 @@ async def aiokafka():
                 committed(records[-1].value)
             else:
                 await producer.abort_transaction()
-                consumer.seek(source, await consumer.committed(source))
+                # aiokafka ignores the group's error in an OffsetFetch response, and then reports no offset.
+                while (offset := await consumer.committed(source)) is None:
+                    await asyncio.sleep(OPEN_SECONDS)
+                consumer.seek(source, offset)
 
 
 logging.basicConfig(format="%(asctime)s %(name)s %(message)s")
