@@ -267,6 +267,8 @@ pub enum Mutant {
     SaveSkipsErrors,
     /// A divergent tail is saved only up to its first unreadable batch.
     SaveEndsAtDamage,
+    /// A fork check passes when I/O errors have kept it from comparing the last batches.
+    ForkCheckPassesUnread,
 }
 
 #[cfg(feature = "canary")]

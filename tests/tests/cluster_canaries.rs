@@ -805,7 +805,11 @@ fn a_truncation_of_the_last_copy_is_caught() {
 #[test]
 fn a_fork_within_an_epoch_is_caught() {
     let mode = RECORDS.with_scenario(Some(Scenario::ResumedSnapshot));
-    for mutant in [Mutant::SkipsForkCheck, Mutant::ForkCheckSkipsErrors] {
+    for mutant in [
+        Mutant::SkipsForkCheck,
+        Mutant::ForkCheckSkipsErrors,
+        Mutant::ForkCheckPassesUnread,
+    ] {
         assert_mode_catches(Canary::Mutant(mutant), mode, "differ");
     }
     assert_mode_catches(

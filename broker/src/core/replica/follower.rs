@@ -75,6 +75,8 @@ pub struct Follower {
     accepts_loss: bool,
     /// The follower has stopped, and the leader may have committed records that this log lacks.
     is_forked: bool,
+    /// The follower has stopped only to [claim](Self::claim) the partition.
+    only_claims: bool,
     high_watermark: Offset,
     /// The leader's high watermark, which may be beyond the local log end.
     leader_high_watermark: Offset,
@@ -98,6 +100,7 @@ impl Follower {
             unclean: record.unclean,
             accepts_loss: true,
             is_forked: false,
+            only_claims: false,
             high_watermark,
             leader_high_watermark: high_watermark,
             stage: if busy { Stage::Busy } else { Stage::Ready },
@@ -210,8 +213,9 @@ impl Follower {
     }
 
     fn resume_if_allowed(&mut self) {
-        if self.stage == Stage::Stopped && self.may_lose_committed() {
+        if self.stage == Stage::Stopped && self.may_resume() {
             self.enter(Stage::Ready);
+            self.only_claims = false;
         }
     }
 
@@ -225,6 +229,17 @@ impl Follower {
         self.enter(Stage::Stopped);
     }
 
+    /// Stops to replace a leader that cannot serve its log. Nothing is known to be missing there, so this ends with the
+    /// follower's candidacy.
+    pub(crate) fn claim(&mut self) {
+        self.enter(Stage::Stopped);
+        self.only_claims = true;
+    }
+
+    fn may_resume(&self) -> bool {
+        self.may_lose_committed() || (self.only_claims && !self.in_sync && !self.eligible)
+    }
+
     /// Whether the follower has stopped, and could replace the leader without the loss of a committed record.
     pub(crate) fn claims_leadership(&self) -> bool {
         self.stage == Stage::Stopped && (self.in_sync || self.eligible) && !self.is_forked
@@ -233,7 +248,7 @@ impl Follower {
     /// Moves to `stage`. Panics on an illegal transition.
     pub fn enter(&mut self, stage: Stage) {
         let legal = match stage {
-            Stage::Ready => self.stage != Stage::Stopped || self.may_lose_committed(),
+            Stage::Ready => self.stage != Stage::Stopped || self.may_resume(),
             Stage::Asking(_) => self.stage == Stage::Ready,
             Stage::Busy | Stage::Stopped => matches!(self.stage, Stage::Asking(_)),
             Stage::Resting(_) => self.stage != Stage::Stopped,

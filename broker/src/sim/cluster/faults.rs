@@ -149,8 +149,13 @@ impl Cluster {
         Ok(())
     }
 
-    /// Fails all reads of the partition's segments on these nodes for a few seconds.
-    pub(super) fn interrupt_reads(&mut self, nodes: &[u32], id: PartitionId) -> Result<(), Violation> {
+    /// Fails all reads of the partition's segments on these nodes for a while.
+    pub(super) fn interrupt_reads(
+        &mut self,
+        nodes: &[u32],
+        id: PartitionId,
+        seconds: u64,
+    ) -> Result<(), Violation> {
         let fault = Fault::new(FaultKind::Error(DiskError::Io(5)), When::From(0));
         let fault = fault
             .class(FileClass::Segment)
@@ -160,7 +165,7 @@ impl Cluster {
             .iter()
             .for_each(|node| self.inject_fault(*node, fault.clone()));
         self.count("read outage");
-        self.run_for(4 * SECOND)?;
+        self.run_for(seconds * SECOND)?;
         for node in nodes {
             self.disk_of(*node).into_iter().for_each(SimDisk::clear_faults);
         }

@@ -57,7 +57,9 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.heal();
     if fails_reads {
         let node = *cluster.rng.pick(&nodes);
-        cluster.interrupt_reads(&[node], id)?;
+        // The longer outage outlasts the retries of a fork check.
+        let seconds = if cluster.plan.seed & 16 == 0 { 4 } else { 45 };
+        cluster.interrupt_reads(&[node], id, seconds)?;
     }
     cluster.run_for(5 * SECOND)?;
     if fails_reads {

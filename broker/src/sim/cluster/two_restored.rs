@@ -35,7 +35,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
         cluster.run_for(200 * MS)?;
         cluster.restart_uncached(&[intact], id)?;
         cluster.isolated.remove(&intact);
-        cluster.interrupt_reads(&[intact], id)?;
+        cluster.interrupt_reads(&[intact], id, 4)?;
     }
     cluster.wait(3_000 * MS, |cluster| cluster.has_in_sync(3))?;
     cluster.crash(intact, Crash::Power);

@@ -127,6 +127,7 @@ impl Shard {
                 Probed::Passed => self.apply_step(now, from, Step::Again, &fetched, out),
                 Probed::Comparing => self.apply_step(now, from, Step::Rest, &fetched, out),
                 Probed::Forked(fork) => self.on_fetched(now, &id, from, &fork.as_response(epoch, part), out),
+                Probed::LeaderUnreadable => self.claim_unreadable(from, fetched.slot),
             };
         }
         step = self.review_stop(step, part);
@@ -148,6 +149,14 @@ impl Shard {
             }
         }
         self.apply_step(now, from, step, &fetched, out);
+    }
+
+    fn claim_unreadable(&mut self, leader: u32, slot: Slot) {
+        if let Some(state) = self.partitions.get_mut(slot) {
+            tracing::warn!(partition = %state.id(), leader, "the leader cannot read its newest records; asking to replace it");
+            state.follower_mut().into_iter().for_each(Follower::claim);
+            self.stats.replicas_stopped.add(1);
+        }
     }
 
     pub(in crate::core::shard) fn with_diverged_tails<T>(

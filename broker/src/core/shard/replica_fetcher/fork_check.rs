@@ -79,6 +79,55 @@ impl Fork {
     }
 }
 
+/// The log that a read of a check goes to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Side {
+    Own,
+    Leader,
+}
+
+/// The last offsets of a check, which I/O errors keep from being compared. The disk may return them later.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Uncompared {
+    side: Side,
+    /// The first of them that the follower does not know to be committed.
+    uncommitted: Offset,
+    end: Offset,
+    is_candidate: bool,
+}
+
+/// What a follower does about [`Uncompared`] offsets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Resolution {
+    Pass,
+    Truncate(Fork),
+    /// The leader cannot read them, so a candidate should lead.
+    TakeOver,
+    Retry,
+}
+
+impl Uncompared {
+    /// Until the leader has committed its side, this side may be the committed one.
+    pub(super) fn resolve(self, leader_high_watermark: Option<Offset>, accepts_loss: bool) -> Resolution {
+        let is_decided = accepts_loss || leader_high_watermark >= Some(self.end);
+        // A candidate has every record that this leader has committed.
+        let may_differ = self.uncommitted < self.end && !self.is_candidate;
+        match self.side {
+            _ if Mutant::ForkCheckPassesUnread.is_on() || Mutant::ForkCheckSkipsErrors.is_on() => {
+                Resolution::Pass
+            }
+            Side::Leader if !is_decided && self.is_candidate => Resolution::TakeOver,
+            _ if !is_decided => Resolution::Retry,
+            Side::Leader if may_differ && !accepts_loss => Resolution::Retry,
+            Side::Own if may_differ => Resolution::Truncate(Fork {
+                offset: self.uncommitted,
+                leader_prevails: true,
+            }),
+            Side::Own | Side::Leader => Resolution::Pass,
+        }
+    }
+}
+
 /// What a check needs next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Next {
@@ -87,6 +136,7 @@ pub(super) enum Next {
     Wait,
     Passed,
     Forked(Fork),
+    Unreadable(Uncompared),
 }
 
 /// The token of the local read identifies both reads of a piece.
@@ -114,6 +164,8 @@ pub(in crate::core::shard) struct ForkCheck {
     unchecked: Range<Offset>,
     /// The start of the unreadable offsets that end where the unchecked ones begin.
     skipped_from: Option<Offset>,
+    /// Whose I/O errors caused any of those skips. The leader's count for more.
+    unread: Option<Side>,
     failures: ReadFailures,
     fork: Option<Fork>,
     piece: Piece,
@@ -136,6 +188,7 @@ impl ForkCheck {
             is_candidate: true,
             unchecked: from..own.view.log_end.min(probe.log_end.unwrap_or_default()),
             skipped_from: None,
+            unread: None,
             failures: ReadFailures::default(),
             // By the next fetch, the leader could have filled these offsets again.
             fork: probe
@@ -175,12 +228,21 @@ impl ForkCheck {
     /// A fork may begin in the unreadable offsets before it, unless they are committed.
     fn verdict(&self) -> Next {
         let Some(mut fork) = self.fork else {
-            return Next::Passed;
+            return self.uncompared().map_or(Next::Passed, Next::Unreadable);
         };
         if let Some(skipped) = self.skipped_from {
             fork.offset = fork.offset.min(skipped.max(self.own.committed));
         }
         Next::Forked(fork)
+    }
+
+    fn uncompared(&self) -> Option<Uncompared> {
+        Some(Uncompared {
+            side: self.unread?,
+            uncommitted: self.skipped_from?.max(self.own.committed),
+            end: self.unchecked.end,
+            is_candidate: self.is_candidate,
+        })
     }
 
     /// Returns whether to poll at once.
@@ -211,7 +273,7 @@ impl ForkCheck {
             ) => {
                 return false;
             }
-            Ok(_) | Err(ReadError::Disk(_)) => return self.on_failure(now, "this replica"),
+            Ok(_) | Err(ReadError::Disk(_)) => return self.on_io_error(now, Side::Own),
         }
         true
     }
@@ -238,7 +300,8 @@ impl ForkCheck {
             // The leader's repair may need this copy, which is served only once it is known to be committed.
             Some(WireError::DamagedRange) if self.is_candidate => self.skip_some(),
             Some(WireError::Overloaded | WireError::NotLeaderOrFollower) => return false,
-            _ => return self.on_failure(now, "the leader"),
+            Some(WireError::DamagedRange) => return self.on_failure(now, Side::Leader),
+            _ => return self.on_io_error(now, Side::Leader),
         }
         true
     }
@@ -263,7 +326,7 @@ impl ForkCheck {
                     leader_prevails: self.own.led.is_some() && self.own.led == own.leader_epoch,
                 });
             }
-            self.skipped_from = None;
+            (self.skipped_from, self.unread) = (None, None);
             if others().any(|other| self.distrusts(own, other)) {
                 return self.end_with(Fork {
                     offset: own.base_offset,
@@ -287,13 +350,27 @@ impl ForkCheck {
         self.piece = Piece::Due;
     }
 
+    /// Unlike damaged batches, which a repair replaces, these may become readable again.
+    fn on_io_error(&mut self, now: Now, side: Side) -> bool {
+        let gives_up = self.on_failure(now, side);
+        if gives_up && self.unread != Some(Side::Leader) {
+            self.unread = Some(side);
+        }
+        gives_up
+    }
+
     /// Returns whether the read is given up. That must happen in the end, because a repair may need replication.
-    fn on_failure(&mut self, now: Now, side: &str) -> bool {
+    fn on_failure(&mut self, now: Now, side: Side) -> bool {
         let failure = self.failures.record(now);
         if failure == Failure::First {
+            let side = match side {
+                Side::Own => "this replica",
+                Side::Leader => "the leader",
+            };
             tracing::warn!(
                 partition = %self.id, offset = self.unchecked.start.0,
-                "{side} cannot read the records to compare before replication continues; retrying. Check its disk"
+                "{side} cannot read the records to compare before replication continues; retrying. Check its disk, \
+                 and see 'A replica has stopped' in docs/troubleshooting.md"
             );
         }
         let gives_up = failure == Failure::Lasting || Mutant::ForkCheckSkipsErrors.is_on();

@@ -5,7 +5,7 @@ use ringfence_engine::scheduler::IoClass;
 use ringfence_engine::store::{Outbox, ReadRequest, Store};
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
-use super::fork_check::{Fork, ForkCheck, Next, OwnLog, PIECE_BYTES};
+use super::fork_check::{Fork, ForkCheck, Next, OwnLog, PIECE_BYTES, Resolution, Uncompared};
 use super::link::MAX_IN_FLIGHT;
 use super::{LinkId, Links};
 use crate::canary::Mutant;
@@ -54,6 +54,8 @@ pub(super) enum Probed {
     Comparing,
     Passed,
     Forked(Fork),
+    /// The leader cannot read records that this candidate has.
+    LeaderUnreadable,
 }
 
 /// How far a partition is checked in this epoch and on this connection.
@@ -108,8 +110,29 @@ impl Probing {
                 self.check = None;
                 Probed::Forked(fork)
             }
+            Some(Next::Unreadable(offsets)) => self.resolve(cx.follower, offsets, probe),
             _ => Probed::Comparing,
         })
+    }
+
+    fn resolve(
+        &mut self,
+        follower: &Follower,
+        offsets: Uncompared,
+        probe: &FetchedPartition<BufSlice>,
+    ) -> Probed {
+        self.check = None;
+        match offsets.resolve(probe.high_watermark, follower.may_lose_committed()) {
+            Resolution::Pass => {
+                self.has_passed = true;
+                Probed::Passed
+            }
+            Resolution::Truncate(fork) => Probed::Forked(fork),
+            Resolution::TakeOver if follower.is_in_sync() || follower.is_eligible() => {
+                Probed::LeaderUnreadable
+            }
+            Resolution::TakeOver | Resolution::Retry => Probed::Comparing,
+        }
     }
 
     /// Passes a read to the check. Returns whether the check has a result.
@@ -119,7 +142,10 @@ impl Probing {
         apply: impl FnOnce(&mut ForkCheck) -> bool,
     ) -> bool {
         self.check.as_deref_mut().is_some_and(apply)
-            && matches!(self.poll(cx), Some(Next::Passed | Next::Forked(_)))
+            && matches!(
+                self.poll(cx),
+                Some(Next::Passed | Next::Forked(_) | Next::Unreadable(_))
+            )
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Option<Next> {
@@ -143,7 +169,7 @@ impl Probing {
                     .queue_repair_read(LinkId::for_verification(id, leader, shards), id, piece);
             }
             Next::Passed => (self.has_passed, self.check) = (true, None),
-            Next::Wait | Next::Forked(_) => {}
+            Next::Wait | Next::Forked(_) | Next::Unreadable(_) => {}
         }
         Some(next)
     }

@@ -59,6 +59,29 @@ fn an_outage_of_either_disk_hides_no_fork() {
 }
 
 #[test]
+fn an_outage_that_outlasts_the_retries_hides_no_fork() {
+    let mut nodes = forked(&[1], BYTES + 1, |_, _| ());
+    nodes.disk(2).add_fault(read_errors());
+    nodes.stalled = None;
+    nodes.wait(40);
+    nodes.disk(2).clear_faults();
+    nodes.wait(40);
+    assert!(nodes.log(1) == nodes.log(2), "the logs differ");
+}
+
+#[test]
+fn a_candidate_confirms_no_record_that_could_not_be_compared() {
+    for failing in [1, 2] {
+        let mut nodes = forked(&[1, 2], BYTES + 1, |_, _| ());
+        nodes.disk(failing).add_fault(read_errors());
+        nodes.stalled = None;
+        nodes.wait(100);
+        assert!(high_watermark(&mut nodes, 1) < END, "disk {failing}");
+        assert_eq!(nodes.log_end(2), END, "disk {failing}");
+    }
+}
+
+#[test]
 fn a_fork_that_begins_in_unreadable_batches_is_truncated_whole() {
     for damage in [rot, spoil] {
         let mut nodes = forked(&[1], BYTES + 1, |node, disk| {
