@@ -87,7 +87,7 @@ fn run(cli: Cli) -> subject::Outcome<ExitCode> {
         Command::Report(args) => report::run(&args).map(done),
         Command::Load { args, kafka } => kafka_load::run(&args, &kafka).map(done),
         Command::Compare(args) => compare::run(&args).map(done),
-        Command::Torture(args) => torture::run(&args),
+        Command::Torture(args) => torture::run(&args.with_command_config(cli.command_config)),
     }
 }
 

@@ -10,10 +10,12 @@ pub mod event;
 pub mod history;
 pub mod judge;
 mod marks;
+mod operator;
 mod producing;
 mod reading;
 pub mod record;
 pub mod report;
+mod stalls;
 pub mod summary;
 mod transactions;
 pub mod violation;
@@ -28,6 +30,8 @@ use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use ringfence_broker::client::{Client, ClientConfig, NewTopic, Topic};
 use ringfence_broker::executor;
+use ringfence_broker::native::BrokerInfo;
+use tokio::task::JoinHandle;
 
 use crate::flags;
 use crate::subject::Outcome;
@@ -35,6 +39,14 @@ use desk::Desk;
 use event::Event;
 use history::{Header, History};
 use marks::Marks;
+use operator::Operator;
+
+/// The native clients' id.
+const SOFTWARE: &str = concat!("ringfence-torture/", env!("CARGO_PKG_VERSION"));
+/// With `--operator`.
+const DEFAULT_RECOVERY_LIMIT: f64 = 10.0;
+/// The records that a producer must be allowed to send within the recovery limit, so that its pauses are no stalls.
+const RECORDS_PER_LIMIT: f64 = 50.0;
 
 /// Options of `torture`.
 #[derive(Debug, Clone, Args)]
@@ -58,6 +70,9 @@ use marks::Marks;
 
   Transactions and read_committed consumers, over the Kafka protocol:
     ringfence-bench torture --transactions --minutes 10
+
+  The same with consumers that read from followers, while an operator changes the cluster:
+    ringfence-bench torture --transactions --rack-aware --operator drain,rebalance,settings,quotas
 
   Check a saved history again, without a broker:
     ringfence-bench torture check torture-1764600000.history
@@ -114,6 +129,9 @@ struct RunArgs {
     /// When the broker aborts an open transaction, in seconds
     #[arg(long, default_value_t = 10.0, requires = "transactions", value_parser = flags::positive_seconds)]
     transaction_timeout: f64,
+    /// Give each consumer the rack of a broker, so that it reads from followers
+    #[arg(long, requires = "transactions")]
+    rack_aware: bool,
     /// Duration of the load
     #[arg(long, default_value_t = 1.0, value_parser = flags::positive_minutes)]
     minutes: f64,
@@ -176,6 +194,18 @@ struct RunArgs {
     /// Mean duration of a fault, in seconds
     #[arg(long, default_value_t = 2.0, value_parser = flags::seconds)]
     break_for: f64,
+    /// What an operator does and undoes during the load. This changes the whole cluster
+    #[arg(long, value_name = "ACTION,...", value_delimiter = ',')]
+    operator: Vec<operator::Action>,
+    /// Mean time before each action, and before it is undone, in seconds; a decommission takes four times that
+    #[arg(long, default_value_t = 5.0, requires = "operator", value_parser = flags::positive_seconds)]
+    operate_every: f64,
+    /// Shell command that starts a decommissioned broker again, unless it runs; its id is in RINGFENCE_TORTURE_NUMBER
+    #[arg(long, value_name = "COMMAND", required_if_eq("operator", "decommission"))]
+    rejoin_command: Option<String>,
+    /// How long a client may wait outside the faults, in seconds; default: 10 with --operator, else unchecked
+    #[arg(long, value_parser = flags::positive_seconds)]
+    recovery_limit: Option<f64>,
     /// Shell command before the final read; restart the broker here to read from its disk
     #[arg(long, value_name = "COMMAND")]
     final_command: Option<String>,
@@ -188,6 +218,43 @@ struct RunArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,
+    #[arg(skip)]
+    command_config: Option<PathBuf>,
+}
+
+impl TortureArgs {
+    /// Names the client properties with which the operator's commands log in.
+    #[must_use]
+    pub fn with_command_config(mut self, path: Option<PathBuf>) -> TortureArgs {
+        self.run.command_config = path;
+        self
+    }
+}
+
+impl RunArgs {
+    fn recovery_limit(&self) -> Option<Duration> {
+        let default = (!self.operator.is_empty()).then_some(DEFAULT_RECOVERY_LIMIT);
+        self.recovery_limit.or(default).map(Duration::from_secs_f64)
+    }
+
+    fn validate(&self) -> Result<(), String> {
+        if !self.operator.is_empty() {
+            operator::check_program()?;
+        }
+        let Some(limit) = self
+            .recovery_limit()
+            .filter(|_| self.transactions && self.rate > 0.0)
+        else {
+            return Ok(());
+        };
+        let least = (RECORDS_PER_LIMIT * f64::from(self.producers) / limit.as_secs_f64()).ceil();
+        match self.rate >= least {
+            true => Ok(()),
+            false => Err(format!(
+                "at this rate the producers' own pauses would count as stalls; use --rate {least} or more, or raise --recovery-limit"
+            )),
+        }
+    }
 }
 
 fn number(text: &str, fits: impl Fn(f64) -> bool, what: &str) -> Result<f64, String> {
@@ -247,6 +314,7 @@ fn print(path: &Path, json: bool) -> Outcome<ExitCode> {
 
 /// Makes a history; its file.
 fn record(args: &RunArgs) -> Outcome<PathBuf> {
+    args.validate()?;
     let started_us = marks::wall_clock_us();
     let name = format!("torture-{}", started_us / 1_000_000);
     let path = args
@@ -255,10 +323,14 @@ fn record(args: &RunArgs) -> Outcome<PathBuf> {
         .unwrap_or_else(|| format!("{name}.history").into());
     let done = executor::run(async {
         let client = Client::connect(client_config(args)).await?;
+        let brokers = client.cluster_info().await?.brokers;
         let router = match args.transactions {
-            true => Some(transactions::router(&client).await?),
+            true => Some(transactions::router(&brokers)?),
             false => None,
         };
+        if args.rack_aware && brokers.iter().all(|broker| broker.rack.is_empty()) {
+            return Err("--rack-aware needs racks; start the brokers with --set broker.rack=NAME".into());
+        }
         let topic = create_topic(args, &client, args.topic.clone().unwrap_or(name)).await?;
         let header = header(args, &topic, started_us);
         let history = History::create(&path, &header)?;
@@ -266,8 +338,12 @@ fn record(args: &RunArgs) -> Outcome<PathBuf> {
             .map_err(|error| format!("file of marks {}: {error}", args.marks.display()))?;
         let records = args.records.unwrap_or(u64::MAX);
         let desk = Rc::new(Desk::new(history, Instant::now(), records));
+        if let Some(limit) = args.recovery_limit() {
+            desk.note(stalls::limit_note(limit));
+        }
         let run = Run {
             args,
+            brokers,
             desk,
             topic,
             header,
@@ -284,7 +360,7 @@ fn record(args: &RunArgs) -> Outcome<PathBuf> {
 fn client_config(args: &RunArgs) -> ClientConfig {
     ClientConfig {
         bootstrap: args.bootstrap.clone(),
-        software: concat!("ringfence-torture/", env!("CARGO_PKG_VERSION")).to_owned(),
+        software: SOFTWARE.to_owned(),
         // Short, so that readers soon say what they wait for; whoever uses them tries again.
         retry_deadline: Duration::from_secs(10),
         ..ClientConfig::new("")
@@ -329,6 +405,7 @@ fn header(args: &RunArgs, topic: &Topic, started_us: u64) -> Header {
 /// One run with everything it shares.
 struct Run<'a> {
     args: &'a RunArgs,
+    brokers: Vec<BrokerInfo>,
     desk: Rc<Desk>,
     topic: Topic,
     header: Header,
@@ -348,9 +425,7 @@ impl Run<'_> {
             tokio::task::spawn_local(reading::follow(desk, client_config(args), topic, run, number))
         };
         let readers: Vec<_> = (0..args.consumers).map(follow).collect();
-        let breaking = self
-            .plan()
-            .map(|plan| tokio::task::spawn_local(plan.run(Rc::clone(desk))));
+        let breaking = self.start_disturbances(SOFTWARE);
         self.wait_for_the_end().await;
         // What is broken is mended, then all fates are awaited.
         for task in breaking.into_iter().chain(load) {
@@ -389,6 +464,27 @@ impl Run<'_> {
         Ok(senders)
     }
 
+    /// Starts the faults and the operator. `client_id` is that of the load.
+    fn start_disturbances(&self, client_id: &str) -> Vec<JoinHandle<()>> {
+        let args = self.args;
+        let operator = Operator {
+            bootstrap: args.bootstrap.join(","),
+            command_config: args.command_config.clone(),
+            brokers: self.brokers.iter().map(|broker| broker.node.0).collect(),
+            topic: self.topic.name.clone(),
+            fixed_settings: args.topic_config.iter().map(|(key, _)| key.clone()).collect(),
+            client_id: client_id.to_owned(),
+            rejoin_command: args.rejoin_command.clone(),
+            every: Duration::from_secs_f64(args.operate_every),
+            patience: Duration::from_secs_f64(args.ready_timeout),
+            seed: self.header.seed,
+        };
+        let mut tasks = operator.start(&args.operator, &self.desk);
+        let faults = self.plan().map(|plan| plan.run(Rc::clone(&self.desk)));
+        tasks.extend(faults.map(tokio::task::spawn_local));
+        tasks
+    }
+
     fn plan(&self) -> Option<breaking::Plan> {
         let args = self.args;
         Some(breaking::Plan {
@@ -396,6 +492,9 @@ impl Run<'_> {
             mend_command: args.mend_command.clone(),
             every: Duration::from_secs_f64(args.break_every),
             for_: Duration::from_secs_f64(args.break_for),
+            least_pause: args
+                .recovery_limit()
+                .map_or(Duration::ZERO, |limit| limit.mul_f64(1.1)),
             seed: self.header.seed,
         })
     }

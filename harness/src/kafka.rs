@@ -37,6 +37,9 @@ pub const LATEST: i64 = -1;
 /// The ListOffsets timestamp of the log start offset.
 pub const EARLIEST: i64 = -2;
 
+/// The client id of every request.
+pub const CLIENT_ID: &str = "ringfence-tests";
+
 const TIMEOUT_MS: i32 = 60_000;
 
 /// One connection to a broker's Kafka listener.
@@ -279,7 +282,7 @@ pub fn encode<R: Request>(correlation: i32, version: i16, request: &R) -> io::Re
         .with_request_api_key(R::KEY)
         .with_request_api_version(version)
         .with_correlation_id(correlation)
-        .with_client_id(Some(text("ringfence-tests")));
+        .with_client_id(Some(text(CLIENT_ID)));
     let mut frame = vec![0; 4];
     header
         .encode(&mut frame, R::header_version(version))

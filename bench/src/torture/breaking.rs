@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::desk::Desk;
 use super::record::Dice;
+use super::stalls::{FAULT_BEGINS, FAULT_ENDS};
 
 /// How long a command may take. A restart command has to put the broker into the background.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -22,6 +23,8 @@ pub(super) struct Plan {
     pub(super) every: Duration,
     /// Pause between the breaking and the mending, drawn in the same way.
     pub(super) for_: Duration,
+    /// Between two faults, so that a client can exceed the recovery limit.
+    pub(super) least_pause: Duration,
     pub(super) seed: u64,
 }
 
@@ -30,24 +33,24 @@ impl Plan {
     pub(super) async fn run(self, desk: Rc<Desk>) {
         let mut dice = Dice::new(self.seed.rotate_left(16));
         for number in 1.. {
-            tokio::select! {
-                () = tokio::time::sleep(around(&mut dice, self.every)) => {}
-                () = desk.until_stopped() => return,
+            if !desk
+                .sleep(around(&mut dice, self.every).max(self.least_pause))
+                .await
+            {
+                return;
             }
+            desk.note(FAULT_BEGINS);
             run(&desk, "break", number, &self.break_command).await;
-            let Some(mend) = &self.mend_command else {
-                continue;
-            };
-            tokio::select! {
-                () = tokio::time::sleep(around(&mut dice, self.for_)) => {}
-                () = desk.until_stopped() => {}
+            if let Some(mend) = &self.mend_command {
+                desk.sleep(around(&mut dice, self.for_)).await;
+                run(&desk, "mend", number, mend).await;
             }
-            run(&desk, "mend", number, mend).await;
+            desk.note(FAULT_ENDS);
         }
     }
 }
 
-fn around(dice: &mut Dice, mean: Duration) -> Duration {
+pub(super) fn around(dice: &mut Dice, mean: Duration) -> Duration {
     let mean = u64::try_from(mean.as_micros()).unwrap_or(u64::MAX / 4);
     Duration::from_micros(mean / 2 + dice.below(mean.max(1)))
 }

@@ -6,7 +6,7 @@
 use std::cell::{Cell, RefCell};
 use std::fs::File;
 use std::io::BufWriter;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 
@@ -132,6 +132,14 @@ impl Desk {
     /// Waits until no more is sent.
     pub(super) async fn until_stopped(&self) {
         self.until(&self.stopped).await;
+    }
+
+    /// Sleeps, unless the load stops first. Returns whether it goes on.
+    pub(super) async fn sleep(&self, duration: Duration) -> bool {
+        tokio::select! {
+            () = tokio::time::sleep(duration) => !self.stopped.get(),
+            () = self.until_stopped() => false,
+        }
     }
 
     /// Whether consumers are done.

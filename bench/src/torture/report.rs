@@ -12,6 +12,8 @@ use serde::Serialize;
 use super::event::Event;
 use super::history::{self, Header, HistoryError};
 use super::judge::{BYTES_PER_RECORD, Judge, Verdict};
+use super::operator::Tally;
+use super::stalls::{Recovery, Stalls};
 use super::summary::{Adder, Mark, Summary, Survey};
 use super::transactions::report::{self as transactional, Totals};
 use crate::latency::Percentiles;
@@ -127,6 +129,10 @@ pub(super) struct FullReport {
     pub(super) common: Report,
     #[serde(skip_serializing_if = "Option::is_none")]
     transactions: Option<Totals>,
+    #[serde(skip_serializing_if = "Tally::is_empty")]
+    operator: Tally,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    recovery: Option<Recovery>,
 }
 
 impl FullReport {
@@ -135,7 +141,10 @@ impl FullReport {
     }
 
     pub(super) fn text(&self) -> String {
-        self.common.text_with(self.transactions.as_ref())
+        let mut more = self.transactions.as_ref().map(Totals::text).unwrap_or_default();
+        more += &self.operator.text();
+        more.extend(self.recovery.as_ref().map(Recovery::text));
+        self.common.text_with(&more)
     }
 }
 
@@ -149,9 +158,12 @@ pub fn of(path: &Path) -> Result<Report, HistoryError> {
 
 pub(super) fn check(path: &Path) -> Result<FullReport, HistoryError> {
     let (mut survey, mut is_transactional) = (None, false);
+    let (mut operator, mut stalls) = (Tally::default(), Stalls::default());
     let scanned = history::scan(path, |header, line, event| {
         let survey = survey.get_or_insert_with(|| Survey::new(header.partitions));
         survey.take(line, &event);
+        operator.take(&event);
+        stalls.take(header, line, &event);
         is_transactional |= transactional::announces_workload(&event);
         Ok(())
     })?;
@@ -161,20 +173,42 @@ pub(super) fn check(path: &Path) -> Result<FullReport, HistoryError> {
         let cut = "the history has no end: torture was killed, or the file was truncated";
         survey.problems.push(cut.into());
     }
-    if is_transactional {
-        let (common, totals) = transactional::check(path, header, survey)?;
-        return Ok(FullReport {
-            common,
-            transactions: Some(totals),
-        });
+    let (mut common, transactions) = match is_transactional {
+        true => transactional::check(path, header, survey).map(|(common, totals)| (common, Some(totals)))?,
+        false => (check_records(path, header, survey)?, None),
+    };
+    if let Some(case) = stall_case(path, &stalls)? {
+        common.violations.push(case);
+        common.outcome = Ending::Violation;
     }
+    Ok(FullReport {
+        common,
+        transactions,
+        operator,
+        recovery: stalls.recovery(),
+    })
+}
+
+fn check_records(path: &Path, header: Header, survey: Survey) -> Result<Report, HistoryError> {
     let (verdict, summary, marks) = judge(path, &header, &survey)?;
     let proofs = verdict.violations.iter().map(|(_, found)| &found.lines);
     let quotes = quotes(path, proofs, &marks)?;
-    Ok(FullReport {
-        common: report(path, header, survey, verdict, summary, marks, &quotes),
-        transactions: None,
-    })
+    Ok(report(path, header, survey, verdict, summary, marks, &quotes))
+}
+
+fn stall_case(path: &Path, stalls: &Stalls) -> Result<Option<Case>, HistoryError> {
+    let Some((cases, wait)) = stalls.violation() else {
+        return Ok(None);
+    };
+    let quotes = quotes(path, [&wait.lines].into_iter(), &[])?;
+    Ok(Some(Case {
+        kind: "stalled",
+        meaning: "clients did not proceed within the recovery limit",
+        cases,
+        partition: wait.partition,
+        what: wait.what.clone(),
+        excerpt: excerpt(&wait.lines, &[], &quotes),
+    }))
 }
 
 fn judge(
@@ -318,10 +352,11 @@ impl Report {
     /// For people.
     #[must_use]
     pub fn text(&self) -> String {
-        self.text_with(None)
+        self.text_with("")
     }
 
-    fn text_with(&self, transactions: Option<&Totals>) -> String {
+    /// `more` follows the counts of records.
+    fn text_with(&self, more: &str) -> String {
         let run = &self.run;
         let verdict = match self.outcome {
             Ending::Passed => "passed: everything acknowledged was read back, in order, once",
@@ -343,7 +378,7 @@ impl Report {
         for (reason, count) in &self.reasons {
             text += &format!("         {count} unknown: {reason}\n");
         }
-        text.extend(transactions.map(Totals::text));
+        text += more;
         text += &format!(
             "reads    {} by consumers, {} at the end\n",
             self.live_reads, self.final_reads

@@ -2,11 +2,13 @@
 
 pub(super) mod report;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringfence_broker::client::{Client, Credentials};
+use ringfence_broker::client::Credentials;
+use ringfence_broker::native::BrokerInfo;
+use ringfence_harness::kafka::CLIENT_ID;
 use ringfence_harness::transactions::{self, Event, Router, Workers, Workload};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::{spawn_blocking, spawn_local};
@@ -23,12 +25,17 @@ const PREFIX: &str = "txn: ";
 /// Short, so that a paused broker wakes up to requests that were given up.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The event in a note, if it has one.
+pub(super) fn parse_note(text: &str) -> Option<Event> {
+    Event::parse(text.strip_prefix(PREFIX)?)
+}
+
 /// Finds the Kafka listeners, because native producers have no transactions.
-pub(super) async fn router(client: &Client) -> Outcome<Router> {
-    let brokers = client.cluster_info().await?.brokers.into_iter();
+pub(super) fn router(brokers: &[BrokerInfo]) -> Outcome<Router> {
     let listeners = brokers
+        .iter()
         .filter(|it| it.kafka_port != 0)
-        .map(|it| (it.kafka_host, it.kafka_port));
+        .map(|it| (it.kafka_host.clone(), it.kafka_port));
     let listeners = Vec::from_iter(listeners);
     if listeners.is_empty() {
         return Err("--transactions needs a Kafka listener; start the brokers with --kafka".into());
@@ -46,11 +53,11 @@ impl Run<'_> {
         let watch = spawn_local(self.watch(marks));
         let producers = workload.start_producers(0..args.producers);
         let readers = workload.start_readers(0..args.consumers);
-        let faults = self.plan().map(|plan| spawn_local(plan.run(Rc::clone(desk))));
+        let disturbances = self.start_disturbances(CLIENT_ID);
         self.wait_for_the_end().await;
         self.join(producers).await?;
-        if let Some(faults) = faults {
-            faults.await?;
+        for task in disturbances {
+            task.await?;
         }
         tokio::time::sleep(Duration::from_secs_f64(args.quiet)).await;
         if let Some(command) = &args.final_command {
@@ -76,6 +83,10 @@ impl Run<'_> {
         workload.seed = self.header.seed;
         workload.record_bytes = args.record_bytes.into();
         workload.timeout = Duration::from_secs_f64(args.transaction_timeout);
+        if args.rack_aware {
+            let racks = self.brokers.iter().map(|broker| broker.rack.clone());
+            workload.racks = Vec::from_iter(BTreeSet::from_iter(racks.filter(|rack| !rack.is_empty())));
+        }
         if args.rate > 0.0 {
             let seconds = f64::from(args.producers) / args.rate;
             workload.interval = Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);

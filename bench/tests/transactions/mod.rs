@@ -168,6 +168,37 @@ fn a_cluster_passes_under_kills_pauses_and_disk_faults() {
     run.assert_passes();
 }
 
+#[test]
+fn a_cluster_passes_beside_an_operator_and_rack_aware_consumers() {
+    let in_rack = |setup: Setup| {
+        let rack = format!("broker.rack={}", setup.native.port());
+        setup.args(&["--set", &rack])
+    };
+    let Some(mut cluster) = Members::start("torture with an operator", 3, in_rack) else {
+        return;
+    };
+    // The limit is no target here, because other tests compete for the cores.
+    let run = Run::start(
+        &cluster.brokers[0],
+        "--replication 3 --rack-aware --consumers 3 --operator drain,rebalance,settings,quotas --operate-every 0.3 --recovery-limit 120",
+    );
+    let has_acted = |action| {
+        let history = fs::read_to_string(run.dir.path().join("history")).expect("a history");
+        history.contains(&format!("operator: {action} accepted"))
+    };
+    wait_until("each action", || {
+        ["drain", "rebalance", "settings", "quotas"]
+            .into_iter()
+            .all(has_acted)
+    });
+    wait_until("a read from a follower", || {
+        let serves = |broker: &Broker| broker.metric("ringfence_follower_read_bytes_total") > 0.0;
+        cluster.brokers.iter().any(serves)
+    });
+    Fault::Kill.apply(cluster.node(3), || run.wait_for_commits());
+    run.assert_passes();
+}
+
 /// The violations of a run in which `interfere` acts before the final read.
 fn violations_after(interfere: impl Fn(&Broker)) -> Vec<String> {
     let mut case = Case::new();

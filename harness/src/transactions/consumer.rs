@@ -1,6 +1,6 @@
 //! A `read_committed` consumer. Like Java's, it trusts the broker to stop at the last stable offset.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::Range;
 
 use kafka_protocol::messages::fetch_response::PartitionData;
@@ -8,7 +8,7 @@ use kafka_protocol::messages::fetch_response::PartitionData;
 use super::producer::TRANSACTIONAL;
 use super::router::{Error, Router, Target, check, first};
 use crate::batch::{self, at, i32_at, i64_at};
-use crate::kafka::{EARLIEST, FETCH_VERSION, LATEST, fetch_request, list_offsets_request};
+use crate::kafka::{EARLIEST, FETCH_VERSION, LATEST, fetch_request, list_offsets_request, text};
 
 const CONTROL: i16 = 0x20;
 /// The low byte of a marker's type, after five one-byte fields of its record and three bytes of its key.
@@ -20,14 +20,27 @@ const MAX_WAIT_MS: i32 = 10;
 pub struct Consumer {
     router: Router,
     topic: String,
+    rack: String,
+    /// The follower to which a leader has sent this consumer, by partition. As in Java, only an error ends that.
+    preferred: HashMap<u32, i32>,
 }
 
 impl Consumer {
     /// Sends nothing yet.
     #[must_use]
     pub fn new(router: Router, topic: &str) -> Consumer {
-        let topic = topic.to_owned();
-        Consumer { router, topic }
+        Consumer {
+            router,
+            topic: topic.to_owned(),
+            rack: String::new(),
+            preferred: HashMap::new(),
+        }
+    }
+
+    /// Sets `client.rack`. Its router must not retry, because the leader is asked only after an error.
+    pub(super) fn set_rack(&mut self, rack: &str) {
+        debug_assert!(self.router.retry_for.is_zero());
+        rack.clone_into(&mut self.rack);
     }
 
     /// From the log start offset to the high watermark.
@@ -64,14 +77,18 @@ impl Consumer {
         let request = fetch_request(&self.topic, &[(partition.cast_signed(), *position)])
             .with_isolation_level(1)
             .with_min_bytes(1)
-            .with_max_wait_ms(MAX_WAIT_MS);
-        let data = self
-            .router
-            .call(&self.leader(partition), FETCH_VERSION, &request, |response| {
-                check(response.error_code)?;
-                let data = first(first(response.responses)?.partitions)?;
-                check(data.error_code).map(|()| data)
-            })?;
+            .with_max_wait_ms(MAX_WAIT_MS)
+            .with_rack_id(text(&self.rack));
+        let follower = self.preferred.remove(&partition);
+        let target = follower.map_or_else(|| self.leader(partition), Target::Broker);
+        let data = self.router.call(&target, FETCH_VERSION, &request, |response| {
+            check(response.error_code)?;
+            let data = first(first(response.responses)?.partitions)?;
+            check(data.error_code).map(|()| data)
+        })?;
+        let named = Some(data.preferred_read_replica.0).filter(|node| *node >= 0);
+        self.preferred
+            .extend(named.or(follower).map(|node| (partition, node)));
         Ok(committed(&data, position))
     }
 

@@ -58,6 +58,12 @@ pub enum Event {
 }
 
 impl TransactionId {
+    /// The number of its producer.
+    #[must_use]
+    pub fn producer(self) -> u32 {
+        self.producer
+    }
+
     fn parse(text: &str) -> Option<TransactionId> {
         let (producer, number) = text.split_once('.')?;
         Some(TransactionId {

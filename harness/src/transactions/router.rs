@@ -66,6 +66,7 @@ pub(super) fn first<T>(items: Vec<T>) -> Result<T, Error> {
 pub(super) enum Target {
     Leader(String, u32),
     Coordinator(String),
+    Broker(i32),
 }
 
 type Address = (String, u16);
@@ -161,6 +162,7 @@ impl Router {
             (Some(address), _) => address.clone(),
             (None, Target::Leader(topic, partition)) => self.find_leader(topic, *partition)?,
             (None, Target::Coordinator(id)) => self.find_coordinator(id)?,
+            (None, Target::Broker(node)) => self.find_broker(*node)?,
         };
         self.routes.insert(target.clone(), address.clone());
         Ok(self.exchange(address, version, request, true)?)
@@ -219,6 +221,13 @@ impl Router {
         let leader = found.and_then(|found| response.brokers.iter().find(|it| it.node_id == found.leader_id));
         let leader = leader.ok_or(Error::Broker(ResponseError::LeaderNotAvailable))?;
         Ok((leader.host.to_string(), leader.port as u16))
+    }
+
+    fn find_broker(&mut self, node: i32) -> Result<Address, Error> {
+        let response = self.call_any(9, &MetadataRequest::default().with_topics(Some(Vec::new())))?;
+        let broker = response.brokers.iter().find(|it| it.node_id == node);
+        let broker = broker.ok_or(Error::Broker(ResponseError::ReplicaNotAvailable))?;
+        Ok((broker.host.to_string(), broker.port as u16))
     }
 
     /// The host and port of a transactional id's coordinator, without retries.

@@ -29,6 +29,8 @@ pub struct Workload {
     pub interval: Duration,
     /// `transaction.timeout.ms`.
     pub timeout: Duration,
+    /// The readers' `client.rack`, in turn. The final read has none.
+    pub racks: Vec<String>,
     router: Router,
     topic: String,
     partitions: u32,
@@ -110,6 +112,7 @@ impl Workload {
             record_bytes: 1024,
             interval: Duration::ZERO,
             timeout: Duration::from_secs(10),
+            racks: Vec::new(),
             router,
             topic: topic.to_owned(),
             partitions,
@@ -248,6 +251,9 @@ impl Workload {
 
     fn follow(&self, reader: u32, stop: &AtomicBool) {
         let mut consumer = self.consumer(Duration::ZERO);
+        if let Some(rack) = self.racks.iter().cycle().nth(reader as usize) {
+            consumer.set_rack(rack);
+        }
         let mut positions = vec![0; self.partitions as usize];
         for partition in (0..self.partitions)
             .cycle()
