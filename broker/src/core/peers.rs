@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::{ConnId, NetEvent, NetOp, Socket};
-use ringfence_engine::types::{Now, ShardId};
+use ringfence_engine::types::{Now, PartitionId, ShardId};
 
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
@@ -21,6 +21,9 @@ use crate::protocol::native::{BrokerInfo, Frame, HelloRequest, Request, Role};
 /// Longer than a peer takes to give up on a call.
 const TIMEOUT_MS: u64 = 8_000;
 const RECONNECT_BACKOFF_MS: u64 = 100;
+/// Once a call has waited this long, those for other partitions take another connection, of at most so many.
+const STALL_MS: u64 = 20;
+const STRIPES: u8 = 4;
 const MAX_RESPONSE_BYTES: usize = 4 << 10;
 /// Marks the tag of an adopted connection. Replication uses the bit above.
 const TAG: u64 = 1 << 62;
@@ -34,8 +37,6 @@ enum Lane {
 }
 
 impl Lane {
-    const ALL: [Lane; 3] = [Lane::CoordinatorMemory, Lane::CoordinatorLog, Lane::PartitionLog];
-
     fn of(request: &TransactionRequest) -> Lane {
         match request {
             TransactionRequest::Admit(admission) if !admission.awaits_registration => Lane::CoordinatorMemory,
@@ -50,11 +51,13 @@ struct Route {
     node: u32,
     shard: ShardId,
     lane: Lane,
+    stripe: u8,
 }
 
 impl Route {
     fn tag(self) -> u64 {
-        TAG | (self.lane as u64) << 48 | u64::from(self.node) << 16 | u64::from(self.shard.0)
+        let link = u64::from(self.stripe) << 8 | self.lane as u64;
+        TAG | link << 48 | u64::from(self.node) << 16 | u64::from(self.shard.0)
     }
 }
 
@@ -71,7 +74,14 @@ enum State {
 struct Call {
     token: u64,
     correlation: u64,
-    deadline: u64,
+    partition: PartitionId,
+    sent_at: Now,
+}
+
+impl Call {
+    fn deadline(&self) -> u64 {
+        self.sent_at.after_ms(TIMEOUT_MS)
+    }
 }
 
 #[derive(Debug)]
@@ -101,11 +111,7 @@ impl Peers {
         call: TransactionCall,
         out: &mut Outbox,
     ) {
-        let route = Route {
-            node: to.node.0,
-            shard: call.partition.shard(to.shards.max(1)),
-            lane: Lane::of(&call.request),
-        };
+        let (route, partition) = (self.route_for(now, to, &call), call.partition);
         let link = self.links.entry(route).or_insert_with(|| Link {
             state: State::Down(0),
             assembler: Assembler::trusting(Protocol::Native),
@@ -122,13 +128,33 @@ impl Peers {
         link.calls.push_back(Call {
             token,
             correlation: self.correlation,
-            deadline: now.after_ms(TIMEOUT_MS),
+            partition,
+            sent_at: now,
         });
         if let State::Down(_) = link.state {
             link.state = State::Dialing;
             let Route { node, shard, .. } = route;
             out.send_event(ShardEvent::Dial { node, shard });
         }
+    }
+
+    /// A partition's calls stay in order, and avoid a connection that waits for another partition.
+    fn route_for(&self, now: Now, to: &BrokerInfo, call: &TransactionCall) -> Route {
+        let route = |stripe| Route {
+            node: to.node.0,
+            shard: call.partition.shard(to.shards.max(1)),
+            lane: Lane::of(&call.request),
+            stripe,
+        };
+        let calls = |route: &Route| self.links.get(route).into_iter().flat_map(|link| &link.calls);
+        let has_partition = |route: &Route| calls(route).any(|it| it.partition == call.partition);
+        let flows = |route: &Route| {
+            calls(route)
+                .next()
+                .is_none_or(|it| now.mono < it.sent_at.after_ms(STALL_MS))
+        };
+        let routes = || (0..STRIPES).map(route);
+        (routes().find(has_partition).or_else(|| routes().find(flows))).unwrap_or(route(0))
     }
 
     pub(crate) fn next_result(&mut self) -> Option<(u64, TransactionResult)> {
@@ -141,12 +167,8 @@ impl Peers {
     }
 
     fn dialing(&self, node: u32, shard: ShardId) -> Option<Route> {
-        let routes = Lane::ALL.map(|lane| Route { node, shard, lane });
-        (routes.into_iter()).find(|route| {
-            self.links
-                .get(route)
-                .is_some_and(|link| link.state == State::Dialing)
-        })
+        let mut dialing = self.links.iter().filter(|(_, link)| link.state == State::Dialing);
+        dialing.find_map(|(route, _)| ((route.node, route.shard) == (node, shard)).then_some(*route))
     }
 
     pub(crate) fn on_dialed(
@@ -180,6 +202,10 @@ impl Peers {
             }
             _ => false,
         }
+    }
+
+    pub(crate) fn has(&self, conn: ConnId) -> bool {
+        self.conns.contains_key(&conn)
     }
 
     pub(crate) fn on_net(&mut self, now: Now, node: &NodeInfo, event: &NetEvent<'_>, out: &mut Outbox) {
@@ -277,7 +303,7 @@ impl Peers {
     pub(crate) fn next_wake(&self) -> Option<u64> {
         let wake = |link: &Link| match link.state {
             State::Open(_) if !link.unsent.is_empty() => Some(0),
-            _ => link.calls.front().map(|call| call.deadline),
+            _ => link.calls.front().map(Call::deadline),
         };
         self.links.values().filter_map(wake).min()
     }
@@ -286,7 +312,7 @@ impl Peers {
     pub(crate) fn turn_end(&mut self, now: Now, is_live: impl Fn(u32) -> bool, out: &mut Outbox) {
         let mut overdue = Vec::new();
         for (route, link) in &mut self.links {
-            if (link.calls.front()).is_some_and(|call| call.deadline <= now.mono || !is_live(route.node)) {
+            if (link.calls.front()).is_some_and(|call| call.deadline() <= now.mono || !is_live(route.node)) {
                 overdue.push(*route);
             } else if let (State::Open(conn), false) = (link.state, link.unsent.is_empty()) {
                 let bufs = std::mem::take(&mut link.unsent);
@@ -294,5 +320,46 @@ impl Peers {
             }
         }
         overdue.into_iter().for_each(|route| self.fail(route, None, out));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::native::NodeId;
+    use crate::protocol::native::transaction::MarkerRequest;
+
+    #[test]
+    fn a_marker_does_not_wait_behind_a_stalled_partition() {
+        let to = BrokerInfo {
+            node: NodeId(2),
+            generation: 1,
+            host: String::new(),
+            port: 0,
+            shards: 1,
+            kafka_host: String::new(),
+            kafka_port: 0,
+            rack: String::new(),
+        };
+        let mut peers = Peers::default();
+        for (token, (ms, index)) in (0..).zip([(0, 0), (1, 1), (STALL_MS, 2), (STALL_MS, 0)]) {
+            let now = Now {
+                mono: Now::default().after_ms(ms),
+                wall_ms: 0,
+            };
+            let call = TransactionCall {
+                partition: PartitionId {
+                    index,
+                    ..PartitionId::default()
+                },
+                request: TransactionRequest::Marker(MarkerRequest::default()),
+            };
+            peers.call(now, &to, token, call, &mut Outbox::default());
+        }
+        let tokens = |link: &Link| Vec::from_iter(link.calls.iter().map(|call| call.token));
+        assert_eq!(
+            Vec::from_iter(peers.links.values().map(tokens)),
+            [vec![0, 1, 3], vec![2]]
+        );
     }
 }
