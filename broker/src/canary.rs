@@ -269,6 +269,16 @@ pub enum Mutant {
     SaveEndsAtDamage,
     /// A fork check passes when I/O errors have kept it from comparing the last batches.
     ForkCheckPassesUnread,
+    /// The broker with the slowest disk counts as slow, however slow the others are.
+    SlowestBrokerIsSlow,
+    /// A voter is elected like an ISR member, without a comparison.
+    VoterLeadsUncompared,
+    /// One voter's report is enough for an election.
+    LoneVoterLeads,
+    /// A quorum ends although an ISR member lacks records of earlier epochs.
+    QuorumEndsBelowEpochStart,
+    /// A commit skips a follower although the quorum is about to end.
+    QuorumSkipsWhileEnding,
 }
 
 #[cfg(feature = "canary")]

@@ -61,7 +61,9 @@ impl Members {
     #[must_use]
     pub fn around(etcd: Etcd, count: u32, change: impl Fn(Setup) -> Setup) -> Members {
         let folders = (0..count).map(|_| scratch()).collect();
-        Members::on(etcd, false, program(), folders, |_, setup| change(setup))
+        Members::on(etcd, false, program(), folders, |_, setup| {
+            change(tolerant(setup))
+        })
     }
 
     /// The same for a measurement: with a given `ringfence` program, each node with its data below one of `folders`, and an etcd that
@@ -91,7 +93,7 @@ impl Members {
         let folders = (0..count).map(|_| scratch()).collect();
         let etcd = Etcd::at(hub(), test, "http", &[UNSYNCED])?;
         Some(Members::on(etcd, true, program(), folders, |_, setup| {
-            change(setup)
+            change(tolerant(setup))
         }))
     }
 
@@ -407,4 +409,9 @@ pub fn apart(what: &str, args: &[&str]) -> bool {
         "{what} failed in its namespace"
     );
     false
+}
+
+/// On a busy machine, or where a test stalls a broker, an eviction would come between the test and what it is about.
+fn tolerant(setup: Setup) -> Setup {
+    setup.config("slow.broker.eviction.enable", "false")
 }

@@ -205,6 +205,18 @@ tests:
         exp_samples:
           - { labels: '{alertname="RingfenceGroupLag", job="a", group="stuck", topic="t"}', value: 1 }
 
+  - name: a broker is slow, reported once, and another was for a moment
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_broker_slow{job="a", instance="1", node="3", part="disk"}', values: 1x10 }
+      - { series: 'ringfence_broker_slow{job="a", instance="2", node="3", part="disk"}', values: 1x10 }
+      - { series: 'ringfence_broker_slow{job="b", instance="4", node="5", part="link"}', values: _ _ _ 1 stale }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="RingfenceBrokerSlow", job="a", node="3", part="disk"}', value: 1 }
+
   - name: one shard syncs slowly, one quickly, and one is idle
     interval: 1m
     input_series:

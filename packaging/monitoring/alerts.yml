@@ -76,6 +76,16 @@ groups:
           summary: '{{ $value }} partitions of {{ $labels.job }} have a replica outside the ISR'
           runbook_url: docs/reference/alerts.md#ringfenceunderreplicated
 
+      # Every broker reports the controller's verdict.
+      - alert: RingfenceBrokerSlow
+        expr: max by (job, node, part) (ringfence_broker_slow) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Broker {{ $labels.node }} of {{ $labels.job }} has a slow {{ $labels.part }}, and its partitions have one copy less in sync'
+          runbook_url: docs/reference/alerts.md#ringfencebrokerslow
+
       # The gauge covers 10 minutes, and every replica reports it.
       - alert: RingfenceIsrFlapping
         expr: max by (job, topic, partition) (ringfence_partition_isr_changes) > 3

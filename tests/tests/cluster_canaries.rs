@@ -925,3 +925,22 @@ fn restored_metadata_that_is_believed_is_caught() {
         );
     }
 }
+
+#[test]
+fn bugs_of_quorum_commit_are_caught() {
+    let mode = RECORDS.with_scenario(Some(Scenario::QuorumFailover));
+    for mutant in [
+        Mutant::VoterLeadsUncompared,
+        Mutant::LoneVoterLeads,
+        Mutant::QuorumEndsBelowEpochStart,
+        Mutant::QuorumSkipsWhileEnding,
+    ] {
+        assert_mode_catches(Canary::Mutant(mutant), mode, "");
+    }
+}
+
+#[test]
+fn blaming_one_of_equally_slow_brokers_is_caught() {
+    let mode = RECORDS.with_scenario(Some(Scenario::SlowBroker));
+    assert_mode_catches(Canary::Mutant(Mutant::SlowestBrokerIsSlow), mode, "all are alike");
+}

@@ -5,6 +5,8 @@
 
 #[path = "model/election.rs"]
 mod election;
+#[path = "model/quorum.rs"]
+mod quorum;
 #[path = "model/transactions.rs"]
 mod transactions;
 

@@ -318,3 +318,18 @@ fn moves_during_a_recovery_lose_no_record() {
 fn a_change_during_a_recovery_discards_no_other() {
     told(Scenario::LateSettings, 4);
 }
+
+#[test]
+fn only_a_broker_that_is_slower_than_the_others_leaves_and_it_returns() {
+    told(Scenario::SlowBroker, 4);
+}
+
+#[test]
+fn an_isolated_leader_yields() {
+    told(Scenario::IsolatedLeader, 2);
+}
+
+#[test]
+fn a_skipped_follower_costs_no_record() {
+    told(Scenario::QuorumFailover, 10);
+}

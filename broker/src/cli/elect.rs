@@ -9,6 +9,7 @@ use super::output::{self, CliError, Table, line, or_dash};
 use crate::client::{Client, ClientError, ClusterView, Topic};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{ElectionKind, ElectionResult, NodeId, PartitionStatus};
+use crate::settings::COMMIT_RULE;
 
 /// Elect leaders of partitions
 #[derive(Debug, Args)]
@@ -64,7 +65,11 @@ impl Elect {
         let look = cluster::look(&client).await?;
         let before = self.chosen(&look, &topic);
         if self.kind == Kind::Unclean && !self.confirm {
-            return self.report_unclean_cost(&look, &before);
+            let settings = client.describe_topic(self.topic()).await?.settings;
+            let has_quorum = settings
+                .iter()
+                .any(|it| it.key == COMMIT_RULE && it.value == "quorum");
+            return self.report_unclean_cost(&look, &before, has_quorum);
         }
         self.elect(&client, &before).await
     }
@@ -184,11 +189,18 @@ impl Elect {
     }
 
     /// Reports what an unclean election may lose, without changing anything.
-    fn report_unclean_cost(&self, look: &ClusterView, chosen: &[&PartitionStatus]) -> Result<(), CliError> {
+    fn report_unclean_cost(
+        &self,
+        look: &ClusterView,
+        chosen: &[&PartitionStatus],
+        has_quorum: bool,
+    ) -> Result<(), CliError> {
         let offline = || chosen.iter().filter(|standing| standing.leader.is_none());
         if self.remote.json {
             let partitions: Vec<Value> = offline().map(|standing| cost_object(look, standing)).collect();
-            return output::json(&json!({"topic": self.topic(), "done": false, "partitions": partitions}));
+            return output::json(
+                &json!({"topic": self.topic(), "done": false, "quorum": has_quorum, "partitions": partitions}),
+            );
         }
         if offline().next().is_none() {
             return line("Not needed: every partition asked for has a leader. Nothing was changed.");
@@ -223,6 +235,12 @@ impl Elect {
                 "Records beyond its end, which only offline replicas hold, are permanently lost, \
                  acknowledged or not.\nRestarting a complete replica instead loses nothing: it becomes \
                  leader automatically.",
+            )?;
+        }
+        if has_quorum {
+            line(
+                "With commit.rule=quorum, one of the complete replicas may have been skipped. So it takes \
+                 two of them to elect\na leader, or three if any of those has crashed.",
             )?;
         }
         if !offline().all(|standing| has_complete_replica(&standing)) {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 
 use super::output::Table;
+use crate::core::slowness::SlowBroker;
 use crate::protocol::native::ShardStatus;
 
 /// Metrics by follower and name, over all shards.
@@ -21,7 +22,13 @@ fn lags(shards: &[ShardStatus]) -> Lags<'_> {
         let Some((name, node)) = figure.name.split_once('/') else {
             continue;
         };
-        let Ok(node) = node.parse() else { continue };
+        let Some(node) = node
+            .parse()
+            .ok()
+            .filter(|_| !name.starts_with(SlowBroker::FIGURE))
+        else {
+            continue;
+        };
         let value = lags.entry(node).or_default().entry(name).or_default();
         *value = match name.contains("_max_") {
             true => figure.value.max(*value),

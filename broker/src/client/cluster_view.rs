@@ -11,6 +11,7 @@ use std::time::Duration;
 use ringfence_engine::types::PartitionId;
 
 use super::{Bytes, Client, ClientError, Connection};
+use crate::core::slowness::SlowBroker;
 use crate::protocol::native::{ClusterInfo, MetadataResponse, NodeId, PartitionStatus, Request, Response};
 
 /// A snapshot of the cluster's state.
@@ -34,6 +35,12 @@ impl ClusterView {
             .iter()
             .filter_map(|node| self.replica(partition, NodeId(*node)));
         replicas.map(|replica| replica.bytes).max().unwrap_or(0)
+    }
+
+    /// The broker that the controller takes for slow.
+    pub(crate) fn slow_broker(&self) -> Option<SlowBroker> {
+        let mut figures = self.info.shards.iter().flat_map(|shard| &shard.figures);
+        figures.find_map(|figure| SlowBroker::of_figure(&figure.name))
     }
 
     /// Merges the brokers' responses; `None` if there are none.

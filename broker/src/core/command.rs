@@ -41,6 +41,8 @@ pub(crate) enum ControlCommand {
     /// The cluster's replication throttle for replicas outside the ISR, in bytes per second for the whole broker. With
     /// 0, the broker's own setting applies.
     Throttle(u64),
+    /// The controller's verdict has changed.
+    SlowBroker(Option<crate::core::slowness::SlowBroker>),
     /// The broker's controller session lasts until this monotonic time, in nanoseconds. After that, the controller may
     /// elect other leaders. The first such command precedes listening, and tells the shard that it is part of a
     /// cluster.

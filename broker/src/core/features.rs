@@ -18,7 +18,11 @@ impl FeatureLevel {
     pub(crate) const TRANSACTIONS: FeatureLevel = FeatureLevel(3);
     /// The broker applies stored topic defaults. An older broker would delete records by the retention in its file.
     pub(crate) const STORED_DEFAULTS: FeatureLevel = FeatureLevel(3);
-    const CURRENT: FeatureLevel = FeatureLevel::TRANSACTIONS;
+    /// The broker knows voters. An older controller would elect one that lacks committed records.
+    pub(crate) const QUORUM_COMMIT: FeatureLevel = FeatureLevel(4);
+    /// The broker keeps a slow follower out of its ISRs. An older leader would keep proposing it.
+    pub(crate) const SLOW_BROKERS: FeatureLevel = FeatureLevel(4);
+    const CURRENT: FeatureLevel = FeatureLevel::QUORUM_COMMIT;
 
     pub(crate) fn of(incarnation: u64) -> FeatureLevel {
         FeatureLevel(incarnation >> RANDOM_BITS)

@@ -11,6 +11,7 @@ use crate::core::metadata::topic::Topic;
 use crate::core::metadata::topic_memory::TopicShape;
 use crate::core::scenario::ArmedScenarios;
 use crate::core::security::SecurityState;
+use crate::core::slowness::SlowBroker;
 use crate::core::space::DiskSpace;
 use crate::core::table::Map;
 use crate::protocol::native::{BrokerInfo, ClusterId, NodeId};
@@ -84,6 +85,7 @@ pub(crate) struct MetadataCache {
     topic_weight: Option<(u16, usize)>,
     brokers: BTreeMap<u32, BrokerInfo>,
     brokers_changed_at: u64,
+    slow_broker: Option<SlowBroker>,
     fenced_brokers: FencedBrokers,
     controller: NodeId,
     is_clustered: bool,
@@ -109,6 +111,7 @@ impl MetadataCache {
             topic_weight: None,
             brokers: BTreeMap::new(),
             brokers_changed_at: 0,
+            slow_broker: None,
             fenced_brokers: FencedBrokers::default(),
             is_clustered: false,
             #[cfg(test)]
@@ -271,6 +274,14 @@ impl MetadataCache {
     pub(crate) fn set_brokers(&mut self, now: Now, brokers: BTreeMap<u32, BrokerInfo>) {
         self.brokers = brokers;
         self.brokers_changed_at = now.mono;
+    }
+
+    pub(crate) fn slow_broker(&self) -> Option<SlowBroker> {
+        self.slow_broker
+    }
+
+    pub(crate) fn set_slow_broker(&mut self, slow: Option<SlowBroker>) {
+        self.slow_broker = slow;
     }
 
     /// When a broker last joined or left, this one included; `None` on a single node.

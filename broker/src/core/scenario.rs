@@ -1,5 +1,6 @@
 //! Fault scenarios: their validation, and the state that the threads of a broker share while they are armed.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -11,7 +12,8 @@ use crate::protocol::error::WireError;
 use crate::protocol::kafka::{Api, error_names};
 use crate::protocol::native::scenario::{Kind, Moment, Scenario, Started};
 
-const DEFAULT_DELAY_MS: u32 = 1_000;
+/// How long a broker runs between two pauses.
+const RUN_NS: u64 = 900_000_000;
 const APIS_WITH_TOPICS: [Api; 4] = [Api::Produce, Api::Fetch, Api::ListOffsets, Api::OffsetCommit];
 
 #[derive(Debug, thiserror::Error)]
@@ -22,8 +24,8 @@ pub(crate) enum ScenarioError {
     NoTopic,
     #[error("count must be at least 1")]
     Count,
-    #[error("the delay must be 1 to {MAX_STALL_MS} ms")]
-    Delay,
+    #[error("the delay must be 1 to {0} ms")]
+    Delay(u32),
     #[error(
         "unknown API {0:?}; give Kafka's name or number of one that is served after the login, such as Produce, Fetch or OffsetCommit"
     )]
@@ -69,13 +71,25 @@ fn error_code(scenario: &Scenario) -> Result<i16, ScenarioError> {
         .ok_or_else(|| ScenarioError::Code(text.clone()))
 }
 
+/// The default and the longest delay in milliseconds. The request that clears a slow network or a pause must get through it.
+fn delays(kind: Kind) -> Option<(u32, u32)> {
+    match kind {
+        Kind::SlowDisk => Some((1_000, MAX_STALL_MS)),
+        Kind::SlowNetwork => Some((50, 1_000)),
+        Kind::PauseBroker => Some((100, 4_000)),
+        _ => None,
+    }
+}
+
 fn check(scenario: &Scenario) -> Result<(), ScenarioError> {
     let kind = scenario.kind;
+    let max_delay = delays(kind).map_or(0, |(_, max)| max);
     let options = [
         ("api", scenario.api.is_some(), kind.hits_requests()),
         ("count", scenario.count.is_some(), kind.hits_requests()),
         ("error", scenario.error.is_some(), kind == Kind::FailRequests),
-        ("delay", scenario.delay_ms.is_some(), kind == Kind::SlowDisk),
+        ("delay", scenario.delay_ms.is_some(), max_delay > 0),
+        ("topic", scenario.topic.is_some(), !kind.hits_broker()),
         ("when", scenario.when.is_some(), kind.is_crash()),
     ];
     match options
@@ -85,11 +99,8 @@ fn check(scenario: &Scenario) -> Result<(), ScenarioError> {
         Some((name, ..)) => Err(ScenarioError::Inapplicable(kind, name)),
         None if scenario.partition.is_some() && scenario.topic.is_none() => Err(ScenarioError::NoTopic),
         None if scenario.count == Some(0) => Err(ScenarioError::Count),
-        None if scenario
-            .delay_ms
-            .is_some_and(|ms| !(1..=MAX_STALL_MS).contains(&ms)) =>
-        {
-            Err(ScenarioError::Delay)
+        None if scenario.delay_ms.is_some_and(|ms| !(1..=max_delay).contains(&ms)) => {
+            Err(ScenarioError::Delay(max_delay))
         }
         None if !APIS_WITH_TOPICS.contains(&api(scenario)?) && scenario.topic.is_some() => {
             Err(ScenarioError::ApiWithoutTopics)
@@ -105,8 +116,10 @@ pub(crate) fn complete(mut scenario: Scenario) -> Result<Scenario, ScenarioError
         scenario.api = Some(format!("{:?}", api(&scenario)?));
         scenario.count.get_or_insert(1);
     }
+    scenario.delay_ms = scenario
+        .delay_ms
+        .or(delays(scenario.kind).map(|(default, _)| default));
     match scenario.kind {
-        Kind::SlowDisk => _ = scenario.delay_ms.get_or_insert(DEFAULT_DELAY_MS),
         Kind::KillLeader => _ = scenario.when.get_or_insert(Moment::Now),
         Kind::PowerCut => _ = scenario.when.get_or_insert(Moment::NextRecord),
         Kind::FailRequests => {
@@ -190,7 +203,23 @@ impl Armed {
             .is_ok()
     }
 
-    pub(crate) fn count_disk_faults(&self, faults: u64) {
+    pub(crate) fn delay_ns(&self) -> u64 {
+        u64::from(self.scenario().delay_ms.unwrap_or(0)) * 1_000_000
+    }
+
+    /// The current or next pause of `pause-broker`. It follows the monotonic clock, so all threads agree.
+    pub(crate) fn next_pause(&self, now: u64) -> Range<u64> {
+        let start = now - now % (RUN_NS + self.delay_ns()) + RUN_NS;
+        start..start + self.delay_ns()
+    }
+
+    /// Nanoseconds until the current pause ends.
+    pub(crate) fn pause_left(&self, now: u64) -> u64 {
+        let pause = self.next_pause(now);
+        if pause.contains(&now) { pause.end - now } else { 0 }
+    }
+
+    pub(crate) fn count_faults(&self, faults: u64) {
         self.fired.fetch_add(faults, SeqCst);
     }
 

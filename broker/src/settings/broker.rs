@@ -23,6 +23,7 @@ pub(crate) struct BrokerSettings {
     pub(crate) transactions: TransactionConfig,
     pub(crate) balance: BalanceConfig,
     pub(crate) selects_by_rack: bool,
+    pub(crate) evicts_slow_brokers: bool,
     pub(crate) log_levels: Option<super::log_levels::LogLevels>,
     /// 0 is off.
     pub(crate) group_lag_interval_ms: u64,

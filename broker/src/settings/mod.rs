@@ -54,6 +54,6 @@ pub(crate) use foreign::{is_typo, suggestion};
 pub use key::Key;
 pub use keys::KEYS;
 pub use layer::{Layer, Source};
+pub(crate) use topic::{COMMIT_RULE, Holder, Inheritance, Inherited, MAX_MESSAGE_BYTES, ValueSource};
 pub use topic::{Durability, TopicConfig, TopicConfigError, TopicNameError, TopicSettings, check_topic_name};
-pub(crate) use topic::{Holder, Inheritance, Inherited, MAX_MESSAGE_BYTES, ValueSource};
 pub(crate) use topic::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC, TopicOptions, TopicValues, is_internal_topic};

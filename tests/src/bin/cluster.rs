@@ -109,7 +109,8 @@ fn main() -> ExitCode {
                 .with_plain(args.plain)
                 .with_groups(args.groups || args.transactions.is_some())
                 .with_transactions(args.transactions)
-                .with_compaction(args.compaction);
+                .with_compaction(args.compaction)
+                .with_sick_brokers();
             let result = catch_unwind(AssertUnwindSafe(|| {
                 run(plan).map_err(|violation| violation.to_string())
             }));

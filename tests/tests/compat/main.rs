@@ -469,6 +469,7 @@ fn upgrade_under_load(release: Release) {
         members.node(node).setup.program = program().to_owned();
         members.restart(node);
         assert_holds_lines(release, &members, topic, 1_000 * (node + 1));
+        assert_quorum_waits_for_all(members.node(node), node == 3);
         match &mut additions {
             Some(additions) => additions.assert_kept(members.node(node)),
             None => {
@@ -481,6 +482,21 @@ fn upgrade_under_load(release: Release) {
     load.assert_lossless();
     if release == Release::First {
         assert_refuses_downgrade(&mut members);
+    }
+}
+
+/// An earlier controller would elect a replica that a commit has skipped.
+fn assert_quorum_waits_for_all(broker: &Broker, is_upgraded: bool) {
+    for command in [
+        "topics alter load --config commit.rule=quorum",
+        "config set log.commit.rule=quorum",
+    ] {
+        let output = broker.cli(&Vec::from_iter(command.split(' ')), b"");
+        assert_eq!(output.code == 0, is_upgraded, "{command}: {output:?}");
+        assert!(
+            is_upgraded || output.stderr.contains("commit"),
+            "{command}: {output:?}"
+        );
     }
 }
 

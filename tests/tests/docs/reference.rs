@@ -15,8 +15,9 @@ const LATE_METRICS: [&str; 3] = ["follower_lag_bytes", "disk_free_bytes", "etcd_
 /// Exported only with some versions of etcd, so the page describes it outside the table.
 const OPTIONAL_METRIC: &str = "etcd_quota_bytes ";
 
-/// The test's brokers may have no samples of these, which need a group, an ISR change, a request or TLS, so their labels are given here.
-const SPARSE_METRICS: [(&str, &[&str]); 8] = [
+/// The test's brokers may have no samples of these, which need a group, an ISR change, a request, TLS or a slow broker, so their labels are given here.
+const SPARSE_METRICS: [(&str, &[&str]); 9] = [
+    ("broker_slow", &["node", "part"]),
     ("group_lag_records", &["group", "topic"]),
     ("partition_isr_changes", &["partition", "topic"]),
     ("request_seconds", &["api", "protocol"]),

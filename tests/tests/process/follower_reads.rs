@@ -121,3 +121,32 @@ fn a_follower_reports_deleted_offsets_and_serves_without_etcd() {
         std::thread::sleep(Duration::from_millis(200));
     }
 }
+
+/// Some clients stay with a follower until the leader's epoch changes.
+#[test]
+fn the_epoch_changes_when_a_follower_that_served_consumers_is_down() {
+    let folders = vec![scratch(), scratch(), scratch()];
+    let Some(mut cluster) = Members::of("the_epoch_changes", program(), folders, |node, setup| {
+        super::log_start::patient(setup).text("broker.rack", node)
+    }) else {
+        return;
+    };
+    let topic = cluster.create("t", 1, &[]);
+    let at = partition(topic, 0);
+    cluster.wait_in_sync(topic, 1);
+    let (leader, controller) = (cluster.wait_other_leader(at, 0), controller(&cluster));
+    let near = (1..=3)
+        .find(|node| ![leader, controller].contains(node))
+        .expect("three nodes");
+    let mut to_leader = leader_client(&cluster, at);
+    assert_eq!(to_leader.produce("t", 0, &plain(&[b"value"])).error_code, 0);
+    wait_until("the redirection", || {
+        send(&mut to_leader, near, 0, 0);
+        receive(&mut to_leader).preferred_read_replica.0 == near.cast_signed()
+    });
+    let epoch = cluster.record(at).expect("a record").leader_epoch;
+    cluster.node(near).kill();
+    wait_until("a new epoch", || {
+        cluster.record(at).is_some_and(|it| it.leader_epoch > epoch)
+    });
+}

@@ -18,6 +18,7 @@ pub(super) fn patient(setup: Setup) -> Setup {
     setup
         .config("replica.lag.time.max.ms", "30000")
         .config("broker.session.timeout.ms", "10000")
+        .config("slow.broker.eviction.enable", "false")
 }
 
 pub(super) fn leader_client(cluster: &Members, at: PartitionId) -> Client {

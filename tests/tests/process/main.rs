@@ -34,6 +34,7 @@ mod security;
 mod setting_effects;
 mod shard_aware;
 mod shortfall;
+mod slow_brokers;
 mod stale;
 mod tools;
 mod topics;

@@ -27,6 +27,7 @@ pub(super) fn cluster(look: &ClusterView, figures: bool) -> String {
     );
     text += &metadata_problems(info);
     text += &brokers(look);
+    text.extend(look.slow_broker().map(|slow| slow.describe() + "\n"));
     if info.throttle > 0 {
         text += &format!(
             "each broker sends at most {} bytes per second to new replicas; `ringfence reassign --verify --plan FILE` removes the throttle\n",
@@ -108,6 +109,8 @@ fn brokers(look: &ClusterView) -> String {
         .collect();
     for broker in &info.brokers {
         away.remove(&broker.node);
+        let slow = look.slow_broker().filter(|slow| slow.node == broker.node.0);
+        let slow = slow.map_or_else(String::new, |slow| format!("slow {}", slow.part.name()));
         let state = match look.silent.contains(&broker.node) {
             true => "does not respond",
             false
@@ -118,6 +121,7 @@ fn brokers(look: &ClusterView) -> String {
             {
                 "refuses writes"
             }
+            false if !slow.is_empty() => &slow,
             false if info.controller == Some(broker.node) => "controller",
             false => "ok",
         };

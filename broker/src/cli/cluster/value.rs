@@ -44,6 +44,7 @@ fn broker_object(broker: &BrokerInfo, look: &ClusterView) -> Value {
         "generation": broker.generation,
         "answers": !look.silent.contains(&broker.node),
         "version": look.version(broker.node),
+        "slow": look.slow_broker().filter(|slow| slow.node == broker.node.0).map(|slow| slow.part.name()),
     })
 }
 

@@ -19,6 +19,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 #[command(after_help = "Examples:
   ringfence fault scenario disk-full --topic orders
   ringfence fault scenario slow-disk --delay-ms 2000 --broker 2
+  ringfence fault scenario pause-broker --delay-ms 100 --broker 3
   ringfence fault scenario lose-response
   ringfence fault scenario kill-leader --topic orders --partition 1
   ringfence fault scenario fail-requests --api OffsetCommit --error NOT_COORDINATOR --count 3

@@ -350,6 +350,7 @@ impl<S: MetadataStore> AdminService<S> {
             self.followed = FollowedRecord { epoch, seen };
             self.catalog.follow(self.followed)?;
         }
+        let was_slow = records.slow_broker();
         let Some(update) = records.apply(response, self.catalog.defaults()) else {
             return Ok(());
         };
@@ -370,7 +371,7 @@ impl<S: MetadataStore> AdminService<S> {
             self.catalog.mark_verified()?;
             self.is_verified = true;
         }
-        let brokers = records.registered_brokers();
+        let (brokers, slow) = (records.registered_brokers(), records.slow_broker());
         let topics = update.topics.len();
         tracing::debug!(
             topics,
@@ -387,6 +388,12 @@ impl<S: MetadataStore> AdminService<S> {
             )
         }));
         self.controller = Some(controller);
+        if slow != was_slow {
+            commands.extend(
+                self.shards()
+                    .map(|shard| (shard, ControlCommand::SlowBroker(slow))),
+            );
+        }
         if let Some(granted) = update.throttle {
             commands.extend(
                 self.shards()
@@ -967,7 +974,7 @@ impl<S: MetadataStore> AdminService<S> {
             shard: info.shard,
             replicas: info.replicas,
             isr: info.isr,
-            eligible: nodes(&record.eligible),
+            eligible: record.eligible_nodes().map(NodeId).collect(),
             unclean: record.unclean,
             adding: nodes(&record.adding),
             removing: nodes(&record.removing),

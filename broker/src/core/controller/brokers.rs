@@ -13,6 +13,7 @@ use crate::core::features::FeatureLevel;
 use crate::core::metadata::Version;
 use crate::core::metadata::records::BrokerRecord;
 use crate::core::planner::Availability;
+use crate::core::slowness::SlowBroker;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{BrokerInfo, DiskId, NodeId, SessionRequest};
 
@@ -160,6 +161,7 @@ pub(super) struct Brokers {
     /// Brokers that lead only what no other can.
     drained: BTreeSet<u32>,
     decommissioning: BTreeSet<u32>,
+    slow: Option<SlowBroker>,
 }
 
 impl Brokers {
@@ -547,10 +549,33 @@ impl Brokers {
         self.drained.contains(&node)
     }
 
-    /// Whether an ISR member can take over from a drained leader.
-    pub(super) fn may_relieve(&self, node: u32, at: PartitionId) -> bool {
+    pub(super) fn slow(&self) -> Option<SlowBroker> {
+        self.slow
+    }
+
+    pub(super) fn is_slow(&self, node: u32) -> bool {
+        self.slow.is_some_and(|slow| slow.node == node)
+    }
+
+    pub(super) fn set_slow(&mut self, slow: Option<SlowBroker>) {
+        self.slow = slow;
+    }
+
+    /// Whether a candidate would be a sound leader.
+    pub(super) fn may_take_over(&self, node: u32, at: PartitionId) -> bool {
         self.may_lead(node, at)
-            && !(self.is_drained(node) || self.is_exhausted(node, at) || self.is_unverified(node, at))
+            && !(self.is_slow(node) || self.is_exhausted(node, at) || self.is_unverified(node, at))
+    }
+
+    /// Whether it would, and no operator objects.
+    pub(super) fn may_relieve(&self, node: u32, at: PartitionId) -> bool {
+        self.may_take_over(node, at) && !self.is_drained(node)
+    }
+
+    /// Whether a broker has this feature level.
+    pub(super) fn has_level(&self, node: u32, level: FeatureLevel) -> bool {
+        self.get(node)
+            .is_some_and(|broker| FeatureLevel::of(broker.incarnation) >= level)
     }
 
     /// Whether a replica can at least serve reads.

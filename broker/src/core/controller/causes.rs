@@ -7,6 +7,8 @@ use ringfence_engine::types::PartitionId;
 use super::brokers::Brokers;
 use super::election::IsrChangeRequest;
 use crate::core::metadata::records::PartitionRecord;
+use crate::core::replica::intent::Intent;
+use crate::core::slowness::SlowPart;
 
 pub(super) fn explain(
     before: &PartitionRecord,
@@ -21,7 +23,15 @@ pub(super) fn explain(
             claim.from
         );
     }
-    let is_requested = request.is_some();
+    if let Some(request) =
+        request.filter(|it| it.intent() == Some(Intent::Yield) && after.leader_epoch != before.leader_epoch)
+    {
+        return format!(
+            "broker {} handed over: its followers could not reach it, or one that served its consumers was down",
+            request.from
+        );
+    }
+    let is_requested = request.is_some_and(|it| it.intent().is_none());
     let replaced = before
         .leader
         .filter(|_| before.leader_epoch != after.leader_epoch);
@@ -67,12 +77,16 @@ fn trouble(node: u32, after: &PartitionRecord, at: PartitionId, brokers: &Broker
     } else if brokers.is_exhausted(node, at) {
         "could not write for lack of space or another resource"
     } else {
-        return None;
+        match brokers.slow().filter(|slow| slow.node == node)?.part {
+            SlowPart::Disk => "had a slow disk",
+            SlowPart::Link => "had a slow link",
+        }
     })
 }
 
 fn election(before: &PartitionRecord, after: &PartitionRecord) -> &'static str {
     match (before.leader, after.leader) {
+        (_, None) if after.has_voters() => "the voters' logs had to be compared",
         (_, None) => "no replica could be elected cleanly",
         _ if after.unclean => "no replica was known to have all committed records",
         (None, _) => "an eligible replica became available",

@@ -145,7 +145,7 @@ impl Reports {
 }
 
 pub(super) fn candidates(record: &PartitionRecord) -> impl Iterator<Item = u32> {
-    record.isr.iter().chain(&record.eligible).copied()
+    record.isr.iter().copied().chain(record.eligible_nodes())
 }
 
 pub(super) fn is_candidate(record: &PartitionRecord, node: u32) -> bool {

@@ -600,7 +600,7 @@ mod tests {
     }
 
     #[test]
-    fn compaction_defaults_and_factors_are_agreed_and_older_brokers_get_no_unknown_key() {
+    fn topic_defaults_and_factors_are_agreed_and_older_brokers_get_no_unknown_key() {
         let mut cluster = cluster(LARGE);
         cluster.set(
             3,

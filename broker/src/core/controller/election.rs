@@ -9,9 +9,12 @@ use ringfence_engine::types::{LeaderEpoch, PartitionId};
 use super::brokers::Brokers;
 use super::comparison::{Verdict, candidates};
 use super::restored::reset_to_floor;
+use super::{quorum, slow_brokers};
 use crate::canary::{self, Canary, Mutant};
+use crate::core::metadata::quorum::Quorum;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::replica::failed::is_replaceable;
+use crate::core::replica::intent::Intent;
 use crate::settings::{Durability, TopicSettings};
 
 /// A leader's request to change the ISR, or a follower's [withdrawal](IsrChangeRequest::is_withdrawal).
@@ -25,6 +28,10 @@ pub(super) struct IsrChangeRequest {
 }
 
 impl IsrChangeRequest {
+    pub(super) fn intent(&self) -> Option<Intent> {
+        Intent::of(&self.isr)
+    }
+
     /// Whether the request comes from the current leader and names the current leader epoch and partition epoch.
     fn is_current(&self, record: &PartitionRecord) -> bool {
         let present = (record.leader, record.leader_epoch, record.partition_epoch);
@@ -84,6 +91,8 @@ pub(super) struct PartitionInputs<'a> {
     pub(super) target: Option<&'a [u32]>,
     /// The result of comparing the replicas' logs.
     pub(super) verdict: Option<&'a Verdict>,
+    /// A stopped voter objects to the end of the quorum.
+    pub(super) keeps_quorum: bool,
 }
 
 impl PartitionInputs<'_> {
@@ -117,29 +126,29 @@ pub(super) fn next_record(
     let mut next = record.clone();
     // Once the minimum is lowered to the ISR's size, the high watermark advances again, past the eligible replicas.
     // With ISR {1}, eligible {2} and the minimum lowered from 2 to 1, node 1 commits alone; node 2 must not succeed it.
-    if next.isr.len() as u32 >= min_isr && !canary::has(Canary::EligibleBelowMinimum) {
+    if next.isr.len() as u32 >= min_isr && !next.has_voters() && !canary::has(Canary::EligibleBelowMinimum) {
         next.eligible.clear();
     }
     let isr_request = inputs
         .isr_request
         .filter(|isr_request| isr_request.is_current(record));
-    if let Some(isr_request) = isr_request {
+    let intent = isr_request.and_then(IsrChangeRequest::intent);
+    if intent == Some(Intent::EndQuorum) && !inputs.keeps_quorum {
+        next.eligible.clear();
+    }
+    if let Some(isr_request) = isr_request.filter(|_| intent.is_none()) {
         set_isr(&mut next, isr_request.granted(record, brokers, at), min_isr);
     }
-    if let Some(claim) = inputs
+    let claim = inputs
         .isr_request
-        .filter(|it| it.is_claim(&next) && brokers.may_lead(it.from, at))
-    {
+        .filter(|it| it.is_claim(&next) && brokers.may_lead(it.from, at));
+    if let Some(claim) = claim.filter(|_| !next.has_voters()) {
         // The other candidates may have truncated to the leader's log.
         (next.isr, next.eligible) = (vec![claim.from], Vec::new());
         start_epoch(&mut next, Some(claim.from));
     }
-    let verdict = inputs
-        .verdict
-        .filter(|verdict| applies(verdict, record, at, brokers));
-    if let Some(verdict) = verdict {
-        let winners = record.replicas.iter().filter(|node| verdict.isr.contains(node));
-        set_isr(&mut next, winners.copied().collect(), min_isr);
+    if let Some(verdict) = inputs.verdict.filter(|it| applies(it, record, at, brokers)) {
+        apply_verdict(&mut next, verdict, min_isr);
     }
     remove_unavailable_replicas(&mut next, &record.isr, at, settings, brokers);
     // A withdrawal needs a live leader. Without one, a damaged replica is better than none.
@@ -150,7 +159,7 @@ pub(super) fn next_record(
             .leader
             .is_some_and(|leader| next.isr.contains(&leader) && brokers.may_lead(leader, at))
     {
-        next.eligible.retain(|node| *node != isr_request.from);
+        next.retain_eligible(|node| *node != isr_request.from);
     }
     let is_member =
         |node| brokers.is_registered(node) || inputs.awaited.is_some_and(|nodes| nodes.contains(&node));
@@ -161,19 +170,28 @@ pub(super) fn next_record(
     }
     let finished = finish_reassignment(&mut next);
     let needs_new_epoch = finished || needs_epoch_bump(&next, at, brokers);
+    let among_voters = next.has_voters().then(|| next.clone());
     choose_leader(&mut next, at, brokers, inputs.requested, min_isr, needs_new_epoch);
-    relieve_drained_leader(&mut next, at, brokers, min_isr);
-    let withdrawal = inputs
-        .isr_request
-        .filter(|isr_request| isr_request.is_withdrawal(record));
-    super::exhaustion::demote_exhausted(
+    let yields = intent == Some(Intent::Yield) && next.leader == record.leader;
+    let withdrawal = inputs.isr_request.filter(|it| it.is_withdrawal(record));
+    relieve_leader(
         &mut next,
         at,
         brokers,
-        withdrawal.map(|isr_request| isr_request.from),
+        (yields, withdrawal.map(|it| it.from)),
         min_isr,
     );
+    if let Some(before) = among_voters {
+        quorum::review_election(before, &mut next, at, brokers, yields || claim.is_some());
+    }
     remove_stopping_followers(&mut next, brokers, min_isr);
+    slow_brokers::evict(&mut next, brokers, min_isr);
+    if intent == Some(Intent::BeginQuorum) {
+        quorum::begin(record, &mut next, brokers, min_isr);
+    }
+    if candidates(&next).next().is_none() {
+        next.set_quorum(Quorum::Off);
+    }
     // All changes share one partition epoch. A refused ISR request raises it too, because the leader counts the
     // proposed members until it sees a newer record. If one of them had stopped, no write would be acknowledged any
     // more.
@@ -181,6 +199,58 @@ pub(super) fn next_record(
         next.partition_epoch = record.partition_epoch + 1;
     }
     next
+}
+
+/// The winners become the ISR. Among voters, the first leads at once, and the ISR keeps its members.
+fn apply_verdict(record: &mut PartitionRecord, verdict: &Verdict, min_isr: u32) {
+    let winner = record
+        .replicas
+        .iter()
+        .copied()
+        .find(|node| verdict.isr.contains(node));
+    let stays = |node: &u32| verdict.isr.contains(node) || (record.has_voters() && record.isr.contains(node));
+    let isr = record.replicas.iter().copied().filter(stays).collect();
+    set_isr(record, isr, min_isr);
+    if record.has_voters() {
+        start_epoch(record, winner);
+    }
+}
+
+/// Replaces a leader that could stay, but should not: it `yields`, or its broker is drained, exhausted or slow.
+/// `withdrawing` is a follower that asks to leave the ISR.
+fn relieve_leader(
+    record: &mut PartitionRecord,
+    at: PartitionId,
+    brokers: &Brokers,
+    (yields, withdrawing): (bool, Option<u32>),
+    min_isr: u32,
+) {
+    if yields {
+        replace_yielding_leader(record, at, brokers, min_isr);
+    }
+    if record.leader.is_some_and(|leader| brokers.is_drained(leader)) {
+        elect_any(record, at, |node| brokers.may_relieve(node, at), min_isr);
+    }
+    super::exhaustion::demote_exhausted(record, at, brokers, withdrawing, min_isr);
+    slow_brokers::demote(record, at, brokers, min_isr);
+}
+
+/// Without a successor, a new epoch still makes some clients ask the leader again.
+fn replace_yielding_leader(record: &mut PartitionRecord, at: PartitionId, brokers: &Brokers, min_isr: u32) {
+    let leader = record.leader;
+    if elect_any(
+        record,
+        at,
+        |node| Some(node) != leader && brokers.may_relieve(node, at),
+        min_isr,
+    ) {
+        return;
+    }
+    let successor = record
+        .eligible_nodes()
+        .find(|node| brokers.may_take_over(*node, at));
+    let successor = successor.filter(|_| record.isr.len() == 1);
+    elect(record, |node| Some(node) == successor.or(leader), min_isr);
 }
 
 /// Whether no replica is known to be complete, so that the longest log must lead. Either all candidates restarted and
@@ -191,7 +261,8 @@ pub(super) fn has_lost_tail(record: &PartitionRecord, settings: &TopicSettings, 
 
 /// Whether a leaderless partition has a live candidate that only a [comparison](super::comparison) can elect.
 pub(super) fn has_unverified_candidate(record: &PartitionRecord, at: PartitionId, brokers: &Brokers) -> bool {
-    candidates(record).any(|node| brokers.is_alive(node) && brokers.is_unverified(node, at))
+    let is_in_doubt = |node| record.has_voters() || brokers.is_unverified(node, at);
+    candidates(record).any(|node| brokers.is_alive(node) && is_in_doubt(node))
 }
 
 /// Whether nothing has invalidated a verdict since the replicas reported.
@@ -238,7 +309,7 @@ fn remove_unavailable_replicas(
     });
     // A restart loses records acknowledged from memory. If all candidates restarted, the logs are compared
     // ([`has_lost_tail`]).
-    let mut members = record.isr.iter().chain(&record.eligible).copied();
+    let mut members = record.isr.iter().copied().chain(record.eligible_nodes().last());
     let last = members.next_back().filter(|_| canary::has(Canary::LastBackLeads));
     let lost_unsynced = |node: u32| {
         let restarted = settings.durability == Durability::Memory && brokers.is_arriving(node);
@@ -248,26 +319,24 @@ fn remove_unavailable_replicas(
     if isr != record.isr {
         set_isr(record, isr, settings.min_insync_replicas);
     }
-    record.eligible.retain(|node| !lost_unsynced(*node));
-    record.eligible.retain(|node| !lost(*node));
+    record.retain_eligible(|node| !lost_unsynced(*node) && !lost(*node));
 }
 
-fn relieve_drained_leader(record: &mut PartitionRecord, at: PartitionId, brokers: &Brokers, min_isr: u32) {
-    if !record.leader.is_some_and(|leader| brokers.is_drained(leader)) {
-        return;
-    }
-    let able: Vec<u32> = record
-        .isr
-        .iter()
-        .copied()
-        .filter(|node| brokers.may_relieve(*node, at))
-        .collect();
+/// Elects one of the ISR members that are `able`. Returns whether there is any.
+pub(super) fn elect_any(
+    record: &mut PartitionRecord,
+    at: PartitionId,
+    able: impl Fn(u32) -> bool,
+    min_isr: u32,
+) -> bool {
+    let able = Vec::from_iter(record.isr.iter().copied().filter(|node| able(*node)));
     if !able.is_empty() {
         // Not the first, which is often the same broker for all of a leader's partitions.
         let successor =
             able[(at.index as usize / record.replicas.len() + usize::from(at.topic.0[0])) % able.len()];
         elect(record, |node| node == successor, min_isr);
     }
+    !able.is_empty()
 }
 
 /// Removes followers in controlled shutdown from the ISR, down to the minimum. Otherwise acknowledgements would wait
@@ -287,10 +356,10 @@ fn remove_stopping_followers(record: &mut PartitionRecord, brokers: &Brokers, mi
 
 /// Replaces the ISR and updates `eligible`, Kafka's eligible leader replicas (ELR, KIP-966). While it is smaller than
 /// `min_isr` the high watermark stands still, so replicas that leave have
-/// every committed record and become eligible.
+/// every committed record and become eligible. A voter always does.
 pub fn set_isr(record: &mut PartitionRecord, isr: Vec<u32>, min_isr: u32) {
     let old = std::mem::replace(&mut record.isr, isr);
-    if record.isr.len() as u32 >= min_isr {
+    if record.isr.len() as u32 >= min_isr && !record.has_voters() {
         record.eligible.clear();
         return;
     }
@@ -346,7 +415,7 @@ pub fn begin_reassignment(record: &mut PartitionRecord, target: &[u32]) {
     record.dropping = without(&record.dropping, &replicas);
     record.dropping.extend(unwanted);
     record.isr.retain(|node| replicas.contains(node));
-    record.eligible.retain(|node| replicas.contains(node));
+    record.retain_eligible(|node| replicas.contains(node));
     if !adding.is_empty() || !removing.is_empty() {
         record.before = origin;
     }
@@ -355,10 +424,10 @@ pub fn begin_reassignment(record: &mut PartitionRecord, target: &[u32]) {
 
 /// Removes the old replicas once all target replicas are in the ISR. Returns whether the reassignment finished.
 fn finish_reassignment(record: &mut PartitionRecord) -> bool {
-    let moving = !record.adding.is_empty() || !record.removing.is_empty();
     let target = target_of(record);
     let is_caught_up = target.iter().all(|node| record.isr.contains(node));
-    if !moving || !is_caught_up {
+    // An old replica may be the only voter with every committed record.
+    if !record.is_moving() || !is_caught_up || record.has_voters() {
         return false;
     }
     record.adding.clear();
@@ -398,10 +467,7 @@ fn choose_leader(
             && record.isr.contains(node)
             && brokers.may_lead(*node, at)
     });
-    match (
-        retained,
-        preferred.filter(|node| !brokers.is_exhausted(*node, at) && !brokers.is_drained(*node)),
-    ) {
+    match (retained, preferred.filter(|node| brokers.may_relieve(*node, at))) {
         (Some(leader), Some(node)) if leader != node => start_epoch(record, Some(node)),
         (Some(leader), _)
             if !brokers.is_shutting_down(leader)
@@ -460,7 +526,7 @@ pub fn elect(record: &mut PartitionRecord, is_electable: impl Fn(u32) -> bool, m
 }
 
 /// Sets the leader and starts a new leader epoch.
-fn start_epoch(record: &mut PartitionRecord, leader: Option<u32>) {
+pub(super) fn start_epoch(record: &mut PartitionRecord, leader: Option<u32>) {
     record.leader = leader;
     record.leader_epoch += 1;
     record.unclean = false;

@@ -10,8 +10,10 @@ use ringfence_engine::types::{Offset, PartitionId, TopicId};
 use super::brokers::BrokerState;
 use super::changes::Item;
 use super::{Controller, MS, Outbox, history, respond};
+use crate::core::features::FeatureLevel;
 use crate::core::metadata::fenced;
 use crate::core::security::registry::wire::Report;
+use crate::core::slowness::SlowBroker;
 use crate::protocol::native::{
     BrokerInfo, ControllerEpoch, Response, SessionRequest, SessionResponse, TopicGone, TopicState,
 };
@@ -217,7 +219,8 @@ impl Controller {
             .stamped
             .contains(&node)
             .then(|| self.notice().carrier());
-        let mut gone = Vec::from_iter(notice);
+        let slow = (self.brokers.slow()).filter(|_| self.brokers.has_level(node, FeatureLevel::SLOW_BROKERS));
+        let mut gone = Vec::from_iter(notice.into_iter().chain(slow.map(SlowBroker::carrier)));
         let mut revision = self.changes.last();
         let mut complete = true;
         for (count, (at, item)) in self.changes.since(known.unwrap_or(0)).enumerate() {

@@ -14,6 +14,25 @@ pub(crate) const MAX_EPOCH_ENDS: usize = 100_000;
 
 /// Marks a topic id that carries a log start.
 const DEMAND: [u8; 8] = *b"logstart";
+/// Marks a topic id that carries a leader epoch.
+const FENCED: [u8; 8] = *b"fencedin";
+
+/// An entry that precedes a voter's report: it was made in this leaderless epoch.
+pub(crate) fn fence(epoch: LeaderEpoch) -> ReplicaEnd {
+    ReplicaEnd {
+        partition: PartitionId {
+            topic: carrier_id(FENCED, epoch.0.into()),
+            index: 0,
+        },
+        epoch: None,
+        end: Offset(0),
+    }
+}
+
+/// The epoch of a [`fence`].
+pub(super) fn fenced_epoch(entry: PartitionId) -> Option<u32> {
+    carried(FENCED, entry.topic).map(|epoch| epoch as u32)
+}
 
 /// The log start, the accepted epoch (as an offset without an epoch), the ends of up to `depth` epochs before `last_epoch`, and the log end.
 ///

@@ -101,7 +101,9 @@ impl Controller {
             "ISR members are alive",
         )?;
         ensure(
-            record.eligible.is_empty() || (record.isr.len() as u32) < settings.min_insync_replicas,
+            record.eligible.is_empty()
+                || record.has_voters()
+                || (record.isr.len() as u32) < settings.min_insync_replicas,
             "replicas are eligible only while the ISR is below its minimum",
         )?;
         if record.leader.is_some() {
@@ -123,12 +125,12 @@ fn check_record(record: &PartitionRecord) -> Checked {
     let PartitionRecord {
         replicas,
         isr,
-        eligible,
         adding,
         removing,
         dropping,
         ..
     } = record;
+    let eligible = &Vec::from_iter(record.eligible_nodes());
     ensure(is_distinct(replicas), "no node is listed twice")?;
     for nodes in [isr, eligible, adding, removing] {
         if nodes.is_empty() || nodes == replicas {

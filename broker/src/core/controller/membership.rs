@@ -14,9 +14,13 @@ use super::{ChunkId, Controller, Effect, Outbox, chunk_of, respond};
 use crate::canary::{self, Canary};
 use crate::core::features::FeatureLevel;
 use crate::core::metadata::records::{CHUNK, PartitionRecord};
+use crate::core::metadata::topic::Topic;
+use crate::core::replica::intent::Intent;
+use crate::core::slowness::Latencies;
 use crate::protocol::error::WireError;
 use crate::protocol::native::cause::RefusalCause;
 use crate::protocol::native::{DiskId, Refusal, Response, SessionRequest};
+use crate::settings::COMMIT_RULE;
 use crate::settings::compaction::Cleanup;
 
 impl Controller {
@@ -87,12 +91,19 @@ impl Controller {
                     .map(|member| (member.node.0, member.generation))
                     .collect(),
             };
+            if isr_request.intent() == Some(Intent::KeepQuorum) {
+                self.quorums.on_objection(now, wanted.partition);
+                continue;
+            }
             self.isr_requests.insert(wanted.partition, isr_request);
             self.dirty.insert(chunk_of(wanted.partition));
         }
         for dropped in &request.dropped {
             self.on_dropped(node, dropped);
         }
+        let latencies = Latencies::reported(&request.ends);
+        self.slow_brokers
+            .on_report(now, node, latencies, !self.has_taken_over);
         self.on_log_reports(node, &request.ends);
         self.park(now, call, &request, out);
     }
@@ -109,8 +120,40 @@ impl Controller {
         if level < FeatureLevel::STORED_DEFAULTS && self.defaults.has_stored() {
             return Some("stored topic defaults");
         }
+        let uses_quorum = |topic: &Topic| {
+            topic.config.is_chosen(COMMIT_RULE) || topic.partitions.iter().any(PartitionRecord::has_voters)
+        };
+        if level < FeatureLevel::QUORUM_COMMIT && self.topics().any(uses_quorum) {
+            return Some("quorum commit");
+        }
         (level < FeatureLevel::TRANSACTIONS && self.names.contains_key(crate::settings::TRANSACTIONS_TOPIC))
             .then_some("transactions")
+    }
+
+    /// Acts on a changed verdict. A broker that ends or restarts starts over.
+    pub(super) fn review_slow_brokers(&mut self, now: u64) {
+        if !self.has_taken_over {
+            return;
+        }
+        let is_on = self
+            .live
+            .as_ref()
+            .is_none_or(|live| live.values().evicts_slow_brokers)
+            && self.brokers.first_below(FeatureLevel::SLOW_BROKERS).is_none();
+        let may_be_slow = |node| is_on && self.brokers.is_alive(node) && !self.brokers.is_arriving(node);
+        let (before, slow) = (self.brokers.slow(), self.slow_brokers.review(now, may_be_slow));
+        if slow == before {
+            return;
+        }
+        if let Some(before) = before {
+            tracing::info!(node = before.node, "the broker no longer counts as slow");
+        }
+        self.brokers.set_slow(slow);
+        self.changes.note(Item::Brokers);
+        if let Some(slow) = slow {
+            tracing::warn!("{}", slow.describe());
+            self.mark_broker_dirty(slow.node);
+        }
     }
 
     /// Applies a broker's defaults and limits to all topics, if they change anything.

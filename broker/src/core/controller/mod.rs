@@ -39,10 +39,12 @@ mod partition_admin;
 pub(crate) mod partition_machine;
 mod placement;
 mod preferred;
+mod quorum;
 mod registrar;
 pub(crate) mod replica_machine;
 pub(crate) mod restored;
 mod shortfall;
+mod slow_brokers;
 mod survivors;
 mod takeover;
 #[cfg(test)]
@@ -249,6 +251,8 @@ pub struct Controller {
     /// Leaderless partitions that may need a log comparison, and when the wait for missing replicas ends.
     leaderless: BTreeMap<PartitionId, u64>,
     survivors: survivors::Survivors,
+    quorums: quorum::Quorums,
+    slow_brokers: slow_brokers::SlowBrokers,
     writes: Writes,
     waiters: Vec<Waiter>,
     /// Admin requests that wait for the takeover to complete or for a conflicting write.
@@ -329,6 +333,8 @@ impl Controller {
             verdicts: BTreeMap::new(),
             leaderless: BTreeMap::new(),
             survivors: survivors::Survivors::default(),
+            quorums: quorum::Quorums::default(),
+            slow_brokers: slow_brokers::SlowBrokers::default(),
             writes: Writes::new(lineage.term()),
             waiters: Vec::new(),
             delayed: Vec::new(),
@@ -546,6 +552,7 @@ impl Controller {
         if self.is_term_over {
             return;
         }
+        self.review_slow_brokers(now.mono);
         self.rebalance(now.mono);
         self.make_up_shortfalls(now.mono, out);
         self.drive_balancer(now.mono, out);

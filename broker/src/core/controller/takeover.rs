@@ -64,9 +64,7 @@ impl Controller {
         }
         let partitions = self.topics.values().flat_map(|stored| &stored.topic.partitions);
         self.restore.on_records_loaded(partitions.clone());
-        let candidates =
-            partitions.flat_map(|record| record.leader.iter().chain(&record.isr).chain(&record.eligible));
-        self.candidate_brokers = candidates.copied().collect();
+        self.candidate_brokers = partitions.flat_map(super::comparison::candidates).collect();
         self.changes.note(Item::Brokers);
         let gone: Vec<TopicId> = self.deletions.keys().copied().collect();
         gone.into_iter()
@@ -95,7 +93,7 @@ impl Controller {
             let (version, stored) = chunks.remove(&(id, chunk)).unwrap_or_default();
             versions.push(version);
             moved.load(&stored);
-            partitions.extend(stored.partitions);
+            partitions.extend(stored.into_records());
         }
         if partitions.len() != record.partitions as usize {
             return Err(MetadataError::Damaged {

@@ -164,7 +164,7 @@ impl Controller {
             .iter()
             .map(|setting| (&*setting.key, &*setting.value));
         let mut config = TopicConfig::new(pairs).map_err(|error| refused(error.into()))?;
-        self.check_cleanup(&config)?;
+        self.check_features(&config)?;
         config.goal = self.factors().shortfall(request, factor);
         if !config.is_chosen(MIN_ISR) {
             config.derive_min_isr(self.defaults.min_isr().for_factor(&request.name, factor));
@@ -219,7 +219,15 @@ impl Controller {
         })
     }
 
-    fn check_cleanup(&self, config: &TopicConfig) -> Result<()> {
+    fn check_features(&self, config: &TopicConfig) -> Result<()> {
+        // An older broker would discard all of the topic's settings for one that it does not know.
+        if config.is_chosen(crate::settings::COMMIT_RULE) {
+            self.require(
+                FeatureLevel::QUORUM_COMMIT,
+                "quorum commit",
+                WireError::InvalidConfig,
+            )?;
+        }
         match config.cleanup() {
             Cleanup::DELETE => Ok(()),
             _ => self.require(FeatureLevel::COMPACTION, "compaction", WireError::InvalidConfig),
@@ -370,7 +378,7 @@ impl Controller {
             set.map_err(|error| refused(error.into()))?;
         }
         let factor = topic.replication_factor();
-        self.check_cleanup(&topic.config)?;
+        self.check_features(&topic.config)?;
         if topic.config.applied().all(|(key, _)| key != MIN_ISR) {
             let replicas = min_isr::derive(topic, self.defaults.min_isr());
             topic.config.derive_min_isr(replicas);

@@ -7,7 +7,7 @@ use ringfence_engine::types::{Offset, PartitionId};
 
 use super::comparison::{self, Reports, is_candidate};
 use super::election::{RequestedElection, has_lost_tail, has_unverified_candidate};
-use super::{ChunkId, Controller, MS, chunk_of};
+use super::{ChunkId, Controller, MS, chunk_of, history, quorum};
 use crate::core::metadata::records::{CHUNK, PartitionRecord};
 use crate::protocol::native::ReplicaEnd;
 use crate::settings::Durability;
@@ -56,6 +56,7 @@ impl LogComparison {
 
     /// Whether enough replicas have responded.
     fn has_quorum(&self, record: &PartitionRecord) -> bool {
+        debug_assert!(!record.has_voters() || self.scope != SurveyScope::Electable);
         match self.scope {
             SurveyScope::Responding => true,
             SurveyScope::Electable if comparison::candidates(record).count() > 1 => {
@@ -78,7 +79,9 @@ impl Controller {
             SurveyScope::Responding | SurveyScope::All => self.brokers.may_serve(*node, at),
         });
         let leader_epoch = record.leader_epoch;
-        let asked: Vec<u32> = asked.collect();
+        let voters = (scope == SurveyScope::Electable && record.has_voters())
+            .then(|| self.quorums.reporters(record, at, &self.brokers));
+        let asked: Vec<u32> = voters.flatten().unwrap_or_else(|| asked.collect());
         asked
             .iter()
             .for_each(|node| self.sessions.request_report(*node, at));
@@ -165,10 +168,31 @@ impl Controller {
     }
 
     fn is_comparison_due(&self, at: PartitionId) -> bool {
+        if let Some(is_enough) = self.are_enough_voters(at, |node| self.brokers.may_lead(node, at)) {
+            return is_enough;
+        }
         self.record(at)
             .filter(|record| has_unverified_candidate(record, at, &self.brokers))
             .and_then(|record| comparison::due_at(record, at, &self.brokers, self.grace_ns()))
             .is_some_and(|due| due <= self.stepped_at)
+    }
+
+    /// Whether these reporters allow a clean election. `None` if the partition has no voters.
+    fn are_enough_voters(&self, at: PartitionId, reports: impl Fn(u32) -> bool) -> Option<bool> {
+        let record = self.record(at).filter(|record| record.has_voters())?;
+        let accepts_loss = self.topics[&at.topic].topic.settings.durability == Durability::Memory;
+        Some(quorum::is_enough(
+            record,
+            at,
+            &self.brokers,
+            accepts_loss,
+            reports,
+        ))
+    }
+
+    fn have_enough_voters_reported(&self, at: PartitionId, survey: &LogComparison) -> Option<bool> {
+        self.are_enough_voters(at, |node| survey.reports.contains(node))
+            .filter(|_| survey.scope == SurveyScope::Electable)
     }
 
     /// Restarts the comparisons of partitions after one of their brokers restarted: its log may differ from what it reported.
@@ -187,8 +211,17 @@ impl Controller {
 
     /// Handles a broker's log reports.
     pub(super) fn on_log_reports(&mut self, node: u32, ends: &[ReplicaEnd]) {
+        let mut fenced_in = None;
         for report in ends.chunk_by(|a, b| a.partition == b.partition) {
             let at = report[0].partition;
+            let epoch = std::mem::replace(&mut fenced_in, history::fenced_epoch(at));
+            // Until then a voter can still acknowledge records to the old leader.
+            if self
+                .record(at)
+                .is_some_and(|it| it.has_voters() && it.leader.is_none() && epoch != Some(it.leader_epoch))
+            {
+                continue;
+            }
             self.sessions.on_report(node, at);
             if let Some(survey) = self
                 .log_comparisons
@@ -202,10 +235,11 @@ impl Controller {
 
     /// Ends the log_comparisons that are complete or have timed out.
     pub(super) fn end_surveys(&mut self, now: u64) {
-        let ended = self
-            .log_comparisons
-            .iter()
-            .filter(|(_, survey)| survey.is_complete() || now >= survey.until);
+        let ended = self.log_comparisons.iter().filter(|(at, survey)| {
+            survey.is_complete()
+                || now >= survey.until
+                || self.have_enough_voters_reported(**at, survey) == Some(true)
+        });
         for at in ended.map(|(at, _)| *at).collect::<Vec<_>>() {
             if let Some(mut survey) = self.log_comparisons.remove(&at)
                 && !self.conclude(now, at, &mut survey)
@@ -220,7 +254,11 @@ impl Controller {
         let record = self
             .record(at)
             .filter(|record| record.leader_epoch == survey.leader_epoch);
-        let Some(record) = record.cloned().filter(|record| survey.has_quorum(record)) else {
+        let voted = self.have_enough_voters_reported(at, survey);
+        let Some(record) = record
+            .cloned()
+            .filter(|record| voted.unwrap_or_else(|| survey.has_quorum(record)))
+        else {
             return true;
         };
         let Some(winner) = survey.reports.winners(&record).pop() else {

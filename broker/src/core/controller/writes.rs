@@ -395,10 +395,12 @@ impl Controller {
                 change.moved.note(index, self.term());
             }
             let verdict = self.verdicts.remove(&at);
+            let requested = self.requested_elections.remove(&at).or(self.quorums.deferred(at));
             let inputs = PartitionInputs {
                 floor: self.restore.floor(),
                 isr_request: isr_request.as_ref(),
-                requested: self.requested_elections.remove(&at),
+                requested,
+                keeps_quorum: self.quorums.has_objection(self.stepped_at, at),
                 dropped: &dropped,
                 awaited: Some(self.restore.awaited()),
                 target: target.as_deref(),
@@ -411,6 +413,8 @@ impl Controller {
                 self.sessions.request_heartbeat(node);
                 next.clone_from(record);
             }
+            self.quorums
+                .track(self.stepped_at, at, (record, &next), requested);
             let lost_tail = has_lost_tail(&next, &topic.settings, self.restore.survey_floor());
             let needs_comparison = has_unverified_candidate(&next, at, &self.brokers);
             if next.leader.is_none() && (topic.settings.unclean || lost_tail || needs_comparison) {
@@ -476,10 +480,14 @@ impl Controller {
             let mut open = self.writes.open.values();
             open.any(|write| matches!(write, Write::Broker { node, .. } if waiter.admits(*node)))
         };
+        let is_deferred = |waiter: &Waiter| {
+            matches!(waiter.then, WaiterAction::Elected { .. })
+                && (waiter.chunks.iter()).any(|chunk| self.quorums.is_deferring(self.stepped_at, *chunk))
+        };
         // From the end: chunks are written in order, so the last one is busy longest.
-        let (waiting, done) = waiters
-            .into_iter()
-            .partition::<Vec<_>, _>(|waiter| waiter.chunks.iter().rev().any(busy) || written(waiter));
+        let (waiting, done) = waiters.into_iter().partition::<Vec<_>, _>(|waiter| {
+            waiter.chunks.iter().rev().any(busy) || written(waiter) || is_deferred(waiter)
+        });
         self.waiters = waiting;
         for waiter in done {
             match waiter.then {
@@ -747,6 +755,12 @@ fn log_election(topic: &str, index: u32, record: &PartitionRecord, is_unclean: b
             );
         }
         Some(leader) => tracing::debug!(topic, index, leader, epoch = record.leader_epoch, "election"),
+        None if record.has_voters() => tracing::debug!(
+            topic,
+            index,
+            epoch = record.leader_epoch,
+            "comparing the voters' logs"
+        ),
         None => tracing::warn!(
             topic,
             index,

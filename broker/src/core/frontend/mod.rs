@@ -160,6 +160,10 @@ impl Frontend {
         }
     }
 
+    pub(crate) fn is_from_broker(&self, conn: ConnId) -> bool {
+        self.listener.replica(conn).is_some()
+    }
+
     pub(crate) fn share_connection_quota(&mut self, quota: ConnectionQuota) {
         self.listener.share_quota(quota);
     }

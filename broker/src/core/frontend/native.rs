@@ -91,6 +91,13 @@ fn fetch(peer: Option<Replica>, mut request: FetchRequest) -> Result<Dispatch, R
             })))
         }
         (Isolation::Repair, _) => Err(invalid(NOT_FOR_REPAIR)),
+        // A ping.
+        (_, Some(_)) if request.max_bytes == 0 && request.partitions.is_empty() => Ok(Dispatch::Respond(
+            Response::Fetch(crate::protocol::native::FetchResponse {
+                partitions: Vec::new(),
+                leaders: Vec::new(),
+            }),
+        )),
         (_, Some(peer)) => Ok(Dispatch::FollowerFetch(peer, request)),
         (_, None) => Ok(Dispatch::Submit(Operation::Fetch(Fetch {
             max_wait_ms: request.max_wait_ms,

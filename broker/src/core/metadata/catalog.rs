@@ -393,7 +393,7 @@ impl<S: MetadataStore> Catalog<S> {
         let Some(stored) = self.store.read(CLUSTER)? else {
             return Ok(());
         };
-        match encode_upgraded(decode(CLUSTER, &stored.value)?) {
+        match encode_upgraded(decode::<super::records::ClusterRecord>(CLUSTER, &stored.value)?) {
             value if value == stored.value => Ok(()),
             value => self.put_record(CLUSTER, value),
         }

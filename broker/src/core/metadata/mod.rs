@@ -13,6 +13,7 @@ pub(crate) mod fenced;
 pub(crate) mod memory;
 pub(crate) mod prevailing;
 pub(crate) mod producer_ids;
+pub(crate) mod quorum;
 pub(crate) mod records;
 pub(crate) mod shard_load;
 pub(crate) mod shutdown;

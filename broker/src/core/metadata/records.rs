@@ -249,6 +249,11 @@ impl PartitionRecord {
         self.replicas.len().saturating_sub(self.removing.len()) as u16
     }
 
+    /// Whether a reassignment is in progress.
+    pub(crate) fn is_moving(&self) -> bool {
+        !self.adding.is_empty() || !self.removing.is_empty()
+    }
+
     /// Whether the partition has no leader and no candidate for a clean election.
     #[must_use]
     pub(crate) fn has_no_candidate(&self) -> bool {
@@ -348,7 +353,8 @@ struct Label {
 /// Version of the encoding.
 const FORMAT: u32 = 1;
 /// The format of a broker's own [`ClusterRecord`] once its logs may hold transactions, or follow stored topic
-/// defaults. Releases without those refuse to start on it.
+/// defaults. Releases without those refuse to start on it. Also that of a [`PartitionChunk`] with
+/// [voters](super::quorum), which a controller of such a release refuses to load.
 const UPGRADED_FORMAT: u32 = 2;
 
 /// The bytes of a record.
@@ -357,7 +363,7 @@ pub fn encode<T: Serialize>(record: T) -> Vec<u8> {
     encode_as(FORMAT, record)
 }
 
-pub(super) fn encode_upgraded(record: ClusterRecord) -> Vec<u8> {
+pub(crate) fn encode_upgraded<T: Serialize>(record: T) -> Vec<u8> {
     encode_as(UPGRADED_FORMAT, record)
 }
 
@@ -381,7 +387,8 @@ pub fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, Metadat
     }
     // Two passes, because a flattened field is first buffered as a tree, which doubles a new controller's load time.
     let label: Label = serde_json::from_slice(bytes).map_err(|error| damaged(error.to_string()))?;
-    if label.format != FORMAT && (key, label.format) != (CLUSTER, UPGRADED_FORMAT) {
+    let may_be_upgraded = key == CLUSTER || key.starts_with(PARTITIONS);
+    if label.format != FORMAT && !(may_be_upgraded && label.format == UPGRADED_FORMAT) {
         return Err(damaged(format!(
             "format {} is not known to this version, which writes {FORMAT}",
             label.format

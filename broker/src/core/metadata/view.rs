@@ -11,6 +11,7 @@ use crate::canary::Mutant;
 use crate::core::metadata::prevailing::PrevailingDefaults;
 use crate::core::metadata::stamp::{Notice, Stamp};
 use crate::core::metadata::topic::Topic;
+use crate::core::slowness::SlowBroker;
 use crate::protocol::native::{BrokerInfo, ControllerEpoch, PartitionsDropped, SessionResponse, TopicGone};
 use crate::settings::TopicSettings;
 
@@ -40,6 +41,7 @@ pub struct Records {
     is_suspended: bool,
     revision: u64,
     prevailing: PrevailingDefaults,
+    slow: Option<SlowBroker>,
 }
 
 /// Metadata changes for the shards.
@@ -106,9 +108,10 @@ impl Records {
         }
         self.epoch = response.controller_epoch;
         let notice = Notice::take(&mut response.gone);
+        let slow = SlowBroker::take(&mut response.gone);
         let prevailing = PrevailingDefaults::take(&mut response.topics);
         if response.complete {
-            self.prevailing = prevailing;
+            (self.prevailing, self.slow) = (prevailing, slow);
             (self.notice, self.revision) = (notice, response.store);
         }
         if response.anew {
@@ -155,6 +158,10 @@ impl Records {
 
     pub(super) fn prevailing_defaults(&self) -> &PrevailingDefaults {
         &self.prevailing
+    }
+
+    pub(crate) fn slow_broker(&self) -> Option<SlowBroker> {
+        self.slow
     }
 
     /// The stamp of the last complete update.

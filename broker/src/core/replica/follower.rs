@@ -70,6 +70,8 @@ pub struct Follower {
     partition_epoch: u32,
     in_sync: bool,
     eligible: bool,
+    /// The partition has [voters](crate::core::metadata::quorum), so an ISR member may be behind.
+    has_voters: bool,
     unclean: bool,
     /// The topic's settings let a replica outside the ISR give up committed records.
     accepts_loss: bool,
@@ -97,6 +99,7 @@ impl Follower {
             partition_epoch: record.partition_epoch,
             in_sync: record.isr.contains(&me),
             eligible: record.eligible.contains(&me),
+            has_voters: record.has_voters(),
             unclean: record.unclean,
             accepts_loss: true,
             is_forked: false,
@@ -169,6 +172,7 @@ impl Follower {
         self.partition_epoch = record.partition_epoch;
         self.in_sync = record.isr.contains(&me);
         self.eligible = record.eligible.contains(&me);
+        self.has_voters = record.has_voters();
         self.unclean = record.unclean;
         self.resume_if_allowed();
     }
@@ -243,6 +247,11 @@ impl Follower {
     /// Whether the follower has stopped, and could replace the leader without the loss of a committed record.
     pub(crate) fn claims_leadership(&self) -> bool {
         self.stage == Stage::Stopped && (self.in_sync || self.eligible) && !self.is_forked
+    }
+
+    /// Whether the follower is a voter that has stopped. The others may lack what it has.
+    pub(crate) fn objects(&self) -> bool {
+        self.stage == Stage::Stopped && self.has_voters && (self.in_sync || self.eligible)
     }
 
     /// Moves to `stage`. Panics on an illegal transition.
@@ -346,7 +355,7 @@ impl Follower {
             None => Step::Rest,
             // The leader deletes only records that the whole ISR has, so this replica is about to learn that it has
             // left the ISR.
-            Some(_) if self.in_sync && !self.unclean => Step::Rest,
+            Some(_) if self.in_sync && !self.unclean && !self.has_voters => Step::Rest,
             Some(start) => Step::StartAt(start),
         }
     }

@@ -3,17 +3,19 @@
 //! The high watermark is the lowest *counted end* in the ISR and in every proposed ISR that the controller has not yet
 //! decided. It never falls within an epoch, and it stands still while the ISR is below `min.insync.replicas`
 //! (`docs/internals/replication.md`). A replica's counted end is its synced offset, or its accepted offset with
-//! `durability=memory`.
+//! `durability=memory`. With voters, [`quorum`] has the rule.
 //!
 //! A follower's offset counts only as far as its log is known to match the leader's: the offset of a fetch that did not
 //! diverge, plus what was sent in the same session since. Example: F1 has synced 100..110 in epoch 5, and the high
 //! watermark is 100. F2 becomes the leader of epoch 6 and writes different records at those offsets. F1's late
 //! acknowledgement of 110 must not commit them.
 
+mod handover;
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
 mod isr;
 mod progress;
+mod quorum;
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
@@ -81,6 +83,10 @@ pub struct Leader {
     isr_removals: BTreeMap<u32, Vec<u64>>,
     /// For lag metrics: each removed follower's counted end at its removal, and when it was last caught up.
     at_removal: BTreeMap<u32, (Offset, u64)>,
+    /// A [slow](crate::core::slowness) follower that may not join the ISR.
+    pub(crate) kept_out: Option<u32>,
+    quorum: quorum::QuorumState,
+    handover: handover::Handover,
 }
 
 impl Leader {
@@ -107,6 +113,9 @@ impl Leader {
             scrub_since_ms: None,
             isr_removals: BTreeMap::new(),
             at_removal: BTreeMap::new(),
+            kept_out: None,
+            quorum: quorum::QuorumState::default(),
+            handover: handover::Handover::default(),
         };
         leader.advance();
         leader
@@ -126,6 +135,8 @@ impl Leader {
         self.partition_epoch = record.partition_epoch;
         self.replicas.clone_from(&record.replicas);
         self.isr.clone_from(&record.isr);
+        self.quorum.update(now, record);
+        self.handover.on_isr(self.has_min_isr());
         self.since = now;
         self.high_watermark = high_watermark.min(self.accepted_end);
         self.advance();
@@ -301,6 +312,9 @@ impl Leader {
 
     /// The lowest counted end of the ISR and its proposals, if the high watermark may rise to it.
     fn newly_committed_end(&self) -> Option<Offset> {
+        if !self.quorum.is_off() {
+            return Some(self.voted_end()).filter(|end| *end > self.high_watermark && self.has_min_isr());
+        }
         let ahead = |node: &u32| Some(self.counted(*node)).filter(|end| *end > self.high_watermark);
         let lowest = |end: Offset, nodes: &[u32]| {
             nodes

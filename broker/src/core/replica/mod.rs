@@ -4,6 +4,7 @@ pub(crate) mod acceptance;
 pub(crate) mod failed;
 pub(crate) mod follower;
 pub(crate) mod horizon;
+pub(crate) mod intent;
 pub(crate) mod leader;
 pub(crate) mod log_start;
 pub(crate) mod moves;

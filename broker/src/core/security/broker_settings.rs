@@ -10,6 +10,7 @@ use super::registry::Edit;
 use super::room::Room;
 use super::state::{SETTINGS, Write};
 use crate::core::budget::Budget;
+use crate::core::features::FeatureLevel;
 use crate::core::metadata::records::encode;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{Refusal, Setting};
@@ -32,9 +33,17 @@ pub(crate) enum SettingsChange {
 }
 
 impl SettingsChange {
-    pub(crate) fn sets_topic_default(&self) -> bool {
-        let is_default = |setting: &Setting| live::is_topic_default(&setting.key);
-        matches!(self, SettingsChange::Broker(change) if change.set.iter().any(is_default))
+    /// The feature that every broker needs for this change, and its name.
+    pub(crate) fn required_feature(&self) -> Option<(FeatureLevel, &'static str)> {
+        let SettingsChange::Broker(change) = self else {
+            return None;
+        };
+        let feature = |setting: &Setting| match setting.key.as_str() {
+            "log.commit.rule" => Some((FeatureLevel::QUORUM_COMMIT, "quorum commit")),
+            key => live::is_topic_default(key)
+                .then_some((FeatureLevel::STORED_DEFAULTS, "stored topic defaults")),
+        };
+        change.set.iter().filter_map(feature).max()
     }
 
     /// Brokers are few, so their settings are never refused.

@@ -2,10 +2,13 @@
 
 use ringfence_engine::types::{Now, PartitionId};
 
-use super::Shard;
 use super::partition::{Partition, Role};
+use super::{LinkId, RunState, Shard};
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
+use crate::core::replica::intent::Intent;
+use crate::core::replica::leader::Leader;
+use crate::core::slowness::{Latencies, SlowBroker};
 
 /// The number of full ISR checks per `replica.lag.time.max.ms`, and the maximum nanoseconds between two.
 const ISR_CHECKS_PER_LAG: u64 = 20;
@@ -22,7 +25,7 @@ impl Shard {
         let unstable_isrs = std::mem::take(&mut self.unstable_isrs);
         if self.full_isr_check_at > now.mono {
             for id in unstable_isrs {
-                self.check_isr(now, lag, id, out);
+                self.check_isr(now, id, out);
             }
             return;
         }
@@ -31,7 +34,7 @@ impl Shard {
         let led = |(id, state): (&PartitionId, &Partition)| (state.role() == Role::Leading).then_some(*id);
         let led: Vec<PartitionId> = self.partitions.iter().filter_map(led).collect();
         for id in led {
-            self.check_isr(now, lag, id, out);
+            self.check_isr(now, id, out);
         }
         if !self.unstable_isrs.is_empty() {
             self.review_throttle();
@@ -47,25 +50,73 @@ impl Shard {
             return;
         }
         for (id, state) in self.partitions.iter() {
-            if let Some(follower) = state.follower().filter(|it| it.claims_leadership()) {
-                out.send_event(ShardEvent::AlterIsr {
-                    partition: *id,
-                    leader_epoch: follower.epoch(),
-                    partition_epoch: follower.partition_epoch(),
-                    isr: vec![(self.metadata.node().node.0, 0)],
-                });
-            }
+            let Some(follower) = state.follower() else {
+                continue;
+            };
+            let member = match (follower.claims_leadership(), follower.objects()) {
+                (true, _) => (self.metadata.node().node.0, 0),
+                (false, true) => Intent::KeepQuorum.member(),
+                (false, false) => continue,
+            };
+            out.send_event(ShardEvent::AlterIsr {
+                partition: *id,
+                leader_epoch: follower.epoch(),
+                partition_epoch: follower.partition_epoch(),
+                isr: vec![member],
+            });
         }
     }
 
-    fn check_isr(&mut self, now: Now, lag: u64, id: PartitionId, out: &mut Outbox) {
+    /// Spares the broker its probation after a fault scenario, so that an application's next test finds a healthy cluster.
+    pub(crate) fn forget_slowness(&mut self, now: Now) {
+        self.latency_probe.clear(now.mono);
+    }
+
+    /// Publishes the shard's latencies for the next heartbeats, and pings its peers.
+    pub(super) fn measure_latencies(&mut self, now: Now) {
+        let probe = &mut self.latency_probe;
+        if !probe.begin_interval(now.mono) {
+            return;
+        }
+        let is_on = self.metadata.settings().evicts_slow_brokers && self.run_state == RunState::Running;
+        let (journal, files) = (self.store.commit_stats(), self.store.stats());
+        let written = journal.bytes + files.extent_bytes + files.written_back_bytes;
+        let disk = probe.disk(now.mono, written, self.store.oldest_journal_write());
+        self.stats.set_latencies(Latencies {
+            disk: disk.filter(|_| is_on),
+            slow_peers: probe.slow_peers(now.mono),
+            verdict: self.metadata.slow_broker(),
+            is_cleared: probe.is_cleared(now.mono),
+        });
+        let brokers = self.metadata.brokers();
+        let live = Vec::from_iter(brokers.keys().copied().filter(|_| is_on));
+        let peers = probe.ping(now.mono, self.metadata.node().node.0, &live);
+        let link = |node: u32| LinkId::for_ping(self.id, node, brokers[&node].shards);
+        self.links.ping(&Vec::from_iter(peers.into_iter().map(link)));
+    }
+
+    pub(super) fn check_isr(&mut self, now: Now, id: PartitionId, out: &mut Outbox) {
+        let lag = self.limits.replica_lag_ms.saturating_mul(1_000_000);
         let state = self
             .partitions
             .get_mut(&id)
             .filter(|state| state.role() == Role::Leading);
-        let Some(leader) = state.and_then(|state| state.leader_mut()) else {
+        let topic = self.metadata.topic(id.topic);
+        let record = topic.and_then(|topic| topic.partitions.get(id.index as usize));
+        let (Some(state), Some(topic), Some(record)) = (state, topic, record) else {
             return;
         };
+        let is_up = |node: u32| self.metadata.brokers().contains_key(&node);
+        // Such consumers stay with the follower until the leader changes.
+        let strands_consumers = state.has_sent_consumers_to(|node| !is_up(node) && !record.has_voters());
+        let Some(leader) = state.leader_mut() else { return };
+        let has_advanced = leader.want_quorum(topic.config.wants_quorum(&self.topic_defaults));
+        let is_kept_out = |slow: &SlowBroker| slow.is_kept_out(record, topic.settings.min_insync_replicas);
+        leader.kept_out = self
+            .metadata
+            .slow_broker()
+            .filter(is_kept_out)
+            .map(|slow| slow.node);
         leader.record_idle_sessions(|follower_id| self.follower_sessions.heard_at(follower_id));
         // Judge liveness by the session, because the throttle can delay a single partition for a long time.
         let is_live = |follower_id| {
@@ -74,26 +125,46 @@ impl Shard {
                 .is_some_and(|at| now.mono.saturating_sub(at) <= lag)
         };
         self.store.limit_purge(id, leader.slowest_fetch(is_live));
-        if leader.is_under_replicated()
+        if (leader.is_under_replicated() || leader.has_voters())
             && let Some(view) = self.store.view(id)
         {
             leader.log_starts.require(view.log_start);
         }
-        if let Some(isr) = leader.propose_isr(now.mono, lag) {
-            let isr = isr
-                .into_iter()
-                .map(|node| (node, leader.generation(node)))
-                .collect();
-            let event = ShardEvent::AlterIsr {
-                partition: id,
-                leader_epoch: leader.epoch(),
-                partition_epoch: leader.partition_epoch(),
-                isr,
-            };
+        let is_isolated = self.metadata.settings().evicts_slow_brokers
+            && leader.is_isolated(now.mono, record, is_up, |it| self.follower_sessions.heard_at(it));
+        if let Some(event) = next_request(now, lag, id, leader, is_isolated || strands_consumers) {
             out.send_event(event);
         }
         if leader.may_change_isr() {
             self.unstable_isrs.insert(id);
         }
+        if has_advanced {
+            self.complete_parked(now, &id, true, out);
+        }
     }
+}
+
+/// The leader's next request to the controller, if it has one.
+fn next_request(
+    now: Now,
+    lag: u64,
+    partition: PartitionId,
+    leader: &mut Leader,
+    should_yield: bool,
+) -> Option<ShardEvent> {
+    let (isr, intent) = match leader.propose_isr(now.mono, lag) {
+        Some(isr) => (isr, None),
+        None if leader.yields(now.mono, should_yield) => (leader.isr().to_vec(), Some(Intent::Yield)),
+        None => {
+            let intent = leader.propose_quorum(now.mono)?;
+            (leader.isr().to_vec(), Some(intent))
+        }
+    };
+    let members = isr.into_iter().map(|node| (node, leader.generation(node)));
+    Some(ShardEvent::AlterIsr {
+        partition,
+        leader_epoch: leader.epoch(),
+        partition_epoch: leader.partition_epoch(),
+        isr: members.chain(intent.map(Intent::member)).collect(),
+    })
 }

@@ -19,7 +19,7 @@ impl Shard {
     pub(super) fn publish_partitions(&mut self, now: Now) {
         let mut nodes: BTreeMap<u32, FollowerLag> = BTreeMap::new();
         let (mut leading, mut memory, mut under_replicated, mut under_min) = (0, 0, 0, 0);
-        let (mut short, mut backlog) = (0, Backlog::default());
+        let (mut short, mut with_quorum, mut backlog) = (0, 0, Backlog::default());
         for (id, state) in self.partitions.iter() {
             let Some(leader) = state.leader() else { continue };
             let topic = self.metadata.topic(id.topic);
@@ -30,6 +30,7 @@ impl Shard {
                 leading += 1;
                 memory += u64::from(leader.is_memory());
             }
+            with_quorum += u64::from(leader.has_voters());
             under_replicated += u64::from(leader.is_under_replicated());
             under_min += u64::from(!leader.has_min_isr());
             for behind in leader.replica_lags(now.mono) {
@@ -55,6 +56,7 @@ impl Shard {
         self.stats.partitions.set(self.partitions.len() as u64);
         self.stats.partitions_leading.set(leading);
         self.stats.partitions_below_default_factor.set(short);
+        self.stats.partitions_with_quorum.set(with_quorum);
         self.stats.partitions_memory.set(memory);
         self.stats.partitions_under_replicated.set(under_replicated);
         self.stats.partitions_under_min_isr.set(under_min);

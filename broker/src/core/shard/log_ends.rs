@@ -2,7 +2,7 @@
 
 use ringfence_engine::epochs::EpochOf;
 use ringfence_engine::store::Unread;
-use ringfence_engine::types::{Now, Offset, PartitionId};
+use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
 use super::epochs::EpochLookupWaiter;
 use super::partition::{Partition, Role};
@@ -10,6 +10,8 @@ use super::{Shard, StoreCall};
 use crate::core::command::ShardEvent;
 use crate::core::controller::history;
 use crate::core::event::Outbox;
+use crate::core::metadata::records::PartitionRecord;
+use crate::protocol::native::ReplicaEnd;
 
 impl Shard {
     pub(super) fn on_log_ends_request(&mut self, now: Now, partitions: &[PartitionId], out: &mut Outbox) {
@@ -42,7 +44,7 @@ impl Shard {
         let (me, shards) = (self.id, self.metadata.node().shards);
         for id in partitions.iter().filter(|id| id.shard(shards) == me) {
             match self.store.last_record_epoch(*id) {
-                Ok(epoch) => ends.extend(history::report(&self.store, *id, epoch, depth)),
+                Ok(epoch) => ends.extend(self.log_report(*id, epoch, depth)),
                 Err(Unread) => {
                     self.read_epochs(now, *id, EpochOf::LastRecord, EpochLookupWaiter::Controller, out);
                 }
@@ -53,11 +55,25 @@ impl Shard {
         }
     }
 
+    fn log_report(&self, id: PartitionId, last_epoch: Option<LeaderEpoch>, depth: usize) -> Vec<ReplicaEnd> {
+        let mut ends = history::report(&self.store, id, last_epoch, depth);
+        let follower = self.partitions.get(&id).and_then(Partition::follower);
+        if let Some(follower) = follower.filter(|it| it.leader().is_none() && !ends.is_empty())
+            && self
+                .metadata
+                .partition(id)
+                .is_some_and(PartitionRecord::has_voters)
+        {
+            ends.insert(0, history::fence(follower.epoch()));
+        }
+        ends
+    }
+
     /// Reports a log end after the epoch of its last record was read. An unreadable epoch is reported as none, which
     /// ranks the replica last.
     pub(super) fn on_end_read(&self, id: PartitionId, out: &mut Outbox) {
         let epoch = self.store.last_record_epoch(id).ok().flatten();
-        let ends = history::report(&self.store, id, epoch, 0);
+        let ends = self.log_report(id, epoch, 0);
         if !ends.is_empty() {
             out.send_event(ShardEvent::LogEnds(ends));
         }

@@ -20,6 +20,7 @@ mod follower_session;
 mod invariants;
 mod isr;
 mod lag;
+mod latencies;
 mod log_ends;
 mod messages;
 mod offsets;
@@ -44,7 +45,7 @@ mod watches;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use ringfence_engine::io::{NetEvent, NetOp};
+use ringfence_engine::io::{ConnId, NetEvent, NetOp};
 use ringfence_engine::store::{Store, StoreEvent};
 use ringfence_engine::types::{LeaderEpoch, Now, PartitionId, ShardId};
 use ringfence_engine::validation::Validator;
@@ -102,7 +103,7 @@ pub(crate) struct Shard {
     deadlines: BTreeSet<(u64, u64)>,
     budgets: Budgets,
     produces: Produces,
-    compaction_defaults: TopicOptions,
+    topic_defaults: TopicOptions,
     frontend: Frontend,
     groups: GroupCoordinator,
     transactions: ShardTransactions,
@@ -115,6 +116,7 @@ pub(crate) struct Shard {
     in_controlled_shutdown: bool,
     follower_sessions: FollowerSessions,
     links: Links,
+    latency_probe: latencies::LatencyProbe,
     replica_repairs: ReplicaRepairs,
     resync_guard: ResyncGuard,
     diverged_tails: DivergedTails,
@@ -195,11 +197,12 @@ impl Shard {
                 ProducerMemory::new(&budgets, &store),
             ),
             budgets,
-            compaction_defaults: settings.topic.options,
+            topic_defaults: settings.topic.options,
             session_expires_at: None,
             in_controlled_shutdown: false,
             metadata: MetadataCache::new(node),
             links: Links::new(limits.replica_fetchers),
+            latency_probe: latencies::LatencyProbe::new(),
             limits,
             store,
             partitions: Partitions::default(),
@@ -272,6 +275,11 @@ impl Shard {
         })
     }
 
+    /// Whether a connection leads to another broker.
+    pub(crate) fn is_peer(&self, conn: ConnId) -> bool {
+        self.links.has(conn) || self.transactions.peers().has(conn) || self.frontend.is_from_broker(conn)
+    }
+
     pub(crate) fn store_mut(&mut self) -> &mut Store {
         &mut self.store
     }
@@ -308,6 +316,7 @@ impl Shard {
         self.stats.turned_at.set(now.mono);
         for nanos in self.store.take_journal_latencies() {
             self.stats.journal_write_latency.record(nanos);
+            self.latency_probe.on_write(nanos);
         }
     }
 
@@ -454,6 +463,7 @@ impl Shard {
             let many = 1 + self.unstable_isrs.len() as u64 / PARTITIONS_PER_INTERVAL;
             self.isr_check_at = now.mono.saturating_add(many * ISR_CHECK_INTERVAL_NS);
             self.check_isrs(now, out);
+            self.measure_latencies(now);
         }
         if self.publish_at <= now.mono {
             self.publish_at = now.mono.saturating_add(PUBLISH_INTERVAL_NS);

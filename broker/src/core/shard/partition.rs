@@ -3,6 +3,8 @@
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
 
+use std::cell::RefCell;
+
 use ringfence_engine::store::LogHandle;
 use ringfence_engine::types::{LeaderEpoch, PartitionId};
 
@@ -63,6 +65,8 @@ pub(super) struct Partition {
     /// The backoff after the next rejected fetch.
     backoff_ms: u64,
     pub(super) parked: Parked,
+    /// The followers to which this leader has sent consumers. Fetches only read the partitions.
+    serving_followers: RefCell<Vec<u32>>,
 }
 
 impl Partition {
@@ -84,6 +88,7 @@ impl Partition {
             last_report: LastReport::default(),
             backoff_ms: MIN_BACKOFF_MS,
             parked: Parked::default(),
+            serving_followers: RefCell::default(),
         }
     }
 
@@ -170,6 +175,17 @@ impl Partition {
         self.led_epoch = Some(leader.epoch());
         self.leader = Some(leader);
         self.follower = None;
+        self.serving_followers.take();
+    }
+
+    pub(super) fn send_consumer_to(&self, node: u32) {
+        if !self.has_sent_consumers_to(|other| other == node) {
+            self.serving_followers.borrow_mut().push(node);
+        }
+    }
+
+    pub(super) fn has_sent_consumers_to(&self, matches: impl Fn(u32) -> bool) -> bool {
+        self.serving_followers.borrow().iter().any(|node| matches(*node))
     }
 
     /// Becomes a follower, possibly without a leader.

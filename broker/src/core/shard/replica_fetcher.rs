@@ -208,6 +208,7 @@ impl Shard {
             }
         }
         let link = self.links.get(no);
+        bufs.extend(link.ping_frame(now, self.metadata.node()));
         while let Some(frame) = link.repair_frame(now, self.metadata.node()) {
             bufs.push(frame);
         }
@@ -375,9 +376,13 @@ impl Shard {
     fn on_link_frame(&mut self, now: Now, no: LinkNo, bytes: BufSlice, out: &mut Outbox) -> bool {
         let LinkId { node, lane, .. } = self.links.get(no).id;
         let fork_check = self.links.get(no).awaited_fork_check();
+        let is_pong = lane == LinkId::PING_LANE && self.links.get(no).is_open();
         let Some(parts) = self.links.get(no).on_frame(bytes) else {
             return false;
         };
+        if is_pong {
+            self.latency_probe.on_pong(now.mono, node);
+        }
         for part in &parts {
             if lane == LinkId::REPAIR_LANE {
                 self.on_copy(now, node, part, out);

@@ -86,7 +86,7 @@ impl Shard {
                 }
             }
         }
-        self.adopt_compaction_defaults();
+        self.adopt_topic_defaults();
         self.review_resyncs(now, out);
         // One line per update: a lost broker changes thousands of partitions at once.
         let shrunk = self.stats.isr_shrinks.get() - before.0;
@@ -103,9 +103,9 @@ impl Shard {
     }
 
     /// Changed defaults take effect with an update of the topics, which says where the cluster overrules them.
-    fn adopt_compaction_defaults(&mut self) {
+    fn adopt_topic_defaults(&mut self) {
         let defaults = self.metadata.settings().topic.options;
-        if std::mem::replace(&mut self.compaction_defaults, defaults) == defaults {
+        if std::mem::replace(&mut self.topic_defaults, defaults) == defaults {
             return;
         }
         let me = self.metadata.node().node.0;
@@ -233,7 +233,7 @@ impl Shard {
             state.set_log(self.store.handle_of(id));
         }
         self.store
-            .set_compaction(id, topic.config.compaction(self.compaction_defaults));
+            .set_compaction(id, topic.config.compaction(self.topic_defaults));
         if crate::core::coordinator::topic::limits_itself(topic) {
             self.store.lift_batch_limit(id);
         }
@@ -261,7 +261,10 @@ impl Shard {
         }
         let altered = leader.alter(&topic.settings);
         let moved = leader.update(now.mono, record) || altered;
-        let short = !leader.has_min_isr();
+        let (short, ends_quorum) = (
+            !leader.has_min_isr(),
+            leader.has_voters() && leader.may_change_quorum(),
+        );
         if leader.may_change_isr() {
             self.unstable_isrs.insert(id);
         }
@@ -269,6 +272,10 @@ impl Shard {
         // Wake the followers' fetches: one that left the ISR must fetch again before it can rejoin.
         self.follower_sessions.wake(slot);
         self.complete_parked(now, slot, moved, out);
+        // Commits may wait for that.
+        if ends_quorum {
+            self.check_isr(now, id, out);
+        }
         if short {
             self.with_produces(now, out, |produces, cx, partitions| {
                 if let Some(state) = partitions.get_mut(slot) {

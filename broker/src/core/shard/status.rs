@@ -71,7 +71,11 @@ impl Shard {
         let metrics = metrics
             .chain(self.recent_stages.figures())
             .map(|(name, value)| native::MetricValue { name, value });
-        let figures = metrics.chain(self.follower_metrics()).collect();
+        let slow = self.metadata.slow_broker().map(|slow| native::MetricValue {
+            name: slow.figure(),
+            value: 1,
+        });
+        let figures = metrics.chain(self.follower_metrics()).chain(slow).collect();
         let shard = ShardStatus {
             node: self.metadata.node().node,
             shard: self.id,
@@ -138,7 +142,11 @@ impl Shard {
                 Some(leader) => nodes(leader.isr()),
                 None => of_record(|record| &record.isr),
             },
-            eligible: of_record(|record| &record.eligible),
+            eligible: record
+                .iter()
+                .flat_map(|it| it.eligible_nodes())
+                .map(NodeId)
+                .collect(),
             unclean: record.is_some_and(|record| record.unclean),
             adding: of_record(|record| &record.adding),
             removing: of_record(|record| &record.removing),

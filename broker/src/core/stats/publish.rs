@@ -7,6 +7,7 @@ use ringfence_engine::store::{Shortage, Store, StoreGauges};
 
 use super::{ShardStats, TruncationKind};
 use crate::core::budget::Budgets;
+use crate::core::slowness::Latencies;
 use crate::protocol::error::WireError;
 use crate::protocol::native::Api;
 
@@ -75,6 +76,17 @@ impl ShardStats {
     /// The resource shortage that makes the shard refuse new records, if any.
     pub(crate) fn shortage(&self) -> Option<Shortage> {
         *self.shortage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set_latencies(&self, latencies: Latencies) {
+        *self.latencies.lock().unwrap_or_else(PoisonError::into_inner) = latencies;
+    }
+
+    pub(crate) fn latencies(&self) -> Latencies {
+        self.latencies
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 
     pub(crate) fn set_shortage(&self, shortage: Option<Shortage>) {

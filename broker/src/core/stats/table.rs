@@ -31,6 +31,7 @@ macro_rules! define_metrics {
             /// The topics that clients have used through this shard, with their names.
             pub(crate) topics: Mutex<BTreeMap<TopicId, (String, Arc<Meter>)>>,
             pub(super) shortage: Mutex<Option<Shortage>>,
+            pub(super) latencies: Mutex<crate::core::slowness::Latencies>,
         }
 
         /// The metrics of one shard.
@@ -173,6 +174,7 @@ define_metrics! {
     Gauge pub(crate) written_once_percent by shard "Share of the latest bytes in segments that bypassed the journal.";
     Gauge pub(crate) clock_step_seconds by shard "Size of a step of the host's clock that has not lasted long enough to be followed.";
     Gauge pub(crate) partitions_below_default_factor "Partitions led here that have fewer replicas than the default replication factor that their topic was created with.";
+    Gauge pub(crate) partitions_with_quorum "Partitions led here whose commits may skip a follower: commit.rule=quorum is in force.";
     Gauge pub(crate) open_transactions "Transactions that this broker coordinates and that have not ended in all their partitions.";
     Gauge pub(crate) stable_offset_lag "Records between the last stable offset and the high watermark, over the partitions that this broker leads.";
     Gauge pub(crate) stuck_stable_offsets "Led partitions whose last stable offset lags, and has not moved for a minute.";

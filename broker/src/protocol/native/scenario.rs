@@ -30,11 +30,25 @@ pub(crate) enum Kind {
     Disconnect,
     /// Requests get --error, and have no effect
     FailRequests,
+    /// Whatever the broker sends to clients and other brokers takes --delay-ms longer
+    SlowNetwork,
+    /// The broker is cut off from the other brokers, but still reaches clients and the controller
+    PartitionNetwork,
+    /// The broker freezes for --delay-ms, again and again, with 900 ms in between
+    PauseBroker,
 }
 
 impl Kind {
     pub(crate) fn is_crash(self) -> bool {
         matches!(self, Kind::PowerCut | Kind::KillLeader)
+    }
+
+    /// Whether it acts on the broker as a whole, whatever the topic.
+    pub(crate) fn hits_broker(self) -> bool {
+        matches!(
+            self,
+            Kind::SlowNetwork | Kind::PartitionNetwork | Kind::PauseBroker
+        )
     }
 
     pub(crate) fn hits_requests(self) -> bool {
@@ -88,7 +102,7 @@ pub(crate) struct Scenario {
     #[arg(long, value_name = "ERROR", allow_negative_numbers = true)]
     #[serde(default, deserialize_with = "name_or_number")]
     pub(crate) error: Option<String>,
-    /// The delay of slow-disk [default: 1000]
+    /// The delay [default: 1000 for slow-disk, 50 for slow-network, 100 for pause-broker]
     #[arg(long, value_name = "MS", value_parser = delay_ms)]
     pub(crate) delay_ms: Option<u32>,
     /// When the broker goes down [default: now for kill-leader, next-record for power-cut]

@@ -331,6 +331,11 @@ impl Wire for Option<WireError> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct NodeId(pub u32);
 
+impl NodeId {
+    /// The highest that the wire can carry.
+    pub(crate) const MAX: NodeId = NodeId(i32::MAX as u32);
+}
+
 impl std::fmt::Display for NodeId {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.0.fmt(f)

@@ -106,7 +106,15 @@ fn of_brokers(snapshot: &Snapshot) -> impl Iterator<Item = Problem> {
         let detail = "It has replicas but is not in the cluster. Start it, or move its replicas with `ringfence reassign`.";
         problem(Severity::Warning, format!("Broker {node} is down"), detail)
     });
-    down.chain(snapshot.look.silent.iter().map(|node| {
+    let slow = snapshot.look.slow_broker().map(|slow| {
+        let title = format!("Broker {} has a slow {}", slow.node, slow.part.name());
+        let detail = format!(
+            "It leads and is in sync only where it must, and returns by itself. Check {}.",
+            slow.part.suspects()
+        );
+        problem(Severity::Warning, title, detail)
+    });
+    down.chain(slow).chain(snapshot.look.silent.iter().map(|node| {
         let role = if snapshot.look.info.controller == Some(*node) {
             ", the controller,"
         } else {

@@ -122,6 +122,7 @@ pub(super) struct SessionSetup {
     pub(super) lives: Vec<u64>,
     /// The source of its [profile](crate::core::controller::defaults).
     pub(super) live_settings: tokio::sync::watch::Receiver<Arc<LiveSettings>>,
+    pub(super) stats: Vec<Arc<crate::core::stats::ShardStats>>,
     /// The session timeout.
     pub(super) session_ns: u64,
     /// See [`ControllerCandidate`](super::candidate::ControllerCandidate::last_response_at).

@@ -739,6 +739,7 @@ impl Control {
             rebooted: membership.rebooted,
             lives: membership.lives,
             live_settings: self.settings.subscribe(),
+            stats: self.health.shard_stats().to_vec(),
             session_ns: session_ms * 1_000_000,
             last_response_at,
         };

@@ -111,14 +111,12 @@ async fn respond_once_applied(tasks: mpsc::UnboundedSender<Task>, shard: ShardId
     let _ = tasks.send(Task::Respond(shard, response));
 }
 
-/// Refuses while a registered broker would ignore stored topic defaults.
-async fn check_upgraded(etcd: &Etcd) -> Result<(), Refusal> {
+/// Refuses while a registered broker lacks a feature.
+async fn check_upgraded(etcd: &Etcd, (level, feature): (FeatureLevel, &str)) -> Result<(), Refusal> {
     let brokers = etcd.brokers().await.map_err(|_| store_failed())?;
-    let older = brokers
-        .iter()
-        .find(|(_, it)| FeatureLevel::of(it.life) < FeatureLevel::STORED_DEFAULTS);
+    let older = brokers.iter().find(|(_, it)| FeatureLevel::of(it.life) < level);
     older.map_or(Ok(()), |(node, _)| {
-        let why = features::lacking(*node, "stored topic defaults");
+        let why = features::lacking(*node, feature);
         Err(Refusal::because(WireError::InvalidRequest, why))
     })
 }
@@ -224,8 +222,8 @@ impl SecurityService {
     }
 
     async fn alter_settings(&mut self, change: Arc<SettingsChange>, arrived: Instant) -> Result<(), Refusal> {
-        if let Some(etcd) = self.direct.etcd().filter(|_| change.sets_topic_default()) {
-            check_upgraded(etcd).await?;
+        if let Some((etcd, feature)) = self.direct.etcd().zip(change.required_feature()) {
+            check_upgraded(etcd, feature).await?;
         }
         let (config, memory) = (BrokerSettings::of(&self.settings).groups, self.memory.clone());
         let result = self

@@ -108,6 +108,10 @@ impl Health {
             .position(|stats| now.saturating_sub(stats.turned_at.get()) > limit && stats.turned_at.get() > 0)
     }
 
+    pub(crate) fn shard_stats(&self) -> &[Arc<ShardStats>] {
+        &self.stats
+    }
+
     /// The shards that a heartbeat reports as impaired: their disk is stalled, or they lack a resource.
     pub(crate) fn impaired_shards(&self) -> impl Iterator<Item = ShardId> {
         let shards = (0u16..).zip(&self.stats);

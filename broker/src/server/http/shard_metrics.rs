@@ -70,6 +70,19 @@ impl ShardMetrics {
         Ok(())
     }
 
+    fn slow_broker(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let help = "1 for the broker that the controller takes for slow, by its slow part: disk or link";
+        let mut family = encoder.encode_descriptor("broker_slow", help, None, MetricType::Gauge)?;
+        let Some(slow) = self.0.iter().find_map(|stats| stats.latencies().verdict) else {
+            return Ok(());
+        };
+        let labels = [
+            ("node", slow.node.to_string()),
+            ("part", slow.part.name().to_owned()),
+        ];
+        encode_value(Kind::Gauge, 1, family.encode_family(&labels)?)
+    }
+
     /// Encodes one metric, as a total or per shard.
     fn encode_metric(&self, encoder: &mut DescriptorEncoder<'_>, metric: &Metric) -> fmt::Result {
         let kind = match metric.kind {
@@ -94,6 +107,7 @@ impl Collector for ShardMetrics {
             self.encode_metric(&mut encoder, metric)?;
         }
         self.followers(&mut encoder)?;
+        self.slow_broker(&mut encoder)?;
         let apis = Api::ALL.iter().map(|api| api.name());
         self.by_label(
             &mut encoder,

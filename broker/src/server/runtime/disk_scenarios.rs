@@ -96,6 +96,9 @@ impl DiskScenarios {
                 self.healing.push((at, since_ms));
             }
         }
+        if armed.all.len() < self.armed.all.len() {
+            shard.forget_slowness(now);
+        }
         shard.set_scenarios(Arc::clone(&armed));
         self.armed = armed;
         self.receipts.push(receipt);
@@ -104,7 +107,11 @@ impl DiskScenarios {
     /// Call it in each turn, before the shard's operations are submitted.
     pub(super) fn turn(&mut self, shard: &mut Shard, injector: &mut Injector, out: &mut Outbox) {
         let scenarios = Arc::clone(&self.armed);
-        for armed in scenarios.all.iter().filter(|it| !it.kind().hits_requests()) {
+        for armed in scenarios
+            .all
+            .iter()
+            .filter(|it| !it.kind().hits_requests() && !it.kind().hits_broker())
+        {
             let covered: Vec<_> = shard.hosted().filter(|(at, _)| armed.covers(*at)).collect();
             if let Some(fault) = rule(armed) {
                 if fault.kind == Some(OpKind::Allocate) {
@@ -142,7 +149,7 @@ impl DiskScenarios {
             .iter()
             .find(|rule| rule.id == id && !armed.kind().is_crash())
         {
-            armed.count_disk_faults(rule.fired - std::mem::replace(counted, rule.fired));
+            armed.count_faults(rule.fired - std::mem::replace(counted, rule.fired));
         }
     }
 
@@ -167,7 +174,7 @@ impl DiskScenarios {
                 self.rules.insert(rule_id(armed), 0);
                 self.corrupted.insert(at, None);
                 shard.release_reads(at);
-                armed.count_disk_faults(1);
+                armed.count_faults(1);
             }
             Some(_) => {}
         }

@@ -2,6 +2,7 @@
 
 use super::disk_scenarios::DiskScenarios;
 use super::mailbox::{Outgoing, Post};
+use super::net_scenarios::NetScenarios;
 use super::{ServeError, ThreadEvent};
 use crate::core::budget::Budgets;
 use crate::core::command::ShardEvent;
@@ -95,6 +96,7 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
         stats: setup.stats,
         faults_published: 0,
         scenarios: DiskScenarios::default(),
+        net_scenarios: NetScenarios::default(),
         reactor,
         outgoing: Outgoing::default(),
         posts: Vec::new(),
@@ -128,6 +130,7 @@ struct Driver {
     /// Number of injected faults when the metrics were last published.
     faults_published: u64,
     scenarios: DiskScenarios,
+    net_scenarios: NetScenarios,
     reactor: Reactor,
     endpoint: Endpoint<Post>,
     outgoing: Outgoing,
@@ -163,6 +166,8 @@ impl Driver {
                 let retry = now().mono.saturating_add(MAILBOX_RETRY_NS);
                 wake = Some(wake.map_or(retry, |wake| wake.min(retry)));
             }
+            self.net_scenarios.pause(now);
+            let wake = self.net_scenarios.wake(wake, now);
             self.reactor.turn(wake, &mut |event| match event {
                 IoEvent::Disk(completion) => shard.step(now(), Event::Disk(completion), out),
                 IoEvent::Net(event) => self
@@ -182,6 +187,7 @@ impl Driver {
                 self.scenarios.turn(&mut self.shard, injector, &mut self.out);
             }
             self.shard.turn_end(now, &mut self.out);
+            self.net_scenarios.filter(now, &self.shard, &mut self.out.net);
             self.flush();
             self.stats.publish_ring(&self.reactor.stats());
             if let Some(injector) = self.reactor.injector()
@@ -235,6 +241,7 @@ impl Driver {
                 Post::StopListening => self.reactor.stop_listening(),
                 Post::Fault { token, command } => self.change_faults(token, &command),
                 Post::Scenarios(armed, receipt) => {
+                    self.net_scenarios.set(&armed);
                     self.scenarios
                         .set(now(), (armed, receipt), &mut self.shard, &mut self.reactor);
                 }

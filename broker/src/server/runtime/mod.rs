@@ -8,6 +8,7 @@
 mod disk_scenarios;
 mod driver;
 pub(super) mod mailbox;
+mod net_scenarios;
 mod ports;
 mod self_restart;
 

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ringfence_engine::io::uring::now;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
@@ -163,7 +164,30 @@ impl LocalScenarios {
             tokio::task::spawn_local(Rc::clone(self).crash_when_fired(Arc::clone(&armed)));
         }
         self.apply().await;
+        self.follow_pauses(&armed);
         Ok(self.report(&[armed]))
+    }
+
+    /// Blocks the control thread while the shards pause, so that heartbeats stop too.
+    fn follow_pauses(self: &Rc<Self>, armed: &Arc<Armed>) {
+        if armed.kind() != Kind::PauseBroker || !self.is_own(armed) {
+            return;
+        }
+        let (this, armed) = (Rc::clone(self), Arc::clone(armed));
+        tokio::task::spawn_local(async move {
+            loop {
+                let at = now().mono;
+                sleep(Duration::from_nanos(
+                    armed.next_pause(at).start.saturating_sub(at),
+                ))
+                .await;
+                if !this.known.borrow().iter().any(|it| Arc::ptr_eq(it, &armed)) {
+                    return;
+                }
+                armed.count_faults(1);
+                std::thread::sleep(Duration::from_nanos(armed.pause_left(now().mono)));
+            }
+        });
     }
 
     async fn crash_when_fired(self: Rc<Self>, armed: Arc<Armed>) {
@@ -190,6 +214,10 @@ impl LocalScenarios {
         {
             tokio::task::spawn_local(Rc::clone(self).crash_when_fired(Arc::clone(armed)));
         }
+        self.known
+            .borrow()
+            .iter()
+            .for_each(|armed| self.follow_pauses(armed));
         self.apply().await;
     }
 

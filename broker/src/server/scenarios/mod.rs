@@ -215,6 +215,9 @@ impl ScenarioService {
             self.peers().await?,
         );
         match scenario.broker {
+            _ if scenario.kind == Kind::PartitionNetwork && peers.is_empty() => Err(invalid(
+                "partition-network needs a cluster, such as that of `ringfence dev --brokers 3`",
+            )),
             None if scenario.kind == Kind::KillLeader && !peers.is_empty() => {
                 Err(invalid("in a cluster, kill-leader needs a topic or a broker"))
             }

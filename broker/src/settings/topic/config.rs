@@ -209,6 +209,11 @@ impl TopicConfig {
         &self.options
     }
 
+    /// Whether `commit.rule` is `quorum` on a broker with these defaults.
+    pub(crate) fn wants_quorum(&self, defaults: &TopicOptions) -> bool {
+        self.options.commit_rule.over(defaults.commit_rule) == super::value::CommitRule::Quorum
+    }
+
     /// The codec of `compression.type`; `None` keeps the producer's.
     pub(crate) fn codec(&self) -> Option<u16> {
         self.options

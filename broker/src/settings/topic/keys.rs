@@ -3,11 +3,14 @@
 use ringfence_engine::limits::MAX_BATCH_BYTES;
 
 use super::key::{Field, Ranking, TopicKey, field, is_same, key};
-use super::value::{Compression, Rank, Ratio, Show, durability, limit, segment_bytes, timestamp_type};
+use super::value::{
+    CommitRule, Compression, Rank, Ratio, Show, durability, limit, segment_bytes, timestamp_type,
+};
 use crate::settings::compaction::Cleanup;
 use crate::settings::key::ValueType::{Boolean, Double, Int, List, Long, Text};
 use crate::settings::parse::{LONG_MAX, number, truth};
 
+pub(crate) const COMMIT_RULE: &str = "commit.rule";
 pub(super) const UNLIMITED: &str = "9223372036854775807";
 
 #[rustfmt::skip]
@@ -72,4 +75,7 @@ pub(in crate::settings) const TOPIC_KEYS: &[TopicKey] = &[
     key("durability", Text, "sync",
         "sync, or memory to acknowledge records before they are synced.",
         field!(settings.durability, durability, agreed = 11)),
+    key(COMMIT_RULE, Text, "isr",
+        "isr commits what all in-sync replicas have synced. quorum may skip one follower, which hides its stalls but weakens failover.",
+        field!(options.commit_rule, CommitRule::parse, agreed = 107)),
 ];

@@ -16,6 +16,7 @@ pub use config::{TopicConfig, TopicConfigError};
 pub(super) use inert::{INERT_KEYS, InertKey};
 pub(crate) use inherited::{Holder, Inheritance, Inherited, MAX_MESSAGE_BYTES, ValueSource};
 pub(super) use key::{Ranking, TopicKey};
+pub(crate) use keys::COMMIT_RULE;
 pub(super) use keys::TOPIC_KEYS;
 pub(crate) use name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC, is_internal_topic};
 pub use name::{TopicNameError, check_topic_name};

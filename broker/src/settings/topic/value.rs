@@ -166,6 +166,46 @@ pub(super) fn durability(text: &str) -> Result<Durability, String> {
     }
 }
 
+/// `commit.rule`: which replicas must have synced a record before it is committed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum CommitRule {
+    #[default]
+    Isr,
+    Quorum,
+}
+
+impl CommitRule {
+    pub(super) fn parse(text: &str) -> Result<CommitRule, String> {
+        match text {
+            "isr" => Ok(CommitRule::Isr),
+            "quorum" => Ok(CommitRule::Quorum),
+            _ => Err("expected isr or quorum".to_owned()),
+        }
+    }
+}
+
+impl Show for CommitRule {
+    fn show(&self) -> String {
+        match self {
+            CommitRule::Isr => "isr".to_owned(),
+            CommitRule::Quorum => "quorum".to_owned(),
+        }
+    }
+}
+
+impl Rank for CommitRule {
+    fn rank(&self) -> u64 {
+        (*self == CommitRule::Isr).into()
+    }
+
+    fn of_rank(rank: u64) -> CommitRule {
+        match rank {
+            0 => CommitRule::Quorum,
+            _ => CommitRule::Isr,
+        }
+    }
+}
+
 impl Show for Durability {
     fn show(&self) -> String {
         match self {

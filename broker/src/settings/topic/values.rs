@@ -7,7 +7,7 @@ use ringfence_engine::batch::TimestampType;
 use ringfence_engine::store::LogSettings;
 
 use super::TOPIC_KEYS;
-use super::value::{Compression, Layered, Ratio};
+use super::value::{CommitRule, Compression, Layered, Ratio};
 use crate::settings::compaction::Cleanup;
 
 static DEFAULTS: LazyLock<TopicValues> = LazyLock::new(|| {
@@ -32,6 +32,7 @@ pub(crate) struct TopicOptions {
     pub(crate) min_lag_ms: Layered<u64>,
     pub(crate) max_lag_ms: Layered<u64>,
     pub(crate) delete_retention_ms: Layered<u64>,
+    pub(crate) commit_rule: Layered<CommitRule>,
 }
 
 impl TopicOptions {

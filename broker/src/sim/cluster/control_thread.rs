@@ -11,6 +11,8 @@ use super::{Cluster, MS, Process, SECOND, SimEvent};
 use crate::core::admin::Commands;
 use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::message::SecurityEvent;
+use crate::core::slowness::Latencies;
+use crate::core::stats::ShardStats;
 use crate::protocol::native::{InSync, IsrProposal, NodeId, SessionResponse};
 
 /// The delay of a command to a shard. It is constant, so commands stay in order.
@@ -34,9 +36,13 @@ impl Cluster {
         self.on_shard_event(node, ShardId(0), damaged);
     }
 
+    fn command_delay(&self, node: u32) -> u64 {
+        COMMAND_DELAY_NS + self.sickness.synced_at(node).saturating_sub(self.now)
+    }
+
     fn send_commands(&mut self, node: u32, commands: Commands) {
         for (shard, command) in commands {
-            self.post(COMMAND_DELAY_NS, node, Delivery::command(shard, command));
+            self.post(self.command_delay(node), node, Delivery::command(shard, command));
         }
     }
 
@@ -122,6 +128,10 @@ impl Cluster {
             request
                 .ends
                 .extend_from_slice(&self.hosts[&node].settings.profile);
+            let shards = self.hosts[&node].process.iter().flat_map(Process::stats);
+            request
+                .ends
+                .extend(Latencies::of_broker(shards.map(ShardStats::latencies)).carriers());
             request.fenced.extend(self.exhausted_shards(node));
             self.schedule(delay, SimEvent::Session { sequence, request });
         }
@@ -161,7 +171,7 @@ impl Cluster {
         }
         for (shard, state) in self.shards(node).zip(state.into_iter().cycle()) {
             self.post(
-                COMMAND_DELAY_NS,
+                self.command_delay(node),
                 node,
                 Delivery::from_control(shard, SecurityEvent::State(state).into()),
             );

@@ -243,7 +243,8 @@ impl Cluster {
                 topic.partitions.iter().all(|record| {
                     let others = record.isr.iter().filter(|other| **other != node).count();
                     let min_isr = topic.settings.min_insync_replicas as usize;
-                    !record.replicas.contains(&node) || others >= min_isr.max(1)
+                    !record.replicas.contains(&node)
+                        || others >= min_isr.max(1 + usize::from(record.has_voters()))
                 })
             })
     }

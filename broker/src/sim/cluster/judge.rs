@@ -210,29 +210,38 @@ impl Cluster {
             if self.now % (5 * SECOND) < TICK_NS {
                 self.log_replicas(at, &record);
             }
-            let committed = self.judge.committed(at);
-            for node in &record.isr {
-                let host = &self.hosts[node];
-                let process = host
-                    .process
-                    .as_ref()
-                    .filter(|_| host.session.is_some() && !self.data_lost.contains(node));
-                let view = process.and_then(|process| process.view(at));
-                if let Some(view) = &view {
-                    self.check_start(at, *node, view.log_start.0)?;
-                }
-                let synced = view.map(|view| match memory {
-                    true => view.log_end.0,
-                    false => view.durable_end.0,
-                });
-                if synced.is_some_and(|synced| synced < committed) {
-                    return Err(Violation(format!(
-                        "{at}: node {node} is in sync with {synced:?} records, and {committed} are committed"
-                    )));
-                }
-            }
+            self.check_synced(at, &record, memory)?;
         }
         self.release_data_lost();
+        Ok(())
+    }
+
+    /// Checks that no ISR member lacks committed records, or at most one voter.
+    fn check_synced(&self, at: PartitionId, record: &PartitionRecord, memory: bool) -> Result<(), Violation> {
+        let (committed, mut may_lack) = (self.judge.committed(at), record.has_voters());
+        for node in complete_replicas(record) {
+            let host = &self.hosts[&node];
+            let process = host.process.as_ref();
+            let process = process.filter(|_| host.session.is_some() && !self.data_lost.contains(&node));
+            let Some(view) = process.and_then(|process| process.view(at)) else {
+                continue;
+            };
+            let synced = if memory {
+                view.log_end.0
+            } else {
+                view.durable_end.0
+            };
+            // The skipped voter may copy the batch in which the log starts.
+            let start = match record.isr.contains(&node) {
+                true => self.check_start(at, node, view.log_start.0),
+                false => Ok(()),
+            };
+            if (synced < committed || start.is_err()) && !std::mem::take(&mut may_lack) {
+                return start.and(Err(Violation(format!(
+                    "{at}: node {node} is in sync with {synced} records, and {committed} are committed"
+                ))));
+            }
+        }
         Ok(())
     }
 
@@ -240,7 +249,7 @@ impl Cluster {
         let topic = self.topic;
         let records =
             (0..self.wanted.partitions).filter_map(|index| self.record(PartitionId { topic, index }));
-        records.flat_map(|record| record.isr).collect()
+        records.flat_map(|record| complete_replicas(&record)).collect()
     }
 
     /// An ISR expansion may be in flight when the node's disk is wiped. Once it is granted, the node returns to `data_lost`.
@@ -332,6 +341,7 @@ impl Cluster {
                 index,
             };
             let (committed, record) = (self.judge.committed(id), self.record(id));
+            let has_voters = record.as_ref().is_some_and(PartitionRecord::has_voters);
             let in_sync = record.map_or(Vec::new(), |record| record.isr);
             let mut copies = Vec::new();
             for node in in_sync.into_iter().filter(|node| is_fit(self, node)) {
@@ -348,11 +358,34 @@ impl Cluster {
                 copies.push((node, found.read_log(id, committed)?));
             }
             self.summary.inspected += copies.len() as u64;
-            if !copies.is_empty() {
+            if has_voters {
+                self.compare_voters(id, copies, committed)?;
+            } else if !copies.is_empty() {
                 self.compare(id, &copies, committed)?;
             }
         }
         Ok(())
+    }
+
+    /// All logs but one must pass.
+    fn compare_voters(
+        &self,
+        id: PartitionId,
+        mut copies: Vec<(u32, Log)>,
+        end: u64,
+    ) -> Result<(), Violation> {
+        let mut result = Ok(());
+        if copies.len() < 2 {
+            return result;
+        }
+        for _ in 0..copies.len() {
+            result = self.compare(id, &copies[1..], end).map(drop);
+            if result.is_ok() {
+                break;
+            }
+            copies.rotate_left(1);
+        }
+        result
     }
 
     /// Cuts the power of all nodes, then checks that the replicas of each partition are identical and hold every record
@@ -449,6 +482,12 @@ impl Cluster {
         }
         Ok(start)
     }
+}
+
+/// The replicas that the metadata counts on: the ISR, or the voters.
+fn complete_replicas(record: &PartitionRecord) -> Vec<u32> {
+    let absent = record.eligible_nodes().filter(|_| record.has_voters());
+    record.isr.iter().copied().chain(absent).collect()
 }
 
 /// Returns the suffix of a log that begins with the batch containing `start`.

@@ -35,6 +35,7 @@ mod resumed_snapshot;
 mod rot;
 mod scenarios;
 mod settings;
+mod sickness;
 mod stale;
 mod store;
 mod succession;
@@ -70,6 +71,7 @@ use network::Network;
 use persisted::PersistedState;
 use process::Process;
 use settings::{NodeSettings, Variety};
+use sickness::Sickness;
 use store::StoreOperator;
 
 use crate::core::controller::Event as ControlEvent;
@@ -181,6 +183,7 @@ struct Cluster {
     control: Control,
     store_operator: StoreOperator,
     administrator: Administrator,
+    sickness: Sickness,
     /// The definition of the clients' topic.
     wanted: CreateTopic,
     /// The topic's current id, whether it existed at the last tick, and the number of its first record.
@@ -299,6 +302,7 @@ impl Cluster {
             control: Control::new(),
             store_operator: StoreOperator::new(plan),
             administrator: Administrator::new(plan),
+            sickness: Sickness::new(plan),
             wanted,
             topic: TOPIC,
             topic_exists: false,
@@ -438,6 +442,7 @@ impl Cluster {
             return;
         };
         host.session = None;
+        self.sickness.on_crash(node);
         if let Some(mut process) = host.process.take() {
             self.summary.cuts += process.total(|stats| stats.cuts[TruncationKind::Diverged as usize].get());
             if self.plan.compaction.is_some() {
@@ -459,6 +464,13 @@ impl Cluster {
                 self.schedule(10 * MS, SimEvent::Hung { node, generation });
             }
         }
+    }
+
+    fn unpaused_nodes(&self) -> Vec<u32> {
+        let nodes = self.hosts.keys().copied();
+        nodes
+            .filter(|node| self.sickness.resumes_at(*node) <= self.now)
+            .collect()
     }
 
     fn is_up(&self, node: u32) -> bool {
@@ -512,8 +524,7 @@ impl Cluster {
         if !self.judge.is_suspended {
             self.ensure_topic(now);
         }
-        let nodes: Vec<u32> = self.hosts.keys().copied().collect();
-        for node in nodes {
+        for node in self.unpaused_nodes() {
             self.send_heartbeat(node);
             self.finish_shutdown(node);
         }
@@ -594,6 +605,15 @@ impl Cluster {
     }
 
     fn on_event(&mut self, event: SimEvent) {
+        if let SimEvent::Message { node, .. }
+        | SimEvent::Response {
+            to: HeartbeatId { node, .. },
+            ..
+        } = event
+            && let Some(wait @ 1..) = self.sickness.resumes_at(node).checked_sub(self.now)
+        {
+            return self.schedule(wait, event);
+        }
         match event {
             SimEvent::Up { node, generation } => {
                 if self.is_running(node, generation) {
@@ -696,16 +716,13 @@ impl Cluster {
     }
 
     fn next_at(&self) -> u64 {
-        let running = self
-            .hosts
-            .values()
-            .filter_map(|host| Some((host.clock, host.process.as_ref()?)));
-        let running = running.flat_map(|(clock, process)| {
-            let wake = process.next_wake();
-            [
-                process.disk.next_at(),
-                wake.map(|at| at.saturating_add_signed(-clock)),
-            ]
+        let running = self.hosts.iter().filter_map(|(node, host)| {
+            let process = host.process.as_ref()?;
+            let wake = process
+                .next_wake()
+                .map(|at| at.saturating_add_signed(-host.clock));
+            let first = process.disk.next_at().into_iter().chain(wake).min()?;
+            Some(first.max(self.sickness.resumes_at(*node)))
         });
         let queue = self.queue.keys().next().map(|(at, _)| *at);
         let others = [
@@ -713,12 +730,15 @@ impl Cluster {
             self.network.next_at(),
             self.clients.next_at().filter(|_| !self.plan.groups),
         ];
-        running.chain(others).flatten().min().unwrap_or(u64::MAX)
+        running
+            .chain(others.into_iter().flatten())
+            .min()
+            .unwrap_or(u64::MAX)
     }
 
     /// Processes all events that are due now.
     fn advance(&mut self) -> Result<(), Violation> {
-        let nodes: Vec<u32> = self.hosts.keys().copied().collect();
+        let nodes = self.unpaused_nodes();
         for node in &nodes {
             loop {
                 let now = self.now;
@@ -806,8 +826,13 @@ impl Cluster {
         // With many shards, each partition has connections of its own.
         let allowed =
             MAX_IDLE_MESSAGES.max(MAX_IDLE_MESSAGES_PER_PARTITION * u64::from(self.wanted.partitions));
+        let shards = self
+            .hosts
+            .values()
+            .map(|host| u64::from(host.settings.shards))
+            .sum();
         match self.network.between_nodes - before {
-            count if count <= allowed => Ok(()),
+            count if count <= allowed + self.sickness.pings_per_second(shards) => Ok(()),
             many => Err(Violation(format!(
                 "the nodes of an idle cluster send each other {many} messages in a second"
             ))),
@@ -846,6 +871,7 @@ impl Cluster {
                 count => Some(format!("{count} deletions are not over")),
             });
             let problem = problem.or_else(|| self.unsettled_change());
+            let problem = problem.or_else(|| self.lagging_voter());
             match problem.or_else(|| self.clients.unfinished()) {
                 None if self.control.illegal() > 0 => {
                     return Err(Violation(
@@ -853,7 +879,7 @@ impl Cluster {
                     ));
                 }
                 None => return self.check_idle_traffic(),
-                Some(problem) if self.now > end => {
+                Some(problem) if self.now > end + self.sickness.max_probation() => {
                     return Err(Violation(format!(
                         "the healed cluster does not come together: {problem}"
                     )));

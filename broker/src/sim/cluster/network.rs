@@ -60,6 +60,8 @@ pub(super) struct Network {
     failed_links: BTreeSet<(u32, u32)>,
     /// The extra delay of slow links.
     slow: BTreeMap<(u32, u32), u64>,
+    /// By node: nothing arrives before this time.
+    held_until: BTreeMap<u32, u64>,
     /// Counts the packets delivered between nodes.
     pub(super) between_nodes: u64,
 }
@@ -78,6 +80,7 @@ impl Network {
             by_socket: HashMap::new(),
             failed_links: BTreeSet::new(),
             slow: BTreeMap::new(),
+            held_until: BTreeMap::new(),
             between_nodes: 0,
         }
     }
@@ -93,6 +96,19 @@ impl Network {
     /// Adds a delay to one direction of a link.
     pub(super) fn slow(&mut self, from: u32, to: u32, delay: u64) {
         self.slow.insert((from, to), delay);
+    }
+
+    /// Keeps packets from a paused node.
+    pub(super) fn hold_until(&mut self, node: u32, until: u64) {
+        self.held_until.insert(node, until);
+        self.first_arrival.take();
+        let ends = self.wires.values_mut().flat_map(|wire| &mut wire.ends);
+        for (at, _) in ends
+            .filter(|end| end.node == node)
+            .flat_map(|end| &mut end.packets)
+        {
+            *at = until.max(*at);
+        }
     }
 
     /// Restores all links. Each connection with held packets either resumes or is reset.
@@ -184,7 +200,9 @@ impl Network {
         let at = if is_down {
             u64::MAX
         } else {
-            (now + delay).max(last)
+            (now + delay)
+                .max(last)
+                .max(self.held_until.get(&direction.1).copied().unwrap_or(0))
         };
         if packets.is_empty()
             && !is_down
@@ -224,6 +242,7 @@ impl Network {
 
     /// Closes the connections of a crashed process. The peers notice unless their link is down.
     pub(super) fn host_died(&mut self, now: u64, node: u32) {
+        self.held_until.remove(&node);
         let of_node = |(id, wire): (&u64, &Wire)| {
             let side = wire.ends.iter().position(|end| end.node == node)?;
             Some((*id, side))

@@ -150,11 +150,13 @@ fn may_restore(cluster: &Cluster, node: u32, backup: &Backup) -> bool {
             process.suspects().is_empty() && process.total(|stats| stats.shard_fenced.get()) == 0
         })
         && records(cluster).all(|(_, record)| {
-            record
+            let others = record
                 .isr
                 .iter()
-                .chain(&record.eligible)
-                .any(|other| *other != node)
+                .copied()
+                .chain(record.eligible_nodes())
+                .filter(|other| *other != node);
+            others.count() > usize::from(record.has_voters())
         })
 }
 

@@ -30,6 +30,8 @@ pub struct Plan {
     /// Whether the state machines check their own invariants; `None` leaves it to [`Plan::checks_invariants`].
     invariants: Option<bool>,
     pub(super) has_clock_drill: bool,
+    has_sick_brokers: bool,
+    pub(super) has_quorum: bool,
 }
 
 impl Plan {
@@ -49,6 +51,8 @@ impl Plan {
             canary: None,
             invariants: None,
             has_clock_drill: false,
+            has_sick_brokers: false,
+            has_quorum: false,
         }
     }
 
@@ -81,6 +85,24 @@ impl Plan {
     pub const fn with_clock_drill(mut self) -> Plan {
         self.has_clock_drill = true;
         self
+    }
+
+    /// Lets the seed decide whether random faults include slow and paused brokers (9 of 11), and quorum commit (6 of 11).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_sick_brokers(mut self) -> Plan {
+        let is_random = !self.is_scripted() && self.transactions.is_none_or(|it| it == Transactions::Random);
+        self.has_sick_brokers = is_random && self.seed % 11 >= 2;
+        self.has_quorum = is_random && self.seed % 11 >= 5;
+        self
+    }
+
+    pub(super) fn evicts_slow_brokers(&self) -> bool {
+        self.has_sick_brokers
+            || matches!(
+                self.scenario,
+                Some(Scenario::SlowBroker | Scenario::IsolatedLeader)
+            )
     }
 
     /// A canary is there to test the judges, so by default no invariant ends its run before they see the effect.

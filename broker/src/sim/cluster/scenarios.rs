@@ -14,7 +14,7 @@ use super::clients::Clients;
 use super::judge::Judge;
 use super::operator::Operator;
 use super::recovered::Recovered;
-use super::{CONVERGENCE_NS, Cluster, MS, SECOND, SESSION_MS, environment, store};
+use super::{CONVERGENCE_NS, Cluster, MS, SECOND, SESSION_MS, environment, sickness, store};
 use crate::sim::Violation;
 
 /// A scripted timeline.
@@ -101,6 +101,12 @@ pub enum Scenario {
     AwaitedDurability,
     /// A leader's memory and disk are rolled back together, and it writes other records at offsets that it has committed.
     ResumedSnapshot,
+    /// All brokers are slow alike, and then only one is. It alone must leave the ISRs, stay out, and return when it is healthy.
+    SlowBroker,
+    /// A leader reaches the controller and its clients, but no follower.
+    IsolatedLeader,
+    /// Commits skip a follower, and then the leader or all brokers fail, or the quorum ends.
+    QuorumFailover,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -134,6 +140,9 @@ impl Cluster {
             Scenario::UndetectedRestore => super::partial_restore::run(self, false),
             Scenario::TwoRestored => super::two_restored::run(self),
             Scenario::ResumedSnapshot => super::resumed_snapshot::run(self),
+            Scenario::SlowBroker => sickness::scenarios::slow_broker(self),
+            Scenario::IsolatedLeader => sickness::scenarios::isolated_leader(self),
+            Scenario::QuorumFailover => sickness::scenarios::quorum_failover(self),
             Scenario::RebuiltHost => super::rebuilt_host::run(self),
             Scenario::Restored => self.restore_store(),
             Scenario::PastSession => self.outlive_session(),
@@ -551,6 +560,7 @@ impl Cluster {
                 operator.act(self)?;
             }
             store::act(&mut environment::Clients(self))?;
+            sickness::act(self);
             self.inject_random_fault();
             if let Some(node) = self.rotting.filter(|_| self.rng.odds(1, 2)) {
                 self.rot(node);

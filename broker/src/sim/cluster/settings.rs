@@ -67,6 +67,8 @@ impl Variety {
             ("leader.replication.throttled.rate", ["0", "100000"][seed % 2]),
         ]);
         flags.extend(super::groups::SETTINGS);
+        flags.extend((!self.plan.evicts_slow_brokers()).then_some(("slow.broker.eviction.enable", "false")));
+        flags.extend(self.plan.has_quorum.then_some(("log.commit.rule", "quorum")));
         let (mut shards, mut journal_blocks) = (1, 129);
         if !self.plan.plain {
             shards = *self.rng.pick(match self.plan.scenario {
@@ -87,6 +89,13 @@ impl Variety {
                     *self.rng.pick(&["700", "1000", "2000"]),
                 );
             }
+        }
+        // Beside two replicas alone, the producers outrun the throttle.
+        if matches!(
+            self.plan.scenario,
+            Some(Scenario::SlowBroker | Scenario::QuorumFailover)
+        ) {
+            flags.insert("leader.replication.throttled.rate", "0");
         }
         if self.plan.compaction == Some(super::Compaction::UncleanCopy) {
             flags.insert("leader.replication.throttled.rate", "100000");

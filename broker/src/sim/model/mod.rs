@@ -43,6 +43,7 @@ const LATER: u64 = 3_600_000_000_000;
 mod controller;
 pub mod election;
 mod log;
+pub mod quorum;
 mod replica;
 pub mod rules;
 

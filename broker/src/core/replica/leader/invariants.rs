@@ -41,7 +41,11 @@ impl Leader {
         ensure(self.epoch_start <= end, "the epoch starts within the log")?;
         ensure(self.high_watermark <= end, "the high watermark is within the log")?;
         // It may be higher: it is inherited, and stays when a follower's progress is reset.
-        let mut members = self.isr.iter().chain(self.proposals.iter().flatten());
+        let mut members = self
+            .isr
+            .iter()
+            .chain(self.proposals.iter().flatten())
+            .chain(self.quorum.absent());
         ensure(
             !self.has_min_isr() || members.any(|node| self.counted(*node) <= self.high_watermark),
             "the high watermark has reached the lowest counted end",

@@ -47,14 +47,16 @@ impl Leader {
         self.replicas.clone_from(&record.replicas);
         self.isr.clone_from(&record.isr);
         self.proposals.clear();
+        self.quorum.update(now, record);
+        self.handover.on_isr(self.has_min_isr());
         self.followers.retain(|node, _| record.replicas.contains(node));
         self.advance()
     }
 
-    /// Whether the ISR may change soon: the partition is under-replicated, or a proposal is pending.
+    /// Whether the ISR may change soon: the partition is under-replicated, or a proposal is pending or due.
     #[must_use]
     pub(crate) fn may_change_isr(&self) -> bool {
-        self.is_under_replicated() || !self.proposals.is_empty()
+        self.is_under_replicated() || !self.proposals.is_empty() || self.may_change_quorum()
     }
 
     /// Checks for an ISR shrink or expansion. `lag` is `replica.lag.time.max.ms` in nanoseconds. Returns the ISR to
@@ -132,7 +134,7 @@ impl Leader {
     /// Whether a follower may join the ISR. It must have reached the high watermark, the epoch start and the log start,
     /// and be past any backoff.
     fn may_join(&self, now: u64, node: u32) -> bool {
-        let Some(progress) = self.followers.get(&node) else {
+        let Some(progress) = self.followers.get(&node).filter(|_| self.kept_out != Some(node)) else {
             return false;
         };
         let steady = progress

@@ -38,6 +38,10 @@ pub(super) struct Progress {
 }
 
 impl Progress {
+    pub(super) fn is_heard_since(&self, at: u64) -> bool {
+        self.seen_at >= at
+    }
+
     /// The end offset that the follower reports, which may exceed `matched`.
     pub(super) fn reported_end(&self, durability: Durability) -> Offset {
         match durability {
@@ -99,7 +103,11 @@ impl Leader {
     ) -> bool {
         let (end, durability) = (self.accepted_end, self.durability);
         // The controller may have granted a proposal, and elected its new member.
-        let members = self.isr.iter().chain(self.proposals.iter().flatten());
+        let members = self
+            .isr
+            .iter()
+            .chain(self.proposals.iter().flatten())
+            .chain(self.quorum.absent());
         let mut others = members.filter(|node| **node != self.me);
         others.all(|node| {
             self.followers.get(node).is_some_and(|progress| {
@@ -153,6 +161,9 @@ impl Leader {
     ) -> bool {
         if !self.has_replica(follower_id) {
             return false;
+        }
+        if self.follower_id(follower_id.node) != Some(follower_id) {
+            self.quorum.on_new_session(now);
         }
         let since = self.since;
         let progress = self

@@ -79,6 +79,7 @@ impl Source<'_> {
                 .and_then(|_| self.preferred_replica(nearby, state, part.next))
             {
                 part.slot = None;
+                state.send_consumer_to(node);
                 return Replica::Preferred(node);
             }
         } else if part.error == Some(WireError::NotLeaderOrFollower) && self.has_position(state, requested) {
@@ -115,7 +116,10 @@ impl Source<'_> {
                 .follower_id(node)
                 .is_some_and(|it| authority.followers.serves_consumers(it))
         };
-        isr.find(|node| nearby.contains(node) && serves(*node) && leader.log_starts.of(*node) <= offset)
+        let has_offset = |node| {
+            leader.log_starts.of(node) <= offset && (!leader.has_voters() || leader.has_synced(node, offset))
+        };
+        isr.find(|node| nearby.contains(node) && serves(*node) && has_offset(*node))
     }
 
     pub(super) fn follower_watermark(

@@ -75,6 +75,7 @@ pub(super) struct Link {
     pub(super) registered: usize,
     /// Repair reads that are not yet sent.
     pub(super) repair_reads: BTreeMap<PartitionId, Piece>,
+    wants_ping: bool,
 }
 
 impl Link {
@@ -91,6 +92,7 @@ impl Link {
             attached: 0,
             registered: 0,
             repair_reads: BTreeMap::new(),
+            wants_ping: false,
         }
     }
 
@@ -98,7 +100,9 @@ impl Link {
     #[inline]
     pub(super) fn next_wake(&self) -> Option<u64> {
         match self.state {
-            LinkState::Down(at) => (!self.ready.is_empty() || !self.repair_reads.is_empty()).then_some(at),
+            LinkState::Down(at) => {
+                (!self.ready.is_empty() || !self.repair_reads.is_empty() || self.wants_ping).then_some(at)
+            }
             _ => self.in_flight.front().map(|request| request.deadline),
         }
     }
@@ -109,13 +113,15 @@ impl Link {
         let is_due = self.next_wake().is_some_and(|at| at <= now.mono);
         let LinkId { node, shard, .. } = self.id;
         match self.state {
-            LinkState::Open(conn) if !is_due => return Some(conn),
+            LinkState::Open(conn) if !is_due => {
+                return Some(conn).filter(|_| self.wants_ping || self.id.lane != LinkId::PING_LANE);
+            }
             LinkState::Down(_) if is_due => {
                 self.state = LinkState::Dialing;
                 out.send_event(ShardEvent::Dial { node, shard });
             }
             LinkState::Greeting(conn) | LinkState::Open(conn) if is_due => {
-                tracing::warn!(node, %shard, "the leader does not respond");
+                tracing::warn!(node, %shard, "the broker does not respond");
                 out.net.push(NetOp::Close { conn, abort: true });
             }
             _ => {}
@@ -155,12 +161,12 @@ impl Link {
         });
         // Two FetchAcks announce capabilities: an empty one that this follower reports its log start offsets, and
         // `ANNOUNCEMENT` that it persists the leader's epoch.
-        let mut bufs = vec![
-            self.call(&hello, now.after_ms(REQUEST_TIMEOUT_MS), None),
-            self.ack_frame(me, Vec::new()),
-        ];
-        if !Mutant::FollowersSkipEmptyEpochs.is_on() {
-            bufs.push(self.ack_frame(me, vec![ANNOUNCEMENT]));
+        let mut bufs = vec![self.call(&hello, now.after_ms(REQUEST_TIMEOUT_MS), None)];
+        if self.id.lane != LinkId::PING_LANE {
+            bufs.push(self.ack_frame(me, Vec::new()));
+            bufs.extend(
+                (!Mutant::FollowersSkipEmptyEpochs.is_on()).then(|| self.ack_frame(me, vec![ANNOUNCEMENT])),
+            );
         }
         out.net.push(NetOp::Send { conn, bufs });
     }
@@ -211,6 +217,32 @@ impl Link {
             now.after_ms(WAIT_MS + REQUEST_TIMEOUT_MS),
             None,
         )
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        matches!(self.state, LinkState::Open(_))
+    }
+
+    /// Queues or cancels a ping. Only one is in flight.
+    pub(super) fn want_ping(&mut self, is_wanted: bool) {
+        self.wants_ping = is_wanted && (self.in_flight.is_empty() || !self.is_open());
+    }
+
+    /// A ping is a fetch of nothing that does not wait, which every release responds to.
+    #[inline]
+    pub(super) fn ping_frame(&mut self, now: Now, me: &NodeInfo) -> Option<BufSlice> {
+        std::mem::take(&mut self.wants_ping).then(|| {
+            let request = FetchRequest {
+                max_wait_ms: 0,
+                min_bytes: 0,
+                max_bytes: 0,
+                isolation: native::Isolation::Uncommitted,
+                replica: Some(me.node),
+                generation: me.generation,
+                partitions: Vec::new(),
+            };
+            self.fetch_frame(now, request)
+        })
     }
 
     pub(super) fn ack_frame(&mut self, me: &NodeInfo, partitions: Vec<Ack>) -> BufSlice {

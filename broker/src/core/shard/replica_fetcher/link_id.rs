@@ -14,6 +14,17 @@ impl LinkId {
     /// The lanes for repair reads, and for the reads that precede a resync or a first fetch. Lanes for replication have lower numbers.
     pub(super) const REPAIR_LANE: u16 = 0x7fff;
     pub(super) const VERIFICATION_LANE: u16 = 0x7ffe;
+    /// Pings wait behind no records.
+    pub(super) const PING_LANE: u16 = 0x7ffd;
+
+    /// The link on which the shard `own` pings `node`, which has `shards` shards.
+    pub(in crate::core::shard) fn for_ping(own: ShardId, node: u32, shards: u16) -> LinkId {
+        LinkId {
+            node,
+            shard: ShardId(own.0 % shards.max(1)),
+            lane: LinkId::PING_LANE,
+        }
+    }
 
     /// The link on which a replica reads its leader's log, for a [resync](crate::core::replica::resync) or a fork check.
     pub(in crate::core::shard) fn for_verification(id: PartitionId, node: u32, shards: u16) -> LinkId {

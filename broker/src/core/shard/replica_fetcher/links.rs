@@ -77,6 +77,16 @@ impl Links {
         })
     }
 
+    /// Queues a ping on each of these links, and on no other.
+    pub(in crate::core::shard) fn ping(&mut self, ids: &[LinkId]) {
+        for id in ids {
+            self.open(*id);
+        }
+        self.links
+            .iter_mut()
+            .for_each(|link| link.want_ping(ids.contains(&link.id)));
+    }
+
     /// The link to the leader of a followed partition.
     fn id_for(&self, metadata: &MetadataCache, state: &Partition) -> Option<LinkId> {
         let node = state.follower()?.leader()?;

@@ -14,6 +14,7 @@ use crate::client::{Bytes, ClientConfig, ClientError, Connection};
 use crate::core::controller::{SHORT_SESSION_NS, defaults};
 use crate::core::metadata::copy::MetadataCopy;
 use crate::core::security::registry::wire::Page;
+use crate::core::slowness::Latencies;
 use crate::protocol::error::WireError;
 use crate::protocol::native::cause::RefusalCause;
 use crate::protocol::native::{
@@ -282,6 +283,7 @@ impl HeartbeatTask {
         self.sent_at.push_back(now().mono);
         let mut reports = self.pending.reports.borrow_mut();
         let dropped = std::mem::take(&mut reports.dropped);
+        let latencies = Latencies::of_broker(self.setup.stats.iter().map(|shard| shard.latencies()));
         let mut request = Box::new(SessionRequest {
             broker: self.setup.broker.clone(),
             disk: self.setup.disk,
@@ -303,7 +305,10 @@ impl HeartbeatTask {
             lives: self.setup.lives.clone(),
             wanted: std::mem::take(&mut reports.wanted).into_values().collect(),
             dropped: dropped.clone(),
-            ends: reports.ends.drain(..).chain(self.profile.clone()).collect(),
+            ends: (reports.ends.drain(..))
+                .chain(self.profile.clone())
+                .chain(latencies.carriers())
+                .collect(),
         });
         self.setup
             .copy

@@ -23,6 +23,7 @@ impl Cluster {
                 operator.act(self)?;
             }
             store::act(&mut environment::Clients(self))?;
+            crate::sim::cluster::sickness::act(self);
             let nodes = self.nodes();
             let node = *self.rng.pick(&nodes);
             // While a wiped node is in the ISR, the others must stay able to lead.

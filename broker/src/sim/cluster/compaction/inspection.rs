@@ -82,7 +82,8 @@ impl Cluster {
             let mut scan = Scan::starting_at(log.start);
             scan.read(self.keyed(), id, &log.batches, reading)
                 .map_err(|what| Violation(format!("{id}: on node {node} {what}")))?;
-            if record.isr.contains(&node) && !self.data_lost.contains(&node) && !rots {
+            let may_be_skipped = record.has_voters() && record.leader != Some(node);
+            if record.isr.contains(&node) && !may_be_skipped && !self.data_lost.contains(&node) && !rots {
                 self.check_start(id, node, log.start)?;
                 let committed = self.judge.committed(id);
                 if scan.next < committed {

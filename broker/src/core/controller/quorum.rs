@@ -1,0 +1,166 @@
+//! The controller's side of [quorum commit](crate::core::metadata::quorum).
+//!
+//! One voter may lack committed records, so the controller never picks a new leader among voters. A planned change waits
+//! until the leader has ended the quorum. Any other begins with a leaderless epoch, which fences the old leader on each voter
+//! that then reports its log. Two verified reporters include one with every committed record. An unverified one may have been
+//! restored, so otherwise it takes three.
+
+use std::collections::BTreeMap;
+
+use ringfence_engine::types::PartitionId;
+
+use super::brokers::Brokers;
+use super::comparison::candidates;
+use super::election::{RequestedElection, start_epoch};
+use super::{ChunkId, MS, chunk_of};
+use crate::canary::Mutant;
+use crate::core::features::FeatureLevel;
+use crate::core::metadata::quorum::Quorum;
+use crate::core::metadata::records::{CHUNK, PartitionRecord};
+use crate::core::slowness::{SlowPart, least_copies};
+
+/// A stopped voter repeats its objection several times within this.
+const OBJECTION_NS: u64 = 3_000 * MS;
+/// How long the response to an operator's election waits for the leader to end the quorum.
+const DEFERRAL_NS: u64 = 3_000 * MS;
+
+/// Grants a leader's request to begin the quorum, if the record is still the one that it saw.
+pub(super) fn begin(record: &PartitionRecord, next: &mut PartitionRecord, brokers: &Brokers, min_isr: u32) {
+    if next == record
+        && !next.has_voters()
+        && !next.is_moving()
+        && next.isr.len() > least_copies(min_isr)
+        && brokers.first_below(FeatureLevel::QUORUM_COMMIT).is_none()
+    {
+        next.set_quorum(Quorum::On);
+    }
+}
+
+/// Undoes an election among voters. `before` is the record without it. A leader that `must_go` cannot end the quorum.
+pub(super) fn review_election(
+    before: PartitionRecord,
+    next: &mut PartitionRecord,
+    at: PartitionId,
+    brokers: &Brokers,
+    must_go: bool,
+) {
+    let stays = next.leader == before.leader && !must_go;
+    if stays || next.leader.is_none() || !next.has_voters() || Mutant::VoterLeadsUncompared.is_on() {
+        return;
+    }
+    *next = before;
+    match next.leader {
+        Some(leader) if !must_go && can_end(next, leader, at, brokers) => next.set_quorum(Quorum::Ending),
+        Some(_) => start_epoch(next, None),
+        None => {}
+    }
+}
+
+/// Whether a leader can bring its ISR up to date. If its link is slow, two others can do without that.
+fn can_end(record: &PartitionRecord, leader: u32, at: PartitionId, brokers: &Brokers) -> bool {
+    let is_cut_off = brokers
+        .slow()
+        .is_some_and(|it| it.node == leader && it.part == SlowPart::Link)
+        && verified(record, at, brokers)
+            .filter(|node| *node != leader)
+            .count()
+            >= 2;
+    record.isr.contains(&leader)
+        && brokers.is_replica_online(leader, at)
+        && brokers.may_keep_epoch(leader, at)
+        && !is_cut_off
+}
+
+fn verified<'a>(
+    record: &'a PartitionRecord,
+    at: PartitionId,
+    brokers: &'a Brokers,
+) -> impl Iterator<Item = u32> + 'a {
+    candidates(record).filter(move |node| brokers.may_lead(*node, at) && !brokers.is_unverified(*node, at))
+}
+
+/// Whether the logs of the replicas that `reports` selects include one with every committed record. If there are only two
+/// voters left, all replicas must report. So they must for the last voter of a topic that `accepts_loss`.
+pub(super) fn is_enough(
+    record: &PartitionRecord,
+    at: PartitionId,
+    brokers: &Brokers,
+    accepts_loss: bool,
+    reports: impl Fn(u32) -> bool,
+) -> bool {
+    let voters = candidates(record).filter(|node| reports(*node)).count();
+    let verified = verified(record, at, brokers)
+        .filter(|node| reports(*node))
+        .count();
+    let has_all = record.replicas.iter().all(|node| reports(*node));
+    verified >= 2 - usize::from(Mutant::LoneVoterLeads.is_on())
+        || voters >= 3
+        || (has_all && (voters == 2 || accepts_loss))
+}
+
+/// What the controller remembers about partitions with voters. Losing it costs only time.
+#[derive(Debug, Default)]
+pub(super) struct Quorums {
+    /// Until when a stopped voter's objection keeps the quorum from ending.
+    objections: BTreeMap<PartitionId, u64>,
+    /// Preferred elections that wait for the end of the quorum, and until when their responses wait.
+    deferred: BTreeMap<PartitionId, u64>,
+    /// The last leaders of leaderless partitions.
+    deposed: BTreeMap<PartitionId, u32>,
+}
+
+impl Quorums {
+    pub(super) fn on_objection(&mut self, now: u64, at: PartitionId) {
+        self.objections.retain(|_, until| now < *until);
+        self.objections.insert(at, now + OBJECTION_NS);
+    }
+
+    pub(super) fn has_objection(&self, now: u64, at: PartitionId) -> bool {
+        self.objections.get(&at).is_some_and(|until| now < *until)
+    }
+
+    pub(super) fn deferred(&self, at: PartitionId) -> Option<RequestedElection> {
+        self.deferred.get(&at).map(|_| RequestedElection::Preferred)
+    }
+
+    pub(super) fn is_deferring(&self, now: u64, chunk: ChunkId) -> bool {
+        let (topic, index) = (chunk.0, chunk.1 * CHUNK);
+        let from = self.deferred.range(PartitionId { topic, index }..);
+        let mut within = from.take_while(|(at, _)| chunk_of(**at) == chunk);
+        within.any(|(_, until)| now < *until)
+    }
+
+    /// Notes the decision that follows `record`.
+    pub(super) fn track(
+        &mut self,
+        now: u64,
+        at: PartitionId,
+        (record, next): (&PartitionRecord, &PartitionRecord),
+        requested: Option<RequestedElection>,
+    ) {
+        if requested == Some(RequestedElection::Preferred) && next.quorum() == Quorum::Ending {
+            self.deferred.entry(at).or_insert(now + DEFERRAL_NS);
+        } else {
+            self.deferred.remove(&at);
+        }
+        if next.leader.is_some() || !next.has_voters() {
+            self.deposed.remove(&at);
+        } else if let Some(leader) = record.leader {
+            self.deposed.insert(at, leader);
+        }
+    }
+
+    /// Whom to ask for their logs, if two verified voters are enough. The deposed leader would win again with its
+    /// uncommitted records, and an unverified replica might with records that it wrote after a rollback.
+    pub(super) fn reporters(
+        &self,
+        record: &PartitionRecord,
+        at: PartitionId,
+        brokers: &Brokers,
+    ) -> Option<Vec<u32>> {
+        let all = Vec::from_iter(verified(record, at, brokers));
+        let mut sound = all.clone();
+        sound.retain(|node| self.deposed.get(&at) != Some(node) && !brokers.is_slow(*node));
+        [sound, all].into_iter().find(|nodes| nodes.len() >= 2)
+    }
+}

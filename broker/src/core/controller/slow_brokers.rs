@@ -1,0 +1,238 @@
+//! Decides which broker is [slow](crate::core::slowness), and takes its replicas out of the way.
+//!
+//! Only an outlier against *all* other brokers is slow, so load that slows several moves nothing. The verdict only triggers
+//! ordinary elections and ISR changes, and is not stored.
+
+use std::collections::BTreeMap;
+
+use ringfence_engine::types::PartitionId;
+
+use super::MS;
+use super::brokers::Brokers;
+use super::election::{elect_any, set_isr, without};
+use crate::canary::Mutant;
+use crate::core::metadata::records::PartitionRecord;
+use crate::core::slowness::{Latencies, SlowBroker, SlowPart, is_outlier};
+
+/// Live brokers report several times within this.
+const REPORT_LIFETIME_NS: u64 = 1_000 * MS;
+/// How long a broker must stay an outlier. By then the others have reported a stall that they share with it.
+const CONFIRMATION_NS: u64 = 700 * MS;
+/// How long it must then be healthy. This doubles with each relapse.
+const PROBATION_NS: u64 = 10_000 * MS;
+const MAX_DOUBLINGS: u32 = 5;
+/// A broker that is slow again after this long starts over.
+const RELAPSE_WINDOW_NS: u64 = 600_000 * MS;
+/// The other brokers that it takes to blame one.
+const WITNESSES: usize = 2;
+
+#[derive(Debug, Clone, Copy)]
+struct Offense {
+    last_slow_at: u64,
+    relapses: u32,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct SlowBrokers {
+    /// By broker, with the time of arrival.
+    reports: BTreeMap<u32, (u64, Latencies)>,
+    /// The outliers, and since when.
+    suspects: BTreeMap<u32, u64>,
+    offenses: BTreeMap<u32, Offense>,
+    verdict: Option<SlowBroker>,
+}
+
+impl SlowBrokers {
+    /// `is_takeover` means that the previous controller's verdict still stands.
+    pub(super) fn on_report(&mut self, now: u64, node: u32, latencies: Latencies, is_takeover: bool) {
+        if let Some(slow) = latencies
+            .verdict
+            .filter(|_| is_takeover && self.verdict.is_none())
+        {
+            self.convict(now, slow);
+        }
+        if latencies.is_cleared {
+            self.verdict.take_if(|it| it.node == node);
+            self.offenses.remove(&node);
+            self.suspects.remove(&node);
+        }
+        self.reports.insert(node, (now, latencies));
+    }
+
+    /// Returns the verdict. `may_be_slow` selects the brokers that it can apply to.
+    pub(super) fn review(&mut self, now: u64, may_be_slow: impl Fn(u32) -> bool) -> Option<SlowBroker> {
+        self.reports.retain(|_, (at, _)| now < *at + REPORT_LIFETIME_NS);
+        let outliers = Vec::from_iter(self.outliers().filter(|it| may_be_slow(it.node)));
+        self.suspects
+            .retain(|node, _| outliers.iter().any(|it| it.node == *node));
+        let convicted = self.verdict.map(|it| it.node);
+        if let Some(offense) = convicted
+            .filter(|node| outliers.iter().any(|it| it.node == *node))
+            .and_then(|node| self.offenses.get_mut(&node))
+        {
+            offense.last_slow_at = now;
+        }
+        let mut is_confirmed =
+            |it: &SlowBroker| now >= *self.suspects.entry(it.node).or_insert(now) + CONFIRMATION_NS;
+        let confirmed = Vec::from_iter(outliers.into_iter().filter(&mut is_confirmed));
+        // Another slow broker cuts a long probation short.
+        let doublings = if confirmed.is_empty() { MAX_DOUBLINGS } else { 0 };
+        self.verdict = self.verdict.filter(|it| {
+            let offense = self.offenses[&it.node];
+            may_be_slow(it.node)
+                && now < offense.last_slow_at + (PROBATION_NS << offense.relapses.min(doublings))
+        });
+        if let Some(slow) = confirmed.first().filter(|_| self.verdict.is_none()) {
+            self.convict(now, *slow);
+        }
+        self.verdict
+    }
+
+    fn convict(&mut self, now: u64, slow: SlowBroker) {
+        self.offenses
+            .retain(|_, it| now < it.last_slow_at + RELAPSE_WINDOW_NS);
+        let relapses = self.offenses.get(&slow.node).map_or(0, |it| it.relapses + 1);
+        let last_slow_at = now;
+        self.offenses.insert(
+            slow.node,
+            Offense {
+                last_slow_at,
+                relapses,
+            },
+        );
+        self.verdict = Some(slow);
+    }
+
+    fn outliers(&self) -> impl Iterator<Item = SlowBroker> {
+        let mut blamed: BTreeMap<u32, usize> = BTreeMap::new();
+        for node in self.reports.values().flat_map(|(_, it)| &it.slow_peers) {
+            *blamed.entry(*node).or_default() += 1;
+        }
+        let links = blamed
+            .into_iter()
+            .filter(|(_, witnesses)| *witnesses >= WITNESSES);
+        let links = links.map(|(node, _)| (node, SlowPart::Link));
+        let disk = self.slow_disk().map(|node| (node, SlowPart::Disk));
+        links.chain(disk).map(|(node, part)| SlowBroker { node, part })
+    }
+
+    fn slow_disk(&self) -> Option<u32> {
+        let disks = || (self.reports.iter()).filter_map(|(node, (_, it))| Some((it.disk?, *node)));
+        let (slowest, node) = disks().max()?;
+        let others = || {
+            disks()
+                .filter(|(_, other)| *other != node)
+                .map(|(nanos, _)| nanos)
+        };
+        let reference = match Mutant::SlowestBrokerIsSlow.is_on() {
+            true => 0,
+            false => others().max()?,
+        };
+        (others().count() >= WITNESSES && is_outlier(slowest, reference)).then_some(node)
+    }
+}
+
+/// Moves leadership off the slow broker.
+pub(super) fn demote(record: &mut PartitionRecord, at: PartitionId, brokers: &Brokers, min_isr: u32) {
+    if record.leader.is_some_and(|leader| brokers.is_slow(leader)) {
+        let _ = elect_any(record, at, |node| brokers.may_relieve(node, at), min_isr)
+            || elect_any(record, at, |node| brokers.may_take_over(node, at), min_isr);
+    }
+}
+
+/// Removes the slow broker from the ISR, if that can do without it.
+pub(super) fn evict(record: &mut PartitionRecord, brokers: &Brokers, min_isr: u32) {
+    if let Some(slow) = brokers.slow()
+        && record.isr.contains(&slow.node)
+        && record.leader.is_some()
+        && slow.is_kept_out(record, min_isr)
+    {
+        set_isr(record, without(&record.isr, &[slow.node]), min_isr);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Brokers 1 to 3, in steps of 100 ms.
+    #[derive(Default)]
+    struct Rig {
+        slow: SlowBrokers,
+        now: u64,
+    }
+
+    impl Rig {
+        fn run(&mut self, ms: u64, report: impl Fn(u32) -> Latencies) -> Option<(u32, SlowPart)> {
+            let mut verdict = None;
+            for _ in 0..ms / 100 {
+                self.now += 100 * MS;
+                (1..=3).for_each(|node| self.slow.on_report(self.now, node, report(node), false));
+                verdict = self.slow.review(self.now, |_| true);
+            }
+            verdict.map(|it| (it.node, it.part))
+        }
+
+        fn disks(&mut self, ms: u64, latencies_ms: [u64; 3]) -> Option<u32> {
+            let report = |node| Latencies {
+                disk: Some(latencies_ms[node as usize - 1] * MS),
+                ..Latencies::default()
+            };
+            self.run(ms, report).map(|(node, _)| node)
+        }
+    }
+
+    #[test]
+    fn only_a_lasting_outlier_is_slow() {
+        assert_eq!(Rig::default().disks(1_000, [1, 50, 1]), Some(2));
+        assert_eq!(Rig::default().disks(600, [1, 50, 1]), None);
+        for alike in [[50, 50, 50], [1, 50, 20], [0, 4, 0]] {
+            assert_eq!(Rig::default().disks(60_000, alike), None, "{alike:?}");
+        }
+    }
+
+    #[test]
+    fn a_link_needs_two_witnesses() {
+        let blamed_by = |witnesses: &'static [u32]| {
+            move |node| Latencies {
+                slow_peers: witnesses.contains(&node).then_some(3).into_iter().collect(),
+                ..Latencies::default()
+            }
+        };
+        assert_eq!(Rig::default().run(5_000, blamed_by(&[1])), None);
+        assert_eq!(
+            Rig::default().run(1_000, blamed_by(&[1, 2])),
+            Some((3, SlowPart::Link))
+        );
+    }
+
+    #[test]
+    fn probation_doubles_with_each_relapse() {
+        let mut rig = Rig::default();
+        for probation_ms in [10_000, 20_000, 40_000] {
+            assert_eq!(rig.disks(1_000, [1, 50, 1]), Some(2));
+            assert_eq!(rig.disks(probation_ms - 100, [1, 1, 1]), Some(2));
+            assert_eq!(rig.disks(100, [1, 1, 1]), None);
+        }
+        rig.disks(1_000, [1, 50, 1]);
+        assert_eq!(rig.disks(9_000, [50, 1, 1]), Some(2));
+        assert_eq!(rig.disks(1_000, [50, 1, 1]), Some(1));
+    }
+
+    #[test]
+    fn a_new_controller_keeps_the_verdict() {
+        let verdict = Some(SlowBroker {
+            node: 2,
+            part: SlowPart::Disk,
+        });
+        for (is_takeover, expected) in [(true, verdict), (false, None)] {
+            let mut slow = SlowBrokers::default();
+            let latencies = Latencies {
+                verdict,
+                ..Latencies::default()
+            };
+            slow.on_report(1, 1, latencies, is_takeover);
+            assert_eq!(slow.review(2, |_| true), expected);
+        }
+    }
+}

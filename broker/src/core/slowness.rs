@@ -1,0 +1,222 @@
+//! What brokers and the controller share about slow brokers: the measurements, the verdict, and its effect on an ISR.
+//!
+//! Both figures are *minima* over a short window. Queues therefore do not show in them, so that load blames nobody.
+//! Protocol version 1 has no fields for any of this, so it travels as list entries that older releases ignore.
+
+use std::collections::BTreeSet;
+
+use ringfence_engine::types::{Offset, PartitionId};
+
+use super::metadata::records::PartitionRecord;
+use super::metadata::stamp::{carried, carrier_id};
+use crate::protocol::native::{ReplicaEnd, TopicGone};
+
+/// A latency is an outlier if it exceeds its reference by this much, and by this factor.
+const MARGIN_NS: u64 = 5_000_000;
+const FACTOR: u64 = 4;
+
+const DISK: [u8; 8] = *b"disktime";
+const PEER: [u8; 8] = *b"slowpeer";
+const CLEARED: [u8; 8] = *b"faultend";
+const VERDICT: [u8; 8] = *b"slownode";
+
+pub(crate) fn is_outlier(nanos: u64, reference: u64) -> bool {
+    nanos > reference.saturating_add(MARGIN_NS) && nanos > reference.saturating_mul(FACTOR)
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SlowPart {
+    Disk,
+    /// It responds late or not at all, which a starved or paused process does too.
+    Link,
+}
+
+impl SlowPart {
+    pub(crate) const ALL: [SlowPart; 2] = [SlowPart::Disk, SlowPart::Link];
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            SlowPart::Disk => "disk",
+            SlowPart::Link => "link",
+        }
+    }
+
+    /// What an operator should check.
+    pub(crate) fn suspects(self) -> &'static str {
+        match self {
+            SlowPart::Disk => "its drive",
+            SlowPart::Link => "its network, its CPU time and its advertised address",
+        }
+    }
+}
+
+/// The controller's verdict. There is at most one at a time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct SlowBroker {
+    pub(crate) node: u32,
+    pub(crate) part: SlowPart,
+}
+
+impl SlowBroker {
+    /// Begins the name of its figure in a shard's report. The part and the node follow.
+    pub(crate) const FIGURE: &str = "slow_";
+
+    pub(crate) fn figure(self) -> String {
+        format!("{}{}/{}", SlowBroker::FIGURE, self.part.name(), self.node)
+    }
+
+    pub(crate) fn of_figure(name: &str) -> Option<SlowBroker> {
+        let (part, node) = name.strip_prefix(SlowBroker::FIGURE)?.split_once('/')?;
+        Some(SlowBroker {
+            node: node.parse().ok()?,
+            part: SlowPart::ALL.into_iter().find(|it| it.name() == part)?,
+        })
+    }
+
+    /// An entry of a heartbeat response's `gone`.
+    pub(crate) fn carrier(self) -> TopicGone {
+        TopicGone {
+            id: carrier_id(VERDICT, self.node.into()),
+            partitions: self.part as u32,
+        }
+    }
+
+    fn of_carrier(gone: &TopicGone) -> Option<SlowBroker> {
+        Some(SlowBroker {
+            node: carried(VERDICT, gone.id)? as u32,
+            // A part that a later release adds.
+            part: *SlowPart::ALL
+                .get(gone.partitions as usize)
+                .unwrap_or(&SlowPart::Link),
+        })
+    }
+
+    /// Removes the verdict from a response's `gone`, after the notice.
+    pub(crate) fn take(gone: &mut Vec<TopicGone>) -> Option<SlowBroker> {
+        let slow = SlowBroker::of_carrier(gone.first()?)?;
+        gone.remove(0);
+        Some(slow)
+    }
+
+    /// Whether this broker's replica stays out of the ISR. A move could not finish without its target.
+    pub(crate) fn is_kept_out(self, record: &PartitionRecord, min_isr: u32) -> bool {
+        let others = record.isr.iter().filter(|node| **node != self.node).count();
+        let is_target = record.is_moving() && !record.removing.contains(&self.node);
+        others >= least_copies(min_isr) && record.leader != Some(self.node) && !is_target
+    }
+
+    /// For people: what is slow, and the next step.
+    pub(crate) fn describe(self) -> String {
+        format!(
+            "broker {} has a slow {}, so it leads and is in sync only where it must; check {}",
+            self.node,
+            self.part.name(),
+            self.part.suspects()
+        )
+    }
+}
+
+/// The copies that neither a slow broker's removal nor a quorum commit goes below.
+pub(crate) fn least_copies(min_isr: u32) -> usize {
+    min_isr.max(2) as usize
+}
+
+/// The measurements of a shard, or of a broker.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Latencies {
+    /// Of its journal writes, in nanoseconds. `None` while it writes too little to tell.
+    pub(crate) disk: Option<u64>,
+    /// The brokers that respond much later than its other peers.
+    pub(crate) slow_peers: BTreeSet<u32>,
+    /// The verdict that it knows, so that this outlasts the controller.
+    pub(crate) verdict: Option<SlowBroker>,
+    /// A fault scenario has just been cleared, so its past does not count.
+    pub(crate) is_cleared: bool,
+}
+
+impl Latencies {
+    pub(crate) fn of_broker(shards: impl IntoIterator<Item = Latencies>) -> Latencies {
+        shards.into_iter().fold(Latencies::default(), |mut all, shard| {
+            all.slow_peers.extend(shard.slow_peers);
+            all.is_cleared |= shard.is_cleared;
+            (all.disk, all.verdict) = (all.disk.max(shard.disk), all.verdict.or(shard.verdict));
+            all
+        })
+    }
+
+    /// Entries for a heartbeat's `ends`.
+    pub(crate) fn carriers(&self) -> impl Iterator<Item = ReplicaEnd> {
+        let disk = self.disk.map(|nanos| (carrier_id(DISK, nanos), 0));
+        let peers = (self.slow_peers.iter()).map(|node| (carrier_id(PEER, (*node).into()), 0));
+        let verdict = (self.verdict.map(SlowBroker::carrier)).map(|it| (it.id, it.partitions));
+        let cleared = self.is_cleared.then(|| (carrier_id(CLEARED, 0), 0));
+        let all = disk.into_iter().chain(peers).chain(verdict).chain(cleared);
+        all.map(|(topic, index)| ReplicaEnd {
+            partition: PartitionId { topic, index },
+            epoch: None,
+            end: Offset(0),
+        })
+    }
+
+    pub(crate) fn reported(ends: &[ReplicaEnd]) -> Latencies {
+        let mut latencies = Latencies::default();
+        for PartitionId { topic: id, index } in ends.iter().map(|end| end.partition) {
+            latencies.disk = latencies.disk.or(carried(DISK, id));
+            latencies
+                .slow_peers
+                .extend(carried(PEER, id).map(|node| node as u32));
+            latencies.is_cleared |= carried(CLEARED, id).is_some();
+            let verdict = SlowBroker::of_carrier(&TopicGone {
+                id,
+                partitions: index,
+            });
+            latencies.verdict = latencies.verdict.or(verdict);
+        }
+        latencies
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringfence_engine::types::LeaderEpoch;
+
+    use super::*;
+
+    const SLOW: SlowBroker = SlowBroker {
+        node: 3,
+        part: SlowPart::Link,
+    };
+
+    #[test]
+    fn latencies_survive_a_heartbeat() {
+        let all = Latencies {
+            disk: Some(0),
+            slow_peers: [0, 7].into(),
+            verdict: Some(SLOW),
+            is_cleared: true,
+        };
+        for latencies in [Latencies::default(), all] {
+            assert_eq!(
+                Latencies::reported(&Vec::from_iter(latencies.carriers())),
+                latencies
+            );
+        }
+        assert_eq!(SlowBroker::of_figure(&SLOW.figure()), Some(SLOW));
+    }
+
+    #[test]
+    fn a_slow_replica_stays_where_it_is_needed() {
+        let record = |isr: &[u32], adding: &[u32], removing: &[u32]| PartitionRecord {
+            replicas: vec![1, 2, 3, 4],
+            isr: isr.to_vec(),
+            adding: adding.to_vec(),
+            removing: removing.to_vec(),
+            ..PartitionRecord::single(1, LeaderEpoch(1))
+        };
+        assert!(SLOW.is_kept_out(&record(&[1, 2, 3], &[], &[]), 1));
+        assert!(SLOW.is_kept_out(&record(&[1, 2, 3], &[4], &[3]), 2));
+        assert!(!SLOW.is_kept_out(&record(&[1, 2, 3], &[], &[]), 3));
+        assert!(!SLOW.is_kept_out(&record(&[1, 3], &[], &[]), 1));
+        assert!(!SLOW.is_kept_out(&record(&[1, 2, 3], &[4], &[2]), 2));
+    }
+}
