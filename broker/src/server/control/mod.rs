@@ -1,13 +1,14 @@
 //! The control thread: one tokio runtime for metadata, topic administration, admin HTTP and signals.
 //!
-//! It drives the [`AdminService`], which turns shard events into control commands. A metadata commit blocks the thread for the
-//! milliseconds of a synced write, but only admin requests wait for that, not the data path.
+//! It drives the [`AdminService`], which turns shard events into control commands. On a single node, a metadata commit blocks
+//! the thread for the milliseconds of a synced write, which only admin requests wait for. In a cluster it is [deferred](local_writes).
 
 pub(crate) mod broker_session;
 mod candidate;
 mod controller_watch;
 pub(crate) mod entry;
 pub(crate) mod faults;
+mod local_writes;
 mod monitor;
 mod planning;
 mod port;
@@ -65,7 +66,7 @@ use crate::protocol::native::{
     ControllerEpoch, DiskId, InSync, IsrProposal, NodeId, Refusal, Response, SessionResponse,
 };
 use crate::server::scenarios::ScenarioSetup;
-use crate::server::store::embedded::Embedded;
+use crate::server::store::embedded::{Embedded, Write};
 use crate::server::store::etcd::Etcd;
 use crate::settings::etcd::EtcdConfig;
 use crate::settings::live::LiveSettings;
@@ -77,6 +78,7 @@ use broker_session::{BrokerSession, ControllerLink, SessionEvent, SessionSetup, 
 use candidate::ControllerCandidate;
 use controller_watch::{ControllerIdentity, own_loopback};
 use faults::{FaultEffect, FaultService};
+use local_writes::LocalWrites;
 use monitor::Monitor;
 use port::Port;
 use security::{SecurityService, SharedMirror, Task, WaitingCall};
@@ -243,6 +245,7 @@ struct Control {
     admin: SocketAddr,
     endpoint: Endpoint<Post>,
     outgoing: Outgoing,
+    local_writes: LocalWrites,
     health: Rc<Health>,
     phase: Phase,
     /// Shards whose thread has not ended.
@@ -343,6 +346,7 @@ impl Control {
             budgets: setup.budgets,
             admin,
             outgoing: Outgoing::default(),
+            local_writes: LocalWrites::default(),
             endpoint: setup.endpoint,
             health,
             phase: Phase::Opening,
@@ -368,11 +372,12 @@ impl Control {
         while control.alive > 0 {
             let store_failed = control.publish_store_health();
             if control.endpoint.begin_wait() {
-                let retry = control.outgoing.is_waiting();
+                let (retry, is_writing) = (control.outgoing.is_waiting(), control.local_writes.is_writing());
                 tokio::select! {
                     () = rung.notified() => {}
                     Some(event) = control.session_events.1.recv() => control.on_session_event(event)?,
                     Some(task) = tasks.recv() => control.on_task(task)?,
+                    write = control.local_writes.next(), if is_writing => control.on_local_write(write)?,
                     _ = terminate.recv() => control.stop("SIGTERM"),
                     _ = interrupt.recv() => control.stop("SIGINT"),
                     _ = hangup.recv() => control.reload(),
@@ -388,6 +393,10 @@ impl Control {
             control.turn()?;
         }
         control.admin_service.shut_down(control.stopped_logs);
+        control
+            .local_writes
+            .finish(control.admin_service.store_mut())
+            .await?;
         match control.expelled {
             Some(why) => Err(ServeError::Expelled(why)),
             None => Ok(()),
@@ -399,6 +408,15 @@ impl Control {
         let failure = self.admin_service.store_mut().failure();
         self.health.metadata.set_local_failure(failure.cloned());
         failure.is_some()
+    }
+
+    fn on_local_write(&mut self, write: Option<Write>) -> Result<(), ServeError> {
+        if let Some(write) = write {
+            for (to, post) in self.local_writes.end(self.admin_service.store_mut(), write)? {
+                self.outgoing.send(&mut self.endpoint, to, post);
+            }
+        }
+        Ok(())
     }
 
     fn turn(&mut self) -> Result<(), ServeError> {
@@ -456,6 +474,7 @@ impl Control {
             self.announce();
             self.phase = Phase::Ready;
         }
+        self.local_writes.begin(self.admin_service.store_mut());
         self.report_to_controller();
         if let Phase::Leaving(until) = self.phase
             && (self.is_handover_complete() || Instant::now() >= until)
@@ -533,8 +552,7 @@ impl Control {
             Task::Barrier(_) if self.phase == Phase::Stopping => {}
             Task::Barrier(receipt) => {
                 for shard in 0..usize::from(self.node.shards) {
-                    self.outgoing
-                        .send(&mut self.endpoint, shard, Post::Barrier(receipt.clone()));
+                    self.send_in_order(shard, Post::Barrier(receipt.clone()));
                 }
             }
             Task::Respond(shard, response) => self.send_message(shard, response),
@@ -622,8 +640,14 @@ impl Control {
     }
 
     fn send_message(&mut self, to: ShardId, message: Message) {
-        self.outgoing
-            .send(&mut self.endpoint, to.0.into(), Post::Message(message));
+        self.send_in_order(to.0.into(), Post::Message(message));
+    }
+
+    /// Sends once the metadata commits so far are durable.
+    fn send_in_order(&mut self, to: usize, post: Post) {
+        if let Some(post) = self.local_writes.hold(self.admin_service.store_mut(), to, post) {
+            self.outgoing.send(&mut self.endpoint, to, post);
+        }
     }
 
     fn send(&mut self, commands: Commands) {
@@ -659,6 +683,7 @@ impl Control {
                 (1, Some(membership)) => {
                     // The listeners are bound, so followers can fetch from this broker.
                     self.admin_service.join()?;
+                    self.admin_service.store_mut().defer_commits();
                     self.health.not_ready("waiting for the cluster");
                     let (metadata, cluster) = (membership.metadata.clone(), self.node.cluster);
                     let session_events = self.session_events.0.clone();
@@ -755,21 +780,21 @@ impl Control {
     fn report_to_controller(&mut self) {
         let dropped = self.admin_service.take_dropped();
         if let Some(member) = &self.member {
-            if self.admin_service.is_verified() {
+            let is_durable = !self.local_writes.is_writing();
+            if is_durable && self.admin_service.is_verified() {
                 member.verified();
             }
             let is_applied = self.topics == TopicUpdates::Current && !self.admin_service.is_applying();
-            if is_applied && self.mirror.borrow_mut().confirm() {
+            if is_applied && is_durable && self.mirror.borrow_mut().confirm() {
                 member.report_now();
             }
             member.dropped(dropped);
             member.suspect(self.admin_service.suspects());
-            member.fenced(
-                self.admin_service
-                    .fenced()
-                    .chain(self.health.impaired_shards())
-                    .collect(),
-            );
+            let stalled = (0..self.node.shards)
+                .map(ShardId)
+                .filter(|_| self.local_writes.is_stalled());
+            let impaired = self.admin_service.fenced().chain(self.health.impaired_shards());
+            member.fenced(impaired.chain(stalled).collect());
         }
     }
 

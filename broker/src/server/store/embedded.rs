@@ -2,8 +2,8 @@
 //!
 //! A commit is synced before it returns (redb's immediate durability), so it survives a kill and a power failure. No
 //! record can be found without the metadata, so one bad bit must not lose it: every commit goes to both files, both are
-//! checked at startup, and the intact one with the higher revision wins. This module does file I/O, on the control
-//! thread only.
+//! checked at startup, and the intact one with the higher revision wins. A cluster member [defers](write_behind)
+//! its commits to another thread.
 //!
 //! Invariant: a copy that missed a commit is removed before that commit returns, so a surviving copy has every
 //! acknowledged commit.
@@ -13,6 +13,7 @@
 //! transaction that failed.
 
 mod reserve;
+mod write_behind;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -26,6 +27,7 @@ use ringfence_engine::io::uring::SharedSyncs;
 use crate::core::metadata::memory::Memory;
 use crate::core::metadata::records::PARTITIONS;
 use crate::core::metadata::{Commit, MetadataError, MetadataStore, Transaction, Version, Versioned};
+pub(crate) use write_behind::Write;
 
 /// Key -> (version, value).
 const RECORDS: TableDefinition<'_, &str, (u64, &[u8])> = TableDefinition::new("records");
@@ -37,8 +39,18 @@ const REVISION: &str = "revision";
 /// Metadata in files of this node.
 #[derive(Debug)]
 pub struct Embedded {
-    path: PathBuf,
     committed: Memory,
+    /// `None` during a deferred write.
+    files: Option<Files>,
+    failure: Option<MetadataError>,
+    /// `Some` once commits are deferred.
+    backlog: Option<write_behind::Backlog>,
+    syncs: Arc<SharedSyncs>,
+}
+
+#[derive(Debug)]
+struct Files {
+    path: PathBuf,
     /// The file, or the error that made it unusable.
     database: Result<Database, MetadataError>,
     /// The second copy, if one exists and is up to date.
@@ -103,12 +115,18 @@ impl Embedded {
             (Err(Unusable::Because(reason)), Err(_)) => return Err(named(path)(reason)),
         };
         let same = copy.filter(|copy| copy.contents.revision() == main.contents.revision());
-        Ok(Embedded {
+        let files = Files {
             path: path.to_owned(),
-            committed: main.contents,
             database: Ok(main.database),
             copy: same.map(|copy| copy.database),
             syncs: Arc::default(),
+        };
+        Ok(Embedded {
+            committed: main.contents,
+            syncs: Arc::clone(&files.syncs),
+            files: Some(files),
+            failure: None,
+            backlog: None,
         })
     }
 
@@ -123,12 +141,32 @@ impl Embedded {
     /// # Errors
     /// When an outdated copy cannot be removed.
     pub fn keep_copy(&mut self) -> Result<(), MetadataError> {
+        (self.files.as_mut()).map_or(Ok(()), |files| files.keep_copy(&self.committed))
+    }
+
+    /// The error that blocks commits until [`Embedded::recover`] succeeds.
+    pub(crate) fn failure(&self) -> Option<&MetadataError> {
+        self.failure.as_ref()
+    }
+
+    /// Replaces the file if it has failed.
+    pub(crate) fn recover(&mut self) {
+        match (&self.failure, &mut self.backlog, &mut self.files) {
+            (Some(_), Some(backlog), Some(_)) => backlog.retry(),
+            (Some(_), None, Some(files)) => self.failure = files.replace(&self.committed).err(),
+            _ => {}
+        }
+    }
+}
+
+impl Files {
+    fn keep_copy(&mut self, contents: &Memory) -> Result<(), MetadataError> {
         if self.copy.is_some() {
             return Ok(());
         }
         let path = copy_of(&self.path);
         remove(&path)?;
-        match rewrite(&path, &self.committed, &self.syncs) {
+        match rewrite(&path, contents, &self.syncs) {
             Ok(copy) => self.copy = Some(copy),
             Err(error) => {
                 tracing::warn!(%error, "there is no second copy of the metadata until the next start");
@@ -138,21 +176,28 @@ impl Embedded {
         Ok(())
     }
 
-    /// The error that blocks commits until [`Embedded::recover`] succeeds.
-    pub(crate) fn failure(&self) -> Option<&MetadataError> {
-        self.database.as_ref().err()
+    /// Replaces the file that has failed.
+    fn replace(&mut self, contents: &Memory) -> Result<(), MetadataError> {
+        self.database = rewrite(&self.path, contents, &self.syncs).and_then(|database| {
+            self.keep_copy(contents)?;
+            tracing::info!(path = %self.path.display(), "the metadata file is writable again");
+            Ok(database)
+        });
+        self.database.as_ref().map(drop).map_err(Clone::clone)
     }
 
-    /// Replaces the file if it has failed.
-    pub(crate) fn recover(&mut self) {
-        if self.database.is_ok() {
-            return;
-        }
-        self.database = rewrite(&self.path, &self.committed, &self.syncs).and_then(|database| {
-self.keep_copy()?;
-tracing::info!(path = %self.path.display(), "the metadata file was rewritten and is writable again");
-Ok(database)
-});
+    /// For `contents` that the copy lacks too. It stays on disk until the new file is in place.
+    fn replace_both(&mut self, contents: &Memory) -> Result<(), MetadataError> {
+        self.copy = None;
+        self.replace(contents)
+    }
+
+    fn commit(&mut self, transaction: &Transaction) -> Result<Commit, MetadataError> {
+        self.make_room(transaction)?;
+        self.commit_to_files(transaction).inspect_err(|error| {
+            tracing::error!(%error, path = %self.path.display(), "metadata changes are refused until the metadata file can be rewritten");
+            self.database = Err(error.clone());
+        })
     }
 
     fn files(&self) -> impl Iterator<Item = PathBuf> {
@@ -333,16 +378,23 @@ impl MetadataStore for Embedded {
     }
 
     fn commit(&mut self, transaction: Transaction) -> Result<Commit, MetadataError> {
-        self.recover();
-        self.make_room(&transaction)?;
-        match self.commit_to_files(&transaction) {
-            Ok(Commit::Applied(_)) => self.committed.commit(transaction),
-            Ok(conflict) => Ok(conflict),
-            Err(error) => {
-                tracing::error!(%error, path = %self.path.display(), "metadata changes are refused until the metadata file can be rewritten");
-                self.database = Err(error.clone());
-                Err(error)
+        if let Some(backlog) = &mut self.backlog {
+            let outcome = self.committed.commit(transaction.clone())?;
+            if matches!(outcome, Commit::Applied(_)) {
+                backlog.add(&transaction);
             }
+            return Ok(outcome);
+        }
+        self.recover();
+        let files = self
+            .files
+            .as_mut()
+            .expect("only a deferred write takes the files");
+        let outcome = files.commit(&transaction);
+        self.failure = files.database.as_ref().err().cloned();
+        match outcome? {
+            Commit::Applied(_) => self.committed.commit(transaction),
+            conflict @ Commit::Conflict { .. } => Ok(conflict),
         }
     }
 }
@@ -540,9 +592,14 @@ mod tests {
         store.keep_copy().unwrap();
         let _ = store.commit(put("a", 0, "1")).unwrap();
         // This write to the copy alone makes the next transaction conflict there.
-        let _ = commit_to(store.copy.as_ref().unwrap(), &put("a", 1, "x"), &store.syncs).unwrap();
+        let _ = commit_to(
+            store.files.as_ref().unwrap().copy.as_ref().unwrap(),
+            &put("a", 1, "x"),
+            &store.syncs,
+        )
+        .unwrap();
         let _ = store.commit(put("a", 1, "2")).unwrap();
-        assert!(store.copy.is_none() && !copy_of(&path).exists());
+        assert!(store.files.as_ref().unwrap().copy.is_none() && !copy_of(&path).exists());
         drop(store);
         let mut store = Embedded::open(&path).unwrap();
         store.keep_copy().unwrap();
