@@ -12,6 +12,7 @@ mod render;
 mod results;
 mod runner;
 mod security;
+mod sickness;
 mod soak;
 mod targets;
 #[cfg(test)]
@@ -112,6 +113,14 @@ pub struct CompareArgs {
     #[arg(long, value_enum, value_name = "ROW", num_args = 0.., value_delimiter = ',')]
     #[arg(conflicts_with_all = ["render", "security", "compaction", "only", "soak", "repeats", "laps"])]
     transactions: Option<Vec<transactions::Row>>,
+    /// Measure beside a slow, isolated or paused broker instead, and write sick-broker.json; default: all rows.
+    #[arg(long, value_enum, value_name = "ROW", num_args = 0.., value_delimiter = ',')]
+    #[arg(conflicts_with_all = ["render", "security", "compaction", "only", "soak", "transactions", "before"])]
+    #[arg(conflicts_with_all = ["replicas", "repeats", "laps"])]
+    sick_broker: Option<Vec<sickness::Row>>,
+    /// Length of the row saturation of --sick-broker, not counting the intervals with the setting off.
+    #[arg(long, value_name = "MINUTES", default_value_t = 10.0, value_parser = flags::positive_minutes)]
+    saturation_minutes: f64,
     #[command(flatten)]
     compaction: compaction::CompactionArgs,
 }
@@ -155,6 +164,9 @@ pub fn run(args: &CompareArgs) -> Outcome<()> {
     }
     if let Some(rows) = &args.transactions {
         return transactions::run(args, rows);
+    }
+    if let Some(rows) = &args.sick_broker {
+        return sickness::run(args, rows);
     }
     if let Some(minutes) = args.soak {
         return soak::run(args, minutes);

@@ -242,6 +242,44 @@ pub(super) fn over_time(title: &str, series: &[(&str, Vec<Point>)]) -> String {
     svg.finish((CORNER.0 + 35.0, 35.0 + PANEL * series.len() as f64), title, &[])
 }
 
+/// One panel per series of seconds and milliseconds, all on the same logarithmic axis.
+pub(super) fn latency_over_time(title: &str, series: &[(&str, Vec<Point>)]) -> String {
+    const PANEL: f64 = 150.0;
+    const PLOT: f64 = 100.0;
+    const TICKS_MS: [f64; 4] = [0.1, 1.0, 10.0, 100.0];
+    const MAX_MS: f64 = 300.0;
+    let mut svg = Svg::default();
+    for ((index, (name, points)), color) in (0..).zip(series).zip([COLORS[0], COLORS[3], COLORS[1]]) {
+        let bottom = 55.0 + PLOT + PANEL * f64::from(index);
+        let seconds = points.last().map_or(1.0, |point| point.0);
+        let height = |ms: f64| (ms.clamp(TICKS_MS[0], MAX_MS) / TICKS_MS[0]).log10();
+        let place = |(x, ms): Point| {
+            (
+                ORIGIN.0 + (CORNER.0 - ORIGIN.0) * x / seconds,
+                bottom - PLOT * height(ms) / height(MAX_MS),
+            )
+        };
+        svg.heading((ORIGIN.0, bottom - PLOT - 8.0), name);
+        for ms in TICKS_MS {
+            svg.line([(0.0, ms), (seconds, ms)].map(place), "#e4e4e4");
+            svg.text(
+                (ORIGIN.0 - 6.0, place((0.0, ms)).1 + 4.0),
+                "end",
+                &format!("{ms} ms"),
+            );
+        }
+        for second in [0.0, seconds / 2.0, seconds] {
+            svg.text(
+                (place((second, 0.0)).0, bottom + 14.0),
+                "middle",
+                &format!("{second:.0} s"),
+            );
+        }
+        svg.line(points.iter().copied().map(place), color);
+    }
+    svg.finish((CORNER.0 + 35.0, 35.0 + PANEL * series.len() as f64), title, &[])
+}
+
 /// About three significant digits.
 pub(super) fn number(value: f64) -> String {
     match value {

@@ -127,9 +127,13 @@ impl Cluster {
                 // Deletion may not use the device during another system's run.
                 .config("file.delete.delay.ms", "100");
             // A failover is measured with the default timeout.
-            let setup = match args.transactions {
-                Some(_) => setup.without("broker.session.timeout.ms"),
-                None => setup,
+            let setup = match (&args.transactions, &args.sick_broker) {
+                (None, None) => setup,
+                (_, None) => setup.without("broker.session.timeout.ms"),
+                (_, Some(_)) => (setup
+                    .without("broker.session.timeout.ms")
+                    .without("log.stall.limit.ms"))
+                .args(&["--enable-fault-injection"]),
             };
             let settings = args.compaction.settings(false);
             let setup = settings

@@ -162,7 +162,7 @@ impl<'a> Runner<'a> {
 
 /// Exercises the produce, fetch and flush paths. Small requests reach the JIT's thresholds soonest, and few
 /// connections leave the compiler a core.
-fn warm_up(cluster: &mut Cluster, is_kafka: bool, length: Duration) -> io::Result<()> {
+pub(super) fn warm_up(cluster: &mut Cluster, is_kafka: bool, length: Duration) -> io::Result<()> {
     let [plain, synced] = if is_kafka {
         [System::Kafka, System::KafkaSynced]
     } else {

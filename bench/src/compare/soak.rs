@@ -15,9 +15,10 @@ use crate::kafka_load::plan::Plan;
 use crate::latency::median;
 use crate::subject::Outcome;
 
-const WORKLOAD: Workload = Workload::Medium;
+pub(super) const WORKLOAD: Workload = Workload::Medium;
 /// Per partition. With what waits for the next retention check, a replica of the topic takes about 10 GB.
-const RETENTION: [(&str, &str); 2] = [("segment.bytes", "134217728"), ("retention.bytes", "268435456")];
+pub(super) const RETENTION: [(&str, &str); 2] =
+    [("segment.bytes", "134217728"), ("retention.bytes", "268435456")];
 
 /// One interval of `--seconds`.
 #[derive(Debug, Serialize)]
