@@ -22,6 +22,8 @@ use super::record::Dice;
 const PREFIX: &str = "operator: ";
 const ACCEPTED: &str = "accepted";
 const REFUSED: &str = "refused";
+/// The response to cancelling a decommission that was refused, or is cancelled already.
+const NOTHING_TO_CANCEL: &str = "is not being decommissioned";
 const UNDO_BACKOFF: Duration = Duration::from_secs(1);
 
 const THROTTLES: [&str; 3] = ["2MB/s", "20MB/s", "0"];
@@ -152,6 +154,9 @@ impl Operator {
     async fn undo(&self, desk: &Desk, change: &Change) {
         let deadline = Instant::now() + self.patience;
         while let Err(cause) = self.ringfence(&change.undo).await {
+            if cause.contains(NOTHING_TO_CANCEL) {
+                break;
+            }
             if Instant::now() >= deadline {
                 return desk.problem(&format!("`ringfence {}` keeps failing: {cause}", change.undo));
             }

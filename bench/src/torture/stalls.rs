@@ -127,7 +127,7 @@ impl Stalls {
             }
             // The wait goes on until a later record is acknowledged.
             Event::Unknown { label, .. } => {
-                self.backlog(producer(label.producer, label.partition)).records -= 1
+                self.backlog(producer(label.producer, label.partition)).records -= 1;
             }
             &Event::Read {
                 reader: Reader::Live(number),
