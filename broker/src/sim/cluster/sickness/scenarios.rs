@@ -119,7 +119,11 @@ fn await_voters(cluster: &mut Cluster) -> Result<[u32; 3], Violation> {
     cluster.expect("the quorum begins", |cluster| {
         cluster.has_in_sync(3) && cluster.record(at).is_some_and(|it| it.has_voters())
     })?;
-    cluster.run_for(SECOND)?;
+    // Until the leader must know the record too.
+    let mut before = None;
+    while std::mem::replace(&mut before, cluster.record(at)) != before {
+        cluster.run_for(SECOND)?;
+    }
     let mut voters = cluster.await_replicas(at)?;
     voters[1..].rotate_left(cluster.rng.index(2));
     Ok(voters)
@@ -156,7 +160,7 @@ fn commit_unannounced(cluster: &mut Cluster, [leader, other, skipped]: [u32; 3])
     }
     cluster.network.fail_link(leader, other);
     cluster.run_for(30 * MS)?;
-    slow_disk(cluster, skipped, 2 * SECOND, 1);
+    slow_disk(cluster, skipped, 600 * MS, 12);
     Ok(())
 }
 
