@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 
 use super::output::Table;
-use crate::core::slowness::SlowBroker;
+use crate::core::metadata::slowness::SlowBroker;
 use crate::protocol::native::ShardStatus;
 
 /// Metrics by follower and name, over all shards.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use ringfence_engine::types::PartitionId;
 
 use super::{Bytes, Client, ClientError, Connection};
-use crate::core::slowness::SlowBroker;
+use crate::core::metadata::slowness::SlowBroker;
 use crate::protocol::native::{ClusterInfo, MetadataResponse, NodeId, PartitionStatus, Request, Response};
 
 /// A snapshot of the cluster's state.

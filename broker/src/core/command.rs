@@ -42,7 +42,7 @@ pub(crate) enum ControlCommand {
     /// 0, the broker's own setting applies.
     Throttle(u64),
     /// The controller's verdict has changed.
-    SlowBroker(Option<crate::core::slowness::SlowBroker>),
+    SlowBroker(Option<crate::core::metadata::slowness::SlowBroker>),
     /// The broker's controller session lasts until this monotonic time, in nanoseconds. After that, the controller may
     /// elect other leaders. The first such command precedes listening, and tells the shard that it is part of a
     /// cluster.

@@ -7,11 +7,11 @@ use ringfence_engine::types::{Now, PartitionId, TopicId};
 
 use crate::core::metadata::fenced::FencedBrokers;
 use crate::core::metadata::records::PartitionRecord;
+use crate::core::metadata::slowness::SlowBroker;
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::topic_memory::TopicShape;
 use crate::core::scenario::ArmedScenarios;
 use crate::core::security::SecurityState;
-use crate::core::slowness::SlowBroker;
 use crate::core::space::DiskSpace;
 use crate::core::table::Map;
 use crate::protocol::native::{BrokerInfo, ClusterId, NodeId};

@@ -25,7 +25,6 @@ pub(crate) mod replica;
 pub(crate) mod scenario;
 pub(crate) mod security;
 pub(crate) mod shard;
-pub(crate) mod slowness;
 pub(crate) mod space;
 pub(crate) mod stats;
 pub(crate) mod table;

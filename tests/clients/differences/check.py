@@ -33,8 +33,8 @@ class Clients:
     def __init__(self, stack, bootstrap):
         self.probes, self.pending, self.longest = {}, {}, (0, "")
         for name, command in PROBES.items():
-            log = stack.enter_context(Path(logs, f"{name}.log").open("a"))
-            probe = subprocess.Popen([*command, bootstrap], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, bufsize=0)
+            with Path(logs, f"{name}.log").open("a") as log:
+                probe = subprocess.Popen([*command, bootstrap], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, bufsize=0)
             self.probes[name] = stack.enter_context(probe)
             stack.callback(probe.kill)
 

@@ -14,6 +14,9 @@ use ringfence_tests::process::{Broker, Setup, scratch, wait_until};
 
 use super::{PARTITIONS, Release, TIME, contents, kafka};
 
+/// The harness sets it, and a release would refuse it.
+const NEW_SETTING: &str = "slow.broker.eviction.enable";
+
 /// Shared and copied bodies alternate, so that their order in a frame differs from that of their records.
 pub(super) fn replay_journal(release: Release) {
     let dir = scratch();
@@ -61,7 +64,8 @@ pub(super) fn replay_journal(release: Release) {
 
 /// The snapshot of a stopped replica has a mark among its append times. Replica 3 stops because both others are restored.
 pub(super) fn open_stopped_replica(release: Release) {
-    let mut members = Members::start("compat", 3, |setup| setup).expect("etcd is installed");
+    let mut members =
+        Members::start("compat", 3, |setup| setup.without(NEW_SETTING)).expect("etcd is installed");
     let topic = members.create("kept", 1, &[("min.insync.replicas", "2")]);
     let (at, dir) = (PartitionId { topic, index: 0 }, scratch());
     members.produce(1, "kept", 0..10);
@@ -122,7 +126,8 @@ pub(super) fn open_stopped_replica(release: Release) {
 /// A deletion of ACLs stores its filter while broker 2 has missed a restore of etcd.
 pub(super) fn ignore_revocations(release: Release) {
     let ca = Authority::new("compat");
-    let mut members = Members::start("compat", 2, |setup| setup.secure(&ca)).expect("etcd is installed");
+    let mut members = Members::start("compat", 2, |setup| setup.without(NEW_SETTING).secure(&ca))
+        .expect("etcd is installed");
     let acl =
         |verb: &str, user: &str| format!("acls {verb} --allow User:{user} --operation read --topic kept");
     members.node(1).run(&acl("add", "alice"), "");

@@ -270,8 +270,11 @@ fn every_query_finds_data_in_a_real_cluster() {
     if !is_installed(test, "prometheus") {
         return;
     }
-    let Some(mut cluster) = Members::start(test, 3, |setup| setup.config("group.lag.interval.ms", "200"))
-    else {
+    let Some(mut cluster) = Members::start(test, 3, |setup| {
+        setup
+            .config("group.lag.interval.ms", "200")
+            .args(&["--enable-fault-injection"])
+    }) else {
         return;
     };
     let prometheus = Prometheus::start(&cluster);
@@ -291,8 +294,18 @@ fn every_query_finds_data_in_a_real_cluster() {
     cluster.restart(follower);
     cluster.wait_in_sync(partition.topic, 1);
 
+    // The gauge exists only while a broker is slow.
+    let operator = &cluster.brokers[0];
+    operator.run("config set slow.broker.eviction.enable=true", "");
+    operator.run("fault scenario slow-network --broker 3 --delay-ms 200", "");
+    prometheus.wait_for(r#"ALERTS{alertname="RingfenceBrokerSlow", node="3", part="link"}"#);
+    operator.run("config set slow.broker.eviction.enable=false", "");
+    operator.run("fault clear", "");
+    cluster.wait_in_sync(partition.topic, 1);
+
     let mut queries = dashboard_queries(&prometheus);
     queries.extend(rule_metrics(&prometheus));
+    queries.retain(|query| query != "ringfence_broker_slow");
     queries.extend(jmx_selectors());
     wait_for_all(|| {
         send_traffic(&cluster, partition);

@@ -107,6 +107,10 @@ fn a_failed_flush_of_the_metadata_file_fences_the_shards_at_a_checkpoint() {
         f.stream.work(&mut native, 50_000),
         Err(Stop::Refused(WireError::StorageError))
     );
+    // Until then the failed file holds the deletion, whose outcome was open.
+    wait_until("a new metadata file", || {
+        f.broker.metric("ringfence_metadata_store_failed") == 0.0
+    });
     f.broker.kill_and_restart();
     f.check();
 }

@@ -12,8 +12,8 @@ use crate::canary::Mutant;
 use crate::core::features::FeatureLevel;
 use crate::core::metadata::Version;
 use crate::core::metadata::records::BrokerRecord;
+use crate::core::metadata::slowness::SlowBroker;
 use crate::core::planner::Availability;
-use crate::core::slowness::SlowBroker;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{BrokerInfo, DiskId, NodeId, SessionRequest};
 

@@ -7,8 +7,8 @@ use ringfence_engine::types::PartitionId;
 use super::brokers::Brokers;
 use super::election::IsrChangeRequest;
 use crate::core::metadata::records::PartitionRecord;
+use crate::core::metadata::slowness::SlowPart;
 use crate::core::replica::intent::Intent;
-use crate::core::slowness::SlowPart;
 
 pub(super) fn explain(
     before: &PartitionRecord,

@@ -12,8 +12,8 @@ use super::changes::Item;
 use super::{Controller, MS, Outbox, history, respond};
 use crate::core::features::FeatureLevel;
 use crate::core::metadata::fenced;
+use crate::core::metadata::slowness::SlowBroker;
 use crate::core::security::registry::wire::Report;
-use crate::core::slowness::SlowBroker;
 use crate::protocol::native::{
     BrokerInfo, ControllerEpoch, Response, SessionRequest, SessionResponse, TopicGone, TopicState,
 };

@@ -17,7 +17,7 @@ use crate::canary::Mutant;
 use crate::core::features::FeatureLevel;
 use crate::core::metadata::quorum::Quorum;
 use crate::core::metadata::records::{CHUNK, PartitionRecord};
-use crate::core::slowness::{SlowPart, least_copies};
+use crate::core::metadata::slowness::{SlowPart, least_copies};
 
 /// A stopped voter repeats its objection several times within this.
 const OBJECTION_NS: u64 = 3_000 * MS;

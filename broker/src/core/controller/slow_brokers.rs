@@ -1,4 +1,4 @@
-//! Decides which broker is [slow](crate::core::slowness), and takes its replicas out of the way.
+//! Decides which broker is [slow](crate::core::metadata::slowness), and takes its replicas out of the way.
 //!
 //! Only an outlier against *all* other brokers is slow, so load that slows several moves nothing. The verdict only triggers
 //! ordinary elections and ISR changes, and is not stored.
@@ -12,7 +12,7 @@ use super::brokers::Brokers;
 use super::election::{elect_any, set_isr, without};
 use crate::canary::Mutant;
 use crate::core::metadata::records::PartitionRecord;
-use crate::core::slowness::{Latencies, SlowBroker, SlowPart, is_outlier};
+use crate::core::metadata::slowness::{Latencies, SlowBroker, SlowPart, is_outlier};
 
 /// Live brokers report several times within this.
 const REPORT_LIFETIME_NS: u64 = 1_000 * MS;

@@ -17,6 +17,7 @@ pub(crate) mod quorum;
 pub(crate) mod records;
 pub(crate) mod shard_load;
 pub(crate) mod shutdown;
+pub(crate) mod slowness;
 pub(crate) mod stamp;
 mod stored_topic;
 pub(crate) mod topic;

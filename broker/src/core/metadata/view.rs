@@ -9,9 +9,9 @@ use ringfence_engine::types::TopicId;
 
 use crate::canary::Mutant;
 use crate::core::metadata::prevailing::PrevailingDefaults;
+use crate::core::metadata::slowness::SlowBroker;
 use crate::core::metadata::stamp::{Notice, Stamp};
 use crate::core::metadata::topic::Topic;
-use crate::core::slowness::SlowBroker;
 use crate::protocol::native::{BrokerInfo, ControllerEpoch, PartitionsDropped, SessionResponse, TopicGone};
 use crate::settings::TopicSettings;
 

@@ -83,7 +83,7 @@ pub struct Leader {
     isr_removals: BTreeMap<u32, Vec<u64>>,
     /// For lag metrics: each removed follower's counted end at its removal, and when it was last caught up.
     at_removal: BTreeMap<u32, (Offset, u64)>,
-    /// A [slow](crate::core::slowness) follower that may not join the ISR.
+    /// A [slow](crate::core::metadata::slowness) follower that may not join the ISR.
     pub(crate) kept_out: Option<u32>,
     quorum: quorum::QuorumState,
     handover: handover::Handover,

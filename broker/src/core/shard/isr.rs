@@ -6,9 +6,9 @@ use super::partition::{Partition, Role};
 use super::{LinkId, RunState, Shard};
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
+use crate::core::metadata::slowness::{Latencies, SlowBroker};
 use crate::core::replica::intent::Intent;
 use crate::core::replica::leader::Leader;
-use crate::core::slowness::{Latencies, SlowBroker};
 
 /// The number of full ISR checks per `replica.lag.time.max.ms`, and the maximum nanoseconds between two.
 const ISR_CHECKS_PER_LAG: u64 = 20;

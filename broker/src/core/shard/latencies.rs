@@ -1,8 +1,8 @@
-//! Measures a shard's disk and the round trips to its peers, for the controller's verdict on [slow brokers](crate::core::slowness).
+//! Measures a shard's disk and the round trips to its peers, for the controller's verdict on [slow brokers](crate::core::metadata::slowness).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::core::slowness::is_outlier;
+use crate::core::metadata::slowness::is_outlier;
 
 const MS: u64 = 1_000_000;
 /// Between two measurements.

@@ -7,7 +7,7 @@ use ringfence_engine::store::{Shortage, Store, StoreGauges};
 
 use super::{ShardStats, TruncationKind};
 use crate::core::budget::Budgets;
-use crate::core::slowness::Latencies;
+use crate::core::metadata::slowness::Latencies;
 use crate::protocol::error::WireError;
 use crate::protocol::native::Api;
 

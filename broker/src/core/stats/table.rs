@@ -31,7 +31,7 @@ macro_rules! define_metrics {
             /// The topics that clients have used through this shard, with their names.
             pub(crate) topics: Mutex<BTreeMap<TopicId, (String, Arc<Meter>)>>,
             pub(super) shortage: Mutex<Option<Shortage>>,
-            pub(super) latencies: Mutex<crate::core::slowness::Latencies>,
+            pub(super) latencies: Mutex<crate::core::metadata::slowness::Latencies>,
         }
 
         /// The metrics of one shard.

@@ -11,7 +11,7 @@ use super::{Cluster, MS, Process, SECOND, SimEvent};
 use crate::core::admin::Commands;
 use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::message::SecurityEvent;
-use crate::core::slowness::Latencies;
+use crate::core::metadata::slowness::Latencies;
 use crate::core::stats::ShardStats;
 use crate::protocol::native::{InSync, IsrProposal, NodeId, SessionResponse};
 

@@ -188,9 +188,10 @@ pub(crate) const INTENDED: &[Intended] = &[
         }),
     },
     Intended {
-        reason: "Topics have two more settings",
+        reason: "Topics have three more settings",
         evidence: Evidence::Matches(|_, d| {
-            d.kafka.is_null() && (d.path.contains("/durability/") || d.path.contains("/deletion.protection/"))
+            let settings = ["/durability/", "/deletion.protection/", "/commit.rule/"];
+            d.kafka.is_null() && settings.iter().any(|name| d.path.contains(name))
         }),
     },
     Intended {

@@ -9,8 +9,8 @@ use super::Leader;
 use crate::canary::Mutant;
 use crate::core::metadata::quorum::Quorum;
 use crate::core::metadata::records::PartitionRecord;
+use crate::core::metadata::slowness::least_copies;
 use crate::core::replica::intent::Intent;
-use crate::core::slowness::least_copies;
 use crate::settings::Durability;
 
 /// An undecided request is repeated after this long.

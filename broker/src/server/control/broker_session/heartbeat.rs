@@ -13,8 +13,8 @@ use super::{DIAL_TIMEOUT, PendingHeartbeat, SessionEvent, SessionSetup, not_cont
 use crate::client::{Bytes, ClientConfig, ClientError, Connection};
 use crate::core::controller::{SHORT_SESSION_NS, defaults};
 use crate::core::metadata::copy::MetadataCopy;
+use crate::core::metadata::slowness::Latencies;
 use crate::core::security::registry::wire::Page;
-use crate::core::slowness::Latencies;
 use crate::protocol::error::WireError;
 use crate::protocol::native::cause::RefusalCause;
 use crate::protocol::native::{

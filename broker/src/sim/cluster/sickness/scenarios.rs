@@ -6,7 +6,7 @@ use ringfence_engine::types::PartitionId;
 
 use super::{cut_off, pause, set_commit_rule, slow_disk, slow_network};
 use crate::core::metadata::records::PartitionRecord;
-use crate::core::slowness::{SlowBroker, SlowPart};
+use crate::core::metadata::slowness::{SlowBroker, SlowPart};
 use crate::sim::Violation;
 use crate::sim::cluster::{Cluster, MS, SECOND};
 

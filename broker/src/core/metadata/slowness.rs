@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 
 use ringfence_engine::types::{Offset, PartitionId};
 
-use super::metadata::records::PartitionRecord;
-use super::metadata::stamp::{carried, carrier_id};
+use super::records::PartitionRecord;
+use super::stamp::{carried, carrier_id};
 use crate::protocol::native::{ReplicaEnd, TopicGone};
 
 /// A latency is an outlier if it exceeds its reference by this much, and by this factor.
