@@ -87,13 +87,18 @@ impl Plan {
         self
     }
 
-    /// Lets the seed decide whether random faults include slow and paused brokers (9 of 11), and quorum commit (6 of 11).
+    /// Lets the seed decide whether random faults include slow and paused brokers (9 of 11), and whether they and some
+    /// scenarios use quorum commit (6 of 11).
     #[doc(hidden)]
     #[must_use]
     pub fn with_sick_brokers(mut self) -> Plan {
         let is_random = !self.is_scripted() && self.transactions.is_none_or(|it| it == Transactions::Random);
         self.has_sick_brokers = is_random && self.seed % 11 >= 2;
-        self.has_quorum = is_random && self.seed % 11 >= 5;
+        let suits_quorum = matches!(
+            self.scenario,
+            Some(Scenario::Outage | Scenario::LyingDisk | Scenario::Restored | Scenario::ResumedSnapshot)
+        );
+        self.has_quorum = (is_random || suits_quorum) && self.seed % 11 >= 5;
         self
     }
 

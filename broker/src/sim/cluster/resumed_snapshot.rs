@@ -25,6 +25,9 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
         (cluster.now, cluster.scheduled),
         "a seed repeats"
     );
+    if cluster.plan.has_quorum {
+        cluster.network.fail_link(leader, followers[0]);
+    }
     await_next_commit(cluster, leader)?;
     let load = *cluster.rng.pick(&[0, 50, 1_000]) * MS;
     cluster.run_for(load)?;
@@ -55,6 +58,12 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
         cluster.crash(leader, Crash::Power);
     }
     cluster.heal();
+    // The skipped follower comes first, and must not commit the fork with the leader.
+    if cluster.plan.has_quorum {
+        cluster.network.fail_link(followers[1], leader);
+        cluster.run_for(400 * MS)?;
+        cluster.network.heal(cluster.now);
+    }
     if fails_reads {
         let node = *cluster.rng.pick(&nodes);
         // The longer outage outlasts the retries of a fork check.
@@ -91,6 +100,12 @@ fn await_load(cluster: &mut Cluster) -> Result<(u32, Vec<u32>), Violation> {
     cluster.expect("a record is acknowledged", |cluster| {
         cluster.judge.has_promised(partition, 0)
     })?;
+    if cluster.plan.has_quorum {
+        cluster.expect("the quorum begins", |cluster| {
+            cluster.record(partition).is_some_and(|it| it.has_voters())
+        })?;
+        cluster.run_for(300 * MS)?;
+    }
     cluster.await_leader()
 }
 
