@@ -18,6 +18,7 @@ mod epochs;
 mod fault;
 mod followers;
 mod groups;
+mod log_writer;
 mod man;
 mod output;
 mod preview;

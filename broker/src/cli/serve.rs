@@ -1,10 +1,12 @@
 //! `ringfence serve`: reads settings from file, environment and flags, then runs the node.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use clap::Args;
 use tracing_subscriber::EnvFilter;
 
+use super::log_writer::LogWriter;
 use super::output::CliError;
 use super::read_plan;
 use crate::core::fault::Plan;
@@ -103,9 +105,12 @@ fn long_help() -> String {
 
 impl Serve {
     pub(super) fn run(self) -> Result<(), CliError> {
-        let log = Log::start();
         let is_disposable = self.dev_parent.map(super::dev::end_with).transpose()?.is_some();
         let (faults, recovers) = (self.faults()?, self.recover_metadata);
+        let writer = LogWriter::start(std::io::stderr())
+            .map(Arc::new)
+            .map_err(|error| CliError::failed(format!("cannot start a thread: {error}")))?;
+        let log = Log::start(Arc::clone(&writer));
         let host = Program {
             file: self.config.clone(),
             flags: self.flags(),
@@ -128,7 +133,7 @@ impl Serve {
         }
         host.set_log_levels(config.settings().log_levels.as_ref());
         let host: Option<Box<dyn Host>> = Some(Box::new(host));
-        runtime::serve_with(
+        let result = runtime::serve_with(
             &config,
             runtime::Options {
                 faults,
@@ -136,8 +141,9 @@ impl Serve {
                 host,
                 is_disposable,
             },
-        )
-        .map_err(|error| CliError::Broke {
+        );
+        writer.drain();
+        result.map_err(|error| CliError::Broke {
             status: error.exit_status(),
             message: error.to_string(),
         })
@@ -240,9 +246,9 @@ impl Log {
         EnvFilter::try_from_env("RINGFENCE_LOG").unwrap_or_else(|_| EnvFilter::new("info"))
     }
 
-    fn start() -> Log {
+    fn start(writer: Arc<LogWriter>) -> Log {
         let builder = tracing_subscriber::fmt()
-            .with_writer(std::io::stderr)
+            .with_writer(writer)
             .with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()))
             // The broker outlives its terminal, and reporting a failed write there would panic.
             .log_internal_errors(false)
