@@ -22,3 +22,8 @@ pub(crate) fn positive_seconds(text: &str) -> Result<f64, String> {
 pub(crate) fn positive_minutes(text: &str) -> Result<f64, String> {
     Ok(positive_seconds(text)? / if text.parse::<f64>().is_ok() { 1.0 } else { 60.0 })
 }
+
+/// Megabytes per second, with or without `/s`.
+pub(crate) fn bandwidth(text: &str) -> Result<u32, String> {
+    size_within::<u32, 1_000_000, 1, { u32::MAX as u128 }>(text.strip_suffix("/s").unwrap_or(text))
+}

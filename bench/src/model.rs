@@ -31,13 +31,13 @@ const JOURNAL_FILE_BYTES: u64 = 16 << 20;
 #[non_exhaustive]
 pub struct ModelArgs {
     /// Write bandwidth of the drive, in MB/s.
-    #[arg(long, default_value_t = 2000, value_parser = value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = 2000, value_parser = crate::flags::bandwidth)]
     bandwidth: u32,
     /// Its writes per second.
     #[arg(long, default_value_t = 200_000, value_parser = value_parser!(u32).range(1..))]
     iops: u32,
     /// Latency of one write, in microseconds.
-    #[arg(long, default_value_t = 30)]
+    #[arg(long, default_value_t = 30, value_parser = crate::flags::duration::<u32, 1>)]
     latency: u32,
     /// Partitions, which take the batches in turn.
     #[arg(long, default_value_t = 100, value_parser = value_parser!(u32).range(1..=100_000))]

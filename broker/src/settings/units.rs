@@ -42,6 +42,16 @@ pub(crate) fn percent(text: &str) -> Result<f64, String> {
     number.map_err(|_| "expected a percentage such as 20 or 20%".to_owned())
 }
 
+/// A share of one, as a number or a percentage.
+pub(crate) fn fraction(text: &str) -> Result<f64, String> {
+    let number = percent(text).map_err(|_| "expected a share such as 0.2 or 20%")?;
+    Ok(if text.ends_with('%') {
+        number / 100.0
+    } else {
+        number
+    })
+}
+
 /// A duration, counted in `MICROS` microseconds.
 ///
 /// # Errors
@@ -77,6 +87,7 @@ fn with_unit(text: &str) -> Result<Duration, String> {
 /// When the unit does not fit the setting.
 pub fn normalize(key: &str, value: &str) -> Result<String, String> {
     let convert = match key.rsplit('.').next() {
+        Some("ratio") if value.trim().ends_with('%') => return Ok(fraction(value.trim())?.to_string()),
         _ if !has_unit(value.trim()) => return Ok(value.to_owned()),
         Some("us") => duration::<u64, 1>,
         Some("ms") => duration::<u64, 1000>,
@@ -137,6 +148,7 @@ mod tests {
             ("log.scrub.bytes.per.second", "2mb", "2000000"),
             ("balance.throttled.rate", "50MB/s", "50000000"),
             ("log.scrub.bytes.per.second", "100/s", "100"),
+            ("min.cleanable.dirty.ratio", "20%", "0.2"),
             ("broker.rack", "1d", "1d"),
         ] {
             assert_eq!(normalize(key, typed).as_deref(), Ok(stored));

@@ -82,7 +82,7 @@ struct Add {
     #[arg(long, value_name = "N", default_value_t = 0)]
     after: u64,
     /// Probability for each operation after those
-    #[arg(long, value_name = "P", default_value_t = 1.0)]
+    #[arg(long, value_name = "P", default_value_t = 1.0, value_parser = crate::settings::units::fraction)]
     probability: f64,
     /// Fire at most this many times [default: unlimited]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
