@@ -119,10 +119,12 @@ impl Reassign {
     async fn generate(&self, client: &Client) -> Result<(), CliError> {
         let look = cluster::look(client).await?;
         let mut brokers = self.chosen_brokers(&look)?;
+        let mut drained = Vec::new();
         if self.brokers.is_empty()
             && let Some(status) = client.balance_status(&look).await
         {
             leave_out_unavailable(&mut brokers, &status);
+            drained.extend(status.brokers.iter().filter(|it| it.drained).map(|it| it.node));
         }
         let (mut names, mut partitions, mut current) = (Vec::new(), Vec::new(), Vec::new());
         let all = look
@@ -157,7 +159,7 @@ impl Reassign {
                 names.push(topic);
             }
         }
-        for (planned, replicas) in partitions.iter_mut().zip(spread(&current, &brokers)) {
+        for (planned, replicas) in partitions.iter_mut().zip(spread(&current, &brokers, &drained)) {
             planned.replicas = replicas;
         }
         for topic in partitions.chunk_by_mut(|a, b| a.partition.topic == b.partition.topic) {

@@ -21,13 +21,13 @@ pub(super) struct CurrentAssignment {
 
 /// Returns each partition's new replicas on these brokers, preferred leader first. No factor may exceed the number of
 /// brokers.
-pub(super) fn spread(current: &[CurrentAssignment], racks: &Racks) -> Vec<Vec<u32>> {
+pub(super) fn spread(current: &[CurrentAssignment], racks: &Racks, drained: &[u32]) -> Vec<Vec<u32>> {
     let broker = |(node, rack): (&u32, &String)| Broker {
         node: *node,
         rack: rack.clone(),
         // The caller evens out the shards, because the ids below are not those of the partitions.
         shards: 1,
-        availability: Availability::Open,
+        availability: Availability::of(false, true, drained.contains(node)),
     };
     let partition = |(index, assignment): (u32, &CurrentAssignment)| Partition {
         id: PartitionId {
@@ -69,6 +69,16 @@ mod tests {
     fn change(load: &mut Load, node: u32, by: isize) {
         let count = load.entry(node).or_default();
         *count = count.saturating_add_signed(by);
+    }
+
+    fn spread(current: &[CurrentAssignment], racks: &Racks) -> Vec<Vec<u32>> {
+        super::spread(current, racks, &[])
+    }
+
+    #[test]
+    fn a_drained_broker_gets_nothing_that_it_would_have_to_lead() {
+        let assignments = super::spread(&all(&vec![vec![1]; 6], 1), &on_racks(1..=3, 1), &[3]);
+        assert!(assignments.contains(&vec![2]) && !assignments.contains(&vec![3]));
     }
 
     fn all(replicas: &[Vec<u32>], factor: usize) -> Vec<CurrentAssignment> {
