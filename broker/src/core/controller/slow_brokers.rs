@@ -111,9 +111,21 @@ impl SlowBrokers {
         let links = blamed
             .into_iter()
             .filter(|(_, witnesses)| *witnesses >= WITNESSES);
-        let links = links.map(|(node, _)| (node, SlowPart::Link));
+        let links = links.map(|(node, _)| node).chain(self.end_of_slow_link());
+        let links = links.map(|node| (node, SlowPart::Link));
         let disk = self.slow_disk().map(|node| (node, SlowPart::Disk));
         links.chain(disk).map(|(node, part)| SlowBroker { node, part })
+    }
+
+    /// One of two brokers that blame only each other, while nobody else is blamed. Without either, no commit crosses their link.
+    fn end_of_slow_link(&self) -> Option<u32> {
+        let reports = self.reports.iter();
+        let mut blames = reports.flat_map(|(node, (_, it))| it.slow_peers.iter().map(|peer| (*node, *peer)));
+        let (lower, higher) = blames.next()?;
+        let is_convicted = self.verdict.is_some_and(|it| it.node == lower);
+        blames
+            .eq([(higher, lower)])
+            .then_some(if is_convicted { lower } else { higher })
     }
 
     fn slow_disk(&self) -> Option<u32> {
@@ -204,6 +216,15 @@ mod tests {
             Rig::default().run(1_000, blamed_by(&[1, 2])),
             Some((3, SlowPart::Link))
         );
+    }
+
+    #[test]
+    fn a_single_slow_link_takes_out_one_of_its_ends() {
+        let report = |node| Latencies {
+            slow_peers: (node < 3).then_some(3 - node).into_iter().collect(),
+            ..Latencies::default()
+        };
+        assert_eq!(Rig::default().run(1_000, report), Some((2, SlowPart::Link)));
     }
 
     #[test]

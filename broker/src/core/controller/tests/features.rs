@@ -71,3 +71,11 @@ fn compaction_waits_for_every_broker_and_then_keeps_old_ones_out() {
     assert_keeps_out(&mut rig, 3, "uses compaction");
     assert!(rig.brokers[&3].topics.is_empty());
 }
+
+#[test]
+fn quorum_commit_keeps_old_brokers_out() {
+    let mut rig = Rig::new(3);
+    (1..=3).for_each(|node| restart(&mut rig, node, true));
+    rig.create("t", 1, &[("commit.rule", "quorum")]);
+    assert_keeps_out(&mut rig, 3, "uses quorum commit");
+}

@@ -87,7 +87,21 @@ pub(in crate::sim::cluster) fn slow_broker(cluster: &mut Cluster) -> Result<(), 
     ensure(!cluster.wait(2 * PROBATION_NS, is_back)?, "the slow broker flaps")?;
     cure(cluster);
     let has_returned = cluster.wait(PROBATION_NS + DETECTION_NS, |cluster| cluster.has_in_sync(3))?;
-    ensure(has_returned, "the healthy broker does not return")
+    ensure(has_returned, "the healthy broker does not return")?;
+    match part {
+        SlowPart::Link => slow_single_link(cluster),
+        SlowPart::Disk => Ok(()),
+    }
+}
+
+fn slow_single_link(cluster: &mut Cluster) -> Result<(), Violation> {
+    let [leader, follower, _] = settle(cluster)?;
+    cluster.network.slow(leader, follower, DELAY_NS);
+    let is_bypassed = |cluster: &Cluster| is_out(cluster, leader) || is_out(cluster, follower);
+    ensure(
+        cluster.wait(DETECTION_NS, is_bypassed)?,
+        "commits keep crossing a slow link",
+    )
 }
 
 /// A leader loses its followers. With odd seeds another broker is slow already, so the leader has to notice by itself.
