@@ -279,6 +279,14 @@ pub enum Mutant {
     QuorumEndsBelowEpochStart,
     /// A commit skips a follower although the quorum is about to end.
     QuorumSkipsWhileEnding,
+    /// A leader sends uncommitted records before every voter has confirmed its log.
+    UnconfirmedTailIsSent,
+    /// A quorum ends without a live voter that has yet to confirm the leader's log.
+    QuorumEndsUnconfirmed,
+    /// A follower joins the ISR before the other candidates have confirmed the leader's log.
+    JoinPrecedesConfirmation,
+    /// A follower that was left behind takes what both logs have committed for equal.
+    CommittedForkPasses,
 }
 
 #[cfg(feature = "canary")]

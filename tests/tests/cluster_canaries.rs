@@ -940,6 +940,21 @@ fn bugs_of_quorum_commit_are_caught() {
 }
 
 #[test]
+fn a_fork_that_outvotes_the_committed_records_is_caught() {
+    let mode = RECORDS.with_scenario(Some(Scenario::ResumedSnapshot));
+    // This seed switches quorum commit on.
+    let mode = mode.with_seed(5).with_sick_brokers();
+    for mutant in [
+        Mutant::UnconfirmedTailIsSent,
+        Mutant::QuorumEndsUnconfirmed,
+        Mutant::JoinPrecedesConfirmation,
+        Mutant::CommittedForkPasses,
+    ] {
+        assert_mode_catches(Canary::Mutant(mutant), mode, "");
+    }
+}
+
+#[test]
 fn blaming_one_of_equally_slow_brokers_is_caught() {
     let mode = RECORDS.with_scenario(Some(Scenario::SlowBroker));
     assert_mode_catches(Canary::Mutant(Mutant::SlowestBrokerIsSlow), mode, "all are alike");

@@ -83,6 +83,20 @@ fn a_leader_that_resumes_old_memory_costs_no_record() {
 }
 
 #[test]
+fn quorum_commit_outlasts_outages_restores_and_resumed_memory() {
+    use Scenario::{LyingDisk, Outage, Restored, ResumedSnapshot};
+    for scenario in [Outage, LyingDisk, Restored, ResumedSnapshot] {
+        // These seeds switch quorum commit on.
+        for seed in [6, 10, 16, 28, 32, 60, 64, 128] {
+            let plan = Plan::new(seed, 0).with_scenario(Some(scenario));
+            if let Err(violation) = run(plan.with_sick_brokers()) {
+                panic!("{scenario:?} with seed {seed}: {violation}");
+            }
+        }
+    }
+}
+
+#[test]
 fn a_retry_of_a_lost_batch_is_stored_once() {
     told(Scenario::LostFrame, 2);
 }

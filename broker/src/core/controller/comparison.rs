@@ -98,6 +98,11 @@ impl Reports {
         self.0.insert(node, History::parse(ends));
     }
 
+    /// Ranks a node's log last. It still counts as having reported.
+    pub(super) fn disregard(&mut self, node: u32) {
+        self.0.entry(node).and_modify(|log| *log = History::default());
+    }
+
     pub(super) fn contains(&self, node: u32) -> bool {
         self.0.contains_key(&node)
     }

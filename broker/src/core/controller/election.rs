@@ -48,7 +48,8 @@ impl IsrChangeRequest {
 
     /// Whether a candidate [claims](crate::core::replica::safety_stop) the partition, which an ISR of itself alone denotes.
     pub(super) fn is_claim(&self, record: &PartitionRecord) -> bool {
-        self.isr == [(self.from, 0)]
+        let members = self.isr.strip_suffix(&[Intent::Dispute.member()]);
+        members.unwrap_or(&self.isr) == [(self.from, 0)]
             && self.leader_epoch.0 == record.leader_epoch
             && record.leader.is_some_and(|leader| leader != self.from)
             && candidates(record).any(|node| node == self.from)
@@ -458,6 +459,8 @@ fn choose_leader(
     min_isr: u32,
     needs_new_epoch: bool,
 ) {
+    // A clean election among voters will be undone.
+    let awaits_comparison = record.leader.is_none() && record.has_voters();
     let retained = record
         .leader
         .filter(|leader| record.isr.contains(leader) && brokers.may_keep_epoch(*leader, at));
@@ -496,7 +499,7 @@ fn choose_leader(
     }
     // An unclean election is the last resort. Its winner may have been reassigned away since it reported.
     if let Some(RequestedElection::Unclean(node)) = requested
-        && record.leader.is_none()
+        && (record.leader.is_none() || awaits_comparison)
         && record.replicas.contains(&node)
         && brokers.may_serve(node, at)
     {

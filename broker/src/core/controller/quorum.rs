@@ -5,19 +5,20 @@
 //! that then reports its log. Two verified reporters include one with every committed record. An unverified one may have been
 //! restored, so otherwise it takes three.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::PartitionId;
 
 use super::brokers::Brokers;
 use super::comparison::candidates;
-use super::election::{RequestedElection, start_epoch};
+use super::election::{PartitionInputs, RequestedElection, start_epoch};
 use super::{ChunkId, MS, chunk_of};
 use crate::canary::Mutant;
 use crate::core::features::FeatureLevel;
 use crate::core::metadata::quorum::Quorum;
 use crate::core::metadata::records::{CHUNK, PartitionRecord};
 use crate::core::metadata::slowness::{SlowPart, least_copies};
+use crate::core::replica::intent::Intent;
 
 /// A stopped voter repeats its objection several times within this.
 const OBJECTION_NS: u64 = 3_000 * MS;
@@ -98,6 +99,11 @@ pub(super) fn is_enough(
         || (has_all && (voters == 2 || accepts_loss))
 }
 
+/// Whether a voter outside the ISR may so far have objected only to the predecessor of a controller of this age.
+pub(super) fn may_miss_objection(record: &PartitionRecord, brokers: &Brokers, age_ns: u64) -> bool {
+    age_ns < OBJECTION_NS && record.eligible_nodes().any(|node| brokers.is_alive(node))
+}
+
 /// What the controller remembers about partitions with voters. Losing it costs only time.
 #[derive(Debug, Default)]
 pub(super) struct Quorums {
@@ -107,6 +113,8 @@ pub(super) struct Quorums {
     deferred: BTreeMap<PartitionId, u64>,
     /// The last leaders of leaderless partitions.
     deposed: BTreeMap<PartitionId, u32>,
+    /// The leaderless partitions whose last leader had forgotten records.
+    disputed: BTreeSet<PartitionId>,
 }
 
 impl Quorums {
@@ -136,18 +144,35 @@ impl Quorums {
         now: u64,
         at: PartitionId,
         (record, next): (&PartitionRecord, &PartitionRecord),
-        requested: Option<RequestedElection>,
+        inputs: &PartitionInputs<'_>,
     ) {
-        if requested == Some(RequestedElection::Preferred) && next.quorum() == Quorum::Ending {
+        if inputs.requested == Some(RequestedElection::Preferred) && next.quorum() == Quorum::Ending {
             self.deferred.entry(at).or_insert(now + DEFERRAL_NS);
         } else {
             self.deferred.remove(&at);
         }
         if next.leader.is_some() || !next.has_voters() {
             self.deposed.remove(&at);
+            self.disputed.remove(&at);
         } else if let Some(leader) = record.leader {
             self.deposed.insert(at, leader);
+            let claim = inputs.isr_request.filter(|it| it.is_claim(record));
+            if claim.is_some_and(|it| it.intent() == Some(Intent::Dispute)) {
+                self.disputed.insert(at);
+            }
         }
+    }
+
+    /// The last leader, if it was rolled back and two other voters report. One of those has every committed record.
+    pub(super) fn discredited(
+        &self,
+        record: &PartitionRecord,
+        at: PartitionId,
+        reports: impl Fn(u32) -> bool,
+    ) -> Option<u32> {
+        let leader = *self.deposed.get(&at).filter(|_| self.disputed.contains(&at))?;
+        let others = candidates(record).filter(|node| *node != leader && reports(*node));
+        (others.count() >= 2).then_some(leader)
     }
 
     /// Whom to ask for their logs, if two verified voters are enough. The deposed leader would win again with its

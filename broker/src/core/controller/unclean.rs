@@ -261,6 +261,12 @@ impl Controller {
         else {
             return true;
         };
+        if let Some(node) = self
+            .quorums
+            .discredited(&record, at, |node| survey.reports.contains(node))
+        {
+            survey.reports.disregard(node);
+        }
         let Some(winner) = survey.reports.winners(&record).pop() else {
             return true;
         };

@@ -16,7 +16,7 @@ use super::move_history::MoveHistory;
 use super::partition_machine::PartitionStage;
 use super::replica_machine::ReplicaStage;
 use super::survivors::sole_survivor;
-use super::{ChunkId, Controller, Effect, ElectionCause, MS, Outbox, chunk_of, respond};
+use super::{ChunkId, Controller, Effect, ElectionCause, MS, Outbox, chunk_of, quorum, respond};
 use crate::core::metadata::records::{
     CHUNK, LAST_WRITE, PartitionRecord, broker_key, encode, partitions_key, tombstone_key,
 };
@@ -400,7 +400,12 @@ impl Controller {
                 floor: self.restore.floor(),
                 isr_request: isr_request.as_ref(),
                 requested,
-                keeps_quorum: self.quorums.has_objection(self.stepped_at, at),
+                keeps_quorum: self.quorums.has_objection(self.stepped_at, at)
+                    || quorum::may_miss_objection(
+                        record,
+                        &self.brokers,
+                        self.stepped_at.saturating_sub(self.began_at),
+                    ),
                 dropped: &dropped,
                 awaited: Some(self.restore.awaited()),
                 target: target.as_deref(),
@@ -413,8 +418,7 @@ impl Controller {
                 self.sessions.request_heartbeat(node);
                 next.clone_from(record);
             }
-            self.quorums
-                .track(self.stepped_at, at, (record, &next), requested);
+            self.quorums.track(self.stepped_at, at, (record, &next), &inputs);
             let lost_tail = has_lost_tail(&next, &topic.settings, self.restore.survey_floor());
             let needs_comparison = has_unverified_candidate(&next, at, &self.brokers);
             if next.leader.is_none() && (topic.settings.unclean || lost_tail || needs_comparison) {

@@ -191,6 +191,11 @@ impl Follower {
         }
     }
 
+    /// Whether an unclean election has chosen another log, which this one has not caught up with since.
+    pub(crate) fn is_overruled(&self) -> bool {
+        self.unclean && !self.in_sync && !self.eligible
+    }
+
     /// The last committed offset in the local log `own`, unless there is none or its loss is accepted.
     pub(crate) fn last_protected(&self, own: &PartitionView) -> Option<Offset> {
         let end = self.high_watermark.min(own.log_end);
@@ -251,7 +256,11 @@ impl Follower {
 
     /// Whether the follower is a voter that has stopped. The others may lack what it has.
     pub(crate) fn objects(&self) -> bool {
-        self.stage == Stage::Stopped && self.has_voters && (self.in_sync || self.eligible)
+        self.stage == Stage::Stopped && self.is_voter() && !self.only_claims
+    }
+
+    pub(crate) fn is_voter(&self) -> bool {
+        self.has_voters && (self.in_sync || self.eligible)
     }
 
     /// Moves to `stage`. Panics on an illegal transition.
@@ -270,6 +279,11 @@ impl Follower {
     pub(crate) fn on_leader_high_watermark(&mut self, leader_high_watermark: Offset, log_end: Offset) {
         self.leader_high_watermark = self.leader_high_watermark.max(leader_high_watermark);
         self.on_appended(log_end);
+    }
+
+    /// After a rollback of the leader, it would vouch for other records than those that were committed.
+    pub(crate) fn forget_leader_high_watermark(&mut self) {
+        self.leader_high_watermark = self.high_watermark;
     }
 
     /// Records that the local log matches the leader's and ends at `log_end`.

@@ -16,15 +16,18 @@ pub(crate) enum Intent {
     EndQuorum,
     /// A voter has [stopped](super::safety_stop), so the others must not go on without it.
     KeepQuorum,
+    /// A voter claims the partition because the leader has forgotten records, so the leader's log must not win again.
+    Dispute,
 }
 
 impl Intent {
     /// Their positions are part of the protocol.
-    const ALL: [Intent; 4] = [
+    const ALL: [Intent; 5] = [
         Intent::Yield,
         Intent::BeginQuorum,
         Intent::EndQuorum,
         Intent::KeepQuorum,
+        Intent::Dispute,
     ];
 
     pub(crate) fn member(self) -> (u32, u64) {

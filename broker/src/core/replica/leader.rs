@@ -10,6 +10,7 @@
 //! watermark is 100. F2 becomes the leader of epoch 6 and writes different records at those offsets. F1's late
 //! acknowledgement of 110 must not commit them.
 
+mod confirmation;
 mod handover;
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
@@ -86,6 +87,7 @@ pub struct Leader {
     /// A [slow](crate::core::metadata::slowness) follower that may not join the ISR.
     pub(crate) kept_out: Option<u32>,
     quorum: quorum::QuorumState,
+    confirmations: confirmation::Confirmations,
     handover: handover::Handover,
 }
 
@@ -115,6 +117,7 @@ impl Leader {
             at_removal: BTreeMap::new(),
             kept_out: None,
             quorum: quorum::QuorumState::default(),
+            confirmations: confirmation::Confirmations::default(),
             handover: handover::Handover::default(),
         };
         leader.advance();
@@ -136,6 +139,7 @@ impl Leader {
         self.replicas.clone_from(&record.replicas);
         self.isr.clone_from(&record.isr);
         self.quorum.update(now, record);
+        self.confirmations.restart(now);
         self.handover.on_isr(self.has_min_isr());
         self.since = now;
         self.high_watermark = high_watermark.min(self.accepted_end);

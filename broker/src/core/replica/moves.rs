@@ -17,8 +17,11 @@ pub(crate) fn is_optional_copy(
     node: u32,
     is_live: impl Fn(u32) -> bool,
 ) -> bool {
+    // A live broker may have a failed disk.
+    let recovers =
+        |other| is_live(other) && leader.has_progressed_since(other, now.mono.saturating_sub(RESTART_NS));
     let is_lost =
-        |other: u32| !record.adding.contains(&other) && !leader.isr().contains(&other) && !is_live(other);
+        |other: u32| !record.adding.contains(&other) && !leader.isr().contains(&other) && !recovers(other);
     // A new replica may learn of its move before the leader does.
     let is_new = record.adding.contains(&node) || !record.replicas.contains(&node);
     is_new
@@ -59,6 +62,7 @@ mod tests {
     use ringfence_engine::types::{LeaderEpoch, Offset};
 
     use super::*;
+    use crate::core::replica::leader::FollowerIdentity;
     use crate::settings::TopicSettings;
 
     fn second(seconds: u64) -> Now {
@@ -78,13 +82,20 @@ mod tests {
             ..PartitionRecord::single(1, LeaderEpoch(1))
         };
         let leader = Leader::new(LeaderEpoch(1), Offset(9), Offset(9), &TopicSettings::default());
-        let leader = leader.with_replicas(0, 1, &record, Offset(9));
+        let mut leader = leader.with_replicas(0, 1, &record, Offset(9));
+        let follower = FollowerIdentity {
+            node: 2,
+            generation: 1,
+            session: 1,
+        };
+        leader.fetched(second(55).mono, follower, Offset(1), Offset(1));
         for (what, node, seconds, down, is_optional) in [
             ("an old replica catches up", 2, 1, 0, false),
             ("beside one that catches up", 3, 60, 0, true),
             ("before the leader knows of it", 4, 1, 0, true),
             ("during a restart", 3, 1, 2, true),
             ("for a dead broker", 3, 60, 2, false),
+            ("for a live one that copies nothing", 3, 70, 0, false),
         ] {
             let found = is_optional_copy(second(seconds), (&leader, &record), node, |it| it != down);
             assert_eq!(found, is_optional, "{what}");

@@ -3,7 +3,7 @@
 use ringfence_engine::types::Now;
 
 /// Linux's default timeout of a disk command, within which a device is expected to come back from a reset.
-const OUTAGE_MS: u64 = 30_000;
+pub(super) const OUTAGE_MS: u64 = 30_000;
 
 /// What one more failed read means.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -125,6 +125,9 @@ impl Shard {
             let Some(leader) = state.leader_mut() else {
                 continue;
             };
+            if leader.awaits_confirmation() {
+                self.follower_sessions.wake(slot);
+            }
             if ack.epoch == REPORT_EPOCH {
                 leader.log_starts.reported(follower_id, ack.durable_end);
                 self.follower_sessions.wake(slot);

@@ -7,6 +7,7 @@ use super::{LinkId, RunState, Shard};
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
 use crate::core::metadata::slowness::{Latencies, SlowBroker};
+use crate::core::metadata_cache::MetadataCache;
 use crate::core::replica::intent::Intent;
 use crate::core::replica::leader::Leader;
 
@@ -53,16 +54,18 @@ impl Shard {
             let Some(follower) = state.follower() else {
                 continue;
             };
-            let member = match (follower.claims_leadership(), follower.objects()) {
-                (true, _) => (self.metadata.node().node.0, 0),
-                (false, true) => Intent::KeepQuorum.member(),
+            let me = (self.metadata.node().node.0, 0);
+            let isr = match (follower.claims_leadership(), follower.objects()) {
+                (true, true) => vec![me, Intent::Dispute.member()],
+                (true, false) => vec![me],
+                (false, true) => vec![Intent::KeepQuorum.member()],
                 (false, false) => continue,
             };
             out.send_event(ShardEvent::AlterIsr {
                 partition: *id,
                 leader_epoch: follower.epoch(),
                 partition_epoch: follower.partition_epoch(),
-                isr: vec![member],
+                isr,
             });
         }
     }
@@ -109,7 +112,11 @@ impl Shard {
         let is_up = |node: u32| self.metadata.brokers().contains_key(&node);
         // Such consumers stay with the follower until the leader changes.
         let strands_consumers = state.has_sent_consumers_to(|node| !is_up(node) && !record.has_voters());
+        let slot = state.slot();
         let Some(leader) = state.leader_mut() else { return };
+        if leader.awaits_confirmation() {
+            self.follower_sessions.wake(slot);
+        }
         let has_advanced = leader.want_quorum(topic.config.wants_quorum(&self.topic_defaults));
         let is_kept_out = |slow: &SlowBroker| slow.is_kept_out(record, topic.settings.min_insync_replicas);
         leader.kept_out = self
@@ -118,6 +125,7 @@ impl Shard {
             .filter(is_kept_out)
             .map(|slow| slow.node);
         leader.record_idle_sessions(|follower_id| self.follower_sessions.heard_at(follower_id));
+        leader.review_confirmations(now.mono, record, |node| patience(&self.metadata, node, lag));
         // Judge liveness by the session, because the throttle can delay a single partition for a long time.
         let is_live = |follower_id| {
             self.follower_sessions
@@ -141,6 +149,15 @@ impl Shard {
         if has_advanced {
             self.complete_parked(now, &id, true, out);
         }
+    }
+}
+
+/// How long a leader waits for a candidate to confirm its log. Writes may be waiting too.
+fn patience(metadata: &MetadataCache, node: u32, lag: u64) -> u64 {
+    match metadata.slow_broker() {
+        _ if !metadata.brokers().contains_key(&node) => 0,
+        Some(slow) if slow.node == node => lag / 5,
+        _ => lag,
     }
 }
 

@@ -51,6 +51,8 @@ pub(super) struct Partition {
     assigned_epoch: LeaderEpoch,
     /// The newest epoch that this process has led.
     led_epoch: Option<LeaderEpoch>,
+    /// The log has matched a leader's since this process started or last led.
+    is_log_copied: bool,
     leader: Option<Leader>,
     follower: Option<Follower>,
     /// The number of appends, replicated batches and truncations pending in the store, and whether one of the latter
@@ -79,6 +81,7 @@ impl Partition {
             role: Role::BecomingLeader,
             assigned_epoch: LeaderEpoch(0),
             led_epoch: None,
+            is_log_copied: false,
             leader: None,
             follower: None,
             pending: 0,
@@ -170,8 +173,11 @@ impl Partition {
     }
 
     /// Becomes the leader, once the epoch is durable.
-    pub(super) fn lead(&mut self, leader: Leader) {
+    pub(super) fn lead(&mut self, mut leader: Leader) {
         self.enter(Role::Leading);
+        if std::mem::take(&mut self.is_log_copied) {
+            leader.mark_log_as_copied();
+        }
         self.led_epoch = Some(leader.epoch());
         self.leader = Some(leader);
         self.follower = None;
@@ -205,8 +211,8 @@ impl Partition {
         pause
     }
 
-    /// Resets the backoff after a successful fetch.
-    pub(super) fn reset_backoff(&mut self) {
+    pub(super) fn on_successful_fetch(&mut self) {
+        self.is_log_copied = true;
         self.backoff_ms = MIN_BACKOFF_MS;
     }
 

@@ -238,7 +238,7 @@ impl Cluster {
             };
             if (synced < committed || start.is_err()) && !std::mem::take(&mut may_lack) {
                 return start.and(Err(Violation(format!(
-                    "{at}: node {node} is in sync with {synced} records, and {committed} are committed"
+                    "{at}: node {node} is in sync with {synced} records, and {committed} are committed: {record:?}"
                 ))));
             }
         }

@@ -28,11 +28,31 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     if cluster.plan.has_quorum {
         cluster.network.fail_link(leader, followers[0]);
     }
+    let view = |cluster: &Cluster| {
+        cluster.hosts[&leader]
+            .process
+            .as_ref()?
+            .view(cluster.partitions()[0])
+    };
     await_next_commit(cluster, leader)?;
-    let load = *cluster.rng.pick(&[0, 50, 1_000]) * MS;
+    let commits_fork = cluster.plan.has_quorum && cluster.plan.seed & 0x8f == 0x80;
+    let load = *cluster.rng.pick(if commits_fork {
+        &[1_000]
+    } else {
+        &[0, 50, 1_000][..]
+    }) * MS;
     cluster.run_for(load)?;
+    if cluster.plan.has_quorum && cluster.plan.seed & 64 != 0 {
+        // The quorum ends with that, so the ISR rule applies beside a follower that is far behind.
+        cluster.expect("the skipped follower leaves", |cluster| {
+            cluster
+                .record(cluster.partitions()[0])
+                .is_some_and(|it| !it.has_voters())
+        })?;
+    }
     let [is_deposed, crashes, loses_controller, fails_reads] =
         [1, 2, 4, 8].map(|bit| cluster.plan.seed & bit != 0);
+    let committed = view(cluster).map(|it| it.high_watermark);
     cluster.crash(leader, Crash::Power);
     if is_deposed {
         cluster.expect("the others go on", |cluster| cluster.has_in_sync(2))?;
@@ -48,7 +68,16 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
         .iter()
         .for_each(|node| cluster.network.fail_link(*node, leader));
     resume(cluster, snapshot, leader);
+    cluster.run_for(5 * MS)?;
+    // It had those batches in memory, so it has forgotten no commit and further records would be no fork.
+    if view(cluster).map(|it| it.log_end) >= committed {
+        cluster.count("nothing forgotten");
+        return Ok(());
+    }
     let count = *cluster.rng.pick(&[1, 2, 4, 100]);
+    if commits_fork {
+        return commit_both_sides(cluster, [leader, followers[0], followers[1]]);
+    }
     write_fork(cluster, leader, count)?;
     let (id, nodes) = (cluster.partitions()[0], cluster.nodes());
     if fails_reads {
@@ -66,19 +95,45 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     }
     if fails_reads {
         let node = *cluster.rng.pick(&nodes);
-        // The longer outage outlasts the retries of a fork check.
-        let seconds = if cluster.plan.seed & 16 == 0 { 4 } else { 45 };
+        // The longer outage outlasts the retries of a fork check. It spares the last intact copy, as under the ISR rule.
+        let is_last_copy = cluster.plan.has_quorum && node == followers[1];
+        let seconds = if cluster.plan.seed & 16 == 0 || is_last_copy {
+            4
+        } else {
+            45
+        };
         cluster.interrupt_reads(&[node], id, seconds)?;
     }
     cluster.run_for(5 * SECOND)?;
-    if fails_reads {
-        decide_fork(cluster, leader)?;
+    if fails_reads || (crashes && cluster.plan.has_quorum) {
+        let skipped = cluster.plan.has_quorum.then_some(followers[0]);
+        decide_fork(cluster, leader, skipped)?;
     }
     Ok(())
 }
 
-/// After a restart of all replicas, none may know which side was committed. The operator does, and discards the other.
-fn decide_fork(cluster: &mut Cluster, resumed: u32) -> Result<(), Violation> {
+/// The only intact replica is down until the others have committed a longer fork. It must notice that when it returns.
+fn commit_both_sides(cluster: &mut Cluster, [resumed, skipped, intact]: [u32; 3]) -> Result<(), Violation> {
+    let id = cluster.partitions()[0];
+    write_fork(cluster, resumed, 500)?;
+    cluster.run_for(300 * MS)?;
+    cluster.heal();
+    cluster.crash(intact, Crash::Kill);
+    cluster.data_lost.insert(skipped);
+    // They do not if the skipped follower has got enough to notice the fork.
+    cluster.wait(10 * SECOND, |cluster| {
+        let record = cluster.record(id);
+        record.is_some_and(|it| it.isr.len() == 2 && !it.isr.contains(&intact) && !it.has_voters())
+    })?;
+    cluster.run_for(SECOND)?;
+    cluster.start(intact);
+    cluster.run_for(5 * SECOND)?;
+    decide_fork(cluster, resumed, Some(skipped))
+}
+
+/// After restarts, no replica may know which side was committed. The operator does, and discards the other.
+/// A `skipped` follower has either no side or the wrong one.
+fn decide_fork(cluster: &mut Cluster, resumed: u32, skipped: Option<u32>) -> Result<(), Violation> {
     let id = cluster.partitions()[0];
     let mut processes = cluster.hosts.values().filter_map(|host| host.process.as_ref());
     if !processes.any(|process| process.store(id).has_stopped(id)) {
@@ -86,9 +141,13 @@ fn decide_fork(cluster: &mut Cluster, resumed: u32) -> Result<(), Violation> {
     }
     cluster.count("fork decided by the operator");
     cluster.crash(resumed, Crash::Kill);
+    if let Some(node) = skipped {
+        cluster.crash(node, Crash::Kill);
+    }
     cluster.run_for(2 * SECOND)?;
     cluster.alter(&[("unclean.leader.election.enable", "true".to_owned())]);
-    cluster.expect("the others go on", |cluster| cluster.has_in_sync(2))
+    let left = if skipped.is_some() { 1 } else { 2 };
+    cluster.expect("the others go on", |cluster| cluster.has_in_sync(left))
 }
 
 /// Returns the leader and the followers of the first partition, once it has records.

@@ -23,6 +23,9 @@ impl Leader {
         if record.partition_epoch <= self.partition_epoch {
             return false;
         }
+        if self.isr != record.isr && !(self.have_confirmed(&self.isr) && self.have_confirmed(&record.isr)) {
+            self.confirmations.extend(now);
+        }
         for node in self.isr.iter().filter(|node| !record.isr.contains(node)) {
             let times = self.isr_removals.entry(*node).or_default();
             times.retain(|at| now.saturating_sub(*at) < FLAP_WINDOW_NS);
@@ -151,6 +154,7 @@ impl Leader {
             false => self.high_watermark.max(self.epoch_start),
         };
         progress.within_lag_since.is_some()
+            && !self.confirmations.holds_joins()
             && progress
                 .refused_at
                 .is_none_or(|at| now >= at + REJECTION_BACKOFF_NS)

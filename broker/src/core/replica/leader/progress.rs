@@ -24,6 +24,8 @@ pub(super) struct Progress {
     durable: Offset,
     /// Monotonic time of the follower's last fetch or acknowledgement.
     seen_at: u64,
+    /// The same for its last acknowledgement, or else its first fetch.
+    acked_at: u64,
     /// The latest time whose leader log end the follower has reached (Kafka's `lastCaughtUpTimeMs`).
     caught_up_at: u64,
     /// Samples of (time, leader log end) that the follower has not reached yet.
@@ -163,7 +165,7 @@ impl Leader {
             return false;
         }
         if self.follower_id(follower_id.node) != Some(follower_id) {
-            self.quorum.on_new_session(now);
+            self.confirmations.restart(now);
         }
         let since = self.since;
         let progress = self
@@ -175,6 +177,7 @@ impl Leader {
                 position: Offset(0),
                 durable: Offset(0),
                 seen_at: now,
+                acked_at: now,
                 caught_up_at: since,
                 log_end_samples: VecDeque::new(),
                 within_lag_since: None,
@@ -229,6 +232,7 @@ impl Leader {
         let Some(progress) = self.session(follower_id) else {
             return false;
         };
+        progress.acked_at = now;
         progress.durable = progress.durable.max(durable);
         self.update_caught_up(now, follower_id.node)
     }
@@ -236,7 +240,7 @@ impl Leader {
     /// Counts session activity as progress for followers at the log end, because they send nothing about an idle
     /// partition. `heard_at` returns the time of a session's last request, or `None` if the session is closed.
     pub(crate) fn record_idle_sessions(&mut self, heard_at: impl Fn(FollowerIdentity) -> Option<u64>) {
-        let (end, durability) = (self.accepted_end, self.durability);
+        let (end, durability) = (self.replicated_end(), self.durability);
         for progress in self.followers.values_mut() {
             let at = progress.idle_seen_at(end, durability, &heard_at);
             progress.seen_at = progress.seen_at.max(at);
@@ -245,14 +249,15 @@ impl Leader {
     }
 
     /// Whether a follower needs a response even without records: its high watermark is stale, it has yet to accept the
-    /// epoch, or it must fetch again because its progress was dropped when it left the ISR.
+    /// epoch or to confirm the log, or it must fetch again because its progress was dropped when it left the ISR.
     #[must_use]
     pub(crate) fn needs_response(&self, follower_id: FollowerIdentity) -> bool {
         match self.followers.get(&follower_id.node) {
             Some(progress) if progress.follower_id != follower_id => false,
             Some(progress) => {
                 progress.sent_high_watermark < self.high_watermark
-                    || progress.acceptance == Acceptance::Missing
+                    || (progress.acceptance == Acceptance::Missing && !self.withholds_tail())
+                    || (self.has_voters() && !self.has_confirmed(follower_id.node))
             }
             None => self.has_replica(follower_id),
         }
@@ -262,6 +267,11 @@ impl Leader {
     pub(crate) fn has_accepted(&self, follower_id: FollowerIdentity) -> bool {
         let progress = self.followers.get(&follower_id.node);
         progress.is_some_and(|progress| progress.acceptance != Acceptance::Missing)
+    }
+
+    /// Whether a follower has synced records, or has begun to fetch, since that monotonic time.
+    pub(crate) fn has_progressed_since(&self, node: u32, since: u64) -> bool {
+        self.followers.get(&node).is_some_and(|it| it.acked_at >= since)
     }
 
     pub(crate) fn follower_id(&self, node: u32) -> Option<FollowerIdentity> {

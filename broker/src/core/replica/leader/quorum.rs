@@ -29,8 +29,6 @@ pub(super) struct QuorumState {
     /// The request since the last partition record, which the controller may already have granted.
     requested: Option<Intent>,
     next_request_at: u64,
-    /// When a follower last opened a session.
-    newest_session_at: u64,
 }
 
 impl QuorumState {
@@ -44,10 +42,6 @@ impl QuorumState {
         };
         (self.mode, self.is_moving) = (record.quorum(), record.is_moving());
         self.absent = Vec::from_iter(record.eligible_nodes().filter(|_| record.has_voters()));
-    }
-
-    pub(super) fn on_new_session(&mut self, now: u64) {
-        self.newest_session_at = now;
     }
 
     #[inline]
@@ -96,7 +90,9 @@ impl Leader {
             return None;
         }
         let intent = match self.quorum.is_off() {
+            true if !self.have_confirmed(&self.isr) => return None,
             true => Intent::BeginQuorum,
+            false if self.awaits_confirmation() => return None,
             false if self.has_min_isr() && self.isr.iter().all(|node| self.is_complete(*node)) => {
                 Intent::EndQuorum
             }
@@ -129,15 +125,11 @@ impl Leader {
         needed.map(|(end, _)| end).min().unwrap_or_default()
     }
 
-    /// A rollback of this broker's memory breaks its connections, and the skipped follower alone may have what it has
-    /// forgotten. So after any new session, a follower must be heard again before it is skipped.
     fn may_skip(&self, node: u32) -> bool {
-        let is_heard =
-            (self.followers.get(&node)).is_some_and(|it| it.is_heard_since(self.quorum.newest_session_at));
         let is_steady = match Mutant::QuorumSkipsWhileEnding.is_on() {
             true => true,
             false => self.should_have_quorum() && self.quorum.requested.is_none(),
         };
-        is_heard && is_steady
+        self.has_confirmed(node) && is_steady
     }
 }

@@ -224,7 +224,16 @@ impl FollowerSessions {
             true => self.parked.park((id, slot), part, &mut self.queues),
             false => refuse(cx.metadata, state, session, part),
         }
-        record_fetch(cx.now, state.leader_mut()?, session, requested, is_valid).then_some(slot)
+        let leader = state.leader_mut()?;
+        let was_waiting = leader.awaits_confirmation();
+        if requested.offset == PROBE_OFFSET {
+            leader.on_probe(cx.now.mono);
+        }
+        let has_advanced = record_fetch(cx.now, leader, session, requested, is_valid);
+        if was_waiting || leader.awaits_confirmation() {
+            self.wake(slot);
+        }
+        has_advanced.then_some(slot)
     }
 
     /// Ends a fetch's wait for old epochs. Returns whether it must be registered again.
@@ -290,7 +299,7 @@ impl FollowerSessions {
         };
         let limit = match leader.has_replica(follower_id) {
             // Followers get records as soon as they are accepted, so they sync in parallel with the leader.
-            true => leader.accepted_end(),
+            true => leader.replicated_end(),
             false => leader.high_watermark(),
         };
         if limit <= fetch.part.next {
@@ -594,6 +603,10 @@ fn ship(
     }
     cx.stats.fetched_bytes.add(len_of(&part.records) as u64);
     let mut fetched = part.respond(cx.store, Some(&*state));
+    if fetched.error.is_none() && state.leader().is_some_and(Leader::withholds_tail) {
+        // A follower accepts an empty epoch when the log ends match.
+        fetched.log_end = None;
+    }
     horizon::put_for_follower(&mut fetched, part.horizon);
     fetched
 }

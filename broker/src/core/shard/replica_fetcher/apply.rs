@@ -287,7 +287,7 @@ impl Shard {
                 follower.enter(Stage::Busy);
                 // Acknowledgements wait for in-sync replicas only.
                 let is_awaited = follower.is_in_sync();
-                state.reset_backoff();
+                state.on_successful_fetch();
                 self.publish_follower_watermark(slot);
                 self.append_fetched(now, fetched, is_awaited, out);
             }
@@ -337,6 +337,9 @@ impl Shard {
         follower.begin_truncation(offset);
         let may_go_deeper = follower.may_truncate_further();
         let withdrawal = leave_eligible_request(id, follower);
+        if follower.is_overruled() && offset < view.high_watermark {
+            self.links.reset_probing(state);
+        }
         let is_unreadable = std::mem::take(&mut state.truncation_unreadable);
         let goes_deeper = is_unreadable && may_go_deeper;
         out.messages.extend(withdrawal.filter(|_| is_unreadable));

@@ -36,6 +36,12 @@ pub(super) struct OwnLog {
     pub(super) view: PartitionView,
     /// The records below this are known to be committed.
     pub(super) committed: Offset,
+    /// It is no candidate, so each log may have committed its own side of a fork.
+    pub(super) is_left_behind: bool,
+    /// An unclean election has chosen the leader's side.
+    pub(super) is_overruled: bool,
+    /// It is a candidate, but a commit may have skipped it.
+    pub(super) is_voter: bool,
     pub(super) accepted: Option<LeaderEpoch>,
     /// The newest epoch that this process has led, and of which it therefore knows every commit.
     pub(super) led: Option<LeaderEpoch>,
@@ -94,6 +100,7 @@ pub(super) struct Uncompared {
     uncommitted: Offset,
     end: Offset,
     is_candidate: bool,
+    is_voter: bool,
 }
 
 /// What a follower does about [`Uncompared`] offsets.
@@ -118,7 +125,9 @@ impl Uncompared {
             }
             Side::Leader if !is_decided && self.is_candidate => Resolution::TakeOver,
             _ if !is_decided => Resolution::Retry,
-            Side::Leader if may_differ && !accepts_loss => Resolution::Retry,
+            // It may neither trust nor truncate them until the quorum has ended without it.
+            _ if self.is_voter && self.uncommitted < self.end && !accepts_loss => Resolution::Retry,
+            Side::Leader if !self.is_candidate && !accepts_loss => Resolution::Retry,
             Side::Own if may_differ => Resolution::Truncate(Fork {
                 offset: self.uncommitted,
                 leader_prevails: true,
@@ -162,6 +171,7 @@ pub(in crate::core::shard) struct ForkCheck {
     leader_high_watermark: Offset,
     is_candidate: bool,
     unchecked: Range<Offset>,
+    both_committed: Offset,
     /// The start of the unreadable offsets that end where the unchecked ones begin.
     skipped_from: Option<Offset>,
     /// Whose I/O errors caused any of those skips. The leader's count for more.
@@ -175,8 +185,11 @@ impl ForkCheck {
     /// `probe` is the leader's response.
     pub(super) fn new<B>(own: OwnLog, probe: &FetchedPartition<B>) -> ForkCheck {
         let leader_high_watermark = probe.high_watermark.unwrap_or(own.committed);
-        let from = own.committed.min(leader_high_watermark);
-        let from = from
+        let both_committed = own.committed.min(leader_high_watermark);
+        // A fork that both have committed shows in its last batch. If that is truncated, the next check begins earlier.
+        let looks_back = own.is_overruled || (own.is_left_behind && leader_high_watermark > own.committed);
+        let looks_back = looks_back && !Mutant::CommittedForkPasses.is_on();
+        let from = Offset(both_committed.0.saturating_sub(looks_back.into()))
             .max(own.view.log_start)
             .max(probe.log_start.unwrap_or_default());
         let has_accepted = probe.epoch == Some(own.view.epoch);
@@ -187,6 +200,7 @@ impl ForkCheck {
             leader_high_watermark,
             is_candidate: true,
             unchecked: from..own.view.log_end.min(probe.log_end.unwrap_or_default()),
+            both_committed,
             skipped_from: None,
             unread: None,
             failures: ReadFailures::default(),
@@ -242,6 +256,7 @@ impl ForkCheck {
             uncommitted: self.skipped_from?.max(self.own.committed),
             end: self.unchecked.end,
             is_candidate: self.is_candidate,
+            is_voter: self.own.is_voter,
         })
     }
 
@@ -298,7 +313,11 @@ impl ForkCheck {
             }
             Some(WireError::OffsetOutOfRange) => self.continue_at_log_start(response.log_start),
             // The leader's repair may need this copy, which is served only once it is known to be committed.
-            Some(WireError::DamagedRange) if self.is_candidate => self.skip_some(),
+            Some(WireError::DamagedRange)
+                if self.is_candidate || self.unchecked.start < self.both_committed =>
+            {
+                self.skip_some()
+            }
             Some(WireError::Overloaded | WireError::NotLeaderOrFollower) => return false,
             Some(WireError::DamagedRange) => return self.on_failure(now, Side::Leader),
             _ => return self.on_io_error(now, Side::Leader),
@@ -429,7 +448,8 @@ impl ForkCheck {
     fn distrusts(&self, own: &BatchHeader, other: &BatchHeader) -> bool {
         let is_unproven = own.base_offset >= self.own.committed && own.leader_epoch >= self.own.accepted;
         let is_compacted = !is_whole(other) && !other.is_given_up() && own.leader_epoch == other.leader_epoch;
-        !self.is_candidate
+        let has_written = self.own.is_voter && self.own.led == own.leader_epoch;
+        (!self.is_candidate || has_written)
             && is_unproven
             && is_whole(own)
             && is_compacted
@@ -488,6 +508,9 @@ mod tests {
             fenced: None,
         };
         let own = OwnLog {
+            is_left_behind: false,
+            is_overruled: false,
+            is_voter: false,
             view,
             committed: Offset(committed),
             accepted: Some(view.epoch),

@@ -203,7 +203,10 @@ impl Links {
         self.unregister(no, state)
     }
 
-    fn reset_probing(&mut self, state: &mut Partition) {
+    pub(super) fn reset_probing(&mut self, state: &mut Partition) {
+        if let Some(follower) = state.follower_mut() {
+            follower.forget_leader_high_watermark();
+        }
         if std::mem::take(&mut state.attachment.probing).is_comparing() {
             self.cancel_reads(LinkId::VERIFICATION_LANE, state.id());
         }

@@ -36,6 +36,9 @@ impl Context<'_> {
         Some(OwnLog {
             view: self.store.view(self.id)?,
             committed: Offset(self.follower.high_watermark().0.saturating_sub(doubted)),
+            is_left_behind: !self.follower.is_in_sync() && !self.follower.is_eligible(),
+            is_overruled: self.follower.is_overruled(),
+            is_voter: self.follower.is_voter(),
             accepted: self.store.accepted_epoch(self.id),
             led: self.led_epoch,
         })
