@@ -163,6 +163,10 @@ impl BalancingOperator<'_> {
         self.expect("every shortage has ended", |cluster| {
             !cluster.control.has_exhausted_replica()
         })?;
+        // The same goes for a slow broker's probation.
+        let probation = self.cluster.sickness.max_probation();
+        self.cluster
+            .wait(probation, |cluster| cluster.slow_broker().is_none())?;
         self.submit(BalanceRequest::Drain { node, force: false });
         self.expect_status("a drained broker leads nothing", |status| {
             status

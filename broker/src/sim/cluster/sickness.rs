@@ -178,7 +178,7 @@ impl Cluster {
     }
 
     /// The broker that any shard takes for slow.
-    fn slow_broker(&self) -> Option<crate::core::metadata::slowness::SlowBroker> {
+    pub(super) fn slow_broker(&self) -> Option<crate::core::metadata::slowness::SlowBroker> {
         let running = self.hosts.values().filter_map(|host| host.process.as_ref());
         (running.flat_map(super::Process::stats)).find_map(|stats| stats.latencies().verdict)
     }
