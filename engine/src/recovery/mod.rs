@@ -13,6 +13,7 @@
 mod extents;
 mod generations;
 mod incarnation;
+mod offline;
 mod replay;
 mod ring;
 mod set;
@@ -39,8 +40,9 @@ use crate::store::checkpoint::{Checkpointer, INITIAL_SNAPSHOT_BYTES};
 use crate::store::{Ops, Pending, Store};
 use crate::types::{Lsn, Now, PartitionId, Term};
 
+pub use offline::offline_store;
 pub(crate) use replay::Replayed;
-pub use set::{JOURNAL_SET, open_moved_set, open_set};
+pub use set::{JOURNAL_SET, open_drive_set, open_moved_set, open_set};
 
 /// The outcome of recovery.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

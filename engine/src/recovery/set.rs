@@ -57,6 +57,22 @@ pub fn open_moved_set(
     written_grain: usize,
     now: Now,
 ) -> Result<JournalSet, RecoverError> {
+    open_drive_set(disk, template, (shards, 1), written_grain, now)
+}
+
+/// Like [`open_moved_set`], for one of a node's `drives`, which have `shards` each. The node's shard `s` is shard
+/// `s / drives` of drive `s % drives`.
+///
+/// # Errors
+/// As for [`open_set`].
+#[doc(hidden)]
+pub fn open_drive_set(
+    disk: &mut dyn Disk,
+    template: &StoreConfig,
+    (shards, drives): (u16, u16),
+    written_grain: usize,
+    now: Now,
+) -> Result<JournalSet, RecoverError> {
     let mut files = Files {
         disk,
         ops: Ops::default(),
@@ -99,7 +115,7 @@ pub fn open_moved_set(
     if is_usable && !is_resized {
         return Ok(set);
     }
-    match make_generation(&mut files, template, &set, shards, written_grain, now) {
+    match make_generation(&mut files, template, &set, (shards, drives), written_grain, now) {
         Ok(new) => {
             // An error here must not fall back to the old journals, because either set may be on disk.
             write_set(&mut files, &new)?;
@@ -215,7 +231,7 @@ fn make_generation(
     files: &mut Files<'_>,
     template: &StoreConfig,
     old: &JournalSet,
-    shards: u16,
+    (shards, drives): (u16, u16),
     old_grain: usize,
     now: Now,
 ) -> Result<JournalSet, RecoverError> {
@@ -256,7 +272,7 @@ fn make_generation(
             .iter()
             .try_for_each(|log| remove_stale_indexes(files, log))?;
         for log in replayed.logs {
-            parts[usize::from(log.id.shard(shards).0)].push(log);
+            parts[usize::from(log.id.shard(shards * drives).0 / drives)].push(log);
         }
     }
     if is_unfinished && parts.iter().all(Vec::is_empty) {
