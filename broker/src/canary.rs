@@ -287,6 +287,14 @@ pub enum Mutant {
     JoinPrecedesConfirmation,
     /// A follower that was left behind takes what both logs have committed for equal.
     CommittedForkPasses,
+    /// The controller overlooks that a drive has a new id.
+    IgnoresDriveId,
+    /// A drive that was offline is trusted when it returns after a clean shutdown.
+    TrustsReturnedDrive,
+    /// An empty directory takes the place of a drive unasked.
+    EmptyDirectoryIsDrive,
+    /// One slow drive takes all partitions away from its broker.
+    SlowDriveEvictsBroker,
 }
 
 #[cfg(feature = "canary")]

@@ -955,6 +955,19 @@ fn a_fork_that_outvotes_the_committed_records_is_caught() {
 }
 
 #[test]
+fn bugs_with_several_drives_are_caught() {
+    let mode = Plan::new(0, 0).with_scenario(Some(Scenario::Drives));
+    for (mutant, symptom) in [
+        (Mutant::IgnoresDriveId, ""),
+        (Mutant::TrustsReturnedDrive, ""),
+        (Mutant::EmptyDirectoryIsDrive, "unmounted"),
+        (Mutant::SlowDriveEvictsBroker, "affects the others"),
+    ] {
+        assert_mode_catches(Canary::Mutant(mutant), mode, symptom);
+    }
+}
+
+#[test]
 fn blaming_one_of_equally_slow_brokers_is_caught() {
     let mode = RECORDS.with_scenario(Some(Scenario::SlowBroker));
     assert_mode_catches(Canary::Mutant(Mutant::SlowestBrokerIsSlow), mode, "all are alike");

@@ -59,6 +59,7 @@ const BROKER_CORE: Layers = Layers {
         "call",
         "in_doubt",
         "features",
+        "drives",
         "space",
         "budget",
         "fault",

@@ -97,6 +97,16 @@ fn quorum_commit_outlasts_outages_restores_and_resumed_memory() {
 }
 
 #[test]
+fn the_fault_of_a_drive_costs_no_record_and_spares_the_others() {
+    for seed in 1..=16 {
+        let plan = Plan::new(seed, 12).with_scenario(Some(Scenario::Drives));
+        if let Err(violation) = run(plan.with_sick_brokers()) {
+            panic!("seed {seed}: {violation}");
+        }
+    }
+}
+
+#[test]
 fn a_retry_of_a_lost_batch_is_stored_once() {
     told(Scenario::LostFrame, 2);
 }

@@ -19,9 +19,12 @@ use crate::settings::{Config, ConfigError, KEYS, Layer, MetadataChoice, Source};
 #[derive(Debug, Args)]
 #[command(after_long_help = long_help())]
 pub(super) struct Serve {
-    /// Data directory; created if missing
+    /// Data directory, or one per drive, separated by commas; created at the first start
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
+    /// One of several data directories that takes the place of a lost drive; its replicas are copied again
+    #[arg(long, value_name = "DIR")]
+    replace_dir: Vec<PathBuf>,
     /// Directory of the journal, usually on a faster device; an existing journal is moved there [default: where it is]
     #[arg(long, value_name = "DIR")]
     journal_dir: Option<String>,
@@ -107,6 +110,7 @@ impl Serve {
     pub(super) fn run(self) -> Result<(), CliError> {
         let is_disposable = self.dev_parent.map(super::dev::end_with).transpose()?.is_some();
         let (faults, recovers) = (self.faults()?, self.recover_metadata);
+        let replacements = self.replace_dir.clone();
         let writer = LogWriter::start(std::io::stderr())
             .map(Arc::new)
             .map_err(|error| CliError::failed(format!("cannot start a thread: {error}")))?;
@@ -138,6 +142,7 @@ impl Serve {
             runtime::Options {
                 faults,
                 recovers,
+                replacements,
                 host,
                 is_disposable,
             },

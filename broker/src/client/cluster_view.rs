@@ -40,7 +40,7 @@ impl ClusterView {
     /// The broker that the controller takes for slow.
     pub(crate) fn slow_broker(&self) -> Option<SlowBroker> {
         let mut figures = self.info.shards.iter().flat_map(|shard| &shard.figures);
-        figures.find_map(|figure| SlowBroker::of_figure(&figure.name))
+        figures.find_map(|figure| SlowBroker::of_figure(&figure.name, figure.value))
     }
 
     /// Merges the brokers' responses; `None` if there are none.

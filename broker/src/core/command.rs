@@ -43,6 +43,8 @@ pub(crate) enum ControlCommand {
     Throttle(u64),
     /// The controller's verdict has changed.
     SlowBroker(Option<crate::core::metadata::slowness::SlowBroker>),
+    /// The replicas on these drives are offline.
+    FailedDrives(crate::core::metadata::drives::FailedDrives),
     /// The broker's controller session lasts until this monotonic time, in nanoseconds. After that, the controller may
     /// elect other leaders. The first such command precedes listening, and tells the shard that it is part of a
     /// cluster.

@@ -22,6 +22,8 @@ impl FeatureLevel {
     pub(crate) const QUORUM_COMMIT: FeatureLevel = FeatureLevel(4);
     /// The broker keeps a slow follower out of its ISRs. An older leader would keep proposing it.
     pub(crate) const SLOW_BROKERS: FeatureLevel = FeatureLevel(4);
+    /// The broker knows drives. An older controller would overlook the replacement of one.
+    pub(crate) const DRIVES: FeatureLevel = FeatureLevel(4);
     const CURRENT: FeatureLevel = FeatureLevel::QUORUM_COMMIT;
 
     pub(crate) fn of(incarnation: u64) -> FeatureLevel {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use ringfence_engine::types::{Now, PartitionId, TopicId};
 
+use crate::core::metadata::drives::FailedDrives;
 use crate::core::metadata::fenced::FencedBrokers;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata::slowness::SlowBroker;
@@ -86,6 +87,7 @@ pub(crate) struct MetadataCache {
     brokers: BTreeMap<u32, BrokerInfo>,
     brokers_changed_at: u64,
     slow_broker: Option<SlowBroker>,
+    failed_drives: FailedDrives,
     fenced_brokers: FencedBrokers,
     controller: NodeId,
     is_clustered: bool,
@@ -112,6 +114,7 @@ impl MetadataCache {
             brokers: BTreeMap::new(),
             brokers_changed_at: 0,
             slow_broker: None,
+            failed_drives: FailedDrives::default(),
             fenced_brokers: FencedBrokers::default(),
             is_clustered: false,
             #[cfg(test)]
@@ -278,6 +281,17 @@ impl MetadataCache {
 
     pub(crate) fn slow_broker(&self) -> Option<SlowBroker> {
         self.slow_broker
+    }
+
+    pub(crate) fn set_failed_drives(&mut self, drives: FailedDrives) {
+        self.failed_drives = drives;
+    }
+
+    /// Whether a replica's drive is unusable, while its broker may be up.
+    pub(crate) fn is_on_failed_drive(&self, node: u32, at: ringfence_engine::types::PartitionId) -> bool {
+        let own = self.node();
+        self.failed_drives.holds(node, at)
+            || (node == own.node.0 && own.space.is_offline(at.shard(own.space.drive_count())))
     }
 
     pub(crate) fn set_slow_broker(&mut self, slow: Option<SlowBroker>) {

@@ -6,6 +6,7 @@ pub(crate) mod call;
 pub(crate) mod command;
 pub(crate) mod controller;
 pub(crate) mod coordinator;
+pub(crate) mod drives;
 pub(crate) mod event;
 pub(crate) mod fault;
 pub(crate) mod features;

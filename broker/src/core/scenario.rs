@@ -90,6 +90,11 @@ fn check(scenario: &Scenario) -> Result<(), ScenarioError> {
         ("error", scenario.error.is_some(), kind == Kind::FailRequests),
         ("delay", scenario.delay_ms.is_some(), max_delay > 0),
         ("topic", scenario.topic.is_some(), !kind.hits_broker()),
+        (
+            "drive",
+            scenario.drive.is_some(),
+            matches!(kind, Kind::DiskFull | Kind::SlowDisk | Kind::DiskFailure),
+        ),
         ("when", scenario.when.is_some(), kind.is_crash()),
     ];
     match options

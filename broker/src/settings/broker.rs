@@ -27,6 +27,8 @@ pub(crate) struct BrokerSettings {
     pub(crate) log_levels: Option<super::log_levels::LogLevels>,
     /// 0 is off.
     pub(crate) group_lag_interval_ms: u64,
+    pub(crate) data_dirs: Vec<PathBuf>,
+    pub(crate) metadata_dir: Option<PathBuf>,
     pub(crate) journal_dir: Option<PathBuf>,
     pub(crate) io_queue_bytes: u64,
     pub(crate) io_driver: ringfence_engine::io::uring::Driver,

@@ -96,7 +96,7 @@ pub struct Limits {
 pub struct Config {
     /// `node.id`.
     pub node_id: u32,
-    /// `log.dirs`: the data directory.
+    /// `log.dirs`: the data directory, or the first of several.
     pub data_dir: PathBuf,
     /// `shard.cores`.
     pub cores: Cores,

@@ -35,7 +35,6 @@ impl Config {
 /// An incomplete [`Config`], while layers are being applied.
 #[derive(Debug, Clone)]
 pub struct Draft {
-    pub(super) data_dir: Option<PathBuf>,
     pub(super) config: Config,
     pub(super) settings: BrokerSettings,
     pub(super) named: listeners::Named,
@@ -49,7 +48,6 @@ pub struct Draft {
 impl Default for Draft {
     fn default() -> Draft {
         let mut draft = Draft {
-            data_dir: None,
             config: Config::blank(),
             settings: BrokerSettings::default(),
             named: listeners::Named::default(),
@@ -150,10 +148,15 @@ impl Draft {
     fn finish(mut self) -> Result<Config, ConfigError> {
         listeners::apply_defaults(&mut self).map_err(ConfigError::Contradiction)?;
         let mut config = self.config;
-        config.data_dir = self.data_dir.ok_or(ConfigError::Missing {
+        config.data_dir = self.settings.data_dirs.first().cloned().ok_or(ConfigError::Missing {
             key: "log.dirs",
             hint: "name the data directory with --data-dir DIR, log.dirs in the file or RINGFENCE_LOG_DIRS",
         })?;
+        if self.settings.data_dirs.len() > 1 && self.settings.journal_dir.is_some() {
+            let reason =
+                "with several log.dirs, each drive holds its own journals; leave out log.journal.dir";
+            return Err(ConfigError::Contradiction(reason.to_owned()));
+        }
         config.topic_defaults = self.settings.topic.settings;
         config.num_partitions = self.settings.num_partitions;
         config.cluster.replication_factor = self.settings.replication_factor;

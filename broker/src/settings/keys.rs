@@ -7,7 +7,7 @@ use super::key::ValueType::{Boolean, Int, List, Long, Password, Text};
 use super::key::{Key, key, topic_default};
 use super::listeners::{set_advertised, set_listeners};
 use super::parse::{
-    INT_MAX, LONG_MAX, cores, directory, metadata, non_empty, number, put, put_number, truth,
+    INT_MAX, LONG_MAX, cores, directories, directory, metadata, non_empty, number, put, put_number, truth,
 };
 use super::{Draft, security};
 use crate::protocol::sasl::Mechanism;
@@ -19,8 +19,11 @@ pub const KEYS: &[Key] = &[
         "Id of this broker, unique in its cluster.",
         Public(|d, v| put_number(&mut d.config.node_id, v, 0, INT_MAX))),
     key("log.dirs", List, None,
-        "The data directory. Required.",
-        Public(|d, v| put(&mut d.data_dir, Some(directory(v)?)))),
+        "The data directory, or one directory per drive, separated by commas. Required.",
+        Field(|s, v| put(&mut s.data_dirs, directories(v)?))),
+    key("metadata.log.dir", Text, None,
+        "With several drives, where the broker's identity and metadata are kept, preferably on a mirrored system disk. Default: the first drive.",
+        Field(|s, v| put(&mut s.metadata_dir, Some(PathBuf::from(v)).filter(|_| !v.is_empty())))),
     key("log.journal.dir", Text, None,
         "Directory for the journal, usually on a faster device. An existing journal is moved there at startup. Default: its current location.",
         Field(|s, v| put(&mut s.journal_dir, Some(directory(v)?)))),
@@ -271,7 +274,7 @@ pub const KEYS: &[Key] = &[
         "io_uring, or portable where that is forbidden: as durable, but slower, above all with many connections.",
         Field(|s, v| put(&mut s.io_driver, super::parse::io_driver(v)?))),
     key("log.io.queue.bytes", Int, Some("786432"),
-        "Background I/O of all shards that may be at the device ahead of a journal write. Set it to what the device reads in half a millisecond.",
+        "Background I/O of all shards that may be at the device ahead of a journal write. Set it to what the device reads in half a millisecond. On a software RAID 0, the default counts once per member.",
         Field(|s, v| put_number(&mut s.io_queue_bytes, v, 64 << 10, 1 << 30))),
     key("log.linger.us", Long, Some("0"),
         "How long a journal write may wait for more batches, in microseconds.",

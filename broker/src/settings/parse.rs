@@ -54,9 +54,34 @@ pub(super) fn non_empty(text: &str) -> Result<(), String> {
 
 pub(super) fn directory(text: &str) -> Result<PathBuf, String> {
     if text.is_empty() || text.contains(',') {
-        return Err("expected one directory; several are not supported".to_owned());
+        return Err("expected one directory".to_owned());
     }
     Ok(PathBuf::from(text))
+}
+
+/// The width of the sets of drives that brokers exchange.
+const MAX_DRIVES: usize = 32;
+
+pub(super) fn directories(text: &str) -> Result<Vec<PathBuf>, String> {
+    let dirs = Vec::from_iter(
+        text.split(',')
+            .map(str::trim)
+            .filter(|it| !it.is_empty())
+            .map(PathBuf::from),
+    );
+    if !(1..=MAX_DRIVES).contains(&dirs.len()) {
+        return Err(format!(
+            "expected 1 to {MAX_DRIVES} directories, separated by commas"
+        ));
+    }
+    match dirs
+        .iter()
+        .enumerate()
+        .find(|(at, dir)| dirs[..*at].contains(dir))
+    {
+        Some((_, dir)) => Err(format!("{} is listed twice; name each drive once", dir.display())),
+        None => Ok(dirs),
+    }
 }
 
 pub(super) fn metadata(text: &str) -> Result<MetadataChoice, String> {

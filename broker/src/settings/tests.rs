@@ -76,7 +76,8 @@ fn bad_values_are_refused_by_name() {
         ("metadata.store", "zookeeper://h:1", "embedded"),
         ("metadata.store", "etcd://h:x", "etcd"),
         ("etcd.ssl.key", "k", "must be set together"),
-        ("log.dirs", "a,b", "one directory"),
+        ("log.dirs", "a,b,a/", "listed twice"),
+        ("log.journal.dir", "a,b", "one directory"),
     ] {
         let error = build(&[(key, value)]).unwrap_err();
         let text = error.to_string();

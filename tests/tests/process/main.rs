@@ -13,6 +13,7 @@ mod connections;
 mod console;
 mod damage;
 mod dev;
+mod drives;
 mod etcd;
 mod exhaustion;
 mod faults;

@@ -3,6 +3,7 @@
 //! Needs root for loop devices and mounts; each test says in one line what it could not do without.
 
 mod cleaning;
+mod drives;
 mod faults;
 mod full_volume;
 mod layout;

@@ -4,6 +4,7 @@ mod advice;
 mod cgroups;
 mod cpus;
 mod devices;
+mod drives;
 mod host;
 mod interrupts;
 mod mounts;
@@ -40,7 +41,7 @@ const DESCRIPTORS: u64 = 65_536;
 No setting is changed: each tuning warning prints the command that fixes it.
 Exit status 1 means that a broker cannot run like this; warnings leave it at 0.")]
 pub(super) struct Doctor {
-    /// The data directory to check; it must exist
+    /// The data directory to check, or several, separated by commas; they must exist
     #[arg(long, value_name = "DIR", default_value = ".")]
     data_dir: PathBuf,
     /// Also check a directory that the journal is to move to; it must exist
@@ -58,9 +59,16 @@ pub(super) struct Doctor {
 }
 
 impl Doctor {
+    fn data_dirs(&self) -> Vec<PathBuf> {
+        match self.data_dir.to_str().filter(|_| !self.data_dir.is_dir()) {
+            Some(list) => list.split(',').map(|dir| dir.trim().into()).collect(),
+            None => vec![self.data_dir.clone()],
+        }
+    }
+
     pub(super) fn run(&self) -> Result<(), CliError> {
-        let dir = self.data_dir.display();
-        if !self.data_dir.is_dir() {
+        let dirs = self.data_dirs();
+        if let Some(dir) = dirs.iter().find(|dir| !dir.is_dir()).map(|dir| dir.display()) {
             return Err(CliError::failed(format!(
                 "{dir} is not a directory; create it, or name another with --data-dir"
             )));
@@ -77,10 +85,16 @@ impl Doctor {
             descriptors: DESCRIPTORS,
         };
         let machine = Machine::detect();
-        let mut findings = examine_host(&self.data_dir, needs, default_shards(machine), self.io_driver());
+        let mut findings = examine_host(&dirs[0], needs, default_shards(machine), self.io_driver());
         findings.push(resources(machine));
-        findings.extend(self.examine_layout());
-        findings.extend(tuning::examine(&host, &self.directories()));
+        findings.extend(dirs[1..].iter().flat_map(|dir| layout::examine(dir)));
+        findings.extend(dirs.iter().flat_map(|dir| self.examine_layout(dir)));
+        if dirs.len() > 1 {
+            let metadata = self.load_config().ok().and_then(|it| it.settings().metadata_dir);
+            findings.extend(drives::examine(&dirs, metadata.as_deref()));
+        }
+        let directories = Vec::from_iter(dirs.iter().flat_map(|dir| self.directories(dir)));
+        findings.extend(tuning::examine(&host, &directories));
         findings.extend(
             self.examine_security()
                 .unwrap_or_else(|error| vec![finding("configuration", Verdict::Fail, error.to_string())]),
@@ -146,26 +160,23 @@ impl Doctor {
     }
 
     /// The data directory and its parts on other file systems. A broken layout has its own finding.
-    fn directories(&self) -> Vec<Directory> {
-        let external = layout::inspect(&self.data_dir).unwrap_or_default();
-        let others = layout::other_file_systems(&self.data_dir, external);
-        let all = [&self.data_dir]
-            .into_iter()
-            .chain(&others)
-            .chain(&self.journal_dir);
+    fn directories(&self, data: &PathBuf) -> Vec<Directory> {
+        let external = layout::inspect(data).unwrap_or_default();
+        let others = layout::other_file_systems(data, external);
+        let all = [data].into_iter().chain(&others).chain(&self.journal_dir);
         all.filter_map(|dir| Directory::at(dir)).collect()
     }
 
     /// The links and mounts in the data directory, and each further file system.
-    fn examine_layout(&self) -> Vec<Finding> {
-        let external = match layout::inspect(&self.data_dir) {
+    fn examine_layout(&self, data: &Path) -> Vec<Finding> {
+        let external = match layout::inspect(data) {
             Ok(external) => external,
             Err(error) => return vec![finding("layout", Verdict::Fail, error.to_string())],
         };
         let found = format!("{} linked or mounted directories", external.len());
-        let others = layout::other_file_systems(&self.data_dir, external);
+        let others = layout::other_file_systems(data, external);
         let mut findings = vec![finding("layout", Verdict::Ok, found)];
-        findings.extend(free_space(&self.data_dir));
+        findings.extend(free_space(data));
         for dir in others.iter().chain(&self.journal_dir) {
             findings.extend(layout::examine(dir));
             findings.extend(free_space(dir));

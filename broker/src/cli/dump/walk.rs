@@ -57,7 +57,9 @@ impl Walk {
         if !self.visited.insert(dir.canonicalize()?) {
             return Ok(());
         }
-        let is_data_dir = dir.join("node.meta").exists();
+        let is_data_dir = ["node.meta", crate::server::datadir::drives::LABEL]
+            .iter()
+            .any(|name| dir.join(name).exists());
         if is_data_dir {
             layout::inspect(dir).map_err(io::Error::other)?;
         }

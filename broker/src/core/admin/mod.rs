@@ -155,12 +155,16 @@ impl<S: MetadataStore> AdminService<S> {
             relay: Relay::default(),
             shard_load: None,
             factors: Factors::new(&BrokerSettings::of(&node.settings)),
+            // Already for the first heartbeat.
+            fenced: (0..node.shards)
+                .map(ShardId)
+                .filter(|shard| node.space.is_offline(*shard))
+                .collect(),
             node,
             epoch,
             default_partitions,
             open: HashMap::new(),
             next_token: 0,
-            fenced: BTreeSet::new(),
             serving: false,
         }
     }
@@ -350,10 +354,27 @@ impl<S: MetadataStore> AdminService<S> {
             self.followed = FollowedRecord { epoch, seen };
             self.catalog.follow(self.followed)?;
         }
-        let was_slow = records.slow_broker();
+        let (was_slow, had_failed) = (records.slow_broker(), records.failed_drives().clone());
         let Some(update) = records.apply(response, self.catalog.defaults()) else {
             return Ok(());
         };
+        let failed_drives = records.failed_drives().clone();
+        let is_listed = records.brokers().iter().any(|it| it.node == self.node.node);
+        if self.node.space.drive_count() > 1 && is_listed && !failed_drives.0.contains_key(&self.node.node.0)
+        {
+            let reason =
+                "the controller's release does not support several log.dirs; upgrade all brokers first";
+            return Err(MetadataError::Storage(reason.to_owned()));
+        }
+        if failed_drives != had_failed {
+            let command = |shard| {
+                (
+                    ShardId(shard),
+                    ControlCommand::FailedDrives(failed_drives.clone()),
+                )
+            };
+            commands.extend((0..self.node.shards).map(command));
+        }
         // A broker whose disk is full must still hand over its partitions.
         if let Err(error) = self
             .copy
@@ -576,8 +597,10 @@ impl<S: MetadataStore> AdminService<S> {
     /// Why the node should not get traffic, if so.
     pub(crate) fn unhealthy(&self) -> Option<String> {
         let first = self.fenced.first()?;
+        let problem = "it refuses writes until the process restarts".to_owned();
         Some(format!(
-            "shard {first} is fenced: it refuses writes until the process restarts"
+            "shard {first} is fenced: {}",
+            self.node.space.on_drive(*first, problem)
         ))
     }
 
@@ -622,6 +645,7 @@ impl<S: MetadataStore> AdminService<S> {
     }
 
     fn on_fenced(&mut self, shard: ShardId, reason: FenceReason) {
+        let reason = self.node.space.on_drive(shard, reason.to_string());
         tracing::error!(shard = shard.0, %reason, "not ready: a shard is fenced");
         self.fenced.insert(shard);
     }

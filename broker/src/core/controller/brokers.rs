@@ -9,8 +9,10 @@ use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId};
 
 use super::balancer::Goals;
 use crate::canary::Mutant;
+use crate::core::drives::Drives;
 use crate::core::features::FeatureLevel;
 use crate::core::metadata::Version;
+use crate::core::metadata::drives::{DriveIds, FailedDrives};
 use crate::core::metadata::records::BrokerRecord;
 use crate::core::metadata::slowness::SlowBroker;
 use crate::core::planner::Availability;
@@ -39,6 +41,8 @@ pub(super) enum BrokerState {
 struct PendingAdmission {
     /// Its data directory is not the one with which it joined its ISRs.
     wiped: bool,
+    /// The drives with which it joined its ISRs.
+    admitted_drives: DriveIds,
     /// Partitions that may have lost their last records.
     suspect: BTreeSet<PartitionId>,
     /// Its boot generation is not above the previous one, so leaders cannot tell the two incarnations apart.
@@ -52,6 +56,7 @@ struct PendingAdmission {
 pub(super) struct Broker {
     pub(super) info: BrokerInfo,
     pub(super) disk: DiskId,
+    pub(super) drives: DriveIds,
     /// The random id of this incarnation; 0 if an earlier release wrote the record.
     incarnation: u64,
     pub(super) state: BrokerState,
@@ -119,6 +124,11 @@ impl Broker {
         !self.fenced.is_empty() && self.fenced.contains(&at.shard(self.info.shards))
     }
 
+    /// Whether it awaits admission, and the partition's drive is a replacement.
+    fn has_new_drive(&self, at: PartitionId) -> bool {
+        self.drives.is_replaced(&self.pending.admitted_drives, at) && !Mutant::IgnoresDriveId.is_on()
+    }
+
     /// Whether its replica accepts writes.
     fn accepts_writes(&self, at: PartitionId) -> bool {
         !self.is_fenced(at) && !self.suspect.contains_key(&at)
@@ -173,7 +183,7 @@ impl Brokers {
     }
 
     /// Adds a broker from its stored record.
-    pub(super) fn load(&mut self, node: u32, record: BrokerRecord, version: Version) {
+    pub(super) fn load(&mut self, node: u32, (record, drives): (BrokerRecord, DriveIds), version: Version) {
         let disk = u128::from_str_radix(&record.disk, 16).unwrap_or_default();
         let broker = Broker {
             info: BrokerInfo {
@@ -187,6 +197,7 @@ impl Brokers {
                 rack: record.rack,
             },
             disk: DiskId(disk.to_be_bytes()),
+            drives,
             incarnation: record.life,
             state: BrokerState::Known,
             version,
@@ -259,15 +270,18 @@ impl Brokers {
                 .as_ref()
                 .is_some_and(|earlier| earlier.info.generation >= request.broker.generation),
             needs_epoch: BTreeSet::new(),
+            admitted_drives: earlier.as_ref().map(|it| it.drives.clone()).unwrap_or_default(),
         };
         if let Some(earlier) = earlier.filter(|earlier| !earlier.admitted) {
             lost.wiped |= earlier.pending.wiped;
+            lost.admitted_drives = earlier.pending.admitted_drives;
             lost.rewound |= earlier.pending.rewound;
             lost.suspect.extend(earlier.pending.suspect);
         }
         let mut broker = Broker {
             info: request.broker.clone(),
             disk: request.disk,
+            drives: DriveIds::reported(&request.ends),
             incarnation: request.lives.last().copied().unwrap_or(0),
             state: BrokerState::Gone,
             version,
@@ -533,11 +547,44 @@ impl Brokers {
 
     /// What a broker may be given. Everything that picks brokers for replicas goes by this.
     pub(super) fn availability(&self, node: u32) -> Availability {
-        Availability::of(
-            self.decommissioning.contains(&node),
-            self.can_write(node),
-            self.is_drained(node),
+        let live = self.get(node).filter(|broker| broker.state == BrokerState::Live);
+        let impaired = live.map_or(Drives::ALL, |broker| {
+            Drives::of_shards(
+                broker.drives.count(),
+                broker.fenced.iter().copied().map(super::exhaustion::unmarked),
+            )
+        });
+        Availability::of(self.decommissioning.contains(&node), true, self.is_drained(node)).without(impaired)
+    }
+
+    pub(super) fn have_several_drives(&self) -> bool {
+        self.all.values().any(|broker| broker.drives.are_several())
+    }
+
+    pub(super) fn failed_drives(&self) -> FailedDrives {
+        let failed = |broker: &Broker| {
+            // Exhausted shards have marked ids, and still serve.
+            let shards = broker
+                .fenced
+                .iter()
+                .copied()
+                .filter(|it| it.0 < broker.info.shards);
+            (
+                broker.info.node.0,
+                Drives::of_shards(broker.drives.count(), shards),
+            )
+        };
+        FailedDrives(
+            self.live()
+                .filter(|it| it.drives.are_several())
+                .map(failed)
+                .collect(),
         )
+    }
+
+    /// Whether an arriving broker has replaced the partition's drive.
+    pub(super) fn has_new_drive(&self, node: u32, at: PartitionId) -> bool {
+        self.get(node).is_some_and(|broker| broker.has_new_drive(at))
     }
 
     pub(super) fn set_goals(&mut self, goals: &Goals) {
@@ -553,8 +600,8 @@ impl Brokers {
         self.slow
     }
 
-    pub(super) fn is_slow(&self, node: u32) -> bool {
-        self.slow.is_some_and(|slow| slow.node == node)
+    pub(super) fn is_slow(&self, node: u32, at: PartitionId) -> bool {
+        self.slow.is_some_and(|slow| slow.covers(node, at))
     }
 
     pub(super) fn set_slow(&mut self, slow: Option<SlowBroker>) {
@@ -564,7 +611,7 @@ impl Brokers {
     /// Whether a candidate would be a sound leader.
     pub(super) fn may_take_over(&self, node: u32, at: PartitionId) -> bool {
         self.may_lead(node, at)
-            && !(self.is_slow(node) || self.is_exhausted(node, at) || self.is_unverified(node, at))
+            && !(self.is_slow(node, at) || self.is_exhausted(node, at) || self.is_unverified(node, at))
     }
 
     /// Whether it would, and no operator objects.
@@ -603,8 +650,9 @@ impl Brokers {
     }
 
     /// Whether a broker awaits admission with an empty or different disk.
-    pub(super) fn is_wiped(&self, node: u32) -> bool {
-        self.get(node).is_some_and(|broker| broker.pending.wiped)
+    pub(super) fn is_wiped(&self, node: u32, at: PartitionId) -> bool {
+        self.get(node)
+            .is_some_and(|broker| broker.pending.wiped || broker.has_new_drive(at))
     }
 
     /// Whether a broker that awaits admission has lost records of the partition that an ISR member must have.
@@ -612,7 +660,7 @@ impl Brokers {
         let arriving = self
             .get(node)
             .filter(|broker| broker.state == BrokerState::Arriving);
-        arriving.is_some_and(|broker| broker.pending.wiped || broker.pending.suspect.contains(&at))
+        arriving.is_some_and(|broker| self.is_wiped(node, at) || broker.pending.suspect.contains(&at))
     }
 }
 

@@ -77,7 +77,7 @@ fn trouble(node: u32, after: &PartitionRecord, at: PartitionId, brokers: &Broker
     } else if brokers.is_exhausted(node, at) {
         "could not write for lack of space or another resource"
     } else {
-        match brokers.slow().filter(|slow| slow.node == node)?.part {
+        match brokers.slow().filter(|slow| slow.covers(node, at))?.part {
             SlowPart::Disk => "had a slow disk",
             SlowPart::Link => "had a slow link",
         }

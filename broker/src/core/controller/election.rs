@@ -186,7 +186,7 @@ pub(super) fn next_record(
         quorum::review_election(before, &mut next, at, brokers, yields || claim.is_some());
     }
     remove_stopping_followers(&mut next, brokers, min_isr);
-    slow_brokers::evict(&mut next, brokers, min_isr);
+    slow_brokers::evict(&mut next, at, brokers, min_isr);
     if intent == Some(Intent::BeginQuorum) {
         quorum::begin(record, &mut next, brokers, min_isr);
     }
@@ -293,7 +293,8 @@ fn remove_unavailable_replicas(
 ) {
     let is_sole_replica = record.replicas.len() == 1;
     // A damaged sole replica stays in the ISR and serves its intact records.
-    let lost = |node: u32| brokers.has_lost_records(node, at) && (!is_sole_replica || brokers.is_wiped(node));
+    let lost =
+        |node: u32| brokers.has_lost_records(node, at) && (!is_sole_replica || brokers.is_wiped(node, at));
     // A replica that joins with this change has caught up or won a comparison.
     let joins = |node: u32| !stored_isr.contains(&node) && !brokers.is_arriving(node);
     let is_complete = |node: u32| !lost(node) && (!brokers.is_unverified(node, at) || joins(node));

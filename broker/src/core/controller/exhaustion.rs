@@ -26,6 +26,10 @@ pub(super) fn marked(shard: ShardId) -> ShardId {
     ShardId(shard.0 | EXHAUSTED)
 }
 
+pub(super) fn unmarked(shard: ShardId) -> ShardId {
+    ShardId(shard.0 & !EXHAUSTED)
+}
+
 /// Moves leadership to an ISR member that can write. `withdrawing` is a replica that asks to leave the ISR, so that acknowledgements need
 /// not wait for `replica.lag.time.max.ms`.
 pub(super) fn demote_exhausted(

@@ -221,6 +221,9 @@ impl Controller {
             .then(|| self.notice().carrier());
         let slow = (self.brokers.slow()).filter(|_| self.brokers.has_level(node, FeatureLevel::SLOW_BROKERS));
         let mut gone = Vec::from_iter(notice.into_iter().chain(slow.map(SlowBroker::carrier)));
+        if self.brokers.has_level(node, FeatureLevel::DRIVES) {
+            gone.extend(self.brokers.failed_drives().carriers());
+        }
         let mut revision = self.changes.last();
         let mut complete = true;
         for (count, (at, item)) in self.changes.since(known.unwrap_or(0)).enumerate() {

@@ -13,6 +13,7 @@ use super::writes::Waiter;
 use super::{ChunkId, Controller, Effect, Outbox, chunk_of, respond};
 use crate::canary::{self, Canary};
 use crate::core::features::FeatureLevel;
+use crate::core::metadata::drives::DriveIds;
 use crate::core::metadata::records::{CHUNK, PartitionRecord};
 use crate::core::metadata::slowness::Latencies;
 use crate::core::metadata::topic::Topic;
@@ -43,6 +44,13 @@ impl Controller {
         if let Some(feature) = self.feature_above(level) {
             let message =
                 format!("the cluster uses {feature}, which the release on node {node} lacks; upgrade it");
+            let refusal = Refusal::because(WireError::UnsupportedVersion, message);
+            return respond(call, Response::Refused(refusal), out);
+        }
+        if DriveIds::reported(&request.ends).are_several()
+            && let Some(old) = self.brokers.first_below(FeatureLevel::DRIVES)
+        {
+            let message = crate::core::features::lacking(old, "several log.dirs");
             let refusal = Refusal::because(WireError::UnsupportedVersion, message);
             return respond(call, Response::Refused(refusal), out);
         }
@@ -126,6 +134,9 @@ impl Controller {
         if level < FeatureLevel::QUORUM_COMMIT && self.topics().any(uses_quorum) {
             return Some("quorum commit");
         }
+        if level < FeatureLevel::DRIVES && self.brokers.have_several_drives() {
+            return Some("several log.dirs");
+        }
         (level < FeatureLevel::TRANSACTIONS && self.names.contains_key(crate::settings::TRANSACTIONS_TOPIC))
             .then_some("transactions")
     }
@@ -179,10 +190,9 @@ impl Controller {
     fn on_new_incarnation(&mut self, node: u32) {
         let hosted = self.partitions_where(|record| record.replicas.contains(&node));
         self.discard_comparisons(&hosted);
-        let needs_epoch = match self.brokers.is_rewound(node) {
-            true => hosted,
-            false => self.partitions_where(|record| record.leader == Some(node)),
-        };
+        let mut needs_epoch = hosted;
+        needs_epoch.retain(|at| self.brokers.is_rewound(node) || self.brokers.has_new_drive(node, *at));
+        needs_epoch.extend(self.partitions_where(|record| record.leader == Some(node)));
         self.brokers.require_new_epochs(node, needs_epoch.into_iter());
         let chunks = self.mark_broker_dirty(node);
         self.waiters.retain(|waiter| !waiter.admits(node));

@@ -70,7 +70,7 @@ impl<'a> Placement<'a> {
     pub(super) fn complete(&mut self, mut replicas: Vec<u32>, index: u32, factor: usize) -> Vec<u32> {
         let (candidates, partition) = (self.in_turn(index), self.partition(index));
         while replicas.len() < factor {
-            let suitable = self.most_suitable(&candidates, &replicas, factor);
+            let suitable = self.most_suitable(&candidates, partition, &replicas, factor);
             let load = self.load_at(replicas.len());
             let Some(node) = load.best_broker(&suitable, partition) else {
                 break;
@@ -108,13 +108,23 @@ impl<'a> Placement<'a> {
     }
 
     /// The candidates for the next replica that are best for availability.
-    fn most_suitable(&self, candidates: &[Candidate<'a>], replicas: &[u32], factor: usize) -> Vec<u32> {
+    fn most_suitable(
+        &self,
+        candidates: &[Candidate<'a>],
+        at: PartitionId,
+        replicas: &[u32],
+        factor: usize,
+    ) -> Vec<u32> {
         let (chosen, free): (Vec<&Candidate<'_>>, Vec<_>) =
             candidates.iter().partition(|it| replicas.contains(&it.node));
-        let live = replicas.iter().filter(|node| self.is_live(**node)).count();
+        let live = chosen
+            .iter()
+            .filter(|it| self.is_live(it.node) && !it.availability.excludes(at))
+            .count();
         let needs_live = live + (factor - replicas.len()) <= self.min_isr;
         let rank = |candidate: &Candidate<'_>| {
-            let is_offline = self.offline.iter().any(|it| it.node == candidate.node);
+            let is_offline = self.offline.iter().any(|it| it.node == candidate.node)
+                || candidate.availability.excludes(at);
             let on_rack = chosen.iter().filter(|it| it.rack == candidate.rack).count();
             (
                 needs_live && is_offline,

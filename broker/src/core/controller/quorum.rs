@@ -185,7 +185,7 @@ impl Quorums {
     ) -> Option<Vec<u32>> {
         let all = Vec::from_iter(verified(record, at, brokers));
         let mut sound = all.clone();
-        sound.retain(|node| self.deposed.get(&at) != Some(node) && !brokers.is_slow(*node));
+        sound.retain(|node| self.deposed.get(&at) != Some(node) && !brokers.is_slow(*node, at));
         [sound, all].into_iter().find(|nodes| nodes.len() >= 2)
     }
 }

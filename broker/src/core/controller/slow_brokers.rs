@@ -11,6 +11,7 @@ use super::MS;
 use super::brokers::Brokers;
 use super::election::{elect_any, set_isr, without};
 use crate::canary::Mutant;
+use crate::core::drives::Drives;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata::slowness::{Latencies, SlowBroker, SlowPart, is_outlier};
 
@@ -37,7 +38,7 @@ pub(super) struct SlowBrokers {
     /// By broker, with the time of arrival.
     reports: BTreeMap<u32, (u64, Latencies)>,
     /// The outliers, and since when.
-    suspects: BTreeMap<u32, u64>,
+    suspects: Vec<(SlowBroker, u64)>,
     offenses: BTreeMap<u32, Offense>,
     verdict: Option<SlowBroker>,
 }
@@ -54,7 +55,7 @@ impl SlowBrokers {
         if latencies.is_cleared {
             self.verdict.take_if(|it| it.node == node);
             self.offenses.remove(&node);
-            self.suspects.remove(&node);
+            self.suspects.retain(|(it, _)| it.node != node);
         }
         self.reports.insert(node, (now, latencies));
     }
@@ -63,8 +64,11 @@ impl SlowBrokers {
     pub(super) fn review(&mut self, now: u64, may_be_slow: impl Fn(u32) -> bool) -> Option<SlowBroker> {
         self.reports.retain(|_, (at, _)| now < *at + REPORT_LIFETIME_NS);
         let outliers = Vec::from_iter(self.outliers().filter(|it| may_be_slow(it.node)));
-        self.suspects
-            .retain(|node, _| outliers.iter().any(|it| it.node == *node));
+        self.suspects = Vec::from_iter(
+            outliers
+                .iter()
+                .map(|it| (*it, self.suspected_since(*it).unwrap_or(now))),
+        );
         let convicted = self.verdict.map(|it| it.node);
         if let Some(offense) = convicted
             .filter(|node| outliers.iter().any(|it| it.node == *node))
@@ -72,9 +76,15 @@ impl SlowBrokers {
         {
             offense.last_slow_at = now;
         }
-        let mut is_confirmed =
-            |it: &SlowBroker| now >= *self.suspects.entry(it.node).or_insert(now) + CONFIRMATION_NS;
-        let confirmed = Vec::from_iter(outliers.into_iter().filter(&mut is_confirmed));
+        let confirmed = self
+            .suspects
+            .iter()
+            .filter(|(_, since)| now >= since + CONFIRMATION_NS);
+        let confirmed = Vec::from_iter(confirmed.map(|(it, _)| *it));
+        if let Some(verdict) = &mut self.verdict {
+            let own = confirmed.iter().filter(|it| it.node == verdict.node);
+            verdict.drives = own.map(|it| it.drives).fold(verdict.drives, Drives::union);
+        }
         // Another slow broker cuts a long probation short.
         let doublings = if confirmed.is_empty() { MAX_DOUBLINGS } else { 0 };
         self.verdict = self.verdict.filter(|it| {
@@ -86,6 +96,17 @@ impl SlowBrokers {
             self.convict(now, *slow);
         }
         self.verdict
+    }
+
+    /// A suspicion starts over when it spreads to other drives.
+    fn suspected_since(&self, outlier: SlowBroker) -> Option<u64> {
+        let covers =
+            |it: &SlowBroker| it.node == outlier.node && it.drives.union(outlier.drives) == it.drives;
+        self.suspects
+            .iter()
+            .filter(|(it, _)| covers(it))
+            .map(|(_, since)| *since)
+            .min()
     }
 
     fn convict(&mut self, now: u64, slow: SlowBroker) {
@@ -112,9 +133,13 @@ impl SlowBrokers {
             .into_iter()
             .filter(|(_, witnesses)| *witnesses >= WITNESSES);
         let links = links.map(|(node, _)| node).chain(self.end_of_slow_link());
-        let links = links.map(|node| (node, SlowPart::Link));
-        let disk = self.slow_disk().map(|node| (node, SlowPart::Disk));
-        links.chain(disk).map(|(node, part)| SlowBroker { node, part })
+        let links = links.map(|node| (node, SlowPart::Link, Drives::ALL));
+        let disk = self
+            .slow_disk()
+            .map(|node| (node, SlowPart::Disk, self.reports[&node].1.slowest));
+        links
+            .chain(disk)
+            .map(|(node, part, drives)| SlowBroker { node, part, drives })
     }
 
     /// One of two brokers that blame only each other, while nobody else is blamed. Without either, no commit crosses their link.
@@ -146,15 +171,15 @@ impl SlowBrokers {
 
 /// Moves leadership off the slow broker.
 pub(super) fn demote(record: &mut PartitionRecord, at: PartitionId, brokers: &Brokers, min_isr: u32) {
-    if record.leader.is_some_and(|leader| brokers.is_slow(leader)) {
+    if record.leader.is_some_and(|leader| brokers.is_slow(leader, at)) {
         let _ = elect_any(record, at, |node| brokers.may_relieve(node, at), min_isr)
             || elect_any(record, at, |node| brokers.may_take_over(node, at), min_isr);
     }
 }
 
 /// Removes the slow broker from the ISR, if that can do without it.
-pub(super) fn evict(record: &mut PartitionRecord, brokers: &Brokers, min_isr: u32) {
-    if let Some(slow) = brokers.slow()
+pub(super) fn evict(record: &mut PartitionRecord, at: PartitionId, brokers: &Brokers, min_isr: u32) {
+    if let Some(slow) = brokers.slow().filter(|it| it.drives.holds(at))
         && record.isr.contains(&slow.node)
         && record.leader.is_some()
         && slow.is_kept_out(record, min_isr)
@@ -245,6 +270,7 @@ mod tests {
         let verdict = Some(SlowBroker {
             node: 2,
             part: SlowPart::Disk,
+            drives: Drives::ALL,
         });
         for (is_takeover, expected) in [(true, verdict), (false, None)] {
             let mut slow = SlowBrokers::default();

@@ -35,7 +35,8 @@ impl Controller {
                 let record: BrokerRecord = decode(key, value)?;
                 if let Ok(node) = node.parse() {
                     self.defaults.set(node, &record.disk, decode(key, value)?);
-                    self.brokers.load(node, record, found.version);
+                    self.brokers
+                        .load(node, (record, decode(key, value)?), found.version);
                 }
             } else if let Some(id) = key.strip_prefix(TOMBSTONES) {
                 let record: Tombstone = decode(key, value)?;

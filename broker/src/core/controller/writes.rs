@@ -539,10 +539,8 @@ impl Controller {
         };
         let mut transaction = Transaction::default();
         transaction.guard(broker_key(node), broker.version);
-        transaction.put(
-            broker_key(node),
-            encode(self.defaults.stored_with(node, broker.record())),
-        );
+        let record = self.defaults.stored_with(node, broker.record());
+        transaction.put(broker_key(node), broker.drives.encode_with(record));
         let generation = broker.info.generation;
         self.writes
             .commit(transaction, Write::Broker { node, generation }, out);

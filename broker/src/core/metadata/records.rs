@@ -354,7 +354,7 @@ struct Label {
 const FORMAT: u32 = 1;
 /// The format of a broker's own [`ClusterRecord`] once its logs may hold transactions, or follow stored topic
 /// defaults. Releases without those refuse to start on it. Also that of a [`PartitionChunk`] with
-/// [voters](super::quorum), which a controller of such a release refuses to load.
+/// [voters](super::quorum) and of a [`BrokerRecord`] with [drives](super::drives), which a controller of such a release refuses to load.
 const UPGRADED_FORMAT: u32 = 2;
 
 /// The bytes of a record.
@@ -387,7 +387,7 @@ pub fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, Metadat
     }
     // Two passes, because a flattened field is first buffered as a tree, which doubles a new controller's load time.
     let label: Label = serde_json::from_slice(bytes).map_err(|error| damaged(error.to_string()))?;
-    let may_be_upgraded = key == CLUSTER || key.starts_with(PARTITIONS);
+    let may_be_upgraded = key == CLUSTER || key.starts_with(PARTITIONS) || key.starts_with(BROKERS);
     if label.format != FORMAT && !(may_be_upgraded && label.format == UPGRADED_FORMAT) {
         return Err(damaged(format!(
             "format {} is not known to this version, which writes {FORMAT}",

@@ -74,6 +74,10 @@ impl LastShutdown {
 
     /// Whether a log of a recovered shard changed while the broker was stopped.
     pub(crate) fn has_changed(&self, store: &Store, shard: ShardId, shards: u16) -> bool {
+        // It is unknown what the drive will hold when it returns. The doubt lasts while any replica is a candidate.
+        if crate::core::drives::is_offline(store) {
+            return !Mutant::TrustsReturnedDrive.is_on();
+        }
         let views: BTreeMap<PartitionId, PartitionView> = store.views().collect();
         let mut own = self.logs.iter().filter(|(id, _)| id.shard(shards) == shard);
         let changed = own.find(|(id, (_, epoch, end))| {

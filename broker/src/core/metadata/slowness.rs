@@ -5,10 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use ringfence_engine::types::{Offset, PartitionId};
+use ringfence_engine::types::{Offset, PartitionId, ShardId};
 
 use super::records::PartitionRecord;
 use super::stamp::{carried, carrier_id};
+use crate::canary::Mutant;
+use crate::core::drives::Drives;
 use crate::protocol::native::{ReplicaEnd, TopicGone};
 
 /// A latency is an outlier if it exceeds its reference by this much, and by this factor.
@@ -16,6 +18,7 @@ const MARGIN_NS: u64 = 5_000_000;
 const FACTOR: u64 = 4;
 
 const DISK: [u8; 8] = *b"disktime";
+const SLOWEST: [u8; 8] = *b"slowdisk";
 const PEER: [u8; 8] = *b"slowpeer";
 const CLEARED: [u8; 8] = *b"faultend";
 const VERDICT: [u8; 8] = *b"slownode";
@@ -40,14 +43,6 @@ impl SlowPart {
             SlowPart::Link => "link",
         }
     }
-
-    /// What an operator should check.
-    pub(crate) fn suspects(self) -> &'static str {
-        match self {
-            SlowPart::Disk => "its drive",
-            SlowPart::Link => "its network, its CPU time and its advertised address",
-        }
-    }
 }
 
 /// The controller's verdict. There is at most one at a time.
@@ -55,6 +50,8 @@ impl SlowPart {
 pub(crate) struct SlowBroker {
     pub(crate) node: u32,
     pub(crate) part: SlowPart,
+    /// Only the replicas on these drives give way.
+    pub(crate) drives: Drives,
 }
 
 impl SlowBroker {
@@ -65,28 +62,55 @@ impl SlowBroker {
         format!("{}{}/{}", SlowBroker::FIGURE, self.part.name(), self.node)
     }
 
-    pub(crate) fn of_figure(name: &str) -> Option<SlowBroker> {
+    /// 1 for a whole broker.
+    pub(crate) fn figure_value(self) -> u64 {
+        let (count, mask) = self.drives.bits();
+        u64::from(count - 1) << 32 | u64::from(mask)
+    }
+
+    pub(crate) fn covers(self, node: u32, at: PartitionId) -> bool {
+        self.node == node && self.drives.holds(at)
+    }
+
+    /// What an operator should check.
+    pub(crate) fn suspects(self) -> String {
+        let numbers = Vec::from_iter(self.drives.numbers().map(|it| it.to_string()));
+        match self.part {
+            SlowPart::Disk if self.drives.is_all() => "its drive".to_owned(),
+            SlowPart::Disk => format!(
+                "its drive {}, whose partitions alone are affected",
+                numbers.join(" and ")
+            ),
+            SlowPart::Link => "its network, its CPU time and its advertised address".to_owned(),
+        }
+    }
+
+    pub(crate) fn of_figure(name: &str, value: u64) -> Option<SlowBroker> {
         let (part, node) = name.strip_prefix(SlowBroker::FIGURE)?.split_once('/')?;
         Some(SlowBroker {
             node: node.parse().ok()?,
+            drives: Drives::from_bits(((value >> 32) as u16).saturating_add(1), value as u32),
             part: SlowPart::ALL.into_iter().find(|it| it.name() == part)?,
         })
     }
 
     /// An entry of a heartbeat response's `gone`.
     pub(crate) fn carrier(self) -> TopicGone {
+        let (count, mask) = self.drives.bits();
         TopicGone {
-            id: carrier_id(VERDICT, self.node.into()),
-            partitions: self.part as u32,
+            id: carrier_id(VERDICT, u64::from(mask) << 32 | u64::from(self.node)),
+            partitions: u32::from(count) << 8 | self.part as u32,
         }
     }
 
     fn of_carrier(gone: &TopicGone) -> Option<SlowBroker> {
+        let number = carried(VERDICT, gone.id)?;
         Some(SlowBroker {
-            node: carried(VERDICT, gone.id)? as u32,
+            node: number as u32,
+            drives: Drives::from_bits((gone.partitions >> 8) as u16, (number >> 32) as u32),
             // A part that a later release adds.
             part: *SlowPart::ALL
-                .get(gone.partitions as usize)
+                .get(gone.partitions as usize & 0xff)
                 .unwrap_or(&SlowPart::Link),
         })
     }
@@ -111,7 +135,7 @@ impl SlowBroker {
             "broker {} has a slow {}, so it leads and is in sync only where it must; check {}",
             self.node,
             self.part.name(),
-            self.part.suspects()
+            self.suspects()
         )
     }
 }
@@ -126,6 +150,8 @@ pub(crate) fn least_copies(min_isr: u32) -> usize {
 pub(crate) struct Latencies {
     /// Of its journal writes, in nanoseconds. `None` while it writes too little to tell.
     pub(crate) disk: Option<u64>,
+    /// The drives that are about that slow.
+    pub(crate) slowest: Drives,
     /// The brokers that respond much later than its other peers.
     pub(crate) slow_peers: BTreeSet<u32>,
     /// The verdict that it knows, so that this outlasts the controller.
@@ -135,13 +161,30 @@ pub(crate) struct Latencies {
 }
 
 impl Latencies {
-    pub(crate) fn of_broker(shards: impl IntoIterator<Item = Latencies>) -> Latencies {
-        shards.into_iter().fold(Latencies::default(), |mut all, shard| {
-            all.slow_peers.extend(shard.slow_peers);
-            all.is_cleared |= shard.is_cleared;
-            (all.disk, all.verdict) = (all.disk.max(shard.disk), all.verdict.or(shard.verdict));
-            all
-        })
+    pub(crate) fn of_broker(shards: impl IntoIterator<Item = Latencies>, drives: u16) -> Latencies {
+        let shards = Vec::from_iter(shards);
+        let worst = shards.iter().filter_map(|shard| shard.disk).max().unwrap_or(0);
+        let slow = (0..)
+            .zip(&shards)
+            .filter(|(_, it)| !is_outlier(worst, it.disk.unwrap_or(0)));
+        let drives = if Mutant::SlowDriveEvictsBroker.is_on() {
+            1
+        } else {
+            drives
+        };
+        let slowest = Drives::of_shards(drives, slow.map(|(shard, _)| ShardId(shard)));
+        shards.into_iter().fold(
+            Latencies {
+                slowest,
+                ..Latencies::default()
+            },
+            |mut all, shard| {
+                all.slow_peers.extend(shard.slow_peers);
+                all.is_cleared |= shard.is_cleared;
+                (all.disk, all.verdict) = (all.disk.max(shard.disk), all.verdict.or(shard.verdict));
+                all
+            },
+        )
     }
 
     /// Entries for a heartbeat's `ends`.
@@ -150,7 +193,14 @@ impl Latencies {
         let peers = (self.slow_peers.iter()).map(|node| (carrier_id(PEER, (*node).into()), 0));
         let verdict = (self.verdict.map(SlowBroker::carrier)).map(|it| (it.id, it.partitions));
         let cleared = self.is_cleared.then(|| (carrier_id(CLEARED, 0), 0));
-        let all = disk.into_iter().chain(peers).chain(verdict).chain(cleared);
+        let (count, mask) = self.slowest.bits();
+        let drives = (count > 1).then(|| (carrier_id(SLOWEST, mask.into()), count.into()));
+        let all = disk
+            .into_iter()
+            .chain(drives)
+            .chain(peers)
+            .chain(verdict)
+            .chain(cleared);
         all.map(|(topic, index)| ReplicaEnd {
             partition: PartitionId { topic, index },
             epoch: None,
@@ -165,6 +215,9 @@ impl Latencies {
             latencies
                 .slow_peers
                 .extend(carried(PEER, id).map(|node| node as u32));
+            if let Some(mask) = carried(SLOWEST, id) {
+                latencies.slowest = Drives::from_bits(index as u16, mask as u32);
+            }
             latencies.is_cleared |= carried(CLEARED, id).is_some();
             let verdict = SlowBroker::of_carrier(&TopicGone {
                 id,
@@ -185,6 +238,7 @@ mod tests {
     const SLOW: SlowBroker = SlowBroker {
         node: 3,
         part: SlowPart::Link,
+        drives: Drives::ALL,
     };
 
     #[test]
@@ -192,7 +246,11 @@ mod tests {
         let all = Latencies {
             disk: Some(0),
             slow_peers: [0, 7].into(),
-            verdict: Some(SLOW),
+            slowest: Drives::from_bits(4, 2),
+            verdict: Some(SlowBroker {
+                drives: Drives::from_bits(32, 1 << 31),
+                ..SLOW
+            }),
             is_cleared: true,
         };
         for latencies in [Latencies::default(), all] {
@@ -201,7 +259,10 @@ mod tests {
                 latencies
             );
         }
-        assert_eq!(SlowBroker::of_figure(&SLOW.figure()), Some(SLOW));
+        assert_eq!(
+            SlowBroker::of_figure(&SLOW.figure(), SLOW.figure_value()),
+            Some(SLOW)
+        );
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use ringfence_engine::types::TopicId;
 
 use crate::canary::Mutant;
+use crate::core::metadata::drives::FailedDrives;
 use crate::core::metadata::prevailing::PrevailingDefaults;
 use crate::core::metadata::slowness::SlowBroker;
 use crate::core::metadata::stamp::{Notice, Stamp};
@@ -42,6 +43,7 @@ pub struct Records {
     revision: u64,
     prevailing: PrevailingDefaults,
     slow: Option<SlowBroker>,
+    failed_drives: FailedDrives,
 }
 
 /// Metadata changes for the shards.
@@ -109,9 +111,10 @@ impl Records {
         self.epoch = response.controller_epoch;
         let notice = Notice::take(&mut response.gone);
         let slow = SlowBroker::take(&mut response.gone);
+        let failed_drives = FailedDrives::take(&mut response.gone);
         let prevailing = PrevailingDefaults::take(&mut response.topics);
         if response.complete {
-            (self.prevailing, self.slow) = (prevailing, slow);
+            (self.prevailing, self.slow, self.failed_drives) = (prevailing, slow, failed_drives);
             (self.notice, self.revision) = (notice, response.store);
         }
         if response.anew {
@@ -158,6 +161,10 @@ impl Records {
 
     pub(super) fn prevailing_defaults(&self) -> &PrevailingDefaults {
         &self.prevailing
+    }
+
+    pub(crate) fn failed_drives(&self) -> &FailedDrives {
+        &self.failed_drives
     }
 
     pub(crate) fn slow_broker(&self) -> Option<SlowBroker> {

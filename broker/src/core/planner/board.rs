@@ -163,6 +163,7 @@ impl<'a> Board<'a> {
             && !replicas.contains(&to)
             && self.in_rack(at, to, Some(from)) <= self.in_rack(at, from, Some(from))
             && self.partitions[at].is_movable
+            && !self.brokers[to].availability.excludes(self.partitions[at].id)
             && !self.brokers[to].availability.is_last_resort(replicas.len())
     }
 

@@ -15,6 +15,7 @@ mod tests;
 
 use ringfence_engine::types::PartitionId;
 
+use super::drives::Drives;
 use board::{Board, Copying};
 use shards::{Planned, Shards};
 
@@ -24,6 +25,8 @@ pub(crate) enum Availability {
     Open,
     /// Like `Open`, but it is to lead nothing for now.
     Drained,
+    /// Like `Open`, except for the partitions of these drives, which are full or have failed.
+    Impaired(Drives),
     /// Gets no further replica: it is down, or its disk is full.
     Closed,
     /// Loses all its replicas.
@@ -41,7 +44,25 @@ impl Availability {
     }
 
     pub(crate) fn takes_replicas(self) -> bool {
-        matches!(self, Availability::Open | Availability::Drained)
+        matches!(
+            self,
+            Availability::Open | Availability::Drained | Availability::Impaired(_)
+        )
+    }
+
+    /// What is left while these drives take no writes.
+    pub(crate) fn without(self, drives: Drives) -> Availability {
+        match self {
+            _ if drives.is_empty() => self,
+            Availability::Leaving => self,
+            Availability::Open if !drives.is_all() => Availability::Impaired(drives),
+            _ => Availability::Closed,
+        }
+    }
+
+    /// Whether the partition's drive takes no writes, although others of the broker do.
+    pub(crate) fn excludes(self, at: PartitionId) -> bool {
+        matches!(self, Availability::Impaired(drives) if drives.holds(at))
     }
 
     /// Whether any other broker is better for a partition with `factor` replicas, because this one would have to lead it.

@@ -55,6 +55,12 @@ fn most_dispensable(board: &Board<'_>, at: usize) -> Option<usize> {
 
 fn best_target(board: &Board<'_>, at: usize) -> Option<usize> {
     let free = board.open().filter(|broker| !board.replicas(at).contains(broker));
+    let free = free.filter(|broker| {
+        !board
+            .broker(*broker)
+            .availability
+            .excludes(board.partition(at).id)
+    });
     free.min_by_key(|&it| {
         (
             board.in_rack(at, it, None),

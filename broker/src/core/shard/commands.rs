@@ -81,6 +81,7 @@ impl Shard {
                 self.on_brokers(now, live);
             }
             ControlCommand::Throttle(granted) => self.throttle(granted),
+            ControlCommand::FailedDrives(drives) => self.metadata.set_failed_drives(drives),
             ControlCommand::SlowBroker(slow) => self.metadata.set_slow_broker(slow),
             ControlCommand::InSession { until } => {
                 self.session_expires_at = Some(until);

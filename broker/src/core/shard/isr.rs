@@ -90,6 +90,7 @@ impl Shard {
             slow_peers: probe.slow_peers(now.mono),
             verdict: self.metadata.slow_broker(),
             is_cleared: probe.is_cleared(now.mono),
+            ..Latencies::default()
         });
         let brokers = self.metadata.brokers();
         let live = Vec::from_iter(brokers.keys().copied().filter(|_| is_on));
@@ -109,7 +110,9 @@ impl Shard {
         let (Some(state), Some(topic), Some(record)) = (state, topic, record) else {
             return;
         };
-        let is_up = |node: u32| self.metadata.brokers().contains_key(&node);
+        let is_up = |node: u32| {
+            self.metadata.brokers().contains_key(&node) && !self.metadata.is_on_failed_drive(node, id)
+        };
         // Such consumers stay with the follower until the leader changes.
         let strands_consumers = state.has_sent_consumers_to(|node| !is_up(node) && !record.has_voters());
         let slot = state.slot();
@@ -118,14 +121,16 @@ impl Shard {
             self.follower_sessions.wake(slot);
         }
         let has_advanced = leader.want_quorum(topic.config.wants_quorum(&self.topic_defaults));
-        let is_kept_out = |slow: &SlowBroker| slow.is_kept_out(record, topic.settings.min_insync_replicas);
+        let is_kept_out = |slow: &SlowBroker| {
+            slow.drives.holds(id) && slow.is_kept_out(record, topic.settings.min_insync_replicas)
+        };
         leader.kept_out = self
             .metadata
             .slow_broker()
             .filter(is_kept_out)
             .map(|slow| slow.node);
         leader.record_idle_sessions(|follower_id| self.follower_sessions.heard_at(follower_id));
-        leader.review_confirmations(now.mono, record, |node| patience(&self.metadata, node, lag));
+        leader.review_confirmations(now.mono, record, |node| patience(&self.metadata, node, id, lag));
         // Judge liveness by the session, because the throttle can delay a single partition for a long time.
         let is_live = |follower_id| {
             self.follower_sessions
@@ -153,10 +158,10 @@ impl Shard {
 }
 
 /// How long a leader waits for a candidate to confirm its log. Writes may be waiting too.
-fn patience(metadata: &MetadataCache, node: u32, lag: u64) -> u64 {
+fn patience(metadata: &MetadataCache, node: u32, at: PartitionId, lag: u64) -> u64 {
     match metadata.slow_broker() {
-        _ if !metadata.brokers().contains_key(&node) => 0,
-        Some(slow) if slow.node == node => lag / 5,
+        _ if !metadata.brokers().contains_key(&node) || metadata.is_on_failed_drive(node, at) => 0,
+        Some(slow) if slow.covers(node, at) => lag / 5,
         _ => lag,
     }
 }

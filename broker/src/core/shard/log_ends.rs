@@ -15,6 +15,9 @@ use crate::protocol::native::ReplicaEnd;
 
 impl Shard {
     pub(super) fn on_log_ends_request(&mut self, now: Now, partitions: &[PartitionId], out: &mut Outbox) {
+        if crate::core::drives::is_offline(&self.store) {
+            return;
+        }
         for (id, start) in history::demanded_starts(partitions) {
             self.adopt_start(now, id, start, out);
         }

@@ -176,6 +176,7 @@ impl Shard {
         if let Some(bytes) = settings.cleaner_memory(node.shards) {
             store.set_cleaner_memory(bytes);
         }
+        stats.shard_fenced.set(store.fenced().is_some().into());
         let follower_sessions =
             FollowerSessions::new(follower_session::share_of(limits.catch_up_rate, node.shards));
         // Back-pressure keeps requests below this; only batches that outlive their request can reach it.

@@ -70,6 +70,10 @@ impl Shard {
             // Update the metadata first, so that requests rejected by the role change learn the new leader.
             self.metadata.put_topic(Arc::clone(&topic));
             self.resync_guard.on_metadata(topic.id);
+            // An empty log must not stand in for the one on the drive.
+            if crate::core::drives::is_offline(&self.store) {
+                continue;
+            }
             let owned: Vec<PartitionId> = self.owned(topic.id, 0..topic.partitions.len() as u32).collect();
             for id in owned {
                 let at = id.index as usize;

@@ -70,10 +70,11 @@ impl Shard {
             .map(|metric| (metric.name.to_owned(), (metric.get)(&self.stats)));
         let metrics = metrics
             .chain(self.recent_stages.figures())
+            .chain(self.drive_figures())
             .map(|(name, value)| native::MetricValue { name, value });
         let slow = self.metadata.slow_broker().map(|slow| native::MetricValue {
             name: slow.figure(),
-            value: 1,
+            value: slow.figure_value(),
         });
         let figures = metrics.chain(self.follower_metrics()).chain(slow).collect();
         let shard = ShardStatus {
@@ -98,8 +99,11 @@ impl Shard {
     /// The reason why the shard rejects writes, or an empty string if it accepts them.
     fn refuses_writes(&self, now: Now) -> String {
         let space = &self.metadata.node().space;
-        let shortage = self.store.shortage().map(|shortage| space.explain(shortage));
-        match (self.store.fenced(), self.store.stalled()) {
+        let shortage = self
+            .store
+            .shortage()
+            .map(|shortage| space.explain(self.id, shortage));
+        let problem = match (self.store.fenced(), self.store.stalled()) {
             (Some(reason), _) => shortage.map_or(reason.to_string(), |cause| format!("{reason} ({cause})")),
             (None, Some(wait)) => {
                 let seconds = wait.lasted(now.mono) / 1_000_000_000;
@@ -109,7 +113,21 @@ impl Shard {
                 )
             }
             (None, None) => shortage.unwrap_or_default(),
+        };
+        match problem.is_empty() {
+            true => problem,
+            false => space.on_drive(self.id, problem),
         }
+    }
+
+    fn drive_figures(&self) -> impl Iterator<Item = (String, u64)> {
+        let drive = self.metadata.node().space.drive_of(self.id);
+        let free = drive.and_then(|(_, drive)| drive.usage.get());
+        let free = free.map(|(_, bytes)| ("drive_free_bytes".to_owned(), bytes));
+        drive
+            .map(|(number, _)| ("drive".to_owned(), number.into()))
+            .into_iter()
+            .chain(free)
     }
 
     fn partition_status(&self, now: Now, id: PartitionId, state: &Partition) -> PartitionStatus {

@@ -85,6 +85,10 @@ pub(crate) struct Scenario {
     /// Only this broker [default: all; for kill-leader and power-cut with --topic, the leader]
     #[arg(long, value_name = "ID")]
     pub(crate) broker: Option<u32>,
+    /// Only this drive of a broker with several log.dirs, counted from 0
+    #[arg(long, value_name = "N")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) drive: Option<u16>,
     /// Only this topic
     #[arg(long, value_name = "NAME")]
     pub(crate) topic: Option<String>,

@@ -117,6 +117,8 @@ fn shard(snapshot: &Snapshot, shard: &ShardStatus) -> Value {
     json!({
         "shard": shard.shard.0,
         "refuses_writes": Some(&shard.fenced).filter(|why| !why.is_empty()),
+        "drive": metric(shard, "drive"),
+        "drive_free_bytes": metric(shard, "drive_free_bytes"),
         "partitions": metric(shard, "partitions"),
         "leading": metric(shard, "partitions_leading"),
         "connections": metric(shard, "connections"),

@@ -110,7 +110,7 @@ fn of_brokers(snapshot: &Snapshot) -> impl Iterator<Item = Problem> {
         let title = format!("Broker {} has a slow {}", slow.node, slow.part.name());
         let detail = format!(
             "It leads and is in sync only where it must, and returns by itself. Check {}.",
-            slow.part.suspects()
+            slow.suspects()
         );
         problem(Severity::Warning, title, detail)
     });

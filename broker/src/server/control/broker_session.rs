@@ -120,6 +120,7 @@ pub(super) struct SessionSetup {
     /// See [`Boot`](crate::core::metadata::boot::Boot).
     pub(super) rebooted: bool,
     pub(super) lives: Vec<u64>,
+    pub(super) drives: crate::core::metadata::drives::DriveIds,
     /// The source of its [profile](crate::core::controller::defaults).
     pub(super) live_settings: tokio::sync::watch::Receiver<Arc<LiveSettings>>,
     pub(super) stats: Vec<Arc<crate::core::stats::ShardStats>>,

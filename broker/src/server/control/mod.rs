@@ -178,6 +178,10 @@ enum TopicUpdates {
 
 /// Measures the data directory's free space periodically.
 async fn watch_space(node: NodeInfo) {
+    if node.space.drive_count() > 1 {
+        return (0..node.space.drives.len())
+            .for_each(|drive| drop(tokio::task::spawn_local(watch_drive(node.clone(), drive))));
+    }
     loop {
         for (name, usage) in [(LOGS, &node.space.segments), (JOURNAL, &node.space.journal)] {
             let data = node.data_dir.clone();
@@ -186,6 +190,19 @@ async fn watch_space(node: NodeInfo) {
             if let Ok(Ok(stat)) = tokio::task::spawn_blocking(measure).await {
                 usage.update(name, &stat);
             }
+        }
+        tokio::time::sleep(SPACE_INTERVAL).await;
+    }
+}
+
+/// A task per drive, because one may hang. The directory of an offline one may be on another disk.
+async fn watch_drive(node: NodeInfo, number: usize) {
+    let drive = &node.space.drives[number];
+    while drive.outage.get().is_none() {
+        let path = drive.path.clone();
+        if let Ok(Ok(stat)) = tokio::task::spawn_blocking(move || rustix::fs::statvfs(path)).await {
+            drive.usage.update(&drive.path, &stat);
+            node.space.follow_fullest();
         }
         tokio::time::sleep(SPACE_INTERVAL).await;
     }
@@ -761,6 +778,7 @@ impl Control {
             followed: self.admin_service.followed(),
             copy: self.admin_service.copy(),
             mirror: Rc::clone(&self.mirror),
+            drives: crate::core::metadata::drives::DriveIds::of(&self.node.space),
             rebooted: membership.rebooted,
             lives: membership.lives,
             live_settings: self.settings.subscribe(),

@@ -4,6 +4,7 @@
 //! directory; another node's data is refused, and unrelated files are left alone. The file `reserve` holds allocated
 //! space so that a node can start on a full disk.
 
+pub(crate) mod drives;
 pub(crate) mod layout;
 
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -112,7 +113,7 @@ impl DataDir {
         let Ok(file) = File::options().write(true).open(self.path.join(RESERVE)) else {
             return; // A new directory, or one that never had room for it.
         };
-        if free >= RESERVE_BYTES || !self.has_identity() {
+        if free >= RESERVE_BYTES || !(self.has_identity() || self.path.join(drives::LABEL).exists()) {
             return;
         }
         // Truncate rather than remove: XFS frees the blocks of a removed file only later.
@@ -206,7 +207,7 @@ impl DataDir {
 
     /// The reserve is created after the identity, so in a new directory a file of that name and another size is not
     /// ours.
-    fn check_unused(&self) -> Result<(), DataDirError> {
+    pub(crate) fn check_unused(&self) -> Result<(), DataDirError> {
         if self
             .path
             .join(RESERVE)

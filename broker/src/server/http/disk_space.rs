@@ -9,11 +9,39 @@ use prometheus_client::metrics::MetricType;
 
 use super::encoding::encode_value;
 use crate::core::space::DiskSpace;
-use crate::core::stats::Kind;
+use crate::core::stats::{Kind, ShardStats};
 
 /// Exports the total and free space of the data directory's file systems.
 #[derive(Debug)]
-pub(super) struct SpaceMetrics(pub(super) Arc<DiskSpace>);
+pub(super) struct SpaceMetrics(pub(super) Arc<DiskSpace>, pub(super) Vec<Arc<ShardStats>>);
+
+impl SpaceMetrics {
+    fn is_online(&self, drive: usize) -> bool {
+        let mut shards = self.1.iter().skip(drive).step_by(self.0.drives.len());
+        shards.all(|stats| stats.shard_fenced.get() == 0 && stats.stalled_since.get() == 0)
+    }
+
+    fn by_drive(
+        &self,
+        encoder: &mut DescriptorEncoder<'_>,
+        name: &str,
+        help: &str,
+        value: impl Fn(usize) -> Option<u64>,
+    ) -> fmt::Result {
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        for (number, drive) in self.0.drives.iter().enumerate() {
+            // The encoder does not escape labels.
+            let path = drive
+                .path
+                .replace(|it: char| it.is_control() || matches!(it, '"' | '\\'), "?");
+            let labels = [("drive", number.to_string()), ("path", path)];
+            if let Some(value) = value(number) {
+                encode_value(Kind::Gauge, value, family.encode_family(&labels)?)?;
+            }
+        }
+        Ok(())
+    }
+}
 
 impl Collector for SpaceMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
@@ -34,6 +62,22 @@ impl Collector for SpaceMetrics {
                 )?;
             }
         }
-        Ok(())
+        let usage = |drive: usize| self.0.drives[drive].usage.get();
+        self.by_drive(
+            &mut encoder,
+            "drive_total_bytes",
+            "Total bytes of each of several drives",
+            |it| Some(usage(it)?.0),
+        )?;
+        self.by_drive(
+            &mut encoder,
+            "drive_free_bytes",
+            "Usable bytes of each of several drives",
+            |it| Some(usage(it)?.1),
+        )?;
+        let help = "1 for each of several drives unless it is missing, has failed or hangs";
+        self.by_drive(&mut encoder, "drive_online", help, |it| {
+            Some(self.is_online(it).into())
+        })
     }
 }

@@ -70,7 +70,7 @@ impl Health {
             Info::new([("version", env!("CARGO_PKG_VERSION"))]),
         );
         registry.register_collector(Box::new(ShardMetrics(stats.clone())));
-        registry.register_collector(Box::new(SpaceMetrics(Arc::clone(&space))));
+        registry.register_collector(Box::new(SpaceMetrics(Arc::clone(&space), stats.clone())));
         registry.register_collector(Box::new(isr_changes::IsrChanges(stats.clone())));
         registry.register_collector(Box::new(request_latency::RequestLatencyMetrics(stats.clone())));
         registry.register_collector(Box::new(topic_metrics::TopicMetrics::new(stats.clone())));
@@ -144,7 +144,8 @@ impl Health {
                 Shortage::Descriptors => WireError::Overloaded,
                 _ => WireError::StorageError,
             };
-            let (error, cause) = (error.name(), self.space.explain(shortage));
+            let (error, id) = (error.name(), ShardId(shard as u16));
+            let cause = self.space.on_drive(id, self.space.explain(id, shortage));
             Some(format!("shard {shard} refuses new records ({error}): {cause}\n"))
         };
         self.stats.iter().enumerate().filter_map(line).collect()

@@ -23,6 +23,8 @@ const FIRST_RULE: u32 = 1 << 31;
 
 #[derive(Default)]
 pub(super) struct DiskScenarios {
+    /// The number of the shard's drive.
+    drive: u16,
     armed: Arc<ArmedScenarios>,
     /// By rule id: the faults that its scenario has counted.
     rules: BTreeMap<u32, u64>,
@@ -69,6 +71,13 @@ fn rule(armed: &Armed) -> Option<Fault> {
 }
 
 impl DiskScenarios {
+    pub(super) fn on_drive(drive: u16) -> DiskScenarios {
+        DiskScenarios {
+            drive,
+            ..DiskScenarios::default()
+        }
+    }
+
     /// The receipt is dropped once the change has taken effect.
     pub(super) fn set(
         &mut self,
@@ -106,11 +115,12 @@ impl DiskScenarios {
 
     /// Call it in each turn, before the shard's operations are submitted.
     pub(super) fn turn(&mut self, shard: &mut Shard, injector: &mut Injector, out: &mut Outbox) {
-        let scenarios = Arc::clone(&self.armed);
+        let (scenarios, own) = (Arc::clone(&self.armed), self.drive);
         for armed in scenarios
             .all
             .iter()
             .filter(|it| !it.kind().hits_requests() && !it.kind().hits_broker())
+            .filter(|it| it.scenario().drive.is_none_or(|drive| drive == own))
         {
             let covered: Vec<_> = shard.hosted().filter(|(at, _)| armed.covers(*at)).collect();
             if let Some(fault) = rule(armed) {

@@ -3,9 +3,11 @@
 use super::disk_scenarios::DiskScenarios;
 use super::mailbox::{Outgoing, Post};
 use super::net_scenarios::NetScenarios;
+use super::storage::{DriveSetup, set_offline};
 use super::{ServeError, ThreadEvent};
 use crate::core::budget::Budgets;
 use crate::core::command::ShardEvent;
+use crate::core::drives::identity::Outage;
 use crate::core::event::{Event, Outbox};
 use crate::core::fault::Plan;
 use crate::core::listener::ConnectionQuota;
@@ -19,8 +21,8 @@ use crate::server::tls::{Gateway, Input, TlsLayer};
 use ringfence_engine::config::StoreConfig;
 use ringfence_engine::error::Fatal;
 use ringfence_engine::io::mailbox::Endpoint;
-use ringfence_engine::io::uring::{Injector, IoEvent, Reactor, RingConfig, RingError, now};
-use ringfence_engine::scheduler::DeviceQueue;
+use ringfence_engine::io::uring::{Injector, IoEvent, Reactor, RingError, now};
+use ringfence_engine::recovery::{RecoveryReport, offline_store};
 use ringfence_engine::store::Store;
 use ringfence_engine::types::ShardId;
 use std::sync::Arc;
@@ -32,12 +34,11 @@ const MAILBOX_RETRY_NS: u64 = 1_000_000;
 
 pub(super) struct ShardSetup {
     pub(super) connections: ConnectionQuota,
-    pub(super) device: DeviceQueue,
+    pub(super) drive: DriveSetup,
     pub(super) gateway: Arc<Gateway>,
     pub(super) id: ShardId,
     /// The CPU affinity of the shard's thread.
     pub(super) cores: Vec<usize>,
-    pub(super) ring: RingConfig,
     pub(super) io_driver: ringfence_engine::io::uring::Driver,
     pub(super) store: StoreConfig,
     pub(super) budgets: Budgets,
@@ -60,22 +61,41 @@ fn injector(shard: ShardId, plan: &Plan) -> Injector {
     injector
 }
 
+/// On one of several drives, a failure leaves the shard without its partitions.
+fn recover(setup: &ShardSetup, reactor: &mut Reactor) -> Result<(Store, RecoveryReport), ServeError> {
+    let (shard, space) = (setup.id, &setup.node.space);
+    if let Some(set) = setup.drive.set {
+        let config = StoreConfig {
+            generation: set.generation,
+            term: set.term,
+            ..setup.store.clone()
+        };
+        match Store::recover(reactor, config, now()) {
+            Err(error) if space.drive_count() > 1 => {
+                set_offline(space, shard, &Outage::Failed(error.to_string()));
+            }
+            result => return result.map_err(|source| ServeError::Recover { shard, source }),
+        }
+    }
+    Ok((offline_store(setup.store.clone()), RecoveryReport::default()))
+}
+
 /// A shard's thread.
 pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Result<(), ServeError> {
     let id = setup.id;
     affinity::set_thread_affinity(&setup.cores).map_err(|error| ServeError::Cores(error.to_string()))?;
-    let mut reactor = Reactor::with_driver(&setup.ring, setup.io_driver)
+    let mut reactor = Reactor::with_driver(&setup.drive.ring, setup.io_driver)
         .map_err(|source| ServeError::Ring { shard: id, source })?;
     reactor.attach(&setup.endpoint);
     reactor.report_eof();
     if let Some(plan) = &setup.faults {
         reactor.inject(injector(id, plan));
     }
-    let (mut store, report) = Store::recover(&mut reactor, setup.store, now())
-        .map_err(|source| ServeError::Recover { shard: id, source })?;
+    let (mut store, report) = recover(&setup, &mut reactor)?;
+    let drive = id.0 % setup.node.space.drive_count();
     let logs_changed = setup.last_shutdown.has_changed(&store, id, setup.node.shards);
     store.check_files();
-    store.share_device(setup.device);
+    store.share_device(setup.drive.queue);
     let shards = usize::from(setup.node.shards);
     let mut driver = Driver {
         tls: TlsLayer::new(
@@ -95,7 +115,7 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
         id,
         stats: setup.stats,
         faults_published: 0,
-        scenarios: DiskScenarios::default(),
+        scenarios: DiskScenarios::on_drive(drive),
         net_scenarios: NetScenarios::default(),
         reactor,
         outgoing: Outgoing::default(),

@@ -5,13 +5,16 @@
 //! failure before that aborts startup with a message. A later failure of a shard ends the whole process with a distinct
 //! exit status, so a broker is never half alive.
 
+mod cores;
 mod disk_scenarios;
 mod driver;
 pub(super) mod mailbox;
 mod net_scenarios;
 mod ports;
 mod self_restart;
+mod storage;
 
+use cores::{pick_cores, prefer_near};
 use driver::{ShardSetup, run_shard};
 use ports::{Binder, Ports, advertised};
 use self_restart::SelfRestart;
@@ -23,17 +26,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
+use storage::Storage;
 
 use ringfence_engine::config::StoreConfig;
 use ringfence_engine::error::Fatal;
-use ringfence_engine::io::Disk;
 use ringfence_engine::io::buf::limit_memory;
 use ringfence_engine::io::mailbox::mesh;
 use ringfence_engine::io::probe::{self, Finding, Needs, Verdict, raise_descriptor_limit};
-use ringfence_engine::io::uring::{Driver, Reactor, RingConfig, RingError, now};
-use ringfence_engine::meta::{JournalSet, NodeMeta};
-use ringfence_engine::recovery::{RecoverError, RecoveryReport, open_moved_set};
-use ringfence_engine::scheduler::DeviceQueue;
+use ringfence_engine::io::uring::{Driver, RingConfig, RingError, now};
+use ringfence_engine::meta::NodeMeta;
+use ringfence_engine::recovery::{RecoverError, RecoveryReport};
 use ringfence_engine::types::ShardId;
 use thiserror::Error;
 use tokio::sync::oneshot;
@@ -41,13 +43,10 @@ use tokio::sync::oneshot;
 use super::control::entry::{OnEmptyEtcd, create_or_join_cluster};
 use super::control::faults::numbered;
 use super::control::{self, Membership, random_id};
-use super::datadir::layout::{self, Journals, LayoutError, Ownership};
 use super::datadir::{DataDir, DataDirError};
 use super::recovery;
 use super::scenarios::Restart;
-use super::sizing::{
-    JournalDisk, Machine, Sizes, default_shards, host_defaults, journal_for, request_limits, state_limits,
-};
+use super::sizing::{JournalDisk, Machine, Sizes, host_defaults, journal_for, request_limits, state_limits};
 use super::tls::Gateway;
 use crate::core::budget::Budgets;
 use crate::core::controller;
@@ -64,7 +63,7 @@ use crate::protocol::native::{ClusterId, DiskId, NodeId};
 use crate::server::control::settings::{Host, SettingsService};
 use crate::server::store::embedded::Embedded;
 use crate::settings::live::{LiveSettings, StoredSettings};
-use crate::settings::{Config, Cores, MetadataChoice, is_loopback};
+use crate::settings::{Config, MetadataChoice, is_loopback};
 
 /// Nice value of the control thread: it gets nine times a shard's CPU share when they compete for a core.
 const CONTROL_NICE: i32 = -10;
@@ -173,6 +172,8 @@ pub(crate) struct Options {
     pub(crate) faults: Option<Plan>,
     /// Whether to [recover](recovery) the cluster's metadata first.
     pub(crate) recovers: bool,
+    /// The directories that take the place of lost drives.
+    pub(crate) replacements: Vec<PathBuf>,
     pub(crate) host: Option<Box<dyn Host>>,
     /// It belongs to `ringfence dev`: the host is neither checked nor claimed.
     pub(crate) is_disposable: bool,
@@ -182,6 +183,7 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
     let Options {
         faults,
         recovers,
+        replacements,
         host,
         is_disposable,
     } = options;
@@ -189,7 +191,6 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
     let faults = faults.map(|plan| restart.plan(plan));
     restart.let_cluster_fail_over(config);
     let gateway = open_gateway(config)?;
-    let data = DataDir::open(&config.data_dir)?;
     let descriptors = raise_descriptor_limit().map_err(|source| ServeError::Io {
         what: "raising the limit of open files",
         source,
@@ -198,15 +199,19 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
     if is_disposable {
         machine.cpus = 1;
     }
-    let cores = pick_cores(&config.cores, machine)?;
+    let drives = config.settings().data_dirs.len().max(1) as u16;
+    let cores = pick_cores(&config.cores, machine, drives.into())?;
     gateway.avoid_cores(&cores.concat());
     let shards = cores.len() as u16;
-    if !is_disposable {
-        check_host(&data, config, shards)?;
-    }
-    let _ownership = open_layout(&data, config)?;
-    let journals = Journals::find(data.path()).map_err(bad_layout)?;
-    let sizes = choose_sizes(config, machine, shards, &JournalDisk::of(data.path(), &journals))?;
+    let storage = Storage::open(config, &replacements, |home| match is_disposable {
+        true => Ok(()),
+        false => check_host(home, config, shards),
+    })?;
+    let (data, cores) = (
+        storage.home(),
+        prefer_near(cores, |shard, core| storage.is_near(shard, core)),
+    );
+    let sizes = choose_sizes(config, machine, shards, &storage.journal_disk()?)?;
     let config = &Config {
         memory_bytes: sizes.memory,
         journal_bytes: Some(sizes.journal),
@@ -222,17 +227,27 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
     let mut binder = restart.binder();
     let ports = Ports::claim(config, shards, &mut binder)?;
     let advertised = ports.record(config.node_id)?;
-    let (mut catalog, boot, disk) = open_metadata(&data, config, recovers, restart.power_cuts())?;
+    let (mut catalog, boot, disk) = open_metadata(data, config, recovers, restart.power_cuts())?;
     catalog.set_budget(TopicBudget::new(&budgets));
     if let (true, MetadataChoice::Etcd(etcd)) = (recovers, &config.metadata) {
         recovery::prepare(data.path(), etcd, config.node_id, &mut catalog, &boot)?;
     }
-    let mut membership = membership(&data, config, &catalog, (disk, &boot), &mut binder)?;
+    let mut membership = membership(data, config, &catalog, (disk, &boot), &mut binder)?;
     if let Some(membership) = membership.as_mut().filter(|_| restart.is_down()) {
         membership.port = None;
     }
-    let set = open_journals(&data, config, shards, &journals, sizes)?;
-    let node = node_info(config, ports.native(), ports.first_kafka(), shards, &boot);
+    let mut ring = RingConfig::new(data.path());
+    ring.syncs = catalog.store_mut().syncs();
+    // A drive that was offline may have missed a change of size.
+    let template = StoreConfig {
+        resize_journal: sizes.resize_journal || drives > 1,
+        ..store.clone()
+    };
+    let drive_setups = storage.open_journals(config, &template, shards, &ring)?;
+    let node = NodeInfo {
+        space: storage.space(),
+        ..node_info(config, ports.native(), ports.first_kafka(), shards, &boot)
+    };
     let mut endpoints =
         mesh(usize::from(shards) + 1, mailbox::capacity(shards)).map_err(|source| ServeError::Io {
             what: "creating the mailboxes",
@@ -244,8 +259,6 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
     }
     let (to_main, events) = channel();
     let (recovered, await_recovery) = oneshot::channel();
-    let mut ring = RingConfig::new(data.path());
-    ring.syncs = catalog.store_mut().syncs();
     let last_shutdown = Arc::new(catalog.last_shutdown()?);
     let control = control::Setup {
         catalog,
@@ -271,7 +284,7 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
         faults: faults.clone(),
         scenarios: faults
             .is_some()
-            .then(|| restart.scenario_setup(&to_main, is_disposable)),
+            .then(|| restart.scenario_setup(&to_main, is_disposable, drives)),
         recovered: await_recovery,
     };
     spawn("control".to_owned(), to_main.clone(), move || {
@@ -279,25 +292,21 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
         control::run(control)
     })?;
     limit_memory(usize::try_from(buffers).unwrap_or(usize::MAX));
-    let device = device_queue(config);
     let connections = ConnectionQuota::new(config.limits.max_connections);
     for (((cores, endpoint), stats), shard) in cores.into_iter().zip(endpoints).zip(stats).zip(0..) {
         let id = ShardId(shard);
         let setup = ShardSetup {
             connections: connections.clone(),
             budgets: budgets.clone(),
-            device: device.clone(),
+            drive: drive_setups[usize::from(shard % drives)].clone(),
             gateway: Arc::clone(&gateway),
             id,
             cores,
-            ring: ring.clone(),
             io_driver: config.settings().io_driver,
             store: StoreConfig {
-                generation: set.generation,
-                term: set.term,
-                scrub_bytes_per_second: config.scrub_bytes_per_second.div_ceil(shards.into()),
+                scrub_bytes_per_second: config.scrub_bytes_per_second.div_ceil((shards / drives).into()),
                 open_files: open_files(descriptors, shards),
-                ..store_config(config, id)
+                ..store_config(config, ShardId(shard / drives))
             },
             last_shutdown: Arc::clone(&last_shutdown),
             node: node.clone(),
@@ -312,7 +321,7 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
         })?;
     }
     drop(to_main);
-    let next = supervise(&events, shards, recovered, &data)?;
+    let next = supervise(&events, shards, recovered, &storage)?;
     next.map_or(Ok(()), |next| Err(restart.exec(next, &binder)))
 }
 
@@ -321,7 +330,7 @@ fn supervise(
     events: &Receiver<ThreadEvent>,
     shards: u16,
     recovered: oneshot::Sender<bool>,
-    data: &DataDir,
+    storage: &Storage,
 ) -> Result<Option<Restart>, ServeError> {
     let (mut left, mut any_changed) = (shards, false);
     let mut recovered = Some(recovered);
@@ -335,7 +344,7 @@ fn supervise(
                     && let Some(sender) = recovered.take()
                 {
                     // Before the node serves, so that no client's records take the space.
-                    data.keep_reserve();
+                    storage.keep_reserves();
                     // The send fails only if the control thread failed, which that thread reports itself.
                     let _ = sender.send(any_changed);
                 }
@@ -360,33 +369,6 @@ fn open_gateway(config: &Config) -> Result<Arc<Gateway>, ServeError> {
             what: "TLS",
             source: io::Error::other(error),
         })
-}
-
-fn bad_layout(error: LayoutError) -> ServeError {
-    match error {
-        LayoutError::DataDir(error) => error.into(),
-        other => ServeError::Io {
-            what: "data directory",
-            source: io::Error::other(other),
-        },
-    }
-}
-
-/// Checks and locks the linked and mounted parts of the data directory, and moves the journal to its configured
-/// directory.
-fn open_layout(data: &DataDir, config: &Config) -> Result<Ownership, ServeError> {
-    if data.has_identity() {
-        // Refuse another node's directory before anything is moved.
-        data.identity(config.node_id)?;
-    }
-    let ownership = layout::open(data, config.settings().journal_dir.as_deref()).map_err(bad_layout)?;
-    for dir in layout::other_file_systems(data.path(), ownership.external()) {
-        // Never fatal: the probe fails on a full disk, where a node must still start.
-        for finding in layout::examine(&dir).filter(|finding| finding.verdict != Verdict::Ok) {
-            tracing::warn!(what = finding.name, found = %finding.found, fix = %finding.fix, "host");
-        }
-    }
-    Ok(ownership)
 }
 
 fn choose_sizes(
@@ -428,7 +410,15 @@ fn check_host(data: &DataDir, config: &Config, shards: u16) -> Result<(), ServeE
     let needs = Needs {
         descriptors: config.limits.max_connections as u64 + OTHER_DESCRIPTORS,
     };
-    let findings = examine_host(data.path(), needs, shards, config.settings().io_driver);
+    check_findings(examine_host(
+        data.path(),
+        needs,
+        shards,
+        config.settings().io_driver,
+    ))
+}
+
+fn check_findings(findings: Vec<Finding>) -> Result<(), ServeError> {
     for finding in findings.iter().filter(|finding| finding.verdict == Verdict::Warn) {
         tracing::warn!(what = finding.name, found = %finding.found, fix = %finding.fix, "host");
     }
@@ -461,33 +451,6 @@ fn warn_of_small_journals(config: &Config) {
 fn open_files(descriptors: u64, shards: u16) -> usize {
     let others = (descriptors / 8).max(MIN_OTHER_DESCRIPTORS).min(descriptors / 2);
     usize::try_from((descriptors - others) / u64::from(shards)).unwrap_or(usize::MAX)
-}
-
-/// For each shard, the cores that it may run on.
-fn pick_cores(wanted: &Cores, machine: Machine) -> Result<Vec<Vec<usize>>, ServeError> {
-    let allowed = affinity::get_thread_affinity().map_err(|error| ServeError::Cores(error.to_string()))?;
-    let fitting = usize::from(default_shards(machine));
-    let picked = match wanted {
-        // Not pinned: all containers of a host would pick the same cores.
-        Cores::All if fitting < allowed.len() => return Ok(vec![allowed; fitting]),
-        Cores::All => allowed,
-        Cores::Count(count) if usize::from(*count) <= allowed.len() => {
-            allowed[..usize::from(*count)].to_vec()
-        }
-        Cores::Count(count) => {
-            let message = format!("{count} asked for, {} usable by this process", allowed.len());
-            return Err(ServeError::Cores(message));
-        }
-        Cores::List(list) => {
-            let list: Vec<usize> = list.iter().map(|core| usize::from(*core)).collect();
-            if let Some(core) = list.iter().find(|core| !allowed.contains(core)) {
-                let message = format!("core {core} is not usable by this process, which may use {allowed:?}");
-                return Err(ServeError::Cores(message));
-            }
-            list
-        }
-    };
-    Ok(picked.into_iter().map(|core| vec![core]).collect())
 }
 
 fn random(what: &'static str) -> Result<[u8; 16], ServeError> {
@@ -614,27 +577,6 @@ fn membership(
     }))
 }
 
-/// Durably raises the journal term before any journal is used. If the number of shards has changed since the last
-/// start, everything moves to new journals first.
-fn open_journals(
-    data: &DataDir,
-    config: &Config,
-    shards: u16,
-    found: &Journals,
-    sizes: Sizes,
-) -> Result<JournalSet, ServeError> {
-    let shard = ShardId(0);
-    let mut disk = Reactor::with_driver(&RingConfig::new(data.path()), config.settings().io_driver)
-        .map_err(|source| ServeError::Ring { shard, source })?;
-    let template = StoreConfig {
-        resize_journal: sizes.resize_journal,
-        ..store_config(config, shard)
-    };
-    let grain = found.grain.unwrap_or(disk.grain());
-    open_moved_set(&mut disk, &template, shards, grain, now())
-        .map_err(|source| ServeError::Recover { shard, source })
-}
-
 fn node_info(
     config: &Config,
     native: SocketAddr,
@@ -666,10 +608,6 @@ fn node_info(
         space: Arc::default(),
         settings: Arc::new(config.given.clone()),
     }
-}
-
-fn device_queue(config: &Config) -> DeviceQueue {
-    DeviceQueue::new(config.settings().io_queue_bytes)
 }
 
 /// The largest batch that fits into the journal.

@@ -74,7 +74,12 @@ impl SelfRestart {
         Ok(listener)
     }
 
-    pub(super) fn scenario_setup(&self, to_main: &Sender<ThreadEvent>, is_disposable: bool) -> ScenarioSetup {
+    pub(super) fn scenario_setup(
+        &self,
+        to_main: &Sender<ThreadEvent>,
+        is_disposable: bool,
+        drives: u16,
+    ) -> ScenarioSetup {
         let to_main = to_main.clone();
         // Sending fails only when the process is exiting anyway.
         let restart = move |next| _ = to_main.send(ThreadEvent::Restart(next));
@@ -82,6 +87,7 @@ impl SelfRestart {
             inherited: self.inherited.clone(),
             restart: self.is_allowed.then(|| Box::new(restart) as _),
             is_disposable,
+            drives,
         }
     }
 

@@ -139,6 +139,12 @@ impl LocalScenarios {
     async fn arm(self: &Rc<Self>, started: Started) -> Result<ScenarioReport, Refusal> {
         let armed = Arc::new(Armed::new(started).map_err(invalid)?);
         let crashes = self.is_own(&armed) && armed.kind().is_crash();
+        if self.is_own(&armed) && armed.scenario().drive >= Some(self.setup.drives) {
+            let (node, last) = (self.node, self.setup.drives - 1);
+            return Err(invalid(format!(
+                "broker {node} has no such drive; name one from 0 to {last}"
+            )));
+        }
         if armed.id() <= self.last_id() {
             return Err(invalid(
                 "another scenario was started at the same time; see `ringfence fault list`",

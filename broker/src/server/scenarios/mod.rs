@@ -39,6 +39,7 @@ pub(crate) struct ScenarioSetup {
     pub(crate) restart: Option<Box<dyn Fn(Restart) + Send>>,
     /// It belongs to `ringfence dev`.
     pub(crate) is_disposable: bool,
+    pub(crate) drives: u16,
 }
 
 impl ScenarioSetup {

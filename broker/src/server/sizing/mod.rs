@@ -1,5 +1,6 @@
 //! Defaults that fit the machine: the number of shards, and the memory and journal of each. Explicit settings always win.
 
+pub(crate) mod device;
 mod machine;
 
 use std::path::{Path, PathBuf};
@@ -50,6 +51,7 @@ pub(crate) struct NoSpace {
 #[derive(Debug)]
 pub(crate) struct JournalDisk {
     path: PathBuf,
+    /// For the journals of all shards: each of several drives holds only its share.
     free: u64,
     holds_segments: bool,
     /// Number of shards and bytes per shard of the journals in use.
@@ -66,6 +68,18 @@ impl JournalDisk {
             existing: journals.complete.filter(|(_, bytes)| *bytes > 0),
             path,
         }
+    }
+
+    /// Of a broker's drives, the one that decides the size of all journals: one that has some, or else the fullest.
+    pub(crate) fn deciding(drives: impl Iterator<Item = JournalDisk>, count: u16) -> Option<JournalDisk> {
+        let disk = drives.min_by_key(|it| (it.existing.is_none(), it.free))?;
+        Some(JournalDisk {
+            free: disk.free.saturating_mul(count.into()),
+            existing: disk
+                .existing
+                .map(|(shards, bytes)| (shards.saturating_mul(count), bytes)),
+            ..disk
+        })
     }
 
     /// The maximum size of a default journal. Even on a dedicated disk, journals need room for a second generation.

@@ -129,9 +129,15 @@ impl Cluster {
                 .ends
                 .extend_from_slice(&self.hosts[&node].settings.profile);
             let shards = self.hosts[&node].process.iter().flat_map(Process::stats);
-            request
-                .ends
-                .extend(Latencies::of_broker(shards.map(ShardStats::latencies)).carriers());
+            request.ends.extend(
+                Latencies::of_broker(shards.map(ShardStats::latencies), self.plan.drives()).carriers(),
+            );
+            request.ends.extend(
+                self.hosts[&node]
+                    .process
+                    .iter()
+                    .flat_map(|it| it.drive_ids.carriers()),
+            );
             request.fenced.extend(self.exhausted_shards(node));
             self.schedule(delay, SimEvent::Session { sequence, request });
         }

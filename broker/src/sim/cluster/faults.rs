@@ -43,7 +43,7 @@ impl Cluster {
                     // Otherwise the complete replica could fail before the wiped node's first heartbeat, and the wiped
                     // node would lead.
                     let running = self.hosts.values_mut().filter_map(|host| host.process.as_mut());
-                    running.for_each(|process| process.disk.clear_faults());
+                    running.flat_map(Process::disks).for_each(SimDisk::clear_faults);
                 }
                 self.start(node);
             }
@@ -123,6 +123,9 @@ impl Cluster {
     pub(super) fn wipe(&mut self, node: u32) {
         let seed = self.rng.bits();
         self.data_lost.insert(node);
+        if self.plan.drives() > 1 {
+            return super::drives::replace(self, node, (seed % u64::from(self.plan.drives())) as u16);
+        }
         self.judge.requests.on_directory_lost(node);
         if let Some(host) = self.hosts.get_mut(&node) {
             let mut disk = SimDisk::new(seed, SimConfig::default());
@@ -269,7 +272,7 @@ impl Cluster {
         for node in self.hosts.keys().copied().collect::<Vec<_>>() {
             let host = self.hosts.get_mut(&node).expect("it was just listed");
             if let Some(process) = &mut host.process {
-                process.disk.clear_faults();
+                process.disks().for_each(SimDisk::clear_faults);
             }
             // A fenced shard accepts writes again only after a restart.
             let fenced = |process: &Process| process.total(|stats| stats.shard_fenced.get()) > 0;

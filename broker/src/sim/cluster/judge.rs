@@ -394,11 +394,14 @@ impl Cluster {
         let nodes: Vec<u32> = self.hosts.keys().copied().collect();
         nodes.iter().for_each(|node| self.crash(*node, Crash::Power));
         let mut logs: BTreeMap<PartitionId, Vec<(u32, Log)>> = BTreeMap::new();
-        for node in nodes {
-            let Some(disk) = self.hosts.get_mut(&node).and_then(|host| host.disk.take()) else {
-                continue;
-            };
-            let mut found = Recovered::new(node, self.hosts[&node].settings.shards, disk)?;
+        let drives = self.plan.drives();
+        let disks = self.hosts.iter_mut().flat_map(|(node, host)| {
+            let disks = host.disk.take().into_iter().chain(host.other_disks.drain(..));
+            (0..).zip(disks).map(|(drive, disk)| (*node, drive, disk))
+        });
+        for (node, drive, disk) in Vec::from_iter(disks) {
+            let mut found =
+                Recovered::of_drive(node, self.hosts[&node].settings.shards, (drive, drives), disk)?;
             self.check_leftovers(node, &found)?;
             for topic in self.topics() {
                 for (index, record) in (0u32..).zip(&topic.partitions) {
@@ -406,7 +409,7 @@ impl Cluster {
                         topic: topic.id,
                         index,
                     };
-                    if record.replicas.contains(&node) {
+                    if record.replicas.contains(&node) && id.shard(drives).0 == drive {
                         let log = found.read_log(id, u64::MAX)?;
                         logs.entry(id).or_default().push((node, log));
                     }

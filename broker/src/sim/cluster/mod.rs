@@ -13,6 +13,7 @@ mod clients;
 mod compaction;
 mod control;
 mod control_thread;
+mod drives;
 mod environment;
 mod faults;
 mod groups;
@@ -120,6 +121,9 @@ struct Host {
     /// The settings of the last start.
     settings: NodeSettings,
     disk: Option<SimDisk>,
+    /// The drives after the first. Like that one, they are here while the process is down.
+    other_disks: Vec<SimDisk>,
+    bays: drives::Bays,
     /// Changes when the disk is replaced.
     disk_id: u64,
     /// The offset of the wall clock.
@@ -275,6 +279,10 @@ impl Cluster {
                 process: None,
                 settings: variety.settings(),
                 disk: Some(SimDisk::new(rng.bits(), SimConfig::default())),
+                other_disks: (1..plan.drives())
+                    .map(|_| SimDisk::new(rng.bits(), SimConfig::default()))
+                    .collect(),
+                bays: drives::Bays::new(plan, *node),
                 disk_id: u64::from(*node),
                 skew_ms: plan
                     .scenario
@@ -359,10 +367,14 @@ impl Cluster {
             return;
         };
         let Some(mut disk) = host.disk.take() else { return };
-        disk.clear_faults();
-        disk.set_capacity(None);
-        if disk.now() < self.now {
-            disk.pass_time(self.now);
+        let mut other_disks = std::mem::take(&mut host.other_disks);
+        let mut disks = Vec::from_iter(std::iter::once(&mut disk).chain(&mut other_disks));
+        for disk in &mut disks {
+            disk.clear_faults();
+            disk.set_capacity(None);
+            if disk.now() < self.now {
+                disk.pass_time(self.now);
+            }
         }
         self.variety.reconfigure(&mut host.settings);
         let resize_journal = self.environment.limits.apply(node, &mut host.settings);
@@ -389,7 +401,7 @@ impl Cluster {
             canary: self.canary,
             ..StoreConfig::new(node, ShardId(0))
         };
-        let mut stores = match process::recover(&mut disk, &config, host.settings.shards, now) {
+        let (mut stores, space) = match host.bays.open(&mut disks, &config, host.settings.shards, now) {
             // Too much durable data is lost, so the operator gives the node an empty directory.
             Err(RecoverError::Damaged { .. }) if self.data_lost.contains(&node) => {
                 self.wipe(node);
@@ -424,13 +436,23 @@ impl Cluster {
                 port: KAFKA_PORT,
             }),
             settings: Arc::new(host.settings.config.given.clone()),
+            space: Arc::new(space),
             ..NodeInfo::default()
         };
-        let ready = disk.now().saturating_sub(self.now);
+        let ready = disks
+            .iter()
+            .map(|disk| disk.now())
+            .max()
+            .unwrap_or(0)
+            .saturating_sub(self.now);
         let (config, generation) = (&host.settings.config, host.generation);
-        let process = host
-            .process
-            .insert(Process::new(disk, stores, &info, config, &host.persisted));
+        let process = host.process.insert(Process::new(
+            (disk, other_disks),
+            stores,
+            &info,
+            config,
+            &host.persisted,
+        ));
         process.set_first_producer_epoch(groups::first_producer_epoch(self.plan.seed));
         self.schedule(ready, SimEvent::Up { node, generation });
     }
@@ -457,6 +479,8 @@ impl Cluster {
             }
             let (closes, generation) = (kind == Crash::Kill || process.is_stopped(), host.generation);
             host.disk = Some(process.disk.crash(kind, seed));
+            host.other_disks =
+                Vec::from_iter(process.other_disks.into_iter().map(|disk| disk.crash(kind, seed)));
             self.network.host_died(self.now, node);
             // Sometimes the controller learns of the crash only from the session timeout. That is always so while a
             // wiped node is in the ISR, which must not shrink to that node alone.
@@ -721,7 +745,7 @@ impl Cluster {
             let wake = process
                 .next_wake()
                 .map(|at| at.saturating_add_signed(-host.clock));
-            let first = process.disk.next_at().into_iter().chain(wake).min()?;
+            let first = process.next_completion_at().into_iter().chain(wake).min()?;
             Some(first.max(self.sickness.resumes_at(*node)))
         });
         let queue = self.queue.keys().next().map(|(at, _)| *at);
@@ -743,10 +767,7 @@ impl Cluster {
             loop {
                 let now = self.now;
                 let process = self.hosts.get_mut(node).and_then(|host| host.process.as_mut());
-                let Some(process) = process.filter(|process| process.disk.now() <= now) else {
-                    break;
-                };
-                let Some(completion) = process.disk.step(now) else {
+                let Some(completion) = process.and_then(|process| process.next_completion(now)) else {
                     break;
                 };
                 let (shard, completion) = shared_disk::route(completion);

@@ -96,17 +96,31 @@ impl Plan {
         self.has_sick_brokers = is_random && self.seed % 11 >= 2;
         let suits_quorum = matches!(
             self.scenario,
-            Some(Scenario::Outage | Scenario::LyingDisk | Scenario::Restored | Scenario::ResumedSnapshot)
+            Some(
+                Scenario::Outage
+                    | Scenario::LyingDisk
+                    | Scenario::Restored
+                    | Scenario::ResumedSnapshot
+                    | Scenario::Drives
+            )
         );
         self.has_quorum = (is_random || suits_quorum) && self.seed % 11 >= 5;
         self
+    }
+
+    /// Of each broker.
+    pub(super) fn drives(&self) -> u16 {
+        match self.scenario {
+            Some(Scenario::Drives) => 2 + u16::from(self.seed.is_multiple_of(3)),
+            _ => 1,
+        }
     }
 
     pub(super) fn evicts_slow_brokers(&self) -> bool {
         self.has_sick_brokers
             || matches!(
                 self.scenario,
-                Some(Scenario::SlowBroker | Scenario::IsolatedLeader)
+                Some(Scenario::SlowBroker | Scenario::IsolatedLeader | Scenario::Drives)
             )
     }
 

@@ -4,15 +4,16 @@ use std::cell::OnceCell;
 use std::sync::Arc;
 
 use ringfence_engine::config::StoreConfig;
-use ringfence_engine::io::ConnId;
 use ringfence_engine::io::sim::SimDisk;
-use ringfence_engine::recovery::{RecoverError, open_set};
+use ringfence_engine::io::{Completion, ConnId, Disk};
+use ringfence_engine::recovery::{RecoverError, open_drive_set, open_set};
 use ringfence_engine::store::{PartitionView, Store};
 use ringfence_engine::types::{Now, PartitionId, ShardId};
 
 use super::persisted::{Admin, PersistedState};
 use crate::core::event::{Event, Outbox};
 use crate::core::metadata::boot::Boot;
+use crate::core::metadata::drives::DriveIds;
 use crate::core::metadata::shutdown::StoppedLogs;
 use crate::core::metadata_cache::NodeInfo;
 use crate::core::shard::Shard;
@@ -20,24 +21,28 @@ use crate::core::stats::ShardStats;
 use crate::settings::Config;
 use crate::sim::shared_disk::{self, ShardPort};
 
-/// Recovers one store per shard, however many shards the disk had before.
+/// Recovers a store for each of the node's `shards` that is on `drive` of `drives`, however many the disk had before.
 pub(super) fn recover(
     disk: &mut SimDisk,
     config: &StoreConfig,
     shards: u16,
+    (drive, drives): (u16, u16),
     now: Now,
 ) -> Result<Vec<Store>, RecoverError> {
-    let set = open_set(disk, config, shards, now)?;
+    let set = match (drives, disk.grain()) {
+        (1, _) => open_set(disk, config, shards, now)?,
+        (_, grain) => open_drive_set(disk, config, (shards / drives, drives), grain, now)?,
+    };
     let store = |shard| {
         let config = StoreConfig {
-            shard,
+            shard: ShardId(shard / drives),
             term: set.term,
             generation: set.generation,
             ..config.clone()
         };
-        Ok(Store::recover(&mut ShardPort::new(disk, shard), config, now)?.0)
+        Ok(Store::recover(&mut ShardPort::new(disk, ShardId(shard)), config, now)?.0)
     };
-    (0..shards).map(ShardId).map(store).collect()
+    (drive..shards).step_by(drives.into()).map(store).collect()
 }
 
 /// Returns the shard that owns a connection from [`Process::next_conn`].
@@ -67,6 +72,9 @@ impl Core {
 
 pub(super) struct Process {
     pub(super) disk: SimDisk,
+    /// The drives after the first.
+    pub(super) other_disks: Vec<SimDisk>,
+    pub(super) drive_ids: DriveIds,
     pub(super) boot: Boot,
     pub(super) admin: Admin,
     cores: Vec<Core>,
@@ -75,7 +83,7 @@ pub(super) struct Process {
 
 impl Process {
     pub(super) fn new(
-        disk: SimDisk,
+        (disk, other_disks): (SimDisk, Vec<SimDisk>),
         stores: Vec<Store>,
         info: &NodeInfo,
         config: &Config,
@@ -102,11 +110,28 @@ impl Process {
         });
         Process {
             disk,
+            other_disks,
+            drive_ids: DriveIds::of(&info.space),
             boot,
             admin,
             cores: cores.collect(),
             connections: 0,
         }
+    }
+
+    pub(super) fn disks(&mut self) -> impl Iterator<Item = &mut SimDisk> {
+        std::iter::once(&mut self.disk).chain(&mut self.other_disks)
+    }
+
+    pub(super) fn next_completion_at(&self) -> Option<u64> {
+        let others = self.other_disks.iter().filter_map(SimDisk::next_at);
+        others.chain(self.disk.next_at()).min()
+    }
+
+    pub(super) fn next_completion(&mut self, now: u64) -> Option<Completion> {
+        self.disks()
+            .filter(|disk| disk.now() <= now)
+            .find_map(|disk| disk.step(now))
     }
 
     fn core(&mut self, shard: ShardId) -> &mut Core {
@@ -145,7 +170,9 @@ impl Process {
     pub(super) fn flush(&mut self, shard: ShardId) -> Option<Outbox> {
         let out = &mut self.cores[usize::from(shard.0)].out;
         assert!(out.disk.events.is_empty(), "the shard takes its store's events");
-        shared_disk::submit(&mut self.disk, shard, out.disk.ops.drain(..));
+        let other = (usize::from(shard.0) % (self.other_disks.len() + 1)).checked_sub(1);
+        let disk = other.map_or(&mut self.disk, |at| &mut self.other_disks[at]);
+        shared_disk::submit(disk, shard, out.disk.ops.drain(..));
         (!out.messages.is_empty() || !out.net.is_empty()).then(|| std::mem::take(out))
     }
 

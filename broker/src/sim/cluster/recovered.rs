@@ -21,14 +21,25 @@ pub(super) struct Log {
 pub(super) struct Recovered {
     disk: SimDisk,
     stores: Vec<Store>,
+    drives: u16,
 }
 
 impl Recovered {
-    pub(super) fn new(node: u32, shards: u16, mut disk: SimDisk) -> Result<Recovered, Violation> {
+    pub(super) fn new(node: u32, shards: u16, disk: SimDisk) -> Result<Recovered, Violation> {
+        Recovered::of_drive(node, shards, (0, 1), disk)
+    }
+
+    /// Only the partitions of this drive can be read.
+    pub(super) fn of_drive(
+        node: u32,
+        shards: u16,
+        (drive, drives): (u16, u16),
+        mut disk: SimDisk,
+    ) -> Result<Recovered, Violation> {
         let (config, now) = (StoreConfig::new(node, ShardId(0)), now_of(&disk));
-        let stores = process::recover(&mut disk, &config, shards, now)
+        let stores = process::recover(&mut disk, &config, shards, (drive, drives), now)
             .map_err(|error| Violation(format!("node {node} does not start: {error}")))?;
-        Ok(Recovered { disk, stores })
+        Ok(Recovered { disk, stores, drives })
     }
 
     pub(super) fn partitions(&self) -> impl Iterator<Item = PartitionId> {
@@ -36,13 +47,13 @@ impl Recovered {
     }
 
     fn shard_of(&self, id: PartitionId) -> ShardId {
-        id.shard(self.stores.len() as u16)
+        id.shard(self.stores.len() as u16 * self.drives)
     }
 
     /// Opens a partition; one that the disk lacks is empty.
     pub(super) fn open(&mut self, id: PartitionId) -> Result<PartitionView, Violation> {
         let shard = self.shard_of(id);
-        let store = &mut self.stores[usize::from(shard.0)];
+        let store = &mut self.stores[usize::from(shard.0 / self.drives)];
         store.create(id, "", LogSettings::default());
         store.view(id).ok_or_else(|| Violation(format!("{id} is gone")))
     }
@@ -74,7 +85,7 @@ impl Recovered {
         let Ok(view) = self.open(id) else { return false };
         let fails =
             view.log_start < view.log_end && self.read(id, view.log_start, view.log_start.plus(1)).is_err();
-        let losses = self.stores[usize::from(self.shard_of(id).0)].losses(id);
+        let losses = self.stores[usize::from(self.shard_of(id).0 / self.drives)].losses(id);
         fails
             && losses
                 .iter()
@@ -90,7 +101,7 @@ impl Recovered {
             max_bytes: 1 << 20,
         };
         let (mut shard, mut out) = (self.shard_of(id), Outbox::default());
-        self.stores[usize::from(shard.0)].read(now_of(&self.disk), request, &mut out);
+        self.stores[usize::from(shard.0 / self.drives)].read(now_of(&self.disk), request, &mut out);
         loop {
             shared_disk::submit(&mut self.disk, shard, out.ops.drain(..));
             for event in out.events.drain(..) {
@@ -101,7 +112,7 @@ impl Recovered {
             let done = self.disk.step(u64::MAX >> 1);
             let mut done = done.ok_or_else(|| Violation(format!("{id}: a read never completes")))?;
             (shard, done) = shared_disk::route(done);
-            self.stores[usize::from(shard.0)].handle(now_of(&self.disk), done, &mut out);
+            self.stores[usize::from(shard.0 / self.drives)].handle(now_of(&self.disk), done, &mut out);
         }
     }
 }

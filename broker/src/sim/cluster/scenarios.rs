@@ -107,6 +107,8 @@ pub enum Scenario {
     IsolatedLeader,
     /// Commits skip a follower, and then the leader or all brokers fail, or the quorum ends.
     QuorumFailover,
+    /// Each broker has several drives. One fails, hangs, fills, goes missing, is rolled back or is replaced, and then random faults follow.
+    Drives,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -143,6 +145,7 @@ impl Cluster {
             Scenario::SlowBroker => sickness::scenarios::slow_broker(self),
             Scenario::IsolatedLeader => sickness::scenarios::isolated_leader(self),
             Scenario::QuorumFailover => sickness::scenarios::quorum_failover(self),
+            Scenario::Drives => super::drives::scenario::run(self),
             Scenario::RebuiltHost => super::rebuilt_host::run(self),
             Scenario::Restored => self.restore_store(),
             Scenario::PastSession => self.outlive_session(),

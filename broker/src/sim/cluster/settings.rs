@@ -73,6 +73,7 @@ impl Variety {
         if !self.plan.plain {
             shards = *self.rng.pick(match self.plan.scenario {
                 Some(Scenario::ManyShards) => &[64, 64, 64, 24],
+                Some(Scenario::Drives) => &[1, 1, 1, 2],
                 _ => &[1, 2, 2, 3],
             });
             journal_blocks = *self.rng.pick(&[65, 129]);
@@ -93,7 +94,7 @@ impl Variety {
         // Beside two replicas alone, the producers outrun the throttle.
         if matches!(
             self.plan.scenario,
-            Some(Scenario::SlowBroker | Scenario::QuorumFailover)
+            Some(Scenario::SlowBroker | Scenario::QuorumFailover | Scenario::Drives)
         ) {
             flags.insert("leader.replication.throttled.rate", "0");
         }
@@ -110,7 +111,7 @@ impl Variety {
             ..StoreConfig::new(0, ShardId(0))
         };
         NodeSettings {
-            shards,
+            shards: shards * self.plan.drives(),
             journal_file_bytes,
             profile: defaults::report(&config.topic_defaults, store.max_batch_bytes(4096)),
             config,
@@ -161,6 +162,7 @@ pub(super) fn topic(rng: &mut Rng, plan: Plan) -> CreateTopic {
         partitions: match plan.scenario {
             Some(Scenario::ManyShards) => 64,
             Some(Scenario::Balancing) => 8,
+            Some(Scenario::Drives) => 3,
             Some(
                 Scenario::FinishedMove
                 | Scenario::CancelledMove

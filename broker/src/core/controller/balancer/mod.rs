@@ -272,7 +272,7 @@ impl Balancer {
                 || next
                     .to
                     .iter()
-                    .any(|node| !next.from.contains(node) && !cluster.takes_replicas(*node))
+                    .any(|node| !next.from.contains(node) && !cluster.takes(*node, next.partition))
             {
                 continue;
             }

@@ -81,6 +81,10 @@ impl<'a> ClusterState<'a> {
         self.brokers.availability(node).takes_replicas()
     }
 
+    pub(super) fn takes(self, node: u32, at: PartitionId) -> bool {
+        self.takes_replicas(node) && !self.brokers.availability(node).excludes(at)
+    }
+
     /// Whether a partition is gaining the replicas that its topic lacked for want of brokers.
     pub(super) fn is_growing(self, partition: Partition<'_>) -> bool {
         let has_goal = |it: &StoredTopic| it.topic.config.goal.is_some_and(|goal| goal.replicas > 0);

@@ -272,7 +272,8 @@ impl Handler<'_> {
         let nodes = |ids: &[u32]| self.view().replicas(ids, at);
         let is_gone =
             |node: &&u32| !self.metadata.brokers().is_empty() && !self.metadata.brokers().contains_key(node);
-        let offline: Vec<u32> = record.replicas.iter().filter(is_gone).copied().collect();
+        let is_offline = |node: &&u32| is_gone(node) || self.metadata.is_on_failed_drive(**node, at);
+        let offline: Vec<u32> = record.replicas.iter().filter(is_offline).copied().collect();
         let leader = self.view().leader(record.leader, at);
         MetadataPartition {
             error: code(leader.is_none().then_some(WireError::LeaderNotAvailable)),

@@ -13,6 +13,7 @@ mod group_configs;
 mod group_offsets;
 mod groups;
 mod handler;
+mod log_dirs;
 mod metadata;
 mod offsets;
 mod offsets_watchdog;

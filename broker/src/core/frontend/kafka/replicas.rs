@@ -6,7 +6,9 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{PartitionId, TopicId};
 
 use super::handler::{Handler, code, code_and_message, or_minus_1, outcome, single_result};
+use super::log_dirs;
 use super::plan::{Plan, finish};
+use crate::core::drives::Drives;
 use crate::core::frontend::operation::OperationResult;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata::topic::Topic;
@@ -15,7 +17,7 @@ use crate::protocol::error::WireError;
 use crate::protocol::kafka::offsets::TopicIndexes;
 use crate::protocol::kafka::replicas::{
     AlterLogDirsRequest, AlterLogDirsResponse, AlterReassignmentsRequest, AlterReassignmentsResponse,
-    ElectLeadersRequest, ElectLeadersResponse, ListReassignmentsRequest, ListReassignmentsResponse, LogDir,
+    ElectLeadersRequest, ElectLeadersResponse, ListReassignmentsRequest, ListReassignmentsResponse,
     LogDirsRequest, LogDirsResponse, PartitionMoving, PartitionPlaced, PartitionResult, PartitionSize,
     PartitionToMove, TopicElected, TopicMoved, TopicMoving, TopicPlaced, TopicSizes, UnregisterBrokerRequest,
     UnregisterBrokerResponse,
@@ -312,14 +314,21 @@ impl Handler<'_> {
         Plan::respond(response)
     }
 
-    /// A broker has one log directory, so this only validates. Kafka's reassignment tool sends the current directories
+    /// A partition cannot change its directory, so this only validates. Kafka's reassignment tool sends the current directories
     /// on a rollback.
     pub(super) fn alter_log_dirs(&self, right: AclOperation, request: AlterLogDirsRequest) -> Plan {
         let is_allowed = self.access.cluster(right);
         let error = |path: &str, topic: Option<&Topic>, index: i32| match record(topic, index) {
             _ if !is_allowed => CLUSTER_AUTHORIZATION_FAILED,
-            _ if path != self.metadata.node().data_dir => LOG_DIR_NOT_FOUND,
-            Ok(record) if record.replicas.contains(&self.metadata.node().node.0) => 0,
+            _ if !log_dirs::exists(self.metadata.node(), path) => LOG_DIR_NOT_FOUND,
+            Ok(record) if record.replicas.contains(&self.metadata.node().node.0) => {
+                let (topic, index) = (topic.map(|it| it.id).unwrap_or_default(), index.unsigned_abs());
+                log_dirs::check_move(
+                    self.metadata,
+                    ringfence_engine::types::PartitionId { topic, index },
+                    path,
+                )
+            }
             Ok(_) => REPLICA_NOT_AVAILABLE,
             Err(refusal) => code(refusal.error),
         };
@@ -388,38 +397,21 @@ impl Handler<'_> {
                 Ok(Response::ClusterInfo(info)) => Some(info),
                 _ => None,
             });
-            let error = code(info.as_ref().err().copied());
-            let topics = info.map(|mut info| {
+            let info = info.map(|mut info| {
                 info.partitions
                     .retain(|replica| handler.view().hosts(replica.partition));
-                sizes(&info, request.topics.as_deref())
+                info
             });
-            let space = handler
-                .metadata
-                .node()
-                .space
-                .get()
-                .map(|(total, free)| (known(total), known(free)));
-            let (total_bytes, usable_bytes) = space.unwrap_or((-1, -1));
             Box::new(LogDirsResponse {
                 throttle_ms: 0,
                 error: 0,
-                dirs: vec![LogDir {
-                    error,
-                    path: handler.metadata.node().data_dir.clone(),
-                    topics: topics.unwrap_or_default(),
-                    total_bytes,
-                    usable_bytes,
-                }],
+                dirs: log_dirs::describe(handler.metadata.node(), &info, |info, drive| {
+                    sizes(info, drive, request.topics.as_deref())
+                }),
             }) as _
         });
         Plan::admin(vec![Request::ClusterInfo], respond)
     }
-}
-
-/// Converts a byte count to Kafka's signed type.
-fn known(bytes: u64) -> i64 {
-    i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
 /// Fails with `ElectionNotNeeded` if the election would change nothing.
@@ -470,11 +462,11 @@ fn pairs(topics: &[TopicIndexes]) -> BTreeSet<(&str, i32)> {
 }
 
 /// The sizes of this broker's replicas of the requested partitions.
-fn sizes(info: &ClusterInfo, wanted: Option<&[TopicIndexes]>) -> Vec<TopicSizes> {
+fn sizes(info: &ClusterInfo, drive: Drives, wanted: Option<&[TopicIndexes]>) -> Vec<TopicSizes> {
     let names: BTreeMap<TopicId, &str> = info.topics.iter().map(|topic| (topic.id, &*topic.name)).collect();
     let wanted = wanted.map(pairs);
     let mut topics: BTreeMap<&str, Vec<PartitionSize>> = BTreeMap::new();
-    for standing in &info.partitions {
+    for standing in info.partitions.iter().filter(|it| drive.holds(it.partition)) {
         let index = or_minus_1(Some(standing.partition.index));
         let name = names.get(&standing.partition.topic);
         let Some(name) = name.filter(|_| standing.log_start.is_some()) else {

@@ -316,7 +316,7 @@ impl ForkCheck {
             Some(WireError::DamagedRange)
                 if self.is_candidate || self.unchecked.start < self.both_committed =>
             {
-                self.skip_some()
+                self.skip_some();
             }
             Some(WireError::Overloaded | WireError::NotLeaderOrFollower) => return false,
             Some(WireError::DamagedRange) => return self.on_failure(now, Side::Leader),

@@ -63,6 +63,12 @@ function produceStages(brokers) {
     ]));
 }
 
+/** @param {Shard} shard */
+function shardName({ shard, drive, drive_free_bytes: free }) {
+  if (drive === null) return shard;
+  return `${shard} on drive ${drive}${free === null ? '' : ` (${bytes(free)} free)`}`;
+}
+
 /** @param {Broker} broker */
 function describe(broker) {
   const facts = [['native', broker.address], ['Kafka', broker.kafka_address], ['rack', broker.rack]];
@@ -72,7 +78,7 @@ function describe(broker) {
       h('small', {}, facts.filter(([, value]) => value).map((fact) => fact.join(' ')).join(' · '))),
     storage(broker),
     table(broker.shards, (shard) => shard.shard, `No metrics: the broker is ${broker.state}.`, [
-      ['Shard', (shard) => shard.shard],
+      ['Shard', shardName],
       ['State', (shard) => (shard.refuses_writes ? badge('critical', `refuses writes: ${shard.refuses_writes}`) : badge('ok', 'ok'))],
       ['Partitions', (shard) => count(shard.partitions), 'number'],
       ['Leading', (shard) => count(shard.leading), 'number'],

@@ -283,7 +283,10 @@ impl HeartbeatTask {
         self.sent_at.push_back(now().mono);
         let mut reports = self.pending.reports.borrow_mut();
         let dropped = std::mem::take(&mut reports.dropped);
-        let latencies = Latencies::of_broker(self.setup.stats.iter().map(|shard| shard.latencies()));
+        let latencies = Latencies::of_broker(
+            self.setup.stats.iter().map(|shard| shard.latencies()),
+            self.setup.drives.count(),
+        );
         let mut request = Box::new(SessionRequest {
             broker: self.setup.broker.clone(),
             disk: self.setup.disk,
@@ -308,6 +311,7 @@ impl HeartbeatTask {
             ends: (reports.ends.drain(..))
                 .chain(self.profile.clone())
                 .chain(latencies.carriers())
+                .chain(self.setup.drives.carriers())
                 .collect(),
         });
         self.setup

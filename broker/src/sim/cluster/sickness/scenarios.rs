@@ -6,7 +6,7 @@ use ringfence_engine::types::PartitionId;
 
 use super::{cut_off, pause, set_commit_rule, slow_disk, slow_network};
 use crate::core::metadata::records::PartitionRecord;
-use crate::core::metadata::slowness::{SlowBroker, SlowPart};
+use crate::core::metadata::slowness::SlowPart;
 use crate::sim::Violation;
 use crate::sim::cluster::{Cluster, MS, SECOND};
 
@@ -15,7 +15,7 @@ const DELAY_NS: u64 = 50 * MS;
 const DETECTION_NS: u64 = 3 * SECOND;
 const PROBATION_NS: u64 = 10 * SECOND;
 
-fn ensure(holds: bool, otherwise: impl ToString) -> Result<(), Violation> {
+pub(in crate::sim::cluster) fn ensure(holds: bool, otherwise: impl ToString) -> Result<(), Violation> {
     holds
         .then_some(())
         .ok_or_else(|| Violation(otherwise.to_string()))
@@ -77,7 +77,11 @@ pub(in crate::sim::cluster) fn slow_broker(cluster: &mut Cluster) -> Result<(), 
     cure(cluster);
     let node = settle(cluster)?[cluster.plan.seed as usize / 2 % 2];
     slow_down(cluster, node);
-    let is_named = |cluster: &Cluster| cluster.slow_broker() == Some(SlowBroker { node, part });
+    let is_named = |cluster: &Cluster| {
+        cluster
+            .slow_broker()
+            .is_some_and(|it| (it.node, it.part) == (node, part))
+    };
     let has_left = cluster.wait(DETECTION_NS, |cluster| is_out(cluster, node) && is_named(cluster))?;
     ensure(
         has_left,

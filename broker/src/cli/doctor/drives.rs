@@ -1,0 +1,55 @@
+//! What a start would make of several data directories.
+
+use std::path::{Path, PathBuf};
+
+use ringfence_engine::io::probe::{Finding, Verdict};
+
+use super::finding;
+use crate::server::datadir::drives::{DrivesError, Survey};
+use crate::server::datadir::layout;
+
+pub(super) fn examine(dirs: &[PathBuf], metadata: Option<&Path>) -> Vec<Finding> {
+    let mut findings = assignments(dirs, metadata)
+        .unwrap_or_else(|error| vec![finding("drives", Verdict::Fail, error.to_string())]);
+    let mut warn = |found: &str, fix: &str| {
+        findings.push(Finding {
+            fix: fix.to_owned(),
+            ..finding("drives", Verdict::Warn, found.to_owned())
+        });
+    };
+    if layout::other_file_systems(&dirs[0], dirs.to_vec()).len() + 1 < dirs.len() {
+        warn(
+            "some directories share a file system, so they fill and fail together",
+            "mount a drive at each",
+        );
+    }
+    if metadata.is_none() {
+        warn(
+            "the metadata is on a data drive, whose failure stops the whole broker",
+            "set metadata.log.dir to a mirrored system disk",
+        );
+    }
+    findings
+}
+
+fn assignments(dirs: &[PathBuf], metadata: Option<&Path>) -> Result<Vec<Finding>, DrivesError> {
+    let survey = Survey::of(dirs, metadata, &[])?;
+    let mut set = survey.record(0, 0)?;
+    let assignments = set.assign(set.node(), &survey.dirs, 0)?;
+    let findings = assignments.into_iter().enumerate().map(|(number, assignment)| {
+        let (verdict, state) = match assignment.label {
+            Ok(_) if assignment.is_new => (Verdict::Ok, "unused".to_owned()),
+            Ok(_) => (Verdict::Ok, "in place".to_owned()),
+            Err(outage) => (Verdict::Warn, format!("offline: {outage}")),
+        };
+        finding(
+            "drives",
+            verdict,
+            format!(
+                "drive {number} ({}) is {state}",
+                survey.dirs[assignment.directory].path
+            ),
+        )
+    });
+    Ok(findings.collect())
+}

@@ -1,0 +1,263 @@
+//! Decides at a start which directory is which drive, from the broker's record and a label in each directory.
+//!
+//! An empty directory may be an unmounted drive, so it gets a label only at the first start or on request. Each start gives
+//! the labels a new token, so that a copy from another run is noticed. The order survives a crash: the record accepts the
+//! token beside the old one, the labels get it, and the record drops the old one. Only then does the broker serve.
+
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use super::DriveId;
+use crate::canary::Mutant;
+
+/// Kept with the broker's metadata.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DriveSet {
+    /// Random; ties the labels to this record.
+    id: u64,
+    node: u32,
+    drives: Vec<Member>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Member {
+    id: DriveId,
+    /// Where it was last seen.
+    path: String,
+    tokens: Vec<u64>,
+    /// It has never served under this id, and may have no label yet.
+    is_new: bool,
+    /// The last start was asked to replace it. A request that stays in a unit file must not act again.
+    was_requested: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Label {
+    set: u64,
+    node: u32,
+    pub(crate) drive: u16,
+    pub(crate) drives: u16,
+    id: DriveId,
+    token: u64,
+}
+
+/// What a directory holds.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Content {
+    Empty,
+    Labelled(Label),
+    /// Records, but no valid label.
+    Unlabelled,
+    /// The data of a broker with one directory.
+    Whole,
+    Unreadable(String),
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Directory {
+    pub(crate) path: String,
+    pub(crate) content: Content,
+    /// The operator has named it as a replacement.
+    pub(crate) replaces: bool,
+}
+
+/// Why the broker must not start. Nothing has been changed.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub(crate) enum Mismatch {
+    #[error(
+        "this broker has {stored} drives, but log.dirs names {given}; name them all, also one that has failed. To change their number, decommission the broker and start it with empty directories"
+    )]
+    Count { stored: usize, given: usize },
+    #[error(
+        "{0} holds the data of a broker with one directory; name it alone. To add drives, decommission the broker and start it with empty directories"
+    )]
+    Whole(String),
+    #[error(
+        "{0} holds a broker's data, but that broker's metadata was not found; mount the disk that has it, or name it in metadata.log.dir. If it is lost, empty all directories, and the broker copies its replicas again"
+    )]
+    NoRecord(String),
+    #[error("the drives belong to node {found}, this is node {node}; check --node-id and --data-dir")]
+    OtherNode { node: u32, found: u32 },
+    #[error("{path} is a drive of another broker, with node id {node}; check log.dirs and the mounts")]
+    Foreign { path: String, node: u32 },
+    #[error("{0} and {1} are the same drive, or copies of it; check log.dirs and the mounts")]
+    Repeated(String, String),
+    #[error("several drives are missing, so {0} could replace any of them; mount it where the old drive was")]
+    Ambiguous(String),
+    #[error("{path} cannot become a drive: {reason}")]
+    Unusable { path: String, reason: String },
+}
+
+/// Why a drive stays offline.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub(crate) enum Outage {
+    #[error("its directory is empty; mount the drive and restart, or name a new drive with --replace-dir")]
+    Empty,
+    #[error(
+        "it is an older or newer copy, or its label is damaged; restart with the right drive, or accept this one with --replace-dir"
+    )]
+    Stale,
+    #[error(
+        "its directory does not hold it, and --replace-dir acts only once; mount the drive, or start once without that flag before you use it again"
+    )]
+    RequestSpent,
+    #[error("{0}; fix that and restart, or name a new drive with --replace-dir")]
+    Failed(String),
+}
+
+/// What a start does with one drive.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Assignment {
+    /// Its position among the given directories.
+    pub(crate) directory: usize,
+    pub(crate) id: DriveId,
+    pub(crate) is_new: bool,
+    /// The label to write.
+    pub(crate) label: Result<Label, Outage>,
+}
+
+impl DriveSet {
+    /// The record of a first start.
+    pub(crate) fn new(node: u32, dirs: &[Directory], random: u64) -> Result<DriveSet, Mismatch> {
+        let member = |dir: &Directory| {
+            let path = dir.path.clone();
+            match &dir.content {
+                Content::Empty => Ok(Member {
+                    path,
+                    is_new: true,
+                    ..Member::default()
+                }),
+                Content::Labelled(_) | Content::Unlabelled => Err(Mismatch::NoRecord(path)),
+                Content::Whole => Err(Mismatch::Whole(path)),
+                Content::Unreadable(reason) => Err(Mismatch::Unusable {
+                    path,
+                    reason: reason.clone(),
+                }),
+            }
+        };
+        let drives = dirs.iter().map(member).collect::<Result<_, _>>()?;
+        Ok(DriveSet {
+            id: random,
+            node,
+            drives,
+        })
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.drives.len()
+    }
+
+    pub(crate) fn node(&self) -> u32 {
+        self.node
+    }
+
+    /// Assigns the directories, in the order of the drives. The record must be durable before any label is written.
+    pub(crate) fn assign(
+        &mut self,
+        node: u32,
+        dirs: &[Directory],
+        token: u64,
+    ) -> Result<Vec<Assignment>, Mismatch> {
+        let (stored, given) = (self.drives.len(), dirs.len());
+        if self.node != node {
+            return Err(Mismatch::OtherNode {
+                node,
+                found: self.node,
+            });
+        }
+        if stored != given {
+            return Err(Mismatch::Count { stored, given });
+        }
+        let (set, positions) = (self.id, self.locate(dirs)?);
+        let members = (0..).zip(&mut self.drives).zip(positions);
+        let assignments = members.map(|((drive, member), directory)| {
+            let accepted = member.accept(&dirs[directory], token, drive);
+            let (id, drives) = (member.id, given as u16);
+            let label = accepted.map(|()| Label {
+                set,
+                node,
+                drive,
+                drives,
+                id,
+                token,
+            });
+            Assignment {
+                directory,
+                id,
+                is_new: member.is_new,
+                label,
+            }
+        });
+        Ok(assignments.collect())
+    }
+
+    /// Notes that a label is durable.
+    pub(crate) fn confirm(&mut self, label: Label) {
+        let member = &mut self.drives[usize::from(label.drive)];
+        (member.tokens, member.is_new) = (vec![label.token], false);
+    }
+
+    /// The position of each drive among `dirs`: by its label, else by its last path, else any that is left.
+    fn locate(&self, dirs: &[Directory]) -> Result<Vec<usize>, Mismatch> {
+        let mut positions = self.locate_labelled(dirs)?;
+        let mut left = Vec::from_iter((0..dirs.len()).filter(|at| !positions.contains(&Some(*at))));
+        for (position, member) in positions.iter_mut().zip(&self.drives).filter(|it| it.0.is_none()) {
+            *position = left
+                .iter()
+                .position(|at| dirs[*at].path == member.path)
+                .map(|at| left.remove(at));
+        }
+        if let Some(at) = left.iter().find(|at| dirs[**at].replaces && left.len() > 1) {
+            return Err(Mismatch::Ambiguous(dirs[*at].path.clone()));
+        }
+        Ok(positions
+            .into_iter()
+            .map(|it| it.unwrap_or_else(|| left.remove(0)))
+            .collect())
+    }
+
+    fn locate_labelled(&self, dirs: &[Directory]) -> Result<Vec<Option<usize>>, Mismatch> {
+        let mut positions = vec![None; self.drives.len()];
+        for (at, Directory { path, content, .. }) in dirs.iter().enumerate() {
+            let label = match content {
+                Content::Labelled(label) => label,
+                Content::Whole => return Err(Mismatch::Whole(path.clone())),
+                _ => continue,
+            };
+            let position = positions
+                .get_mut(usize::from(label.drive))
+                .filter(|_| label.set == self.id);
+            let position = position.ok_or_else(|| Mismatch::Foreign {
+                path: path.clone(),
+                node: label.node,
+            })?;
+            if let Some(other) = position.replace(at) {
+                return Err(Mismatch::Repeated(dirs[other].path.clone(), path.clone()));
+            }
+        }
+        Ok(positions)
+    }
+}
+
+impl Member {
+    fn accept(&mut self, dir: &Directory, token: u64, drive: u16) -> Result<(), Outage> {
+        self.was_requested &= dir.replaces;
+        let is_requested = dir.replaces && (self.is_new || !self.was_requested);
+        let is_unused =
+            dir.content == Content::Empty && (self.is_new || Mutant::EmptyDirectoryIsDrive.is_on());
+        match &dir.content {
+            Content::Labelled(label) if label.id == self.id && self.tokens.contains(&label.token) => {
+                self.tokens = vec![label.token, token];
+            }
+            Content::Unreadable(reason) => return Err(Outage::Failed(reason.clone())),
+            _ if is_requested || is_unused => {
+                (self.id, self.tokens, self.is_new) = (DriveId(token ^ u64::from(drive)), vec![token], true);
+            }
+            _ if dir.replaces => return Err(Outage::RequestSpent),
+            Content::Empty => return Err(Outage::Empty),
+            _ => return Err(Outage::Stale),
+        }
+        (self.path, self.was_requested) = (dir.path.clone(), dir.replaces);
+        Ok(())
+    }
+}

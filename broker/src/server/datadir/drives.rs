@@ -1,0 +1,165 @@
+//! The files that [identify](crate::core::drives::identity) a broker's drives.
+//!
+//! With several drives, identity and metadata are in a directory of their own, the *home*. A drive therefore holds records but
+//! no `node.meta`, which earlier releases refuse.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::channel;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use ringfence_engine::recovery::JOURNAL_SET;
+use thiserror::Error;
+
+use super::{DataDirError, NODE_META, layout, replace};
+use crate::core::drives::identity::{Content, Directory, DriveSet, Label, Mismatch};
+use crate::core::metadata::records::{decode, encode};
+
+pub(crate) const LABEL: &str = "drive.json";
+const HOME: &str = "metadata";
+/// Twice, because the broker cannot start without it.
+const RECORDS: [&str; 2] = ["drives.json", "drives.copy.json"];
+/// A drive that takes longer for a step of the start is left out. Linux's timeout of a disk command.
+const DEADLINE: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Error)]
+pub(crate) enum DrivesError {
+    #[error(transparent)]
+    Mismatch(#[from] Mismatch),
+    #[error("--replace-dir {0} is not one of several log.dirs; spell it as there")]
+    NotListed(PathBuf),
+    #[error("the list of drives in {0} is damaged; restore that directory from a backup")]
+    DamagedRecord(PathBuf),
+    #[error("no drive is usable: {0}")]
+    AllOffline(String),
+}
+
+/// Runs each job on a thread of its own. One that hangs is left behind.
+pub(crate) fn within_deadline<T: Send + 'static>(
+    jobs: impl Iterator<Item = impl FnOnce() -> T + Send + 'static>,
+) -> Vec<Result<T, String>> {
+    let deadline = Instant::now() + DEADLINE;
+    let running = Vec::from_iter(jobs.map(|job| {
+        let (sender, result) = channel();
+        thread::Builder::new()
+            .name("drive".to_owned())
+            .spawn(move || drop(sender.send(job())))
+            .map(|_| result)
+    }));
+    let results = running.into_iter().map(|spawned| {
+        let result = spawned.map_err(|error| format!("cannot start a thread: {error}"))?;
+        let wait = deadline.saturating_duration_since(Instant::now());
+        result
+            .recv_timeout(wait)
+            .map_err(|_| format!("it has not responded for {} s", DEADLINE.as_secs()))
+    });
+    results.collect()
+}
+
+fn content(dir: &Path) -> Content {
+    match fs::read(dir.join(LABEL)) {
+        Ok(bytes) => decode(LABEL, &bytes).map_or(Content::Unlabelled, Content::Labelled),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Content::Unreadable(format!("cannot read it: {error}"))
+        }
+        Err(_) if dir.join(NODE_META).exists() => Content::Whole,
+        Err(_) if dir.join(JOURNAL_SET).exists() || layout::holds_records(dir) => Content::Unlabelled,
+        Err(_) => Content::Empty,
+    }
+}
+
+/// Refuses to serve one of several drives, or their home, as a whole broker.
+pub(crate) fn check_alone(dir: &Path) -> Result<(), DrivesError> {
+    let stored = match (content(dir), read_record(dir)) {
+        (Content::Labelled(label), _) => label.drives.into(),
+        (_, Ok(Some(set))) => set.count(),
+        _ => return Ok(()),
+    };
+    Err(Mismatch::Count { stored, given: 1 }.into())
+}
+
+/// The given directories as they are, before anything is changed.
+#[derive(Debug)]
+pub(crate) struct Survey {
+    pub(crate) dirs: Vec<Directory>,
+    pub(crate) home: PathBuf,
+}
+
+impl Survey {
+    pub(crate) fn of(
+        paths: &[PathBuf],
+        metadata: Option<&Path>,
+        replacements: &[PathBuf],
+    ) -> Result<Survey, DrivesError> {
+        let absolute =
+            |path: &PathBuf| PathBuf::from_iter(&std::path::absolute(path).unwrap_or_else(|_| path.clone()));
+        let [paths, replacements] =
+            [paths, replacements].map(|list| Vec::from_iter(list.iter().map(absolute)));
+        if let Some(path) = replacements.iter().find(|path| !paths.contains(path)) {
+            return Err(DrivesError::NotListed(path.clone()));
+        }
+        let found = within_deadline(paths.iter().cloned().map(|path| {
+            move || {
+                (
+                    content(&path),
+                    RECORDS.iter().any(|name| path.join(HOME).join(name).exists()),
+                    path.canonicalize().ok(),
+                )
+            }
+        }));
+        let (mut dirs, mut home, mut targets) = (Vec::<Directory>::new(), metadata, Vec::new());
+        for (path, found) in paths.iter().zip(found) {
+            let (content, has_home, target) =
+                found.unwrap_or_else(|reason| (Content::Unreadable(reason), false, None));
+            let (replaces, name) = (replacements.contains(path), path.display().to_string());
+            if let Some(at) = targets
+                .iter()
+                .position(|other| target.is_some() && *other == target)
+            {
+                return Err(Mismatch::Repeated(dirs[at].path.clone(), name).into());
+            }
+            home = home.or(has_home.then_some(path));
+            targets.push(target);
+            dirs.push(Directory {
+                path: name,
+                content,
+                replaces,
+            });
+        }
+        Ok(Survey {
+            dirs,
+            home: home.unwrap_or(&paths[0]).join(HOME),
+        })
+    }
+
+    /// The stored record, or that of a first start.
+    pub(crate) fn record(&self, node: u32, random: u64) -> Result<DriveSet, DrivesError> {
+        match read_record(&self.home)? {
+            Some(set) => Ok(set),
+            None if self.home.join(NODE_META).exists() => Err(DrivesError::DamagedRecord(self.home.clone())),
+            None => Ok(DriveSet::new(node, &self.dirs, random)?),
+        }
+    }
+}
+
+fn read_record(home: &Path) -> Result<Option<DriveSet>, DrivesError> {
+    let set = RECORDS
+        .iter()
+        .find_map(|name| decode(name, &fs::read(home.join(name)).ok()?).ok());
+    match set.is_none() && RECORDS.iter().any(|name| home.join(name).exists()) {
+        true => Err(DrivesError::DamagedRecord(home.to_owned())),
+        false => Ok(set),
+    }
+}
+
+pub(crate) fn write_record(home: &Path, set: &DriveSet) -> Result<(), DataDirError> {
+    RECORDS
+        .iter()
+        .try_for_each(|name| replace(home, name, &encode(set)))
+}
+
+pub(crate) fn write_label(dir: &Path, label: Label) -> Result<(), DataDirError> {
+    replace(dir, LABEL, &encode(label))
+}

@@ -1,0 +1,325 @@
+//! Opens a node's directories: the one that holds everything, or a home for the metadata and several drives.
+//!
+//! A failure of the only directory refuses the start. One of several drives goes offline instead, unless it is new.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use ringfence_engine::config::StoreConfig;
+use ringfence_engine::io::Disk;
+use ringfence_engine::io::probe::{self, Verdict};
+use ringfence_engine::io::uring::{Reactor, RingConfig, now};
+use ringfence_engine::meta::JournalSet;
+use ringfence_engine::recovery::open_drive_set;
+use ringfence_engine::scheduler::DeviceQueue;
+use ringfence_engine::types::ShardId;
+
+use super::{ServeError, random};
+use crate::core::drives::identity::{Assignment, Label, Mismatch, Outage};
+use crate::core::space::{DiskSpace, Drive};
+use crate::server::datadir::drives::{self, DrivesError, Survey};
+use crate::server::datadir::layout::{self, Journals, LayoutError, Ownership};
+use crate::server::datadir::{DataDir, DataDirError};
+use crate::server::sizing::JournalDisk;
+use crate::server::sizing::device::BlockDevice;
+use crate::settings::Config;
+
+/// A locked directory of journals and segments.
+struct OpenDrive {
+    data: Arc<DataDir>,
+    _ownership: Ownership,
+    journals: Journals,
+}
+
+/// What the shards of a drive share.
+#[derive(Clone)]
+pub(super) struct DriveSetup {
+    pub(super) ring: RingConfig,
+    pub(super) queue: DeviceQueue,
+    /// `None` if the drive is offline.
+    pub(super) set: Option<JournalSet>,
+}
+
+pub(super) struct Storage {
+    home: Arc<DataDir>,
+    /// By drive; `None` if it is offline.
+    drives: Vec<Option<OpenDrive>>,
+    space: Arc<DiskSpace>,
+}
+
+impl Storage {
+    /// `check_host` is called with the home, before anything in it is changed.
+    pub(super) fn open(
+        config: &Config,
+        replacements: &[PathBuf],
+        check_host: impl FnOnce(&DataDir) -> Result<(), ServeError>,
+    ) -> Result<Storage, ServeError> {
+        let settings = config.settings();
+        if settings.data_dirs.len() > 1 {
+            let survey = Survey::of(
+                &settings.data_dirs,
+                settings.metadata_dir.as_deref(),
+                replacements,
+            )
+            .map_err(refusal)?;
+            // A refused start must leave nothing on an empty mount point.
+            survey.record(config.node_id, 0).map_err(refusal)?;
+            let home = DataDir::open(&survey.home)?;
+            check_host(&home)?;
+            return Storage::of_several(config, &survey, home);
+        }
+        if let Some(path) = replacements.first() {
+            return Err(refusal(DrivesError::NotListed(path.clone())));
+        }
+        drives::check_alone(&config.data_dir).map_err(refusal)?;
+        let home = Arc::new(DataDir::open(&config.data_dir)?);
+        check_host(&home)?;
+        let drives = vec![Some(OpenDrive::of(Arc::clone(&home), config)?)];
+        Ok(Storage {
+            home,
+            drives,
+            space: Arc::default(),
+        })
+    }
+
+    fn of_several(config: &Config, survey: &Survey, home: DataDir) -> Result<Storage, ServeError> {
+        let token = u128::from_be_bytes(random("generating a token")?) as u64;
+        let mut set = survey.record(config.node_id, token).map_err(refusal)?;
+        let assignments = set.assign(config.node_id, &survey.dirs, token).map_err(refusal)?;
+        drives::write_record(home.path(), &set)?;
+        let path = |it: &Assignment| survey.dirs[it.directory].path.clone();
+        let results = drives::within_deadline(assignments.iter().map(|it| {
+            let (path, label, config) = (PathBuf::from(path(it)), it.label.clone(), config.clone());
+            move || label.map(|label| (label, OpenDrive::labelled(&path, label, &config)))
+        }));
+        let known = assignments.iter().map(|it| Drive {
+            path: path(it),
+            id: it.id,
+            ..Drive::default()
+        });
+        let mut storage = Storage {
+            home: Arc::new(home),
+            drives: Vec::new(),
+            space: Arc::new(DiskSpace::of(known.collect())),
+        };
+        for (number, (assignment, result)) in assignments.iter().zip(results).enumerate() {
+            let outage = match result {
+                Ok(Ok((label, Ok(drive)))) => {
+                    set.confirm(label);
+                    storage.drives.push(Some(drive));
+                    continue;
+                }
+                Ok(Ok((_, Err(error @ ServeError::DataDir(DataDirError::InUse { .. }))))) => {
+                    return Err(error);
+                }
+                Ok(Ok((_, Err(error)))) => Outage::Failed(error.to_string()),
+                Ok(Err(outage)) => outage,
+                Err(reason) => Outage::Failed(reason),
+            };
+            if assignment.is_new {
+                return Err(refusal(Mismatch::Unusable {
+                    path: path(assignment),
+                    reason: outage.to_string(),
+                }));
+            }
+            storage.drives.push(None);
+            set_offline(&storage.space, ShardId(number as u16), &outage);
+        }
+        drives::write_record(storage.home.path(), &set)?;
+        storage.check_several().map(|()| storage)
+    }
+
+    fn check_several(&self) -> Result<(), ServeError> {
+        if !self.home.has_identity() && self.online().any(|it| it.journals.complete.is_some()) {
+            return Err(self.home.lost_metadata().into());
+        }
+        let devices =
+            std::collections::BTreeSet::from_iter(self.online().map(|it| layout::device(it.data.path())));
+        if devices.len() < self.online().count() {
+            tracing::warn!(
+                "some of log.dirs share a file system, so they fill and fail together; is every drive mounted?"
+            );
+        }
+        Ok(())
+    }
+
+    fn online(&self) -> impl Iterator<Item = &OpenDrive> {
+        self.drives.iter().flatten()
+    }
+
+    pub(super) fn home(&self) -> &DataDir {
+        &self.home
+    }
+
+    pub(super) fn space(&self) -> Arc<DiskSpace> {
+        Arc::clone(&self.space)
+    }
+
+    pub(super) fn journal_disk(&self) -> Result<JournalDisk, ServeError> {
+        let disks = self
+            .online()
+            .map(|it| JournalDisk::of(it.data.path(), &it.journals));
+        JournalDisk::deciding(disks, self.space.drive_count()).ok_or_else(|| {
+            refusal(DrivesError::AllOffline(
+                self.space.on_drive(ShardId(0), String::new()),
+            ))
+        })
+    }
+
+    /// Whether a core is on the NUMA node of a shard's drive, if there are several.
+    pub(super) fn is_near(&self, shard: usize, core: usize) -> bool {
+        let drive = self.drives[shard % self.drives.len()]
+            .as_ref()
+            .filter(|_| self.drives.len() > 1);
+        drive
+            .and_then(|it| BlockDevice::of(it.data.path()))
+            .is_some_and(|device| device.is_near(core))
+    }
+
+    /// Reserves space for the next start on a full disk.
+    pub(super) fn keep_reserves(&self) {
+        self.home.keep_reserve();
+        let others = self.online().filter(|it| !Arc::ptr_eq(&it.data, &self.home));
+        drives::within_deadline(
+            others
+                .map(|it| Arc::clone(&it.data))
+                .map(|data| move || data.keep_reserve()),
+        );
+    }
+
+    /// Durably raises each drive's journal term. If the number of shards has changed, everything moves to new journals first.
+    /// `home` is the ring's configuration for the home's file system.
+    pub(super) fn open_journals(
+        &self,
+        config: &Config,
+        template: &StoreConfig,
+        shards: u16,
+        home: &RingConfig,
+    ) -> Result<Vec<DriveSetup>, ServeError> {
+        let count = self.space.drive_count();
+        let mut devices = vec![(
+            layout::device(self.home.path()),
+            home.clone(),
+            device_queue(config, self.home.path()),
+        )];
+        let setups = (0..).map(ShardId).zip(&self.drives).map(|(first, drive)| {
+            let set = match drive
+                .as_ref()
+                .map(|it| it.open_set(config, template, first, (shards / count, count)))
+            {
+                Some(Err(error)) if count > 1 => {
+                    set_offline(&self.space, first, &Outage::Failed(error.to_string()));
+                    None
+                }
+                result => result.transpose()?,
+            };
+            let path = drive
+                .as_ref()
+                .filter(|_| set.is_some())
+                .map_or(self.home.path(), |it| it.data.path());
+            // Directories on one file system share its queue, and the failure of a sync.
+            let device = layout::device(path);
+            let at = devices.iter().position(|it| it.0 == device).unwrap_or_else(|| {
+                devices.push((device, RingConfig::new(path), device_queue(config, path)));
+                devices.len() - 1
+            });
+            let (_, ring, queue) = devices[at].clone();
+            Ok(DriveSetup {
+                ring: RingConfig {
+                    data_dir: path.to_owned(),
+                    ..ring
+                },
+                queue,
+                set,
+            })
+        });
+        setups.collect()
+    }
+}
+
+impl OpenDrive {
+    fn of(data: Arc<DataDir>, config: &Config) -> Result<OpenDrive, ServeError> {
+        let _ownership = open_layout(&data, config)?;
+        let journals = Journals::find(data.path()).map_err(bad_layout)?;
+        Ok(OpenDrive {
+            data,
+            _ownership,
+            journals,
+        })
+    }
+
+    fn labelled(path: &Path, label: Label, config: &Config) -> Result<OpenDrive, ServeError> {
+        let data = DataDir::open(path)?;
+        // Only once: the probe fails on a full disk, where a drive must still start.
+        if !layout::holds_records(path) {
+            data.check_unused()?;
+            super::check_findings(probe::examine_storage(path))?;
+        }
+        drives::write_label(path, label)?;
+        OpenDrive::of(Arc::new(data), config)
+    }
+
+    fn open_set(
+        &self,
+        config: &Config,
+        template: &StoreConfig,
+        shard: ShardId,
+        counts: (u16, u16),
+    ) -> Result<JournalSet, ServeError> {
+        let mut disk = Reactor::with_driver(&RingConfig::new(self.data.path()), config.settings().io_driver)
+            .map_err(|source| ServeError::Ring { shard, source })?;
+        let grain = self.journals.grain.unwrap_or(disk.grain());
+        open_drive_set(&mut disk, template, counts, grain, now())
+            .map_err(|source| ServeError::Recover { shard, source })
+    }
+}
+
+/// Keeps the first cause that any shard of the drive has met.
+pub(super) fn set_offline(space: &DiskSpace, shard: ShardId, outage: &Outage) {
+    if space
+        .drive_of(shard)
+        .is_some_and(|(_, drive)| drive.outage.set(outage.to_string()).is_ok())
+    {
+        tracing::error!("{}", space.on_drive(shard, String::new()));
+    }
+}
+
+fn device_queue(config: &Config, dir: &Path) -> DeviceQueue {
+    let device = BlockDevice::of(dir).filter(|_| !config.given.contains_key("log.io.queue.bytes"));
+    DeviceQueue::new(config.settings().io_queue_bytes * device.map_or(1, |it| it.stripe_width()))
+}
+
+fn refusal(error: impl Into<DrivesError>) -> ServeError {
+    ServeError::Io {
+        what: "log.dirs",
+        source: io::Error::other(error.into()),
+    }
+}
+
+fn bad_layout(error: LayoutError) -> ServeError {
+    match error {
+        LayoutError::DataDir(error) => error.into(),
+        other => ServeError::Io {
+            what: "data directory",
+            source: io::Error::other(other),
+        },
+    }
+}
+
+/// Checks and locks the linked and mounted parts of the data directory, and moves the journal to its configured
+/// directory.
+fn open_layout(data: &DataDir, config: &Config) -> Result<Ownership, ServeError> {
+    if data.has_identity() {
+        // Refuse another node's directory before anything is moved.
+        data.identity(config.node_id)?;
+    }
+    let ownership = layout::open(data, config.settings().journal_dir.as_deref()).map_err(bad_layout)?;
+    for dir in layout::other_file_systems(data.path(), ownership.external()) {
+        // Never fatal: the probe fails on a full disk, where a node must still start.
+        for finding in layout::examine(&dir).filter(|finding| finding.verdict != Verdict::Ok) {
+            tracing::warn!(what = finding.name, found = %finding.found, fix = %finding.fix, "host");
+        }
+    }
+    Ok(ownership)
+}
