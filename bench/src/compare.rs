@@ -7,6 +7,7 @@ mod disturbance;
 mod files;
 mod floor;
 mod handshakes;
+pub(crate) mod host;
 mod kafka;
 mod render;
 mod results;

@@ -1,6 +1,7 @@
 //! What a figure was measured on: kernel, processor, file system, device. Printed with every result.
 
 use std::fs;
+use std::hash::{BuildHasher, RandomState};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -102,6 +103,15 @@ fn device(mount: &Mount) -> String {
 pub fn cpus() -> usize {
     let info = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     info.lines().filter(|line| line.starts_with("processor")).count()
+}
+
+pub(crate) fn name() -> String {
+    line("/proc/sys/kernel/hostname")
+}
+
+/// Differs between calls, processes and hosts.
+pub(crate) fn unique_id() -> String {
+    format!("{}-{:016x}", std::process::id(), RandomState::new().hash_one(0))
 }
 
 fn cpu_model() -> String {

@@ -18,6 +18,8 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 
 use crate::flags;
+use crate::load::options::ScaleArgs;
+use crate::load::result::LoadResult;
 use crate::load::{AcksArg, LoadArgs, pairs};
 use crate::subject::Outcome;
 use admin::{Admin, Topic};
@@ -86,6 +88,17 @@ impl KafkaArgs {
     pub fn is_selected(&self) -> bool {
         self.kafka.is_some()
     }
+
+    pub(crate) fn has_temporary_topic(&self) -> bool {
+        self.is_selected() && self.topic.is_none()
+    }
+
+    fn request_shape(&self) -> String {
+        format!(
+            "Kafka protocol, {} per request, keyed={}, idempotent={}, compression={:?}",
+            self.batches_per_request, self.keyed, self.idempotent, self.compression
+        )
+    }
 }
 
 /// Runs `load`: over Kafka's protocol with `--kafka`, else over the native one.
@@ -93,8 +106,13 @@ impl KafkaArgs {
 /// # Errors
 /// When the options contradict each other, or the broker fails.
 pub fn run(load: &LoadArgs, args: &KafkaArgs) -> Outcome<()> {
+    run_scaled(load, args, &ScaleArgs::default())
+}
+
+pub(crate) fn run_scaled(load: &LoadArgs, args: &KafkaArgs, scale: &ScaleArgs) -> Outcome<()> {
+    scale.warn_of_idle_threads(load);
     let Some(address) = &args.kafka else {
-        return crate::load::run(load);
+        return crate::load::run_scaled(load, scale);
     };
     validate(load, args)?;
     let admin = Admin::new(address)?;
@@ -104,14 +122,13 @@ pub fn run(load: &LoadArgs, args: &KafkaArgs) -> Outcome<()> {
         .map(|name| admin.existing(name))
         .transpose()?;
     if load.producers == 0 {
-        return measure(load, args, None, backlog.as_ref());
+        return measure(load, args, scale, None, backlog.as_ref());
     }
-    let name = args.topic.clone().unwrap_or_else(admin::temporary_name);
-    let topic = admin.create(&name, load.partitions, args.replicas, &pairs(&load.topic_config)?)?;
-    let result = measure(load, args, Some(&topic), backlog.as_ref());
-    match args.topic {
-        Some(_) => result,
-        None => result.and(admin.delete(&name).map_err(Into::into)),
+    let configs = pairs(&load.topic_config)?;
+    let work = |topic: &Topic| measure(load, args, scale, Some(topic), backlog.as_ref());
+    match &args.topic {
+        Some(name) => work(&admin.create(name, load.partitions, args.replicas, &configs)?),
+        None => admin.with_topic(load.partitions, args.replicas, &configs, work),
     }
 }
 
@@ -137,7 +154,13 @@ fn validate(load: &LoadArgs, args: &KafkaArgs) -> Result<(), &'static str> {
     }
 }
 
-fn measure(load: &LoadArgs, args: &KafkaArgs, topic: Option<&Topic>, backlog: Option<&Topic>) -> Outcome<()> {
+fn measure(
+    load: &LoadArgs,
+    args: &KafkaArgs,
+    scale: &ScaleArgs,
+    topic: Option<&Topic>,
+    backlog: Option<&Topic>,
+) -> Outcome<()> {
     let producers = Producers {
         connections: load.producers,
         in_flight: load.window,
@@ -146,6 +169,7 @@ fn measure(load: &LoadArgs, args: &KafkaArgs, topic: Option<&Topic>, backlog: Op
         width: args.batches_per_request.into(),
         rate: load.rate,
         bytes: load.bytes,
+        max_bytes: None,
         leader_acks: load.acks == AcksArg::Leader,
         keyed: args.keyed,
         idempotent: args.idempotent,
@@ -162,14 +186,18 @@ fn measure(load: &LoadArgs, args: &KafkaArgs, topic: Option<&Topic>, backlog: Op
         }),
         warm_up: Duration::try_from_secs_f64(args.warm_up)?,
         length: Duration::try_from_secs_f64(load.seconds)?,
+        threads: scale.threads(false)?,
+        is_mergeable: !args.sweep,
     };
-    match args.sweep {
-        true => print(&sweep::run(plan)?, load.json),
-        false => print(&plan.run()?, load.json),
+    if args.sweep {
+        return print(&sweep::run(plan)?, load.json);
     }
+    let run = plan.connect()?;
+    scale.wait_for_start()?;
+    print(&LoadResult::new(run()?, load, &args.request_shape()), load.json)
 }
 
-fn print(result: &(impl serde::Serialize + std::fmt::Display), json: bool) -> Outcome<()> {
+pub(crate) fn print(result: &(impl serde::Serialize + std::fmt::Display), json: bool) -> Outcome<()> {
     match json {
         true => println!("{}", serde_json::to_string_pretty(result)?),
         false => println!("{result}"),

@@ -41,6 +41,27 @@ impl Latencies {
         self.0.value_at_percentile(percentile) as f64 / 1e6
     }
 
+    /// The occupied buckets as `NANOSECONDS:COUNT`, separated by spaces.
+    pub(crate) fn encode(&self) -> String {
+        let buckets = self
+            .0
+            .iter_recorded()
+            .map(|bucket| format!("{}:{}", bucket.value_iterated_to(), bucket.count_at_value()));
+        Vec::from_iter(buckets).join(" ")
+    }
+
+    pub(crate) fn decode(text: &str) -> Option<Latencies> {
+        let mut latencies = Latencies::new();
+        for bucket in text.split_whitespace() {
+            let (nanos, count) = bucket.split_once(':')?;
+            latencies
+                .0
+                .record_n(nanos.parse().ok()?, count.parse().ok()?)
+                .ok()?;
+        }
+        Some(latencies)
+    }
+
     /// The percentiles of the report.
     #[must_use]
     pub fn percentiles(&self) -> Percentiles {

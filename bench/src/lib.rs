@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 pub mod batches;
+mod cli;
 pub mod codecs;
 pub mod compare;
 pub mod device;
@@ -14,13 +15,19 @@ pub mod engine;
 pub mod figure;
 mod flags;
 pub mod host;
+mod interrupt;
 pub mod kafka_load;
 pub mod latency;
 pub mod load;
 pub mod log;
 pub mod loopback;
+mod merge;
 pub mod model;
 pub mod report;
 pub mod subject;
+mod threads;
 mod timers;
 pub mod torture;
+
+#[doc(hidden)]
+pub use cli::main;

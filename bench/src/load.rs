@@ -1,6 +1,9 @@
 //! `ringfence-bench load`: a broker under load, open loop or saturated; latency from the intended send time.
 
 pub mod generator;
+pub(crate) mod options;
+mod parallel;
+pub(crate) mod result;
 pub mod schedule;
 pub mod wire;
 
@@ -9,18 +12,27 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use ringfence_broker::client::Credentials;
 use ringfence_broker::native::Acks;
 use ringfence_engine::types::{PartitionId, ShardId};
+use ringfence_harness::batch::{at, i32_at};
 use ringfence_harness::native::Native;
 use ringfence_harness::process::cpu_time;
+use serde::Serialize;
 
 use crate::batches::batch;
 use crate::device::Device;
 use crate::figure::{Figure, Report};
 use crate::flags;
-use crate::host::Host;
-use crate::subject::{Outcome, Subject, broker_core, load_core, pin};
+use crate::host::{Host, cpus};
+use crate::kafka_load::admin::temporary_name;
+use crate::kafka_load::endpoint::Endpoint;
+use crate::kafka_load::measurement::{Distribution, Measurement, Period, Produced};
+use crate::subject::{Outcome, Subject};
+use crate::threads::{GeneratorUsage, Pinned};
 use generator::{Load, Sent};
+use options::ScaleArgs;
+use result::LoadResult;
 use schedule::{Length, Pace};
 
 /// Acknowledgement to ask for.
@@ -43,12 +55,12 @@ pub struct LoadArgs {
     #[arg(long, default_value = ".")]
     pub data_dir: PathBuf,
     /// Load this broker instead of starting one; its topic stays.
-    #[arg(long, value_name = "ADDR:PORT")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = resolve)]
     pub bootstrap: Option<SocketAddr>,
     /// Process id of the broker given with --bootstrap, to count its CPU time.
     #[arg(long, requires = "bootstrap")]
     pub pid: Option<u32>,
-    /// Producers, each with its own connections.
+    /// Producers, each with its own connections. Unless given, there is at least one per thread.
     #[arg(long, default_value_t = 4)]
     pub producers: usize,
     /// Bytes of a record's value.
@@ -86,47 +98,101 @@ pub struct LoadArgs {
     pub json: bool,
 }
 
+impl LoadArgs {
+    /// Whether a native load's broker is known to run on this host.
+    pub(crate) fn has_local_broker(&self) -> bool {
+        self.bootstrap.is_none() || self.pid.is_some()
+    }
+}
+
+fn resolve(text: &str) -> std::io::Result<SocketAddr> {
+    text.parse()
+        .or_else(|_| Ok(Endpoint::resolve(text, Credentials::default())?.address))
+}
+
+#[derive(Serialize)]
+struct Output {
+    #[serde(flatten)]
+    report: Report,
+    #[serde(flatten)]
+    result: LoadResult,
+}
+
 /// Runs the command.
 ///
 /// # Errors
 /// When broker, load or device fail.
 pub fn run(args: &LoadArgs) -> Outcome<()> {
+    run_scaled(args, &ScaleArgs::default())
+}
+
+pub(crate) fn run_scaled(args: &LoadArgs, scale: &ScaleArgs) -> Outcome<()> {
+    validate(args)?;
     let topic_config = pairs(&args.topic_config)?;
-    let figure = match args.bootstrap {
-        Some(address) => given(args, address, &topic_config)?,
-        None => started(args, &topic_config)?,
+    let (figure, measurement) = match args.bootstrap {
+        Some(address) => given(args, scale, address, &topic_config)?,
+        None => started(args, scale, &topic_config)?,
     };
     let mut host = Host::of(&args.data_dir);
     if topic_config.contains(&("durability", "memory")) {
         host.sync_mode = "durability=memory: acknowledged before it is synced".into();
     }
-    Report {
+    let report = Report {
         host,
         figures: vec![figure],
+    };
+    let result = LoadResult::new(measurement, args, "native protocol");
+    match args.json {
+        true => println!("{}", serde_json::to_string_pretty(&Output { report, result })?),
+        false => report.print(false),
     }
-    .print(args.json);
     Ok(())
 }
 
-fn started(args: &LoadArgs, topic_config: &[(&str, &str)]) -> Outcome<Figure> {
+fn validate(args: &LoadArgs) -> Result<(), &'static str> {
+    if args.producers == 0 || (args.window == 0 && args.rate.is_none()) {
+        Err("--producers and --window must be above 0")
+    } else if args.rate.is_some_and(|rate| !(1e-3..=1e8).contains(&rate)) {
+        Err("--rate must be between 0.001 and 100000000")
+    } else {
+        Ok(())
+    }
+}
+
+fn started(
+    args: &LoadArgs,
+    scale: &ScaleArgs,
+    topic_config: &[(&str, &str)],
+) -> Outcome<(Figure, Measurement)> {
+    let cores = scale.broker_cores();
+    if cores.end > cpus() {
+        return Err(format!("this host has {} cores; lower --shards or --broker-core", cpus()).into());
+    }
+    let cores = format!("{}-{}", cores.start, cores.end - 1);
     let device = Device::open(&args.data_dir, 512 << 20)?.stream(512 << 10, 8, 2 << 30)?;
-    let subject = Subject::start(&args.data_dir, &pairs(&args.config)?)?;
+    let subject = Subject::start_on(&args.data_dir, &pairs(&args.config)?, &cores)?;
     let targets = subject.topic("load", args.partitions, topic_config)?;
-    let cost = subject.measure(&load(args, subject.broker.setup.native, targets))?;
-    let mut figure = figure(args, &cost.sent, Some(cost.cpu));
-    figure.value = cost.sent.mb_per_s() / device.mb_per_s;
+    let load = load(args, subject.broker.setup.native, targets);
+    let (mut figure, measurement) = measure(args, scale, &load, Some(subject.broker.pid()))?;
+    figure.value /= device.mb_per_s;
+    figure.notes.push(format!("broker on cores {cores}"));
     figure.reference = format!("device stream {:.0} MB/s (512 KiB, 8 in flight)", device.mb_per_s);
     figure.notes.push(format!(
         "largest resident memory of the broker {} MiB",
-        cost.peak >> 20
+        subject.broker.memory("VmHWM")? >> 20
     ));
-    Ok(figure)
+    Ok((figure, measurement))
 }
 
-fn given(args: &LoadArgs, address: SocketAddr, topic_config: &[(&str, &str)]) -> Outcome<Figure> {
-    pin(load_core())?;
-    let mut native = Native::connect(address, None)?;
-    let name = format!("load-{}", std::process::id());
+fn given(
+    args: &LoadArgs,
+    scale: &ScaleArgs,
+    address: SocketAddr,
+    topic_config: &[(&str, &str)],
+) -> Outcome<(Figure, Measurement)> {
+    let mut native = Native::connect(address, None)
+        .map_err(|error| format!("cannot connect to {address}: {error}; is this a native listener?"))?;
+    let name = temporary_name();
     let topic = native
         .create_topic(&name, args.partitions, topic_config)
         .map_err(|refusal| refusal.message)?;
@@ -136,13 +202,41 @@ fn given(args: &LoadArgs, address: SocketAddr, topic_config: &[(&str, &str)]) ->
         (partition, partition.shard(shards))
     };
     let targets = (0..args.partitions).map(target).collect();
-    let before = args.pid.map(cpu_time).transpose()?;
-    let sent = generator::run(&load(args, address, targets))?;
-    let after = args.pid.map(cpu_time).transpose()?;
+    measure(args, scale, &load(args, address, targets), args.pid)
+}
+
+/// `pid` is that of a local broker.
+fn measure(
+    args: &LoadArgs,
+    scale: &ScaleArgs,
+    load: &Load,
+    pid: Option<u32>,
+) -> Outcome<(Figure, Measurement)> {
+    let threads = scale.threads(pid.is_some())?;
+    let _pinned = pid
+        .map(|_| Pinned::to(&scale.generator_cores(true)?))
+        .transpose()?;
+    let before = pid.map(cpu_time).transpose()?;
+    let (sent, generator) = parallel::run(load, threads, scale)?;
+    let after = pid.map(cpu_time).transpose()?;
     let cpu = after.zip(before).map(|(after, before)| after - before);
-    let mut figure = figure(args, &sent, cpu);
-    figure.value = sent.mb_per_s();
-    Ok(figure)
+    let batches_per_s = sent.batches as f64 / sent.elapsed.as_secs_f64();
+    let measurement = Measurement {
+        produce: Some(Produced {
+            offered_per_s: args.rate,
+            batches: sent.batches,
+            batches_per_s,
+            records_per_s: batches_per_s * f64::from(i32_at(&load.batch, at::COUNT)),
+            mb_per_s: sent.mb_per_s(),
+            errors: sent.retries,
+            unsent: 0,
+            latency: Distribution::mergeable(&sent.latencies),
+        }),
+        generator,
+        period: Period::of(sent.start..sent.start + sent.elapsed),
+        ..Measurement::default()
+    };
+    Ok((figure(args, &sent, generator, cpu), measurement))
 }
 
 fn load(args: &LoadArgs, address: SocketAddr, targets: Vec<(PartitionId, ShardId)>) -> Load {
@@ -165,7 +259,7 @@ fn load(args: &LoadArgs, address: SocketAddr, targets: Vec<(PartitionId, ShardId
     }
 }
 
-fn figure(args: &LoadArgs, sent: &Sent, cpu: Option<Duration>) -> Figure {
+fn figure(args: &LoadArgs, sent: &Sent, generator: GeneratorUsage, cpu: Option<Duration>) -> Figure {
     let pace = match args.rate {
         Some(rate) => format!("{rate} batches/s open loop"),
         None => format!("{} in flight per connection", args.window),
@@ -179,11 +273,7 @@ fn figure(args: &LoadArgs, sent: &Sent, cpu: Option<Duration>) -> Figure {
             sent.elapsed.as_secs_f64(),
             sent.retries
         ),
-        format!(
-            "broker on core {} when started here, load on core {}",
-            broker_core(),
-            load_core()
-        ),
+        generator.to_string(),
     ];
     if let Some(cpu) = cpu {
         let per_gb = cpu.as_secs_f64() / (sent.bytes as f64 / 1e9);
@@ -199,7 +289,7 @@ fn figure(args: &LoadArgs, sent: &Sent, cpu: Option<Duration>) -> Figure {
         ),
         measured: format!("{:.1} MB/s, {batches:.0} batches/s", sent.mb_per_s()),
         reference: String::new(),
-        value: 0.0,
+        value: sent.mb_per_s(),
         target: None,
         notes,
     }

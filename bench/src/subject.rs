@@ -101,11 +101,16 @@ impl Subject {
     /// # Errors
     /// When it does not start.
     pub fn start(parent: &Path, settings: &[(&str, &str)]) -> Outcome<Subject> {
+        Subject::start_on(parent, settings, &format!("{0}-{0}", broker_core()))
+    }
+
+    /// The same with a shard on each of `cores`.
+    pub(crate) fn start_on(parent: &Path, settings: &[(&str, &str)], cores: &str) -> Outcome<Subject> {
         unpin()?;
         let dir = tempfile::Builder::new()
             .prefix("ringfence-bench-")
             .tempdir_in(parent)?;
-        let mut setup = Setup::of(program()?, dir.path()).cores(&format!("{0}-{0}", broker_core()));
+        let mut setup = Setup::of(program()?, dir.path()).cores(cores);
         for (key, value) in settings {
             setup = setup.config(key, value);
         }

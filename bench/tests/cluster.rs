@@ -2,7 +2,10 @@
 
 mod compaction;
 mod comparison;
+mod host;
 mod kafka_load;
+mod merging;
+mod model;
 
 use std::cell::RefCell;
 use std::path::Path;

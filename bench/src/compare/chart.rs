@@ -2,10 +2,10 @@
 
 use std::slice;
 
-use super::results::{Row, Run, System};
+use super::results::{Metric, Row, Run, System};
 
 /// By system; distinct for colour-blind readers too.
-const COLORS: [&str; 4] = ["#0072b2", "#e69f00", "#8c8c8c", "#56b4e9"];
+pub(super) const COLORS: [&str; 4] = ["#0072b2", "#e69f00", "#8c8c8c", "#56b4e9"];
 /// The cell of one workload in the bar chart, and its longest bar.
 const CELL: Point = (300.0, 110.0);
 const BAR: f64 = 215.0;
@@ -35,8 +35,7 @@ impl Svg {
         );
     }
 
-    fn bar(&mut self, (x, y): Point, width: f64, system: System) {
-        let color = COLORS[system as usize];
+    fn bar(&mut self, (x, y): Point, width: f64, color: &str) {
         self.0 += &format!("<rect x='{x:.0}' y='{y:.0}' width='{width:.1}' height='12' fill='{color}'/>\n");
     }
 
@@ -49,7 +48,7 @@ impl Svg {
     fn finish(mut self, (width, height): Point, title: &str, systems: &[System]) -> String {
         self.heading((15.0, 22.0), title);
         for (&system, x) in systems.iter().zip([15.0, 140.0, 290.0, 450.0]) {
-            self.bar((x, 34.0), 12.0, system);
+            self.bar((x, 34.0), 12.0, COLORS[system as usize]);
             self.text((x + 18.0, 44.0), "start", &system.title());
         }
         format!(
@@ -112,7 +111,11 @@ fn cell(svg: &mut Svg, (x, y): Point, row: &Row) {
             .fold(f64::EPSILON, f64::max);
     for (place, (system, spread)) in (0..).zip(spreads) {
         let top = y + 23.0 + 16.0 * f64::from(place);
-        svg.bar((x, top), (spread.median * scale).max(1.0), system);
+        svg.bar(
+            (x, top),
+            (spread.median * scale).max(1.0),
+            COLORS[system as usize],
+        );
         svg.line(
             [spread.min, spread.max].map(|value| (x + value * scale, top + 6.0)),
             "#222",
@@ -123,6 +126,38 @@ fn cell(svg: &mut Svg, (x, y): Point, row: &Row) {
             &number(spread.median),
         );
     }
+}
+
+pub(super) struct Bar {
+    pub(super) label: String,
+    pub(super) color: &'static str,
+    pub(super) value: f64,
+    /// Shown after the bar.
+    pub(super) text: String,
+}
+
+/// One metric for any number of systems.
+pub(super) fn labelled_bars(title: &str, metric: Metric, bars: &[Bar]) -> String {
+    let longest = bars
+        .iter()
+        .map(|bar| bar.label.chars().count())
+        .fold(0, usize::max);
+    let left = 25.0 + 6.5 * longest as f64;
+    let scale = BAR / bars.iter().map(|bar| bar.value).fold(f64::EPSILON, f64::max);
+    let better = if metric.is_cost() { "lower" } else { "higher" };
+    let mut svg = Svg::default();
+    svg.text(
+        (15.0, 38.0),
+        "start",
+        &format!("{}, {better} is better", metric.title()),
+    );
+    for (place, bar) in (0..).zip(bars) {
+        let (top, width) = (48.0 + 18.0 * f64::from(place), (bar.value * scale).max(1.0));
+        svg.text((15.0, top + 10.0), "start", &bar.label);
+        svg.bar((left, top), width, bar.color);
+        svg.text((left + width + 6.0, top + 10.0), "start", &bar.text);
+    }
+    svg.finish((left + BAR + 160.0, 60.0 + 18.0 * bars.len() as f64), title, &[])
 }
 
 pub(super) fn percentiles(row: &Row) -> Option<String> {

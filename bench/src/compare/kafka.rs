@@ -160,6 +160,7 @@ pub(super) fn parse_summary(printed: &str, count: u64) -> Option<Produced> {
             p99_ms,
             max_ms: before(" ms max")?,
             curve,
+            ..Distribution::default()
         },
         ..Produced::default()
     })

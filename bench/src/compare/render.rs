@@ -35,7 +35,7 @@ const COSTS: [Metric; 6] = [
 ];
 
 /// The first line is the header.
-type Table = Vec<Vec<String>>;
+pub(super) type Table = Vec<Vec<String>>;
 
 pub(super) fn write(results: &Results, dir: &Path) -> io::Result<()> {
     fs::write(
@@ -52,12 +52,14 @@ pub(super) fn write(results: &Results, dir: &Path) -> io::Result<()> {
 }
 
 pub(super) fn markdown(results: &Results) -> String {
-    let [measured, targets] = [measured(results), verdicts(results)].map(|mut table| {
-        table.insert(1, vec!["---".into(); table[0].len()]);
-        String::from_iter(table.iter().map(|cells| format!("| {} |\n", cells.join(" | "))))
-    });
+    let [measured, targets] = [measured(results), verdicts(results)].map(markdown_table);
     let notes = String::from_iter(notes(results).map(|note| format!("- {note}\n")));
     format!("{measured}\n{targets}\n{notes}")
+}
+
+pub(super) fn markdown_table(mut table: Table) -> String {
+    table.insert(1, vec!["---".into(); table[0].len()]);
+    String::from_iter(table.iter().map(|cells| format!("| {} |\n", cells.join(" | "))))
 }
 
 pub(super) fn html(results: &Results) -> String {
@@ -90,13 +92,18 @@ pub(super) fn html(results: &Results) -> String {
         ),
         ("Resources and errors", html_table(&resources)),
     ];
+    page("Ringfence and Apache Kafka", &sections)
+}
+
+/// A page of headings and their HTML, without the empty sections.
+pub(super) fn page(title: &str, sections: &[(&str, String)]) -> String {
     let body = String::from_iter(
         sections
             .iter()
             .filter(|(_, body)| !body.is_empty())
             .map(|(title, body)| element("h2", title) + body),
     );
-    let (title, style) = ("Ringfence and Apache Kafka", include_str!("page.css"));
+    let (title, style) = (escape(title), include_str!("page.css"));
     format!(
         "<!doctype html>\n<html lang='en'><meta charset='utf-8'><meta name='viewport' content='width=device-width'>\n\
          <title>{title}</title><style>{style}</style><h1>{title}</h1>\n{body}</html>\n"
@@ -183,7 +190,7 @@ fn verdicts(results: &Results) -> Table {
     table
 }
 
-fn html_table(table: &Table) -> String {
+pub(super) fn html_table(table: &Table) -> String {
     let lines = table.iter().enumerate().map(|(index, cells)| {
         let tag = if index == 0 { "th" } else { "td" };
         let behind = cells.iter().any(|cell| cell == LOST || cell == MISSED);
@@ -196,6 +203,6 @@ fn html_table(table: &Table) -> String {
     format!("<table>{}</table>", String::from_iter(lines))
 }
 
-fn element(tag: &str, text: &str) -> String {
+pub(super) fn element(tag: &str, text: &str) -> String {
     format!("<{tag}>{}</{tag}>", escape(text))
 }

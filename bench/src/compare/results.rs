@@ -93,6 +93,22 @@ pub(super) struct Spread {
     pub(super) max: f64,
 }
 
+impl Spread {
+    pub(super) fn of<'a>(
+        runs: impl Iterator<Item = &'a Run>,
+        metric: Metric,
+        replicas: i16,
+    ) -> Option<Spread> {
+        let mut values = Vec::from_iter(runs.filter_map(|run| metric.of(run, replicas)));
+        values.sort_by(f64::total_cmp);
+        Some(Spread {
+            min: *values.first()?,
+            median: median(&values),
+            max: *values.last()?,
+        })
+    }
+}
+
 impl Results {
     pub(super) fn read(paths: &[PathBuf]) -> Outcome<Results> {
         let mut merged = Results::default();
@@ -143,13 +159,7 @@ impl Row {
     }
 
     pub(super) fn spread(&self, system: System, metric: Metric) -> Option<Spread> {
-        let mut values = Vec::from_iter(self.of(system).filter_map(|run| metric.of(run, self.replicas)));
-        values.sort_by(f64::total_cmp);
-        Some(Spread {
-            min: *values.first()?,
-            median: median(&values),
-            max: *values.last()?,
-        })
+        Spread::of(self.of(system), metric, self.replicas)
     }
 
     pub(super) fn median(&self, system: System, metric: Metric) -> Option<f64> {

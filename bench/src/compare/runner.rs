@@ -306,6 +306,7 @@ impl Trial<'_> {
                 }
                 _ => length,
             },
+            ..Plan::default()
         })
     }
 

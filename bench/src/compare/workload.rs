@@ -90,6 +90,11 @@ impl Workload {
         super::help(&self)
     }
 
+    /// Whether it needs only a topic: no other result, no Java, and no access to the brokers' files.
+    pub(super) fn is_portable(self) -> bool {
+        self.baselines().is_empty() && self.readers().is_none() && self != Self::PerfTest
+    }
+
     fn is_light(self) -> bool {
         self == Self::Light || self.baselines().contains(&Self::Light)
     }

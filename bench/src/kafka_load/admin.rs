@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
@@ -19,6 +19,7 @@ use ringfence_harness::kafka::{LATEST, text, topic_name};
 
 use super::endpoint::Endpoint;
 use super::stream::{Stream, TIMEOUT};
+use crate::{host, interrupt};
 
 const TOPIC_RESOURCE: i8 = 2;
 pub(crate) const TEMPORARY_PREFIX: &str = "load-";
@@ -62,7 +63,7 @@ impl Topic {
 pub(crate) struct Admin(pub(crate) Endpoint);
 
 impl Admin {
-    pub(super) fn new(address: &str) -> io::Result<Admin> {
+    pub(crate) fn new(address: &str) -> io::Result<Admin> {
         Endpoint::resolve(address, Credentials::process_default()).map(Admin)
     }
 
@@ -86,6 +87,31 @@ impl Admin {
                 .with_replication_factor(replicas),
             configs,
         )
+    }
+
+    /// Runs `work` on a new topic with a unique name, and deletes that whatever happens.
+    pub(crate) fn with_topic<T, E: From<io::Error>>(
+        &self,
+        partitions: u32,
+        replicas: i16,
+        configs: &[(&str, &str)],
+        work: impl FnOnce(&Topic) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let name = temporary_name();
+        // A creation that fails late leaves a topic too.
+        let topic = self
+            .create(&name, partitions, replicas, configs)
+            .inspect_err(|_| _ = self.delete(&name))?;
+        let result = work(&topic);
+        let deleted = self.delete(&name).map_err(|error| {
+            io::Error::other(format!(
+                "cannot delete topic '{name}', so delete it yourself: {error}"
+            ))
+        });
+        if let (Err(_), Err(error)) = (&result, &deleted) {
+            eprintln!("warning: {error}");
+        }
+        result.and_then(|value| Ok(deleted.map(|()| value)?))
     }
 
     /// The same with any replica layout.
@@ -200,11 +226,7 @@ pub(super) fn producer_id(stream: &mut Stream) -> io::Result<(i64, i16)> {
 }
 
 pub(crate) fn temporary_name() -> String {
-    format!(
-        "{TEMPORARY_PREFIX}{}-{}",
-        std::process::id(),
-        UNIX_EPOCH.elapsed().unwrap_or_default().as_micros()
-    )
+    format!("{TEMPORARY_PREFIX}{}", host::unique_id())
 }
 
 /// Turns a Kafka error code into an error.
@@ -219,7 +241,9 @@ pub(crate) fn retry<T>(mut attempt: impl FnMut() -> io::Result<T>) -> io::Result
     let deadline = Instant::now() + TIMEOUT;
     loop {
         match attempt() {
-            Err(_) if Instant::now() < deadline => std::thread::sleep(Duration::from_millis(25)),
+            Err(_) if Instant::now() < deadline && interrupt::check().is_ok() => {
+                std::thread::sleep(Duration::from_millis(25))
+            }
             result => return result,
         }
     }

@@ -10,11 +10,13 @@ use std::time::{Duration, Instant};
 use ringfence_harness::kafka::{EARLIEST, LATEST, encode, fetch_request};
 
 use super::admin::Topic;
-use super::measurement::Consumed;
+use super::measurement::{Consumed, Period};
 use super::messages::{FETCH_VERSION, batches, fetched};
 use super::plan::Timeline;
 use super::poller::Poller;
 use super::stream::{Stream, TIMEOUT, timed_out};
+use crate::interrupt;
+use crate::threads::{GeneratorUsage, Share, run_each};
 
 /// The Java consumer's defaults.
 const MAX_WAIT_MS: i32 = 500;
@@ -30,6 +32,15 @@ pub(super) enum Mode {
     Once,
     /// Starts again at the end.
     Wrap,
+}
+
+/// The result of all threads.
+pub(super) struct Reads {
+    /// `None` without consumers.
+    pub(super) counts: Option<Consumed>,
+    pub(super) arrivals: Timeline,
+    pub(super) usage: GeneratorUsage,
+    pub(super) period: Period,
 }
 
 struct Connection {
@@ -50,11 +61,27 @@ pub(super) struct Consumers<'a> {
 
 impl<'a> Consumers<'a> {
     /// Divides the partitions as a group would; surplus consumers read a partition that another reads too.
-    pub(super) fn connect(topic: &'a Topic, count: usize, mode: Mode) -> io::Result<Consumers<'a>> {
+    pub(super) fn connect(
+        topic: &'a Topic,
+        count: usize,
+        threads: usize,
+        mode: Mode,
+    ) -> io::Result<Vec<Consumers<'a>>> {
         let starts = topic.offsets(if mode == Mode::Tail { LATEST } else { EARLIEST })?;
-        let shares = count.min(starts.len());
+        Share::split(count, threads)
+            .map(|share| Consumers::connect_share(topic, share, starts.clone(), mode))
+            .collect()
+    }
+
+    fn connect_share(
+        topic: &'a Topic,
+        share: Share,
+        starts: BTreeMap<i32, i64>,
+        mode: Mode,
+    ) -> io::Result<Consumers<'a>> {
+        let shares = share.total.min(starts.len());
         let mut connections = Vec::new();
-        for consumer in 0..count {
+        for consumer in share.items {
             for (leader, partitions) in &topic.leaders {
                 let mut positions = starts.clone();
                 positions.retain(|partition, _| {
@@ -81,19 +108,36 @@ impl<'a> Consumers<'a> {
         })
     }
 
-    /// `done` says that the producers have finished.
-    pub(super) fn run(
-        mut self,
+    /// Runs each group on a thread. `done` says that the producers have finished.
+    pub(super) fn run_all(
+        groups: Vec<Consumers<'_>>,
         window: &Range<Instant>,
         done: &AtomicBool,
-    ) -> io::Result<(Consumed, Timeline)> {
+    ) -> io::Result<Reads> {
         // A single pass could end within the warm-up, so all of it counts.
-        let start = if self.mode == Mode::Once {
+        let is_single_pass = groups.iter().any(|group| group.mode == Mode::Once);
+        let start = if is_single_pass {
             Instant::now()
         } else {
             window.start
         };
-        let window = start..window.end;
+        let (groups, usage) = run_each(groups, |group| group.run(start..window.end, done))?;
+        let period = Period::of(start..Instant::now().min(window.end));
+        let bytes = groups.iter().map(|group| group.counts.bytes).sum();
+        let wraps = groups.iter().map(|group| group.counts.wraps).sum();
+        Ok(Reads {
+            counts: (!groups.is_empty()).then_some(Consumed {
+                bytes,
+                wraps,
+                mb_per_s: period.rate(bytes) / 1e6,
+            }),
+            arrivals: groups.into_iter().flat_map(|group| group.timeline).collect(),
+            usage,
+            period,
+        })
+    }
+
+    fn run(mut self, window: Range<Instant>, done: &AtomicBool) -> io::Result<Consumers<'a>> {
         (0..self.connections.len()).try_for_each(|index| self.fetch(index))?;
         while !done.load(Ordering::Relaxed)
             && self.positions().next().is_some()
@@ -104,9 +148,7 @@ impl<'a> Consumers<'a> {
         if self.mode == Mode::Tail {
             self.drain(&window)?;
         }
-        let seconds = (Instant::now().min(window.end) - window.start).as_secs_f64();
-        self.counts.mb_per_s = self.counts.bytes as f64 / 1e6 / seconds;
-        Ok((self.counts, self.timeline))
+        Ok(self)
     }
 
     fn positions(&self) -> impl Iterator<Item = (&i32, &i64)> {
@@ -131,6 +173,7 @@ impl<'a> Consumers<'a> {
     }
 
     fn turn(&mut self, window: &Range<Instant>) -> io::Result<()> {
+        interrupt::check()?;
         for index in self.poller.wait(Instant::now() + TICK)? {
             let stream = &mut self.connections[index].stream;
             stream.flush()?;

@@ -26,7 +26,7 @@ impl Endpoint {
     }
 
     /// Prefers IPv4, since a broker that advertises `localhost` seldom listens on both.
-    pub(super) fn resolve(text: &str, credentials: Credentials) -> io::Result<Endpoint> {
+    pub(crate) fn resolve(text: &str, credentials: Credentials) -> io::Result<Endpoint> {
         let found = text.rsplit_once(':').and_then(|(host, port)| {
             let host = host.trim_matches(['[', ']']);
             let all = (host, port.parse().ok()?).to_socket_addrs().ok()?;

@@ -1,10 +1,13 @@
 //! The result of one run.
 
 use std::fmt;
+use std::ops::Range;
+use std::time::{Instant, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
 use crate::latency::Latencies;
+use crate::threads::GeneratorUsage;
 
 const CURVE: [f64; 12] = [
     10.0, 50.0, 75.0, 90.0, 95.0, 98.0, 99.0, 99.5, 99.8, 99.9, 99.95, 99.99,
@@ -18,6 +21,35 @@ pub(crate) struct Measurement {
     pub(crate) consume: Option<Consumed>,
     pub(crate) end_to_end: Option<Distribution>,
     pub(crate) backlog: Option<Consumed>,
+    #[serde(default)]
+    pub(crate) generator: GeneratorUsage,
+    #[serde(default)]
+    pub(crate) period: Period,
+}
+
+/// When a measurement took place, by the wall clock.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct Period {
+    pub(crate) start_unix_s: f64,
+    pub(crate) seconds: f64,
+}
+
+impl Period {
+    pub(crate) fn of(past: Range<Instant>) -> Period {
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+        Period {
+            start_unix_s: now.saturating_sub(past.start.elapsed()).as_secs_f64(),
+            seconds: (past.end - past.start).as_secs_f64(),
+        }
+    }
+
+    pub(super) fn rate(self, count: u64) -> f64 {
+        if self.seconds > 0.0 {
+            count as f64 / self.seconds
+        } else {
+            0.0
+        }
+    }
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -58,6 +90,9 @@ pub(crate) struct Distribution {
     pub(crate) max_ms: f64,
     /// Percentile and milliseconds.
     pub(crate) curve: Vec<(f64, f64)>,
+    /// See [`Latencies::encode`]. Percentiles cannot be merged without it.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) histogram: String,
 }
 
 impl Distribution {
@@ -70,6 +105,14 @@ impl Distribution {
             curve: CURVE
                 .map(|percentile| (percentile, latencies.percentile_ms(percentile)))
                 .into(),
+            histogram: String::new(),
+        }
+    }
+
+    pub(crate) fn mergeable(latencies: &Latencies) -> Distribution {
+        Distribution {
+            histogram: latencies.encode(),
+            ..Distribution::of(latencies)
         }
     }
 }

@@ -1,18 +1,19 @@
-//! One run: producers on the calling thread, tail consumers and backlog readers on a thread each.
+//! One run: producers, tail consumers and backlog readers, each on threads of their own.
 
 use std::collections::HashMap;
 use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{self, ScopedJoinHandle};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use super::Compression;
 use super::admin::Topic;
 use super::consumer::{Consumers, Mode};
-use super::measurement::{Distribution, Measurement};
+use super::measurement::{Distribution, Measurement, Period};
 use super::producer::Sender;
 use crate::latency::Latencies;
+use crate::threads::{join, run_each};
 use crate::timers::PreciseTimers;
 
 /// The length of a run that ends by its bytes.
@@ -35,6 +36,8 @@ pub(crate) struct Producers {
     pub(crate) rate: Option<f64>,
     /// Replaces the plan's warm-up and length.
     pub(crate) bytes: Option<u64>,
+    /// Ends a timed run early, so that it cannot fill the disk.
+    pub(crate) max_bytes: Option<u64>,
     pub(crate) leader_acks: bool,
     pub(crate) keyed: bool,
     pub(crate) idempotent: bool,
@@ -57,6 +60,10 @@ pub(crate) struct Plan<'a> {
     pub(crate) backlog: Option<Backlog<'a>>,
     pub(crate) warm_up: Duration,
     pub(crate) length: Duration,
+    /// The most threads for each kind of client; 0 means one.
+    pub(crate) threads: usize,
+    /// Whether the result keeps its histograms, which are large.
+    pub(crate) is_mergeable: bool,
 }
 
 impl Plan<'_> {
@@ -67,56 +74,75 @@ impl Plan<'_> {
     /// Opens all connections, and returns the run itself.
     pub(crate) fn connect(&self) -> io::Result<impl FnOnce() -> io::Result<Measurement>> {
         let followed = self.topic.filter(|_| self.consumers > 0);
-        let sender = self
+        let senders = self
             .topic
-            .map(|topic| Sender::connect(topic, self.producers, followed.is_some()))
+            .map(|topic| Sender::connect(topic, self.producers, self.threads, followed.is_some()))
             .transpose()?;
         let tail = followed
-            .map(|topic| Consumers::connect(topic, self.consumers, Mode::Tail))
+            .map(|topic| Consumers::connect(topic, self.consumers, self.threads, Mode::Tail))
             .transpose()?;
         let readers = self
             .backlog
             .map(|backlog| {
                 let mode = if backlog.once { Mode::Once } else { Mode::Wrap };
-                Consumers::connect(backlog.topic, backlog.readers, mode)
+                Consumers::connect(backlog.topic, backlog.readers, self.threads, mode)
             })
             .transpose()?;
-        Ok(move || self.drive(sender, tail, readers))
+        Ok(move || {
+            self.drive(
+                senders.unwrap_or_default(),
+                tail.unwrap_or_default(),
+                readers.unwrap_or_default(),
+            )
+        })
     }
 
     fn drive(
         &self,
-        sender: Option<Sender>,
-        tail: Option<Consumers<'_>>,
-        readers: Option<Consumers<'_>>,
+        senders: Vec<Sender>,
+        tail: Vec<Consumers<'_>>,
+        readers: Vec<Consumers<'_>>,
     ) -> io::Result<Measurement> {
         let _timers = PreciseTimers::enable();
-        let (window, done) = (self.window(), AtomicBool::new(false));
+        let (start, stop, done) = (Instant::now(), AtomicBool::new(false), AtomicBool::new(false));
+        let window = self.window(start);
         thread::scope(|scope| {
-            let tail = tail.map(|group| scope.spawn(|| group.run(&window, &done)));
-            let readers = readers.map(|group| {
-                scope.spawn(|| {
-                    // This thread is always busy. A producer that waits for its core would measure the client, not the broker.
+            let tail = scope.spawn(|| Consumers::run_all(tail, &window, &done));
+            let readers = scope.spawn(|| {
+                // Readers are always busy. A producer that waits for their core would measure the client, not the broker.
+                if !readers.is_empty() {
                     rustix::process::setpriority_process(None, LOWEST_PRIORITY)?;
-                    group.run(&window, &done)
-                })
+                }
+                Consumers::run_all(readers, &window, &done)
             });
-            let produced = sender.map(|sender| sender.run(&window));
-            done.store(produced.is_some(), Ordering::Relaxed);
-            let (produce, due) = produced.transpose()?.unzip();
-            let (consume, arrived) = join(tail)?.unzip();
+            let sent = run_each(senders, |sender| sender.run(start, &window, &stop));
+            let period = Period::of(window.start..Instant::now().min(window.end));
+            done.store(self.topic.is_some(), Ordering::Relaxed);
+            let (senders, usage) = sent?;
+            let total = senders.into_iter().reduce(Sender::merge);
+            let (produce, due) = total.map(|total| total.finish(self, period)).transpose()?.unzip();
+            let (tail, readers) = (join(tail)?, join(readers)?);
+            let due = due.filter(|_| tail.counts.is_some());
             Ok(Measurement {
+                period: if produce.is_some() { period } else { readers.period },
                 produce,
-                consume,
-                end_to_end: due.zip(arrived).map(|(due, arrived)| end_to_end(due, &arrived)),
-                backlog: join(readers)?.map(|(read, _)| read),
+                end_to_end: due.map(|due| self.distribution(&end_to_end(due, &tail.arrivals))),
+                consume: tail.counts,
+                backlog: readers.counts,
+                generator: usage.and(tail.usage).and(readers.usage),
             })
         })
     }
 
+    pub(super) fn distribution(&self, latencies: &Latencies) -> Distribution {
+        match self.is_mergeable {
+            true => Distribution::mergeable(latencies),
+            false => Distribution::of(latencies),
+        }
+    }
+
     /// The time that is measured.
-    fn window(&self) -> Range<Instant> {
-        let now = Instant::now();
+    fn window(&self, now: Instant) -> Range<Instant> {
         match self.producers.bytes {
             Some(_) => now..now + UNLIMITED,
             None => now + self.warm_up..now + self.warm_up + self.length,
@@ -132,17 +158,13 @@ pub(crate) fn produce_until(
 ) -> io::Result<Vec<(Instant, Duration)>> {
     let _timers = PreciseTimers::enable();
     let now = Instant::now();
-    Sender::connect(topic, producers, false)?.run_until(&(now..now + UNLIMITED), is_done)
-}
-
-fn join<T>(thread: Option<ScopedJoinHandle<'_, io::Result<T>>>) -> io::Result<Option<T>> {
-    thread
-        .map(|thread| thread.join().expect("consumers do not panic"))
-        .transpose()
+    Sender::connect(topic, producers, 1, false)?
+        .remove(0)
+        .run_until(&(now..now + UNLIMITED), is_done)
 }
 
 /// Matching by offset afterwards keeps timestamps, and so a new checksum, out of every batch.
-fn end_to_end(due: Timeline, arrived: &Timeline) -> Distribution {
+fn end_to_end(due: Timeline, arrived: &Timeline) -> Latencies {
     let due: HashMap<_, _> = due.into_iter().collect();
     let mut latencies = Latencies::new();
     for (batch, arrival) in arrived {
@@ -150,5 +172,5 @@ fn end_to_end(due: Timeline, arrived: &Timeline) -> Distribution {
             latencies.record(*arrival - *due);
         }
     }
-    Distribution::of(&latencies)
+    latencies
 }

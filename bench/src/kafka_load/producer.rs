@@ -1,9 +1,10 @@
-//! Drives all producer connections from one thread.
+//! Drives a share of the producer connections from one thread.
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io;
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use kafka_protocol::ResponseError;
@@ -12,12 +13,17 @@ use ringfence_harness::batch::Producer;
 
 use super::admin::{Topic, check, producer_id};
 use super::endpoint::Endpoint;
-use super::measurement::{Distribution, Produced};
+use super::measurement::{Period, Produced};
 use super::messages::{BatchResult, Template, produced};
-use super::plan::{Producers, Timeline};
+use super::plan::{Plan, Producers, Timeline};
 use super::poller::Poller;
 use super::stream::{Stream, TIMEOUT, timed_out};
+use crate::interrupt;
 use crate::latency::Latencies;
+use crate::threads::Share;
+
+/// How soon a waiting thread notices that the run was stopped.
+const TICK: Duration = Duration::from_millis(100);
 
 struct Connection {
     stream: Stream,
@@ -71,6 +77,8 @@ pub(super) struct Sender {
     /// A connection's index, once for each further request that it may have in flight.
     slots: VecDeque<usize>,
     next_due: Instant,
+    /// The threads take turns, or an even rate would arrive in bursts.
+    stagger: Duration,
     bytes_left: u64,
     last_activity: Instant,
     counts: Produced,
@@ -82,30 +90,53 @@ pub(super) struct Sender {
 }
 
 impl Sender {
-    pub(super) fn connect(topic: &Topic, mut options: Producers, timeline: bool) -> io::Result<Sender> {
+    /// One sender for each thread that gets a connection.
+    pub(super) fn connect(
+        topic: &Topic,
+        mut options: Producers,
+        threads: usize,
+        timeline: bool,
+    ) -> io::Result<Vec<Sender>> {
         let led = topic.leaders.iter().map(|(_, partitions)| partitions.len());
         options.width = led.fold(options.width, usize::min).max(1);
-        let count = options.connections.max(topic.leaders.len());
-        let connections =
-            (0..count)
-                .zip(topic.leaders.iter().cycle())
-                .map(|(index, (leader, partitions))| {
-                    Connection::open(
-                        leader,
-                        partitions,
-                        index * partitions.len() / count,
-                        options.idempotent,
-                    )
-                });
+        Share::split(options.connections.max(topic.leaders.len()), threads)
+            .map(|share| Sender::connect_share(topic, options, &share, timeline))
+            .collect()
+    }
+
+    fn connect_share(topic: &Topic, options: Producers, share: &Share, timeline: bool) -> io::Result<Sender> {
+        let template = Template::new(&topic.name, &options)?;
+        let request_bytes = (options.width * template.batch.len()) as u64;
+        let stagger = options
+            .rate
+            .map_or(0.0, |rate| (share.thread * options.width) as f64 / rate);
+        let connections = share.items.clone().map(|index| {
+            let (leader, partitions) = &topic.leaders[index % topic.leaders.len()];
+            Connection::open(
+                leader,
+                partitions,
+                index * partitions.len() / share.total,
+                options.idempotent,
+            )
+        });
         let connections = connections.collect::<io::Result<Vec<_>>>()?;
         Ok(Sender {
-            options,
-            template: Template::new(&topic.name, &options)?,
+            options: Producers {
+                rate: options.rate.map(|rate| share.of_rate(rate)),
+                ..options
+            },
+            template,
             poller: Poller::new(connections.iter().map(|connection| &connection.stream))?,
             connections,
-            slots: (0..options.in_flight).flat_map(|_| 0..count).collect(),
+            slots: (0..options.in_flight)
+                .flat_map(|_| 0..share.items.len())
+                .collect(),
             next_due: Instant::now(),
-            bytes_left: options.bytes.unwrap_or(u64::MAX),
+            stagger: Duration::from_secs_f64(stagger),
+            bytes_left: options
+                .bytes
+                .or(options.max_bytes)
+                .map_or(u64::MAX, |bytes| share.of_bytes(bytes, request_bytes)),
             last_activity: Instant::now(),
             counts: Produced::default(),
             last_error: 0,
@@ -115,24 +146,54 @@ impl Sender {
         })
     }
 
-    pub(super) fn run(mut self, window: &Range<Instant>) -> io::Result<(Produced, Timeline)> {
-        self.send_during(Instant::now()..window.start, window)?;
-        self.send_during(window.clone(), window)?;
+    /// A thread that fails, or uses up its share of `max_bytes`, ends the run for all through `stop`.
+    pub(super) fn run(
+        mut self,
+        start: Instant,
+        window: &Range<Instant>,
+        stop: &AtomicBool,
+    ) -> io::Result<Sender> {
+        let sent = [start..window.start, window.clone()]
+            .into_iter()
+            .try_for_each(|phase| self.send_during(phase, window, stop));
+        if sent.is_err() || (self.bytes_left == 0 && self.options.bytes.is_none()) {
+            stop.store(true, Ordering::Relaxed);
+        }
+        sent?;
+        let end = Instant::now().min(window.end);
         while self.is_waiting() {
             self.receive(Instant::now() + TIMEOUT, window)?;
         }
+        self.count_unsent(end);
+        Ok(self)
+    }
+
+    /// Adds the results of another thread.
+    pub(super) fn merge(mut self, other: Sender) -> Sender {
+        self.counts.batches += other.counts.batches;
+        self.counts.errors += other.counts.errors;
+        self.counts.unsent += other.counts.unsent;
+        self.latencies.add(&other.latencies);
+        if other.last_error != 0 {
+            self.last_error = other.last_error;
+        }
+        if let Some((timeline, more)) = self.timeline.as_mut().zip(other.timeline) {
+            timeline.extend(more);
+        }
+        self
+    }
+
+    pub(super) fn finish(self, plan: &Plan<'_>, period: Period) -> io::Result<(Produced, Timeline)> {
         if self.counts.batches == 0 {
             check("Produce", self.last_error)?;
         }
-        self.count_unsent(window.end);
-        let seconds = (Instant::now().min(window.end) - window.start).as_secs_f64();
-        let rate = self.counts.batches as f64 / seconds;
+        let rate = period.rate(self.counts.batches);
         let result = Produced {
-            offered_per_s: self.options.rate,
+            offered_per_s: plan.producers.rate,
             batches_per_s: rate,
             records_per_s: rate * f64::from(self.template.records),
             mb_per_s: rate * self.template.batch.len() as f64 / 1e6,
-            latency: Distribution::of(&self.latencies),
+            latency: plan.distribution(&self.latencies),
             ..self.counts
         };
         Ok((result, self.timeline.unwrap_or_default()))
@@ -172,16 +233,22 @@ impl Sender {
     }
 
     /// Each phase has its own schedule, so arrears of the warm-up are not measured.
-    fn send_during(&mut self, phase: Range<Instant>, window: &Range<Instant>) -> io::Result<()> {
-        self.next_due = phase.start;
-        while self.bytes_left > 0 && Instant::now() < phase.end {
+    fn send_during(
+        &mut self,
+        phase: Range<Instant>,
+        window: &Range<Instant>,
+        stop: &AtomicBool,
+    ) -> io::Result<()> {
+        self.next_due = phase.start + self.stagger;
+        while self.bytes_left > 0 && Instant::now() < phase.end && !stop.load(Ordering::Relaxed) {
+            interrupt::check()?;
             self.send_due()?;
             let wake = if self.slots.is_empty() {
                 phase.end
             } else {
                 self.next_due.min(phase.end)
             };
-            self.receive(wake, window)?;
+            self.receive(wake.min(Instant::now() + TICK), window)?;
         }
         Ok(())
     }

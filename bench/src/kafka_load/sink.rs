@@ -16,7 +16,7 @@ use ringfence_harness::batch::put;
 
 use super::admin::Topic;
 use super::endpoint::Endpoint;
-use super::measurement::Produced;
+use super::measurement::{Measurement, Produced};
 use super::plan::{Plan, Producers};
 use crate::subject::Outcome;
 use storage::Storage;
@@ -28,6 +28,11 @@ const SATURATED_BYTES_PER_SECOND: f64 = 1e9;
 
 /// Runs the plan's producers against the server, which has one thread and stores each byte for all `replicas`.
 pub(crate) fn measure(plan: &Plan<'_>, dir: &Path, replicas: usize) -> Outcome<Produced> {
+    Ok(run(plan, dir, replicas)?.produce.expect("the plan has a topic"))
+}
+
+/// The same with the generator's usage.
+pub(crate) fn run(plan: &Plan<'_>, dir: &Path, replicas: usize) -> Outcome<Measurement> {
     let producers = Producers {
         idempotent: false,
         width: plan.producers.width.max(1),
@@ -41,7 +46,8 @@ pub(crate) fn measure(plan: &Plan<'_>, dir: &Path, replicas: usize) -> Outcome<P
     let mut reactor = Reactor::new(&RingConfig::new(dir.path()))?;
     let storage = Storage::create(
         &mut reactor,
-        (rate * (plan.warm_up + plan.length).as_secs_f64()) as u64,
+        ((rate * (plan.warm_up + plan.length).as_secs_f64()) as u64)
+            .min(producers.max_bytes.unwrap_or(u64::MAX)),
     )?;
     let (_, address) = reactor.listen(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
     let endpoint = Endpoint::new(address, Credentials::default());
@@ -55,6 +61,7 @@ pub(crate) fn measure(plan: &Plan<'_>, dir: &Path, replicas: usize) -> Outcome<P
         producers,
         warm_up: plan.warm_up,
         length: plan.length,
+        threads: plan.threads,
         ..Plan::default()
     };
     let server = Server {
@@ -65,11 +72,10 @@ pub(crate) fn measure(plan: &Plan<'_>, dir: &Path, replicas: usize) -> Outcome<P
         received: Vec::new(),
         syncing: Vec::new(),
     };
-    thread::scope(|scope| -> Outcome<Produced> {
+    thread::scope(|scope| -> Outcome<Measurement> {
         let clients = scope.spawn(|| plan.run());
         server.serve(reactor, || clients.is_finished())?;
-        let measured = clients.join().expect("producers do not panic")?;
-        Ok(measured.produce.expect("the plan has a topic"))
+        Ok(clients.join().expect("producers do not panic")?)
     })
 }
 

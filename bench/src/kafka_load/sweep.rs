@@ -50,6 +50,7 @@ impl fmt::Display for Sweep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.steps.iter().try_for_each(|step| writeln!(f, "{step}"))?;
         writeln!(f, "saturation: {}", self.saturation)?;
+        writeln!(f, "at saturation, {}", self.saturation.generator)?;
         match &self.knee {
             Some(knee) => write!(f, "knee: {knee}"),
             None => write!(f, "knee: none, the broker kept no rate"),

@@ -110,7 +110,7 @@ struct Retry {
 }
 
 /// The connections of a run and what came of it so far.
-struct Generator<'a> {
+pub(super) struct Generator<'a> {
     load: &'a Load,
     /// One row per producer; the index of a shard's connection in `wires`.
     routes: Vec<Vec<Option<usize>>>,
@@ -125,13 +125,11 @@ struct Generator<'a> {
 /// See [`LoadError`].
 pub fn run(load: &Load) -> Result<Sent, LoadError> {
     let _timers = PreciseTimers::enable();
-    let mut generator = Generator::connect(load)?;
-    generator.run()?;
-    Ok(generator.sent)
+    Generator::connect(load)?.run(Instant::now(), Duration::ZERO)
 }
 
 impl Generator<'_> {
-    fn connect(load: &Load) -> Result<Generator<'_>, LoadError> {
+    pub(super) fn connect(load: &Load) -> Result<Generator<'_>, LoadError> {
         let shards = load
             .targets
             .iter()
@@ -169,10 +167,12 @@ impl Generator<'_> {
         })
     }
 
-    fn run(&mut self) -> Result<(), LoadError> {
+    /// At a fixed rate, the first batch is due `delay` after `start`.
+    pub(super) fn run(mut self, start: Instant, delay: Duration) -> Result<Sent, LoadError> {
         let load = self.load;
-        self.sent.start = Instant::now();
-        let mut schedule = Schedule::new(load.pace, load.length, load.batch.len() as u64, self.sent.start);
+        self.sent.start = start;
+        let mut schedule =
+            Schedule::new(load.pace, load.length, load.batch.len() as u64, start).delayed(delay);
         let mut scratch = vec![0; 256 << 10];
         let mut answers = Vec::new();
         let mut last_answer = self.sent.start;
@@ -190,7 +190,7 @@ impl Generator<'_> {
             }
             if schedule.finished(now) && self.idle() {
                 self.sent.elapsed = last_answer.max(now) - self.sent.start;
-                return Ok(());
+                return Ok(self.sent);
             }
             if self.wires.iter().any(|wire| wire.stalled(now, STALLED)) {
                 return Err(LoadError::Stalled);

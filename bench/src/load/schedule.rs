@@ -24,6 +24,7 @@ pub enum Length {
 #[derive(Debug)]
 pub struct Schedule {
     start: Instant,
+    delay: Duration,
     interval: Option<Duration>,
     length: Length,
     batch_bytes: u64,
@@ -40,6 +41,7 @@ impl Schedule {
         };
         Schedule {
             start,
+            delay: Duration::ZERO,
             interval,
             length,
             batch_bytes,
@@ -47,12 +49,15 @@ impl Schedule {
         }
     }
 
+    /// Shifts the due times, but not the end.
+    pub(super) fn delayed(mut self, delay: Duration) -> Schedule {
+        self.delay = delay;
+        self
+    }
+
     /// The next batch, when it is due by `now`: its number and the moment it should leave.
     pub fn next(&mut self, now: Instant) -> Option<(u64, Instant)> {
-        let due = match self.interval {
-            Some(interval) => self.start + interval.mul_f64(self.issued as f64),
-            None => now,
-        };
+        let due = self.due().unwrap_or(now);
         if due > now || self.finished(now) {
             return None;
         }
@@ -65,7 +70,7 @@ impl Schedule {
     #[must_use]
     pub fn due(&self) -> Option<Instant> {
         let interval = self.interval?;
-        Some(self.start + interval.mul_f64(self.issued as f64))
+        Some(self.start + self.delay + interval.mul_f64(self.issued as f64))
     }
 
     /// Whether nothing more will be issued.

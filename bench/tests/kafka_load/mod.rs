@@ -8,12 +8,22 @@ use ringfence_harness::kafka::Client;
 use ringfence_harness::process::{Broker, CliOutput, Setup, cli, scratch};
 use serde_json::Value;
 
-fn bench(arguments: &str) -> CliOutput {
+pub(crate) fn bench(arguments: &str) -> CliOutput {
     cli(
         Path::new(env!("CARGO_BIN_EXE_ringfence-bench")),
         &Vec::from_iter(arguments.split(' ')),
         &[],
     )
+}
+
+#[track_caller]
+pub(crate) fn refused(arguments: &str, cause: &str) {
+    let output = bench(arguments);
+    assert!(
+        matches!(output.code, 1 | 2) && output.stderr.contains(cause),
+        "{arguments}: {}",
+        output.stderr
+    );
 }
 
 fn attempt(broker: &Broker, options: &str) -> CliOutput {
