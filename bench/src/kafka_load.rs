@@ -12,6 +12,7 @@ pub(crate) mod sink;
 mod socket;
 mod stream;
 pub(crate) mod sweep;
+mod versions;
 
 use std::time::Duration;
 

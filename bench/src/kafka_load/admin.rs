@@ -9,8 +9,9 @@ use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableT
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+use kafka_protocol::messages::metadata_response::MetadataResponseBroker;
 use kafka_protocol::messages::{
-    CreateTopicsRequest, DeleteTopicsRequest, IncrementalAlterConfigsRequest, InitProducerIdRequest,
+    ApiKey, CreateTopicsRequest, DeleteTopicsRequest, IncrementalAlterConfigsRequest, InitProducerIdRequest,
     ListOffsetsRequest, MetadataRequest, MetadataResponse,
 };
 use kafka_protocol::protocol::Request;
@@ -19,6 +20,7 @@ use ringfence_harness::kafka::{LATEST, text, topic_name};
 
 use super::endpoint::Endpoint;
 use super::stream::{Stream, TIMEOUT};
+use super::versions;
 use crate::{host, interrupt};
 
 const TOPIC_RESOURCE: i8 = 2;
@@ -69,6 +71,35 @@ impl Admin {
 
     pub(crate) fn call<R: Request>(&self, version: i16, request: &R) -> io::Result<R::Response> {
         Stream::connect(&self.0)?.call(version, request)
+    }
+
+    /// Not every product forwards a request to its controller. `error` finds the code in a response.
+    fn call_controller<R: Request>(
+        &self,
+        version: i16,
+        request: &R,
+        error: fn(&R::Response) -> Option<i16>,
+    ) -> io::Result<R::Response> {
+        let response = self.call(version, request)?;
+        if error(&response) != Some(ResponseError::NotController.code()) {
+            return Ok(response);
+        }
+        let metadata = self.metadata(&[])?;
+        match metadata
+            .brokers
+            .iter()
+            .find(|broker| broker.node_id == metadata.controller_id)
+        {
+            Some(controller) => Stream::connect(&self.endpoint_of(controller)?)?.call(version, request),
+            None => Ok(response),
+        }
+    }
+
+    fn endpoint_of(&self, broker: &MetadataResponseBroker) -> io::Result<Endpoint> {
+        Endpoint::resolve(
+            &format!("{}:{}", broker.host, broker.port),
+            self.0.credentials.clone(),
+        )
     }
 
     /// Creates the topic unless it exists, and waits until all its leaders serve it.
@@ -130,7 +161,9 @@ impl Admin {
         let request = CreateTopicsRequest::default()
             .with_topics(vec![topic])
             .with_timeout_ms(TIMEOUT_MS);
-        for result in self.call(4, &request)?.topics {
+        let response =
+            self.call_controller(4, &request, |response| Some(response.topics.first()?.error_code))?;
+        for result in response.topics {
             if result.error_code != ResponseError::TopicAlreadyExists.code() {
                 let reason = result.error_message.unwrap_or_default();
                 check(
@@ -170,18 +203,22 @@ impl Admin {
         let request = DeleteTopicsRequest::default()
             .with_topic_names(vec![topic_name(name)])
             .with_timeout_ms(TIMEOUT_MS);
-        self.call(3, &request)?
-            .responses
-            .iter()
-            .try_for_each(|result| check("DeleteTopics", result.error_code))
+        self.call_controller(3, &request, |response| {
+            Some(response.responses.first()?.error_code)
+        })?
+        .responses
+        .iter()
+        .try_for_each(|result| check("DeleteTopics", result.error_code))
     }
 
     pub(crate) fn metadata(&self, names: &[&str]) -> io::Result<MetadataResponse> {
         let topics = names
             .iter()
             .map(|name| MetadataRequestTopic::default().with_name(Some(topic_name(name))));
-        self.call(
-            10,
+        let mut stream = Stream::connect(&self.0)?;
+        let version = versions::negotiate(&mut stream, ApiKey::Metadata, versions::METADATA)?;
+        stream.call(
+            version,
             &MetadataRequest::default()
                 .with_topics(Some(topics.collect()))
                 .with_allow_auto_topic_creation(false),
@@ -194,11 +231,7 @@ impl Admin {
         let no_leader = || io::Error::other(format!("topic '{name}' lacks a leader; check the brokers"));
         let mut brokers = BTreeMap::new();
         for broker in &metadata.brokers {
-            let endpoint = Endpoint::resolve(
-                &format!("{}:{}", broker.host, broker.port),
-                self.0.credentials.clone(),
-            )?;
-            brokers.insert(broker.node_id, (endpoint, Vec::new()));
+            brokers.insert(broker.node_id, (self.endpoint_of(broker)?, Vec::new()));
         }
         let found = metadata.topics.first().ok_or_else(no_leader)?;
         check(&format!("topic '{name}'"), found.error_code)?;

@@ -1,6 +1,6 @@
 //! Produce requests that are encoded once, and responses that are read in place.
 //!
-//! The versions are the last without tagged fields, so a request ends with its batch.
+//! The versions have no tagged fields, so a request ends with its batch.
 
 use std::io;
 use std::sync::Arc;
@@ -15,7 +15,6 @@ use super::admin::check;
 use super::plan::Producers;
 use crate::device::noise;
 
-const PRODUCE_VERSION: i16 = 8;
 pub(super) const FETCH_VERSION: i16 = 11;
 /// A partition's index and the length of its batch.
 const ENTRY_OVERHEAD: usize = 8;
@@ -28,6 +27,7 @@ pub(super) struct Template {
     /// The request up to its first partition.
     prefix: Vec<u8>,
     width: usize,
+    pub(super) version: i16,
     pub(super) batch: Vec<u8>,
     /// The batch after its header.
     pub(super) payload: Arc<[u8]>,
@@ -35,10 +35,10 @@ pub(super) struct Template {
 }
 
 impl Template {
-    pub(super) fn new(topic: &str, producers: &Producers) -> io::Result<Template> {
+    pub(super) fn new(topic: &str, producers: &Producers, version: i16) -> io::Result<Template> {
         let batch = batch(producers)?;
         let request = produce_request(topic, 0, &batch).with_acks(if producers.leader_acks { 1 } else { -1 });
-        let mut prefix = encode(0, PRODUCE_VERSION, &request)?;
+        let mut prefix = encode(0, version, &request)?;
         let (width, entry) = (producers.width, ENTRY_OVERHEAD + batch.len());
         // The number of partitions precedes them.
         prefix.truncate(prefix.len() - entry - 4);
@@ -48,6 +48,7 @@ impl Template {
         Ok(Template {
             prefix,
             width,
+            version,
             payload: batch[at::RECORDS..].into(),
             records: i32_at(&batch, at::COUNT),
             batch,
@@ -121,7 +122,12 @@ pub(super) struct BatchResult {
 }
 
 /// Adds the `width` results in the response to a [`Template`].
-pub(super) fn produced(response: &[u8], width: usize, results: &mut Vec<BatchResult>) -> io::Result<()> {
+pub(super) fn produced(
+    response: &[u8],
+    version: i16,
+    width: usize,
+    results: &mut Vec<BatchResult>,
+) -> io::Result<()> {
     let mut fields = Fields(response);
     fields.take(8)?; // correlation id, topic count
     fields.skip_string()?;
@@ -137,6 +143,9 @@ pub(super) fn produced(response: &[u8], width: usize, results: &mut Vec<BatchRes
             offset: fields.i64()?,
         });
         fields.take(16)?; // log append time, log start offset
+        if version < 8 {
+            continue;
+        }
         for _ in 0..fields.length()? {
             fields.take(4)?; // index of an invalid record
             fields.skip_string()?;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use kafka_protocol::ResponseError;
-use kafka_protocol::messages::ApiVersionsRequest;
+use kafka_protocol::messages::ApiKey;
 use ringfence_harness::batch::Producer;
 
 use super::admin::{Topic, check, producer_id};
@@ -18,6 +18,7 @@ use super::messages::{BatchResult, Template, produced};
 use super::plan::{Plan, Producers, Timeline};
 use super::poller::Poller;
 use super::stream::{Stream, TIMEOUT, timed_out};
+use super::versions;
 use crate::interrupt;
 use crate::latency::Latencies;
 use crate::threads::Share;
@@ -27,6 +28,7 @@ const TICK: Duration = Duration::from_millis(100);
 
 struct Connection {
     stream: Stream,
+    version: i16,
     /// The leader's partitions, each with its next sequence number.
     partitions: Vec<(i32, i32)>,
     turn: usize,
@@ -38,11 +40,12 @@ struct Connection {
 impl Connection {
     fn open(leader: &Endpoint, partitions: &[i32], turn: usize, idempotent: bool) -> io::Result<Connection> {
         let mut stream = Stream::connect(leader)?;
-        // A round trip keeps many connections from overflowing the broker's accept queue.
-        stream.call(0, &ApiVersionsRequest::default())?;
+        // The round trip also keeps many connections from overflowing the broker's accept queue.
+        let version = versions::negotiate(&mut stream, ApiKey::Produce, versions::PRODUCE)?;
         Ok(Connection {
             identity: idempotent.then(|| producer_id(&mut stream)).transpose()?,
             stream,
+            version,
             partitions: partitions.iter().map(|partition| (*partition, 0)).collect(),
             turn,
             pending: VecDeque::new(),
@@ -105,8 +108,6 @@ impl Sender {
     }
 
     fn connect_share(topic: &Topic, options: Producers, share: &Share, timeline: bool) -> io::Result<Sender> {
-        let template = Template::new(&topic.name, &options)?;
-        let request_bytes = (options.width * template.batch.len()) as u64;
         let stagger = options
             .rate
             .map_or(0.0, |rate| (share.thread * options.width) as f64 / rate);
@@ -120,6 +121,12 @@ impl Sender {
             )
         });
         let connections = connections.collect::<io::Result<Vec<_>>>()?;
+        let version = connections
+            .iter()
+            .map(|connection| connection.version)
+            .fold(i16::MAX, i16::min);
+        let template = Template::new(&topic.name, &options, version)?;
+        let request_bytes = (options.width * template.batch.len()) as u64;
         Ok(Sender {
             options: Producers {
                 rate: options.rate.map(|rate| share.of_rate(rate)),
@@ -298,7 +305,7 @@ impl Sender {
         let mut results = Vec::with_capacity(width);
         for index in self.poller.wait(deadline.min(Instant::now() + TIMEOUT))? {
             let stream = &mut self.connections[index].stream;
-            stream.receive(|response| produced(response, width, &mut results))?;
+            stream.receive(|response| produced(response, self.template.version, width, &mut results))?;
             self.last_activity = Instant::now();
             stream.flush()?;
             self.poller.update(index, stream)?;

@@ -1,5 +1,7 @@
 //! `ringfence-bench host` on real drives and brokers.
 
+mod older;
+
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};

@@ -2,10 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-/// Five minutes, less the starts of the brokers.
-const ROUND_SECONDS: f64 = 280.0;
+const ROUND_SECONDS: f64 = 300.0;
 /// To create and delete a run's topic.
-const OVERHEAD_SECONDS: f64 = 2.0;
+const OVERHEAD_SECONDS: f64 = 1.0;
 /// A run with its warm-up, in lengths of the run.
 const WITH_WARM_UP: f64 = 1.5;
 
