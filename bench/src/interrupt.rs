@@ -1,9 +1,13 @@
 //! Turns SIGINT and SIGTERM into an error, so that a command removes its directories and topics.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 use std::{io, process, thread};
 
 use tokio::signal::unix::{SignalKind, signal};
+
+/// `timeout` signals both the process and its group, which is one request.
+const SAME_REQUEST: Duration = Duration::from_millis(500);
 
 static REQUESTED: AtomicBool = AtomicBool::new(false);
 
@@ -17,15 +21,18 @@ pub(crate) fn watch() -> io::Result<()> {
         (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?)
     };
     let signals = async move {
+        let mut first = None;
         loop {
             tokio::select! {
                 _ = interrupt.recv() => {}
                 _ = terminate.recv() => {}
             }
-            if REQUESTED.swap(true, Ordering::Relaxed) {
+            if first.get_or_insert_with(Instant::now).elapsed() > SAME_REQUEST {
                 return;
             }
-            eprintln!("cleaning up; interrupt again to skip that");
+            if !REQUESTED.swap(true, Ordering::Relaxed) {
+                eprintln!("cleaning up; interrupt again to skip that");
+            }
         }
     };
     thread::spawn(move || {
