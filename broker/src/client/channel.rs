@@ -1,7 +1,7 @@
 //! Opens a native connection: TCP, TLS, Hello and SASL. Until it is handed on, it carries one request at a time.
 
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::PartitionId;
@@ -65,9 +65,9 @@ async fn dial(address: &str) -> Result<TcpStream, ClientError> {
         address: address.to_owned(),
         cause,
     };
-    // Name resolution blocks this thread; literal addresses and hosts-file names return at once.
-    let targets: Vec<SocketAddr> = address
-        .to_socket_addrs()
+    // Names are resolved on another thread, so that a slow DNS server cannot delay heartbeats.
+    let targets: Vec<SocketAddr> = tokio::net::lookup_host(address)
+        .await
         .map_err(|error| resolve(error.to_string()))?
         .collect();
     let mut cause = None;

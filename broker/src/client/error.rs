@@ -83,6 +83,10 @@ impl ClientError {
             | ClientError::Disconnected { .. }
             | ClientError::NoLeader(_)
             | ClientError::UnknownNode(_) => true,
+            // The name of a pod does not resolve while the pod is replaced. A malformed address never will.
+            ClientError::Resolve { address, .. } => address.rsplit_once(':').is_some_and(|(host, port)| {
+                !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok()
+            }),
             // An unknown topic is far more often a typo than a race.
             ClientError::Refused { error, .. } => {
                 error.retriable() && *error != WireError::UnknownTopicOrPartition
