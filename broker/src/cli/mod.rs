@@ -21,6 +21,7 @@ mod groups;
 mod log_writer;
 mod man;
 mod output;
+mod pod;
 mod preview;
 mod produce;
 mod quotas;
@@ -73,6 +74,7 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     Serve(Box<serve::Serve>),
+    Pod(pod::Pod),
     Dev(dev::Dev),
     Topics(topics::Topics),
     Produce(produce::Produce),
@@ -184,6 +186,7 @@ fn wrong_usage(error: &clap::Error) -> ExitCode {
 fn run(command: Command) -> Result<(), CliError> {
     match command {
         Command::Serve(serve) => serve.run(),
+        Command::Pod(pod) => pod.run(),
         Command::Dev(dev) => on_runtime(dev.run()),
         Command::Topics(topics) => on_runtime(topics.run()),
         Command::Produce(produce) => on_runtime(produce.run()),

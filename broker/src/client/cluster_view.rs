@@ -22,6 +22,8 @@ pub struct ClusterView {
     pub info: ClusterInfo,
     /// Brokers that count as live but did not respond.
     pub silent: BTreeSet<NodeId>,
+    /// Brokers that responded, but have no session with a controller.
+    pub(crate) without_controller: BTreeSet<NodeId>,
     /// Each broker's report of its own replicas.
     replicas: HashMap<(PartitionId, NodeId), PartitionStatus>,
     /// The software name and version of each broker that responded.
@@ -53,6 +55,8 @@ impl ClusterView {
         info.shards.extend(others.cloned());
         let listed = info.brokers.iter().map(|broker| broker.node);
         let silent = listed.filter(|node| !responses.contains_key(node)).collect();
+        let detached = responses.iter().filter(|(_, info)| info.controller.is_none());
+        let without_controller = detached.map(|(node, _)| *node).collect();
         let mut replicas = HashMap::new();
         for (node, response) in responses {
             for standing in response.partitions {
@@ -82,6 +86,7 @@ impl ClusterView {
         Some(ClusterView {
             info,
             silent,
+            without_controller,
             replicas,
             software: HashMap::new(),
         })

@@ -75,7 +75,7 @@ pub(crate) fn state(standing: &PartitionStatus) -> State {
 }
 
 /// Replicas outside the ISR, except those that a reassignment is adding.
-fn out_of_sync(standing: &PartitionStatus) -> Vec<NodeId> {
+pub(crate) fn out_of_sync(standing: &PartitionStatus) -> Vec<NodeId> {
     let there = |node: &&NodeId| !standing.isr.contains(node) && !standing.adding.contains(node);
     standing.replicas.iter().filter(there).copied().collect()
 }

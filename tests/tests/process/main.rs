@@ -30,6 +30,7 @@ mod live_settings;
 mod log_start;
 mod monitoring;
 mod pair;
+mod probes;
 mod scenarios;
 mod security;
 mod setting_effects;

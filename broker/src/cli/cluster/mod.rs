@@ -5,6 +5,7 @@ mod forget;
 mod rebalance;
 mod text;
 mod value;
+mod wait;
 
 use std::collections::HashMap;
 use std::io::{IsTerminal, Write};
@@ -31,6 +32,7 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
   ringfence cluster --topic events --watch
   ringfence cluster --figures
   ringfence cluster --json | jq '.partitions[] | select(.leader == null)'
+  ringfence cluster wait --timeout 10m
   ringfence cluster rebalance
   ringfence cluster decommission 3 --wait
 
@@ -58,6 +60,7 @@ pub(super) struct Cluster {
 #[derive(Debug, Subcommand)]
 enum Action {
     Status(balance::Status),
+    Wait(wait::Wait),
     Rebalance(rebalance::Rebalance),
     Drain(balance::Drain),
     Decommission(balance::Decommission),
@@ -72,6 +75,7 @@ impl Cluster {
     pub(super) async fn run(self) -> Result<(), CliError> {
         match self.action {
             Some(Action::Status(status)) => status.run().await,
+            Some(Action::Wait(wait)) => wait.run().await,
             Some(Action::Rebalance(rebalance)) => rebalance.run().await,
             Some(Action::Drain(drain)) => drain.run().await,
             Some(Action::Decommission(decommission)) => decommission.run().await,

@@ -881,6 +881,9 @@ impl Control {
                 }
                 self.admin_service
                     .on_metadata_update(controller, response, &mut commands)?;
+                if let Ok(topics) = self.admin_service.topics() {
+                    self.health.isr.update(self.node.node.0, topics);
+                }
             }
             SessionEvent::SessionEnded => self.admin_service.on_session_ended(),
             SessionEvent::Waiting(why) if self.phase == Phase::Joining => {

@@ -7,12 +7,14 @@ mod faults;
 mod group_lag;
 mod guard;
 mod hosts;
+mod in_sync;
 mod isr_changes;
 mod metadata;
 mod request_latency;
 mod server;
 mod shard_metrics;
 mod site;
+mod standby;
 #[cfg(test)]
 mod tests;
 mod topic_metrics;
@@ -37,11 +39,13 @@ pub(crate) use controller::ControllerStatus;
 use disk_space::SpaceMetrics;
 use group_lag::GroupLags;
 pub(crate) use guard::Guard;
+use in_sync::IsrMembership;
 use metadata::MetadataHealth;
 pub(crate) use metadata::{Blocker, Blockers};
 pub(crate) use server::serve;
 use shard_metrics::ShardMetrics;
 pub(crate) use site::Site;
+pub(crate) use standby::{EarlyProbes, Standby};
 
 const TEXT: &str = "text/plain; charset=utf-8";
 /// A shard whose event loop has not run for this long is stuck.
@@ -58,6 +62,7 @@ pub(crate) struct Health {
     group_lags: GroupLags,
     pub(crate) controller: Arc<ControllerStatus>,
     pub(crate) metadata: MetadataHealth,
+    pub(crate) isr: IsrMembership,
 }
 
 impl Health {
@@ -88,6 +93,7 @@ impl Health {
             registry,
             controller,
             metadata,
+            isr: IsrMembership::default(),
         }
     }
 
@@ -175,6 +181,15 @@ impl Health {
         }
     }
 
+    /// Whether a rolling restart may go on. Without a controller the ISRs here may be stale, and the next broker could
+    /// not hand over its partitions.
+    fn in_sync(&self) -> (u16, String) {
+        match (self.readiness(), self.isr.lagging() + &self.metadata.warnings()) {
+            ((200, _), lines) if !lines.is_empty() => (503, lines),
+            (readiness, _) => readiness,
+        }
+    }
+
     fn page(&self, path: &str) -> (u16, &'static str, String) {
         match path {
             "/livez" => match self.stuck() {
@@ -184,6 +199,10 @@ impl Health {
             "/readyz" => {
                 let (status, text) = self.readiness();
                 (status, TEXT, text + &self.shortages() + &self.metadata.warnings())
+            }
+            "/readyz/in-sync" => {
+                let (status, text) = self.in_sync();
+                (status, TEXT, text)
             }
             "/metrics" => {
                 let mut text = String::new();
@@ -199,7 +218,7 @@ impl Health {
             _ => (
                 404,
                 TEXT,
-                "pages: / /api/v1/ /metrics /livez /readyz\n".to_owned(),
+                "pages: / /api/v1/ /metrics /livez /readyz /readyz/in-sync\n".to_owned(),
             ),
         }
     }

@@ -19,12 +19,12 @@ use crate::core::security::Identity;
 use std::net::{IpAddr, SocketAddr};
 
 /// Connections served at once; more are closed.
-const MAX_CONNECTIONS: usize = 64;
-const MAX_PER_ADDRESS: usize = 16;
+pub(super) const MAX_CONNECTIONS: usize = 64;
+pub(super) const MAX_PER_ADDRESS: usize = 16;
 /// Longest request head.
 const MAX_REQUEST: usize = 8 << 10;
 /// Time for a whole exchange.
-const TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 /// Clearing faults may wait for the restart of brokers.
 const FAULTS_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -83,16 +83,21 @@ async fn connection(socket: tokio::net::TcpStream, peer: SocketAddr, site: &Site
     }
 }
 
+pub(super) fn protocol() -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    builder
+        .keep_alive(false)
+        .half_close(true)
+        .max_buf_size(MAX_REQUEST);
+    builder
+}
+
 /// One request and its response.
 async fn exchange(stream: impl AsyncRead + AsyncWrite + Unpin, site: &Site, peer: (IpAddr, &Identity)) {
     let service = service_fn(|request: Request<_>| async move {
         Ok::<_, Infallible>(site.respond(request.into_parts(), peer).await)
     });
-    let connection = http1::Builder::new()
-        .keep_alive(false)
-        .half_close(true)
-        .max_buf_size(MAX_REQUEST)
-        .serve_connection(TokioIo::new(stream), service);
+    let connection = protocol().serve_connection(TokioIo::new(stream), service);
     let timeout = if site.scenarios.is_some() {
         FAULTS_TIMEOUT
     } else {

@@ -111,7 +111,7 @@ impl Site {
         if !is_read(request) {
             return text(405, "only GET and HEAD are served\n");
         }
-        if ["/livez", "/readyz"].contains(&path) {
+        if ["/livez", "/readyz", "/readyz/in-sync"].contains(&path) {
             return self.health.page(path);
         }
         let Some(access) = self.guard.access(address, identity, &request.headers).await else {

@@ -44,6 +44,7 @@ use super::control::entry::{OnEmptyEtcd, create_or_join_cluster};
 use super::control::faults::numbered;
 use super::control::{self, Membership, random_id};
 use super::datadir::{DataDir, DataDirError};
+use super::http::EarlyProbes;
 use super::recovery;
 use super::scenarios::Restart;
 use super::sizing::{JournalDisk, Machine, Sizes, host_defaults, journal_for, request_limits, state_limits};
@@ -227,11 +228,13 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
     let mut binder = restart.binder();
     let ports = Ports::claim(config, shards, &mut binder)?;
     let advertised = ports.record(config.node_id)?;
+    let probes = (recovers || !data.has_identity()).then(|| EarlyProbes::start(&admin, config, &gateway));
     let (mut catalog, boot, disk) = open_metadata(data, config, recovers, restart.power_cuts())?;
     catalog.set_budget(TopicBudget::new(&budgets));
     if let (true, MetadataChoice::Etcd(etcd)) = (recovers, &config.metadata) {
         recovery::prepare(data.path(), etcd, config.node_id, &mut catalog, &boot)?;
     }
+    drop(probes);
     let mut membership = membership(data, config, &catalog, (disk, &boot), &mut binder)?;
     if let Some(membership) = membership.as_mut().filter(|_| restart.is_down()) {
         membership.port = None;

@@ -233,6 +233,7 @@ fn admin_port() {
         ("/metrics", [401, 401, 403, 200]),
         ("/livez", [200; 4]),
         ("/readyz", [200; 4]),
+        ("/readyz/in-sync", [200; 4]),
     ];
     let (_, index) = get("/unknown", f.broker.setup.identity());
     let pages = Vec::from_iter(index.split_whitespace().filter(|word| word.starts_with('/')));

@@ -1,0 +1,36 @@
+//! Whether this broker is in its ISRs, for `/readyz/in-sync`.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+
+use crate::core::metadata::records::PartitionRecord;
+use crate::core::metadata::topic::Topic;
+
+/// This broker's id and its latest metadata. A single node never sets them: it is always in sync.
+#[derive(Debug, Default)]
+pub(crate) struct IsrMembership(RefCell<(u32, Vec<Arc<Topic>>)>);
+
+impl IsrMembership {
+    pub(crate) fn update(&self, node: u32, topics: Vec<Arc<Topic>>) {
+        self.0.replace((node, topics));
+    }
+
+    /// A line while replicas have to catch up; else empty. It names no topic, because probes need no login.
+    pub(super) fn lagging(&self) -> String {
+        let (node, topics) = &*self.0.borrow();
+        let records = topics.iter().flat_map(|topic| &topic.partitions);
+        match records.filter(|record| must_rejoin(record, *node)).count() {
+            0 => String::new(),
+            count => format!("outside the ISR of {count} partition(s); `ringfence cluster` lists them\n"),
+        }
+    }
+}
+
+/// A partition without a leader may need a broker that is started only once this one is ready. A replica that a move
+/// adds was never in the ISR, so no write depends on it.
+fn must_rejoin(record: &PartitionRecord, node: u32) -> bool {
+    record.leader.is_some()
+        && record.replicas.contains(&node)
+        && !record.isr.contains(&node)
+        && !record.adding.contains(&node)
+}
