@@ -1,0 +1,58 @@
+# Required: NAME:TAG of the image that you built from the Dockerfile.
+image: ""
+imagePullSecrets: []
+
+# Broker ids are the pods' ordinals, from 0. Decommission a broker before you scale it away.
+replicas: 3
+# The CPU limit sets the number of shards, and the memory limit their buffers.
+resources:
+  limits: { cpu: 4, memory: 10Gi }
+# Per broker; fixed after the installation. Each volume needs at least one shard.
+volumes:
+  count: 1
+  size: 100Gi
+  storageClass: ""
+
+# The path of packaging/seccomp.json below each kubelet's seccomp directory, which allows io_uring.
+# If empty, brokers run under the runtime's default profile, with the slower portable driver.
+seccompProfile: ""
+
+# What broker.rack is: none, node, or zone (Kubernetes 1.35, or the feature gate PodTopologyLabelsAdmission).
+rack: none
+# Whether each broker, and each etcd member, needs a node to itself.
+onePerNode: true
+nodeSelector: {}
+tolerations: []
+podAnnotations: {}
+
+# Broker settings, such as `log.retention.ms: 30d`. A change restarts the brokers one at a time.
+config: {}
+# A Secret whose keys are settings as variables, such as RINGFENCE_SASL_BOOTSTRAP_PASSWORD.
+envSecret: ""
+# Rebuilds the metadata in an empty etcd from the brokers' volumes.
+recoverMetadata: false
+
+clusterDomain: cluster.local
+# The address given to Kafka clients, such as broker-$(RINGFENCE_NODE_ID).example.com:9092. Default: the pod's name.
+advertisedKafka: ""
+
+tls:
+  # A Secret with ca.pem, and broker-ID.pem and broker-ID.key for each broker. It puts TLS on all listeners.
+  secret: ""
+  # Whether clients and the console must log in.
+  sasl: false
+
+etcd:
+  # HOST:PORT of each member of an existing etcd. If empty, the chart runs three members.
+  endpoints: []
+  prefix: ringfence
+  # A Secret with ca.crt, tls.crt and tls.key, for mutual TLS with etcd.
+  tlsSecret: ""
+  # The rest is for the chart's own members. Required: NAME:TAG of an image with `etcd` in its PATH.
+  image: ""
+  size: 8Gi
+  storageClass: ""
+  resources:
+    requests: { cpu: 200m, memory: 512Mi }
+  nodeSelector: {}
+  tolerations: []

@@ -1,0 +1,166 @@
+"""The checks of scripts/kubernetes. Prints a line for each."""
+
+import json
+import os
+import shutil
+import signal
+import sys
+import tempfile
+from contextlib import ExitStack
+from pathlib import Path
+
+from control_plane import ControlPlane, helm
+from kubelet import create_nodes
+from load import Load
+from release import CHART, Release
+
+IMAGES = "--set=image=ringfence:test,etcd.image=etcd:test"
+OTHER_VALUES = "--set=volumes.count=2,volumes.storageClass=nvme,onePerNode=false,recoverMetadata=true,tls.secret=tls"
+BAD_VALUES = {
+    "image=": "image is not set",
+    "etcd.image=": "there is no etcd",
+    "etcd.endpoints={http://etcd:2379}": "is not HOST:PORT",
+    "replica=3": "replica",
+    "rack=shelf": "zone",
+    "volumes.count=0": "count",
+    "tls.sasl=true": "set tls.secret",
+    r"config.node\.id=1": "the chart sets node.id",
+    r"config.etcd\.password=x": "envSecret",
+    "config.log.level=debug": "one key",
+}
+passed = []
+
+
+def check(name, holds):
+    assert holds, name
+    passed.append(name)
+    print("ok", name)
+
+
+def refusal(action, *arguments, **options):
+    try:
+        action(*arguments, **options)
+    except AssertionError as error:
+        return str(error).partition("): ")[2]
+    return ""
+
+
+def lint(work):
+    for values in ([IMAGES], [IMAGES, OTHER_VALUES]):
+        check("helm lint passes", " 0 chart(s) failed" in helm(work, "lint", "--strict", CHART, *values))
+    check("each volume is a log directory", "/data/0,/data/1\n" in helm(work, "template", CHART, IMAGES, OTHER_VALUES))
+    for value, cause in BAD_VALUES.items():
+        check(f"{value} is refused", cause in refusal(helm, work, "template", CHART, IMAGES, "--set", value))
+
+
+def install(release):
+    release.apply()
+    if release.is_secure:
+        release.kubelet.held.add("etcd")
+        release.kubelet.until("a broker names etcd", lambda: (it := release.broker(0)) and it.readiness.has_said("etcd"))
+        check("a broker is alive before etcd starts", release.broker(0).liveness.get()[0] == 200)
+        release.kubelet.held.clear()
+    release.wait_ready()
+    pod = release.broker(0)
+    racks = {it["node"]: it["rack"] for it in json.loads(pod.ringfence("cluster status --json"))["brokers"]}
+    check("ids and racks come from the pods", racks == {node: f"{release.values['rack']}-{node}" for node in range(3)})
+    if release.is_secure:
+        check("the bootstrap user logs in", "admin" in pod.ringfence(f"users list --command-config {release.api.pki}/admin.properties"))
+    pod.ringfence("topics create t --partitions 6 --replication-factor 3 --config min.insync.replicas=2")
+    pod.ringfence("cluster wait")
+
+
+def check_records(release, count, when):
+    release.broker(0).ringfence("cluster wait")
+    numbers = sorted(map(int, release.broker(0).ringfence(f"consume t --follow --max {count}").split()))
+    check(f"all {count} records are there {when}", count > 0 and numbers == list(range(count)))
+
+
+def rolling_restart(release):
+    old, history = release.brokers(), release.isr_history()
+    load = Load(old[0], "t")
+    release.apply(config=release.values["config"] | {"log.retention.ms": "30d"})
+    release.kubelet.until("broker 2 stops", lambda: not release.broker(2))
+    release.kubelet.held.add("broker")
+    backlog = load.sent + 2000
+    release.kubelet.until("it has a backlog", lambda: load.sent > backlog)
+    release.kubelet.held.clear()
+    release.kubelet.until(
+        "its probe keeps failing",
+        lambda: (it := release.broker(2)) and sum("outside the ISR" in body for body in it.readiness.bodies) >= 3,
+    )
+    check("the rollout waits for a broker that is catching up", not any(it.kill_at for it in old[:2]))
+    check("the disruption budget refuses an eviction meanwhile", release.evict(0) == 429)
+    old[0].ringfence("reassign --throttle 1GB")
+    release.wait_ready(replacing=old)
+    old.append(release.broker(1))
+    release.kubelet.until("an eviction is allowed", lambda: release.evict(1) == 201)
+    release.wait_ready(replacing=old)
+    count = load.finish()
+    check("each broker stopped cleanly", all(it.process.returncode == 0 for it in old))
+    check("no ISR fell below its minimum", history.sizes() == {2, 3})
+    check_records(release, count, "after the rolling restart")
+    return count
+
+
+def scale(release):
+    before = release.brokers()
+    release.apply(replicas=4)
+    release.wait_ready()
+    first, last = release.broker(0), release.broker(3)
+    first.ringfence("cluster rebalance --execute --wait")
+    check("a new broker gets replicas", json.loads(first.ringfence("cluster status --json"))["brokers"][3]["replicas"] > 0)
+    check("scaling down needs a decommission", "decommission 3" in refusal(release.apply, replicas=3))
+    first.ringfence("cluster decommission 3 --wait")
+    release.kubelet.until("its probe says so", lambda: last.readiness.has_said("decommissioned"))
+    check("a decommissioned pod stays alive", last.liveness.get()[0] == 200 and last.restarts == 0)
+    release.apply(replicas=3)
+    release.kubelet.until("its pod is gone", lambda: not release.broker(3))
+    check("scaling restarted no other broker", release.brokers() == before and last.process.returncode == 0)
+
+
+def operate(release):
+    print("#", release.namespace)
+    install(release)
+    count = rolling_restart(release)
+    scale(release)
+    release.kubelet.kill_all()
+    release.wait_ready()
+    check_records(release, count, "after scaling and a crash of all pods")
+    release.kubelet.kill_all()
+
+
+def run_releases(work, names):
+    # The pods' user may be unable to read the checkout.
+    work.chmod(0o711)
+    (work / "bin").mkdir()
+    for program in ("ringfence", "etcd"):
+        shutil.copy(shutil.which(program), work / "bin")
+    if os.geteuid() != 0:
+        print("skipped: running pods as the chart's user: that needs root")
+    with ExitStack() as cleanup:
+        api = ControlPlane(work, cleanup)
+        create_nodes(api)
+        for name, values in {"defaults": [IMAGES], "variants": [IMAGES, OTHER_VALUES]}.items():
+            check(f"the API server accepts the {name}", "STATUS: deployed" in helm(work, "install", name, CHART, *values))
+        for name in names:
+            operate(Release(api, name))
+
+
+def main(parts):
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    with tempfile.TemporaryDirectory() as directory:
+        work = Path(directory)
+        try:
+            if "lint" in parts:
+                lint(work)
+            if names := sorted(parts - {"lint"}):
+                run_releases(work, names)
+        except BaseException:
+            for log in sorted(work.glob("*.log")):
+                print(f"--- {log.name}", *log.read_text().splitlines()[-12:], sep="\n", file=sys.stderr)
+            raise
+    print(f"test result: ok. {len(passed)} passed; 0 failed;")
+
+
+main(set(sys.argv[1:]))
