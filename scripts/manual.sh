@@ -67,12 +67,13 @@ replica_holders() {
 
 # intact NAME: the cluster becomes healthy and has every record.
 intact() {
-    run_commands "$1: the cluster is healthy" wait_healthy
+    run_commands "$1: the cluster is healthy" "ringfence cluster wait"
     expect "$1: no record is lost" "$(seq 3000 | cksum)" \
         "$(timeout 30 ringfence consume orders --from beginning --max 3000 | sort -n | cksum)"
 }
 
 add_a_broker() {
+    operate "Before you start" 1
     on_broker 4
     operate "Add a broker" 1
     operate "Add a broker" 2
@@ -114,7 +115,7 @@ replace_a_disk() {
 restore_a_broker() {
     on_broker 1
     operate "Back up and restore a broker" 1
-    run_commands "the backup replaces the data directory" "wait_healthy
+    run_commands "the backup replaces the data directory" "ringfence cluster wait
         systemctl stop ringfence
         rm -r $(printf %q "$DATA_DIR")
         mv broker-backup $(printf %q "$DATA_DIR")
@@ -157,9 +158,7 @@ make_certificates() {
 }
 
 follow_operations() {
-    local port helpers=
-    operate "Before you start" 1
-    helpers=$(sh_blocks docs/operations.md "Before you start" 1)
+    local port
     # Broker 4 is configured, but unknown to the cluster and without data.
     port=$(cluster_port)
     begin 4 --port "$port"
