@@ -1,5 +1,6 @@
 //! `compare --sick-broker`: one producer's latency while one broker of three is slow, cut off or paused.
 
+mod hung_drive;
 mod pauses;
 mod saturation;
 mod timeline;
@@ -36,6 +37,8 @@ pub(super) enum Row {
     IsolatedLeader,
     /// A follower is paused for 100 ms of every second
     PausedFollower,
+    /// One drive of two hangs, on a single broker
+    HungDrive,
     /// Equal brokers at saturation, with and without slow.broker.eviction.enable
     Saturation,
 }
@@ -107,6 +110,7 @@ pub(super) fn run(args: &CompareArgs, rows: &[Row]) -> Outcome<()> {
             Row::SlowLink => slowness(args, &cluster, *row, "slow-network")?,
             Row::IsolatedLeader => vec![isolation(args, &cluster)?],
             Row::PausedFollower => pauses::measure(args, &cluster)?,
+            Row::HungDrive => vec![hung_drive::measure(args, &cluster)?],
             Row::Saturation => saturation::measure(args, &cluster)?,
         });
         fs::write(args.out.join("sick-broker.json"), report.json())?;

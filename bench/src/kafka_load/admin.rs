@@ -275,7 +275,7 @@ pub(crate) fn retry<T>(mut attempt: impl FnMut() -> io::Result<T>) -> io::Result
     loop {
         match attempt() {
             Err(_) if Instant::now() < deadline && interrupt::check().is_ok() => {
-                std::thread::sleep(Duration::from_millis(25))
+                std::thread::sleep(Duration::from_millis(25));
             }
             result => return result,
         }
