@@ -105,6 +105,8 @@ fn an_unmounted_drive_is_offline_and_untouched_until_it_returns() {
             "{text}"
         );
     }
+    f.broker.run("topics create other --partitions 2", "");
+    f.broker.run("topics delete other", "");
     assert!(f.broker.stop().success());
     fs::remove_dir(&b).expect("the mount point is still empty");
     f.broker = on(f.broker.setup.clone(), &[&away, &a]).start();
@@ -112,6 +114,19 @@ fn an_unmounted_drive_is_offline_and_untouched_until_it_returns() {
         [first, second].map(|index| produce(&f.broker, index)),
         [(0, 2), (0, 1)]
     );
+}
+
+#[test]
+fn a_label_alone_is_not_the_drive() {
+    let (mut f, [_, second]) = broker_with_records();
+    let ([_, b], away) = (drives(&f.broker.setup), f.dir.path().join("away"));
+    f.broker.kill();
+    fs::rename(&b, &away).expect("a rename");
+    fs::create_dir(&b).expect("a directory");
+    fs::copy(away.join("drive.json"), b.join("drive.json")).expect("a copy");
+    f.broker = f.broker.setup.spawn().expect("a process");
+    f.broker.wait_fenced();
+    assert_eq!(produce(&f.broker, second).0, KAFKA_STORAGE_ERROR);
 }
 
 #[test]
@@ -139,6 +154,15 @@ fn wrong_directories_refuse_the_start_and_lose_nothing() {
         ),
         (
             on(setup(), &[&single.broker.setup.data, &empty]),
+            "with one directory",
+        ),
+        (
+            on(setup(), &[&empty]).text("metadata.log.dir", a.display()),
+            "has 2 drives",
+        ),
+        (
+            on(setup(), &[&empty, &empty.with_extension("2")])
+                .text("metadata.log.dir", single.broker.setup.data.display()),
             "with one directory",
         ),
         (setup().cores("1"), "a multiple of 2"),

@@ -954,7 +954,10 @@ impl<S: MetadataStore> AdminService<S> {
                         tracing::error!(%topic, %error, "cannot remove the tombstone of a completed deletion");
                     }
                 }
-                let response = match open.failed.is_empty() {
+                // The tombstone waits for an offline drive.
+                let is_offline =
+                    |(at, _): &(PartitionId, _)| self.node.space.is_offline(at.shard(self.node.shards));
+                let response = match open.failed.iter().all(is_offline) {
                     true => Response::DeleteTopic,
                     false => Response::Refused(Refusal::because(
                         WireError::StorageError,

@@ -25,7 +25,7 @@ struct Member {
     /// Where it was last seen.
     path: String,
     tokens: Vec<u64>,
-    /// It has never served under this id, and may have no label yet.
+    /// The first start has not finished, so it may have no label yet.
     is_new: bool,
     /// The last start was asked to replace it. A request that stays in a unit file must not act again.
     was_requested: bool,
@@ -39,6 +39,8 @@ pub(crate) struct Label {
     pub(crate) drives: u16,
     id: DriveId,
     token: u64,
+    /// From then on, a directory with only the label has lost its records.
+    pub(crate) has_journals: bool,
 }
 
 /// What a directory holds.
@@ -46,7 +48,7 @@ pub(crate) struct Label {
 pub(crate) enum Content {
     Empty,
     Labelled(Label),
-    /// Records, but no valid label.
+    /// Records without a valid label, or a label that has lost its journals.
     Unlabelled,
     /// The data of a broker with one directory.
     Whole,
@@ -73,7 +75,7 @@ pub(crate) enum Mismatch {
     )]
     Whole(String),
     #[error(
-        "{0} holds a broker's data, but that broker's metadata was not found; mount the disk that has it, or name it in metadata.log.dir. If it is lost, empty all directories, and the broker copies its replicas again"
+        "{0} holds a broker's data, but that broker's metadata was not found; mount the disk that has it, or name it in metadata.log.dir. If it is lost, and only if other brokers have all its partitions, empty all directories; otherwise save their records with `ringfence dump`"
     )]
     NoRecord(String),
     #[error("the drives belong to node {found}, this is node {node}; check --node-id and --data-dir")]
@@ -94,14 +96,14 @@ pub(crate) enum Outage {
     #[error("its directory is empty; mount the drive and restart, or name a new drive with --replace-dir")]
     Empty,
     #[error(
-        "it is an older or newer copy, or its label is damaged; restart with the right drive, or accept this one with --replace-dir"
+        "it is an older or newer copy, or has lost its label or journals; restart with the right drive, or accept this one with --replace-dir"
     )]
     Stale,
     #[error(
         "its directory does not hold it, and --replace-dir acts only once; mount the drive, or start once without that flag before you use it again"
     )]
     RequestSpent,
-    #[error("{0}; fix that and restart, or name a new drive with --replace-dir")]
+    #[error("{0}; fix that and restart, or put an empty drive there and name it with --replace-dir")]
     Failed(String),
 }
 
@@ -110,7 +112,7 @@ pub(crate) enum Outage {
 pub(crate) struct Assignment {
     /// Its position among the given directories.
     pub(crate) directory: usize,
-    pub(crate) id: DriveId,
+    /// It is to be initialized, so a failure refuses the start.
     pub(crate) is_new: bool,
     /// The label to write.
     pub(crate) label: Result<Label, Outage>,
@@ -171,30 +173,43 @@ impl DriveSet {
         let (set, positions) = (self.id, self.locate(dirs)?);
         let members = (0..).zip(&mut self.drives).zip(positions);
         let assignments = members.map(|((drive, member), directory)| {
-            let accepted = member.accept(&dirs[directory], token, drive);
-            let (id, drives) = (member.id, given as u16);
-            let label = accepted.map(|()| Label {
+            let (dir, drives) = (&dirs[directory], given as u16);
+            let accepted = member.accept(dir, token, drive);
+            let is_new =
+                member.is_new || (dir.replaces && accepted.as_ref().is_ok_and(|id| *id != member.id));
+            let has_journals = matches!(dir.content, Content::Labelled(label) if label.has_journals);
+            let label = accepted.map(|id| Label {
                 set,
                 node,
                 drive,
                 drives,
                 id,
                 token,
+                has_journals,
             });
             Assignment {
                 directory,
-                id,
-                is_new: member.is_new,
+                is_new,
                 label,
             }
         });
         Ok(assignments.collect())
     }
 
-    /// Notes that a label is durable.
-    pub(crate) fn confirm(&mut self, label: Label) {
-        let member = &mut self.drives[usize::from(label.drive)];
-        (member.tokens, member.is_new) = (vec![label.token], false);
+    /// Notes that the label of `dir` is durable. Until then, a drive that it replaces is still accepted.
+    pub(crate) fn confirm(&mut self, dir: &Directory, label: Label) {
+        self.drives[usize::from(label.drive)] = Member {
+            id: label.id,
+            path: dir.path.clone(),
+            tokens: vec![label.token],
+            is_new: false,
+            was_requested: dir.replaces,
+        };
+    }
+
+    /// The id that was last confirmed.
+    pub(crate) fn id_of(&self, drive: usize) -> DriveId {
+        self.drives[drive].id
     }
 
     /// The position of each drive among `dirs`: by its label, else by its last path, else any that is left.
@@ -240,24 +255,20 @@ impl DriveSet {
 }
 
 impl Member {
-    fn accept(&mut self, dir: &Directory, token: u64, drive: u16) -> Result<(), Outage> {
+    /// Returns the id for the directory's next label.
+    fn accept(&mut self, dir: &Directory, token: u64, drive: u16) -> Result<DriveId, Outage> {
         self.was_requested &= dir.replaces;
-        let is_requested = dir.replaces && (self.is_new || !self.was_requested);
-        let is_unused =
-            dir.content == Content::Empty && (self.is_new || Mutant::EmptyDirectoryIsDrive.is_on());
-        match &dir.content {
-            Content::Labelled(label) if label.id == self.id && self.tokens.contains(&label.token) => {
-                self.tokens = vec![label.token, token];
-            }
+        let fresh = DriveId(token ^ u64::from(drive));
+        let id = match &dir.content {
+            Content::Labelled(label) if self.tokens.contains(&label.token) => label.id,
             Content::Unreadable(reason) => return Err(Outage::Failed(reason.clone())),
-            _ if is_requested || is_unused => {
-                (self.id, self.tokens, self.is_new) = (DriveId(token ^ u64::from(drive)), vec![token], true);
-            }
-            _ if dir.replaces => return Err(Outage::RequestSpent),
+            Content::Empty if self.is_new || Mutant::EmptyDirectoryIsDrive.is_on() => fresh,
+            _ if self.was_requested => return Err(Outage::RequestSpent),
+            _ if dir.replaces => fresh,
             Content::Empty => return Err(Outage::Empty),
             _ => return Err(Outage::Stale),
-        }
-        (self.path, self.was_requested) = (dir.path.clone(), dir.replaces);
-        Ok(())
+        };
+        self.tokens.push(token);
+        Ok(id)
     }
 }

@@ -32,7 +32,7 @@ impl Host {
             .filter_map(|it| Some((it.directory, it.label.clone().ok()?)))
         {
             self.dirs[at].content = Content::Labelled(label);
-            self.set.confirm(label);
+            self.set.confirm(&self.dirs[at], label);
         }
         Ok(assignments)
     }
@@ -41,7 +41,7 @@ impl Host {
     fn second(&mut self, content: Content, replaces: bool) -> Result<DriveId, Outage> {
         (self.dirs[1].content, self.dirs[1].replaces) = (content, replaces);
         let assignment = self.start().unwrap().remove(1);
-        assignment.label.map(|_| assignment.id)
+        assignment.label.map(|_| self.set.id_of(1))
     }
 }
 
@@ -71,6 +71,17 @@ fn only_a_new_request_replaces_a_drive() {
     for _ in 0..2 {
         assert_eq!(host.second(Content::Empty, true), Err(Outage::RequestSpent));
     }
+}
+
+#[test]
+fn a_failed_replacement_changes_nothing() {
+    let mut host = Host::new(1);
+    let (old, id) = (host.dirs[1].content.clone(), host.set.id_of(1));
+    (host.dirs[1].content, host.dirs[1].replaces) = (Content::Empty, true);
+    assert!(host.set.assign(1, &host.dirs, 7).unwrap()[1].is_new);
+    assert!(host.clone().second(Content::Empty, true).is_ok());
+    assert_eq!(host.second(Content::Empty, false), Err(Outage::Empty));
+    assert_eq!(host.second(old, false), Ok(id));
 }
 
 #[test]

@@ -60,7 +60,10 @@ pub(crate) fn within_deadline<T: Send + 'static>(
 
 fn content(dir: &Path) -> Content {
     match fs::read(dir.join(LABEL)) {
-        Ok(bytes) => decode(LABEL, &bytes).map_or(Content::Unlabelled, Content::Labelled),
+        Ok(bytes) => decode::<Label>(LABEL, &bytes)
+            .ok()
+            .filter(|label| !label.has_journals || dir.join(JOURNAL_SET).exists())
+            .map_or(Content::Unlabelled, Content::Labelled),
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Content::Unreadable(format!("cannot read it: {error}"))
         }
@@ -70,11 +73,17 @@ fn content(dir: &Path) -> Content {
     }
 }
 
-/// Refuses to serve one of several drives, or their home, as a whole broker.
-pub(crate) fn check_alone(dir: &Path) -> Result<(), DrivesError> {
-    let stored = match (content(dir), read_record(dir)) {
+/// Refuses to serve one of several drives, its mount point or their home as a whole broker.
+pub(crate) fn check_alone(dir: &Path, metadata: Option<&Path>) -> Result<(), DrivesError> {
+    let content = content(dir);
+    let parents = [dir]
+        .into_iter()
+        .chain(metadata)
+        .filter(|_| content != Content::Whole);
+    let mut homes = parents.map(|it| it.join(HOME)).chain([dir.to_owned()]);
+    let stored = match (&content, homes.find_map(|home| read_record(&home).ok()?)) {
         (Content::Labelled(label), _) => label.drives.into(),
-        (_, Ok(Some(set))) => set.count(),
+        (_, Some(set)) => set.count(),
         _ => return Ok(()),
     };
     Err(Mismatch::Count { stored, given: 1 }.into())
@@ -139,6 +148,9 @@ impl Survey {
         match read_record(&self.home)? {
             Some(set) => Ok(set),
             None if self.home.join(NODE_META).exists() => Err(DrivesError::DamagedRecord(self.home.clone())),
+            None if self.home.with_file_name(NODE_META).exists() => {
+                Err(Mismatch::Whole(self.home.with_file_name("").display().to_string()).into())
+            }
             None => Ok(DriveSet::new(node, &self.dirs, random)?),
         }
     }

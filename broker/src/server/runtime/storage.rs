@@ -30,6 +30,8 @@ struct OpenDrive {
     data: Arc<DataDir>,
     _ownership: Ownership,
     journals: Journals,
+    /// Of one of several.
+    label: Option<Label>,
 }
 
 /// What the shards of a drive share.
@@ -72,7 +74,7 @@ impl Storage {
         if let Some(path) = replacements.first() {
             return Err(refusal(DrivesError::NotListed(path.clone())));
         }
-        drives::check_alone(&config.data_dir).map_err(refusal)?;
+        drives::check_alone(&config.data_dir, settings.metadata_dir.as_deref()).map_err(refusal)?;
         let home = Arc::new(DataDir::open(&config.data_dir)?);
         check_host(&home)?;
         let drives = vec![Some(OpenDrive::of(Arc::clone(&home), config)?)];
@@ -93,40 +95,37 @@ impl Storage {
             let (path, label, config) = (PathBuf::from(path(it)), it.label.clone(), config.clone());
             move || label.map(|label| (label, OpenDrive::labelled(&path, label, &config)))
         }));
-        let known = assignments.iter().map(|it| Drive {
-            path: path(it),
-            id: it.id,
-            ..Drive::default()
-        });
-        let mut storage = Storage {
-            home: Arc::new(home),
-            drives: Vec::new(),
-            space: Arc::new(DiskSpace::of(known.collect())),
-        };
+        let (mut opened, mut known) = (Vec::new(), Vec::new());
         for (number, (assignment, result)) in assignments.iter().zip(results).enumerate() {
-            let outage = match result {
-                Ok(Ok((label, Ok(drive)))) => {
-                    set.confirm(label);
-                    storage.drives.push(Some(drive));
-                    continue;
+            let (dir, result) = (&survey.dirs[assignment.directory], outcome(result)?);
+            match &result {
+                Ok((label, _)) => set.confirm(dir, *label),
+                Err(outage) if assignment.is_new => {
+                    return Err(refusal(Mismatch::Unusable {
+                        path: dir.path.clone(),
+                        reason: outage.to_string(),
+                    }));
                 }
-                Ok(Ok((_, Err(error @ ServeError::DataDir(DataDirError::InUse { .. }))))) => {
-                    return Err(error);
-                }
-                Ok(Ok((_, Err(error)))) => Outage::Failed(error.to_string()),
-                Ok(Err(outage)) => outage,
-                Err(reason) => Outage::Failed(reason),
-            };
-            if assignment.is_new {
-                return Err(refusal(Mismatch::Unusable {
-                    path: path(assignment),
-                    reason: outage.to_string(),
-                }));
+                Err(_) => {}
             }
-            storage.drives.push(None);
-            set_offline(&storage.space, ShardId(number as u16), &outage);
+            known.push(Drive {
+                path: dir.path.clone(),
+                id: set.id_of(number),
+                ..Drive::default()
+            });
+            opened.push(result.map(|(_, drive)| drive));
         }
-        drives::write_record(storage.home.path(), &set)?;
+        drives::write_record(home.path(), &set)?;
+        let space = Arc::new(DiskSpace::of(known));
+        let online = (0..).zip(opened).map(|(number, it)| {
+            it.inspect_err(|outage| set_offline(&space, ShardId(number), outage))
+                .ok()
+        });
+        let storage = Storage {
+            home: Arc::new(home),
+            drives: online.collect(),
+            space,
+        };
         storage.check_several().map(|()| storage)
     }
 
@@ -246,6 +245,7 @@ impl OpenDrive {
             data,
             _ownership,
             journals,
+            label: None,
         })
     }
 
@@ -257,7 +257,10 @@ impl OpenDrive {
             super::check_findings(probe::examine_storage(path))?;
         }
         drives::write_label(path, label)?;
-        OpenDrive::of(Arc::new(data), config)
+        Ok(OpenDrive {
+            label: Some(label),
+            ..OpenDrive::of(Arc::new(data), config)?
+        })
     }
 
     fn open_set(
@@ -270,8 +273,26 @@ impl OpenDrive {
         let mut disk = Reactor::with_driver(&RingConfig::new(self.data.path()), config.settings().io_driver)
             .map_err(|source| ServeError::Ring { shard, source })?;
         let grain = self.journals.grain.unwrap_or(disk.grain());
-        open_drive_set(&mut disk, template, counts, grain, now())
-            .map_err(|source| ServeError::Recover { shard, source })
+        let set = open_drive_set(&mut disk, template, counts, grain, now())
+            .map_err(|source| ServeError::Recover { shard, source })?;
+        if let Some(mut label) = self.label.filter(|label| !label.has_journals) {
+            label.has_journals = true;
+            drives::write_label(self.data.path(), label)?;
+        }
+        Ok(set)
+    }
+}
+
+/// The attempt to open a drive with its next label, unless it stays offline anyway.
+type Attempt = Result<(Label, Result<OpenDrive, ServeError>), Outage>;
+
+/// Only another process on the drive refuses the start. The outer error of `attempt` is a missed deadline.
+fn outcome(attempt: Result<Attempt, String>) -> Result<Result<(Label, OpenDrive), Outage>, ServeError> {
+    match attempt.unwrap_or_else(|reason| Err(Outage::Failed(reason))) {
+        Ok((_, Err(error @ ServeError::DataDir(DataDirError::InUse { .. })))) => Err(error),
+        Ok((_, Err(error))) => Ok(Err(Outage::Failed(error.to_string()))),
+        Ok((label, Ok(drive))) => Ok(Ok((label, drive))),
+        Err(outage) => Ok(Err(outage)),
     }
 }
 

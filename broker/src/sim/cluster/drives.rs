@@ -59,7 +59,7 @@ impl Bays {
         let (mut stores, mut drives) = (Vec::new(), Vec::new());
         for ((drive, disk), assignment) in (0..).zip(disks).zip(self.label(false)) {
             let state = Drive {
-                id: assignment.id,
+                id: self.set.id_of(drive.into()),
                 ..Drive::default()
             };
             let own = match assignment.label {
@@ -101,7 +101,7 @@ impl Bays {
                 dir.content = Content::Labelled(label);
             }
             if !loses_power {
-                self.set.confirm(label);
+                self.set.confirm(dir, label);
             }
         }
         assignments
