@@ -14,7 +14,7 @@ mod confirmation;
 mod handover;
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
-mod isr;
+pub(crate) mod isr;
 mod progress;
 mod quorum;
 

@@ -13,7 +13,7 @@ const REJECTION_BACKOFF_NS: u64 = 3_000_000_000;
 /// Otherwise a follower starved of I/O would flap forever. The delay is waived below `min.insync.replicas`, where it
 /// would block all `acks=all` writes.
 pub(super) const FLAP_SHRINKS: usize = 3;
-const FLAP_WINDOW_NS: u64 = 600_000_000_000;
+pub(crate) const FLAP_WINDOW_NS: u64 = 600_000_000_000;
 const FLAP_REJOIN_DELAY_NS: u64 = 30_000_000_000;
 
 impl Leader {

@@ -7,6 +7,7 @@ use ringfence_engine::types::{Offset, PartitionId};
 
 use super::{bays, disk, replace};
 use crate::core::metadata::records::PartitionRecord;
+use crate::core::replica::leader::isr::FLAP_WINDOW_NS;
 use crate::sim::Violation;
 use crate::sim::cluster::sickness::scenarios::ensure;
 use crate::sim::cluster::{Cluster, MS, SECOND, sickness};
@@ -72,7 +73,9 @@ pub(in crate::sim::cluster) fn run(cluster: &mut Cluster) -> Result<(), Violatio
         6 => return_rolled_back(cluster, target)?,
         _ => offer_stale_copy(cluster, target)?,
     }
-    settle(cluster)?;
+    // Three restarts count as flapping, and the simulated network may then deny a follower its steady interval.
+    let has_flapped = cluster.plan.seed % 8 == 7;
+    settle_with_grace(cluster, if has_flapped { FLAP_WINDOW_NS } else { 0 })?;
     // The faults begin while a replacement is being copied.
     let target = Target::random(cluster);
     cluster.crash(target.node, Crash::Kill);
@@ -86,20 +89,23 @@ pub(in crate::sim::cluster) fn run(cluster: &mut Cluster) -> Result<(), Violatio
 }
 
 fn settle(cluster: &mut Cluster) -> Result<(), Violation> {
+    settle_with_grace(cluster, 0)
+}
+
+fn settle_with_grace(cluster: &mut Cluster, grace_ns: u64) -> Result<(), Violation> {
     cluster.heal();
-    cluster.expect("all replicas are in sync and have records", |cluster| {
-        cluster.has_in_sync(3)
-            && cluster
-                .nodes()
-                .iter()
-                .all(|node| cluster.control.is_live(&cluster.info(*node)))
-            && cluster
-                .partitions()
-                .iter()
-                .all(|at| cluster.judge.has_promised(*at, 0))
-    })?;
+    cluster.wait(grace_ns, is_healthy)?;
+    cluster.expect("all replicas are in sync and have records", is_healthy)?;
     cluster.data_lost.clear();
     Ok(())
+}
+
+fn is_healthy(cluster: &Cluster) -> bool {
+    let is_live = |node: &u32| cluster.control.is_live(&cluster.info(*node));
+    let has_records = |at: &PartitionId| cluster.judge.has_promised(*at, 0);
+    cluster.has_in_sync(3)
+        && cluster.nodes().iter().all(is_live)
+        && cluster.partitions().iter().all(has_records)
 }
 
 fn break_drive(cluster: &mut Cluster, target: Target, kind: u64, times: u64) {
