@@ -418,7 +418,7 @@ impl ForkCheck {
             return false;
         }
         // Only committed records are compacted, and within its epoch a leader's high watermark never falls.
-        if !is_whole(own)
+        if is_rewritten(own, other)
             && own.leader_epoch == self.leader_epoch
             && own.base_offset >= self.leader_high_watermark
         {
@@ -440,14 +440,16 @@ impl ForkCheck {
                 it.base_sequence,
             )
         };
-        identity(own) != identity(other) || (is_whole(own) && is_whole(other) && own.crc != other.crc)
+        let are_originals = !is_rewritten(own, other) && !is_rewritten(other, own);
+        identity(own) != identity(other) || (are_originals && own.crc != other.crc)
     }
 
     /// Whether a batch must be copied again because the leader has compacted its own, and may have committed it without
     /// this replica. Batches before the accepted epoch stay: they were compared then, and elections rely on them.
     fn distrusts(&self, own: &BatchHeader, other: &BatchHeader) -> bool {
         let is_unproven = own.base_offset >= self.own.committed && own.leader_epoch >= self.own.accepted;
-        let is_compacted = !is_whole(other) && !other.is_given_up() && own.leader_epoch == other.leader_epoch;
+        let is_compacted =
+            is_rewritten(other, own) && !other.is_given_up() && own.leader_epoch == other.leader_epoch;
         let has_written = self.own.is_voter && self.own.led == own.leader_epoch;
         (!self.is_candidate || has_written)
             && is_unproven
@@ -464,6 +466,15 @@ fn overlap(a: &BatchHeader, b: &BatchHeader) -> bool {
 /// Whether compaction has removed none of the batch's records.
 fn is_whole(header: &BatchHeader) -> bool {
     header.count > header.last_offset_delta
+}
+
+/// Whether compaction has changed `header`'s batch: it removes records, and clears the transactional flag of committed
+/// ones. The latter shows only beside another replica's `copy`.
+fn is_rewritten(header: &BatchHeader, copy: &BatchHeader) -> bool {
+    let has_lost_flag = copy.is_transactional()
+        && !header.is_transactional()
+        && (header.producer_id, header.producer_epoch) == (copy.producer_id, copy.producer_epoch);
+    !is_whole(header) || has_lost_flag
 }
 
 #[cfg(test)]
@@ -525,6 +536,25 @@ mod tests {
     fn whole_batches_are_compared_by_their_crc() {
         assert!(!check(10, 1, &probe(2, 50)).conflicts(&batch(2, 7), &batch(2, 7)));
         assert!(check(10, 1, &probe(2, 12)).conflicts(&batch(2, 7), &batch(2, 8)));
+    }
+
+    #[test]
+    fn a_cleared_transactional_flag_is_compaction_and_no_fork() {
+        let original = BatchHeader {
+            attributes: ringfence_engine::batch::attribute::TRANSACTIONAL,
+            ..batch(2, 7)
+        };
+        let cleaned = batch(2, 8);
+        let committed = check(12, 1, &probe(2, 50));
+        assert!(!committed.conflicts(&original, &cleaned));
+        assert!(!committed.conflicts(&cleaned, &original));
+        assert!(!committed.distrusts(&original, &cleaned));
+        assert!(check(10, 1, &probe(2, 50)).distrusts(&original, &cleaned));
+        let another = BatchHeader {
+            producer_epoch: 1,
+            ..cleaned
+        };
+        assert!(committed.conflicts(&original, &another));
     }
 
     #[test]
