@@ -295,6 +295,8 @@ pub enum Mutant {
     EmptyDirectoryIsDrive,
     /// One slow drive takes all partitions away from its broker.
     SlowDriveEvictsBroker,
+    /// A candidate passes its fork check although it cannot read its own last batches.
+    CandidateTrustsUnreadTail,
 }
 
 #[cfg(feature = "canary")]

@@ -949,6 +949,7 @@ fn a_fork_that_outvotes_the_committed_records_is_caught() {
         Mutant::QuorumEndsUnconfirmed,
         Mutant::JoinPrecedesConfirmation,
         Mutant::CommittedForkPasses,
+        Mutant::CandidateTrustsUnreadTail,
     ] {
         assert_mode_catches(Canary::Mutant(mutant), mode, "");
     }

@@ -95,13 +95,8 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     }
     if fails_reads {
         let node = *cluster.rng.pick(&nodes);
-        // The longer outage outlasts the retries of a fork check. It spares the last intact copy, as under the ISR rule.
-        let is_last_copy = cluster.plan.has_quorum && node == followers[1];
-        let seconds = if cluster.plan.seed & 16 == 0 || is_last_copy {
-            4
-        } else {
-            45
-        };
+        // The longer outage outlasts the retries of a fork check.
+        let seconds = if cluster.plan.seed & 16 == 0 { 4 } else { 45 };
         cluster.interrupt_reads(&[node], id, seconds)?;
     }
     cluster.run_for(5 * SECOND)?;

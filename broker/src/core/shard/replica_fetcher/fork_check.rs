@@ -6,7 +6,7 @@
 //! only *probes*: fetches out of range, which return the leader's offsets and count as no progress.
 //!
 //! A *candidate* is a follower without which the leader commits nothing: it is in the ISR, in a proposed one, or eligible.
-//! It therefore has every record that this leader has committed.
+//! It therefore has every record that this leader has committed, unless it was rolled back itself.
 
 use std::ops::Range;
 
@@ -117,8 +117,9 @@ impl Uncompared {
     /// Until the leader has committed its side, this side may be the committed one.
     pub(super) fn resolve(self, leader_high_watermark: Option<Offset>, accepts_loss: bool) -> Resolution {
         let is_decided = accepts_loss || leader_high_watermark >= Some(self.end);
-        // A candidate has every record that this leader has committed.
-        let may_differ = self.uncommitted < self.end && !self.is_candidate;
+        // Even a candidate's may: it could be the former leader that was rolled back.
+        let is_trusted = self.is_candidate && Mutant::CandidateTrustsUnreadTail.is_on();
+        let may_differ = self.uncommitted < self.end && !is_trusted;
         match self.side {
             _ if Mutant::ForkCheckPassesUnread.is_on() || Mutant::ForkCheckSkipsErrors.is_on() => {
                 Resolution::Pass
@@ -128,6 +129,8 @@ impl Uncompared {
             // It may neither trust nor truncate them until the quorum has ended without it.
             _ if self.is_voter && self.uncommitted < self.end && !accepts_loss => Resolution::Retry,
             Side::Leader if !self.is_candidate && !accepts_loss => Resolution::Retry,
+            // Elections rely on its log until the ISR is complete without it.
+            Side::Own if may_differ && self.is_candidate && !accepts_loss => Resolution::Retry,
             Side::Own if may_differ => Resolution::Truncate(Fork {
                 offset: self.uncommitted,
                 leader_prevails: true,
