@@ -72,7 +72,7 @@ impl Administrator {
 }
 
 impl Cluster {
-    fn mirror(&self, node: u32) -> Option<&Mirror> {
+    pub(super) fn mirror(&self, node: u32) -> Option<&Mirror> {
         Some(&self.hosts[&node].session.as_ref()?.mirror)
     }
 
@@ -114,6 +114,11 @@ impl Cluster {
         else {
             return;
         };
+        // A broker catches up before it plans. Other stale plans meet a conflict, but a filter would just match less.
+        let newest = self.control.controller().map(|it| it.registry_position());
+        if matches!((subject, value), (Subject::Acl, None)) && mirror.position() != newest {
+            return tracing::debug!(us = self.now / 1000, node, "no ACL is deleted through a broker that lags");
+        }
         let proposal = Proposal {
             base: mirror.position(),
             edits: subject.plan(retention, value, mirror.state().expect("valid records")),
