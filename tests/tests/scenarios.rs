@@ -97,6 +97,16 @@ fn quorum_commit_outlasts_outages_restores_and_resumed_memory() {
 }
 
 #[test]
+fn the_last_intact_replica_keeps_its_records_after_the_others_went_on() {
+    for seed in [6_513_328, 6_513_360] {
+        let plan = Plan::new(seed, 40).with_scenario(Some(Scenario::ResumedSnapshot));
+        if let Err(violation) = run(plan.with_sick_brokers()) {
+            panic!("seed {seed}: {violation}");
+        }
+    }
+}
+
+#[test]
 fn the_fault_of_a_drive_costs_no_record_and_spares_the_others() {
     for seed in 1..=16 {
         let plan = Plan::new(seed, 12).with_scenario(Some(Scenario::Drives));

@@ -39,6 +39,8 @@ pub(super) struct Judge {
     /// Nodes that lost records and are in no ISR, but may still join one through the progress of their previous
     /// incarnation.
     may_join_after_loss: BTreeSet<u32>,
+    /// A node whose only source is a leader that lost records. It stays in `data_lost` even outside the ISR.
+    pub(super) follows_lossy_leader: Option<u32>,
     /// The store was restored, and the controller has not yet acted on that.
     pub(super) is_suspended: bool,
     /// A restore may have lost a pending replica deletion.
@@ -254,6 +256,7 @@ impl Cluster {
 
     /// An ISR expansion may be in flight when the node's disk is wiped. Once it is granted, the node returns to `data_lost`.
     fn note_late_joins(&mut self) {
+        self.data_lost.extend(self.judge.follows_lossy_leader);
         if !self.judge.may_join_after_loss.is_empty() {
             let in_sync = self.in_any_isr();
             self.data_lost

@@ -114,7 +114,7 @@ fn commit_both_sides(cluster: &mut Cluster, [resumed, skipped, intact]: [u32; 3]
     cluster.run_for(300 * MS)?;
     cluster.heal();
     cluster.crash(intact, Crash::Kill);
-    cluster.data_lost.insert(skipped);
+    cluster.judge.follows_lossy_leader = Some(skipped);
     // They do not if the skipped follower has got enough to notice the fork.
     cluster.wait(10 * SECOND, |cluster| {
         let record = cluster.record(id);
@@ -123,15 +123,16 @@ fn commit_both_sides(cluster: &mut Cluster, [resumed, skipped, intact]: [u32; 3]
     cluster.run_for(SECOND)?;
     cluster.start(intact);
     cluster.run_for(5 * SECOND)?;
+    cluster.judge.follows_lossy_leader = None;
     decide_fork(cluster, resumed, Some(skipped))
 }
 
 /// After restarts, no replica may know which side was committed. The operator does, and discards the other.
 /// A `skipped` follower has either no side or the wrong one.
 fn decide_fork(cluster: &mut Cluster, resumed: u32, skipped: Option<u32>) -> Result<(), Violation> {
-    let id = cluster.partitions()[0];
+    let partitions = cluster.partitions();
     let mut processes = cluster.hosts.values().filter_map(|host| host.process.as_ref());
-    if !processes.any(|process| process.store(id).has_stopped(id)) {
+    if !processes.any(|process| partitions.iter().any(|id| process.store(*id).has_stopped(*id))) {
         return Ok(());
     }
     cluster.count("fork decided by the operator");
