@@ -297,6 +297,18 @@ pub enum Mutant {
     SlowDriveEvictsBroker,
     /// A candidate passes its fork check although it cannot read its own last batches.
     CandidateTrustsUnreadTail,
+    /// An acknowledgement is confirmed before the share group's coordinator has committed it.
+    ShareConfirmsBeforeStore,
+    /// The coordinator stores a share group's state for a leader whose token is void.
+    ShareStoreIgnoresToken,
+    /// Locked records are stored as finished.
+    ShareStoresLocksAsFinished,
+    /// Closing a share session releases the locks of all members.
+    ShareCloseReleasesAll,
+    /// A share group gets aborted records under `read_committed`.
+    ShareDeliversAborted,
+    /// A share group's locks never expire.
+    ShareLocksNeverExpire,
 }
 
 #[cfg(feature = "canary")]

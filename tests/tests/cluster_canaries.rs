@@ -973,3 +973,17 @@ fn blaming_one_of_equally_slow_brokers_is_caught() {
     let mode = RECORDS.with_scenario(Some(Scenario::SlowBroker));
     assert_mode_catches(Canary::Mutant(Mutant::SlowestBrokerIsSlow), mode, "all are alike");
 }
+
+#[test]
+fn bugs_of_share_groups_are_caught() {
+    for (mutant, symptom) in [
+        (Mutant::ShareConfirmsBeforeStore, "delivered again"),
+        (Mutant::ShareStoresLocksAsFinished, "has skipped"),
+        (Mutant::ShareStoreIgnoresToken, "has skipped"),
+        (Mutant::ShareCloseReleasesAll, "locks overlap"),
+        (Mutant::ShareDeliversAborted, "an aborted read"),
+        (Mutant::ShareLocksNeverExpire, "reach the end"),
+    ] {
+        assert_mode_catches(Canary::Mutant(mutant), RECORDS.with_share_group(true), symptom);
+    }
+}

@@ -55,6 +55,7 @@ const BROKER_CORE: Layers = Layers {
     order: &[
         "table",
         "text",
+        "pieces",
         "invariants",
         "call",
         "in_doubt",
@@ -78,6 +79,7 @@ const BROKER_CORE: Layers = Layers {
         "group",
         "controller",
         "work",
+        "share",
         "command",
         "message",
         "event",

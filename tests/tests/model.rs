@@ -7,6 +7,8 @@
 mod election;
 #[path = "model/quorum.rs"]
 mod quorum;
+#[path = "model/share.rs"]
+mod share;
 #[path = "model/transactions.rs"]
 mod transactions;
 

@@ -1,20 +1,22 @@
-//! `ringfence groups`: consumer groups, their members, offsets and lag.
+//! `ringfence groups`: consumer and share groups, their members, offsets and lag.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, Subcommand};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::Remote;
 use super::consume::choose_partitions;
 use super::output::{self, CliError, Table, or_dash};
 use crate::client::Client;
-use crate::client::groups::{GroupClient, GroupClientError, Positions, TopicPartition, lag};
+use crate::client::groups::{
+    Description, GroupClient, GroupClientError, Positions, SHARE, TopicPartition, lag,
+};
 use crate::core::text::joined;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::native::{TIMESTAMP_EARLIEST, TIMESTAMP_LATEST};
 
-/// List, describe, reset and delete consumer groups
+/// List, describe, reset and delete consumer and share groups
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence groups list
@@ -167,8 +169,36 @@ async fn list(groups: &mut GroupClient, as_json: bool) -> Result<(), CliError> {
     }
 }
 
-async fn describe(groups: &mut GroupClient, group: &str, as_json: bool) -> Result<(), CliError> {
-    let described = groups.describe(group).await?;
+async fn queues(groups: &mut GroupClient, group: &str) -> Result<(Table, Vec<Value>), CliError> {
+    let mut table = Table::new(&[
+        "TOPIC",
+        "PARTITION",
+        "OFFSET",
+        "LAG",
+        "IN-FLIGHT",
+        "REDELIVERED",
+        "REACHED-LIMIT",
+    ]);
+    let queues = groups.queues(group).await?;
+    for it in &queues {
+        table.row(vec![
+            printable(&it.topic),
+            it.partition.to_string(),
+            or_dash(it.offset),
+            or_dash(it.lag),
+            it.deliveries.in_flight.to_string(),
+            it.deliveries.redelivered.to_string(),
+            it.deliveries.reached_delivery_limit.to_string(),
+        ]);
+    }
+    Ok((table, queues.iter().map(|it| json!(it)).collect()))
+}
+
+async fn offsets(
+    groups: &mut GroupClient,
+    group: &str,
+    described: &Description,
+) -> Result<(Table, Vec<Value>), CliError> {
     let committed = groups.committed(group).await?;
     let owners: BTreeMap<_, _> = described
         .members
@@ -196,6 +226,15 @@ async fn describe(groups: &mut GroupClient, group: &str, as_json: bool) -> Resul
             or_dash(host),
         ]);
     }
+    Ok((table, objects))
+}
+
+async fn describe(groups: &mut GroupClient, group: &str, as_json: bool) -> Result<(), CliError> {
+    let described = groups.describe(group).await?;
+    let (table, objects) = match described.protocol {
+        SHARE => queues(groups, group).await?,
+        _ => offsets(groups, group, &described).await?,
+    };
     let (protocol, state) = (described.protocol, &described.state);
     let members = described
         .members
@@ -217,7 +256,12 @@ async fn describe(groups: &mut GroupClient, group: &str, as_json: bool) -> Resul
 
 impl Reset {
     async fn run(&self, client: &Client, groups: &mut GroupClient) -> Result<(), CliError> {
-        let old = groups.committed(&self.named.group).await?;
+        let mut old = groups.committed(&self.named.group).await?;
+        let is_share = old.is_empty() && groups.is_share_group(&self.named.group).await?;
+        if is_share {
+            let queues = groups.queues(&self.named.group).await?;
+            old.extend(queues.iter().filter_map(|it| Some((it.at(), it.offset?))));
+        }
         let partitions: Vec<TopicPartition> = match &self.topic {
             Some(name) => {
                 let chosen = choose_partitions(&client.topic(name).await?, &self.partition)?;
@@ -234,7 +278,9 @@ impl Reset {
             None => old.keys().cloned().collect(),
         };
         let new = self.resolve(groups, partitions).await?;
-        if self.execute {
+        if self.execute && is_share {
+            groups.reset_share_group(&self.named.group, &new).await?;
+        } else if self.execute {
             match groups.commit(&self.named.group, None, &new).await {
                 Err(error) if error.is(GroupError::UNKNOWN_MEMBER) => {
                     return Err(CliError::failed(GroupError::NON_EMPTY_GROUP.message));

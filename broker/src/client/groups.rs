@@ -1,5 +1,6 @@
 //! Consumer groups and transactions for the command line and the lag metrics. Only Kafka's protocol has them.
 
+mod shares;
 mod stored;
 mod transactions;
 
@@ -25,6 +26,7 @@ use crate::protocol::kafka::wire::Field;
 use crate::protocol::kafka::{Api, RequestHeader};
 use crate::protocol::native::{Isolation, TIMESTAMP_LATEST};
 use crate::settings::HostPort;
+pub(crate) use shares::{Deliveries, SHARE};
 pub(crate) use stored::StoredPartition;
 pub(crate) use transactions::{Listing, ONGOING, only_open};
 
@@ -100,6 +102,8 @@ pub(crate) fn address(host: &str, port: i32) -> String {
 pub(crate) struct GroupLag {
     pub(crate) group: ListedGroup,
     pub(crate) topics: BTreeMap<String, Option<i64>>,
+    /// Of a share group.
+    pub(crate) deliveries: BTreeMap<String, Deliveries>,
 }
 
 pub(crate) fn lag(committed: i64, end: i64) -> i64 {
@@ -175,7 +179,12 @@ impl GroupClient {
                 TIMESTAMP_LATEST,
             )
             .await?;
-        let lags = groups.into_iter().map(|(group, committed)| {
+        let mut lags = Vec::new();
+        for (group, committed) in groups {
+            if group.group_type == SHARE {
+                lags.push(self.share_lag(group).await?);
+                continue;
+            }
             let mut topics = BTreeMap::new();
             for (at, offset) in committed {
                 let end = ends.get(&at);
@@ -184,9 +193,13 @@ impl GroupClient {
                     .zip(end)
                     .map(|(total, end)| total.saturating_add(lag(offset, *end)));
             }
-            GroupLag { group, topics }
-        });
-        Ok(lags.collect())
+            lags.push(GroupLag {
+                group,
+                topics,
+                deliveries: BTreeMap::new(),
+            });
+        }
+        Ok(lags)
     }
 
     async fn groups_of(&mut self, broker: &str) -> Result<Vec<(ListedGroup, Positions)>> {
@@ -379,7 +392,14 @@ impl GroupClient {
             .await
         {
             Err(error) if error.is(GroupError::GROUP_NOT_FOUND) => {
-                return self.describe_consumer_group(group).await;
+                return match self.describe_consumer_group(group).await {
+                    Err(error)
+                        if error.is(GroupError::GROUP_NOT_FOUND) && self.is_share_group(group).await? =>
+                    {
+                        self.describe_share_group(group).await
+                    }
+                    result => result,
+                };
             }
             result => result?.groups.pop().unwrap_or_default(),
         };

@@ -24,7 +24,9 @@ impl FeatureLevel {
     pub(crate) const SLOW_BROKERS: FeatureLevel = FeatureLevel(4);
     /// The broker knows drives. An older controller would overlook the replacement of one.
     pub(crate) const DRIVES: FeatureLevel = FeatureLevel(4);
-    const CURRENT: FeatureLevel = FeatureLevel::QUORUM_COMMIT;
+    /// The broker serves share groups. An older coordinator could not load any group beside their records.
+    pub(crate) const SHARE_GROUPS: FeatureLevel = FeatureLevel(5);
+    const CURRENT: FeatureLevel = FeatureLevel::SHARE_GROUPS;
 
     pub(crate) fn of(incarnation: u64) -> FeatureLevel {
         FeatureLevel(incarnation >> RANDOM_BITS)

@@ -15,6 +15,7 @@ use crate::core::security::admin::AdminRequest;
 use crate::core::security::broker_settings::SettingsChange;
 use crate::core::security::sasl::PasswordCheck;
 use crate::core::security::{Identity, SecurityState};
+use crate::core::share::{ShareMessage, ShareResult};
 use crate::core::transaction::{TransactionCall, TransactionResult};
 use crate::core::work::{Work, WorkDone};
 use crate::protocol::kafka::RequestHeader;
@@ -55,6 +56,9 @@ pub(crate) enum Message {
     Transaction(Ticket, Box<TransactionCall>),
     /// The response to `Transaction`. That to a marker for the offsets topic is `GroupDone`.
     TransactionDone(u64, Box<TransactionResult>),
+    Share(Box<ShareMessage>),
+    /// The response to [`ShareMessage::Call`].
+    ShareDone(u64, Box<ShareResult>),
     /// Asks the owning shard to send `Changed` once, when any of these partitions differs from the given state.
     Watch(Watcher, Vec<(PartitionId, Seen)>),
     /// Ends all watches of a fetch session.

@@ -20,6 +20,7 @@ use crate::settings::group::GroupOverrides;
 use crate::settings::listeners::shard_listener_names;
 use crate::settings::live::LiveSettings;
 use crate::settings::security::needs_state;
+use crate::settings::share::ShareSettings;
 use crate::settings::{BrokerSettings, GroupConfig, HostPort};
 
 /// What a shard knows about its node.
@@ -134,6 +135,10 @@ impl MetadataCache {
 
     pub(crate) fn group_settings(&self, group: &str) -> Option<&GroupOverrides> {
         self.security()?.group_settings(group)
+    }
+
+    pub(crate) fn share_settings(&self, group: &str) -> ShareSettings {
+        self.group_config().values(self.group_settings(group)).share
     }
 
     pub(crate) fn group_config(&self) -> &GroupConfig {

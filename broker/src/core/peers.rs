@@ -1,4 +1,4 @@
-//! Connections to other brokers, for the calls between transaction coordinators and leaders.
+//! Connections to other brokers, for the calls between coordinators and leaders.
 //!
 //! Nothing is repeated here. A call whose connection fails or is too slow ends with [`UNAVAILABLE`].
 
@@ -15,6 +15,7 @@ use crate::core::listener::assembler::{Assembler, Step};
 use crate::core::metadata_cache::NodeInfo;
 use crate::core::transaction::{TransactionCall, TransactionRequest, TransactionResult, UNAVAILABLE};
 use crate::protocol::Protocol;
+use crate::protocol::native::share::{self, StateRequest, StateResponse};
 use crate::protocol::native::transaction::{self, PeerResponse};
 use crate::protocol::native::{BrokerInfo, Frame, HelloRequest, Request, Role};
 
@@ -24,24 +25,89 @@ const RECONNECT_BACKOFF_MS: u64 = 100;
 /// Once a call has waited this long, those for other partitions take another connection, of at most so many.
 const STALL_MS: u64 = 20;
 const STRIPES: u8 = 4;
-const MAX_RESPONSE_BYTES: usize = 4 << 10;
+/// Above the largest state of a share group.
+const MAX_RESPONSE_BYTES: usize = 512 << 10;
 /// Marks the tag of an adopted connection. Replication uses the bit above.
 const TAG: u64 = 1 << 62;
 
 /// Responses on a connection are ordered, so calls have separate ones by what they wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Lane {
-    CoordinatorMemory,
+    Memory,
     CoordinatorLog,
     PartitionLog,
 }
 
-impl Lane {
-    fn of(request: &TransactionRequest) -> Lane {
-        match request {
-            TransactionRequest::Admit(admission) if !admission.awaits_registration => Lane::CoordinatorMemory,
-            TransactionRequest::Marker(_) => Lane::PartitionLog,
-            _ => Lane::CoordinatorLog,
+#[derive(Debug)]
+pub(crate) enum PeerCall {
+    Transaction(TransactionCall),
+    /// With the partition whose leader serves it.
+    Share(PartitionId, StateRequest),
+}
+
+#[derive(Debug)]
+pub(crate) enum PeerResult {
+    Transaction(TransactionResult),
+    Share(StateResponse),
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Kind {
+    Transaction,
+    Share,
+}
+
+impl PeerCall {
+    fn kind(&self) -> Kind {
+        match self {
+            PeerCall::Transaction(_) => Kind::Transaction,
+            PeerCall::Share(..) => Kind::Share,
+        }
+    }
+
+    fn partition(&self) -> PartitionId {
+        match self {
+            PeerCall::Transaction(call) => call.partition,
+            PeerCall::Share(partition, _) => *partition,
+        }
+    }
+
+    fn lane(&self) -> Lane {
+        match self {
+            PeerCall::Transaction(call) => match &call.request {
+                TransactionRequest::Admit(admission) if !admission.awaits_registration => Lane::Memory,
+                TransactionRequest::Marker(_) => Lane::PartitionLog,
+                _ => Lane::CoordinatorLog,
+            },
+            PeerCall::Share(_, request) if request.group.is_none() => Lane::Memory,
+            PeerCall::Share(..) => Lane::CoordinatorLog,
+        }
+    }
+
+    fn encode(self, correlation: u64) -> Option<Vec<BufSlice>> {
+        Some(match self {
+            PeerCall::Transaction(call) => {
+                transaction::encode(&transaction::API, 0, correlation, &call.into_wire()?)
+            }
+            PeerCall::Share(_, request) => transaction::encode(&share::API, 0, correlation, &request),
+        })
+    }
+}
+
+impl Kind {
+    /// The call has failed if there is no frame, or if that is a refusal.
+    fn result(self, frame: Option<&Frame<BufSlice>>) -> PeerResult {
+        match self {
+            Kind::Transaction => {
+                let frame = frame.filter(|it| transaction::is_transaction(&it.header));
+                let response = frame.and_then(|it| transaction::decode(&it.tail()));
+                PeerResult::Transaction(response.map_or(Err(UNAVAILABLE), PeerResponse::into_result))
+            }
+            Kind::Share => {
+                let frame = frame.filter(|it| share::is_share_state(&it.header));
+                let response = frame.and_then(|it| transaction::decode(&it.tail()));
+                PeerResult::Share(response.unwrap_or(StateResponse::failed(UNAVAILABLE.code)))
+            }
         }
     }
 }
@@ -73,6 +139,7 @@ enum State {
 #[derive(Debug)]
 struct Call {
     token: u64,
+    kind: Kind,
     correlation: u64,
     partition: PartitionId,
     sent_at: Now,
@@ -98,20 +165,13 @@ pub(crate) struct Peers {
     links: BTreeMap<Route, Link>,
     conns: BTreeMap<ConnId, Route>,
     correlation: u64,
-    results: VecDeque<(u64, TransactionResult)>,
+    results: VecDeque<(u64, PeerResult)>,
 }
 
 impl Peers {
     /// Sends a call to the broker that leads its partition. The result comes from [`Self::next_result`].
-    pub(crate) fn call(
-        &mut self,
-        now: Now,
-        to: &BrokerInfo,
-        token: u64,
-        call: TransactionCall,
-        out: &mut Outbox,
-    ) {
-        let (route, partition) = (self.route_for(now, to, &call), call.partition);
+    pub(crate) fn call(&mut self, now: Now, to: &BrokerInfo, token: u64, call: PeerCall, out: &mut Outbox) {
+        let (route, partition, kind) = (self.route_for(now, to, &call), call.partition(), call.kind());
         let link = self.links.entry(route).or_insert_with(|| Link {
             state: State::Down(0),
             assembler: Assembler::trusting(Protocol::Native),
@@ -119,15 +179,15 @@ impl Peers {
             calls: VecDeque::new(),
         });
         let is_backing_off = matches!(link.state, State::Down(until) if now.mono < until);
-        let Some(request) = call.into_wire().filter(|_| !is_backing_off) else {
-            return self.results.push_back((token, Err(UNAVAILABLE)));
+        let Some(frame) = call.encode(self.correlation + 1).filter(|_| !is_backing_off) else {
+            return self.results.push_back((token, kind.result(None)));
         };
         self.correlation += 1;
-        link.unsent
-            .extend(transaction::encode(0, self.correlation, &request));
+        link.unsent.extend(frame);
         link.calls.push_back(Call {
             token,
             correlation: self.correlation,
+            kind,
             partition,
             sent_at: now,
         });
@@ -139,15 +199,15 @@ impl Peers {
     }
 
     /// A partition's calls stay in order, and avoid a connection that waits for another partition.
-    fn route_for(&self, now: Now, to: &BrokerInfo, call: &TransactionCall) -> Route {
+    fn route_for(&self, now: Now, to: &BrokerInfo, call: &PeerCall) -> Route {
         let route = |stripe| Route {
             node: to.node.0,
-            shard: call.partition.shard(to.shards.max(1)),
-            lane: Lane::of(&call.request),
+            shard: call.partition().shard(to.shards.max(1)),
+            lane: call.lane(),
             stripe,
         };
         let calls = |route: &Route| self.links.get(route).into_iter().flat_map(|link| &link.calls);
-        let has_partition = |route: &Route| calls(route).any(|it| it.partition == call.partition);
+        let has_partition = |route: &Route| calls(route).any(|it| it.partition == call.partition());
         let flows = |route: &Route| {
             calls(route)
                 .next()
@@ -157,7 +217,12 @@ impl Peers {
         (routes().find(has_partition).or_else(|| routes().find(flows))).unwrap_or(route(0))
     }
 
-    pub(crate) fn next_result(&mut self) -> Option<(u64, TransactionResult)> {
+    #[inline]
+    pub(crate) fn has_results(&self) -> bool {
+        !self.results.is_empty()
+    }
+
+    pub(crate) fn next_result(&mut self) -> Option<(u64, PeerResult)> {
         self.results.pop_front()
     }
 
@@ -271,12 +336,9 @@ impl Peers {
                 .front()
                 .is_some_and(|call| call.correlation == frame.header.correlation)
             {
-                let response =
-                    transaction::is_transaction(&frame.header).then(|| transaction::decode(&frame.tail()));
-                let result = response
-                    .flatten()
-                    .map_or(Err(UNAVAILABLE), PeerResponse::into_result);
-                self.results.push_back((link.calls.pop_front()?.token, result));
+                let call = link.calls.pop_front()?;
+                self.results
+                    .push_back((call.token, call.kind.result(Some(&frame))));
             }
         }
     }
@@ -288,7 +350,11 @@ impl Peers {
             return;
         };
         link.unsent.clear();
-        (self.results).extend(link.calls.drain(..).map(|call| (call.token, Err(UNAVAILABLE))));
+        (self.results).extend(
+            link.calls
+                .drain(..)
+                .map(|call| (call.token, call.kind.result(None))),
+        );
         if let State::Open(conn) = link.state {
             link.state = State::Down(0);
             if self.conns.contains_key(&conn) {
@@ -354,7 +420,13 @@ mod tests {
                 },
                 request: TransactionRequest::Marker(MarkerRequest::default()),
             };
-            peers.call(now, &to, token, call, &mut Outbox::default());
+            peers.call(
+                now,
+                &to,
+                token,
+                PeerCall::Transaction(call),
+                &mut Outbox::default(),
+            );
         }
         let tokens = |link: &Link| Vec::from_iter(link.calls.iter().map(|call| call.token));
         assert_eq!(

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
+use ringfence_engine::batch::BatchHeader;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::transactions::{EndedTransaction, Participant};
 use ringfence_engine::types::{Offset, PartitionId};
@@ -192,6 +193,19 @@ pub(crate) struct Stability {
     pub(crate) is_for_repair: bool,
     /// The follower that the consumer shall fetch from instead.
     pub(crate) preferred_replica: Option<u32>,
+}
+
+impl Stability {
+    /// Tells the batches that no application may see.
+    pub(crate) fn marker_or_aborted(&self) -> impl Fn(&BatchHeader) -> bool {
+        let aborted = BTreeMap::from_iter(self.aborted.iter().map(|it| ((it.producer_id, it.first), it)));
+        move |header| {
+            let begun = aborted
+                .range(..=(header.producer_id, header.base_offset))
+                .next_back();
+            header.is_marker() || begun.is_some_and(|(_, aborted)| aborted.contains(header))
+        }
+    }
 }
 
 /// Keeps the list in the order of the markers, and without duplicates.

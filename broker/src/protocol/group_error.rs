@@ -60,6 +60,11 @@ errors! {
     UNRELEASED_INSTANCE = 111 "a member with this group.instance.id has not left yet";
     UNSUPPORTED_ASSIGNOR = 112 "the assignor is unknown; use uniform or range";
     STALE_MEMBER_EPOCH = 113 "the member epoch is stale; retry after the next heartbeat";
+    INVALID_RECORD_STATE = 121 "this member does not hold the records: their locks have expired, or they were already acknowledged";
+    SHARE_SESSION_NOT_FOUND = 122 "the share session does not exist; open one with epoch 0";
+    INVALID_SHARE_SESSION_EPOCH = 123 "the share session has another epoch; open a new one with epoch 0";
+    FENCED_STATE_EPOCH = 124 "another leader has loaded the group's progress, or it was reset";
+    SHARE_SESSION_LIMIT_REACHED = 133 "fetch.session.memory.bytes has no room for more share sessions; raise the limit";
     INVALID_REGEX = 128 "the subscription is not a valid regular expression in RE2 syntax";
     UNSUPPORTED_VERSION = 35 "members of this group commit with OffsetCommit version 9 or later";
 }

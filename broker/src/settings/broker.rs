@@ -82,6 +82,9 @@ pub(crate) struct GroupConfig {
     /// What a group's own settings may be.
     pub(super) consumer_session_bounds: Bounds,
     pub(super) consumer_heartbeat_bounds: Bounds,
+    pub(crate) share: super::share::ShareSettings,
+    pub(super) share_bounds: super::share::ShareBounds,
+    pub(crate) max_share_members: usize,
     pub(crate) max_members: usize,
     pub(crate) max_groups: usize,
     pub(crate) max_metadata_bytes: usize,

@@ -31,33 +31,25 @@ pub(super) fn of(config: &Config) -> Vec<String> {
 /// Group settings that no member could meet.
 fn among_groups(config: &Config) -> Vec<String> {
     let (groups, mut found) = (config.settings().groups, Vec::new());
-    for (prefix, name, Bounds { min, max }) in [
-        ("group", "session.timeout.ms", groups.session_timeout_ms),
-        (
-            "group.consumer",
-            "session.timeout.ms",
-            groups.consumer_session_bounds,
-        ),
-        (
-            "group.consumer",
-            "heartbeat.interval.ms",
-            groups.consumer_heartbeat_bounds,
-        ),
-    ] {
+    let classic = ["min", "max"].map(|end| format!("group.{end}.session.timeout.ms"));
+    let ranges = super::group::GROUP_KEYS
+        .iter()
+        .filter_map(|key| key.bounds(&groups));
+    for (Bounds { min, max }, [least, most]) in ranges.chain([(groups.session_timeout_ms, classic)]) {
         if min > max {
             found.push(format!(
-                "{prefix}.min.{name} ({min}) is above {prefix}.max.{name} ({max}), so every value is refused; change one of them"
+                "{least} ({min}) is above {most} ({max}), so every value is refused; change one of them"
             ));
         }
     }
-    let (heartbeat, session) = (
-        groups.consumer.heartbeat_interval_ms,
-        groups.consumer.session_timeout_ms,
-    );
-    if heartbeat >= session && config.given.contains_key("group.consumer.heartbeat.interval.ms") {
-        found.push(format!(
-            "group.consumer.heartbeat.interval.ms ({heartbeat}) must be below group.consumer.session.timeout.ms ({session})"
-        ));
+    for (kind, timing) in groups.values(None).timings() {
+        let (heartbeat, session) = (timing.heartbeat_interval_ms, timing.session_timeout_ms);
+        let name = format!("group.{kind}.heartbeat.interval.ms");
+        if heartbeat >= session && config.given.contains_key(&name) {
+            found.push(format!(
+                "{name} ({heartbeat}) must be below group.{kind}.session.timeout.ms ({session})"
+            ));
+        }
     }
     found
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::group::{GROUP_KEYS, GroupOverrides};
+use super::group::{GROUP_KEYS, GroupOverrides, Kind};
 pub(crate) use super::key::ValueType;
 use super::live::{LiveSettings, Overrides};
 use super::topic::{INERT_KEYS, InertKey, TOPIC_KEYS, TopicKey};
@@ -226,6 +226,7 @@ impl<'a> Describer<'a> {
         for key in INERT_KEYS {
             values.entry(key.name).or_insert_with(|| key.default.to_owned());
         }
+        values.remove(super::share::SHARE_VERSION);
         let described = values.into_iter().map(|(name, value)| {
             let inherited = config
                 .inherited()
@@ -259,7 +260,20 @@ impl<'a> Describer<'a> {
     /// Every setting of a group, given its own.
     pub(crate) fn group(self, own: Option<&GroupOverrides>) -> Vec<Described> {
         let described = GROUP_KEYS.iter().filter_map(|key| {
-            let default = BrokerEntry::of(Key::find(key.broker_key)?);
+            let default = match key.kind {
+                Kind::Number { .. } => BrokerEntry::of(Key::find(&format!("group.{}", key.name))?),
+                Kind::Choice {
+                    value_type,
+                    default,
+                    doc,
+                    ..
+                } => BrokerEntry {
+                    name: key.name,
+                    value_type,
+                    default: Some(default),
+                    doc: Some(doc),
+                },
+            };
             let own = own.and_then(|own| own.get(key.name)).map(|value| Candidate {
                 name: key.name.to_owned(),
                 value: Some(value.clone()),

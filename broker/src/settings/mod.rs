@@ -36,6 +36,7 @@ pub(crate) mod security;
 #[cfg(test)]
 mod security_tests;
 pub(crate) mod shard_aware;
+pub(crate) mod share;
 #[cfg(test)]
 mod tests;
 pub(crate) mod text;

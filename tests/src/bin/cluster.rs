@@ -54,6 +54,9 @@ struct Args {
     #[arg(long, value_name = "SCENARIO", num_args = 0..=1, default_missing_value = "random")]
     #[arg(conflicts_with_all = ["groups", "scenario", "compaction"])]
     transactions: Option<Transactions>,
+    /// A share group that consumes transactions instead
+    #[arg(long, conflicts_with_all = ["groups", "transactions", "scenario", "compaction"])]
+    shares: bool,
     /// A compacted topic, under random faults or in a scripted timeline
     #[arg(long, value_name = "SCRIPT", num_args = 0..=1, default_missing_value = "random")]
     #[arg(conflicts_with_all = ["groups", "scenario"])]
@@ -68,6 +71,7 @@ impl Args {
     fn mode(&self) -> &'static str {
         match self.compaction {
             Some(Compaction::Random) => " --compaction",
+            None if self.shares => " --shares",
             None if self.groups => " --groups",
             None if self.transactions == Some(Transactions::Random) => " --transactions",
             _ => "",
@@ -110,6 +114,7 @@ fn main() -> ExitCode {
                 .with_groups(args.groups || args.transactions.is_some())
                 .with_transactions(args.transactions)
                 .with_compaction(args.compaction)
+                .with_share_group(args.shares)
                 .with_sick_brokers();
             let result = catch_unwind(AssertUnwindSafe(|| {
                 run(plan).map_err(|violation| violation.to_string())

@@ -16,11 +16,14 @@ const LATE_METRICS: [&str; 3] = ["follower_lag_bytes", "disk_free_bytes", "etcd_
 const OPTIONAL_METRIC: &str = "etcd_quota_bytes ";
 
 /// The test's brokers may have no samples of these, which need a group, an ISR change, a request, TLS or a slow broker, so their labels are given here.
-const SPARSE_METRICS: [(&str, &[&str]); 9] = [
+const SPARSE_METRICS: [(&str, &[&str]); 12] = [
     ("broker_slow", &["node", "part"]),
     ("group_lag_records", &["group", "topic"]),
     ("partition_isr_changes", &["partition", "topic"]),
     ("request_seconds", &["api", "protocol"]),
+    ("share_delivery_limit_records", &["group", "topic"]),
+    ("share_records_in_flight", &["group", "topic"]),
+    ("share_redelivered_records", &["group", "topic"]),
     ("topic_errors", &["topic"]),
     ("topic_fetched_bytes", &["topic"]),
     ("topic_produced_bytes", &["topic"]),

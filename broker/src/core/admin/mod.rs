@@ -22,6 +22,7 @@ use crate::core::metadata::catalog::{Catalog, NewTopic};
 use crate::core::metadata::copy::MetadataCopy;
 use crate::core::metadata::producer_ids::ProducerIds;
 use crate::core::metadata::records::{FollowedRecord, PartitionRecord};
+use crate::core::metadata::records::{SHARE_GROUPS_FORMAT, UPGRADED_FORMAT};
 use crate::core::metadata::shard_load::ShardLoad;
 use crate::core::metadata::shutdown::StoppedLogs;
 use crate::core::metadata::topic::Topic;
@@ -221,7 +222,7 @@ impl<S: MetadataStore> AdminService<S> {
         self.node.settings = Arc::new(live.config().given.clone());
         // An earlier release would apply the retention of its file instead.
         if live.stored().has_topic_defaults()
-            && let Err(error) = self.catalog.bar_downgrade()
+            && let Err(error) = self.catalog.bar_downgrade(UPGRADED_FORMAT)
         {
             tracing::warn!(%error, "cannot mark the data directory as using stored topic defaults; do not downgrade this broker");
         }
@@ -384,9 +385,14 @@ impl<S: MetadataStore> AdminService<S> {
             tracing::warn!(%error, "cannot update the local copy of the cluster's metadata; retrying with the next change");
         }
         if update.topics.iter().any(|topic| topic.name == TRANSACTIONS_TOPIC)
-            && let Err(error) = self.catalog.bar_downgrade()
+            && let Err(error) = self.catalog.bar_downgrade(UPGRADED_FORMAT)
         {
             tracing::warn!(%error, "cannot mark the data directory as holding transactions; do not downgrade this broker");
+        }
+        if update.topics.iter().any(|topic| topic.config.has_share_groups())
+            && let Err(error) = self.catalog.bar_downgrade(SHARE_GROUPS_FORMAT)
+        {
+            tracing::warn!(%error, "cannot mark the data directory as holding share groups; do not downgrade this broker");
         }
         if !self.is_verified && records.are_replicas_verified(self.node.node.0) {
             self.catalog.mark_verified()?;
@@ -764,7 +770,7 @@ impl<S: MetadataStore> AdminService<S> {
             config,
         };
         if request.name == TRANSACTIONS_TOPIC {
-            self.catalog.bar_downgrade()?;
+            self.catalog.bar_downgrade(UPGRADED_FORMAT)?;
         }
         let topic = self.catalog.create(new, now_ms, request.validate_only)?;
         let created = TopicCreated {
@@ -821,6 +827,12 @@ impl<S: MetadataStore> AdminService<S> {
     ) -> Result<(), TopicError> {
         let set = request.set.iter().map(|s| (s.key.as_str(), s.value.as_str()));
         let unset = request.unset.iter().map(String::as_str);
+        if set
+            .clone()
+            .any(|(key, _)| key == crate::settings::share::SHARE_VERSION)
+        {
+            self.catalog.bar_downgrade(SHARE_GROUPS_FORMAT)?;
+        }
         let topic = self.catalog.alter(&request.name, set, unset)?;
         let response = Box::new(Response::AlterTopic);
         self.send_topics(Job::Respond { origin, response }, vec![topic], commands);

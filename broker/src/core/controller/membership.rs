@@ -134,6 +134,9 @@ impl Controller {
         if level < FeatureLevel::QUORUM_COMMIT && self.topics().any(uses_quorum) {
             return Some("quorum commit");
         }
+        if level < FeatureLevel::SHARE_GROUPS && self.topics().any(|it| it.config.has_share_groups()) {
+            return Some("share groups");
+        }
         if level < FeatureLevel::DRIVES && self.brokers.have_several_drives() {
             return Some("several log.dirs");
         }

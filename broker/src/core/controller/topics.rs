@@ -228,6 +228,13 @@ impl Controller {
                 WireError::InvalidConfig,
             )?;
         }
+        if config.has_share_groups() {
+            self.require(
+                FeatureLevel::SHARE_GROUPS,
+                "share groups",
+                WireError::UnsupportedVersion,
+            )?;
+        }
         match config.cleanup() {
             Cleanup::DELETE => Ok(()),
             _ => self.require(FeatureLevel::COMPACTION, "compaction", WireError::InvalidConfig),

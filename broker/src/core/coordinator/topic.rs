@@ -4,7 +4,7 @@ use ringfence_engine::types::PartitionId;
 
 use crate::canary::Mutant;
 use crate::core::metadata::topic::Topic;
-use crate::protocol::native::{CreateTopic, Setting};
+use crate::protocol::native::{AlterTopic, CreateTopic, Setting};
 use crate::settings::{OFFSETS_TOPIC, is_internal_topic};
 
 pub(crate) const PARTITIONS: u32 = 50;
@@ -38,6 +38,18 @@ pub(crate) fn creation(name: &str, replication_factor: u16) -> CreateTopic {
         assignment: Vec::new(),
         settings: settings.into(),
         validate_only: false,
+    }
+}
+
+/// The controller refuses this while a broker lacks share groups, and such a broker afterwards.
+pub(crate) fn enabling_share_groups() -> AlterTopic {
+    AlterTopic {
+        name: OFFSETS_TOPIC.to_owned(),
+        set: vec![Setting {
+            key: crate::settings::share::SHARE_VERSION.to_owned(),
+            value: "1".to_owned(),
+        }],
+        unset: Vec::new(),
     }
 }
 

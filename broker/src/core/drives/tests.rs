@@ -1,3 +1,5 @@
+//! Which directories count as which drives.
+
 use super::identity::{Assignment, Content, Directory, DriveSet, Mismatch, Outage};
 use super::*;
 

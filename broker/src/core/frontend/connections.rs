@@ -228,6 +228,7 @@ impl Connections {
                     BalanceRequest::API,
                     TrafficRequest::API,
                     crate::protocol::native::scenario::ScenarioRequest::API,
+                    crate::protocol::native::share::API,
                 ],
             ]
             .concat(),

@@ -11,9 +11,9 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::Offset;
 
 use super::connections::Listener;
-use super::fetch_plan::{headers, length};
 use super::operation::{Fetch, NativeCall};
 use crate::core::call::Seq;
+use crate::core::pieces::{headers, length};
 use crate::protocol::native::{FetchResponse, FetchedPartition, Response};
 
 /// Bytes that are decompressed and written per turn.

@@ -5,13 +5,13 @@
 //! first batch of the response may exceed a limit (KIP-74), together with the empty batches that compaction left before it.
 //! A later round continues where the last one ended.
 
-use ringfence_engine::batch::{self, BatchHeader, HEADER_BYTES};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{Offset, ShardId};
 use smallvec::SmallVec;
 
 use super::by_shard::ByShard;
 use super::gather::Gathered;
+use crate::core::pieces::{headers, length};
 use crate::core::work::{FetchResult, WorkKind, add_aborted};
 use crate::protocol::native::FetchPartition;
 
@@ -324,57 +324,6 @@ fn is_readable(result: &FetchResult) -> bool {
 }
 
 #[inline]
-pub(crate) fn length(pieces: &[BufSlice]) -> usize {
-    pieces.iter().map(|piece| piece.len()).sum()
-}
-
-/// The headers of batches that are split into pieces at any byte.
-pub(crate) fn headers(pieces: &[BufSlice]) -> impl Iterator<Item = BatchHeader> {
-    Headers { pieces, skip: 0 }
-}
-
-struct Headers<'a> {
-    pieces: &'a [BufSlice],
-    /// The bytes of `pieces` before the next batch.
-    skip: usize,
-}
-
-impl Iterator for Headers<'_> {
-    type Item = BatchHeader;
-
-    /// Inlined, so that a caller decodes only the fields that it uses.
-    #[inline(always)]
-    fn next(&mut self) -> Option<BatchHeader> {
-        while self.skip >= self.pieces.first()?.len() {
-            self.skip -= self.pieces[0].len();
-            self.pieces = &self.pieces[1..];
-        }
-        let joined;
-        let mut head = &self.pieces[0][self.skip..];
-        if head.len() < HEADER_BYTES {
-            joined = join_header(head, &self.pieces[1..])?;
-            head = &joined;
-        }
-        let header = batch::peek(head)?;
-        self.skip += header.size;
-        Some(header)
-    }
-}
-
-#[cold]
-fn join_header(first: &[u8], rest: &[BufSlice]) -> Option<[u8; HEADER_BYTES]> {
-    let (mut head, mut len) = ([0; HEADER_BYTES], 0);
-    for piece in std::iter::once(first).chain(rest.iter().map(|piece| &**piece)) {
-        let taken = piece.len().min(HEADER_BYTES - len);
-        head[len..len + taken].copy_from_slice(&piece[..taken]);
-        len += taken;
-        if len == HEADER_BYTES {
-            return Some(head);
-        }
-    }
-    None
-}
-
 /// Keeps the whole batches that fit into `room`, and with `keeps_first` at least the first one that has records.
 ///
 /// It never keeps just the empty batches before that one: some clients do not advance past them.
@@ -402,7 +351,7 @@ fn truncate(pieces: &mut Vec<BufSlice>, room: usize, keeps_first: bool) {
 
 #[cfg(test)]
 mod tests {
-    use ringfence_engine::batch::{BatchBuilder, NewRecord, field};
+    use ringfence_engine::batch::{BatchBuilder, HEADER_BYTES, NewRecord, field};
 
     use super::*;
 

@@ -82,7 +82,7 @@ macro_rules! results {
                 match self {
                     $(OperationResult::$kind(parts) => parts.iter().filter_map(|part| part.error).collect(),)*
                     OperationResult::Refused(refusal) => refusal.error.into_iter().collect(),
-                    OperationResult::InitProducer(_) | OperationResult::Admin(_) | OperationResult::Group(_) | OperationResult::Transaction(_) => Vec::new(),
+                    OperationResult::InitProducer(_) | OperationResult::Admin(_) | OperationResult::Group(_) | OperationResult::Transaction(_) | OperationResult::Share(_) => Vec::new(),
                 }
             }
         }

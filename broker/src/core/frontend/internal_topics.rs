@@ -8,7 +8,9 @@ use crate::core::coordinator::{LogOperation, LogResult, Term};
 use crate::core::metadata_cache::MetadataCache;
 use crate::core::work::{WorkResult, Writer};
 use crate::protocol::error::WireError;
-use crate::protocol::native::{Acks, FetchPartition, Isolation, ProduceBatch, Refusal, Request};
+use crate::protocol::native::{
+    Acks, AlterTopic, CreateTopic, FetchPartition, Isolation, ProduceBatch, Refusal, Request,
+};
 use crate::settings::is_internal_topic;
 
 /// The size of each read while the coordinator loads a partition.
@@ -37,6 +39,15 @@ pub(super) fn is_protected(
 }
 
 pub(super) fn admit(request: &Request<BufSlice>) -> Result<(), Refusal> {
+    if let Request::CreateTopic(CreateTopic { settings: set, .. })
+    | Request::AlterTopic(AlterTopic { set, .. }) = request
+        && let Some(hidden) = set
+            .iter()
+            .find(|it| it.key == crate::settings::share::SHARE_VERSION)
+    {
+        let message = format!("{} is not a topic setting; share groups need none", hidden.key);
+        return Err(Refusal::because(WireError::InvalidConfig, message));
+    }
     let name = match request {
         Request::CreateTopic(topic) => &topic.name,
         Request::DeleteTopic(topic) => &topic.name,

@@ -8,9 +8,9 @@ use ringfence_engine::types::TopicId;
 
 use super::Context;
 use super::connections::{ConnectionState, Listener};
-use super::fetch_plan::length;
 use super::operation::{NativeCall, Operation, OperationResult};
 use crate::core::listener::Incoming;
+use crate::core::pieces::length;
 use crate::core::quota::Resource;
 use crate::core::security::{Access, Caller};
 use crate::core::stats::ShardStats;
@@ -43,6 +43,7 @@ fn metered_request(incoming: &Incoming) -> Option<(Resource, Option<&[u8]>)> {
     let apis = [
         (Resource::ProducedBytes, Api::Produce, kafka::Api::Produce),
         (Resource::FetchedBytes, Api::Fetch, kafka::Api::Fetch),
+        (Resource::FetchedBytes, Api::Fetch, kafka::Api::ShareFetch),
     ];
     apis.into_iter()
         .find_map(|(resource, native, kafka)| match ApiIndex::of_kafka(kafka) {
@@ -260,8 +261,29 @@ impl Metering {
                     ]
                 },
             ),
+            OperationResult::Share(result) => self.on_share_result(cx, result),
             _ => {}
         }
+    }
+
+    #[inline(never)]
+    fn on_share_result(&mut self, cx: &Context<'_>, result: &crate::core::share::ShareResult) {
+        self.accounting.count_topics(
+            (cx.now.mono, cx.metadata),
+            &Vec::from_iter(result.iter().flatten()),
+            |(at, _)| at.topic,
+            |run| {
+                let bytes = run.iter().map(|(_, it)| length(&it.records) as u64).sum();
+                let has_error = run
+                    .iter()
+                    .any(|(_, it)| it.error.or(it.acknowledge_error).is_some());
+                [
+                    (Count::Requests, 1),
+                    (Count::BytesOut, bytes),
+                    (Count::Errors, has_error.into()),
+                ]
+            },
+        );
     }
 
     /// Leaves out other brokers, and the connection that asks.

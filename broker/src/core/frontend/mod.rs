@@ -20,6 +20,7 @@ mod operation;
 mod parked;
 mod router;
 mod sessions;
+mod share_io;
 #[cfg(test)]
 mod tests;
 
@@ -42,6 +43,7 @@ use crate::core::message::{Handover, JsonCall, JsonResult, Message, PasswordCall
 use crate::core::metadata_cache::{MetadataCache, NodeInfo};
 use crate::core::replica::leader::FollowerIdentity as Replica;
 use crate::core::security::{Access, Authorizer, LogBudget};
+use crate::core::share::{ShareIo, ShareIoResult, ShareMessage, ShareResult};
 use crate::core::stats::ShardStats;
 use crate::core::table::Table;
 use crate::core::transaction::{TransactionCall, TransactionResult};
@@ -57,7 +59,7 @@ use crate::protocol::native::traffic::TrafficRequest;
 use crate::protocol::native::{
     Ack, Acks, Api, FetchRequest, FetchedPartition, Frame, Refusal, Request, Response,
 };
-use crate::protocol::native::{FLAG_RESPONSE, Role, envelope, report, transaction};
+use crate::protocol::native::{FLAG_RESPONSE, Role, envelope, report, share, transaction};
 use crate::protocol::timeline::Report;
 use crate::settings::Limits;
 pub(crate) use connections::SOFTWARE;
@@ -108,6 +110,8 @@ pub(crate) enum Action {
     LogDone(Term, LogResult),
     /// The result of [`Frontend::submit_transaction`] or [`Frontend::request_producer_id`], with its token.
     TransactionDone(u64, Box<TransactionResult>),
+    /// The result of [`Frontend::submit_share_io`].
+    ShareIoDone(u64, Box<ShareIoResult>),
 }
 
 #[derive(Debug)]
@@ -224,6 +228,7 @@ impl Frontend {
         self.is_stopping = true;
         self.listener.stop_accepting();
         self.end_waits(None, out);
+        self.router.abandon_share_calls();
     }
 
     pub(crate) fn close_all(&mut self, abort: bool, out: &mut Outbox) {
@@ -284,7 +289,7 @@ impl Frontend {
         }
     }
 
-    /// Every connection ends here, and its fetch sessions with it.
+    /// Every connection ends here, and its fetch and share sessions with it.
     fn remove_connection(&mut self, cx: &mut Context<'_>, conn: ConnId) -> Option<Removed<ConnectionState>> {
         let mut removed = self.listener.remove(cx.now, conn, &mut cx.out.net)?;
         self.actions
@@ -292,6 +297,11 @@ impl Frontend {
         self.kafka
             .sessions()
             .close(conn, &mut removed.state.kafka.fetch_session);
+        for shard in std::mem::take(&mut removed.state.kafka.share_shards) {
+            let message = ShareMessage::Disconnected((self.connections.shard(), conn));
+            self.actions
+                .push_back(Action::Send(shard, Message::Share(Box::new(message))));
+        }
         Some(removed)
     }
 
@@ -450,6 +460,22 @@ impl Frontend {
 
     pub(crate) fn transaction_done(&mut self, call: u64, result: Box<TransactionResult>) {
         self.router.transaction_done(call, result);
+    }
+
+    pub(crate) fn share_done(&mut self, call: u64, result: Box<ShareResult>) {
+        self.router.share_done(call, result);
+    }
+
+    pub(crate) fn submit_share_io(&mut self, cx: &mut Context<'_>, token: u64, io: ShareIo) {
+        if self.is_stopping && matches!(io, ShareIo::State(_)) {
+            return self.complete(
+                cx,
+                ReplyTo::ShareIo(token),
+                OperationResult::refused(WireError::ShuttingDown),
+            );
+        }
+        self.router
+            .submit(cx, share_io::operation(cx.metadata, io), ReplyTo::ShareIo(token));
     }
 
     /// Takes a call to the shard of this broker that owns its partition.
@@ -679,8 +705,8 @@ impl Frontend {
                 Err(refusal) => self.respond(cx, call, Response::Refused(refusal)),
             };
         }
-        if greeted && transaction::is_transaction(&frame.header) {
-            return self.on_peer_call(cx, call, &frame.tail());
+        if greeted && (transaction::is_transaction(&frame.header) || share::is_share_state(&frame.header)) {
+            return self.on_peer_call(cx, call, frame);
         }
         if greeted && TrafficRequest::is_in(&frame.header) {
             return self.on_traffic_request(cx, call, &frame.tail());
@@ -760,12 +786,20 @@ impl Frontend {
         }
     }
 
-    fn on_peer_call(&mut self, cx: &mut Context<'_>, call: NativeCall, tail: &[u8]) {
-        let request = transaction::decode(tail).and_then(TransactionCall::from_wire);
+    fn on_peer_call(&mut self, cx: &mut Context<'_>, call: NativeCall, frame: &Frame<BufSlice>) {
+        let request = match share::is_share_state(&frame.header) {
+            true => transaction::decode(&frame.tail()).map(|it| {
+                (
+                    share_io::operation(cx.metadata, ShareIo::State(it)),
+                    ReplyTo::SharePeer(call),
+                )
+            }),
+            false => transaction::decode(&frame.tail())
+                .and_then(TransactionCall::from_wire)
+                .map(|it| (Operation::Transaction(Box::new(it)), ReplyTo::Peer(call))),
+        };
         let refusal = match (self.listener.replica(call.conn), request) {
-            (Some(_), Some(request)) => {
-                return self.submit(cx, Operation::Transaction(Box::new(request)), ReplyTo::Peer(call));
-            }
+            (Some(_), Some((operation, reply_to))) => return self.submit(cx, operation, reply_to),
             (Some(_), None) => Refusal::of(WireError::InvalidRequest),
             (None, _) => Refusal::because(DENIED, crate::core::security::UNPROVEN_BROKER),
         };
@@ -905,6 +939,15 @@ impl Frontend {
             Operation::Fetch(fetch) => {
                 self.limit_fetch(reply_to.conn(), &mut fetch.max_wait_ms, &mut fetch.max_bytes);
             }
+            Operation::Share(call) => {
+                if let Some(fetch) = &mut call.fetch {
+                    self.limit_fetch(
+                        reply_to.conn(),
+                        &mut fetch.max_wait_ms,
+                        &mut fetch.allowance.bytes,
+                    );
+                }
+            }
             Operation::RepairFetch(part) => part.max_bytes = self.limit_bytes(None, part.max_bytes),
             _ => {}
         }
@@ -968,7 +1011,16 @@ impl Frontend {
             }
             ReplyTo::Peer(call) => {
                 let response = transaction::PeerResponse::of(&result.into_transaction());
-                let frame = transaction::encode(FLAG_RESPONSE, call.correlation, &response);
+                let frame =
+                    transaction::encode(&transaction::API, FLAG_RESPONSE, call.correlation, &response);
+                (self.listener).answer(cx.now, call.conn, call.seq, frame, &mut cx.out.net);
+            }
+            ReplyTo::ShareIo(token) => self
+                .actions
+                .push_back(Action::ShareIoDone(token, Box::new(share_io::result(result)))),
+            ReplyTo::SharePeer(call) => {
+                let response = share_io::state_response(result);
+                let frame = transaction::encode(&share::API, FLAG_RESPONSE, call.correlation, &response);
                 (self.listener).answer(cx.now, call.conn, call.seq, frame, &mut cx.out.net);
             }
             ReplyTo::Coordinator(term) => {

@@ -9,6 +9,7 @@ use crate::core::call::Seq;
 use crate::core::coordinator::{Producer, Term};
 use crate::core::group::{GroupCall, GroupResponse, GroupResult};
 use crate::core::security::broker_settings::SettingsChange;
+use crate::core::share::{ShareCall, ShareResult};
 use crate::core::transaction::{TransactionCall, TransactionResponse, TransactionResult};
 use crate::core::work::{FetchResult, ProduceResult, ProducersResult, Writer};
 use crate::protocol::error::WireError;
@@ -44,6 +45,9 @@ pub(crate) enum Operation {
     CreateInternalTopic(&'static str, u16),
     Group(Box<GroupCall>),
     Transaction(Box<TransactionCall>),
+    Share(Box<ShareCall>),
+    /// Marks the offsets topic, once all brokers support them.
+    EnableShareGroups,
     /// Served by the control thread.
     AlterSettings(Box<SettingsChange>),
 }
@@ -108,6 +112,7 @@ pub(crate) enum OperationResult {
     Admin(Box<native::Response<BufSlice>>),
     Group(Box<GroupResult>),
     Transaction(Box<TransactionResult>),
+    Share(Box<ShareResult>),
 }
 
 impl OperationResult {
@@ -191,15 +196,18 @@ pub(super) enum ReplyTo {
     Shard(u64),
     /// The same from another broker.
     Peer(NativeCall),
+    /// Like these two, for a share group.
+    ShareIo(u64),
+    SharePeer(NativeCall),
 }
 
 impl ReplyTo {
     pub(super) fn conn(&self) -> Option<ConnId> {
         match *self {
-            ReplyTo::Native(call) | ReplyTo::Peer(call) => Some(call.conn),
+            ReplyTo::Native(call) | ReplyTo::Peer(call) | ReplyTo::SharePeer(call) => Some(call.conn),
             ReplyTo::Kafka { conn, .. } | ReplyTo::Unacknowledged { conn, .. } => Some(conn),
             ReplyTo::KafkaDraft { conn, .. } | ReplyTo::FetchSession(conn) => Some(conn),
-            ReplyTo::Coordinator(_) | ReplyTo::Shard(_) => None,
+            ReplyTo::Coordinator(_) | ReplyTo::Shard(_) | ReplyTo::ShareIo(_) => None,
         }
     }
 }

@@ -10,7 +10,7 @@ use ringfence_engine::types::{PartitionId, ShardId};
 use smallvec::SmallVec;
 
 use super::by_shard::ByShard;
-use super::fetch_plan::{FetchLimits, FetchPlan, length};
+use super::fetch_plan::{FetchLimits, FetchPlan};
 use super::internal_topics;
 use super::operation::{Fetch, Inspect, Operation, OperationResult, Produce, ReplyTo, numbered};
 use super::parked::ParkedCalls;
@@ -19,9 +19,11 @@ use crate::core::call::CallRef;
 use crate::core::command::ShardEvent;
 use crate::core::coordinator::topic;
 use crate::core::event::Outbox;
-use crate::core::group::{GroupCall, GroupRequest, GroupResult};
+use crate::core::group::{GroupCall, GroupRequest, GroupResult, ShareGroupRequest};
 use crate::core::message::{Message, SecurityCall};
 use crate::core::metadata::producer_ids::mix_with_time;
+use crate::core::pieces::length;
+use crate::core::share::{ShareCall, ShareMessage, ShareResult};
 use crate::core::stats::ShardStats;
 use crate::core::table::Table;
 use crate::core::transaction::TransactionResult;
@@ -88,6 +90,8 @@ enum CallState {
     Fetch(FetchPlan),
     /// Its result arrives in one piece.
     Single,
+    /// Likewise, from the shard that has its share session.
+    Share(ShardId),
 }
 
 /// The outstanding work that was forwarded to one other shard.
@@ -284,6 +288,12 @@ impl Router {
                     cx.out.send_to_control(Message::SecurityAdmin(call));
                 }
             }
+            Operation::EnableShareGroups => self.call_control(
+                key,
+                Box::new(Request::AlterTopic(topic::enabling_share_groups())),
+                cx.out,
+            ),
+            Operation::Share(call) => self.call_session(key, call),
             Operation::Group(call) => self.call_coordinator(key, call),
             Operation::Transaction(call) => {
                 self.call_owner(key, call.partition, |ticket| Message::Transaction(ticket, call));
@@ -536,7 +546,7 @@ impl Router {
                     .add(partitions.iter().map(|part| length(&part.records) as u64).sum());
                 OperationResult::Fetch(partitions)
             }
-            CallState::Single => return,
+            CallState::Single | CallState::Share(_) => return,
         };
         if let (OperationResult::Produce(_), ReplyTo::Native(_) | ReplyTo::KafkaDraft { .. }) =
             (&result, call.reply_to)
@@ -581,13 +591,15 @@ impl Router {
     /// Makes the fetches of one connection, or of all, respond with what they have.
     pub(super) fn hurry_fetches(&mut self, conn: Option<ConnId>, out: &mut Outbox) {
         for key in self.parked.of(conn) {
-            if let Some(Call {
-                state: CallState::Fetch(plan),
-                ..
-            }) = self.calls.get_mut(key)
-            {
-                plan.stop_waiting();
-                self.hurry(key, out);
+            match self.calls.get_mut(key).map(|call| &mut call.state) {
+                Some(CallState::Fetch(plan)) => {
+                    plan.stop_waiting();
+                    self.hurry(key, out);
+                }
+                Some(&mut CallState::Share(shard)) => self.call_shard(key, shard, |ticket| {
+                    Message::Share(Box::new(ShareMessage::Hurry(ticket)))
+                }),
+                _ => {}
             }
         }
     }
@@ -606,14 +618,35 @@ impl Router {
     }
 
     fn call_coordinator(&mut self, key: u64, call: Box<GroupCall>) {
-        if matches!(call.request, GroupRequest::Join(_) | GroupRequest::Sync(_)) {
+        // The lag of a share group comes from other brokers.
+        if matches!(
+            call.request,
+            GroupRequest::Join(_)
+                | GroupRequest::Sync(_)
+                | GroupRequest::Share(ShareGroupRequest::DescribeOffsets(_))
+        ) {
             self.park(key);
         }
         self.call_owner(key, call.partition, |ticket| Message::Group(ticket, call));
     }
 
     fn call_owner(&mut self, key: u64, partition: PartitionId, message: impl FnOnce(CallRef) -> Message) {
-        let owner = partition.shard(self.shards);
+        self.call_shard(key, partition.shard(self.shards), message);
+    }
+
+    #[inline(never)]
+    fn call_session(&mut self, key: u64, request: Box<ShareCall>) {
+        let shard = request.key.shard(self.shards);
+        if let Some(call) = self.calls.get_mut(key) {
+            call.state = CallState::Share(shard);
+        }
+        self.park(key);
+        self.call_shard(key, shard, |ticket| {
+            Message::Share(Box::new(ShareMessage::Call(ticket, *request)))
+        });
+    }
+
+    fn call_shard(&mut self, key: u64, owner: ShardId, message: impl FnOnce(CallRef) -> Message) {
         self.route(key, owner);
         let message = message(CallRef {
             home: self.id,
@@ -627,8 +660,25 @@ impl Router {
         self.complete(key, OperationResult::Transaction(result));
     }
 
+    pub(super) fn share_done(&mut self, key: u64, result: Box<ShareResult>) {
+        self.complete(key, OperationResult::Share(result));
+    }
+
     pub(super) fn group_done(&mut self, key: u64, result: Box<GroupResult>) {
         self.complete(key, OperationResult::Group(result));
+    }
+
+    /// Stops waiting for share sessions, whose requests need further shards. Those may stop first.
+    pub(super) fn abandon_share_calls(&mut self) {
+        for key in self.parked.of(None) {
+            if self
+                .calls
+                .get(key)
+                .is_some_and(|call| matches!(call.state, CallState::Share(_)))
+            {
+                self.complete(key, OperationResult::refused(WireError::ShuttingDown));
+            }
+        }
     }
 
     /// Stops waiting for the joins and syncs of a connection, or of all. Their members stay until their sessions expire.

@@ -86,7 +86,11 @@ impl ConsumerGroup {
                 Key::Member(id) => group.entry(id).info = Value::decode(bytes)?,
                 Key::Target(id) => group.entry(id).target = to_partitions(&Assignment::decode(bytes)?.topics),
                 Key::Current(id) => group.entry(id).restore(&Value::decode(bytes)?),
-                Key::Offset(..) | Key::Classic => {}
+                Key::Offset(..)
+                | Key::Classic
+                | Key::ShareEpoch
+                | Key::ShareMember(_)
+                | Key::ShareState(..) => {}
             }
         }
         group.taken = group.members.values().flat_map(Member::held).copied().collect();

@@ -12,6 +12,7 @@ use super::{GroupConfig, GroupResult, Term, Ticket, weight};
 use crate::core::budget::Charge;
 use crate::core::coordinator::Producer;
 use crate::core::metadata_cache::MetadataCache;
+use crate::protocol::native::transaction::Stamp;
 use crate::settings::group::ConsumerTiming;
 
 /// The part of a client or instance id that a member id repeats.
@@ -56,6 +57,7 @@ pub(super) struct Effects {
     pub(super) max_batch_bytes: usize,
     pub(super) charge: Charge,
     pub(super) member_ids: u64,
+    pub(super) last_token: u64,
     pub(super) records: Vec<Record>,
     /// They follow `records`.
     pub(super) transactional: Option<(Producer, Vec<Record>)>,
@@ -131,6 +133,15 @@ impl Context<'_> {
         self.erase_all();
         if let Some(value) = value {
             self.stored.insert(kept.clone(), value);
+        }
+    }
+
+    /// The clock keeps it unique when the partition is loaded again in the same epoch.
+    pub(super) fn new_token(&mut self) -> Stamp {
+        self.effects.last_token = self.env.now.mono.max(self.effects.last_token + 1);
+        Stamp {
+            coordinator_epoch: self.effects.term.epoch.0.cast_signed(),
+            count: self.effects.last_token.cast_signed(),
         }
     }
 

@@ -1,4 +1,4 @@
-//! One group: its offsets, and its membership under either protocol.
+//! One group: its offsets, and its membership under any protocol.
 
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
@@ -15,8 +15,11 @@ use super::consumer::ConsumerGroup;
 use super::context::{Context, Effects, Env, pause_after};
 use super::offsets::Offsets;
 use super::records::{Key, OffsetValue, RecordError, Value};
+use super::share::{self, ShareGroup};
 use super::stored::Stored;
-use super::{Client, GroupRequest, GroupResponse, GroupResult, Ticket, TransactionalCommit, weight};
+use super::{
+    Client, GroupRequest, GroupResponse, GroupResult, ShareGroupRequest, Ticket, TransactionalCommit, weight,
+};
 use crate::core::budget::Charge;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{
@@ -29,6 +32,10 @@ pub(super) const MODERN_COMMIT: i16 = 9;
 
 const NOT_CLASSIC: GroupError = GroupError::GROUP_NOT_FOUND.because("the group uses group.protocol=consumer");
 const NOT_CONSUMER: GroupError = GroupError::GROUP_NOT_FOUND.because("the group uses group.protocol=classic");
+const NOT_SHARE: GroupError =
+    GroupError::GROUP_NOT_FOUND.because("a consumer group has this id; choose another group.id");
+const IS_SHARE: GroupError =
+    GroupError::GROUP_NOT_FOUND.because("a share group has this id; choose another group.id");
 
 #[derive(Debug)]
 pub(super) struct Group {
@@ -51,6 +58,7 @@ struct State {
 enum Membership {
     Classic(ClassicGroup),
     Consumer(ConsumerGroup),
+    Share(ShareGroup),
 }
 
 impl Default for Membership {
@@ -81,6 +89,7 @@ impl Group {
         let members = match &self.state.membership {
             Membership::Classic(group) => group.weight(),
             Membership::Consumer(group) => group.weight(),
+            Membership::Share(group) => group.weight(),
         };
         let id = &self.id;
         let weight = weight::group(id) + members + self.stored.weight(id) + self.state.offsets.weight(id);
@@ -128,6 +137,8 @@ impl Group {
     pub(super) fn restore(&mut self) -> Result<(), RecordError> {
         if let Some(value) = self.stored.get(&Key::Classic) {
             self.state.membership = Membership::Classic(ClassicGroup::restore(Value::decode(value)?));
+        } else if self.stored.contains_key(&Key::ShareEpoch) {
+            self.state.membership = Membership::Share(ShareGroup::restore(&self.stored)?);
         } else if !self.stored.is_empty() {
             self.state.membership = Membership::Consumer(ConsumerGroup::restore(&self.stored)?);
         }
@@ -149,11 +160,13 @@ impl Group {
         match &mut state.membership {
             Membership::Classic(group) => group.tick(&mut cx),
             Membership::Consumer(group) => group.tick(&mut cx),
+            Membership::Share(group) => group.tick(&mut cx),
         }
         state.membership.downgrade_if_due(&mut cx);
         let (next, members) = match &state.membership {
             Membership::Classic(group) => (group.next_deadline(), group.len()),
             Membership::Consumer(group) => (group.next_deadline(), group.len()),
+            Membership::Share(group) => (group.next_deadline(), group.len()),
         };
         (self.timer, self.rests_until) = (None, env.now.mono + pause_after(members));
         next.into_iter().for_each(|deadline| self.wake_by(deadline));
@@ -176,13 +189,14 @@ impl Group {
         match &mut self.state.membership {
             Membership::Classic(group) => group.renew_sessions(env),
             Membership::Consumer(group) => group.renew_sessions(env),
+            Membership::Share(group) => group.renew_sessions(env, &self.id),
         }
     }
 
     pub(super) fn take_parked(&mut self) -> Vec<Ticket> {
         match &mut self.state.membership {
             Membership::Classic(group) => group.take_parked(),
-            Membership::Consumer(_) => Vec::new(),
+            Membership::Consumer(_) | Membership::Share(_) => Vec::new(),
         }
     }
 
@@ -190,6 +204,7 @@ impl Group {
         let (protocol_type, state, group_type) = match &self.state.membership {
             Membership::Classic(group) => (group.protocol_type(), group.state_name(), "classic"),
             Membership::Consumer(group) => ("consumer", group.state_name(), "consumer"),
+            Membership::Share(group) => ("share", group.state_name(), "share"),
         };
         ListedGroup {
             group: self.id.clone(),
@@ -203,6 +218,7 @@ impl Group {
         match &mut self.state.membership {
             Membership::Classic(group) => group.heartbeat(env, request),
             Membership::Consumer(group) => group.heartbeat_classic(env, request),
+            Membership::Share(_) => Err(GroupError::UNKNOWN_MEMBER),
         }
         .map(|()| GroupResponse::Done)
     }
@@ -222,6 +238,9 @@ impl Group {
         } else {
             admit_without_group(&cx, &request, client, may_create)
         };
+        if matches!(request, GroupRequest::Share(_)) && !existed {
+            state.membership = Membership::Share(ShareGroup::default());
+        }
         let result = admitted.and_then(|()| state.handle(&mut cx, ticket, client, request));
         if !existed && matches!(result, Err(NO_ROOM_FOR_MEMBER | NO_ROOM_FOR_OFFSETS)) {
             // An empty group would let the client's retry into the reserve.
@@ -236,6 +255,11 @@ impl Group {
 
     pub(super) fn forget_topics(&mut self, env: Env<'_>, effects: &mut Effects, deleted: &BTreeSet<TopicId>) {
         let (state, mut cx) = self.open(env, effects);
+        if let Membership::Share(_) = state.membership {
+            deleted
+                .iter()
+                .for_each(|topic| _ = share::states::delete(&mut cx, *topic));
+        }
         state
             .offsets
             .delete_where(&mut cx, |topic, value| match value.topic_id {
@@ -258,6 +282,8 @@ impl Group {
         let (empty_since, is_settled) = match &state.membership {
             Membership::Classic(group) => (group.empty_since_ms(), !group.is_rebalancing()),
             Membership::Consumer(_) => (None, true),
+            // As in Kafka, it stays until it is deleted.
+            Membership::Share(_) => return,
         };
         let Some(subscribed) = state.membership.subscribed(env).filter(|_| is_settled) else {
             return;
@@ -295,6 +321,11 @@ fn admit_without_group(
         GroupRequest::ConsumerHeartbeat(heartbeat) if heartbeat.member_epoch == 0 => {
             create(NO_ROOM_FOR_MEMBER)
         }
+        GroupRequest::Share(ShareGroupRequest::Heartbeat(heartbeat)) if heartbeat.member_epoch == 0 => {
+            create(NO_ROOM_FOR_MEMBER)
+        }
+        GroupRequest::Share(ShareGroupRequest::AlterOffsets(_)) => create(NO_ROOM_FOR_MEMBER),
+        GroupRequest::Share(ShareGroupRequest::DescribeOffsets(_)) => Ok(()),
         GroupRequest::Commit(commit)
         | GroupRequest::CommitInTransaction(TransactionalCommit { commit, .. })
             if commit.generation < 0 =>
@@ -319,8 +350,18 @@ impl State {
         client: &Client,
         request: GroupRequest,
     ) -> Result<Option<GroupResponse>, GroupError> {
-        use Membership::{Classic, Consumer};
+        use Membership::{Classic, Consumer, Share};
         Ok(Some(match (request, &mut self.membership) {
+            (GroupRequest::Share(request), Share(group)) => group.handle(cx, client, request)?,
+            (GroupRequest::Share(ShareGroupRequest::DescribeOffsets(topics)), _) => {
+                share::states::describe(cx, topics)
+            }
+            (GroupRequest::Share(_), _) => return Err(NOT_SHARE),
+            (GroupRequest::Sync(_), Share(_)) => return Err(GroupError::UNKNOWN_MEMBER),
+            (
+                GroupRequest::Describe | GroupRequest::DescribeConsumer | GroupRequest::DeleteOffsets(_),
+                Share(_),
+            ) => return Err(IS_SHARE),
             (GroupRequest::Join(join), membership) => {
                 return membership.join(cx, ticket, client, join).map(|()| None);
             }
@@ -341,6 +382,7 @@ impl State {
                 match membership {
                     Classic(group) => group.admit_commit(cx, &commit)?,
                     Consumer(group) => group.admit_commit(client, &commit)?,
+                    Share(_) => return Err(IS_SHARE),
                 }
                 self.offsets.commit(cx, commit, None)?;
                 GroupResponse::Done
@@ -411,6 +453,7 @@ impl Membership {
         match self {
             Membership::Classic(group) => group.is_empty(),
             Membership::Consumer(group) => group.is_empty(),
+            Membership::Share(group) => group.is_empty(),
         }
     }
 
@@ -421,11 +464,10 @@ impl Membership {
         client: &Client,
         commit: &OffsetCommitRequest,
     ) -> Result<(), GroupError> {
-        if commit.generation < 0 && commit.member.is_empty() && commit.instance.is_none() && !self.is_empty()
-        {
-            return Ok(());
-        }
+        let is_unnamed = commit.generation < 0 && commit.member.is_empty() && commit.instance.is_none();
         match self {
+            Membership::Share(_) => Err(IS_SHARE),
+            _ if is_unnamed && !self.is_empty() => Ok(()),
             Membership::Classic(group) => match group.admit_commit(cx, commit) {
                 Err(GroupError::REBALANCE_IN_PROGRESS) => Ok(()),
                 result => result,
@@ -439,6 +481,7 @@ impl Membership {
         match self {
             Membership::Classic(group) => group.subscribed(),
             Membership::Consumer(group) => Some(group.subscribed(env.metadata)),
+            Membership::Share(_) => None,
         }
     }
 
@@ -456,6 +499,7 @@ impl Membership {
         }
         match self {
             Membership::Classic(group) => group.join(cx, ticket, client, request),
+            Membership::Share(_) => Err(GroupError::INCONSISTENT_PROTOCOL),
             Membership::Consumer(group) => {
                 let response = group.join_classic(cx, client, request)?;
                 cx.respond(ticket, Ok(GroupResponse::Join(response)));
@@ -517,6 +561,7 @@ impl Membership {
                 Ok(GroupResponse::ConsumerHeartbeat { response, has_regex })
             }
             Membership::Classic(_) => Err(NOT_CONSUMER),
+            Membership::Share(_) => Err(IS_SHARE),
         }
     }
 
@@ -524,6 +569,7 @@ impl Membership {
         let result = match self {
             Membership::Classic(group) => group.leave(cx, &leaving),
             Membership::Consumer(group) => group.evict(cx, &leaving),
+            Membership::Share(_) => Err(GroupError::UNKNOWN_MEMBER),
         };
         LeftMember {
             member: leaving.member,

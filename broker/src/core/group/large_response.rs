@@ -3,7 +3,7 @@
 use super::{GroupResponse, GroupResult};
 use crate::core::budget::Budget;
 use crate::protocol::group_error::GroupError;
-use crate::protocol::kafka::groups::DescribedConsumer;
+use crate::protocol::kafka::groups::{DescribedConsumer, NamedAssignment};
 
 /// The limit on requests in flight is enough for responses up to this size.
 const SMALL_BYTES: usize = 1_024;
@@ -40,6 +40,13 @@ impl GroupResponse {
         }
     }
 
+    pub(crate) fn plain_mut(&mut self) -> &mut GroupResponse {
+        match self {
+            GroupResponse::Large { response, .. } => response,
+            plain => plain,
+        }
+    }
+
     fn refusal(&self) -> GroupError {
         match self {
             // These requests have taken effect, which the other error would deny.
@@ -62,6 +69,13 @@ impl GroupResponse {
                 names + it.metadata.0.len() + it.assignment.0.len()
             }),
             GroupResponse::DescribedConsumer(group) => list(&group.members, consumer),
+            GroupResponse::DescribedShare(group) => list(&group.members, |it| {
+                let names = it.member.len() + text(it.rack.as_deref()) + it.client_id.len();
+                names + list(&it.topics, String::len) + assignment(&it.assignment)
+            }),
+            GroupResponse::ShareOffsets(topics) => {
+                list(topics, |it| it.name.len() + size_of_val(&*it.partitions))
+            }
             // The listener reserves memory for listings.
             _ => 0,
         }
@@ -70,10 +84,15 @@ impl GroupResponse {
 
 fn consumer(member: &DescribedConsumer) -> usize {
     let optional = [&member.instance, &member.rack, &member.regex].map(|it| text(it.as_deref()));
-    let assigned = [&member.assignment, &member.target]
-        .map(|it| list(&it.topics, |topic| topic.name.len() + 4 * topic.partitions.len()));
+    let assigned = [&member.assignment, &member.target].map(assignment);
     let names = member.member.len() + member.client_id.len() + list(&member.topics, String::len);
     names + optional.into_iter().chain(assigned).sum::<usize>()
+}
+
+fn assignment(assignment: &NamedAssignment) -> usize {
+    list(&assignment.topics, |topic| {
+        topic.name.len() + 4 * topic.partitions.len()
+    })
 }
 
 fn list<T>(items: &[T], heap_bytes: impl Fn(&T) -> usize) -> usize {

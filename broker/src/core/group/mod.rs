@@ -18,6 +18,7 @@ mod partition;
 mod protocols;
 mod records;
 mod request;
+mod share;
 mod sliced;
 mod stored;
 #[cfg(test)]
@@ -37,7 +38,9 @@ pub(crate) use crate::settings::GroupConfig;
 pub(crate) use consumer::pattern::compile as compile_pattern;
 pub(crate) use consumer::subscription::validate as validate_consumer_heartbeat;
 use partition::OffsetsPartition;
-pub(crate) use request::{Client, GroupCall, GroupRequest, GroupResponse, GroupResult, TransactionalCommit};
+pub(crate) use request::{
+    Client, GroupCall, GroupRequest, GroupResponse, GroupResult, ShareGroupRequest, TransactionalCommit,
+};
 
 #[derive(Debug)]
 pub(crate) struct GroupCoordinator {

@@ -64,6 +64,7 @@ impl OffsetsPartition {
                 max_batch_bytes,
                 charge: Charge::new(budget),
                 member_ids: 0,
+                last_token: 0,
                 records: Vec::new(),
                 transactional: None,
                 responses: Vec::new(),
@@ -190,7 +191,7 @@ impl OffsetsPartition {
             .or_insert_with(|| Group::new(id.to_owned()));
         let (old, deadline) = (group.timer(), Cell::new(u64::MAX));
         let own = Env {
-            timing: env.config.timing(env.metadata.group_settings(id)),
+            timing: env.config.values(env.metadata.group_settings(id)).consumer,
             earliest: Some(&deadline),
             ..env
         };

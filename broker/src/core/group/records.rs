@@ -7,6 +7,9 @@ pub(super) use crate::core::coordinator::{BATCH_OVERHEAD, RECORD_OVERHEAD, Recor
 use crate::protocol::kafka::groups::{Assignment, JoinProtocol};
 use crate::protocol::kafka::wire::{Blob, Field, Nullable, Reader, Shape, Writer, messages};
 
+/// Far above Kafka's types. Its tools skip those that they do not know.
+const SHARE_STATE: i16 = 1_000;
+
 /// What a record says about its group.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Key {
@@ -17,6 +20,10 @@ pub(super) enum Key {
     TargetEpoch,
     Target(String),
     Current(String),
+    /// It sorts before the other keys of a share group, so it is erased last.
+    ShareEpoch,
+    ShareMember(String),
+    ShareState(TopicId, i32),
 }
 
 impl Key {
@@ -29,6 +36,9 @@ impl Key {
             Key::TargetEpoch => (6, &[]),
             Key::Target(member) => (7, &[member]),
             Key::Current(member) => (8, &[member]),
+            Key::ShareMember(member) => (10, &[member]),
+            Key::ShareEpoch => (11, &[]),
+            Key::ShareState(topic, partition) => (SHARE_STATE, &[topic, partition]),
         };
         let mut out = Writer::new(Shape::PLAIN);
         kind.put(&mut out);
@@ -52,6 +62,9 @@ impl Key {
             6 => Key::TargetEpoch,
             7 => Key::Target(Field::take(input)?),
             8 => Key::Current(Field::take(input)?),
+            10 => Key::ShareMember(Field::take(input)?),
+            11 => Key::ShareEpoch,
+            SHARE_STATE => Key::ShareState(Field::take(input)?, Field::take(input)?),
             _ => return Err(RecordError::Unknown(kind)),
         };
         Ok((group, key))
@@ -83,6 +96,9 @@ impl Value for EpochValue {}
 impl Value for MemberValue {}
 impl Value for Assignment {}
 impl Value for CurrentValue {}
+impl Value for ShareEpochValue {}
+impl Value for ShareMemberValue {}
+impl Value for crate::protocol::native::share::ShareState {}
 
 messages! {
     struct OffsetValue {
@@ -154,6 +170,19 @@ messages! {
         state: i8 [0..],
         assigned: Vec<HeldTopic> [0..],
         revoking: Vec<HeldTopic> [0..],
+    }
+
+    struct ShareEpochValue {
+        epoch: i32 [0..],
+        metadata_hash: i64 [0..],
+    }
+
+    #[derive(PartialEq)]
+    struct ShareMemberValue {
+        rack: Option<String> [0..],
+        client_id: String [0..],
+        client_host: String [0..],
+        topics: Vec<String> [0..],
     }
 
     struct HeldTopic {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ringfence_engine::transactions::Marker;
-use ringfence_engine::types::PartitionId;
+use ringfence_engine::types::{PartitionId, TopicId};
 
 use crate::core::budget::Loan;
 use crate::core::coordinator::Producer;
@@ -14,6 +14,8 @@ use crate::protocol::kafka::groups::{
     DescribedGroup, HeartbeatRequest, JoinGroupRequest, JoinGroupResponse, LeavingMember, LeftMember,
     ListedGroup, OffsetCommitRequest, OffsetFetchGroup, SyncGroupRequest, SyncGroupResponse, TopicPartitions,
 };
+use crate::protocol::kafka::share::{DescribedShareGroup, ShareHeartbeatRequest, TopicShareOffsets};
+use crate::protocol::native::share::{ShareState, StateRequest};
 
 /// Offsets that take effect when their transaction commits.
 #[derive(Debug)]
@@ -63,6 +65,18 @@ pub(crate) enum GroupRequest {
     DescribeConsumer,
     Delete,
     List,
+    Share(ShareGroupRequest),
+}
+
+#[derive(Debug)]
+pub(crate) enum ShareGroupRequest {
+    Heartbeat(ShareHeartbeatRequest),
+    Describe,
+    /// A partition's leader loads or stores.
+    State(Box<StateRequest>),
+    DescribeOffsets(Option<Vec<TopicPartitions>>),
+    AlterOffsets(Vec<(PartitionId, i64)>),
+    DeleteOffsets(Vec<TopicId>),
 }
 
 #[derive(Debug)]
@@ -81,6 +95,12 @@ pub(crate) enum GroupResponse {
     Described(DescribedGroup),
     DescribedConsumer(DescribedConsumerGroup),
     Listed(Vec<ListedGroup>),
+    DescribedShare(DescribedShareGroup),
+    ShareState(ShareState),
+    /// The coordinator leaves their lag open.
+    ShareOffsets(Vec<TopicShareOffsets>),
+    /// For each topic of the request: whether the group had offsets in it.
+    DeletedShareOffsets(Vec<bool>),
     /// Any of the above, while its memory is counted. [`Self::into_plain`] unwraps it.
     Large {
         response: Box<GroupResponse>,

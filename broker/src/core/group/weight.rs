@@ -29,8 +29,12 @@ pub(super) fn offset(topic: &str, metadata: &str) -> usize {
 /// Includes the decoded copy of its value.
 pub(super) fn record(key: &Key, value: &[u8]) -> usize {
     let name = match key {
-        Key::Member(name) | Key::Target(name) | Key::Current(name) | Key::Offset(name, _) => name.len(),
-        Key::Classic | Key::Epoch | Key::TargetEpoch => 0,
+        Key::Member(name)
+        | Key::Target(name)
+        | Key::Current(name)
+        | Key::ShareMember(name)
+        | Key::Offset(name, _) => name.len(),
+        Key::Classic | Key::Epoch | Key::TargetEpoch | Key::ShareEpoch | Key::ShareState(..) => 0,
     };
     128 + 2 * (name + value.len())
 }
@@ -50,4 +54,9 @@ pub(super) fn protocols(protocols: &[JoinProtocol]) -> usize {
 /// What a KIP-848 member's subscription takes beyond its record.
 pub(super) fn subscription(info: &MemberValue) -> usize {
     48 * info.topics.len() + info.instance.as_ref().map_or(0, String::len)
+}
+
+/// A member of a share group without its record.
+pub(super) fn share_member(topics: usize) -> usize {
+    512 + 72 * topics
 }

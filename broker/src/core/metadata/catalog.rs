@@ -12,8 +12,8 @@ use super::assignment::{Assignable, check_added};
 use super::records::{
     BOOT, BootRecord, CHUNK, CLEAN_SHUTDOWN, CLUSTER, CleanShutdownRecord, FOLLOWED, FollowedRecord,
     PRODUCER_IDS, PartitionChunk, PartitionRecord, ProducerIdRecord, TOMBSTONES, TOPICS, Tombstone,
-    TopicRecord, decode, encode, encode_upgraded, fetch, partitions_key, partitions_prefix, tombstone_key,
-    topic_id, topic_key,
+    TopicRecord, decode, encode, fetch, partitions_key, partitions_prefix, raise_cluster_format,
+    tombstone_key, topic_id, topic_key,
 };
 use super::shutdown::{LastShutdown, StoppedLogs};
 use super::topic::Topic;
@@ -388,15 +388,13 @@ impl<S: MetadataStore> Catalog<S> {
         self.defaults = defaults;
     }
 
-    /// Keeps releases without transactions and stored topic defaults from opening this directory.
-    pub(crate) fn bar_downgrade(&mut self) -> Result<(), MetadataError> {
+    /// Keeps releases that do not know this `format` of the cluster record from opening this directory.
+    pub(crate) fn bar_downgrade(&mut self, format: u32) -> Result<(), MetadataError> {
         let Some(stored) = self.store.read(CLUSTER)? else {
             return Ok(());
         };
-        match encode_upgraded(decode::<super::records::ClusterRecord>(CLUSTER, &stored.value)?) {
-            value if value == stored.value => Ok(()),
-            value => self.put_record(CLUSTER, value),
-        }
+        let raised = raise_cluster_format(&stored.value, format)?;
+        raised.map_or(Ok(()), |value| self.put_record(CLUSTER, value))
     }
 
     fn put_record(&mut self, key: &str, value: Vec<u8>) -> Result<(), MetadataError> {

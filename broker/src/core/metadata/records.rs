@@ -355,7 +355,9 @@ const FORMAT: u32 = 1;
 /// The format of a broker's own [`ClusterRecord`] once its logs may hold transactions, or follow stored topic
 /// defaults. Releases without those refuse to start on it. Also that of a [`PartitionChunk`] with
 /// [voters](super::quorum) and of a [`BrokerRecord`] with [drives](super::drives), which a controller of such a release refuses to load.
-const UPGRADED_FORMAT: u32 = 2;
+pub(crate) const UPGRADED_FORMAT: u32 = 2;
+/// The format of a broker's own [`ClusterRecord`] once its logs may hold the records of share groups.
+pub(crate) const SHARE_GROUPS_FORMAT: u32 = 3;
 
 /// The bytes of a record.
 #[must_use]
@@ -365,6 +367,12 @@ pub fn encode<T: Serialize>(record: T) -> Vec<u8> {
 
 pub(crate) fn encode_upgraded<T: Serialize>(record: T) -> Vec<u8> {
     encode_as(UPGRADED_FORMAT, record)
+}
+
+/// A [`ClusterRecord`] in `format`, unless it has that or a later one.
+pub(super) fn raise_cluster_format(bytes: &[u8], format: u32) -> Result<Option<Vec<u8>>, MetadataError> {
+    let record: ClusterRecord = decode(CLUSTER, bytes)?;
+    Ok((decode::<Label>(CLUSTER, bytes)?.format < format).then(|| encode_as(format, record)))
 }
 
 fn encode_as<T: Serialize>(format: u32, record: T) -> Vec<u8> {
@@ -387,8 +395,12 @@ pub fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, Metadat
     }
     // Two passes, because a flattened field is first buffered as a tree, which doubles a new controller's load time.
     let label: Label = serde_json::from_slice(bytes).map_err(|error| damaged(error.to_string()))?;
-    let may_be_upgraded = key == CLUSTER || key.starts_with(PARTITIONS) || key.starts_with(BROKERS);
-    if label.format != FORMAT && !(may_be_upgraded && label.format == UPGRADED_FORMAT) {
+    let latest = match key {
+        CLUSTER => SHARE_GROUPS_FORMAT,
+        _ if key.starts_with(PARTITIONS) || key.starts_with(BROKERS) => UPGRADED_FORMAT,
+        _ => FORMAT,
+    };
+    if !(FORMAT..=latest).contains(&label.format) {
         return Err(damaged(format!(
             "format {} is not known to this version, which writes {FORMAT}",
             label.format

@@ -91,12 +91,8 @@ impl Shard {
                 }
                 self.metadata.set_clustered();
             }
-            ControlCommand::Dialed { node, shard, socket }
-                if self.transactions.peers().is_dialing(node, shard) =>
-            {
-                self.transactions
-                    .peers_mut()
-                    .on_dialed(now, (node, shard), socket, out);
+            ControlCommand::Dialed { node, shard, socket } if self.peers.is_dialing(node, shard) => {
+                self.peers.on_dialed(now, (node, shard), socket, out);
             }
             ControlCommand::Dialed { node, shard, socket } => {
                 self.links.on_dialed(now, node, shard, socket, out);

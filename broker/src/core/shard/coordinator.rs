@@ -60,13 +60,16 @@ impl Shard {
     #[inline(never)]
     pub(super) fn send_group_responses(&mut self, now: Now, out: &mut Outbox) {
         for (ticket, result) in self.groups.take_responses() {
-            if let Some(result) = self.transactions.on_group_response(ticket, result) {
+            if let Some(result) = self.transactions.on_group_response(ticket, result)
+                && let Some(result) =
+                    self.with_shares(now, |it, env| it.on_group_response(env, ticket, result))
+            {
                 self.respond_group(now, ticket, result, out);
             }
         }
     }
 
-    fn respond_group(&mut self, now: Now, ticket: Ticket, result: GroupResult, out: &mut Outbox) {
+    pub(super) fn respond_group(&mut self, now: Now, ticket: Ticket, result: GroupResult, out: &mut Outbox) {
         self.send_message(
             now,
             ticket.home,
@@ -91,6 +94,7 @@ impl Shard {
             return;
         }
         self.watches.touch_all();
+        self.shares.touch(None);
         let offsets = self.metadata.named(OFFSETS_TOPIC);
         let max_batch_bytes = offsets.map_or(0, |topic| topic.settings.max_message_bytes);
         self.groups.lead(&self.terms(OFFSETS_TOPIC), max_batch_bytes);
@@ -134,6 +138,7 @@ impl Shard {
             partitions: &self.partitions,
             store: &self.store,
             groups: &self.groups,
+            peers: &mut self.peers,
             out,
         };
         if let Some(action) = event(&mut self.transactions, &mut cx) {

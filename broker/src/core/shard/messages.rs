@@ -32,6 +32,8 @@ impl Shard {
                 self.with_transactions(now, out, |it, cx| it.on_call(cx, ticket, *call));
             }
             Message::TransactionDone(call, result) => self.frontend.transaction_done(call, result),
+            Message::Share(message) => self.with_shares(now, |it, env| it.on_message(env, *message)),
+            Message::ShareDone(call, result) => self.frontend.share_done(call, result),
             Message::Watch(watcher, partitions) => self.watches.watch(watcher, partitions),
             Message::Unwatch(watcher) => self.watches.unwatch(watcher),
             Message::Changed(conn, partitions) => self.with_frontend(now, out, |frontend, cx| {

@@ -32,6 +32,7 @@ mod replica_fetcher;
 mod replica_repair;
 mod roles;
 mod session;
+mod shares;
 mod shutdown;
 mod status;
 mod store_events;
@@ -56,8 +57,10 @@ use crate::core::frontend::{Action, Context, Frontend};
 use crate::core::group::GroupCoordinator;
 use crate::core::listener::ConnectionQuota;
 use crate::core::metadata_cache::{MetadataCache, NodeInfo};
+use crate::core::peers::{PeerResult, Peers};
 use crate::core::replica::moves::MoveProgress;
 use crate::core::replica::resync::ResyncGuard;
+use crate::core::share::{ShareIoResult, Shares};
 use crate::core::stats::stages::RecentStages;
 use crate::core::stats::{RecentLatency, ShardStats};
 use crate::core::table::{Map, Table};
@@ -107,6 +110,8 @@ pub(crate) struct Shard {
     frontend: Frontend,
     groups: GroupCoordinator,
     transactions: ShardTransactions,
+    shares: Shares,
+    peers: Peers,
     watches: Watches,
     /// Leadership may have changed since the coordinators and the watches were last updated.
     roles_changed: bool,
@@ -148,6 +153,10 @@ impl Shard {
     fn wake(&mut self, slot: Slot) {
         self.fetches.wake(slot);
         self.follower_sessions.wake(slot);
+        if self.shares.has_queues() {
+            self.shares
+                .touch(self.partitions.get(slot).map(partition::Partition::id));
+        }
     }
 
     /// Creates a shard over a recovered store. It leads no partition until the control thread assigns one.
@@ -189,6 +198,8 @@ impl Shard {
                 settings.transactions,
                 budgets.transactions.clone(),
             )),
+            shares: Shares::new(&budgets),
+            peers: Peers::default(),
             watches: Watches::default(),
             roles_changed: false,
             frontend: Frontend::new(id, &node, &limits, &stats, &budgets),
@@ -247,8 +258,9 @@ impl Shard {
             self.fetches.next_wake(),
             self.frontend.next_wake(),
             self.groups.next_wake(),
+            self.shares.next_wake(),
             self.transactions.coordinator().next_wake(),
-            self.transactions.peers().next_wake(),
+            self.peers.next_wake(),
             self.roles_changed.then_some(0),
             self.store.next_wake(),
             self.produces.next_wake(),
@@ -278,7 +290,7 @@ impl Shard {
 
     /// Whether a connection leads to another broker.
     pub(crate) fn is_peer(&self, conn: ConnId) -> bool {
-        self.links.has(conn) || self.transactions.peers().has(conn) || self.frontend.is_from_broker(conn)
+        self.links.has(conn) || self.peers.has(conn) || self.frontend.is_from_broker(conn)
     }
 
     pub(crate) fn store_mut(&mut self) -> &mut Store {
@@ -300,6 +312,10 @@ impl Shard {
     /// Issues the I/O collected during a loop turn. Call it once per turn, after all events.
     pub(crate) fn turn_end(&mut self, now: Now, out: &mut Outbox) {
         self.frontend.begin_step(now);
+        if self.shares.next_wake().is_some_and(|due| due <= now.mono) {
+            self.with_shares(now, Shares::poll);
+            self.pump(now, out);
+        }
         self.drive_coordinator(now, out);
         if self.produces.is_validating() {
             self.pump_validation(now, out);
@@ -308,8 +324,7 @@ impl Shard {
         self.pump(now, out);
         self.pump_follower_sessions(now, out);
         self.pump_links(now, out);
-        self.transactions
-            .peers_mut()
+        self.peers
             .turn_end(now, |node| self.metadata.brokers().contains_key(&node), out);
         self.pump(now, out);
         self.frontend.turn_end(out);
@@ -336,13 +351,28 @@ impl Shard {
                 for output in self.transactions.coordinator_mut().take_outputs() {
                     self.with_transactions(now, out, |it, cx| it.route(cx, output));
                 }
-            } else if let Some((token, result)) = self.transactions.peers_mut().next_result() {
-                self.with_transactions(now, out, |it, cx| it.on_result(cx, token, result));
+            } else if self.peers.has_results() {
+                self.on_peer_result(now, out);
+            } else if self.shares.has_outputs() {
+                self.serve_shares(now, out);
             } else if self.watches.is_touched() {
                 self.fire_watches(now, out);
             } else {
                 return;
             }
+        }
+    }
+
+    #[inline(never)]
+    fn on_peer_result(&mut self, now: Now, out: &mut Outbox) {
+        match self.peers.next_result() {
+            Some((token, PeerResult::Transaction(result))) => {
+                self.with_transactions(now, out, |it, cx| it.on_result(cx, token, result));
+            }
+            Some((token, PeerResult::Share(response))) => self.with_shares(now, |it, env| {
+                it.on_result(env, token, ShareIoResult::State(response));
+            }),
+            None => {}
         }
     }
 
@@ -399,6 +429,9 @@ impl Shard {
                 });
             }
             Action::Send(to, message) => self.send_message(now, to, message, out),
+            Action::ShareIoDone(token, result) => {
+                self.with_shares(now, |it, env| it.on_result(env, token, *result));
+            }
             Action::LogDone(term, result) => self.on_log_done(now, term, result),
             Action::TransactionDone(token, result) => {
                 self.with_transactions(now, out, |it, cx| it.on_result(cx, token, *result));
@@ -406,13 +439,10 @@ impl Shard {
         }
     }
 
-    /// Connections to leaders belong to replication or to transactions, all others to the frontend.
+    /// Connections to leaders belong to replication or to the peers, all others to the frontend.
     fn on_net(&mut self, now: Now, event: NetEvent<'_>, out: &mut Outbox) {
-        if self.transactions.peers().owns(&event) {
-            return self
-                .transactions
-                .peers_mut()
-                .on_net(now, self.metadata.node(), &event, out);
+        if self.peers.owns(&event) {
+            return self.peers.on_net(now, self.metadata.node(), &event, out);
         }
         if let NetEvent::Adopted { conn, tag } = event
             && let Some(link_id) = LinkId::of_tag(tag)

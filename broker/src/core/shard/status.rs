@@ -44,6 +44,7 @@ impl Shard {
         let step_ms = self.store.wall_time(now).step_ms().unsigned_abs();
         self.stats.clock_step_seconds.set(step_ms / 1000);
         self.stats.groups.set(self.groups.group_count() as u64);
+        self.stats.share_sessions.set(self.shares.session_count() as u64);
         self.produces.memory().measure(&self.store);
         if self.id.0 == 0 {
             let security = self.metadata.security().map_or(0, SecurityState::weight);

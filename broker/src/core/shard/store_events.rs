@@ -98,6 +98,7 @@ impl Shard {
             // Responses read the log start when they are built, so only watches and followers need waking.
             StoreEvent::LogStart { partition, .. } => {
                 self.watches.touch(partition);
+                self.shares.touch(Some(partition));
                 if let Some(state) = self.partitions.get(&partition) {
                     self.follower_sessions.wake(state.slot());
                 }

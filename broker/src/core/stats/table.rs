@@ -188,6 +188,7 @@ define_metrics! {
     Gauge pub(crate) budget_used_percent "Use of the fullest memory budget for clients' state; refusals can begin at 75. Shard 0 reports for the broker.";
     Counter pub(crate) budget_refusals "Requests that a memory budget for clients' state had no room for. Shard 0 reports for the broker.";
     Gauge pub(crate) groups "Consumer groups that this broker coordinates.";
+    Gauge pub(crate) share_sessions "Sessions of share consumers.";
     Counter pub(crate) group_errors "Group requests that the coordinator refused, rebalances in progress included.";
     Counter pub(crate) quota_throttles "Times that a connection had to wait for its client's quota.";
     Counter pub(crate) follower_read_bytes "Bytes that consumers fetched from partitions that this broker follows.";

@@ -3,7 +3,9 @@
 #[cfg(test)]
 use super::tests::{Sample, Source};
 use super::wire::{DecodeError, Field, Reader, Shape};
-use super::{groups, metadata, offsets, records, replicas, security, topic_partitions, topics, transactions};
+use super::{
+    groups, metadata, offsets, records, replicas, security, share, topic_partitions, topics, transactions,
+};
 
 macro_rules! apis {
     ($($name:ident($request:ty) = $key:literal, $first:literal..=$last:literal, flexible $flexible:literal;)*) => {
@@ -121,6 +123,13 @@ apis! {
     ConsumerGroupDescribe(groups::ConsumerDescribeRequest) = 69, 0..=1, flexible 0;
     ListConfigResources(topics::ListConfigResourcesRequest) = 74, 0..=1, flexible 0;
     DescribeTopicPartitions(topic_partitions::DescribeTopicPartitionsRequest) = 75, 0..=0, flexible 0;
+    ShareGroupHeartbeat(share::ShareHeartbeatRequest) = 76, 1..=1, flexible 0;
+    ShareGroupDescribe(groups::ConsumerDescribeRequest) = 77, 1..=1, flexible 0;
+    ShareFetch(share::ShareFetchRequest) = 78, 1..=2, flexible 0;
+    ShareAcknowledge(share::ShareAcknowledgeRequest) = 79, 1..=2, flexible 0;
+    DescribeShareGroupOffsets(share::DescribeShareOffsetsRequest) = 90, 0..=1, flexible 0;
+    AlterShareGroupOffsets(share::AlterShareOffsetsRequest) = 91, 0..=0, flexible 0;
+    DeleteShareGroupOffsets(share::DeleteShareOffsetsRequest) = 92, 0..=0, flexible 0;
 }
 
 impl Api {

@@ -17,6 +17,7 @@ pub(crate) mod offsets;
 pub(crate) mod records;
 pub(crate) mod replicas;
 pub(crate) mod security;
+pub(crate) mod share;
 mod spares;
 #[cfg(test)]
 pub(crate) mod tests;

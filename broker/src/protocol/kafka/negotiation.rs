@@ -11,8 +11,12 @@ use super::{Api, LENGTH, RequestHeader};
 const UNSUPPORTED_VERSION: i16 = 35;
 
 /// Kafka's features that apply here, each with its level, which is fixed. Level 1 of `group.version` is KIP-848, and
-/// level 2 of `transaction.version` is KIP-890.
-const FEATURES: [(&str, i16); 2] = [("group.version", 1), ("transaction.version", 2)];
+/// level 2 of `transaction.version` is KIP-890. Level 1 of `share.version` is KIP-932 without dead-letter queues.
+const FEATURES: [(&str, i16); 3] = [
+    ("group.version", 1),
+    ("share.version", 1),
+    ("transaction.version", 2),
+];
 
 fn version_range(api: Api) -> ApiVersionRange {
     let (first, last) = api.versions();

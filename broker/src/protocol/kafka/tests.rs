@@ -13,6 +13,7 @@ use super::offsets::*;
 use super::records::*;
 use super::replicas::*;
 use super::security::*;
+use super::share;
 use super::topic_partitions::*;
 use super::topics::*;
 use super::transactions::*;
@@ -259,6 +260,43 @@ fn comparison(api: Api) -> fn(Api) {
         Api::SyncGroup => both::<SyncGroupRequest, SyncGroupResponse, theirs::SyncGroupRequest>,
         Api::DescribeGroups => {
             both::<DescribeGroupsRequest, DescribeGroupsResponse, theirs::DescribeGroupsRequest>
+        }
+        Api::ShareGroupHeartbeat => {
+            both::<share::ShareHeartbeatRequest, ConsumerHeartbeatResponse, theirs::ShareGroupHeartbeatRequest>
+        }
+        Api::ShareGroupDescribe => {
+            both::<ConsumerDescribeRequest, share::ShareDescribeResponse, theirs::ShareGroupDescribeRequest>
+        }
+        Api::ShareFetch => {
+            both::<share::ShareFetchRequest, share::ShareFetchResponse, theirs::ShareFetchRequest>
+        }
+        Api::ShareAcknowledge => {
+            both::<
+                share::ShareAcknowledgeRequest,
+                share::ShareAcknowledgeResponse,
+                theirs::ShareAcknowledgeRequest,
+            >
+        }
+        Api::DescribeShareGroupOffsets => {
+            both::<
+                share::DescribeShareOffsetsRequest,
+                share::DescribeShareOffsetsResponse,
+                theirs::DescribeShareGroupOffsetsRequest,
+            >
+        }
+        Api::AlterShareGroupOffsets => {
+            both::<
+                share::AlterShareOffsetsRequest,
+                share::AlterShareOffsetsResponse,
+                theirs::AlterShareGroupOffsetsRequest,
+            >
+        }
+        Api::DeleteShareGroupOffsets => {
+            both::<
+                share::DeleteShareOffsetsRequest,
+                share::DeleteShareOffsetsResponse,
+                theirs::DeleteShareGroupOffsetsRequest,
+            >
         }
         Api::ListGroups => both::<ListGroupsRequest, ListGroupsResponse, theirs::ListGroupsRequest>,
         Api::SaslHandshake => {

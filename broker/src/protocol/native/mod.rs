@@ -25,6 +25,7 @@ mod request;
 mod response;
 pub(crate) mod scenario;
 mod session;
+pub(crate) mod share;
 #[cfg(test)]
 mod tests;
 pub(crate) mod traffic;

@@ -228,7 +228,7 @@ fn assert_transaction_call_round_trips<T: crate::protocol::kafka::wire::Field + 
     let Some(message) = super::transaction::decode::<T>(bytes) else {
         return;
     };
-    let pieces = super::transaction::encode(0, 1, &message);
+    let pieces = super::transaction::encode(&super::transaction::API, 0, 1, &message);
     let again = super::transaction::decode::<T>(pieces.last().unwrap());
     assert_eq!(format!("{again:?}"), format!("{:?}", Some(message)));
 }
@@ -266,6 +266,8 @@ proptest! {
     ) {
         assert_transaction_call_round_trips::<super::transaction::PeerRequest>(&bytes);
         assert_transaction_call_round_trips::<super::transaction::PeerResponse>(&bytes);
+        assert_transaction_call_round_trips::<super::share::StateRequest>(&bytes);
+        assert_transaction_call_round_trips::<super::share::StateResponse>(&bytes);
     }
 
     #[test]

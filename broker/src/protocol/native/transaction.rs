@@ -86,11 +86,11 @@ pub(crate) fn is_transaction(header: &Header) -> bool {
     (header.api, header.version) == (API.api, API.last)
 }
 
-pub(crate) fn encode(flags: u16, correlation: u64, message: &impl Field) -> Vec<BufSlice> {
+pub(crate) fn encode(api: &ApiVersions, flags: u16, correlation: u64, message: &impl Field) -> Vec<BufSlice> {
     let mut out = Writer::new(Shape::PLAIN);
     message.put(&mut out);
     wrap_as(
-        &API,
+        api,
         flags,
         correlation,
         vec![BufSlice::copy_of(&out.into_bytes())],

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::api::{ApiError, Query};
 use super::cluster::Cluster;
-use crate::client::groups::{GroupLag, Member, TopicPartition, lag};
+use crate::client::groups::{Description, GroupClient, GroupLag, Member, SHARE, TopicPartition, lag};
 use crate::core::security::Access;
 use crate::protocol::acl::{AclOperation, ResourceType};
 use crate::protocol::native::TIMESTAMP_LATEST;
@@ -61,7 +61,42 @@ pub(super) async fn get(
         )));
     }
     let mut client = cluster.snapshot().await?.group_client();
-    let (description, committed) = (client.describe(id).await?, client.committed(id).await?);
+    let description = client.describe(id).await?;
+    let (total, partitions) = match description.protocol {
+        SHARE => queues(&mut client, access, id, query).await?,
+        _ => offsets(&mut client, access, (id, &description), query).await?,
+    };
+    let member = |member: &Member| json!({"id": member.id, "client": member.client, "host": member.host, "partitions": member.partitions.len()});
+    Ok(json!({
+        "id": id,
+        "state": description.state,
+        "protocol": description.protocol,
+        "members": description.members.iter().map(member).collect::<Vec<_>>(),
+        "total": total,
+        "partitions": partitions,
+    }))
+}
+
+/// The number of a share group's partitions, and one page of them.
+async fn queues(
+    client: &mut GroupClient,
+    access: &Access,
+    id: &str,
+    query: &Query,
+) -> Result<(usize, Vec<Value>), ApiError> {
+    let mut queues = client.queues(id).await?;
+    queues.retain(|it| access.sees(&it.topic));
+    Ok((queues.len(), query.page(&queues)?.map(|it| json!(it)).collect()))
+}
+
+/// The same for a consumer group.
+async fn offsets(
+    client: &mut GroupClient,
+    access: &Access,
+    (id, description): (&str, &Description),
+    query: &Query,
+) -> Result<(usize, Vec<Value>), ApiError> {
+    let committed = client.committed(id).await?;
     let mut owners: BTreeMap<&TopicPartition, Option<&str>> = committed.keys().map(|at| (at, None)).collect();
     for member in &description.members {
         owners.extend(member.partitions.iter().map(|at| (at, Some(member.id.as_str()))));
@@ -75,13 +110,5 @@ pub(super) async fn get(
         let lag = committed.zip(end).map(|(committed, end)| lag(*committed, *end));
         json!({"topic": at.0, "partition": at.1, "committed": committed, "end": end, "lag": lag, "member": member})
     });
-    let member = |member: &Member| json!({"id": member.id, "client": member.client, "host": member.host, "partitions": member.partitions.len()});
-    Ok(json!({
-        "id": id,
-        "state": description.state,
-        "protocol": description.protocol,
-        "members": description.members.iter().map(member).collect::<Vec<_>>(),
-        "total": partitions.len(),
-        "partitions": page.collect::<Vec<_>>(),
-    }))
+    Ok((partitions.len(), page.collect()))
 }

@@ -9,10 +9,11 @@ use std::{fmt, io, thread};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
 use crate::client::executor;
-use crate::client::groups::{GroupClient, GroupLag};
+use crate::client::groups::{Deliveries, GroupClient, GroupLag};
 use crate::core::stats::ShardStats;
 
 /// A measurement visits every offset. Groups of more bytes than this are measured only for a while after each scrape.
@@ -89,6 +90,43 @@ impl Collector for GroupLags {
                 ConstGauge::new(lag).encode(family.encode_family(&labels)?)?;
             }
         }
-        Ok(())
+        let lags = &state.lags;
+        let in_flight = (
+            "share_records_in_flight",
+            "Records that the members of a share group have locked",
+        );
+        encode_deliveries(&mut encoder, lags, in_flight, |it| ConstGauge::new(it.in_flight))?;
+        let redelivered = (
+            "share_redelivered_records",
+            "Deliveries to a share group after a record's first",
+        );
+        encode_deliveries(&mut encoder, lags, redelivered, |it| {
+            ConstCounter::new(it.redelivered.cast_unsigned())
+        })?;
+        let exhausted = (
+            "share_delivery_limit_records",
+            "Records that a share group skipped at its delivery limit",
+        );
+        encode_deliveries(&mut encoder, lags, exhausted, |it| {
+            ConstCounter::new(it.reached_delivery_limit.cast_unsigned())
+        })
     }
+}
+
+fn encode_deliveries<M: EncodeMetric>(
+    encoder: &mut DescriptorEncoder<'_>,
+    lags: &[GroupLag],
+    (name, help): (&str, &str),
+    metric: fn(Deliveries) -> M,
+) -> fmt::Result {
+    let help = format!("{help}, by group and topic, on the group's coordinator");
+    let mut family =
+        encoder.encode_descriptor(name, &help, None, metric(Deliveries::default()).metric_type())?;
+    for listed in lags {
+        for (topic, deliveries) in &listed.deliveries {
+            let labels = [("group", &*listed.group.group), ("topic", topic)];
+            metric(*deliveries).encode(family.encode_family(&labels)?)?;
+        }
+    }
+    Ok(())
 }

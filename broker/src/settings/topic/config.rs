@@ -157,6 +157,11 @@ impl TopicConfig {
         self.overrides.contains_key(key)
     }
 
+    /// Whether this is the offsets topic, and may hold the records of share groups.
+    pub(crate) fn has_share_groups(&self) -> bool {
+        self.is_chosen(crate::settings::share::SHARE_VERSION)
+    }
+
     pub(crate) fn inherit(&mut self, key: &str, value: impl ToString, source: ValueSource) {
         let value = value.to_string();
         self.inherited.insert(key.to_owned(), Inherited { value, source });

@@ -56,9 +56,11 @@ pub(in crate::settings) const INERT_KEYS: &[InertKey] = &[
     key("remote.copy.lag.ms", "0", Allowed::LongFrom(-1)),
     key("remote.log.copy.disable", "false", Allowed::Boolean),
     key("remote.log.delete.on.disable", "false", Allowed::Boolean),
-    // Nor are there share groups, or a decompression limit per topic.
+    // Nor are there dead-letter queues, or a decompression limit per topic.
     key("errors.deadletterqueue.group.enable", "false", Allowed::DefaultOnly(ValueType::Boolean)),
     key("max.decompressed.message.bytes", "2147483639", Allowed::DefaultOnly(ValueType::Int)),
+    // Not Kafka's. Only brokers set it.
+    key(crate::settings::share::SHARE_VERSION, "1", Allowed::DefaultOnly(ValueType::Int)),
 ];
 
 impl InertKey {

@@ -117,7 +117,11 @@ impl Cluster {
         // A broker catches up before it plans. Other stale plans meet a conflict, but a filter would just match less.
         let newest = self.control.controller().map(|it| it.registry_position());
         if matches!((subject, value), (Subject::Acl, None)) && mirror.position() != newest {
-            return tracing::debug!(us = self.now / 1000, node, "no ACL is deleted through a broker that lags");
+            return tracing::debug!(
+                us = self.now / 1000,
+                node,
+                "no ACL is deleted through a broker that lags"
+            );
         }
         let proposal = Proposal {
             base: mirror.position(),

@@ -264,6 +264,13 @@ impl Control {
         self.step(now, Event::Proposed { call, proposal });
     }
 
+    /// Like [`Self::propose`], for a caller that does not read the outcome.
+    pub(super) fn propose_unawaited(&mut self, now: Now, proposal: Proposal) {
+        self.next_call += 1;
+        let call = self.next_call;
+        self.step(now, Event::Proposed { call, proposal });
+    }
+
     fn open_awaited_call(&mut self) -> u64 {
         self.next_call += 1;
         *self.awaited.insert(self.next_call)

@@ -13,7 +13,8 @@ use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::message::SecurityEvent;
 use crate::core::metadata::slowness::Latencies;
 use crate::core::stats::ShardStats;
-use crate::protocol::native::{InSync, IsrProposal, NodeId, SessionResponse};
+use crate::protocol::error::WireError;
+use crate::protocol::native::{InSync, IsrProposal, NodeId, Refusal, Response, SessionResponse};
 
 /// The delay of a command to a shard. It is constant, so commands stay in order.
 const COMMAND_DELAY_NS: u64 = 10_000;
@@ -86,8 +87,17 @@ impl Cluster {
                 self.report(node, |session| session.wanted.push(proposal));
             }
             ShardEvent::LogEnds(ends) => self.report(node, |session| session.ends.extend(ends)),
-            // Requests are not forwarded to the controller: the simulator administers topics there directly.
-            ShardEvent::AdminRequest { .. } => {}
+            // Only share groups cause one. The controller's response is always lost.
+            ShardEvent::AdminRequest { call, request } => {
+                self.control
+                    .administer(self.now_at(0), *request, Default::default());
+                let response = Box::new(Response::Refused(Refusal::of(WireError::RequestTimedOut)));
+                self.post(
+                    50 * MS,
+                    node,
+                    Delivery::command(from, ControlCommand::AdminResponse { call, response }),
+                );
+            }
             ShardEvent::Fenced(_) | ShardEvent::ReplicasFailed(_) => {
                 self.notify_admin(node, from, event);
                 self.send_heartbeat(node);

@@ -6,6 +6,7 @@ mod hoarder;
 mod ledger;
 mod members;
 mod scenarios;
+mod shares;
 mod stored;
 mod transactions;
 mod writer;
@@ -48,6 +49,8 @@ pub(super) const SETTINGS: [(&str, &str); 7] = [
 struct Client {
     member: Member,
     wire: Option<u64>,
+    /// The leader of `target` when the wire was opened.
+    node: u32,
     /// The partition to whose leader the wire leads.
     target: PartitionId,
     is_waiting: bool,
@@ -62,6 +65,7 @@ impl Client {
             target: member.target(),
             member,
             wire: None,
+            node: 0,
             is_waiting: false,
             due: 0,
             succeeded_at: 0,
@@ -87,6 +91,9 @@ impl GroupRun<'_> {
         };
         run.create_offsets_topic()?;
         run.begin_environment()?;
+        if run.cluster.plan.has_share_group {
+            return run.run_share_group();
+        }
         if let Some(scenario) = run.cluster.plan.transactions {
             run.run_transactions(scenario)?;
             return run.fill_budget(Hoard::TransactionalIds);
@@ -202,6 +209,7 @@ impl GroupRun<'_> {
             let Some(number) = self.clients.iter().position(|client| client.wire == Some(wire)) else {
                 continue;
             };
+            self.observe_queue(number);
             let client = &mut self.clients[number];
             match frame
                 .map(|frame| client.member.receive(&frame[4..], &mut self.owners))
@@ -242,7 +250,7 @@ impl GroupRun<'_> {
             self.cluster.network.lose_from_client(wire);
             self.cluster.network.close_from_client(self.cluster.now, wire);
         }
-        client.member.disconnected();
+        client.member.disconnected(&mut self.owners);
         (client.is_waiting, client.due) = (false, self.cluster.now + pause);
     }
 
@@ -251,6 +259,10 @@ impl GroupRun<'_> {
         if std::mem::replace(&mut self.clients[number].target, target) != target {
             self.disconnect(number, 0);
         }
+        if self.clients[number].wire.is_none() {
+            self.clients[number].node = self.leader(target).unwrap_or(0);
+        }
+        self.observe_queue(number);
         let Some(wire) = self.clients[number].wire.or_else(|| self.connect(target)) else {
             return self.disconnect(number, 50 * MS);
         };

@@ -32,6 +32,7 @@ pub struct Plan {
     pub(super) has_clock_drill: bool,
     has_sick_brokers: bool,
     pub(super) has_quorum: bool,
+    pub(super) has_share_group: bool,
 }
 
 impl Plan {
@@ -53,6 +54,7 @@ impl Plan {
             has_clock_drill: false,
             has_sick_brokers: false,
             has_quorum: false,
+            has_share_group: false,
         }
     }
 
@@ -76,6 +78,16 @@ impl Plan {
     #[must_use]
     pub const fn with_invariants(mut self, is_on: bool) -> Plan {
         self.invariants = Some(is_on);
+        self
+    }
+
+    /// Has a share group consume the records of transactional producers.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_share_group(mut self, is_on: bool) -> Plan {
+        if is_on {
+            (self.has_share_group, self.groups, self.transactions) = (true, true, Some(Transactions::Random));
+        }
         self
     }
 

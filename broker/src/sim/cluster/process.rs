@@ -223,6 +223,16 @@ impl Process {
         self.cores.iter().find_map(|core| core.shard.view(at))
     }
 
+    pub(super) fn share_token(
+        &self,
+        at: PartitionId,
+        group: &str,
+    ) -> Option<crate::protocol::native::transaction::Stamp> {
+        self.cores
+            .iter()
+            .find_map(|core| core.shard.shares().token(at, group))
+    }
+
     pub(super) fn roll_and_checkpoint(&mut self, at: PartitionId) {
         let core = self.core(at.shard(self.cores.len() as u16));
         let store = core.shard.store_mut();

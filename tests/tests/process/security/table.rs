@@ -20,6 +20,7 @@ use ringfence_harness::native::{Native, hello, next_frame, open};
 use ringfence_harness::process::{Broker, wait_until};
 use ringfence_harness::security::Identity;
 use ringfence_harness::transport::Transport;
+use ringfence_tests::share;
 
 use super::brokers::{broker_hello, broker_identity, broker_requests};
 use super::{ALICE, kafka, native, run, secured, superuser};
@@ -32,6 +33,8 @@ type NativeRequest = Request<BufSlice>;
 const TOPIC: &str = "orders";
 const GROUP: &str = "billing";
 const TRANSACTION: &str = "payments";
+const TRANSACTION_API: u8 = 66;
+const SHARE_STATE_API: u8 = 71;
 const DENIED: &str = "TopicAuthorizationFailed";
 const BEFORE_LOGIN: [ApiKey; 3] = [
     ApiKey::ApiVersions,
@@ -59,7 +62,11 @@ fn kafka_table(broker: &Broker) -> Vec<Row<Call>> {
                 .call(0, &ListTransactionsRequest::default())
                 .is_ok_and(|listed| listed.error_code == 0)
     });
-    let rows = kafka_rows::all();
+    share::configure(broker, "share.auto.offset.reset", "earliest");
+    for epoch in [0, -1] {
+        assert_eq!(share::heartbeat([broker], "m", epoch, TOPIC).error_code, 0);
+    }
+    let rows = kafka_rows::all(share::ShareConsumer::new(broker, "m", TOPIC).request);
     let served = superuser(broker)
         .call(0, &ApiVersionsRequest::default())
         .expect("ApiVersions");
@@ -129,8 +136,8 @@ fn native_and_control_ports() {
     let advertised = native(broker, broker.setup.identity()).hello.apis;
     assert_eq!(
         advertised.len(),
-        Api::ALL.len() + json_rows::APIS.len() + 3,
-        "only the envelope, PartitionReport and Transaction, which other tests authorize, have no row"
+        Api::ALL.len() + json_rows::APIS.len() + 4,
+        "only the envelope, PartitionReport, Transaction and ShareState, which other tests authorize, have no row"
     );
     let send = |identity: &Identity, request: &NativeRequest| {
         format!("{:?}", native(broker, identity).call(request))
@@ -148,6 +155,17 @@ fn native_and_control_ports() {
         format!("{:?}", alice.call(request))
     });
     check_json_apis(&ca, broker);
+    for api in [TRANSACTION_API, SHARE_STATE_API] {
+        let response = json_rows::send(
+            &mut native(broker, broker.setup.identity()),
+            &(api, Default::default()),
+        );
+        assert_eq!(
+            errors(&response),
+            [DENIED],
+            "API {api} of a superuser: {response}"
+        );
+    }
     for request in &reserved {
         let response = send(broker.setup.identity(), request);
         assert!(

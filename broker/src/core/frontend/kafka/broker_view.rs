@@ -69,6 +69,11 @@ impl<'a> BrokerView<'a> {
         self.metadata.shard_ports(node, self.listener)
     }
 
+    /// The shard that the client takes for a broker of its own, on a shard-aware listener.
+    pub(super) fn presented_shard(self) -> Option<ShardId> {
+        self.shard_ports(self.metadata.node().node.0).map(|_| self.shard)
+    }
+
     /// The id of a node's replica of a partition.
     pub(super) fn replica(self, node: u32, at: PartitionId) -> i32 {
         let shard = self.shard_ports(node).map(|ports| at.shard(ports.len() as u16));

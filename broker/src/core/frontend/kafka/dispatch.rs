@@ -91,6 +91,13 @@ impl Handler<'_> {
             Request::DescribeGroups(body) => group(Describe).describe(body),
             Request::ConsumerGroupDescribe(body) => group(Describe).describe_consumer_groups(body),
             Request::DeleteGroups(body) => group(Delete).delete(body.groups),
+            Request::ShareGroupHeartbeat(body) => group(Read).share_heartbeat(body),
+            Request::ShareGroupDescribe(body) => group(Describe).describe_share_groups(body),
+            Request::ShareFetch(body) => self.share_fetch(Read, body),
+            Request::ShareAcknowledge(body) => self.share_acknowledge(Read, body),
+            Request::DescribeShareGroupOffsets(body) => group(Describe).describe_share_offsets(body),
+            Request::AlterShareGroupOffsets(body) => group(Read).alter_share_offsets(body),
+            Request::DeleteShareGroupOffsets(body) => group(Delete).delete_share_offsets(body),
 
             // A right on the transactional id, besides those on its topics and groups.
             Request::AddPartitionsToTxn(body) => self.add_partitions_to_transaction(Write, body),

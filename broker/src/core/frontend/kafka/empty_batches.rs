@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use ringfence_engine::io::buf::BufSlice;
 
-use crate::core::frontend::fetch_plan::{headers, length};
+use crate::core::pieces::{headers, length, select};
 
 pub(super) fn without_empty_batches(pieces: Vec<BufSlice>) -> Vec<BufSlice> {
     if headers(&pieces).all(|header| header.count > 0) {
@@ -25,20 +25,6 @@ pub(super) fn without_empty_batches(pieces: Vec<BufSlice>) -> Vec<BufSlice> {
         }
     }
     select(&pieces, &kept)
-}
-
-/// These ranges of the concatenated pieces. They are sorted and do not overlap.
-pub(super) fn select(pieces: &[BufSlice], mut ranges: &[Range<usize>]) -> Vec<BufSlice> {
-    let (mut selected, mut start) = (Vec::new(), 0);
-    for piece in pieces {
-        let end = start + piece.len();
-        for range in ranges.iter().take_while(|range| range.start < end) {
-            selected.push(piece.slice(range.start.saturating_sub(start)..range.end.min(end) - start));
-        }
-        ranges = &ranges[ranges.partition_point(|range| range.end <= end)..];
-        start = end;
-    }
-    selected
 }
 
 #[cfg(test)]

@@ -53,7 +53,7 @@ pub(super) fn code(result: &GroupResult) -> i16 {
     result.as_ref().err().map_or(0, |error| error.code)
 }
 
-fn message(result: &GroupResult) -> Option<String> {
+pub(super) fn message(result: &GroupResult) -> Option<String> {
     result.as_ref().err().map(|error| error.message.to_owned())
 }
 
@@ -145,7 +145,7 @@ impl<'a> GroupHandler<'a> {
     }
 
     /// The authorized operations of a group, if they were asked for.
-    fn operations(&self, is_wanted: bool) -> impl Fn(&str) -> i32 + use<> {
+    pub(super) fn operations(&self, is_wanted: bool) -> impl Fn(&str) -> i32 + use<> {
         let access = self.access.clone();
         move |group| {
             if is_wanted {
@@ -411,7 +411,7 @@ impl<'a> GroupHandler<'a> {
 }
 
 /// One call and one item of the response for each distinct group: a small request must not have a huge response.
-fn call_each<I, T: Field + 'static>(
+pub(super) fn call_each<I, T: Field + 'static>(
     mut groups: Vec<String>,
     call: impl Fn(String) -> Call,
     item: impl Fn(String, GroupResult) -> I + 'static,

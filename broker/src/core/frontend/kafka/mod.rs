@@ -23,6 +23,8 @@ mod purged_markers;
 mod replicas;
 mod scenarios;
 mod security;
+mod share_fetch;
+mod share_groups;
 mod topic_partitions;
 mod topics;
 mod transactions;
@@ -88,6 +90,8 @@ pub(super) enum Output {
 #[derive(Debug, Default)]
 pub(super) struct KafkaConnection {
     pub(super) fetch_session: Option<Box<FetchSession>>,
+    /// The shards on which it may have opened a share session.
+    pub(super) share_shards: BTreeSet<ShardId>,
     is_librdkafka: bool,
 }
 
@@ -123,7 +127,7 @@ impl Origin {
         body: &dyn kafka::wire::Field,
     ) -> Output {
         let (mut frame, has_error) = encoder.encode(&self.header, body, None);
-        let bytes = super::fetch_plan::length(&frame);
+        let bytes = crate::core::pieces::length(&frame);
         self.account.on_response(cx.now.mono, bytes, has_error);
         // A fetch is charged by the size of its response, so that is encoded twice. Its records are not copied.
         if self.account.has_quota()
@@ -145,7 +149,7 @@ impl Origin {
     fn throttle(&self, now: u64, response_bytes: usize) -> Option<i32> {
         let resource = match self.header.api {
             kafka::Api::Produce => Resource::ProducedBytes,
-            kafka::Api::Fetch => {
+            kafka::Api::Fetch | kafka::Api::ShareFetch => {
                 self.account
                     .charge(now, Resource::FetchedBytes, response_bytes as u64);
                 Resource::FetchedBytes
@@ -264,17 +268,17 @@ impl KafkaApis {
         if cx.metadata.scenarios().is_some()
             && let Some(plan) = scenarios::intercept(cx.metadata, &mut origin, &mut body)
         {
-            self.run(cx, origin, plan, &mut connection.fetch_session);
+            self.run(cx, origin, plan, connection);
             return Ok(0);
         }
         let plan = origin
             .handler(cx)
             .dispatch(frame, &origin.header, body, &self.groups, &mut self.spares);
-        self.run(cx, origin, plan, &mut connection.fetch_session);
+        self.run(cx, origin, plan, connection);
         Ok(items * ITEM_BYTES)
     }
 
-    fn run(&mut self, cx: &Context<'_>, origin: Origin, plan: Plan, session: &mut Option<Box<FetchSession>>) {
+    fn run(&mut self, cx: &Context<'_>, origin: Origin, plan: Plan, connection: &mut KafkaConnection) {
         let Origin { conn, seq, .. } = origin;
         match plan {
             Plan::Respond(body) => self
@@ -303,10 +307,25 @@ impl KafkaApis {
                 ));
             }
             Plan::SessionFetch(request) => {
-                if let Some((origin, request)) = self.sessions.fetch(cx, session, origin, request) {
+                if let Some((origin, request)) =
+                    self.sessions
+                        .fetch(cx, &mut connection.fetch_session, origin, request)
+                {
                     let plan = origin.handler(cx).sessionless_fetch(request, &mut self.spares);
-                    self.run(cx, origin, plan, session);
+                    self.run(cx, origin, plan, connection);
                 }
+            }
+            Plan::Share(mut call, finish) => {
+                call.connection = Some((self.shard, conn));
+                connection
+                    .share_shards
+                    .insert(call.key.shard(cx.metadata.node().shards));
+                self.run(
+                    cx,
+                    origin,
+                    Plan::submit(Operation::Share(call), finish),
+                    connection,
+                );
             }
             Plan::Delay(ms, finish) => _ = self.wait(origin, 0, Some(cx.now.after_ms(ms)), finish),
             Plan::Submit(operations, finish) if operations.is_empty() => {

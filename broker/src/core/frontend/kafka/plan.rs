@@ -30,6 +30,8 @@ pub(super) enum Plan {
     Delay(u64, Finish),
     /// A fetch that opens, uses or closes a session.
     SessionFetch(FetchRequest),
+    /// A request in a share session.
+    Share(Box<crate::core::share::ShareCall>, Finish),
     /// An authorized request about users or ACLs.
     Security(AdminRequest),
     Close,

@@ -9,8 +9,7 @@ use std::collections::BTreeSet;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::Offset;
 
-use super::empty_batches::select;
-use crate::core::frontend::fetch_plan::headers;
+use crate::core::pieces::{headers, select};
 
 /// `aborted` has the producer and the marker's offset of each listed transaction, by marker.
 pub(super) fn end_before_hidden(pieces: &mut Vec<BufSlice>, aborted: impl Iterator<Item = (i64, Offset)>) {

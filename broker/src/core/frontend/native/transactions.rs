@@ -1,27 +1,17 @@
 //! Hides transactions from native consumers. They expect contiguous offsets, so they get empty batches in place of
 //! markers and, in a committed read, of aborted batches.
 
-use std::collections::BTreeMap;
-
 use ringfence_engine::batch::{self, BatchHeader};
 use ringfence_engine::io::buf::BufSlice;
 
-use crate::core::frontend::fetch_plan::headers;
+use crate::core::pieces::headers;
 use crate::core::work::FetchResult;
 use crate::protocol::native::FetchedPartition;
 
 pub(super) fn hide(mut result: FetchResult) -> FetchedPartition<BufSlice> {
     result.high_watermark = result.visible_end();
     let FetchResult { mut native, extra } = result;
-    let aborted: BTreeMap<_, _> = (extra.aborted.iter())
-        .map(|it| ((it.producer_id, it.first), it))
-        .collect();
-    let is_hidden = |header: &BatchHeader| {
-        let begun = aborted
-            .range(..=(header.producer_id, header.base_offset))
-            .next_back();
-        header.is_marker() || begun.is_some_and(|(_, aborted)| aborted.contains(header))
-    };
+    let is_hidden = extra.marker_or_aborted();
     if extra.is_for_repair || !headers(&native.records).any(|header| is_hidden(&header)) {
         return native;
     }

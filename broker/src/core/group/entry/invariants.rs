@@ -13,6 +13,13 @@ impl Group {
                 group.check_invariants(&self.stored)?;
                 group.next_deadline()
             }
+            Membership::Share(group) => {
+                ensure(
+                    self.stored.contains_key(&Key::ShareEpoch),
+                    "a share group's record tells its kind",
+                )?;
+                group.next_deadline()
+            }
             Membership::Consumer(group) => {
                 ensure(
                     !self.stored.contains_key(&Key::Classic),

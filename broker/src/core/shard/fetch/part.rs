@@ -8,7 +8,7 @@ use ringfence_engine::store::{PartitionView, ReadBytes, Store, Unread};
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 
 use crate::canary::{self, Canary};
-use crate::core::frontend::fetch_plan::headers;
+use crate::core::pieces::headers;
 use crate::core::replica::leader::divergence;
 use crate::core::shard::partition::Partition;
 use crate::core::shard::partitions::{Partitions, Slot};

@@ -17,7 +17,7 @@ use ringfence_engine::types::{Now, Offset, PartitionId};
 use super::part::{FetchPart, expected_bytes, view_of};
 use super::source::{Replica, Source};
 use crate::core::call::CallRef;
-use crate::core::frontend::fetch_plan::length;
+use crate::core::pieces::length;
 use crate::core::shard::partition::Partition;
 use crate::core::shard::partitions::{Slot, not_hosted};
 use crate::core::shard::store_events::StoreCall;

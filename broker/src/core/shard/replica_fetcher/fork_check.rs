@@ -18,7 +18,7 @@ use ringfence_engine::store::{PartitionView, ReadBytes};
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
 use crate::canary::Mutant;
-use crate::core::frontend::fetch_plan::headers;
+use crate::core::pieces::headers;
 use crate::core::replica::read_failures::{Failure, ReadFailures};
 use crate::protocol::error::WireError;
 use crate::protocol::native::FetchedPartition;

@@ -4,7 +4,7 @@ use ringfence_engine::types::TopicId;
 
 use super::rig::{MS, Rig, SentRequest, at, batch, produce, produced};
 use super::stall_journal;
-use crate::core::frontend::fetch_plan::length;
+use crate::core::pieces::length;
 use crate::protocol::kafka::Api;
 use crate::protocol::kafka::records::{
     FetchRequest, FetchResponse, FetchTopic, FetchTopicPartition, PartitionProduced, ProduceRequest,

@@ -2,6 +2,7 @@
 
 use super::{Action, Context, HeldWrite, ShardTransactions};
 use crate::core::coordinator::{Term, Ticket, topic};
+use crate::core::peers::PeerCall;
 use crate::core::transaction::{
     Delivery, Output, Participation, TransactionCall, TransactionRequest, TransactionResponse,
     TransactionResult, UNAVAILABLE,
@@ -54,8 +55,13 @@ impl ShardTransactions {
         let Some(broker) = leader.and_then(|leader| metadata.brokers().get(&leader)) else {
             return self.complete(cx, purpose, Err(UNAVAILABLE));
         };
-        self.peers
-            .call(cx.now, broker, self.calls.insert(purpose), call, cx.out);
+        cx.peers.call(
+            cx.now,
+            broker,
+            self.calls.insert(purpose),
+            PeerCall::Transaction(call),
+            cx.out,
+        );
         None
     }
 

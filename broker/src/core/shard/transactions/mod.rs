@@ -66,6 +66,7 @@ pub(super) struct Context<'a> {
     pub(super) partitions: &'a Partitions,
     pub(super) store: &'a Store,
     pub(super) groups: &'a GroupCoordinator,
+    pub(super) peers: &'a mut Peers,
     pub(super) out: &'a mut Outbox,
 }
 
@@ -106,7 +107,6 @@ pub(super) struct ShardTransactions {
     inquiries: Inquiries,
     stuck_offsets: StuckOffsets,
     calls: Table<Purpose>,
-    peers: Peers,
 }
 
 impl ShardTransactions {
@@ -118,7 +118,6 @@ impl ShardTransactions {
             inquiries: Inquiries::default(),
             stuck_offsets: StuckOffsets::default(),
             calls: Table::default(),
-            peers: Peers::default(),
         }
     }
 
@@ -128,15 +127,6 @@ impl ShardTransactions {
 
     pub(super) fn coordinator_mut(&mut self) -> &mut TransactionCoordinator {
         &mut self.coordinator
-    }
-
-    /// The connections that carry calls to other brokers.
-    pub(super) fn peers(&self) -> &Peers {
-        &self.peers
-    }
-
-    pub(super) fn peers_mut(&mut self) -> &mut Peers {
-        &mut self.peers
     }
 
     /// Takes a request for the coordinator or for a partition's leader. Its ticket gets exactly one response.

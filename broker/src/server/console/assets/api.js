@@ -1,6 +1,7 @@
 // The JSON API: its responses, and how to request them.
 
 /**
+ * @typedef {{offset: Maybe, lag: Maybe, in_flight: Maybe, redelivered: Maybe, reached_delivery_limit: Maybe}} Queue
  * @typedef {number | null} Maybe
  * @typedef {'ok' | 'warning' | 'critical'} Severity
  * @typedef {'no' | 'possibly' | 'yes'} Lost
@@ -56,7 +57,7 @@
  * @property {{total: number, groups: Group[]}} groups
  * @property {{state: string, protocol: string, total: number,
  *   members: {id: string, client: string, host: string, partitions: number}[],
- *   partitions: (PartitionId & {committed: Maybe, end: Maybe, lag: Maybe, member: string | null})[]}} group
+ *   partitions: (PartitionId & Queue & {committed: Maybe, end: Maybe, lag: Maybe, member: string | null})[]}} group
  * @property {{total: number, transactions: Transaction[], errors: string[]}} transactions
  * @property {{damage: (PartitionId & {broker: number, from: number, to: number, since_ms: Maybe, given_up: boolean,
  *     cause: string})[],

@@ -38,6 +38,18 @@ export async function groupsPage(route, signal) {
   ];
 }
 
+/** @param {(import('./api.js').PartitionId & import('./api.js').Queue)[]} partitions */
+function queues(partitions) {
+  return table(partitions, (row) => `${row.topic}/${row.partition}`, 'No partitions.', [
+    ['Partition', (row) => partitionLink(row), 'name'],
+    ['First unfinished', (row) => count(row.offset), 'number'],
+    ['In flight', (row) => count(row.in_flight), 'number'],
+    ['Redelivered', (row) => count(row.redelivered), 'number'],
+    ['Reached limit', (row) => count(row.reached_delivery_limit), 'number'],
+    ['Lag', (row) => count(row.lag), 'number'],
+  ]);
+}
+
 /** @type {import('./route.js').Page} */
 export async function groupPage(route, signal) {
   const id = route.query.id ?? '';
@@ -47,7 +59,7 @@ export async function groupPage(route, signal) {
     heading(id, [['Consumer groups', href('groups')]], stateBadge(state)),
     stats([['Protocol', protocol || UNKNOWN], ['Members', count(members.length)], ['Partitions', count(total)]]),
     card('Offsets and lag',
-      table(partitions, (row) => `${row.topic}/${row.partition}`, 'No committed offsets.', [
+      protocol === 'share' ? queues(partitions) : table(partitions, (row) => `${row.topic}/${row.partition}`, 'No committed offsets.', [
         ['Partition', (row) => partitionLink(row), 'name'],
         ['Member', (row) => row.member ?? UNKNOWN, 'name'],
         ['Committed', (row) => count(row.committed), 'number'],

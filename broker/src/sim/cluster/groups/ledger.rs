@@ -59,6 +59,30 @@ impl Ledger {
         self.offsets.insert((id, index), offset);
     }
 
+    /// A `read_committed` consumer has got this record.
+    pub(super) fn on_read(&mut self, key: &[u8], value: &[u8]) -> Result<TransactionId, Violation> {
+        let id = (
+            writer_of(key),
+            Label::of(value).map_or(-1, |label| label.number.cast_signed()),
+        );
+        if !self.outcomes.contains_key(&id) {
+            return Err(Violation(format!(
+                "an aborted read: transaction {id:?} is not committed"
+            )));
+        }
+        self.read.insert(id);
+        Ok(id)
+    }
+
+    /// The partition and offset of each committed record that compaction must keep.
+    pub(super) fn committed_offsets(&self) -> impl Iterator<Item = (u32, i64)> {
+        let committed = self
+            .offsets
+            .iter()
+            .filter(|((id, _), _)| self.outcomes.contains_key(id));
+        committed.map(|((_, index), offset)| (*index, *offset))
+    }
+
     /// The coordinator has told the writer that its commit failed.
     pub(super) fn refuse(&mut self, id: TransactionId) -> Result<(), Violation> {
         self.outcomes.remove(&id);
@@ -230,6 +254,9 @@ impl Reader {
                 let is_aborted = header.is_transactional() && aborting.contains(&header.producer_id);
                 for record in batch::records(bytes).map_err(malformed)? {
                     let record = record.map_err(malformed)?;
+                    if record.value == Some(super::shares::Feeder::VALUE) {
+                        continue;
+                    }
                     let (base, key) = (header.base_offset.0.cast_signed(), record.key.unwrap_or_default());
                     ledger.refusals.check(writer_of(key), record.value)?;
                     if !is_aborted {
@@ -243,14 +270,7 @@ impl Reader {
     }
 
     fn observe(&mut self, base: i64, key: &[u8], value: &[u8], ledger: &mut Ledger) -> Result<(), Violation> {
-        let number = Label::of(value).map_or(-1, |label| label.number.cast_signed());
-        let id = (writer_of(key), number);
-        if !ledger.outcomes.contains_key(&id) {
-            return Err(Violation(format!(
-                "an aborted read: transaction {id:?} is not committed"
-            )));
-        }
-        ledger.read.insert(id);
+        let id @ (_, number) = ledger.on_read(key, value)?;
         match key.len() {
             4 => _ = self.latest.insert(id.0, number),
             _ if !self.seen.insert(id) => {

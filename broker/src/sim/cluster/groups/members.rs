@@ -20,6 +20,7 @@ use ringfence_engine::types::PartitionId;
 use super::auditor::Auditor;
 use super::hoarder::Hoarder;
 use super::ledger::{Ledger, Reader};
+use super::shares::{Deliveries, Feeder, ShareAdministrator, ShareConsumer};
 use super::writer::Writer;
 use crate::sim::Violation;
 use crate::sim::cluster::MS;
@@ -51,6 +52,7 @@ pub(super) struct Owners {
     latest: BTreeMap<i32, (i32, StrBytes)>,
     member_ids: u64,
     pub(super) ledger: Ledger,
+    pub(super) deliveries: Deliveries,
 }
 
 #[derive(Debug)]
@@ -62,6 +64,9 @@ pub(super) enum Member {
     Reader(Reader),
     Auditor(Auditor),
     Hoarder(Hoarder),
+    Feeder(Feeder),
+    ShareConsumer(ShareConsumer),
+    ShareAdministrator(ShareAdministrator),
 }
 
 impl Member {
@@ -90,6 +95,8 @@ impl Member {
             Member::Writer(own) => own.target(),
             Member::Reader(own) => own.target(),
             Member::Hoarder(own) => own.target(),
+            Member::Feeder(_) => Feeder::TARGET,
+            Member::ShareConsumer(own) => own.target(),
             _ => super::OFFSETS,
         }
     }
@@ -98,6 +105,9 @@ impl Member {
     pub(super) fn longest_pause(&self) -> u64 {
         match self {
             Member::Writer(own) if own.is_hurried() => 0,
+            Member::ShareConsumer(_) => 80 * MS,
+            Member::ShareAdministrator(_) => 400 * MS,
+            Member::Feeder(_) => 150 * MS,
             _ => 40 * MS,
         }
     }
@@ -111,6 +121,9 @@ impl Member {
             Member::Reader(own) => own.request(rng),
             Member::Auditor(own) => own.request(),
             Member::Hoarder(own) => own.request(rng),
+            Member::Feeder(own) => own.request(rng, &owners.deliveries),
+            Member::ShareConsumer(own) => own.request(rng, &mut owners.deliveries),
+            Member::ShareAdministrator(own) => own.request(rng, &mut owners.deliveries),
         }
     }
 
@@ -118,6 +131,9 @@ impl Member {
         match self {
             Member::Committer(own) => own.receive(frame),
             Member::Hoarder(own) => own.receive(frame),
+            Member::Feeder(own) => own.receive(frame, &mut owners.deliveries),
+            Member::ShareConsumer(own) => own.receive(frame, owners),
+            Member::ShareAdministrator(own) => own.receive(frame, &mut owners.deliveries),
             Member::Classic(own) => own.receive(frame, owners),
             Member::Consumer(own) => own.receive(frame, owners),
             Member::Writer(own) => own.receive(frame, &mut owners.ledger),
@@ -126,9 +142,11 @@ impl Member {
         }
     }
 
-    pub(super) fn disconnected(&mut self) {
-        if let Member::Committer(own) = self {
-            own.reads = true;
+    pub(super) fn disconnected(&mut self, owners: &mut Owners) {
+        match self {
+            Member::Committer(own) => own.reads = true,
+            Member::ShareConsumer(own) => own.end_session(&mut owners.deliveries),
+            _ => {}
         }
     }
 

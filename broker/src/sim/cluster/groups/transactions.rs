@@ -44,7 +44,7 @@ impl GroupRun<'_> {
     }
 
     /// Faults in quick succession may abort every transaction. The healed cluster must then commit one.
-    fn await_first_commit(&mut self) -> Result<(), Violation> {
+    pub(super) fn await_first_commit(&mut self) -> Result<(), Violation> {
         let deadline = self.cluster.now + CONVERGENCE_NS;
         while self.cluster.summary.acknowledged == 0 {
             if self.cluster.now > deadline {
@@ -57,7 +57,7 @@ impl GroupRun<'_> {
         Ok(())
     }
 
-    fn begin_transactions(&mut self, scenario: Transactions) -> Result<(), Violation> {
+    pub(super) fn begin_transactions(&mut self, scenario: Transactions) -> Result<(), Violation> {
         let state = CreateTopic {
             partitions: STATE_PARTITIONS,
             ..creation(TRANSACTIONS_TOPIC, 3)

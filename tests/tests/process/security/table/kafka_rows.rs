@@ -8,6 +8,7 @@ use ringfence_harness::acl::Operation::*;
 use ringfence_harness::acl::Resource::{Cluster, Group, Topic, TransactionalId};
 use ringfence_harness::acl::{allow, delete_request};
 use ringfence_harness::kafka::{LATEST, decode, encode, fetch_request, produce_request, text, topic_name};
+use ringfence_tests::share;
 
 use super::row::Row;
 use super::{GROUP, TOPIC, TRANSACTION};
@@ -48,7 +49,7 @@ fn row<R: Request<Response: fmt::Debug>>(version: i16, request: R) -> Row<Call> 
     })
 }
 
-pub(super) fn all() -> Vec<Row<Call>> {
+pub(super) fn all(share_fetch: ShareFetchRequest) -> Vec<Row<Call>> {
     [
         connections(),
         records(),
@@ -60,6 +61,7 @@ pub(super) fn all() -> Vec<Row<Call>> {
         offsets(),
         transactions(),
         groups(),
+        share_groups(share_fetch),
         topics(),
         security(),
     ]
@@ -372,6 +374,58 @@ fn transactions() -> Vec<Row<Call>> {
             .needs(Describe, own)
             .hides(TRANSACTION),
         row(1, WriteTxnMarkersRequest::default().with_markers(vec![marker])).needs(Alter, Cluster),
+    ]
+}
+
+/// The group has offsets in the topic, and no member.
+fn share_groups(fetch: ShareFetchRequest) -> Vec<Row<Call>> {
+    let (id, queue) = (|| GroupId(text(share::GROUP)), Group(share::GROUP));
+    let close = ShareAcknowledgeRequest::default()
+        .with_group_id(Some(id()))
+        .with_member_id(fetch.member_id.clone())
+        .with_share_session_epoch(-1);
+    let offsets = describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup::default()
+        .with_group_id(id())
+        .with_topics(None);
+    let offsets = row(
+        0,
+        DescribeShareGroupOffsetsRequest::default().with_groups(vec![offsets]),
+    );
+    let alter = alter_share_group_offsets_request::AlterShareGroupOffsetsRequestTopic::default()
+        .with_topic_name(topic())
+        .with_partitions(vec![Default::default()]);
+    let delete = delete_share_group_offsets_request::DeleteShareGroupOffsetsRequestTopic::default()
+        .with_topic_name(topic());
+    let join = ShareGroupHeartbeatRequest::default()
+        .with_group_id(id())
+        .with_member_id(text("m"))
+        .with_subscribed_topic_names(Some(vec![topic()]));
+    vec![
+        row(1, fetch.with_max_wait_ms(TIMEOUT_MS))
+            .needs(Read, queue)
+            .needs(Read, Topic(TOPIC)),
+        row(1, close).needs(Read, queue),
+        offsets.needs(Describe, queue),
+        row(
+            0,
+            AlterShareGroupOffsetsRequest::default()
+                .with_group_id(id())
+                .with_topics(vec![alter]),
+        )
+        .needs(Read, queue)
+        .needs(Read, Topic(TOPIC)),
+        row(
+            0,
+            DeleteShareGroupOffsetsRequest::default()
+                .with_group_id(id())
+                .with_topics(vec![delete]),
+        )
+        .needs(Delete, queue)
+        .needs(Read, Topic(TOPIC)),
+        row(1, join).needs(Read, queue).needs(Describe, Topic(TOPIC)),
+        row(1, ShareGroupDescribeRequest::default().with_group_ids(vec![id()]))
+            .needs(Describe, queue)
+            .needs(Describe, Topic(TOPIC)),
     ]
 }
 

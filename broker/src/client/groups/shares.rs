@@ -1,0 +1,169 @@
+//! Share groups.
+
+use std::collections::BTreeMap;
+
+use super::{Description, GroupClient, GroupLag, Member, Positions, Result, TopicPartition, check, flatten};
+use crate::protocol::kafka::Api;
+use crate::protocol::kafka::groups::{
+    ConsumerDescribeRequest, ListGroupsRequest, ListGroupsResponse, ListedGroup,
+};
+use crate::protocol::kafka::share::{
+    AlterShareOffsetsRequest, AlterShareOffsetsResponse, DescribeShareOffsetsRequest,
+    DescribeShareOffsetsResponse, PartitionStart, ShareDescribeResponse, ShareOffsetsQuery, TopicStarts,
+};
+
+/// The type of such a group.
+pub(crate) const SHARE: &str = "share";
+
+/// Counts of records, which the leaders report within a second.
+#[derive(Debug, Clone, Copy, Default, serde::Serialize)]
+pub(crate) struct Deliveries {
+    pub(crate) in_flight: i64,
+    pub(crate) redelivered: i64,
+    pub(crate) reached_delivery_limit: i64,
+}
+
+/// A share group in one partition.
+#[derive(Debug, serde::Serialize)]
+pub(crate) struct QueueState {
+    pub(crate) topic: String,
+    pub(crate) partition: i32,
+    /// That of its first unfinished record; `None` before the first fetch.
+    pub(crate) offset: Option<i64>,
+    pub(crate) lag: Option<i64>,
+    #[serde(flatten)]
+    pub(crate) deliveries: Deliveries,
+}
+
+impl QueueState {
+    pub(crate) fn at(&self) -> TopicPartition {
+        (self.topic.clone(), self.partition)
+    }
+}
+
+impl GroupClient {
+    /// Asks in a way that releases without share groups understand too.
+    pub(crate) async fn is_share_group(&mut self, group: &str) -> Result<bool> {
+        let request = ListGroupsRequest {
+            types: vec![SHARE.to_owned()],
+            ..ListGroupsRequest::default()
+        };
+        let verdict = |response: &ListGroupsResponse| check(response.error, None);
+        let listed = self
+            .call_coordinator(group, (Api::ListGroups, 5), &request, verdict)
+            .await?;
+        Ok(listed.groups.iter().any(|it| it.group == group))
+    }
+
+    pub(super) async fn describe_share_group(&mut self, group: &str) -> Result<Description> {
+        let request = ConsumerDescribeRequest {
+            groups: vec![group.to_owned()],
+            operations: false,
+        };
+        let verdict = |response: &ShareDescribeResponse| {
+            response.groups.iter().try_for_each(|it| check(it.error, None))
+        };
+        let mut response = self
+            .call_coordinator(group, (Api::ShareGroupDescribe, 1), &request, verdict)
+            .await?;
+        let described = response.groups.pop().unwrap_or_default();
+        let members = described.members.into_iter().map(|it| Member {
+            id: it.member,
+            client: it.client_id,
+            host: it.client_host,
+            partitions: flatten(
+                it.assignment
+                    .topics
+                    .into_iter()
+                    .map(|topic| (topic.name, topic.partitions)),
+            ),
+        });
+        Ok(Description {
+            protocol: SHARE,
+            state: described.state,
+            members: members.collect(),
+        })
+    }
+
+    /// By topic and partition.
+    pub(crate) async fn queues(&mut self, group: &str) -> Result<Vec<QueueState>> {
+        let request = DescribeShareOffsetsRequest {
+            groups: vec![ShareOffsetsQuery {
+                group: group.to_owned(),
+                topics: None,
+            }],
+        };
+        let verdict = |response: &DescribeShareOffsetsResponse| {
+            response.groups.iter().try_for_each(|it| check(it.error, None))
+        };
+        let response = self
+            .call_coordinator(group, (Api::DescribeShareGroupOffsets, 1), &request, verdict)
+            .await?;
+        let mut queues = Vec::new();
+        for topic in response.groups.iter().flat_map(|it| &it.topics) {
+            queues.extend(topic.partitions.iter().map(|part| {
+                let counts = part.counts.unwrap_or_default();
+                QueueState {
+                    topic: topic.name.clone(),
+                    partition: part.index,
+                    offset: (part.start >= 0).then_some(part.start),
+                    lag: (part.lag >= 0).then_some(part.lag),
+                    deliveries: Deliveries {
+                        in_flight: counts.in_flight,
+                        redelivered: counts.redelivered,
+                        reached_delivery_limit: counts.exhausted,
+                    },
+                }
+            }));
+        }
+        queues.sort_by_cached_key(QueueState::at);
+        Ok(queues)
+    }
+
+    pub(super) async fn share_lag(&mut self, group: ListedGroup) -> Result<GroupLag> {
+        let (mut topics, mut deliveries) = (BTreeMap::new(), BTreeMap::<_, Deliveries>::new());
+        for queue in self
+            .queues(&group.group)
+            .await?
+            .into_iter()
+            .filter(|it| it.offset.is_some())
+        {
+            let lag = topics.entry(queue.topic.clone()).or_insert(Some(0));
+            *lag = lag.zip(queue.lag).map(|(total, own)| total + own);
+            let total = deliveries.entry(queue.topic).or_default();
+            total.in_flight += queue.deliveries.in_flight;
+            total.redelivered += queue.deliveries.redelivered;
+            total.reached_delivery_limit += queue.deliveries.reached_delivery_limit;
+        }
+        Ok(GroupLag {
+            group,
+            topics,
+            deliveries,
+        })
+    }
+
+    pub(crate) async fn reset_share_group(&mut self, group: &str, starts: &Positions) -> Result<()> {
+        let topics = starts.iter().map(|((name, index), start)| TopicStarts {
+            name: name.clone(),
+            partitions: vec![PartitionStart {
+                index: *index,
+                start: *start,
+            }],
+        });
+        let request = AlterShareOffsetsRequest {
+            group: group.to_owned(),
+            topics: topics.collect(),
+        };
+        let verdict = |response: &AlterShareOffsetsResponse| {
+            check(response.error, response.message.as_deref())?;
+            response
+                .topics
+                .iter()
+                .flat_map(|it| &it.partitions)
+                .try_for_each(|it| check(it.error, None))
+        };
+        self.call_coordinator(group, (Api::AlterShareGroupOffsets, 0), &request, verdict)
+            .await
+            .map(drop)
+    }
+}

@@ -1,0 +1,133 @@
+//! A share group's state in each partition, which that partition's leader loads and stores.
+//!
+//! A load or a reset replaces the token, and a store needs it. One log orders all three, so a successor sees every confirmed
+//! acknowledgement, and its predecessor can confirm no more.
+
+use ringfence_engine::types::{PartitionId, TopicId};
+
+use crate::canary::Mutant;
+use crate::core::group::account::NO_ROOM_FOR_ASSIGNMENT;
+use crate::core::group::context::Context;
+use crate::core::group::records::{Key, RecordError, Value};
+use crate::core::group::{GroupResponse, GroupResult, weight};
+use crate::protocol::group_error::GroupError;
+use crate::protocol::kafka::groups::TopicPartitions;
+use crate::protocol::kafka::share::{ShareOffset, TopicShareOffsets};
+use crate::protocol::native::share::{Progress, ShareState, StateRequest};
+
+/// A state with so few runs is stored whatever the budget says, so that its group goes on.
+const FREE_RUNS: usize = 8;
+
+fn key(at: PartitionId) -> Key {
+    Key::ShareState(at.topic, at.index.cast_signed())
+}
+
+pub(super) fn validate(value: &[u8]) -> Result<(), RecordError> {
+    ShareState::decode(value).map(drop)
+}
+
+fn get(cx: &Context<'_>, key: &Key) -> Option<ShareState> {
+    Some(ShareState::decode(cx.stored.get(key)?).expect("it was validated when the log was loaded"))
+}
+
+pub(super) fn exists(cx: &Context<'_>, at: PartitionId) -> bool {
+    cx.stored.contains_key(&key(at))
+}
+
+pub(super) fn initial_weight(cx: &Context<'_>) -> usize {
+    weight::record(&key(PartitionId::default()), &ShareState::default().encode()) + cx.group.len()
+}
+
+pub(super) fn load_or_store(cx: &mut Context<'_>, request: StateRequest) -> GroupResult {
+    let key = key(request.partition());
+    let mut stored = get(cx, &key).ok_or(GroupError::GROUP_NOT_FOUND)?;
+    let Some(state) = request.state.0 else {
+        GroupError::FENCED_STATE_EPOCH.unless(request.leader_epoch >= stored.leader_epoch)?;
+        (stored.leader_epoch, stored.token, stored.sequence) = (request.leader_epoch, cx.new_token(), 0);
+        stored.progress.counts.in_flight = 0;
+        cx.store(key, &stored);
+        return Ok(GroupResponse::ShareState(stored));
+    };
+    let is_current = state.token == stored.token && state.sequence >= stored.sequence;
+    GroupError::FENCED_STATE_EPOCH.unless(is_current || Mutant::ShareStoreIgnoresToken.is_on())?;
+    let fits = || cx.may_grow(cx.stored_weight(&key), weight::record(&key, &state.encode()));
+    NO_ROOM_FOR_ASSIGNMENT.unless(state.progress.runs.len() <= FREE_RUNS || fits())?;
+    cx.store(key, &state);
+    Ok(GroupResponse::Done)
+}
+
+/// With a negative `start`, the leader applies `share.auto.offset.reset`.
+pub(super) fn reset(cx: &mut Context<'_>, at: PartitionId, start: i64) {
+    let state = ShareState {
+        leader_epoch: get(cx, &key(at)).map_or(0, |old| old.leader_epoch),
+        token: cx.new_token(),
+        sequence: 0,
+        progress: Progress {
+            start: start.max(-1),
+            ..Progress::default()
+        },
+    };
+    cx.store(key(at), &state);
+}
+
+/// Returns whether the group had any state in the topic.
+pub(in crate::core::group) fn delete(cx: &mut Context<'_>, topic: TopicId) -> bool {
+    let own = cx
+        .stored
+        .range(Key::ShareState(topic, 0)..=Key::ShareState(topic, i32::MAX));
+    let keys = Vec::from_iter(own.map(|(key, _)| key.clone()));
+    keys.iter().for_each(|key| cx.erase(key));
+    !keys.is_empty()
+}
+
+pub(in crate::core::group) fn describe(
+    cx: &Context<'_>,
+    topics: Option<Vec<TopicPartitions>>,
+) -> GroupResponse {
+    let topics = topics
+        .unwrap_or_else(|| known_partitions(cx))
+        .into_iter()
+        .map(|topic| {
+            let id = cx
+                .env
+                .metadata
+                .named(&topic.name)
+                .map(|it| it.id)
+                .unwrap_or_default();
+            let partitions = topic.partitions.into_iter().map(|index| {
+                let state = get(cx, &Key::ShareState(id, index)).unwrap_or_default();
+                ShareOffset {
+                    index,
+                    start: state.progress.start,
+                    leader_epoch: state.leader_epoch,
+                    counts: Some(state.progress.counts),
+                    ..ShareOffset::default()
+                }
+            });
+            TopicShareOffsets {
+                name: topic.name,
+                id,
+                partitions: partitions.collect(),
+            }
+        });
+    GroupResponse::ShareOffsets(topics.collect())
+}
+
+fn known_partitions(cx: &Context<'_>) -> Vec<TopicPartitions> {
+    let mut topics: Vec<TopicPartitions> = Vec::new();
+    for key in cx.stored.keys() {
+        let &Key::ShareState(id, index) = key else {
+            continue;
+        };
+        match (topics.last_mut(), cx.env.metadata.topic(id)) {
+            (Some(last), _) if last.id == id => last.partitions.push(index),
+            (_, Some(topic)) => topics.push(TopicPartitions {
+                name: topic.name.clone(),
+                id,
+                partitions: vec![index],
+            }),
+            (_, None) => {}
+        }
+    }
+    topics
+}

@@ -1,0 +1,118 @@
+//! Connects share groups to the shard's logs, to the other shards and to other brokers.
+
+use std::ops::Range;
+
+use ringfence_engine::store::Store;
+use ringfence_engine::types::{Now, Offset, PartitionId};
+
+use super::Shard;
+use super::partitions::Partitions;
+use super::session::Authority;
+use crate::core::event::Outbox;
+use crate::core::message::Message;
+use crate::core::peers::PeerCall;
+use crate::core::share::{Env, LogView, Logs, Output, ShareIo, Shares};
+use crate::protocol::error::WireError;
+
+struct LedLogs<'a> {
+    authority: Authority<'a>,
+    partitions: &'a Partitions,
+    store: &'a Store,
+    is_stopping: bool,
+}
+
+impl Logs for LedLogs<'_> {
+    fn view(&self, at: PartitionId, reads_committed: bool) -> Result<LogView, WireError> {
+        let leader = self.authority.undisputed_leader(self.partitions, at, None);
+        let Some((leader, view)) = leader.zip(self.store.view(at)).filter(|_| !self.is_stopping) else {
+            return Err(match self.authority.metadata.topic(at.topic) {
+                Some(_) => WireError::NotLeaderOrFollower,
+                None => WireError::UnknownTopicId,
+            });
+        };
+        let end = match reads_committed {
+            true => self
+                .store
+                .readable_offset(at, leader.high_watermark())
+                .unwrap_or_default(),
+            false => leader.high_watermark(),
+        };
+        Ok(LogView {
+            epoch: leader.epoch(),
+            start: view.log_start,
+            end,
+            is_current: leader.is_high_watermark_current(),
+        })
+    }
+
+    fn bytes(&self, at: PartitionId, offsets: Range<u64>) -> usize {
+        self.store
+            .bytes_between(at, Offset(offsets.start), Offset(offsets.end)) as usize
+    }
+}
+
+impl Shard {
+    #[cfg(feature = "sim")]
+    pub(crate) fn shares(&self) -> &Shares {
+        &self.shares
+    }
+
+    #[inline(never)]
+    pub(super) fn with_shares<T>(&mut self, now: Now, event: impl FnOnce(&mut Shares, Env<'_>) -> T) -> T {
+        let metadata = &self.metadata;
+        let logs = &LedLogs {
+            authority: Authority {
+                now,
+                session_expires_at: self.session_expires_at,
+                metadata,
+                followers: &self.follower_sessions,
+            },
+            partitions: &self.partitions,
+            store: &self.store,
+            is_stopping: self.is_stopping(),
+        };
+        event(
+            &mut self.shares,
+            Env {
+                now,
+                shard: self.id,
+                metadata,
+                logs,
+            },
+        )
+    }
+
+    #[inline(never)]
+    pub(super) fn serve_shares(&mut self, now: Now, out: &mut Outbox) {
+        match self.shares.next_output() {
+            Some(Output::Send(to, message)) => {
+                self.send_message(now, to, Message::Share(Box::new(message)), out);
+            }
+            Some(Output::Respond(to, result)) => {
+                self.send_message(now, to.home, Message::ShareDone(to.call, Box::new(result)), out);
+            }
+            Some(Output::RespondForGroup(ticket, result)) => self.respond_group(now, ticket, result, out),
+            Some(Output::Io(token, io)) => self.submit_share_io(now, token, io, out),
+            None => {}
+        }
+    }
+
+    /// A request for a partition without a live leader stays here, and is refused.
+    fn submit_share_io(&mut self, now: Now, token: u64, mut io: ShareIo, out: &mut Outbox) {
+        if let ShareIo::State(request) = &mut io
+            && let target = request.target(&self.metadata)
+            && let Some(leader) = self.metadata.partition(target).and_then(|record| record.leader)
+            && leader != self.metadata.node().node.0
+            && let Some(broker) = self.metadata.brokers().get(&leader)
+        {
+            return self.peers.call(
+                now,
+                broker,
+                token,
+                PeerCall::Share(target, std::mem::take(request)),
+                out,
+            );
+        }
+        self.with_frontend(now, out, |frontend, cx| frontend.submit_share_io(cx, token, io));
+    }
+}

@@ -1,0 +1,78 @@
+//! Writes records outside transactions to the first partition, so that the share group has work while those stall.
+
+use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use kafka_protocol::messages::{ApiVersionsRequest, ProduceRequest};
+use ringfence_engine::batch::{BatchBuilder, NewRecord};
+use ringfence_engine::io::rng::Rng;
+use ringfence_engine::types::PartitionId;
+
+use super::deliveries::Deliveries;
+use crate::sim::Violation;
+use crate::sim::cluster::EPOCH_MS;
+use crate::sim::cluster::groups::ledger::{TOPIC, TOPIC_ID};
+use crate::sim::cluster::groups::members::{Next, decode, encode};
+use crate::sim::kafka::topic_name;
+
+#[derive(Debug, Default)]
+pub(in crate::sim::cluster::groups) struct Feeder {
+    /// Each record has a key of its own, so compaction keeps it.
+    keys: u64,
+    in_flight: i64,
+    pub(super) is_done: bool,
+}
+
+impl Feeder {
+    pub(in crate::sim::cluster::groups) const TARGET: PartitionId = PartitionId {
+        topic: TOPIC_ID,
+        index: 0,
+    };
+    /// No transaction has this value.
+    pub(in crate::sim::cluster::groups) const VALUE: &[u8] = b"job";
+
+    pub(in crate::sim::cluster::groups) fn request(&mut self, rng: &mut Rng, seen: &Deliveries) -> Vec<u8> {
+        self.is_done = seen.is_draining;
+        if self.is_done {
+            return encode(0, &ApiVersionsRequest::default());
+        }
+        self.in_flight = rng.between(1, 8).cast_signed();
+        let mut batch = BatchBuilder::new();
+        for _ in 0..self.in_flight {
+            self.keys += 1;
+            let record = NewRecord {
+                timestamp: EPOCH_MS,
+                key: Some(&self.keys.to_be_bytes()),
+                value: Some(Feeder::VALUE),
+                headers: &[],
+            };
+            batch.push(record).expect("the batch is small");
+        }
+        let part = PartitionProduceData::default().with_records(batch.finish().map(Into::into));
+        let topic = TopicProduceData::default()
+            .with_name(topic_name(TOPIC))
+            .with_partition_data(vec![part]);
+        encode(
+            9,
+            &ProduceRequest::default()
+                .with_acks(-1)
+                .with_timeout_ms(1_000)
+                .with_topic_data(vec![topic]),
+        )
+    }
+
+    pub(in crate::sim::cluster::groups) fn receive(
+        &mut self,
+        frame: &[u8],
+        seen: &mut Deliveries,
+    ) -> Result<Next, Violation> {
+        if self.is_done {
+            return Ok(Next::Served);
+        }
+        let part = &decode::<ProduceRequest>(9, frame)?.responses[0].partition_responses[0];
+        if part.error_code != 0 {
+            return Ok(Next::FindCoordinator);
+        }
+        seen.fed
+            .extend((0..self.in_flight).map(|delta| (0, part.base_offset + delta)));
+        Ok(Next::Served)
+    }
+}
