@@ -85,7 +85,7 @@ simulate_clusters() {
 first_seeds() {
     local mode status=0
     simulate_storage 1 "$first_sim_seeds" || status=$?
-    for mode in '' --groups --transactions --compaction; do
+    for mode in '' --groups --transactions --shares --compaction; do
         simulate_clusters 1 "$first_cluster_seeds" 12 ${mode:+"$mode"} || status=$?
     done
     return "$status"
@@ -104,7 +104,7 @@ perform() {
     scripts)
         need shellcheck shellcheck || { skipped scripts "shellcheck is not installed" && return; }
         shellcheck -x scripts/* .ci/run packaging/debian/p* tests/clients/groups/member.sh tests/clients/cleaned/read.sh \
-            tests/clients/transactions/copier.sh
+            tests/clients/transactions/copier.sh tests/clients/shares/worker.sh
         ;;
     fmt) need_component rustfmt rustfmt && cargo fmt --all --check ;;
     clippy)
@@ -119,6 +119,7 @@ perform() {
     sim) simulate_storage $((first_sim_seeds + 1)) "$sim_seeds" ;;
     cluster) other_seeds "$cluster_seeds" ;;
     groups | transactions | compaction) other_seeds "$mode_seeds" "--$1" ;;
+    shares) other_seeds $((mode_seeds / 2)) --shares ;;
     flips) build dev flips && target/debug/flips --every 997 --jobs 2 ;;
     models) cargo_test "${clockless[@]/#/--test=}" ;;
     canaries) cargo_test --test '*canaries' -- --show-output ;;

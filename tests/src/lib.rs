@@ -6,6 +6,8 @@ pub mod campaign;
 pub mod conformance;
 pub mod load;
 pub mod node_files;
+#[doc(hidden)]
+pub mod share;
 pub mod sim;
 pub mod stream;
 pub mod transaction_load;

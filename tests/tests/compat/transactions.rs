@@ -49,11 +49,15 @@ pub(super) fn restart(members: &mut Members, node: u32, is_upgrade: bool) {
 }
 
 pub(super) fn assert_refuses_directory(release: Release, stopped: &Broker) {
+    assert_refuses_format(release, stopped, 2);
+}
+
+pub(super) fn assert_refuses_format(release: Release, stopped: &Broker, format: u32) {
     let mut setup = stopped.setup.clone();
     setup.program = release.program();
     let (status, output) = setup.refused();
     assert!(
-        !status.success() && output.contains("format 2 is not known"),
+        !status.success() && output.contains(&format!("format {format} is not known")),
         "{output}"
     );
 }

@@ -35,6 +35,7 @@ mod scenarios;
 mod security;
 mod setting_effects;
 mod shard_aware;
+mod share_groups;
 mod shortfall;
 mod slow_brokers;
 mod stale;

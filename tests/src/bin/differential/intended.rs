@@ -38,7 +38,7 @@ impl Intended {
 
 pub(crate) const INTENDED: &[Intended] = &[
     Intended {
-        reason: "APIs and feature flags of share and streams groups, delegation tokens and KRaft are not served, so they are not advertised",
+        reason: "APIs and feature flags of streams groups, the share coordinator, delegation tokens and KRaft are not served, so they are not advertised",
         evidence: Evidence::Matches(|e, d| e.request.api == "ApiVersions" && d.ringfence.is_null()),
     },
     Intended {
@@ -67,6 +67,27 @@ pub(crate) const INTENDED: &[Intended] = &[
         }),
     },
     Intended {
+        reason: "share.version stays 1, because 2 would promise dead-letter queues",
+        evidence: Evidence::Matches(|_, d| d.path.contains("Features/share.version/") && d.ringfence == 1),
+    },
+    Intended {
+        reason: "A share group's start offset includes its last acknowledgement; Kafka stores it with the next one",
+        evidence: Evidence::Matches(|_, d| {
+            d.path.contains("queue/Topics/")
+                && d.path.ends_with("/StartOffset")
+                && int(&d.ringfence) > int(&d.kafka)
+        }),
+    },
+    Intended {
+        reason: "AlterShareGroupOffsets does not reveal the id of a topic that the client may not describe",
+        evidence: Evidence::Matches(|e, d| {
+            e.request.api == "AlterShareGroupOffsets"
+                && e.request.sender == Sender::Restricted
+                && d.path.ends_with("/TopicId")
+                && d.ringfence == "0"
+        }),
+    },
+    Intended {
         reason: "Quotas on connections and on partition changes are not enforced, so they are refused rather than ignored",
         evidence: Evidence::Examples(|_| {
             let quotas = [
@@ -79,10 +100,10 @@ pub(crate) const INTENDED: &[Intended] = &[
         }),
     },
     Intended {
-        reason: "Share groups are not implemented, so their settings are refused rather than ignored",
+        reason: "Dead-letter queues are not implemented, so their settings are refused rather than ignored",
         evidence: Evidence::Examples(|_| {
             vec![(
-                validate(32, "g", "share.session.timeout.ms", "50000"),
+                validate(32, "g", "errors.deadletterqueue.topic.name", "dlq.g"),
                 json!([0, 40]),
             )]
         }),

@@ -14,6 +14,7 @@ mod json;
 mod replicated;
 mod run;
 mod schema;
+mod shares;
 mod side;
 mod symbols;
 
@@ -150,6 +151,8 @@ fn like_kafka(setup: Setup) -> Setup {
         .cores("2")
         .config("group.consumer.max.session.timeout.ms", "600000")
         .config("num.partitions", "2")
+        .config("group.share.max.record.lock.duration.ms", "600000")
+        .config("group.share.session.timeout.ms", "600000")
         .config("group.initial.rebalance.delay.ms", "0")
         .config("group.consumer.session.timeout.ms", "600000")
         .config("log.journal.bytes", "67108864")

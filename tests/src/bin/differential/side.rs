@@ -9,6 +9,7 @@ use crate::connection::{Connection, Request, Sender};
 use crate::generate::{any_acl, reset_brokers};
 use crate::json::{edit_fields, find, int, items, text};
 use crate::schema::Schemas;
+use crate::shares::{self, MemberEpochs};
 use crate::symbols::Symbols;
 
 /// The `MaxWaitMs` of a fetch that has no reason to wait.
@@ -37,6 +38,7 @@ pub(crate) struct Side<'a> {
     restricted: Option<Connection<'a>>,
     newcomer: Option<Connection<'a>>,
     symbols: Symbols,
+    share_epochs: MemberEpochs,
     /// The names of this run's topics begin with it.
     prefix: String,
     /// A topic outside the runs; see [`Self::await_metadata`].
@@ -53,6 +55,7 @@ impl<'a> Side<'a> {
             restricted: None,
             newcomer: None,
             symbols: Symbols::new(0),
+            share_epochs: MemberEpochs::default(),
             prefix: String::new(),
             marker: format!("marker-{}", std::process::id()),
             marks: 0,
@@ -158,8 +161,16 @@ impl<'a> Side<'a> {
     pub(crate) fn call(&mut self, request: &Request) -> Value {
         let mut request = request.clone();
         self.symbols.resolve(&mut request.body);
+        self.share_epochs.resolve(&mut request);
         let started = Instant::now();
         let mut response = self.call_and_retry(&request);
+        if request.api == "ShareGroupHeartbeat" {
+            self.share_epochs
+                .await_assignment(&mut self.connection, &request, &mut response);
+        }
+        if request.api.contains("Share") {
+            shares::normalize(&mut response);
+        }
         if request.api == "Fetch" {
             response["Waited"] = json!(started.elapsed().as_millis() >= LONG_WAIT_MS);
         }

@@ -8,6 +8,7 @@ mod groups;
 mod quotas;
 mod records;
 mod security;
+mod shares;
 mod topics;
 mod transactions;
 
@@ -25,11 +26,12 @@ pub(crate) use broker_configs::reset_brokers;
 pub(crate) use security::any_acl;
 
 /// Seeds repeat their subjects with this period: 32 are about topics and 8 about groups; then, under ACLs, 8 and 4; then 10
-/// are about transactions, and 4 about broker settings and quotas, the last of them under ACLs.
-pub(crate) const SEED_CYCLE: u64 = 66;
+/// are about transactions, and 4 about broker settings and quotas, the last of them under ACLs. The last 6 are
+/// about share groups, 2 of them under ACLs.
+pub(crate) const SEED_CYCLE: u64 = 72;
 
 pub(crate) fn has_acls(seed: u64) -> bool {
-    matches!(seed % SEED_CYCLE, 40..52 | 65)
+    matches!(seed % SEED_CYCLE, 40..52 | 65 | 70..)
 }
 
 fn has_transactions(seed: u64) -> bool {
@@ -113,6 +115,7 @@ pub(crate) struct Generator {
     generators: Vec<(&'static str, usize, Generate)>,
     has_acls: bool,
     groups: groups::Groups,
+    share_consumers: shares::Consumers,
     transactional: transactions::Producers,
     has_transactions: bool,
 }
@@ -133,12 +136,14 @@ impl Generator {
             planned: planned.into(),
             generators: match seed % SEED_CYCLE {
                 0..32 | 40..48 => GENERATORS.to_vec(),
-                62.. => [broker_configs::GENERATORS, quotas::GENERATORS].concat(),
+                66.. => shares::GENERATORS.to_vec(),
+                62..66 => [broker_configs::GENERATORS, quotas::GENERATORS].concat(),
                 _ if has_transactions(seed) => transactions::GENERATORS.to_vec(),
                 _ => groups::GENERATORS.to_vec(),
             },
             has_acls: has_acls(seed),
             groups: groups::Groups::default(),
+            share_consumers: shares::Consumers::default(),
             transactional: transactions::Producers::default(),
             has_transactions: has_transactions(seed),
         };
@@ -146,6 +151,10 @@ impl Generator {
             generator
                 .planned
                 .extend(transactions::first_requests(&generator.prefix));
+        }
+        if seed % SEED_CYCLE >= 66 {
+            let requests = shares::first_requests(&mut generator);
+            generator.planned.extend(requests);
         }
         if COMPACTION_SEEDS.contains(&seed) {
             let requests = compaction::requests(text(&topic["Name"]), generator.producers.base_ms);
@@ -219,6 +228,7 @@ impl Generator {
     pub(crate) fn observe(&mut self, request: &Request, response: &Value) {
         match request.api {
             _ if self.has_transactions => self.transactional.observe(request, response),
+            "ShareFetch" | "ShareAcknowledge" => self.share_consumers.observe(request, response),
             "InitProducerId" | "Produce" => self.producers.observe(request, response),
             "Fetch" if self.one_in(4) => self
                 .planned

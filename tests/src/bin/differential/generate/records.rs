@@ -101,7 +101,7 @@ fn irregular_produce(g: &mut Generator, version: i16) -> Option<Value> {
     Some(json!({"Acks": acks, "TimeoutMs": TIMEOUT_MS, "TopicData": [topic]}))
 }
 
-fn batch(g: &mut Generator, version: i16) -> Value {
+pub(super) fn batch(g: &mut Generator, version: i16) -> Value {
     let timestamps: Vec<i64> = (0..g.between(1, 5)).map(|_| timestamp(g)).collect();
     let last_codec = if version >= 7 { 4 } else { 3 };
     json!({"Timestamps": timestamps, "AllKeyed": g.one_in(2), "Codec": g.between(-2, last_codec).max(0), "ValueBytes": g.pick(&[-1, 0, 5, 40, 200])})
