@@ -8,11 +8,13 @@ mod files;
 mod floor;
 mod handshakes;
 pub(crate) mod host;
+mod java;
 mod kafka;
 mod render;
 mod results;
 mod runner;
 mod security;
+mod shares;
 mod sickness;
 mod soak;
 mod targets;
@@ -114,6 +116,10 @@ pub struct CompareArgs {
     #[arg(long, value_enum, value_name = "ROW", num_args = 0.., value_delimiter = ',')]
     #[arg(conflicts_with_all = ["render", "security", "compaction", "only", "soak", "repeats", "laps"])]
     transactions: Option<Vec<transactions::Row>>,
+    /// Measure share groups instead, and write share-groups.json.
+    #[arg(long, conflicts_with_all = ["render", "security", "compaction", "only", "soak", "transactions", "sick_broker"])]
+    #[arg(conflicts_with_all = ["before", "systems", "repeats", "laps"])]
+    share_groups: bool,
     /// Measure beside a slow, isolated or paused broker instead, and write sick-broker.json; default: all rows.
     #[arg(long, value_enum, value_name = "ROW", num_args = 0.., value_delimiter = ',')]
     #[arg(conflicts_with_all = ["render", "security", "compaction", "only", "soak", "transactions", "before"])]
@@ -165,6 +171,9 @@ pub fn run(args: &CompareArgs) -> Outcome<()> {
     }
     if let Some(rows) = &args.transactions {
         return transactions::run(args, rows);
+    }
+    if args.share_groups {
+        return shares::run(args);
     }
     if let Some(rows) = &args.sick_broker {
         return sickness::run(args, rows);

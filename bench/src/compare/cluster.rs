@@ -84,7 +84,7 @@ impl Cluster {
 
     fn start_kafka(&mut self, args: &CompareArgs, setups: &[Setup], ca: Option<&Authority>) -> Outcome<()> {
         let mut settings = args.compaction.settings(true);
-        if args.transactions.is_some() {
+        if args.transactions.is_some() || args.share_groups {
             settings.extend(transactions::kafka_settings(self.size));
         }
         for (node, setup) in (1..).zip(setups) {

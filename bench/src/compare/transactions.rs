@@ -2,7 +2,6 @@
 
 mod failover;
 mod figures;
-mod java;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,12 +9,12 @@ use std::fs;
 use clap::ValueEnum;
 
 use super::cluster::Cluster;
+use super::java::JavaClient;
 use super::results::System;
 use super::{CompareArgs, usage};
 use crate::figure::Report;
 use crate::host::Host;
 use crate::subject::Outcome;
-use java::JavaClient;
 
 /// It has one partition per broker.
 const TOPIC: &str = "transactions";
@@ -35,11 +34,13 @@ pub(super) enum Row {
 type Samples = BTreeMap<System, Vec<f64>>;
 
 /// Replicates Kafka's internal topics as Ringfence does by default.
-pub(super) fn kafka_settings(brokers: i16) -> [(&'static str, String); 3] {
+pub(super) fn kafka_settings(brokers: i16) -> [(&'static str, String); 5] {
     let replicas = brokers.min(3);
     [
         ("offsets.topic.replication.factor", replicas),
         ("transaction.state.log.replication.factor", replicas),
+        ("share.coordinator.state.topic.replication.factor", replicas),
+        ("share.coordinator.state.topic.min.isr", (replicas - 1).max(1)),
         ("transaction.state.log.min.isr", (replicas - 1).max(1)),
     ]
     .map(|(key, value)| (key, value.to_string()))
@@ -62,7 +63,11 @@ pub(super) fn run(args: &CompareArgs, rows: &[Row]) -> Outcome<()> {
     };
     let java_rows = Vec::from_iter([Row::Rate, Row::Latency].into_iter().filter(is_wanted));
     if !java_rows.is_empty() {
-        let mut java = JavaClient::start(args)?;
+        let mut java = JavaClient::start(
+            args,
+            "TransactionLoad",
+            include_str!("../../kafka/TransactionLoad.java"),
+        )?;
         for &replicas in &args.replicas {
             let clusters = warm_clusters(args, &mut java, &systems, replicas)?;
             for &row in &java_rows {
@@ -106,7 +111,11 @@ fn warm_clusters(
     for &system in systems {
         let cluster = start(args, system, brokers)?;
         let share = if system.is_kafka() { 1.0 } else { 0.2 };
-        let rate = java.run("warm-up", &cluster, args.jvm_warm_up * f64::from(brokers) * share)?;
+        let rate = java.run(
+            "warm-up",
+            (&cluster, TOPIC),
+            args.jvm_warm_up * f64::from(brokers) * share,
+        )?;
         eprintln!(
             "  warm-up {:<26}{rate:.0} transactions/s of many producers",
             system.title()
@@ -148,7 +157,9 @@ fn alternate<T>(
 
 fn measure(args: &CompareArgs, java: &mut JavaClient, cluster: &Cluster, row: Row) -> Outcome<f64> {
     let command = if row == Row::Rate { "rate" } else { "latency" };
-    let (value, usage) = usage::during(&cluster.pids(), || java.run(command, cluster, args.seconds))?;
+    let (value, usage) = usage::during(&cluster.pids(), || {
+        java.run(command, (cluster, TOPIC), args.seconds)
+    })?;
     let value = value?;
     eprintln!(
         "{value:.2} {}; CPU {:.2} (JIT {:.2}, stolen {:.2})",

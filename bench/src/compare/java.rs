@@ -1,4 +1,4 @@
-//! Compiles and drives `TransactionLoad.java`.
+//! Compiles and drives a Java client of `bench/kafka`.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
@@ -6,13 +6,10 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use tempfile::TempDir;
 
-use super::TOPIC;
 use crate::compare::cluster::Cluster;
 use crate::compare::{CompareArgs, kafka};
 use crate::subject::Outcome;
 
-const SOURCE: &str = include_str!("../../../kafka/TransactionLoad.java");
-const CLASS: &str = "TransactionLoad";
 const LOG: &str = "client.log";
 
 /// A JVM that is killed when dropped.
@@ -24,10 +21,10 @@ pub(super) struct JavaClient {
 }
 
 impl JavaClient {
-    pub(super) fn start(args: &CompareArgs) -> Outcome<JavaClient> {
+    pub(super) fn start(args: &CompareArgs, class: &str, code: &str) -> Outcome<JavaClient> {
         let (lib, dir) = (&args.kafka_lib, tempfile::tempdir_in(&args.data_dir)?);
-        let source = dir.path().join(format!("{CLASS}.java"));
-        fs::write(&source, SOURCE)?;
+        let source = dir.path().join(format!("{class}.java"));
+        fs::write(&source, code)?;
         let jar = lib.join(format!("kafka-clients-{}.jar", kafka::version(lib)?));
         let options = ["-Xlint:all", "-Werror", "-proc:none", "-cp"];
         kafka::output(Command::new("javac").args(options).arg(jar).arg(source))
@@ -36,7 +33,7 @@ impl JavaClient {
         let mut child = kafka::java(lib, kafka::TOOL_JVM)
             .arg("-cp")
             .arg(std::env::join_paths([&lib.join("*"), dir.path()])?)
-            .arg(CLASS)
+            .arg(class)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(File::create(dir.path().join(LOG))?)
@@ -49,12 +46,17 @@ impl JavaClient {
         })
     }
 
-    pub(super) fn run(&mut self, command: &str, cluster: &Cluster, seconds: f64) -> Outcome<f64> {
+    pub(super) fn run(
+        &mut self,
+        command: &str,
+        (cluster, topic): (&Cluster, &str),
+        seconds: f64,
+    ) -> Outcome<f64> {
         let (address, partitions) = (cluster.admin.0.address, cluster.size);
         // If the JVM has exited, its log says more than the broken pipe.
         let _ = writeln!(
             self.commands,
-            "{command} {address} {TOPIC} {partitions} {seconds}"
+            "{command} {address} {topic} {partitions} {seconds}"
         );
         for line in (&mut self.results).lines() {
             let line = line?;
