@@ -129,6 +129,14 @@ async function behindPrefix(tab) {
   await tab.page.unrouteAll({ behavior: 'wait' });
 }
 
+/** @param {Tab} tab */
+async function shareGroup(tab) {
+  const queue = { topic: 'jobs', partition: 0, offset: 11, in_flight: 22, redelivered: 33, reached_delivery_limit: 44, lag: 55 };
+  await respond(tab, 200, { state: 'Stable', protocol: 'share', total: 1, members: [], partitions: [queue] });
+  await tab.visit('group?id=workers');
+  assert.match(await tab.text(), /In flight.*Redelivered.*Reached limit.*Lag.*11.*22.*33.*44.*55/is);
+}
+
 /** @param {import('./check.js').Suite} suite */
 export async function constructed({ tab, check }) {
   await check('constructed: a short tail and empty epochs are visible on a long log', async () => {
@@ -139,6 +147,7 @@ export async function constructed({ tab, check }) {
     staysLegible(tab, 'flapping', [0, ...Array.from({ length: 200 }, (_, epoch) => BIG + 10 * epoch)]));
   await check('constructed: damage and reassignments are listed', () => damageAndMoves(tab));
   await check('constructed: the balancer shows its progress', () => balancer(tab));
+  await check('constructed: a share group shows its counts', () => shareGroup(tab));
   await check('constructed: a search at its limit can be continued', () => pausedSearch(tab));
   await check('constructed: 401, 403 and 503 are explained', () => errors(tab));
   await check('constructed: data is marked stale while the broker is unreachable', () => staleData(tab));
