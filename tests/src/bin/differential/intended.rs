@@ -71,10 +71,10 @@ pub(crate) const INTENDED: &[Intended] = &[
         evidence: Evidence::Matches(|_, d| d.path.contains("Features/share.version/") && d.ringfence == 1),
     },
     Intended {
-        reason: "A share group's start offset includes its last acknowledgement; Kafka stores it with the next one",
+        reason: "A share group's start offset is stored at once; Kafka stores it, and knows a lag, only with the next acknowledgement",
         evidence: Evidence::Matches(|_, d| {
             d.path.contains("queue/Topics/")
-                && d.path.ends_with("/StartOffset")
+                && (d.path.ends_with("/StartOffset") || d.path.ends_with("/Lag") && d.kafka == -1)
                 && int(&d.ringfence) > int(&d.kafka)
         }),
     },
