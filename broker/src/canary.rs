@@ -309,6 +309,8 @@ pub enum Mutant {
     ShareDeliversAborted,
     /// A share group's locks never expire.
     ShareLocksNeverExpire,
+    /// A follower with records that its leader lacks reports nothing until the leader commits others.
+    ForkAwaitsIdleLeader,
 }
 
 #[cfg(feature = "canary")]

@@ -950,6 +950,7 @@ fn a_fork_that_outvotes_the_committed_records_is_caught() {
         Mutant::JoinPrecedesConfirmation,
         Mutant::CommittedForkPasses,
         Mutant::CandidateTrustsUnreadTail,
+        Mutant::ForkAwaitsIdleLeader,
     ] {
         assert_mode_catches(Canary::Mutant(mutant), mode, "");
     }

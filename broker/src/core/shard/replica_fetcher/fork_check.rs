@@ -63,9 +63,10 @@ impl Fork {
         }
     }
 
-    /// Whether the leader's side is known to be the right one.
-    pub(super) fn is_decided(self, probe: &FetchedPartition<BufSlice>) -> bool {
-        self.leader_prevails || probe.high_watermark > Some(self.offset)
+    /// Whether a commit of the leader's side is still to decide the fork. A log that ends there has no side.
+    pub(super) fn awaits_commit(self, probe: &FetchedPartition<BufSlice>) -> bool {
+        let has_side = probe.log_end > Some(self.offset) || Mutant::ForkAwaitsIdleLeader.is_on();
+        has_side && !self.leader_prevails && probe.high_watermark <= Some(self.offset)
     }
 
     /// A divergence that the leader reports in its own `epoch`.

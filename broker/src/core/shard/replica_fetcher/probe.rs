@@ -109,7 +109,7 @@ impl Probing {
             .on_probed(probe);
         Some(match self.poll(cx) {
             Some(Next::Passed) => Probed::Passed,
-            Some(Next::Forked(fork)) if fork.is_decided(probe) || !cx.has_other_witness() => {
+            Some(Next::Forked(fork)) if !(fork.awaits_commit(probe) && cx.has_other_witness()) => {
                 self.check = None;
                 Probed::Forked(fork)
             }
