@@ -1,9 +1,15 @@
 """librdkafka's worker; see worker.sh."""
 
+import os
 import signal
 import sys
 
 from confluent_kafka import AcknowledgeType, KafkaException, ShareConsumer
+
+
+def report(line):
+    """In one write, because several workers append to the file."""
+    os.write(sys.stdout.fileno(), f"{line}\n".encode())
 
 
 def verdict(job, count):
@@ -19,13 +25,13 @@ def work(consumer):
     finished = []
     for record in consumer.poll(1.0):
         job, count = record.value().decode(), record.delivery_count()
-        print("got", job, count, flush=True)
+        report(f"got {job} {count}")
         consumer.acknowledge(record, kind := verdict(job, count))
         if kind != AcknowledgeType.RELEASE:
             finished.append(job)
     if not any(consumer.commit_sync().values()):
         for job in finished:
-            print("done", job, flush=True)
+            report(f"done {job}")
 
 
 def main():
