@@ -34,7 +34,7 @@ use crate::types::{LogNo, Lsn, Now, Offset};
 const MAX_INTERVAL_NS: u64 = 60_000_000_000;
 /// Partitions captured in one slice.
 const SLICE: usize = 64;
-/// Bytes of one snapshot write.
+/// The largest snapshot write.
 const PIECE: usize = 1 << 20;
 /// Space preallocated for each snapshot file at the first start.
 pub(crate) const INITIAL_SNAPSHOT_BYTES: u64 = 2 * PIECE as u64;
@@ -459,9 +459,10 @@ impl Checkpointer {
     /// Submits the next pieces of the body, and the header with the last ones.
     fn write_pieces(&mut self, cfg: &StoreConfig, ops: &mut Ops, io: &mut IoScheduler, out: &mut Outbox) {
         const DEPTH: usize = 4;
+        let size = PIECE.min(io.piece() as usize);
         for _ in 0..DEPTH {
             let from = self.submitted;
-            let piece = &self.body[from..(from + PIECE).min(self.body.len())];
+            let piece = &self.body[from..(from + size).min(self.body.len())];
             if piece.is_empty() {
                 break;
             }

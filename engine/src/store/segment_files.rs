@@ -368,11 +368,12 @@ impl Store {
         if self.fenced.is_some() || matches!(self.stop, ShutdownPhase::Finished) {
             return;
         }
+        let mut bases = Vec::new();
         while self.write_back.has_queued()
             && self.write_back_pace().is_some()
-            && let Some((no, bases)) = self.write_back.dequeue(&mut self.logs)
+            && let Some(no) = self.write_back.dequeue(&mut self.logs, &mut bases)
         {
-            for base in bases {
+            while let Some(base) = bases.pop() {
                 self.write_back_segment(now, no, base, out);
             }
         }

@@ -153,8 +153,12 @@ impl WriteBack {
         }
     }
 
-    /// Takes the next log off the queue, with the bases of its segments that have work, oldest first.
-    pub(super) fn dequeue(&mut self, logs: &mut [Option<Box<Log>>]) -> Option<(LogNo, Vec<Offset>)> {
+    /// Takes the next log off the queue, and adds its segments that have work to `bases`, newest first.
+    pub(super) fn dequeue(
+        &mut self,
+        logs: &mut [Option<Box<Log>>],
+        bases: &mut Vec<Offset>,
+    ) -> Option<LogNo> {
         loop {
             let no = self.queue.pop_front()?;
             let Some(log) = logs[no.0 as usize].as_deref_mut() else {
@@ -162,9 +166,8 @@ impl WriteBack {
             };
             log.queued = false;
             if log.may_write_back() {
-                let mut bases: Vec<Offset> = unsealed(log).filter(|s| has_work(s)).map(|s| s.base).collect();
-                bases.reverse();
-                return Some((no, bases));
+                bases.extend(unsealed(log).filter(|s| has_work(s)).map(|s| s.base));
+                return Some(no);
             }
         }
     }

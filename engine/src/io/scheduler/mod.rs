@@ -25,6 +25,9 @@ use crate::limits::BLOCK;
 
 /// The device counts as contended for about this long after an append that a producer waits for.
 const CONTENDED_NS: u64 = 200_000_000;
+/// After write-back has fallen behind, it keeps up with the journal for this long, or until producers pause. If it yielded
+/// again after each checkpoint, it would have to catch up in bursts of several megabytes ahead of the journal.
+const KEEP_UP_NS: u64 = 10_000_000_000;
 /// The limit is multiplied by this while the device is not contended.
 const IDLE_FACTOR: u64 = 16;
 /// An operation that takes longer is considered hung, and no longer counts against the limit.
@@ -129,6 +132,8 @@ pub(crate) struct IoScheduler {
     journal_done_at: u64,
     /// When the journal's current uninterrupted busy period began.
     busy_since: u64,
+    /// Until then write-back has a weight of at least 1.
+    keeps_up_until: u64,
     /// Catch-up bytes that are accepted but not durable.
     catch_up_bytes: u64,
     /// Whether producers put little into the last journal write. They then gain more from an idle device than from a
@@ -159,6 +164,7 @@ impl IoScheduler {
             journal: Vec::new(),
             journal_done_at: 0,
             busy_since: 0,
+            keeps_up_until: 0,
             catch_up_bytes: 0,
             is_light: true,
             appended: 0,
@@ -173,7 +179,13 @@ impl IoScheduler {
     /// Begins a turn. The caller derives `write_back_weight` from the write-back backlog.
     pub(crate) fn advance(&mut self, now: u64, write_back_weight: f64) {
         self.now = now;
-        self.classes[IoClass::WriteBack as usize].weight = write_back_weight;
+        if write_back_weight > 1.0 {
+            self.keeps_up_until = now + KEEP_UP_NS;
+        }
+        self.classes[IoClass::WriteBack as usize].weight = match now < self.keeps_up_until {
+            true => write_back_weight.max(1.0),
+            false => write_back_weight,
+        };
         if self.jobs == 0 {
             return;
         }
@@ -351,6 +363,9 @@ impl IoScheduler {
             tracing::trace!(op = id.0, bytes, ahead = ?self.flights.values().map(|flight| flight.job.class).collect::<Vec<_>>(), "journal write");
             if self.journal.is_empty() && self.now >= self.journal_done_at + QUIET_NS {
                 self.busy_since = self.now;
+                if self.now >= self.journal_done_at + CONTENDED_NS {
+                    self.keeps_up_until = 0;
+                }
             }
             let accounted: u64 = self.journal.iter().map(|write| write.catch_up_bytes).sum();
             self.journal.push(JournalWrite {

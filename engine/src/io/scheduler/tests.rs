@@ -169,3 +169,39 @@ fn compaction_rests_only_while_it_outpaces_producers() {
     rig.shards[0].note_append(rig.now, 1, true);
     assert!(rig.turn() > 0);
 }
+
+/// Completes 32 journal writes from `start` on. Returns during how many write-back could write as much as the journal.
+fn write_backs_beside_journal(io: &mut IoScheduler, start: u64, weight: f64) -> usize {
+    let write = || DiskOp::Write {
+        file: FileId(1),
+        pos: 0,
+        bufs: vec![BufSlice::copy_of(&vec![0; 256 << 10])],
+        sync: false,
+    };
+    let writes_back = |step: &u64| {
+        let (now, mut ops) = (start + step * 500_000, Vec::new());
+        io.advance(now, weight);
+        io.note_append(now, 256 << 10, true);
+        io.submit(IoClass::Journal, OpId(1), write(), &mut ops);
+        if io.write_back_pace(128 << 10, 32).is_some() {
+            io.submit(IoClass::WriteBack, OpId(2), write(), &mut ops);
+            io.dispatch(&mut ops);
+        }
+        for (op, _) in &ops {
+            let (op, result) = (*op, Ok(Done::Ok));
+            io.complete(now + 500_000, Completion { op, result });
+        }
+        ops.len() == 2
+    };
+    (0..32).filter(writes_back).count()
+}
+
+#[test]
+fn write_back_that_fell_behind_keeps_up_until_producers_pause() {
+    let (mut io, calm) = (IoScheduler::new(), 1.0 / 32.0);
+    let mut run = |start_ms: u64, weight| write_backs_beside_journal(&mut io, start_ms * 1_000_000, weight);
+    assert!(run(1_000, calm) <= 2, "a burst has the device to itself");
+    assert!(run(1_016, 2.0) >= 31);
+    assert_eq!(run(1_032, calm), 32, "a checkpoint has freed the journal");
+    assert!(run(1_300, calm) <= 5, "the next burst");
+}
