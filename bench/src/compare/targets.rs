@@ -27,6 +27,7 @@ fn against_earlier_build(row: &Row) -> Vec<Check> {
     };
     vec![
         speed,
+        ("p99 / earlier build", ratio(Metric::P99), AtMost(1.1)),
         (
             "device bytes / earlier build",
             ratio(Metric::DeviceBytes),

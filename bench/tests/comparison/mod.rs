@@ -22,6 +22,7 @@ fn an_earlier_build_and_the_floors_are_measured() {
     let report = fs::read_to_string(dir.path().join("comparison.md")).expect("a report");
     for line in [
         "160 in flight | 1 | rate / earlier build",
+        "160 in flight | 1 | p99 / earlier build",
         "160 in flight | 1 | device bytes per payload byte",
         "160 in flight | 1 | CPU s per GB",
         "160 in flight | 1 | floor: MB/s",
