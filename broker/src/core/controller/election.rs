@@ -152,15 +152,10 @@ pub(super) fn next_record(
         apply_verdict(&mut next, verdict, min_isr);
     }
     remove_unavailable_replicas(&mut next, &record.isr, at, settings, brokers);
-    // A withdrawal needs a live leader. Without one, a damaged replica is better than none.
-    if let Some(isr_request) = inputs
-        .isr_request
-        .filter(|isr_request| isr_request.is_withdrawal(record))
-        && next
-            .leader
-            .is_some_and(|leader| next.isr.contains(&leader) && brokers.may_lead(leader, at))
-    {
-        next.retain_eligible(|node| *node != isr_request.from);
+    let withdrawal = inputs.isr_request.filter(|it| it.is_withdrawal(record));
+    // An ISR member asked only to leave the ISR, even if it has just become eligible.
+    if let Some(withdrawal) = withdrawal.filter(|it| !record.isr.contains(&it.from)) {
+        end_eligibility(&mut next, withdrawal.from, at, brokers);
     }
     let is_member =
         |node| brokers.is_registered(node) || inputs.awaited.is_some_and(|nodes| nodes.contains(&node));
@@ -174,7 +169,6 @@ pub(super) fn next_record(
     let among_voters = next.has_voters().then(|| next.clone());
     choose_leader(&mut next, at, brokers, inputs.requested, min_isr, needs_new_epoch);
     let yields = intent == Some(Intent::Yield) && next.leader == record.leader;
-    let withdrawal = inputs.isr_request.filter(|it| it.is_withdrawal(record));
     relieve_leader(
         &mut next,
         at,
@@ -190,7 +184,8 @@ pub(super) fn next_record(
     if intent == Some(Intent::BeginQuorum) {
         quorum::begin(record, &mut next, brokers, min_isr);
     }
-    if candidates(&next).next().is_none() {
+    // A leader has every committed record. Once it has stopped leading, nothing would show that.
+    if candidates(&next).all(|node| next.leader == Some(node)) {
         next.set_quorum(Quorum::Off);
     }
     // All changes share one partition epoch. A refused ISR request raises it too, because the leader counts the
@@ -200,6 +195,14 @@ pub(super) fn next_record(
         next.partition_epoch = record.partition_epoch + 1;
     }
     next
+}
+
+/// Takes effect only beside a live leader. Without one, a damaged replica is better than none.
+fn end_eligibility(record: &mut PartitionRecord, node: u32, at: PartitionId, brokers: &Brokers) {
+    let is_live = |leader| record.isr.contains(&leader) && brokers.may_lead(leader, at);
+    if record.leader.is_some_and(is_live) {
+        record.retain_eligible(|other| *other != node);
+    }
 }
 
 /// The winners become the ISR. Among voters, the first leads at once, and the ISR keeps its members.

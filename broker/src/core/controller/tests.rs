@@ -16,6 +16,7 @@ mod rig;
 mod shortfalls;
 mod stale;
 mod takeover;
+mod voters;
 
 use ringfence_engine::types::LeaderEpoch;
 
