@@ -116,6 +116,57 @@ fn an_unmounted_drive_is_offline_and_untouched_until_it_returns() {
     );
 }
 
+/// Runs `start` on empty mount points, and then mounts the drives over what it wrote.
+fn with_all_unmounted(setup: &Setup, start: impl FnOnce()) {
+    for drive in drives(setup) {
+        fs::rename(&drive, drive.with_extension("away")).expect("a rename");
+        fs::create_dir(&drive).expect("a mount point");
+    }
+    start();
+    for drive in drives(setup) {
+        fs::rename(&drive, drive.with_extension("covered")).expect("a rename");
+        fs::rename(drive.with_extension("away"), &drive).expect("a rename");
+    }
+}
+
+#[test]
+fn a_start_with_all_drives_unmounted_costs_a_cluster_no_record() {
+    let Some(mut cluster) = Members::start("all_unmounted", 3, |setup| with_two_drives(patient(setup)))
+    else {
+        return;
+    };
+    let topic = cluster.create("t", 1, &[]);
+    let at = partition(topic, 0);
+    cluster.wait_in_sync(topic, 1);
+    cluster.produce(1, "t", 0..10);
+    let node = cluster.wait_other_leader(at, 0);
+    let setup = cluster.node(node).setup.clone();
+    assert!(cluster.node(node).stop().success());
+    with_all_unmounted(&setup, || {
+        cluster.restart(node);
+        cluster.wait_in_sync(topic, 1);
+        cluster.produce(node, "t", 10..20);
+        assert!(cluster.node(node).stop().success());
+    });
+    cluster.restart(node);
+    cluster.wait_in_sync(topic, 1);
+    for other in (1..=3).filter(|other| *other != node) {
+        assert!(cluster.node(other).stop().success());
+    }
+    wait_until("the remounted broker leads", || cluster.leader(at) == Some(node));
+    assert_eq!(values_of(&cluster.read(at)).len(), 20);
+}
+
+#[test]
+fn a_single_node_has_its_records_again_once_its_drives_are_mounted() {
+    let (mut f, _) = broker_with_records();
+    let setup = f.broker.setup.clone();
+    f.broker.kill();
+    with_all_unmounted(&setup, || assert!(setup.start().stop().success()));
+    f.broker = setup.start();
+    assert_eq!([0, 1].map(|index| produce(&f.broker, index)), [(0, 1); 2]);
+}
+
 #[test]
 fn a_label_alone_is_not_the_drive() {
     let (mut f, [_, second]) = broker_with_records();
