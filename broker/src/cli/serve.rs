@@ -244,7 +244,7 @@ impl Host for Program {
 }
 
 /// Log lines on standard error, and a way to replace their filter.
-struct Log(Box<dyn Fn(EnvFilter) + Send>);
+struct Log(Box<dyn Fn(EnvFilter) + Send + Sync>);
 
 impl Log {
     fn default_filter() -> EnvFilter {

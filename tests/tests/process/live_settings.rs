@@ -99,6 +99,25 @@ fn sighup_applies_what_it_can_and_names_the_rest() {
     assert_eq!(setting(&f.broker, "fetch.max.bytes")[1], "default");
 }
 
+#[test]
+fn a_configuration_file_that_hangs_holds_up_nothing_else() {
+    let f = Fixture::with(|setup| setup.small());
+    let path = f.dir.path().join("ringfence.toml");
+    let text = std::fs::read_to_string(&path).expect("the file exists");
+    std::fs::remove_file(&path).expect("the file exists");
+    let made = std::process::Command::new("mkfifo").arg(&path).status();
+    assert!(made.expect("mkfifo runs").success());
+    f.broker.signal("HUP");
+    // This returns once the broker is reading.
+    let mut pipe = std::fs::File::create(&path).expect("the pipe opens");
+    f.broker.run("topics create t", "");
+    writeln!(pipe, "{text}num.partitions = 5").expect("a write");
+    drop(pipe);
+    wait_until("the file applies", || {
+        setting(&f.broker, "num.partitions")[0] == "5"
+    });
+}
+
 /// The file's retention would delete the records, which are dated years ago.
 #[test]
 fn a_stored_retention_holds_through_restarts_and_a_restore_of_etcd() {

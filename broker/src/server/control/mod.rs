@@ -390,6 +390,7 @@ impl Control {
             let store_failed = control.publish_store_health();
             if control.endpoint.begin_wait() {
                 let (retry, is_writing) = (control.outgoing.is_waiting(), control.local_writes.is_writing());
+                let is_reloading = control.settings.is_reloading();
                 tokio::select! {
                     () = rung.notified() => {}
                     Some(event) = control.session_events.1.recv() => control.on_session_event(event)?,
@@ -397,7 +398,8 @@ impl Control {
                     write = control.local_writes.next(), if is_writing => control.on_local_write(write)?,
                     _ = terminate.recv() => control.stop("SIGTERM"),
                     _ = interrupt.recv() => control.stop("SIGINT"),
-                    _ = hangup.recv() => control.reload(),
+                    _ = hangup.recv(), if !is_reloading => control.settings.begin_reload(),
+                    is_taken = control.settings.end_reload(), if is_reloading => control.on_reloaded(is_taken),
                     _ = recovery.tick(), if store_failed => control.admin_service.store_mut().recover(),
                     () = tokio::time::sleep(RETRY), if retry => {}
                     () = tokio::time::sleep(SHUTDOWN_POLL), if matches!(control.phase, Phase::Leaving(_)) => {}
@@ -621,8 +623,8 @@ impl Control {
         Ok(())
     }
 
-    fn reload(&mut self) {
-        if self.settings.reload() {
+    fn on_reloaded(&mut self, is_taken: bool) {
+        if is_taken {
             self.apply_settings();
         }
     }

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 
 use crate::settings::live::{LiveSettings, StoredSettings};
 use crate::settings::log_levels::LogLevels;
 use crate::settings::{Config, ConfigError};
 
 /// What the program that runs the broker does for it.
-pub(crate) trait Host: Send {
+pub(crate) trait Host: Send + Sync {
     /// Reads file, environment and flags again.
     fn read_settings(&self) -> Result<Config, ConfigError>;
     /// `None` restores the default.
@@ -19,14 +20,16 @@ pub(crate) trait Host: Send {
 pub(crate) struct SettingsService {
     current: watch::Sender<Arc<LiveSettings>>,
     /// `None` where the broker is a library of another program.
-    host: Option<Box<dyn Host>>,
+    host: Option<Arc<dyn Host>>,
+    reading: Option<JoinHandle<Result<Config, ConfigError>>>,
 }
 
 impl SettingsService {
     pub(crate) fn new(settings: LiveSettings, host: Option<Box<dyn Host>>) -> SettingsService {
         SettingsService {
             current: watch::Sender::new(Arc::new(settings)),
-            host,
+            host: host.map(Arc::from),
+            reading: None,
         }
     }
 
@@ -48,13 +51,28 @@ impl SettingsService {
         has_changed
     }
 
-    /// Reads the file again. Returns whether its settings were taken.
-    pub(super) fn reload(&self) -> bool {
-        let Some(host) = &self.host else {
-            tracing::info!("SIGHUP: there is no configuration file to read");
+    /// Reads the file again, on another thread: heartbeats must not wait for its disk.
+    pub(super) fn begin_reload(&mut self) {
+        match self.host.clone() {
+            Some(host) => self.reading = Some(tokio::task::spawn_blocking(move || host.read_settings())),
+            None => tracing::info!("SIGHUP: there is no configuration file to read"),
+        }
+    }
+
+    pub(super) fn is_reloading(&self) -> bool {
+        self.reading.is_some()
+    }
+
+    /// Waits for the file, and returns whether its settings were taken. Cancel-safe.
+    pub(super) async fn end_reload(&mut self) -> bool {
+        let Some(reading) = &mut self.reading else {
             return false;
         };
-        let fresh = host.read_settings().map_err(|error| error.to_string());
+        let fresh = match reading.await {
+            Ok(fresh) => fresh.map_err(|error| error.to_string()),
+            Err(error) => Err(error.to_string()),
+        };
+        self.reading = None;
         let found = match fresh.and_then(|fresh| self.current().reload(&fresh)) {
             Ok(found) => found,
             Err(error) => {
