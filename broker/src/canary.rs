@@ -311,6 +311,10 @@ pub enum Mutant {
     ShareLocksNeverExpire,
     /// A follower with records that its leader lacks reports nothing until the leader commits others.
     ForkAwaitsIdleLeader,
+    /// Brokers do not tell a new controller the heartbeat counts of the others, so it overlooks a rollback.
+    CountsEndWithController,
+    /// A leader that has forgotten records still counts as a verified voter.
+    DisputedLeaderIsTrusted,
 }
 
 #[cfg(feature = "canary")]

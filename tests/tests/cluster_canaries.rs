@@ -940,6 +940,20 @@ fn bugs_of_quorum_commit_are_caught() {
 }
 
 #[test]
+fn a_rollback_that_a_new_controller_overlooks_is_caught() {
+    let mode = RECORDS.with_scenario(Some(Scenario::ResumedAlone));
+    assert_mode_catches(Canary::Mutant(Mutant::CountsEndWithController), mode, "");
+}
+
+#[test]
+fn a_forked_leader_that_wins_every_comparison_is_caught() {
+    let mode = RECORDS.with_scenario(Some(Scenario::ResumedAlone));
+    // This seed switches quorum commit on.
+    let mode = mode.with_seed(5).with_sick_brokers();
+    assert_mode_catches(Canary::Mutant(Mutant::DisputedLeaderIsTrusted), mode, "in sync");
+}
+
+#[test]
 fn a_fork_that_outvotes_the_committed_records_is_caught() {
     let mode = RECORDS.with_scenario(Some(Scenario::ResumedSnapshot));
     // This seed switches quorum commit on.

@@ -107,6 +107,16 @@ fn the_last_intact_replica_keeps_its_records_after_the_others_went_on() {
 }
 
 #[test]
+fn a_rolled_back_leader_waits_for_the_last_intact_replica() {
+    for seed in 1..=8 {
+        let plan = Plan::new(seed, 0).with_scenario(Some(Scenario::ResumedAlone));
+        if let Err(violation) = run(plan.with_sick_brokers()) {
+            panic!("seed {seed}: {violation}");
+        }
+    }
+}
+
+#[test]
 fn the_fault_of_a_drive_costs_no_record_and_spares_the_others() {
     for seed in 1..=16 {
         let plan = Plan::new(seed, 12).with_scenario(Some(Scenario::Drives));

@@ -5,8 +5,12 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use ringfence_broker::native::{Acks, Response};
-use ringfence_engine::types::PartitionId;
+use ringfence_broker::metadata::records::{BrokerRecord, broker_key, fetch};
+use ringfence_broker::native::{Acks, NodeId, ReplicaEnd, Request, Response};
+use ringfence_engine::types::{Offset, PartitionId, TopicId};
+use ringfence_harness::etcd::Blocking;
+use ringfence_harness::native::open;
+use ringfence_harness::security::Identity;
 use ringfence_tests::batch;
 use ringfence_tests::kafka::EARLIEST;
 use ringfence_tests::members::Members;
@@ -17,6 +21,7 @@ use tempfile::TempDir;
 
 use super::log_start::{leader_client, reassign};
 use super::pair::Pair;
+use super::security::brokers::{broker_hello, heartbeat};
 use super::{Fixture, partition, plain, values};
 
 fn copy(from: &Path, to: &Path) {
@@ -184,6 +189,51 @@ fn a_clone_beside_the_running_original_exits() {
     assert_eq!(status.code(), Some(73), "{output}");
     assert!(output.contains("another copy of this one"), "{output}");
     assert_stored(&mut cluster, at, 20);
+}
+
+/// A test cannot roll a process back. A fourth broker reports instead that it has seen later heartbeats of `node`.
+fn report_later_heartbeats(cluster: &mut Members, node: u32) {
+    let store = Blocking::connect(&cluster.etcd.config()).expect("etcd serves");
+    let record = fetch::<BrokerRecord>(&store, &broker_key(node)).expect("etcd serves");
+    let id = [
+        *b"hb-count",
+        record.expect("it is registered").0.life.to_be_bytes(),
+    ]
+    .concat();
+    let mut request = heartbeat(NodeId(4));
+    request.ends.push(ReplicaEnd {
+        partition: partition(TopicId(id.try_into().expect("16 bytes")), 1_000_000),
+        epoch: None,
+        end: Offset(0),
+    });
+    let controller = cluster.controller().expect("a controller");
+    let stream = open(cluster.node(controller).setup.control).expect("it listens");
+    let mut witness = Native::over(stream, &broker_hello(4), &Identity::default()).expect("a connection");
+    // There may be no response if the controller's own broker exits.
+    let response = witness.call(&Request::Session(request));
+    assert!(!matches!(response, Ok(Response::Refused(_))), "{response:?}");
+}
+
+#[test]
+fn a_broker_that_resumed_a_snapshot_exits_and_returns_unverified() {
+    let Some((mut cluster, at)) = cluster("resumed", "2") else {
+        return;
+    };
+    let leader = cluster.wait_other_leader(at, 0);
+    report_later_heartbeats(&mut cluster, leader);
+    let (status, output) = (cluster.node(leader).wait_exit(), cluster.node(leader).output());
+    assert_eq!(status.code(), Some(1), "{output}");
+    assert!(output.contains("resumed from a VM snapshot"), "{output}");
+    cluster.restart(leader);
+    let is_doubted =
+        |line: &str| line.contains("no clean shutdown") && line.contains(&format!("node={leader}"));
+    wait_until("the controller doubts its logs", || {
+        cluster
+            .brokers
+            .iter()
+            .any(|it| it.output().lines().any(is_doubted))
+    });
+    assert_stored(&mut cluster, at, 10);
 }
 
 /// Pauses the follower, and gives the leader records that are never committed.

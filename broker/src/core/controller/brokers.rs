@@ -14,6 +14,7 @@ use crate::core::features::FeatureLevel;
 use crate::core::metadata::Version;
 use crate::core::metadata::drives::{DriveIds, FailedDrives};
 use crate::core::metadata::records::BrokerRecord;
+use crate::core::metadata::rollback::HeartbeatCounts;
 use crate::core::metadata::slowness::SlowBroker;
 use crate::core::planner::Availability;
 use crate::protocol::error::WireError;
@@ -66,6 +67,8 @@ pub(super) struct Broker {
     last_heartbeat_at: u64,
     /// The first heartbeat of this incarnation in this term.
     first_heartbeat_at: Option<u64>,
+    /// The highest [count](crate::core::metadata::rollback) that any broker has reported for this incarnation.
+    heartbeat_count: Option<u32>,
     /// Its session's connection closed after its last heartbeat.
     disconnected: bool,
     /// The partition records reflect this incarnation's start. Until then its losses must survive a timeout or another
@@ -203,6 +206,7 @@ impl Brokers {
             version,
             last_heartbeat_at: 0,
             first_heartbeat_at: None,
+            heartbeat_count: None,
             disconnected: false,
             admitted: true,
             pending: PendingAdmission::default(),
@@ -287,6 +291,7 @@ impl Brokers {
             version,
             last_heartbeat_at: now,
             first_heartbeat_at: Some(now),
+            heartbeat_count: None,
             disconnected: false,
             admitted: false,
             pending: lost,
@@ -296,6 +301,34 @@ impl Brokers {
         };
         broker.enter(BrokerState::Arriving);
         self.all.insert(node, broker);
+    }
+
+    /// Whether a later heartbeat of the same incarnation is known: this one was delayed, or its sender was rolled back.
+    pub(super) fn is_superseded(&self, request: &SessionRequest, counts: &HeartbeatCounts) -> bool {
+        self.get(request.broker.node.0).is_some_and(|known| {
+            let count = counts.get(known.incarnation);
+            request.lives.last() == Some(&known.incarnation)
+                && count.is_some()
+                && count < known.heartbeat_count
+        })
+    }
+
+    /// Adopts the higher counts of a heartbeat. Returns the brokers whose count rose.
+    pub(super) fn raise_counts(&mut self, counts: &HeartbeatCounts) -> Vec<u32> {
+        let mut raised = Vec::new();
+        for (node, broker) in &mut self.all {
+            let count = counts.get(broker.incarnation);
+            if count > broker.heartbeat_count {
+                broker.heartbeat_count = count;
+                raised.push(*node);
+            }
+        }
+        raised
+    }
+
+    pub(super) fn heartbeat_counts(&self) -> HeartbeatCounts {
+        let count = |broker: &Broker| Some((broker.incarnation, broker.heartbeat_count?));
+        self.all.values().filter_map(count).collect()
     }
 
     /// Notes that the session connection of an incarnation closed. Returns the broker if that is its current one.

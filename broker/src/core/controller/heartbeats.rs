@@ -31,6 +31,8 @@ struct ParkedHeartbeat {
     /// The broker's revision; `None` if it has no metadata of this term.
     known: Option<u64>,
     until: u64,
+    /// An earlier release would take the [counts](crate::core::metadata::rollback) for deleted topics.
+    wants_counts: bool,
 }
 
 /// Parked heartbeats, and what each broker has been sent.
@@ -128,11 +130,19 @@ impl Controller {
     }
 
     /// Parks a heartbeat until there is something to send, and completes the broker's previous one.
-    pub(super) fn park(&mut self, now: u64, call: u64, request: &SessionRequest, out: &mut Outbox) {
+    pub(super) fn park(
+        &mut self,
+        now: u64,
+        call: u64,
+        request: &SessionRequest,
+        wants_counts: bool,
+        out: &mut Outbox,
+    ) {
         let heartbeat = ParkedHeartbeat {
             call,
             known: (request.controller_epoch == self.epoch).then_some(request.known),
             until: now + u64::from(request.max_wait_ms) * MS,
+            wants_counts,
         };
         self.registrar
             .on_report(request.broker.node.0, Report::attached(request));
@@ -140,8 +150,23 @@ impl Controller {
             self.sessions.acknowledged.insert(request.broker.node.0, known);
         }
         if let Some(old) = self.sessions.parked.insert(request.broker.node.0, heartbeat) {
-            respond(old.call, Response::Session(self.empty_response(old.known)), out);
+            self.complete(&old, self.empty_response(old.known), out);
         }
+    }
+
+    /// Counts are confirmed only after the takeover, by which the other brokers have reported theirs.
+    fn complete(&self, heartbeat: &ParkedHeartbeat, mut response: SessionResponse, out: &mut Outbox) {
+        if heartbeat.wants_counts && self.has_taken_over {
+            response.gone.extend(self.brokers.heartbeat_counts().carriers());
+        }
+        respond(heartbeat.call, Response::Session(response), out);
+    }
+
+    /// Responds to a superseded heartbeat. Only its sender can tell whether it was rolled back.
+    pub(super) fn respond_with_counts(&self, call: u64, out: &mut Outbox) {
+        let mut response = self.empty_response(None);
+        response.gone.extend(self.brokers.heartbeat_counts().carriers());
+        respond(call, Response::Session(response), out);
     }
 
     fn empty_response(&self, known: Option<u64>) -> SessionResponse {
@@ -176,7 +201,7 @@ impl Controller {
             let known = heartbeat.known.filter(|known| {
                 Some(*known) != outdated && self.changes.allows_incremental_update(*known, since)
             });
-            let (call, until) = (heartbeat.call, heartbeat.until);
+            let until = heartbeat.until;
             if let (Some(named), None) = (heartbeat.known, known) {
                 self.sessions.outdated.insert(node, named);
             }
@@ -194,8 +219,9 @@ impl Controller {
                 false if now >= until => self.empty_response(known),
                 false => continue,
             };
-            self.sessions.parked.remove(&node);
-            respond(call, Response::Session(response), out);
+            if let Some(heartbeat) = self.sessions.parked.remove(&node) {
+                self.complete(&heartbeat, response, out);
+            }
         }
     }
 

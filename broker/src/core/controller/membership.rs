@@ -15,6 +15,7 @@ use crate::canary::{self, Canary};
 use crate::core::features::FeatureLevel;
 use crate::core::metadata::drives::DriveIds;
 use crate::core::metadata::records::{CHUNK, PartitionRecord};
+use crate::core::metadata::rollback::HeartbeatCounts;
 use crate::core::metadata::slowness::Latencies;
 use crate::core::metadata::topic::Topic;
 use crate::core::replica::intent::Intent;
@@ -33,25 +34,11 @@ impl Controller {
         out: &mut Outbox,
     ) {
         let node = request.broker.node.0;
-        if let Err(refusal) = self.check_history(now, &request) {
-            return respond(call, Response::Refused(refusal), out);
+        let counts = HeartbeatCounts::reported(&request);
+        if self.brokers.is_superseded(&request, &counts) {
+            return self.respond_with_counts(call, out);
         }
-        if self.balancer.is_removed(node, request.disk) {
-            let refusal = RefusalCause::Decommissioned.refusal(node);
-            return respond(call, Response::Refused(refusal), out);
-        }
-        let level = FeatureLevel::of(request.lives.last().copied().unwrap_or(0));
-        if let Some(feature) = self.feature_above(level) {
-            let message =
-                format!("the cluster uses {feature}, which the release on node {node} lacks; upgrade it");
-            let refusal = Refusal::because(WireError::UnsupportedVersion, message);
-            return respond(call, Response::Refused(refusal), out);
-        }
-        if DriveIds::reported(&request.ends).are_several()
-            && let Some(old) = self.brokers.first_below(FeatureLevel::DRIVES)
-        {
-            let message = crate::core::features::lacking(old, "several log.dirs");
-            let refusal = Refusal::because(WireError::UnsupportedVersion, message);
+        if let Err(refusal) = self.check_sender(now, &request) {
             return respond(call, Response::Refused(refusal), out);
         }
         self.metrics.returned_brokers += u64::from(self.brokers.was_declared_dead(&request));
@@ -86,6 +73,15 @@ impl Controller {
                 }
             }
         }
+        // What the others have requested came with a lower count, so perhaps after a rollback.
+        for other in self
+            .brokers
+            .raise_counts(&counts)
+            .into_iter()
+            .filter(|it| *it != node)
+        {
+            self.isr_requests.retain(|_, pending| pending.from != other);
+        }
         self.apply_profile(node, request.disk, Profile::reported(&request.ends));
         self.dirty.extend(self.survivors.confirm(node));
         for wanted in &request.wanted {
@@ -113,7 +109,29 @@ impl Controller {
         self.slow_brokers
             .on_report(now, node, latencies, !self.has_taken_over);
         self.on_log_reports(node, &request.ends);
-        self.park(now, call, &request, out);
+        self.park(now, call, &request, !counts.is_empty(), out);
+    }
+
+    /// Checks that the sender of a heartbeat may belong to this cluster.
+    fn check_sender(&mut self, now: u64, request: &SessionRequest) -> Result<(), Refusal> {
+        let node = request.broker.node.0;
+        self.check_history(now, request)?;
+        if self.balancer.is_removed(node, request.disk) {
+            return Err(RefusalCause::Decommissioned.refusal(node));
+        }
+        let level = FeatureLevel::of(request.lives.last().copied().unwrap_or(0));
+        if let Some(feature) = self.feature_above(level) {
+            let message =
+                format!("the cluster uses {feature}, which the release on node {node} lacks; upgrade it");
+            return Err(Refusal::because(WireError::UnsupportedVersion, message));
+        }
+        if DriveIds::reported(&request.ends).are_several()
+            && let Some(old) = self.brokers.first_below(FeatureLevel::DRIVES)
+        {
+            let message = crate::core::features::lacking(old, "several log.dirs");
+            return Err(Refusal::because(WireError::UnsupportedVersion, message));
+        }
+        Ok(())
     }
 
     /// A feature in use that a broker at `level` lacks.

@@ -80,25 +80,6 @@ fn verified<'a>(
     candidates(record).filter(move |node| brokers.may_lead(*node, at) && !brokers.is_unverified(*node, at))
 }
 
-/// Whether the logs of the replicas that `reports` selects include one with every committed record. If there are only two
-/// voters left, all replicas must report. So they must for the last voter of a topic that `accepts_loss`.
-pub(super) fn is_enough(
-    record: &PartitionRecord,
-    at: PartitionId,
-    brokers: &Brokers,
-    accepts_loss: bool,
-    reports: impl Fn(u32) -> bool,
-) -> bool {
-    let voters = candidates(record).filter(|node| reports(*node)).count();
-    let verified = verified(record, at, brokers)
-        .filter(|node| reports(*node))
-        .count();
-    let has_all = record.replicas.iter().all(|node| reports(*node));
-    verified >= 2 - usize::from(Mutant::LoneVoterLeads.is_on())
-        || voters >= 3
-        || (has_all && (voters == 2 || accepts_loss))
-}
-
 /// Whether a voter outside the ISR may so far have objected only to the predecessor of a controller of this age.
 pub(super) fn may_miss_objection(record: &PartitionRecord, brokers: &Brokers, age_ns: u64) -> bool {
     age_ns < OBJECTION_NS && record.eligible_nodes().any(|node| brokers.is_alive(node))
@@ -163,6 +144,48 @@ impl Quorums {
         }
     }
 
+    fn disputed_leader(&self, at: PartitionId) -> Option<u32> {
+        self.deposed
+            .get(&at)
+            .copied()
+            .filter(|_| self.disputed.contains(&at))
+    }
+
+    /// The verified voters, without a leader that has forgotten records. With a skipped voter, that one would otherwise be
+    /// enough for a comparison, and win it again.
+    fn trusted<'a>(
+        &self,
+        record: &'a PartitionRecord,
+        at: PartitionId,
+        brokers: &'a Brokers,
+    ) -> impl Iterator<Item = u32> + 'a {
+        let disputed = self
+            .disputed_leader(at)
+            .filter(|_| !Mutant::DisputedLeaderIsTrusted.is_on());
+        verified(record, at, brokers).filter(move |node| Some(*node) != disputed)
+    }
+
+    /// Whether the logs of the replicas that `reports` selects include one with every committed record. If there are only two
+    /// voters left, all replicas must report. So they must for the last voter of a topic that `accepts_loss`.
+    pub(super) fn is_enough(
+        &self,
+        record: &PartitionRecord,
+        at: PartitionId,
+        brokers: &Brokers,
+        accepts_loss: bool,
+        reports: impl Fn(u32) -> bool,
+    ) -> bool {
+        let voters = candidates(record).filter(|node| reports(*node)).count();
+        let verified = self
+            .trusted(record, at, brokers)
+            .filter(|node| reports(*node))
+            .count();
+        let has_all = record.replicas.iter().all(|node| reports(*node));
+        verified >= 2 - usize::from(Mutant::LoneVoterLeads.is_on())
+            || voters >= 3
+            || (has_all && (voters == 2 || accepts_loss))
+    }
+
     /// The last leader, if it was rolled back and two other voters report. One of those has every committed record.
     pub(super) fn discredited(
         &self,
@@ -170,7 +193,7 @@ impl Quorums {
         at: PartitionId,
         reports: impl Fn(u32) -> bool,
     ) -> Option<u32> {
-        let leader = *self.deposed.get(&at).filter(|_| self.disputed.contains(&at))?;
+        let leader = self.disputed_leader(at)?;
         let others = candidates(record).filter(|node| *node != leader && reports(*node));
         (others.count() >= 2).then_some(leader)
     }
@@ -183,7 +206,7 @@ impl Quorums {
         at: PartitionId,
         brokers: &Brokers,
     ) -> Option<Vec<u32>> {
-        let all = Vec::from_iter(verified(record, at, brokers));
+        let all = Vec::from_iter(self.trusted(record, at, brokers));
         let mut sound = all.clone();
         sound.retain(|node| self.deposed.get(&at) != Some(node) && !brokers.is_slow(*node, at));
         [sound, all].into_iter().find(|nodes| nodes.len() >= 2)

@@ -7,7 +7,7 @@ use ringfence_engine::types::{Offset, PartitionId};
 
 use super::comparison::{self, Reports, is_candidate};
 use super::election::{RequestedElection, has_lost_tail, has_unverified_candidate};
-use super::{ChunkId, Controller, MS, chunk_of, history, quorum};
+use super::{ChunkId, Controller, MS, chunk_of, history};
 use crate::core::metadata::records::{CHUNK, PartitionRecord};
 use crate::protocol::native::ReplicaEnd;
 use crate::settings::Durability;
@@ -181,13 +181,10 @@ impl Controller {
     fn are_enough_voters(&self, at: PartitionId, reports: impl Fn(u32) -> bool) -> Option<bool> {
         let record = self.record(at).filter(|record| record.has_voters())?;
         let accepts_loss = self.topics[&at.topic].topic.settings.durability == Durability::Memory;
-        Some(quorum::is_enough(
-            record,
-            at,
-            &self.brokers,
-            accepts_loss,
-            reports,
-        ))
+        Some(
+            self.quorums
+                .is_enough(record, at, &self.brokers, accepts_loss, reports),
+        )
     }
 
     fn have_enough_voters_reported(&self, at: PartitionId, survey: &LogComparison) -> Option<bool> {

@@ -16,6 +16,7 @@ pub(crate) mod prevailing;
 pub(crate) mod producer_ids;
 pub(crate) mod quorum;
 pub(crate) mod records;
+pub(crate) mod rollback;
 pub(crate) mod shard_load;
 pub(crate) mod shutdown;
 pub(crate) mod slowness;

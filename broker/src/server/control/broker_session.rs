@@ -63,6 +63,8 @@ pub(super) enum SessionEvent {
     Waiting(String),
     /// The cluster has rejected this process for good.
     Expelled(String),
+    /// This process has [resumed a snapshot](crate::core::metadata::rollback).
+    RolledBack,
     /// The controller considers this broker alive until this time, in monotonic nanoseconds.
     InSession {
         until: u64,

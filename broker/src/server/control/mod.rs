@@ -54,6 +54,7 @@ use crate::core::controller;
 use crate::core::fault::Plan;
 use crate::core::message::{JsonCall, JsonResult, Message, SecurityCall, SecurityEvent};
 use crate::core::metadata::catalog::Catalog;
+use crate::core::metadata::rollback::RolledBack;
 use crate::core::metadata::shutdown::StoppedLogs;
 use crate::core::metadata::topic_memory::TopicBudget;
 use crate::core::metadata_cache::{NodeInfo, broker_info};
@@ -272,6 +273,7 @@ struct Control {
     polite: bool,
     /// Why the cluster rejected this process.
     expelled: Option<String>,
+    is_rolled_back: bool,
     budgets: Budgets,
     /// See [`ControllerCandidate::has_unacked_decisions`].
     has_unacked_decisions: Rc<Cell<bool>>,
@@ -371,6 +373,7 @@ impl Control {
             stopped_logs: StoppedLogs::default(),
             polite: false,
             expelled: None,
+            is_rolled_back: false,
             has_unacked_decisions: Rc::default(),
         };
         if control.scenarios.is_down() {
@@ -410,6 +413,10 @@ impl Control {
                 control.on_task(task)?;
             }
             control.turn()?;
+        }
+        // The next start would trust the logs after a clean shutdown.
+        if control.is_rolled_back {
+            return Err(ServeError::Cluster(RolledBack.to_string()));
         }
         control.admin_service.shut_down(control.stopped_logs);
         control
@@ -899,6 +906,12 @@ impl Control {
                     self.stop_shards();
                 }
                 self.expelled = Some(why);
+            }
+            SessionEvent::RolledBack => {
+                if self.phase != Phase::Stopping {
+                    self.stop_shards();
+                }
+                self.is_rolled_back = true;
             }
             SessionEvent::InSession { until } => {
                 let command = |shard| (ShardId(shard), ControlCommand::InSession { until });

@@ -8,6 +8,7 @@ use super::persisted::Admin;
 use super::{MS, SESSION_MS};
 use crate::core::metadata::boot::Boot;
 use crate::core::metadata::records::FollowedRecord;
+use crate::core::metadata::rollback::RollbackDetector;
 use crate::core::security::SecurityState;
 use crate::core::security::registry::Mirror;
 use crate::core::security::state::ListenersRecord;
@@ -54,6 +55,10 @@ pub(super) struct BrokerSession {
     pub(super) ends: Vec<ReplicaEnd>,
     /// The deadline of a controlled shutdown in progress.
     pub(super) shutdown_deadline: Option<u64>,
+    /// `None` hides a rollback from the controller, as an earlier release does.
+    pub(super) rollback: Option<RollbackDetector>,
+    /// The process comes from a snapshot.
+    pub(super) is_resumed: bool,
 }
 
 impl BrokerSession {
@@ -63,6 +68,7 @@ impl BrokerSession {
         BrokerSession {
             rebooted: boot.rebooted,
             lives: boot.lives.clone(),
+            rollback: Some(RollbackDetector::new(&boot.lives)),
             followed: admin.followed(),
             mirror: Mirror::load(admin.store_mut(), &ListenersRecord::default())
                 .expect("it wrote the records itself"),
@@ -111,6 +117,9 @@ impl BrokerSession {
             dropped: self.dropped.iter().map(|(_, dropped)| dropped.clone()).collect(),
             ends: std::mem::take(&mut self.ends),
         });
+        request
+            .ends
+            .extend(self.rollback.iter().flat_map(RollbackDetector::carriers));
         admin
             .copy()
             .borrow()

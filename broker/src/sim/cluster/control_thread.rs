@@ -23,7 +23,7 @@ const SHUTDOWN_TIMEOUT_NS: u64 = 2 * SECOND;
 
 impl Cluster {
     /// The session and the admin service of a node that has joined the cluster.
-    fn joined(&mut self, node: u32) -> Option<(&mut BrokerSession, &mut Admin)> {
+    pub(super) fn joined(&mut self, node: u32) -> Option<(&mut BrokerSession, &mut Admin)> {
         let host = self.hosts.get_mut(&node)?;
         Some((host.session.as_mut()?, &mut host.process.as_mut()?.admin))
     }
@@ -153,11 +153,21 @@ impl Cluster {
         }
     }
 
-    pub(super) fn on_heartbeat_response(&mut self, to: HeartbeatId, response: SessionResponse) {
+    pub(super) fn on_heartbeat_response(&mut self, to: HeartbeatId, mut response: SessionResponse) {
         let node = to.node;
         let Some((session, _)) = self.joined(node) else {
             return;
         };
+        if let Some(Err(error)) = session
+            .rollback
+            .as_mut()
+            .map(|it| it.on_response(&mut response.gone))
+        {
+            assert!(session.is_resumed, "node {node} wrongly finds that {error}");
+            self.count("rollback detected");
+            self.crash(node, Crash::Kill);
+            return self.start(node);
+        }
         let (until, has_update) = (session.in_session(to), session.on_response(to, &response));
         if let Some(until) = until.map(|until| self.clock_of(node, until)) {
             let commands = self

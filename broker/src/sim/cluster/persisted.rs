@@ -73,7 +73,7 @@ impl PersistedState {
         let mut store = LocalStore(Rc::clone(&self.store));
         let start = Start {
             fresh_id: node.cluster.0,
-            life: incarnation_id(node.generation),
+            life: incarnation_id(u64::from(node.node.0) << 32 | node.generation),
             machine: &self.machine.to_string(),
             now_ms: super::EPOCH_MS,
         };

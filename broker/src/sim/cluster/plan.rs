@@ -113,6 +113,7 @@ impl Plan {
                     | Scenario::LyingDisk
                     | Scenario::Restored
                     | Scenario::ResumedSnapshot
+                    | Scenario::ResumedAlone
                     | Scenario::Drives
             )
         );

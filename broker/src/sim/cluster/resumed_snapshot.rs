@@ -1,4 +1,4 @@
-//! Runs [`super::Scenario::ResumedSnapshot`].
+//! Runs [`super::Scenario::ResumedSnapshot`] and [`super::Scenario::ResumedAlone`].
 //!
 //! A process cannot be cloned. The snapshot is a second run of the same seed, which stops earlier.
 
@@ -15,7 +15,8 @@ use crate::client::client_hello;
 use crate::protocol::native::{Acks, ProduceBatch, ProduceRequest, Request};
 use crate::sim::Violation;
 
-pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
+/// Returns a snapshot of the cluster under load, and the leader and the followers of the first partition.
+fn take_snapshot(cluster: &mut Cluster) -> Result<(Cluster, u32, Vec<u32>), Violation> {
     let mut snapshot = Cluster::boot(cluster.plan)?;
     snapshot.run_for(cluster.now - snapshot.now)?;
     await_load(&mut snapshot)?;
@@ -25,6 +26,42 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
         (cluster.now, cluster.scheduled),
         "a seed repeats"
     );
+    Ok((snapshot, leader, followers))
+}
+
+/// No follower can notice the rollback: one lacks the forgotten records, and the other is down.
+pub(super) fn run_without_witness(cluster: &mut Cluster) -> Result<(), Violation> {
+    let (snapshot, leader, followers) = take_snapshot(cluster)?;
+    let (lagging, intact) = (followers[0], followers[1]);
+    let [loses_controller, forks] = [1, 2].map(|bit| cluster.plan.seed & bit != 0);
+    cluster.network.fail_link(leader, lagging);
+    for _ in 0..2 {
+        await_next_commit(cluster, leader)?;
+        cluster.run_for(500 * MS)?;
+    }
+    cluster.crash(leader, Crash::Power);
+    cluster.crash(intact, Crash::Kill);
+    if loses_controller {
+        cluster.control.kill();
+    }
+    cluster.clients = Clients::new(cluster.rng.fork(), &[], 0, cluster.plan);
+    cluster.isolated.insert(leader);
+    resume(cluster, snapshot, leader);
+    cluster.run_for(5 * MS)?;
+    if forks {
+        let count = *cluster.rng.pick(&[1, 500]);
+        write_fork(cluster, leader, count)?;
+    }
+    cluster.isolated.clear();
+    cluster.network.heal(cluster.now);
+    cluster.run_for(6 * SECOND)?;
+    cluster.start(intact);
+    cluster.expect("all replicas are in sync", |cluster| cluster.has_in_sync(3))
+}
+
+/// The controller overlooks the rollback, so the followers must notice it.
+pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
+    let (snapshot, leader, followers) = take_snapshot(cluster)?;
     if cluster.plan.has_quorum {
         cluster.network.fail_link(leader, followers[0]);
     }
@@ -67,7 +104,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     followers
         .iter()
         .for_each(|node| cluster.network.fail_link(*node, leader));
-    resume(cluster, snapshot, leader);
+    resume_undetected(cluster, snapshot, leader);
     cluster.run_for(5 * MS)?;
     // It had those batches in memory, so it has forgotten no commit and further records would be no fork.
     if view(cluster).map(|it| it.log_end) >= committed {
@@ -164,9 +201,19 @@ fn await_load(cluster: &mut Cluster) -> Result<(u32, Vec<u32>), Violation> {
     cluster.await_leader()
 }
 
+pub(super) fn resume_undetected(cluster: &mut Cluster, mut snapshot: Cluster, node: u32) {
+    if let Some((session, _)) = snapshot.joined(node) {
+        session.rollback = None;
+    }
+    resume(cluster, snapshot, node);
+}
+
 /// Replaces a node that is down with its state in `snapshot`. Its clocks continue from there.
-pub(super) fn resume(cluster: &mut Cluster, mut snapshot: Cluster, node: u32) {
+fn resume(cluster: &mut Cluster, mut snapshot: Cluster, node: u32) {
     let mut host = snapshot.hosts.remove(&node).expect("both have the same nodes");
+    host.session
+        .iter_mut()
+        .for_each(|session| session.is_resumed = true);
     let elapsed = cluster.now - snapshot.now;
     host.clock -= elapsed.cast_signed();
     host.skew_ms -= (elapsed / MS).cast_signed();

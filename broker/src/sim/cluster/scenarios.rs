@@ -109,6 +109,8 @@ pub enum Scenario {
     QuorumFailover,
     /// Each broker has several drives. One fails, hangs, fills, goes missing, is rolled back or is replaced, and then random faults follow.
     Drives,
+    /// A leader's memory and disk are rolled back while the only other replica with its committed records is down.
+    ResumedAlone,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -142,6 +144,7 @@ impl Cluster {
             Scenario::UndetectedRestore => super::partial_restore::run(self, false),
             Scenario::TwoRestored => super::two_restored::run(self),
             Scenario::ResumedSnapshot => super::resumed_snapshot::run(self),
+            Scenario::ResumedAlone => super::resumed_snapshot::run_without_witness(self),
             Scenario::SlowBroker => sickness::scenarios::slow_broker(self),
             Scenario::IsolatedLeader => sickness::scenarios::isolated_leader(self),
             Scenario::QuorumFailover => sickness::scenarios::quorum_failover(self),

@@ -20,7 +20,7 @@ pub(super) fn broker_identity(ca: &Authority, node: u32) -> Identity {
     Identity::certified(ca, &ca.keystore(&Subject::broker(node, "localhost")))
 }
 
-pub(super) fn broker_hello(node: u32) -> Request<BufSlice> {
+pub(crate) fn broker_hello(node: u32) -> Request<BufSlice> {
     Request::Hello(HelloRequest {
         role: Role::Broker,
         cluster: Default::default(),
@@ -54,13 +54,13 @@ pub(super) fn broker_requests(node: u32, partition: PartitionId) -> [Request<Buf
         replicate(Isolation::Uncommitted),
         replicate(Isolation::Repair),
         Request::FetchAck(ack),
-        heartbeat(node),
+        Request::Session(heartbeat(node)),
     ]
 }
 
-fn heartbeat(node: NodeId) -> Request<BufSlice> {
+pub(crate) fn heartbeat(node: NodeId) -> Box<SessionRequest> {
     let address = free_address();
-    Request::Session(Box::new(SessionRequest {
+    Box::new(SessionRequest {
         broker: BrokerInfo {
             node,
             generation: GENERATION,
@@ -85,7 +85,7 @@ fn heartbeat(node: NodeId) -> Request<BufSlice> {
         wanted: vec![],
         dropped: vec![],
         ends: vec![],
-    }))
+    })
 }
 
 #[test]

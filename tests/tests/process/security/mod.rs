@@ -1,7 +1,7 @@
 //! TLS, logins, ACLs and limits per client.
 
 mod access;
-mod brokers;
+pub(crate) mod brokers;
 mod certificates;
 mod effective;
 mod faults;

@@ -13,6 +13,7 @@ use super::{DIAL_TIMEOUT, PendingHeartbeat, SessionEvent, SessionSetup, not_cont
 use crate::client::{Bytes, ClientConfig, ClientError, Connection};
 use crate::core::controller::{SHORT_SESSION_NS, defaults};
 use crate::core::metadata::copy::MetadataCopy;
+use crate::core::metadata::rollback::RollbackDetector;
 use crate::core::metadata::slowness::Latencies;
 use crate::core::security::registry::wire::Page;
 use crate::protocol::error::WireError;
@@ -51,6 +52,8 @@ pub(super) struct HeartbeatTask {
     refused_since: Option<Instant>,
     is_copy_wanted: bool,
     profile: Vec<ReplicaEnd>,
+    rollback: RollbackDetector,
+    is_rolled_back: bool,
 }
 
 type HeartbeatResult = Result<Response<Bytes>, ClientError>;
@@ -62,6 +65,8 @@ impl HeartbeatTask {
         session_events: UnboundedSender<SessionEvent>,
     ) -> HeartbeatTask {
         HeartbeatTask {
+            rollback: RollbackDetector::new(&setup.lives),
+            is_rolled_back: false,
             setup,
             pending,
             session_events,
@@ -92,6 +97,11 @@ impl HeartbeatTask {
             let Some(active) = active else { continue };
             self.is_controller_local = active.identity.node == self.setup.broker.node.0;
             let error = self.run_session(&active, &mut last_error).await;
+            if self.is_rolled_back {
+                // Fails only while the thread shuts down.
+                let _ = self.session_events.send(SessionEvent::RolledBack);
+                return;
+            }
             self.is_copy_wanted = error.wire() == Some(MetadataCopy::WANTED);
             let is_over = self.is_refused_for_good(&error);
             let error = error.to_string();
@@ -312,6 +322,7 @@ impl HeartbeatTask {
                 .chain(self.profile.clone())
                 .chain(latencies.carriers())
                 .chain(self.setup.drives.carriers())
+                .chain(self.rollback.carriers())
                 .collect(),
         });
         self.setup
@@ -349,10 +360,14 @@ impl HeartbeatTask {
     }
 
     fn on_response(&mut self, connection: &Connection, response: HeartbeatResult) -> Result<(), ClientError> {
-        let response = match response? {
+        let mut response = match response? {
             Response::Session(response) => response,
             other => return Err(connection.unexpected(&other)),
         };
+        if let Err(error) = self.rollback.on_response(&mut response.gone) {
+            self.is_rolled_back = true;
+            return Err(not_controller(&error.to_string()));
+        }
         self.refused_since = None;
         self.setup.last_response_at.set(Instant::now());
         let sent_at = self.sent_at.pop_front().unwrap_or(0);

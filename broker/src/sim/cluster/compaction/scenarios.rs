@@ -108,7 +108,7 @@ impl Cluster {
             .iter()
             .for_each(|node| self.network.fail_link(*node, leader));
         self.keyed().stale.insert(leader);
-        resumed_snapshot::resume(self, snapshot, leader);
+        resumed_snapshot::resume_undetected(self, snapshot, leader);
         resumed_snapshot::write_fork(self, leader, 1)?;
         self.crash(leader, Crash::Power);
         self.heal();
