@@ -315,6 +315,8 @@ pub enum Mutant {
     CountsEndWithController,
     /// A leader that has forgotten records still counts as a verified voter.
     DisputedLeaderIsTrusted,
+    /// A leader stays although the loss of its uncommitted records keeps it from repairing committed ones.
+    UnrepairableLeaderStays,
 }
 
 #[cfg(feature = "canary")]

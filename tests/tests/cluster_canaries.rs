@@ -954,6 +954,12 @@ fn a_forked_leader_that_wins_every_comparison_is_caught() {
 }
 
 #[test]
+fn a_leader_that_hides_committed_records_behind_damage_is_caught() {
+    let mode = RECORDS.with_scenario(Some(Scenario::DamagedWinner));
+    assert_mode_catches(Canary::Mutant(Mutant::UnrepairableLeaderStays), mode, "");
+}
+
+#[test]
 fn a_fork_that_outvotes_the_committed_records_is_caught() {
     let mode = RECORDS.with_scenario(Some(Scenario::ResumedSnapshot));
     // This seed switches quorum commit on.

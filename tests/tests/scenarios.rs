@@ -162,6 +162,11 @@ fn an_eligible_replica_damaged_where_it_diverges_rejoins_the_isr() {
 }
 
 #[test]
+fn a_leader_that_cannot_repair_committed_records_hands_over() {
+    told(Scenario::DamagedWinner, 8);
+}
+
+#[test]
 fn a_failed_replica_repairs_its_lone_leader_before_it_resyncs() {
     told(Scenario::FailedSource, 6);
     told(Scenario::CachedSource, 6);

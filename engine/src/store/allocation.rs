@@ -5,6 +5,7 @@
 //! calls it again. A full disk therefore rejects new appends and never strands acknowledged bytes
 //! (`docs/internals/storage.md`).
 
+use crate::formats::index::{Resync, Stretch};
 use crate::io::{DiskError, DiskOp, FileClass, FileId, OpenHow};
 use crate::limits::{BLOCK, MAX_SEGMENT_BYTES};
 use crate::partition::damage::{Cause, Damage};
@@ -182,7 +183,7 @@ pub(super) fn extended(segment: &mut Segment, to: Pos, error: Option<DiskError>)
     true
 }
 
-/// Returns what is lost with a missing file: everything before the first known batch boundary that is in memory.
+/// Returns what is lost with a missing file: everything before the first whole batch that is in memory.
 pub(super) fn lost_with_file(log: &Log, segment: &Segment) -> Damage {
     let held = segment.tail.start();
     let indexed = match &segment.index {
@@ -204,12 +205,31 @@ pub(super) fn lost_with_file(log: &Log, segment: &Segment) -> Damage {
     let (end, next) = ends
         .filter(|(end, _)| *end >= held)
         .fold((segment.end(), segment.next), Ord::min);
+    let (end, next) = first_batch_in_memory(log, segment, end, next).unwrap_or((end, next));
     Damage {
         offsets: segment.base.0..next.0,
         segment: segment.base,
         bytes: 0..end.0,
         cause: Cause::Lost,
         since_ms: 0,
+    }
+}
+
+/// Searches the bytes in memory for batches that lead up to a known boundary. No other replica may have them.
+fn first_batch_in_memory(log: &Log, segment: &Segment, end: Pos, next: Offset) -> Option<(Pos, Offset)> {
+    let held = segment.tail.start();
+    // The search skips the first byte, so one stands in for those that are lost.
+    let from = Pos(held.0.checked_sub(1).filter(|_| held < end)?);
+    let bytes = [&[u8::MAX][..], &segment.tail.copy_of(held, end)].concat();
+    let stretch = Stretch {
+        first: segment.base,
+        next,
+        len: bytes.len() as u64,
+        epochs: &log.epochs,
+    };
+    match stretch.resync(&bytes) {
+        Resync::At { skip, next } => Some((from.plus(skip), next)),
+        Resync::More { .. } | Resync::Nothing => None,
     }
 }
 

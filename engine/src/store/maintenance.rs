@@ -127,6 +127,23 @@ impl Store {
         report_failure(token, partition, result, out);
     }
 
+    /// Whether the beginning of a missing file has been restored, and can be used without the rest.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_partial_file(&self, partition: PartitionId) -> bool {
+        self.find(partition).is_ok_and(|log| log.partial_file().is_some())
+    }
+
+    /// Makes that beginning a segment of its own. `Done` when durable.
+    #[doc(hidden)]
+    pub fn finish_partial_file(&mut self, now: Now, token: u64, partition: PartitionId, out: &mut Outbox) {
+        let result = self.command_target(partition).and_then(|no| {
+            self.with_repair(now, no, out, |repair| repair.finish_partial_file(token))
+                .unwrap_or(Err(CommandError::Busy))
+        });
+        report_failure(token, partition, result, out);
+    }
+
     /// Declares the partitions' settings current until this monotonic time. Unless the call is repeated by then, retention
     /// and compaction pause, because someone may have asked to keep the records.
     pub fn lease_settings(&mut self, now: Now, until: u64) {

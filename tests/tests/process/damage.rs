@@ -8,6 +8,7 @@ use ringfence_harness::kafka::{Client, LATEST};
 use ringfence_tests::process::{Broker, CliOutput, cli, wait_until};
 
 use super::faults::{READS, append, create, enabled, fault, forget, forgetful, on_disk, read_each};
+use super::pair::Pair;
 use super::transaction_commands::begin;
 use super::{Fixture, values};
 
@@ -313,4 +314,42 @@ fn repair_lists_the_transactions_that_cross_the_range() {
         [&confirmed["done"], &confirmed["transactions"]],
         [&json!(true), &report]
     );
+}
+
+/// The follower is no candidate, so it cannot take over.
+#[test]
+fn a_leader_gets_back_the_part_of_a_lost_file_that_its_follower_has() {
+    let Some(mut pair) = Pair::start("part_of_a_lost_file") else {
+        return;
+    };
+    let (leader, follower) = (pair.leader, pair.follower);
+    pair.cluster
+        .wait_in_sync(pair.cluster.create("ballast", 1, &[]), 1);
+    assert!(pair.cluster.node(follower).stop().success());
+    pair.wait_isr(&[leader]);
+    let cluster = &mut pair.cluster;
+    cluster.produce(leader, "t", 10..20);
+    cluster
+        .node(leader)
+        .run("topics alter t --config segment.ms=1", "");
+    cluster.produce(leader, "t", 20..21);
+    // More than the journal holds, so that a start cannot replay the records.
+    let ballast = format!("{}\n", "x".repeat(999)).repeat(20_000);
+    cluster.node(leader).run("produce ballast", &ballast);
+    assert!(cluster.node(leader).stop().success());
+    let dir = cluster
+        .node(leader)
+        .setup
+        .data
+        .join("logs")
+        .join(pair.at.dir_name());
+    std::fs::remove_file(dir.join(format!("{:020}.log", 0))).expect("the first segment");
+    cluster.restart_together(&[leader, follower]);
+    let broker = &*cluster.node(leader);
+    wait_until("only the leader's own records are damaged", || {
+        broker.metric("ringfence_damaged_offsets") == 10.0
+    });
+    broker.run("repair t --partition 0 --skip-range 10..20 --confirm", "");
+    assert_eq!(consumed(broker, "t"), Vec::from_iter((0..10).chain([20])));
+    pair.wait_isr(&[leader, follower]);
 }

@@ -94,7 +94,7 @@ pub(super) struct Quorums {
     deferred: BTreeMap<PartitionId, u64>,
     /// The last leaders of leaderless partitions.
     deposed: BTreeMap<PartitionId, u32>,
-    /// The leaderless partitions whose last leader had forgotten records.
+    /// The leaderless partitions whose last leader had forgotten records, or could not repair them.
     disputed: BTreeSet<PartitionId>,
 }
 
@@ -138,7 +138,10 @@ impl Quorums {
         } else if let Some(leader) = record.leader {
             self.deposed.insert(at, leader);
             let claim = inputs.isr_request.filter(|it| it.is_claim(record));
-            if claim.is_some_and(|it| it.intent() == Some(Intent::Dispute)) {
+            let is_damaged = inputs
+                .isr_request
+                .is_some_and(|it| it.successor(record).is_some());
+            if is_damaged || claim.is_some_and(|it| it.intent() == Some(Intent::Dispute)) {
                 self.disputed.insert(at);
             }
         }
@@ -186,7 +189,7 @@ impl Quorums {
             || (has_all && (voters == 2 || accepts_loss))
     }
 
-    /// The last leader, if it was rolled back and two other voters report. One of those has every committed record.
+    /// The last leader, if it was disputed and two other voters report. One of those has every committed record.
     pub(super) fn discredited(
         &self,
         record: &PartitionRecord,

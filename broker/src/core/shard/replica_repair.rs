@@ -98,6 +98,8 @@ struct Attempt {
     unavailable: BTreeSet<Offset>,
     /// Batches from `first` on that are not yet passed to the store, and the offset after them.
     gathered: Option<(Vec<u8>, Offset)>,
+    /// Where the logs end of the replicas that could supply no more.
+    log_ends: BTreeMap<u32, Offset>,
 }
 
 impl Attempt {
@@ -145,6 +147,26 @@ impl ReplicaRepairs {
         losses.any(|loss| loss.cause != Cause::GivenUp && self.may_be_elsewhere(metadata, id, &loss.offsets))
     }
 
+    /// The replicas whose logs end where this one is damaged, with those ends.
+    fn blocked_replicas(&self, store: &Store, id: PartitionId) -> impl Iterator<Item = (Offset, u32)> {
+        self.attempts.get(&id).into_iter().flat_map(move |attempt| {
+            let ends = attempt.log_ends.iter().map(|(node, end)| (*end, *node));
+            ends.filter(move |(end, node)| is_damaged(store, id, end.0) && !attempt.denied.contains(node))
+        })
+    }
+
+    /// A live candidate that has all committed records, and cannot fetch past damage that this leader cannot repair.
+    pub(super) fn successor(&self, store: &Store, metadata: &MetadataCache, id: PartitionId) -> Option<u32> {
+        let attempt = self.attempts.get(&id)?;
+        let (record, committed) = (metadata.partition(id)?, store.view(id)?.high_watermark);
+        let may_lead = |(end, node): &(Offset, u32)| {
+            let is_candidate = record.isr.contains(node) || record.eligible.contains(node);
+            *end >= committed && is_candidate && metadata.brokers().contains_key(node)
+        };
+        let (_, node) = self.blocked_replicas(store, id).filter(may_lead).max()?;
+        (!attempt.unavailable.is_empty() && !Mutant::UnrepairableLeaderStays.is_on()).then_some(node)
+    }
+
     /// Whether another replica has not confirmed that it lacks these offsets. It counts even while it is down.
     fn may_be_elsewhere(&self, metadata: &MetadataCache, id: PartitionId, offsets: &Range<u64>) -> bool {
         let attempt = self.attempts.get(&id);
@@ -154,6 +176,22 @@ impl ReplicaRepairs {
         };
         let (me, record) = (metadata.node().node.0, metadata.partition(id));
         record.is_some_and(|record| record.replicas.iter().any(|node| *node != me && !lacks(*node)))
+    }
+}
+
+fn is_damaged(store: &Store, id: PartitionId, offset: u64) -> bool {
+    let mut losses = store.losses(id).into_iter();
+    losses.any(|it| it.cause != Cause::GivenUp && it.offsets.contains(&offset))
+}
+
+fn report_unrepairable(id: PartitionId, partial_copy: Option<(Offset, u32)>) {
+    tracing::error!(
+        partition = %id,
+        "no live replica has a copy of damaged offsets; consumers and followers cannot read past them. `ringfence cluster` \
+         lists them, and `ringfence repair --skip-range` gives them up; see 'Damaged data' in docs/troubleshooting.md"
+    );
+    if let Some((Offset(end), node)) = partial_copy {
+        tracing::error!(partition = %id, "broker {node} has those below offset {end}; save them with `ringfence dump` first");
     }
 }
 
@@ -314,6 +352,7 @@ impl Shard {
             first: Offset(0),
             unavailable: BTreeSet::new(),
             gathered: None,
+            log_ends: BTreeMap::new(),
         });
         if attempt.first.0 != damage.offsets.start {
             attempt.gathered = None;
@@ -472,7 +511,7 @@ impl Shard {
             let wanted =
                 batches.take_while(|(header, _)| !header.is_given_up() || (follows && is_unavailable));
             return match wanted.map(|(header, _)| header.size).sum() {
-                0 => self.has_no_copy(now, from, part),
+                0 => self.has_no_copy(now, from, part, out),
                 len => self.put_copy(now, id, (&piece[..len], source), out),
             };
         }
@@ -484,11 +523,11 @@ impl Shard {
         });
         match copy.filter(|copy| part.error.is_none() && !copy.is_empty()) {
             Some(copy) => self.put_or_gather(now, id, &copy, out),
-            None => self.has_no_copy(now, from, part),
+            None => self.has_no_copy(now, from, part, out),
         }
     }
 
-    fn has_no_copy(&mut self, now: Now, from: u32, part: &FetchedPartition<BufSlice>) {
+    fn has_no_copy(&mut self, now: Now, from: u32, part: &FetchedPartition<BufSlice>, out: &mut Outbox) {
         let id = part.partition;
         tracing::debug!(partition = %id, from, error = ?part.error, "a replica has no copy of damaged offsets");
         let was_repairable = self.may_repair(id);
@@ -497,18 +536,38 @@ impl Shard {
             if is_denial {
                 attempt.denied.insert(from);
             }
+            attempt.log_ends.extend(part.log_end.map(|end| (from, end)));
             if is_denial || part.log_end.is_some_and(|end| end <= attempt.first) {
                 attempt.lacking.insert((from, attempt.first));
             }
         }
-        if was_repairable && !self.may_repair(id) {
-            tracing::error!(
-                partition = %id,
-                "no live replica has a copy of damaged offsets; consumers and followers cannot read past them. `ringfence cluster` \
-                 lists them, and `ringfence repair --skip-range` gives them up; see 'Damaged data' in docs/troubleshooting.md"
-            );
-        }
         self.on_repair_failed(now, id);
+        if self.may_repair(id)
+            || self
+                .replica_repairs
+                .successor(&self.store, &self.metadata, id)
+                .is_some()
+        {
+            return;
+        }
+        let keeps_part = self.keep_partial_file(now, id, out);
+        if was_repairable {
+            let longest = self.replica_repairs.blocked_replicas(&self.store, id).max();
+            let partial = longest.filter(|(end, _)| end.0 > 0 && is_damaged(&self.store, id, end.0 - 1));
+            report_unrepairable(id, partial.filter(|_| !keeps_part));
+        }
+    }
+
+    /// Puts the part of a missing file to use that other replicas could supply. Returns whether there is one.
+    fn keep_partial_file(&mut self, now: Now, id: PartitionId, out: &mut Outbox) -> bool {
+        let attempt = self.replica_repairs.attempts.get_mut(&id);
+        let Some(attempt) = attempt.filter(|_| self.store.has_partial_file(id)) else {
+            return false;
+        };
+        attempt.stage = RepairState::Writing;
+        let token = self.store_calls.insert(StoreCall::Restore);
+        self.store.finish_partial_file(now, token, id, &mut out.disk);
+        true
     }
 
     fn give_up_too(&mut self, now: Now, id: PartitionId, offsets: Range<u64>, out: &mut Outbox) {

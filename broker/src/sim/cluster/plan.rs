@@ -114,6 +114,7 @@ impl Plan {
                     | Scenario::Restored
                     | Scenario::ResumedSnapshot
                     | Scenario::ResumedAlone
+                    | Scenario::DamagedWinner
                     | Scenario::Drives
             )
         );

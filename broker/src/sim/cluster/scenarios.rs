@@ -111,6 +111,8 @@ pub enum Scenario {
     Drives,
     /// A leader's memory and disk are rolled back while the only other replica with its committed records is down.
     ResumedAlone,
+    /// A leader loses a file with committed and uncommitted records, and wins the next comparison.
+    DamagedWinner,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -154,6 +156,7 @@ impl Cluster {
             Scenario::PastSession => self.outlive_session(),
             Scenario::LoweredMinimum => self.lower_minimum(),
             Scenario::DamagedFork => self.lose_fork(),
+            Scenario::DamagedWinner => self.damage_winner(),
             Scenario::DamagedEligible => self.damage_eligible(),
             Scenario::CutController => self.cut_controller(),
             Scenario::StaleFork => self.restore_fork(),

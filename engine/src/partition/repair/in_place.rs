@@ -217,8 +217,8 @@ impl Log {
         whole
     }
 
-    /// A missing file counts as lost up to the first known batch boundary in memory. A repair reveals an earlier one,
-    /// and no other replica may have the batches after it.
+    /// A range that an earlier release recorded for a missing file can end with intact batches, which no other replica may
+    /// have.
     fn is_intact_in_memory(&self, damage: &Damage) -> bool {
         let (from, to) = (Pos(damage.bytes.start), Pos(damage.bytes.end));
         let tail = self.segment(damage.segment).map(|segment| &segment.tail);

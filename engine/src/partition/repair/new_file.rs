@@ -213,6 +213,14 @@ impl Log {
         is_match.then_some((next, last.leader_epoch, end))
     }
 
+    /// The new file, if it may end where it is now: it replaces nothing, and its length is not prescribed.
+    pub(crate) fn partial_file(&self) -> Option<&Refill> {
+        self.refill.as_deref().filter(|refill| {
+            let is_wanted = self.lost_segments().any(|lost| lost == refill.lost);
+            is_wanted && refill.lost.known.is_none() && refill.end > Pos(0) && !refill.is_busy()
+        })
+    }
+
     fn refill_path(&self, refill: &Refill) -> String {
         self.path(refill.base, REFILL)
     }
@@ -368,12 +376,33 @@ impl Repair<'_> {
         // The file ends before `lost.next` if the next file is missing too. Loading its index finds that gap.
         let has_length = refill.lost.len_from(refill.base) == Some(end.0);
         let is_last = next == refill.lost.next || has_length || (refill.lost.known.is_none() && is_full);
+        self.write_piece(token, batches, (next, epoch, end), is_last)?;
+        // The producer table was built without the batches that recovery lost.
+        self.log.invalidate_producers(batches, now);
+        Ok(())
+    }
+
+    /// Completes the new file with the batches so far. The offsets after them stay damaged.
+    pub(crate) fn finish_partial_file(&mut self, token: u64) -> Result<(), CommandError> {
+        let refill = self.log.partial_file().ok_or(CommandError::NoCopy)?;
+        match self.log.renaming {
+            0 => self.write_piece(token, &[], (refill.next, refill.epoch, refill.end), true),
+            _ => Err(CommandError::Busy),
+        }
+    }
+
+    fn write_piece(
+        &mut self,
+        token: u64,
+        batches: &[u8],
+        (next, epoch, end): (Offset, Option<LeaderEpoch>, Pos),
+        is_last: bool,
+    ) -> Result<(), CommandError> {
+        let refill = self.log.refill.as_deref().ok_or(CommandError::Busy)?;
         let path = self.log.refill_path(refill);
         if is_last && !self.close_replaced() {
             return Err(CommandError::Busy);
         }
-        // The producer table was built without the batches that recovery lost.
-        self.log.invalidate_producers(batches, now);
         let refill = self.log.refill.as_deref_mut().ok_or(CommandError::Busy)?;
         let (file, (blocks, rest)) = (self.files.take(), whole_blocks(&refill.rest, batches, is_last));
         refill.piece = Some(Piece {

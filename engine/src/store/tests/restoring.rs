@@ -267,6 +267,29 @@ fn missing_segment_files_are_rebuilt() {
 
 /// A file vanishes while the broker runs. The journal may still refer to its records, so it is rebuilt byte for byte.
 #[test]
+fn the_beginning_of_a_missing_file_is_served_without_the_rest() {
+    for restarts in [false, true] {
+        let (rig, log, values) = healthy();
+        let (base, next) = segments(&rig)[2];
+        let mut rig = rig.reopen(|disk| unlink(disk, base));
+        rig.scrub_round();
+        assert!(!rig.store.has_partial_file(P));
+        assert_eq!(
+            rig.restore(&log[base as usize..next as usize - 1].concat()),
+            Ok(())
+        );
+        rig.call(|store, now, out| store.finish_partial_file(now, 71, P, out));
+        assert_eq!(rig.done(71), Ok(()));
+        if restarts {
+            rig = rig.restart(Crash::Power);
+        }
+        assert_eq!(rig.survey(P).1, [next - 1]);
+        rig.restore_all(&log, 1);
+        assert!(rig.reopen(|_| ()).read_all() == values);
+    }
+}
+
+#[test]
 fn a_file_that_vanishes_under_a_running_store_comes_back_as_it_was() {
     for crash in [Crash::Kill, Crash::Power] {
         let (rig, log, values) = healthy();
@@ -645,7 +668,11 @@ fn the_batches_that_outlive_a_missing_file_need_no_other_copy() {
     rig.store.check_files();
     rig.settle();
     let lost = rig.store.repairable_range(P, 0, Offset(u64::MAX));
-    assert_eq!(lost.map(|range| range.offsets), Some(0..4));
+    assert_eq!(lost.map(|range| range.offsets), Some(0..3));
+    assert!(
+        batches(&mut rig, 3) == log[3..],
+        "they are served before any repair"
+    );
     assert_eq!(rig.restore(&log[..3].concat()), Ok(()));
     assert_eq!(rig.damaged(), []);
     assert!(rig.read_all() == values);
