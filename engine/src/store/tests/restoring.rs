@@ -265,7 +265,6 @@ fn missing_segment_files_are_rebuilt() {
     }
 }
 
-/// A file vanishes while the broker runs. The journal may still refer to its records, so it is rebuilt byte for byte.
 #[test]
 fn the_beginning_of_a_missing_file_is_served_without_the_rest() {
     for restarts in [false, true] {
@@ -289,6 +288,7 @@ fn the_beginning_of_a_missing_file_is_served_without_the_rest() {
     }
 }
 
+/// A file vanishes while the broker runs. The journal may still refer to its records, so it is rebuilt byte for byte.
 #[test]
 fn a_file_that_vanishes_under_a_running_store_comes_back_as_it_was() {
     for crash in [Crash::Kill, Crash::Power] {
