@@ -21,6 +21,8 @@ const REPORT_LIFETIME_NS: u64 = 1_000 * MS;
 const CONFIRMATION_NS: u64 = 700 * MS;
 /// How long it must then be healthy. This doubles with each relapse.
 const PROBATION_NS: u64 = 10_000 * MS;
+/// A suspicion restarts the probation only if it is confirmed, or begins this soon after the last. Healthy brokers have hiccups too.
+const FLICKER_NS: u64 = 1_000 * MS;
 const MAX_DOUBLINGS: u32 = 5;
 /// A broker that is slow again after this long starts over.
 const RELAPSE_WINDOW_NS: u64 = 600_000 * MS;
@@ -69,13 +71,7 @@ impl SlowBrokers {
                 .iter()
                 .map(|it| (*it, self.suspected_since(*it).unwrap_or(now))),
         );
-        let convicted = self.verdict.map(|it| it.node);
-        if let Some(offense) = convicted
-            .filter(|node| outliers.iter().any(|it| it.node == *node))
-            .and_then(|node| self.offenses.get_mut(&node))
-        {
-            offense.last_slow_at = now;
-        }
+        let is_suspect = self.review_probation(now);
         let confirmed = self
             .suspects
             .iter()
@@ -89,13 +85,28 @@ impl SlowBrokers {
         let doublings = if confirmed.is_empty() { MAX_DOUBLINGS } else { 0 };
         self.verdict = self.verdict.filter(|it| {
             let offense = self.offenses[&it.node];
-            may_be_slow(it.node)
-                && now < offense.last_slow_at + (PROBATION_NS << offense.relapses.min(doublings))
+            let until = offense.last_slow_at + (PROBATION_NS << offense.relapses.min(doublings));
+            may_be_slow(it.node) && (now < until || is_suspect)
         });
         if let Some(slow) = confirmed.first().filter(|_| self.verdict.is_none()) {
             self.convict(now, *slow);
         }
         self.verdict
+    }
+
+    /// Restarts the probation if its broker is still slow. Returns whether that is an outlier at all.
+    fn review_probation(&mut self, now: u64) -> bool {
+        let Some(SlowBroker { node, .. }) = self.verdict else {
+            return false;
+        };
+        let own = self.suspects.iter().filter(|(it, _)| it.node == node);
+        let since = own.map(|(_, since)| *since).min();
+        if let Some((since, offense)) = since.zip(self.offenses.get_mut(&node))
+            && (now >= since + CONFIRMATION_NS || since <= offense.last_slow_at + FLICKER_NS)
+        {
+            offense.last_slow_at = now;
+        }
+        since.is_some()
     }
 
     /// A suspicion starts over when it spreads to other drives.
@@ -263,6 +274,21 @@ mod tests {
         rig.disks(1_000, [1, 50, 1]);
         assert_eq!(rig.disks(9_000, [50, 1, 1]), Some(2));
         assert_eq!(rig.disks(1_000, [50, 1, 1]), Some(1));
+    }
+
+    #[test]
+    fn a_hiccup_does_not_restart_the_probation() {
+        for (healthy_ms, slow_ms, expected) in
+            [(3_000, 300, None), (3_000, 900, Some(2)), (800, 300, Some(2))]
+        {
+            let mut rig = Rig::default();
+            let mut verdict = rig.disks(1_000, [1, 50, 1]);
+            for _ in 0..20 {
+                rig.disks(slow_ms, [1, 50, 1]);
+                verdict = verdict.and(rig.disks(healthy_ms, [1, 1, 1]));
+            }
+            assert_eq!(verdict, expected, "{slow_ms} ms after every {healthy_ms}");
+        }
     }
 
     #[test]
