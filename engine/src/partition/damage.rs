@@ -1,7 +1,7 @@
 //! The damaged ranges of a log, and the ranges that the operator gave up.
 //!
 //! Damage is recorded for exactly the offsets that it hit: reads of them fail with a typed error, and the rest is
-//! served. A range is given up only as a whole, by a durable command. From then on readers skip it even if its bytes
+//! served. A range, or its end, is given up by a durable command. From then on readers skip it even if its bytes
 //! turn out to be intact, because two consumers must not see different histories.
 //!
 //! Invariant: within one list no range contains another, and the ranges are sorted by first offset. So they are sorted
@@ -125,6 +125,20 @@ impl Log {
         let given_up = self.given_up.iter();
         let mut all = given_up.chain(self.giving_up.iter().map(|(_, range)| range));
         all.any(|range| range.offsets.start < to.0 && from.0 < range.offsets.end)
+    }
+
+    /// The parts of `offsets` that are not given up.
+    pub(crate) fn not_given_up(&self, offsets: &Range<u64>) -> Vec<Range<u64>> {
+        let (mut parts, mut from) = (Vec::new(), offsets.start);
+        let first = self.given_up.partition_point(|range| range.offsets.end <= from);
+        let gaps = self.given_up[first..].iter().map(|range| &range.offsets);
+        for gap in gaps.take_while(|gap| gap.start < offsets.end) {
+            parts.push(from..gap.start);
+            from = from.max(gap.end);
+        }
+        parts.push(from..offsets.end);
+        parts.retain(|part| !part.is_empty());
+        parts
     }
 
     /// The ranges that recovery lost, and whose file is now missing too.
@@ -270,10 +284,16 @@ impl Log {
             since_ms: range.since_ms,
         });
         let open = self.damage.iter().chain(&self.unreadable);
+        let open = open.flat_map(|damage| {
+            let parts = self.not_given_up(&damage.offsets).into_iter();
+            parts.map(|offsets| Damage {
+                offsets,
+                ..damage.clone()
+            })
+        });
         // An index scan records damage below the log start, too.
         let open = open.filter(|damage| damage.offsets.end > self.log_start.0);
-        let open = open.filter(|damage| self.given_up_at(Offset(damage.offsets.start)).is_none());
-        let mut all: Vec<Damage> = given_up.chain(open.cloned()).collect();
+        let mut all: Vec<Damage> = given_up.chain(open).collect();
         all.sort_by_key(|damage| damage.offsets.start);
         let mut apart: Vec<Damage> = Vec::with_capacity(all.len());
         for mut damage in all {

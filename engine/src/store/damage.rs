@@ -106,14 +106,16 @@ impl Store {
                 .and_then(|known| known.batches().last());
             let known_to = last.map_or(Offset(0), |batch| batch.end).max(log.log_start);
             let is_gap = move |damage: &&Damage| {
-                damage.offsets.end > known_to.0 && log.given_up_at(Offset(damage.offsets.end - 1)).is_none()
+                log.not_given_up(&damage.offsets)
+                    .iter()
+                    .any(|part| part.end > known_to.0)
             };
-            log.lost_ranges().filter(is_gap).map(move |lost| {
+            log.lost_ranges().filter(is_gap).flat_map(move |lost| {
                 // A missing file is repaired as a whole.
                 let whole = log
                     .damage_at(Offset(lost.offsets.start))
                     .filter(|it| it.cause == Cause::Missing);
-                whole.unwrap_or(lost).offsets.clone()
+                log.not_given_up(&whole.unwrap_or(lost).offsets)
             })
         })
     }
@@ -153,8 +155,37 @@ impl Store {
         offsets: Range<u64>,
         out: &mut Outbox,
     ) {
+        let checked = self.check_give_up(partition, &offsets).map(|()| offsets);
+        self.journal_give_up(now, token, partition, checked, out);
+    }
+
+    /// Like [`Store::give_up`], but `offsets` may begin within a damaged range. The part before them stays repairable.
+    #[doc(hidden)]
+    pub fn give_up_suffix(
+        &mut self,
+        now: Now,
+        token: u64,
+        partition: PartitionId,
+        offsets: Range<u64>,
+        out: &mut Outbox,
+    ) {
+        let mut losses = self.losses(partition).into_iter();
+        let first = losses.find(|loss| loss.offsets.contains(&offsets.start));
+        let whole = first.map_or(offsets.start, |loss| loss.offsets.start)..offsets.end;
+        let checked = self.check_give_up(partition, &whole).map(|()| offsets);
+        self.journal_give_up(now, token, partition, checked, out);
+    }
+
+    fn journal_give_up(
+        &mut self,
+        now: Now,
+        token: u64,
+        partition: PartitionId,
+        offsets: Result<Range<u64>, CommandError>,
+        out: &mut Outbox,
+    ) {
         let result = self.command_target(partition).and_then(|no| {
-            self.check_give_up(partition, &offsets)?;
+            let offsets = offsets?;
             let log = self
                 .log_mut(no)
                 .ok_or(CommandError::UnknownPartition(partition))?;

@@ -83,7 +83,7 @@ impl Store {
         self.restore_from(now, token, partition, (batches, Horizon::default()), out);
     }
 
-    /// Whether compaction, of this log or up to `source`, prevents a byte-for-byte repair from `offset` on.
+    /// Whether a give-up or compaction, of this log or up to `source`, prevents a byte-for-byte repair from `offset` on.
     #[must_use]
     pub fn needs_splice(&self, partition: PartitionId, offset: Offset, source: Horizon) -> bool {
         let is_spliced =

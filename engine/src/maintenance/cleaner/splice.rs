@@ -1,5 +1,6 @@
 //! Repairs a segment of a compacted log. Replicas are cleaned differently, so another one's batches do not fit the damaged bytes:
-//! the segment is rewritten from its own intact batches and the other's, and swapped like a cleaned one.
+//! the segment is rewritten from its own intact batches and the other's, and swapped like a cleaned one. So is a segment of
+//! any log whose repair would need batches that are given up.
 //!
 //! If the other replica has purged tombstones of that range which this one has not applied yet, the segments before it are replaced
 //! too, oldest first.
@@ -259,7 +260,7 @@ impl Splice {
         }
         let bytes = self.swap.switch(cx);
         if let Some(log) = cx.log(no) {
-            tracing::info!(partition = %log.id, from = offsets.start.0, to = offsets.end.0, bytes, "rebuilt a segment of a compacted log");
+            tracing::info!(partition = %log.id, from = offsets.start.0, to = offsets.end.0, bytes, "rewrote a damaged segment");
         }
         cx.stats.restored_ranges += 1;
         // Until a snapshot forgets the damage too, a start would refuse the range again.

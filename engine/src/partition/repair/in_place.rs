@@ -87,7 +87,7 @@ impl Log {
     pub(crate) fn repairable_ranges(&self) -> impl Iterator<Item = RepairableRange> {
         let spliced = match &self.compaction.wanted {
             Some(wanted) => vec![wanted.clone()],
-            None if !self.needs_splice(self.log_start) => Vec::new(),
+            None if self.given_up.is_empty() && !self.needs_splice(self.log_start) => Vec::new(),
             None => {
                 let all = self.unresolved_damage().into_iter().map(|damage| damage.offsets);
                 all.filter(|offsets| self.needs_splice(Offset(offsets.start)))
@@ -105,12 +105,27 @@ impl Log {
         spliced.chain(self.byte_identical_ranges().filter(is_exact))
     }
 
-    /// Whether compaction may have changed the segment that holds `offset`, so that another replica has other bytes there.
+    /// Whether another replica may have other bytes in the segment that holds `offset`, after compaction or a give-up.
     pub(crate) fn needs_splice(&self, offset: Offset) -> bool {
         let base = self
             .segment_at(offset)
             .map_or(offset, |at| self.segments[at].base);
         base < self.compaction.progress.horizon().removed
+            || self.is_beside_given_up(offset.max(self.log_start))
+    }
+
+    /// Whether `offset` is damaged, and a byte-for-byte repair would need batches that are given up.
+    fn is_beside_given_up(&self, offset: Offset) -> bool {
+        let (from, to) = match self.segment_at(offset).map(|at| &self.segments[at]) {
+            Some(segment) => (segment.base, segment.next),
+            None => (self.log_start, self.segments[0].base),
+        };
+        let holds = |damage: &Damage| damage.offsets.contains(&offset.0);
+        self.is_given_up_in(from, to)
+            && self.given_up_at(offset).is_none()
+            && self.damage.iter().chain(&self.unreadable).any(holds)
+            && !self.repairable_in_place().any(holds)
+            && !self.can_refill(offset)
     }
 
     fn byte_identical_ranges(&self) -> impl Iterator<Item = RepairableRange> {

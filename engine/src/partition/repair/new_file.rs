@@ -134,6 +134,11 @@ impl Log {
         })
     }
 
+    pub(super) fn can_refill(&self, offset: Offset) -> bool {
+        self.lost_segments()
+            .any(|lost| (lost.first..lost.next).contains(&offset))
+    }
+
     /// Describes a known segment, whose bytes must be restored exactly from the log start on.
     fn lost_segment(&self, base: Offset, file_exists: bool) -> Option<LostSegment> {
         let segment = self.segment(base)?;

@@ -673,6 +673,11 @@ fn the_batches_that_outlive_a_missing_file_need_no_other_copy() {
         batches(&mut rig, 3) == log[3..],
         "they are served before any repair"
     );
+    // Earlier releases recorded the loss up to the next known boundary.
+    let mut recorded = rig.store.losses(P).remove(0);
+    (recorded.offsets.end, recorded.bytes.end) = (4, log.concat().len() as u64);
+    let no = rig.store.find_no(P).expect("known");
+    assert!(rig.store.log_mut(no).expect("known").add_damage(recorded));
     assert_eq!(rig.restore(&log[..3].concat()), Ok(()));
     assert_eq!(rig.damaged(), []);
     assert!(rig.read_all() == values);
@@ -853,5 +858,19 @@ fn a_lost_range_stays_a_gap_when_its_file_disappears() {
         assert_eq!(rig.store.sequence_gaps(P, 1).count(), 0);
         rig.append_batch(P, &produced(1));
         assert!(rig.appended().expect("a retry").duplicate, "{restarts}");
+    }
+}
+
+#[test]
+fn a_lost_range_stays_a_gap_when_only_its_end_is_given_up() {
+    let mut rig = Rig::new();
+    (0..3).for_each(|_| rig.append_durably(&[7; 5_000]));
+    let mut rig = rig.reopen(|disk| unlink(disk, 0));
+    rig.store.check_files();
+    rig.settle();
+    for (suffix, gap) in [(2..3, Some(0..2)), (0..2, None)] {
+        rig.call(|store, now, out| store.give_up_suffix(now, 5, P, suffix, out));
+        assert_eq!(rig.done(5), Ok(()));
+        assert_eq!(rig.store.sequence_gaps(P, 77).next(), gap);
     }
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::io::sim::{Fault, FaultKind, OpKind, When};
+use crate::partition::damage::Cause;
 use crate::store::compaction::MustResync;
 
 impl Rig {
@@ -323,4 +324,67 @@ fn a_source_with_damage_after_the_purged_tombstones_is_repaired_first() {
         rig.entries().iter().all(|entry| entry.0 != 0),
         "the key stays deleted"
     );
+}
+
+/// Two equal logs that were never cleaned, and the offsets of their `nth` segment.
+fn uncleaned_pair(nth: usize) -> (Rig, Rig, std::ops::Range<u64>) {
+    let (leader, follower) = pair();
+    let segment = &leader.store.find(P).expect("known").segments[nth];
+    let offsets = segment.base.0..segment.next.0;
+    (leader, follower, offsets)
+}
+
+fn assert_repaired_except(mut rig: Rig, source: &mut Rig, given_up: &std::ops::Range<u64>) {
+    rig.commit_all(P);
+    assert!(rig.repair_from(source));
+    rig.run_cleaner(1_000);
+    let (mut expected, start) = (source.entries(), rig.view(P).log_start.0);
+    expected.retain(|(offset, ..)| *offset >= start && !given_up.contains(offset));
+    for _ in 0..2 {
+        assert_eq!(rig.damaged(), [(given_up.start, given_up.end, Cause::GivenUp)]);
+        assert!(rig.entries() == expected);
+        rig = rig.restart(Crash::Power);
+    }
+}
+
+#[test]
+fn a_range_is_repaired_after_its_end_was_given_up() {
+    let harms: [fn(&mut SimDisk, &str); 3] = [
+        |disk, path| disk.lose_file(path),
+        |disk, path| disk.spoil(path, 0),
+        |disk, path| (1..30).for_each(|i| assert!(disk.flip_bit(path, i * 500, 1))),
+    ];
+    for (kind, harm) in harms.into_iter().enumerate() {
+        for (nth, trims, restarts) in (0..8).map(|bits| (bits & 1, bits & 2 != 0, bits & 4 != 0)) {
+            println!("harm {kind} in segment {nth}, trims: {trims}, restarts: {restarts}");
+            let (rig, mut source, segment) = uncleaned_pair(nth);
+            let mut rig = rig.damaged_by(nth, harm);
+            if trims {
+                rig.call(|store, now, out| store.set_log_start(now, 4, P, Offset(segment.start + 7), out));
+                assert_eq!(rig.done(4), Ok(()));
+            }
+            let end = rig.damaged()[0].1;
+            let suffix = end - 10..end;
+            rig.call(|store, now, out| store.give_up_suffix(now, 5, P, suffix.clone(), out));
+            assert_eq!(rig.done(5), Ok(()));
+            if restarts {
+                rig = rig.damaged_by(0, |_, _| ());
+            }
+            assert_eq!(rig.damaged()[0].1, suffix.start);
+            assert_repaired_except(rig, &mut source, &suffix);
+        }
+    }
+}
+
+#[test]
+fn a_lost_file_is_repaired_around_a_range_that_was_given_up() {
+    for pos in [30, 9_000] {
+        let (rig, mut source, _) = uncleaned_pair(1);
+        let mut rig = rig.damaged_by(1, |disk, path| assert!(disk.flip_bit(path, pos, 1)));
+        let (first, next, _) = rig.damaged()[0];
+        rig.call(|store, now, out| store.give_up(now, 5, P, first..next, out));
+        assert_eq!(rig.done(5), Ok(()));
+        let rig = rig.damaged_by(1, SimDisk::lose_file);
+        assert_repaired_except(rig, &mut source, &(first..next));
+    }
 }
