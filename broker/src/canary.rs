@@ -315,8 +315,10 @@ pub enum Mutant {
     CountsEndWithController,
     /// A leader that has forgotten records still counts as a verified voter.
     DisputedLeaderIsTrusted,
-    /// A leader stays although the loss of its uncommitted records keeps it from repairing committed ones.
-    UnrepairableLeaderStays,
+    /// A repair also gives up the part of a damaged range that a follower has.
+    GivesUpPartialCopy,
+    /// A rolled-back leader wins every comparison with the only other voter.
+    ForkOutvotesLastVoter,
 }
 
 #[cfg(feature = "canary")]

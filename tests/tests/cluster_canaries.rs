@@ -947,23 +947,35 @@ fn a_rollback_that_a_new_controller_overlooks_is_caught() {
 
 #[test]
 fn a_forked_leader_that_wins_every_comparison_is_caught() {
-    let mode = RECORDS.with_scenario(Some(Scenario::ResumedAlone));
+    for (mutant, scenario, symptom) in [
+        (Mutant::DisputedLeaderIsTrusted, Scenario::ResumedAlone, "in sync"),
+        (
+            Mutant::ForkOutvotesLastVoter,
+            Scenario::ResumedSnapshot,
+            "elections do not end",
+        ),
+    ] {
+        assert_mode_catches(Canary::Mutant(mutant), with_quorum(scenario), symptom);
+    }
+}
+
+fn with_quorum(scenario: Scenario) -> Plan {
     // This seed switches quorum commit on.
-    let mode = mode.with_seed(5).with_sick_brokers();
-    assert_mode_catches(Canary::Mutant(Mutant::DisputedLeaderIsTrusted), mode, "in sync");
+    RECORDS
+        .with_scenario(Some(scenario))
+        .with_seed(5)
+        .with_sick_brokers()
 }
 
 #[test]
-fn a_leader_that_hides_committed_records_behind_damage_is_caught() {
+fn a_repair_that_gives_up_a_followers_records_is_caught() {
     let mode = RECORDS.with_scenario(Some(Scenario::DamagedWinner));
-    assert_mode_catches(Canary::Mutant(Mutant::UnrepairableLeaderStays), mode, "");
+    assert_mode_catches(Canary::Mutant(Mutant::GivesUpPartialCopy), mode, "differ");
 }
 
 #[test]
 fn a_fork_that_outvotes_the_committed_records_is_caught() {
-    let mode = RECORDS.with_scenario(Some(Scenario::ResumedSnapshot));
-    // This seed switches quorum commit on.
-    let mode = mode.with_seed(5).with_sick_brokers();
+    let mode = with_quorum(Scenario::ResumedSnapshot);
     for mutant in [
         Mutant::UnconfirmedTailIsSent,
         Mutant::QuorumEndsUnconfirmed,

@@ -13,6 +13,15 @@ fn told(scenario: Scenario, seeds: u64) {
     }
 }
 
+fn with_sick_brokers(scenario: Scenario, faults: u64, seeds: impl IntoIterator<Item = u64>) {
+    for seed in seeds {
+        let plan = Plan::new(seed, faults).with_scenario(Some(scenario));
+        if let Err(violation) = run(plan.with_sick_brokers()) {
+            panic!("{scenario:?} with seed {seed}: {violation}");
+        }
+    }
+}
+
 #[test]
 fn a_run_depends_only_on_its_seed() {
     // Seed 5 includes a graceful stop with several connections open.
@@ -87,33 +96,28 @@ fn quorum_commit_outlasts_outages_restores_and_resumed_memory() {
     use Scenario::{LyingDisk, Outage, Restored, ResumedSnapshot};
     for scenario in [Outage, LyingDisk, Restored, ResumedSnapshot] {
         // These seeds switch quorum commit on.
-        for seed in [6, 10, 16, 28, 32, 60, 64, 128] {
-            let plan = Plan::new(seed, 0).with_scenario(Some(scenario));
-            if let Err(violation) = run(plan.with_sick_brokers()) {
-                panic!("{scenario:?} with seed {seed}: {violation}");
-            }
-        }
+        with_sick_brokers(scenario, 0, [6, 10, 16, 28, 32, 60, 64, 128]);
     }
 }
 
 #[test]
 fn the_last_intact_replica_keeps_its_records_after_the_others_went_on() {
-    for seed in [6_513_328, 6_513_360] {
-        let plan = Plan::new(seed, 40).with_scenario(Some(Scenario::ResumedSnapshot));
-        if let Err(violation) = run(plan.with_sick_brokers()) {
-            panic!("seed {seed}: {violation}");
-        }
-    }
+    with_sick_brokers(Scenario::ResumedSnapshot, 40, [6_513_328, 6_513_360]);
 }
 
 #[test]
 fn a_rolled_back_leader_waits_for_the_last_intact_replica() {
-    for seed in 1..=8 {
-        let plan = Plan::new(seed, 0).with_scenario(Some(Scenario::ResumedAlone));
-        if let Err(violation) = run(plan.with_sick_brokers()) {
-            panic!("seed {seed}: {violation}");
-        }
-    }
+    with_sick_brokers(Scenario::ResumedAlone, 0, 1..=8);
+}
+
+#[test]
+fn a_rolled_back_leader_loses_to_the_only_other_voter() {
+    with_sick_brokers(Scenario::ResumedSnapshot, 40, [130, 150]);
+}
+
+#[test]
+fn a_hiccup_does_not_keep_a_healed_broker_out() {
+    with_sick_brokers(Scenario::SlowBroker, 40, [6_618_006, 6_618_027]);
 }
 
 #[test]
@@ -162,8 +166,9 @@ fn an_eligible_replica_damaged_where_it_diverges_rejoins_the_isr() {
 }
 
 #[test]
-fn a_leader_that_cannot_repair_committed_records_hands_over() {
+fn damage_where_the_followers_end_costs_no_committed_record() {
     told(Scenario::DamagedWinner, 8);
+    with_sick_brokers(Scenario::DamagedWinner, 40, [15]);
 }
 
 #[test]

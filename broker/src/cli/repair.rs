@@ -132,6 +132,9 @@ impl Repair {
             ))?;
             response.losses.iter().try_for_each(print_report)?;
             line("Consumers skip these offsets and see a gap.")?;
+            if !response.message.is_empty() {
+                line(&format!("Kept: {}.", response.message))?;
+            }
         }
         transactions::print(survey)?;
         line(match response.done {

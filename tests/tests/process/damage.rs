@@ -316,12 +316,8 @@ fn repair_lists_the_transactions_that_cross_the_range() {
     );
 }
 
-/// The follower is no candidate, so it cannot take over.
-#[test]
-fn a_leader_gets_back_the_part_of_a_lost_file_that_its_follower_has() {
-    let Some(mut pair) = Pair::start("part_of_a_lost_file") else {
-        return;
-    };
+/// Stops both replicas, and returns the leader's first file. Of its offsets 0..20, the follower has 0..10.
+fn half_copied_file(pair: &mut Pair) -> std::path::PathBuf {
     let (leader, follower) = (pair.leader, pair.follower);
     pair.cluster
         .wait_in_sync(pair.cluster.create("ballast", 1, &[]), 1);
@@ -343,13 +339,54 @@ fn a_leader_gets_back_the_part_of_a_lost_file_that_its_follower_has() {
         .data
         .join("logs")
         .join(pair.at.dir_name());
-    std::fs::remove_file(dir.join(format!("{:020}.log", 0))).expect("the first segment");
-    cluster.restart_together(&[leader, follower]);
-    let broker = &*cluster.node(leader);
+    dir.join(format!("{:020}.log", 0))
+}
+
+#[test]
+fn a_leader_gets_back_the_part_of_a_lost_file_that_its_follower_has() {
+    let Some(mut pair) = Pair::start("part_of_a_lost_file") else {
+        return;
+    };
+    let (leader, follower) = (pair.leader, pair.follower);
+    std::fs::remove_file(half_copied_file(&mut pair)).expect("the first segment");
+    pair.cluster.restart_together(&[leader, follower]);
+    let broker = &*pair.cluster.node(leader);
     wait_until("only the leader's own records are damaged", || {
         broker.metric("ringfence_damaged_offsets") == 10.0
     });
     broker.run("repair t --partition 0 --skip-range 10..20 --confirm", "");
     assert_eq!(consumed(broker, "t"), Vec::from_iter((0..10).chain([20])));
     pair.wait_isr(&[leader, follower]);
+}
+
+/// A file that vanishes under a running broker is rebuilt only as a whole.
+#[test]
+fn repair_spares_the_offsets_that_a_follower_has() {
+    let Some(mut pair) = Pair::start("repair_spares") else {
+        return;
+    };
+    let file = half_copied_file(&mut pair);
+    pair.cluster.restart_together(&[pair.leader]);
+    pair.wait_isr(&[pair.leader]);
+    run(pair.cluster.node(pair.leader), &["scrub", "t"], 0);
+    std::fs::remove_file(file).expect("the first segment");
+    run(pair.cluster.node(pair.leader), &["scrub", "t"], 1);
+    pair.cluster.restart_together(&[pair.follower]);
+    let broker = &*pair.cluster.node(pair.leader);
+    let report = |range| {
+        text(
+            broker,
+            &["repair", "t", "--partition", "0", "--skip-range", range],
+            0,
+        )
+    };
+    let kept = format!("Kept: broker {} has the damaged offsets below 10", pair.follower);
+    wait_until("the follower's part is known", || report("0..20").contains(&kept));
+    assert!(report("10..20").contains("offsets 10..20:"));
+    broker.run("repair t --partition 0 --skip-range 0..20 --confirm", "");
+    wait_until("the rest is repaired", || {
+        broker.cli(&["consume", "t"], b"").code == 0
+    });
+    assert_eq!(consumed(broker, "t"), Vec::from_iter((0..10).chain([20])));
+    pair.wait_isr(&[pair.leader, pair.follower]);
 }

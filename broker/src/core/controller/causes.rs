@@ -27,8 +27,7 @@ pub(super) fn explain(
         request.filter(|it| it.intent() == Some(Intent::Yield) && after.leader_epoch != before.leader_epoch)
     {
         return format!(
-            "broker {} handed over: its followers could not reach it, one that served its consumers was down, or its log \
-             could not be repaired",
+            "broker {} handed over: its followers could not reach it, or one that served its consumers was down",
             request.from
         );
     }

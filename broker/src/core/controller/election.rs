@@ -14,7 +14,7 @@ use crate::canary::{self, Canary, Mutant};
 use crate::core::metadata::quorum::Quorum;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::replica::failed::is_replaceable;
-use crate::core::replica::intent::{Intent, SUCCESSOR};
+use crate::core::replica::intent::Intent;
 use crate::settings::{Durability, TopicSettings};
 
 /// A leader's request to change the ISR, or a follower's [withdrawal](IsrChangeRequest::is_withdrawal).
@@ -30,12 +30,6 @@ pub(super) struct IsrChangeRequest {
 impl IsrChangeRequest {
     pub(super) fn intent(&self) -> Option<Intent> {
         Intent::of(&self.isr)
-    }
-
-    /// The replica that the current leader wants to yield to, because its own log is damaged.
-    pub(super) fn successor(&self, record: &PartitionRecord) -> Option<u32> {
-        let (node, _) = self.isr.iter().find(|(_, generation)| *generation == SUCCESSOR)?;
-        (self.is_current(record) && record.eligible.contains(node)).then_some(*node)
     }
 
     /// Whether the request comes from the current leader and names the current leader epoch and partition epoch.
@@ -174,10 +168,6 @@ pub(super) fn next_record(
     let needs_new_epoch = finished || needs_epoch_bump(&next, at, brokers);
     let among_voters = next.has_voters().then(|| next.clone());
     choose_leader(&mut next, at, brokers, inputs.requested, min_isr, needs_new_epoch);
-    let successor = isr_request.and_then(|it| it.successor(record));
-    if let Some(node) = successor.filter(|_| !next.has_voters()) {
-        elect_successor(&mut next, node, at, brokers, min_isr);
-    }
     let yields = intent == Some(Intent::Yield) && next.leader == record.leader;
     relieve_leader(
         &mut next,
@@ -247,19 +237,6 @@ fn relieve_leader(
     }
     super::exhaustion::demote_exhausted(record, at, brokers, withdrawing, min_isr);
     slow_brokers::demote(record, at, brokers, min_isr);
-}
-
-/// Elects an eligible replica even if it is unverified: the leader has seen that it reaches the high watermark.
-fn elect_successor(
-    record: &mut PartitionRecord,
-    node: u32,
-    at: PartitionId,
-    brokers: &Brokers,
-    min_isr: u32,
-) {
-    if record.eligible.contains(&node) && brokers.may_lead(node, at) {
-        elect(record, |other| other == node, min_isr);
-    }
 }
 
 /// Without a successor, a new epoch still makes some clients ask the leader again.

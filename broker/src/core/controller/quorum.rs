@@ -5,7 +5,7 @@
 //! that then reports its log. Two verified reporters include one with every committed record. An unverified one may have been
 //! restored, so otherwise it takes three.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use ringfence_engine::types::PartitionId;
 
@@ -94,8 +94,8 @@ pub(super) struct Quorums {
     deferred: BTreeMap<PartitionId, u64>,
     /// The last leaders of leaderless partitions.
     deposed: BTreeMap<PartitionId, u32>,
-    /// The leaderless partitions whose last leader had forgotten records, or could not repair them.
-    disputed: BTreeSet<PartitionId>,
+    /// The leaderless partitions whose last leader had forgotten records, each with the voter that has them.
+    disputed: BTreeMap<PartitionId, u32>,
 }
 
 impl Quorums {
@@ -138,11 +138,8 @@ impl Quorums {
         } else if let Some(leader) = record.leader {
             self.deposed.insert(at, leader);
             let claim = inputs.isr_request.filter(|it| it.is_claim(record));
-            let is_damaged = inputs
-                .isr_request
-                .is_some_and(|it| it.successor(record).is_some());
-            if is_damaged || claim.is_some_and(|it| it.intent() == Some(Intent::Dispute)) {
-                self.disputed.insert(at);
+            if let Some(claim) = claim.filter(|it| it.intent() == Some(Intent::Dispute)) {
+                self.disputed.insert(at, claim.from);
             }
         }
     }
@@ -151,7 +148,7 @@ impl Quorums {
         self.deposed
             .get(&at)
             .copied()
-            .filter(|_| self.disputed.contains(&at))
+            .filter(|_| self.disputed.contains_key(&at))
     }
 
     /// The verified voters, without a leader that has forgotten records. With a skipped voter, that one would otherwise be
@@ -189,7 +186,8 @@ impl Quorums {
             || (has_all && (voters == 2 || accepts_loss))
     }
 
-    /// The last leader, if it was disputed and two other voters report. One of those has every committed record.
+    /// The last leader, if it was rolled back and two other voters report. One of those has every committed record.
+    /// So does the only other voter if it knows records that the leader forgot: they follow all that the leader kept.
     pub(super) fn discredited(
         &self,
         record: &PartitionRecord,
@@ -197,8 +195,9 @@ impl Quorums {
         reports: impl Fn(u32) -> bool,
     ) -> Option<u32> {
         let leader = self.disputed_leader(at)?;
-        let others = candidates(record).filter(|node| *node != leader && reports(*node));
-        (others.count() >= 2).then_some(leader)
+        let others = || candidates(record).filter(|node| *node != leader);
+        let is_last = others().eq([self.disputed[&at]]) && !Mutant::ForkOutvotesLastVoter.is_on();
+        (others().filter(|node| reports(*node)).count() >= 2 - usize::from(is_last)).then_some(leader)
     }
 
     /// Whom to ask for their logs, if two verified voters are enough. The deposed leader would win again with its

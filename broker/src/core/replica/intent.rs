@@ -5,8 +5,6 @@
 use crate::protocol::native::NodeId;
 
 const FIRST_GENERATION: u64 = 1 << 62;
-/// The generation that marks the eligible replica whose log a yielding leader has checked. An older controller drops it too.
-pub(crate) const SUCCESSOR: u64 = FIRST_GENERATION - 1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Intent {

@@ -8,7 +8,7 @@ use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
 use crate::core::metadata::slowness::{Latencies, SlowBroker};
 use crate::core::metadata_cache::MetadataCache;
-use crate::core::replica::intent::{Intent, SUCCESSOR};
+use crate::core::replica::intent::Intent;
 use crate::core::replica::leader::Leader;
 
 /// The number of full ISR checks per `replica.lag.time.max.ms`, and the maximum nanoseconds between two.
@@ -145,9 +145,7 @@ impl Shard {
         }
         let is_isolated = self.metadata.settings().evicts_slow_brokers
             && leader.is_isolated(now.mono, record, is_up, |it| self.follower_sessions.heard_at(it));
-        let successor = self.replica_repairs.successor(&self.store, &self.metadata, id);
-        let should_yield = is_isolated || strands_consumers || successor.is_some();
-        if let Some(event) = next_request(now, lag, id, leader, should_yield, successor) {
+        if let Some(event) = next_request(now, lag, id, leader, is_isolated || strands_consumers) {
             out.send_event(event);
         }
         if leader.may_change_isr() {
@@ -175,7 +173,6 @@ fn next_request(
     partition: PartitionId,
     leader: &mut Leader,
     should_yield: bool,
-    successor: Option<u32>,
 ) -> Option<ShardEvent> {
     let (isr, intent) = match leader.propose_isr(now.mono, lag) {
         Some(isr) => (isr, None),
@@ -185,9 +182,7 @@ fn next_request(
             (leader.isr().to_vec(), Some(intent))
         }
     };
-    let successor = successor.filter(|node| intent == Some(Intent::Yield) && !isr.contains(node));
     let members = isr.into_iter().map(|node| (node, leader.generation(node)));
-    let members = members.chain(successor.map(|node| (node, SUCCESSOR)));
     Some(ShardEvent::AlterIsr {
         partition,
         leader_epoch: leader.epoch(),

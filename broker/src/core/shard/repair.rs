@@ -13,7 +13,9 @@ use ringfence_engine::error::{CommandError, FenceReason, ReadError};
 use ringfence_engine::store::{ReadBytes, ReadRequest};
 use ringfence_engine::types::{Now, Offset, PartitionId};
 
+use super::replica_repair::PartialCopy;
 use super::{Shard, StoreCall, Task};
+use crate::canary::Mutant;
 use crate::core::call::CallRef;
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
@@ -200,7 +202,7 @@ impl Shard {
                 ..Repaired::failed(partition, WireError::NotLeaderOrFollower)
             };
         }
-        let offsets = command.first.0..command.next.0;
+        let offsets = self.whole_range(command);
         let within = |d: &Damage| offsets.start <= d.offsets.start && d.offsets.end <= offsets.end;
         let all = self.store.losses(partition).into_iter();
         let damaged = all.filter(|damage| damage.cause != Cause::GivenUp);
@@ -222,11 +224,15 @@ impl Shard {
                 ((!fenced).then_some(CommandError::NotFenced), Vec::new())
             }
         };
-        let losses = if refused.is_some() { Vec::new() } else { losses };
+        let mut losses = if refused.is_some() { Vec::new() } else { losses };
+        let (error, message) = match refused {
+            Some(error) => (Some(WireError::from(&error)), error.to_string()),
+            None => self.spare_copies(partition, &mut losses),
+        };
         Repaired {
             partition,
-            error: refused.as_ref().map(WireError::from),
-            message: refused.map_or_else(String::new, |error| error.to_string()),
+            error,
+            message,
             done: false,
             log_end: view.log_end,
             unnamed_bytes: self.store.unnamed_loss(partition),
@@ -238,6 +244,46 @@ impl Shard {
                     behind: Vec::new(),
                 })
                 .collect(),
+        }
+    }
+
+    /// The requested offsets. If they begin where a partial copy ends, as a report's do, also the damage before them.
+    fn whole_range(&self, command: &RepairCommand) -> Range<u64> {
+        let (id, first) = (command.partition, command.first);
+        let whole = self.store.losses(id).into_iter().find(|loss| {
+            let copy = self
+                .replica_repairs
+                .partial_copy(&self.metadata, id, &loss.offsets);
+            loss.offsets.contains(&first.0) && copy.is_some_and(|copy| copy.end == first)
+        });
+        whole.map_or(first.0, |loss| loss.offsets.start)..command.next.0
+    }
+
+    /// Removes the offsets from `losses` that can be repaired once the others are given up. Returns the response's error
+    /// and message.
+    fn spare_copies(&self, id: PartitionId, losses: &mut Vec<Damage>) -> (Option<WireError>, String) {
+        let mut spared = None;
+        losses.retain_mut(|loss| {
+            let copy = self
+                .replica_repairs
+                .partial_copy(&self.metadata, id, &loss.offsets);
+            if let Some(copy) = copy.filter(|_| !Mutant::GivesUpPartialCopy.is_on()) {
+                (loss.offsets.start, spared) = (copy.end.0, Some(copy));
+            }
+            !loss.offsets.is_empty()
+        });
+        let Some(PartialCopy { node, end }) = spared else {
+            return (None, String::new());
+        };
+        let kept = format!(
+            "broker {node} has the damaged offsets below {end}, which are repaired once those after them are given up"
+        );
+        match losses.is_empty() {
+            true => (
+                Some(WireError::InvalidRequest),
+                format!("{kept}; wait for that, or stop that broker to give them up too"),
+            ),
+            false => (None, kept),
         }
     }
 
@@ -355,7 +401,8 @@ impl Shard {
                 match kind {
                     RepairKind::LogEnd => self.store.accept_loss(now, token, partition, &mut out.disk),
                     RepairKind::Range | RepairKind::Damaged => {
-                        self.store.give_up(now, token, partition, range, &mut out.disk);
+                        self.store
+                            .give_up_suffix(now, token, partition, range, &mut out.disk);
                     }
                 }
             }
@@ -383,7 +430,8 @@ impl Shard {
                 let event = ShardEvent::ReplicaRepaired(command.partition);
                 out.send_event(event);
             }
-            _ => {}
+            (Some((_, command, _)), Ok(())) => self.replica_repairs.on_given_up(command.partition),
+            (None, _) => {}
         }
         self.advance_repair(now, key, out);
     }
@@ -417,14 +465,17 @@ impl Shard {
     }
 }
 
-/// The ranges to give up: the requested one, or each damaged one.
+/// The ranges to give up, one for each store command.
 fn ranges(command: &RepairCommand, response: &Repaired) -> Vec<Range<u64>> {
+    let losses = response.losses.iter().map(|report| &report.loss);
+    let losses = Vec::from_iter(losses.map(|loss| loss.first.0..loss.next.0));
+    let requested = command.first.0..command.next.0;
+    let is_whole = losses.iter().map(|it| it.end - it.start).sum::<u64>()
+        == requested.end.saturating_sub(requested.start);
     match command.kind {
-        RepairKind::Damaged => {
-            let losses = response.losses.iter().map(|report| &report.loss);
-            losses.map(|loss| loss.first.0..loss.next.0).collect()
-        }
-        RepairKind::Range | RepairKind::LogEnd => std::iter::once(command.first.0..command.next.0).collect(),
+        RepairKind::LogEnd => vec![requested],
+        RepairKind::Range if is_whole => vec![requested],
+        RepairKind::Range | RepairKind::Damaged => losses,
     }
 }
 

@@ -98,11 +98,16 @@ struct Attempt {
     unavailable: BTreeSet<Offset>,
     /// Batches from `first` on that are not yet passed to the store, and the offset after them.
     gathered: Option<(Vec<u8>, Offset)>,
-    /// Where the logs end of the replicas that could supply no more.
+    /// The replicas whose logs were seen to end in a loss of this one, with those ends.
     log_ends: BTreeMap<u32, Offset>,
 }
 
 impl Attempt {
+    fn lacks(&self, node: u32, offsets: Range<Offset>) -> bool {
+        let mut known = self.lacking.range((node, offsets.start)..(node, offsets.end));
+        known.next().is_some()
+    }
+
     /// Buffers a piece of a damaged range. Returns all pieces once they reach `end`.
     fn gather(&mut self, piece: &[u8], end: Offset) -> Option<Vec<u8>> {
         let (last, _) = batch::batches(piece).map_while(Result::ok).last()?;
@@ -114,6 +119,13 @@ impl Attempt {
         self.gathered = Some((bytes, last.next_offset()));
         None
     }
+}
+
+/// A replica that has damaged offsets up to `end`, and cannot fetch the following ones.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct PartialCopy {
+    pub(super) node: u32,
+    pub(super) end: Offset,
 }
 
 /// The repairs in progress.
@@ -132,8 +144,9 @@ impl ReplicaRepairs {
         producer_id: i64,
     ) -> bool {
         let mut gaps = store.sequence_gaps(id, producer_id);
-        gaps.any(|gap| self.may_be_elsewhere(metadata, id, &gap))
-            && !Mutant::SequenceIgnoresLostBatches.is_on()
+        gaps.any(|gap| {
+            self.may_be_elsewhere(metadata, id, &gap) || self.partial_copy(metadata, id, &gap).is_some()
+        }) && !Mutant::SequenceIgnoresLostBatches.is_on()
     }
 
     /// Whether a repair may bring back any damaged batch.
@@ -147,51 +160,54 @@ impl ReplicaRepairs {
         losses.any(|loss| loss.cause != Cause::GivenUp && self.may_be_elsewhere(metadata, id, &loss.offsets))
     }
 
-    /// The replicas whose logs end where this one is damaged, with those ends.
-    fn blocked_replicas(&self, store: &Store, id: PartitionId) -> impl Iterator<Item = (Offset, u32)> {
-        self.attempts.get(&id).into_iter().flat_map(move |attempt| {
-            let ends = attempt.log_ends.iter().map(|(node, end)| (*end, *node));
-            ends.filter(move |(end, node)| is_damaged(store, id, end.0) && !attempt.denied.contains(node))
-        })
+    /// The longest log of a live replica that ends in a loss of this one, and has the beginning of `offsets`.
+    pub(super) fn partial_copy(
+        &self,
+        metadata: &MetadataCache,
+        id: PartitionId,
+        offsets: &Range<u64>,
+    ) -> Option<PartialCopy> {
+        let (attempt, first) = (self.attempts.get(&id)?, Offset(offsets.start));
+        let copies = attempt
+            .log_ends
+            .iter()
+            .map(|(&node, &end)| PartialCopy { node, end });
+        copies
+            .filter(|copy| copy.end > first && metadata.brokers().contains_key(&copy.node))
+            .filter(|copy| !attempt.lacks(copy.node, first..copy.end.min(Offset(offsets.end))))
+            .max_by_key(|copy| copy.end)
     }
 
-    /// A live candidate that has all committed records, and cannot fetch past damage that this leader cannot repair.
-    pub(super) fn successor(&self, store: &Store, metadata: &MetadataCache, id: PartitionId) -> Option<u32> {
-        let attempt = self.attempts.get(&id)?;
-        let (record, committed) = (metadata.partition(id)?, store.view(id)?.high_watermark);
-        let may_lead = |(end, node): &(Offset, u32)| {
-            let is_candidate = record.isr.contains(node) || record.eligible.contains(node);
-            *end >= committed && is_candidate && metadata.brokers().contains_key(node)
-        };
-        let (_, node) = self.blocked_replicas(store, id).filter(may_lead).max()?;
-        (!attempt.unavailable.is_empty() && !Mutant::UnrepairableLeaderStays.is_on()).then_some(node)
+    /// Ends the backoff, because what held up the repair has been given up.
+    pub(super) fn on_given_up(&mut self, id: PartitionId) {
+        if let Some(attempt) = self.attempts.get_mut(&id)
+            && matches!(attempt.stage, RepairState::Backoff(_))
+        {
+            (attempt.stage, attempt.failed) = (RepairState::Backoff(0), 0);
+        }
+    }
+
+    fn note_log_end(&mut self, store: &Store, node: u32, part: &FetchedPartition<BufSlice>) {
+        // With a horizon, the field has another meaning.
+        let end = part.log_end.filter(|_| part.diverging_end.is_none());
+        if let Some((attempt, end)) = self.attempts.get_mut(&part.partition).zip(end)
+            && part.log_start <= Some(attempt.first)
+            && store
+                .losses(part.partition)
+                .iter()
+                .any(|loss| loss.offsets.contains(&end.0))
+        {
+            attempt.log_ends.insert(node, end);
+        }
     }
 
     /// Whether another replica has not confirmed that it lacks these offsets. It counts even while it is down.
     fn may_be_elsewhere(&self, metadata: &MetadataCache, id: PartitionId, offsets: &Range<u64>) -> bool {
         let attempt = self.attempts.get(&id);
-        let lacks = |node: u32| {
-            let within = (node, Offset(offsets.start))..(node, Offset(offsets.end));
-            attempt.is_some_and(|attempt| attempt.lacking.range(within).next().is_some())
-        };
+        let lacks =
+            |node: u32| attempt.is_some_and(|it| it.lacks(node, Offset(offsets.start)..Offset(offsets.end)));
         let (me, record) = (metadata.node().node.0, metadata.partition(id));
         record.is_some_and(|record| record.replicas.iter().any(|node| *node != me && !lacks(*node)))
-    }
-}
-
-fn is_damaged(store: &Store, id: PartitionId, offset: u64) -> bool {
-    let mut losses = store.losses(id).into_iter();
-    losses.any(|it| it.cause != Cause::GivenUp && it.offsets.contains(&offset))
-}
-
-fn report_unrepairable(id: PartitionId, partial_copy: Option<(Offset, u32)>) {
-    tracing::error!(
-        partition = %id,
-        "no live replica has a copy of damaged offsets; consumers and followers cannot read past them. `ringfence cluster` \
-         lists them, and `ringfence repair --skip-range` gives them up; see 'Damaged data' in docs/troubleshooting.md"
-    );
-    if let Some((Offset(end), node)) = partial_copy {
-        tracing::error!(partition = %id, "broker {node} has those below offset {end}; save them with `ringfence dump` first");
     }
 }
 
@@ -483,6 +499,7 @@ impl Shard {
         part: &FetchedPartition<BufSlice>,
         out: &mut Outbox,
     ) {
+        self.replica_repairs.note_log_end(&self.store, from, part);
         let id = part.partition;
         let damage = self.next_damage(id);
         let is_source =
@@ -536,38 +553,33 @@ impl Shard {
             if is_denial {
                 attempt.denied.insert(from);
             }
-            attempt.log_ends.extend(part.log_end.map(|end| (from, end)));
             if is_denial || part.log_end.is_some_and(|end| end <= attempt.first) {
                 attempt.lacking.insert((from, attempt.first));
             }
         }
         self.on_repair_failed(now, id);
-        if self.may_repair(id)
-            || self
-                .replica_repairs
-                .successor(&self.store, &self.metadata, id)
-                .is_some()
-        {
+        if self.may_repair(id) {
             return;
         }
-        let keeps_part = self.keep_partial_file(now, id, out);
+        self.keep_partial_file(now, id, out);
         if was_repairable {
-            let longest = self.replica_repairs.blocked_replicas(&self.store, id).max();
-            let partial = longest.filter(|(end, _)| end.0 > 0 && is_damaged(&self.store, id, end.0 - 1));
-            report_unrepairable(id, partial.filter(|_| !keeps_part));
+            tracing::error!(
+                partition = %id,
+                "no live replica has a copy of damaged offsets; consumers and followers cannot read past them. `ringfence cluster` \
+                 lists them, and `ringfence repair --skip-range` gives them up; see 'Damaged data' in docs/troubleshooting.md"
+            );
         }
     }
 
-    /// Puts the part of a missing file to use that other replicas could supply. Returns whether there is one.
-    fn keep_partial_file(&mut self, now: Now, id: PartitionId, out: &mut Outbox) -> bool {
+    /// Puts the part of a missing file to use that other replicas could supply.
+    fn keep_partial_file(&mut self, now: Now, id: PartitionId, out: &mut Outbox) {
         let attempt = self.replica_repairs.attempts.get_mut(&id);
         let Some(attempt) = attempt.filter(|_| self.store.has_partial_file(id)) else {
-            return false;
+            return;
         };
         attempt.stage = RepairState::Writing;
         let token = self.store_calls.insert(StoreCall::Restore);
         self.store.finish_partial_file(now, token, id, &mut out.disk);
-        true
     }
 
     fn give_up_too(&mut self, now: Now, id: PartitionId, offsets: Range<u64>, out: &mut Outbox) {

@@ -30,6 +30,8 @@ pub(super) struct Judge {
     leaderships: BTreeMap<(PartitionId, u32), (u32, u64)>,
     /// The latest leader epoch, partition epoch and leader of each partition.
     epochs: BTreeMap<PartitionId, (u32, u32, Option<u32>)>,
+    /// Offsets that have no record. They must not have been promised.
+    pub(super) given_up: BTreeSet<(PartitionId, u64)>,
     pub(super) deletions: Deletions,
     pub(super) requests: Requests,
     /// Present in a run with compacted topics.
@@ -464,7 +466,8 @@ impl Cluster {
         }
         let mut records = batch::records(log);
         records.retain(|record| record.offset.0 >= start);
-        for (offset, record) in (start..).zip(&records) {
+        let offsets = (start..).filter(|offset| !self.judge.given_up.contains(&(id, *offset)));
+        for (offset, record) in offsets.zip(&records) {
             let found = record.value.and_then(number);
             self.judge.refusals.check(id, record.value)?;
             // Each record is written once, in order.
@@ -478,8 +481,10 @@ impl Cluster {
         }
         let promised = self.judge.promised.get(&id).into_iter();
         for (offset, number) in promised.flat_map(|known| known.range(start..end.max(start))) {
-            let found = records.get((*offset - start) as usize);
-            let found = found.and_then(|record| record.value).and_then(self::number);
+            let found = records
+                .binary_search_by_key(offset, |record| record.offset.0)
+                .ok();
+            let found = found.and_then(|at| records[at].value).and_then(self::number);
             if found != Some(*number) {
                 return Err(Violation(format!(
                     "{id}: record {number} was promised at offset {offset}, where {found:?} is"

@@ -13,6 +13,7 @@ mod clients;
 mod compaction;
 mod control;
 mod control_thread;
+mod damaged_winner;
 mod drives;
 mod environment;
 mod faults;
@@ -46,6 +47,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ringfence_engine::config::StoreConfig;
+use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::io::sim::{Crash, SimConfig, SimDisk};
 use ringfence_engine::io::{ConnId, NetEvent, Socket};
@@ -75,6 +77,7 @@ use settings::{NodeSettings, Variety};
 use sickness::Sickness;
 use store::StoreOperator;
 
+use crate::client::client_hello;
 use crate::core::controller::Event as ControlEvent;
 use crate::core::event::Event;
 use crate::core::metadata::Transaction;
@@ -708,6 +711,18 @@ impl Cluster {
         self.process(node)
             .expect("the caller knows that it is up")
             .next_conn(shard)
+    }
+
+    /// Sends native requests on a new connection. Nobody reads the responses.
+    fn send_requests(&mut self, node: u32, requests: impl IntoIterator<Item = Request<BufSlice>>) {
+        let conn = self.incoming_conn(node);
+        let wire = self.network.dial((node, conn));
+        self.accept(node, conn, 0);
+        let requests = std::iter::once(Request::Hello(client_hello(None, "tests"))).chain(requests);
+        let bytes = (1..)
+            .zip(requests)
+            .flat_map(|(correlation, request)| request.encode(correlation).into_vec());
+        self.network.send_from_client(self.now, wire, bytes.collect());
     }
 
     fn accept(&mut self, node: u32, conn: ConnId, listener: u16) {

@@ -11,7 +11,6 @@ use ringfence_engine::types::PartitionId;
 use super::clients::Clients;
 use super::two_restored::await_next_commit;
 use super::{Cluster, EPOCH_MS, MS, SECOND, SimEvent};
-use crate::client::client_hello;
 use crate::protocol::native::{Acks, ProduceBatch, ProduceRequest, Request};
 use crate::sim::Violation;
 
@@ -115,6 +114,9 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     if commits_fork {
         return commit_both_sides(cluster, [leader, followers[0], followers[1]]);
     }
+    if cluster.plan.has_quorum && cluster.plan.seed & 0xcb == 0x82 {
+        return leave_two_voters(cluster, leader, followers[0]);
+    }
     write_fork(cluster, leader, count)?;
     let (id, nodes) = (cluster.partitions()[0], cluster.nodes());
     if fails_reads {
@@ -161,6 +163,22 @@ fn commit_both_sides(cluster: &mut Cluster, [resumed, skipped, intact]: [u32; 3]
     cluster.start(intact);
     cluster.run_for(5 * SECOND)?;
     cluster.judge.follows_lossy_leader = None;
+    decide_fork(cluster, resumed, Some(skipped))
+}
+
+/// The skipped follower's disk is replaced, so the intact replica alone must prevail against a longer fork.
+fn leave_two_voters(cluster: &mut Cluster, resumed: u32, skipped: u32) -> Result<(), Violation> {
+    write_fork(cluster, resumed, 500)?;
+    cluster.crash(skipped, Crash::Kill);
+    cluster.wipe(skipped);
+    cluster.count("two voters left");
+    cluster.heal();
+    cluster.run_for(5 * SECOND)?;
+    let epoch = |cluster: &Cluster| cluster.record(cluster.partitions()[0]).map(|it| it.leader_epoch);
+    let limit = epoch(cluster).map(|it| it + 4);
+    if cluster.wait(10 * SECOND, |cluster| epoch(cluster) > limit)? {
+        return Err(Violation("the elections do not end".to_owned()));
+    }
     decide_fork(cluster, resumed, Some(skipped))
 }
 
@@ -240,17 +258,7 @@ pub(super) fn write_fork(cluster: &mut Cluster, node: u32, count: u64) -> Result
     };
     let view = |cluster: &Cluster| cluster.hosts[&node].process.as_ref()?.view(partition);
     let end = view(cluster).expect("it leads").log_end.plus(count);
-    let conn = cluster.incoming_conn(node);
-    let wire = cluster.network.dial((node, conn));
-    cluster.accept(node, conn, 0);
-    let requests = std::iter::once(Request::Hello(client_hello(None, "tests")))
-        .chain((0..count).map(|_| produce(partition)));
-    let bytes = (1..)
-        .zip(requests)
-        .flat_map(|(correlation, request)| request.encode(correlation).into_vec());
-    cluster
-        .network
-        .send_from_client(cluster.now, wire, bytes.collect());
+    cluster.send_requests(node, (0..count).map(|_| produce(partition)));
     cluster.expect("the fork is written", |cluster| {
         view(cluster).is_some_and(|view| view.durable_end >= end)
     })

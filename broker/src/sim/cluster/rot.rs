@@ -182,6 +182,15 @@ impl Cluster {
         }
     }
 
+    /// Makes the sector unreadable in which the batch at `offset` begins.
+    pub(super) fn spoil_batch(&mut self, node: u32, id: PartitionId, offset: u64) {
+        let Some(disk) = self.disk_of(node) else { return };
+        if let Some(stored) = batches_on(disk, id, 0).get(&offset) {
+            disk.spoil(&stored.path, stored.pos);
+            self.count("bad sector");
+        }
+    }
+
     /// Runs [`super::Scenario::FailedSource`].
     pub(super) fn fail_source(&mut self) -> Result<(), Violation> {
         self.leave_two_replicas()?;
@@ -268,33 +277,6 @@ impl Cluster {
         self.network.heal(self.now);
         self.start(old);
         self.await_isr(2)
-    }
-
-    /// Runs [`super::Scenario::DamagedWinner`].
-    pub(super) fn damage_winner(&mut self) -> Result<(), Violation> {
-        let (leader, followers) = self.await_leader()?;
-        let at = self.partitions()[0];
-        self.run_for(SECOND)?;
-        self.clients.finish();
-        self.await_idle_clients()?;
-        // The controller must not shrink the ISR meanwhile.
-        self.isolated.insert(leader);
-        followers
-            .iter()
-            .for_each(|node| self.network.fail_link(leader, *node));
-        self.clients.resume();
-        self.run_for(100 * MS)?;
-        self.process(leader).expect("it leads").roll_and_checkpoint(at);
-        self.run_for(100 * MS)?;
-        self.nodes()
-            .into_iter()
-            .for_each(|node| self.crash(node, Crash::Kill));
-        self.control.kill();
-        self.rotting = Some(leader);
-        self.lose_newest_file(leader, at);
-        self.heal();
-        self.run_for(3 * SECOND)?;
-        self.await_isr(3)
     }
 
     /// Waits until the node has repaired all that the judge will read.

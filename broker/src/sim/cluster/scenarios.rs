@@ -111,7 +111,7 @@ pub enum Scenario {
     Drives,
     /// A leader's memory and disk are rolled back while the only other replica with its committed records is down.
     ResumedAlone,
-    /// A leader loses a file with committed and uncommitted records, and wins the next comparison.
+    /// A leader wins a comparison although its log is damaged where its followers' logs end.
     DamagedWinner,
 }
 
@@ -156,7 +156,7 @@ impl Cluster {
             Scenario::PastSession => self.outlive_session(),
             Scenario::LoweredMinimum => self.lower_minimum(),
             Scenario::DamagedFork => self.lose_fork(),
-            Scenario::DamagedWinner => self.damage_winner(),
+            Scenario::DamagedWinner => super::damaged_winner::run(self),
             Scenario::DamagedEligible => self.damage_eligible(),
             Scenario::CutController => self.cut_controller(),
             Scenario::StaleFork => self.restore_fork(),
