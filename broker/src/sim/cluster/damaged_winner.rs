@@ -6,7 +6,7 @@ use ringfence_engine::types::{Offset, PartitionId};
 
 use super::clients::Clients;
 use super::two_restored::await_next_commit;
-use super::{Cluster, MS, SECOND};
+use super::{CONVERGENCE_NS, Cluster, MS, SECOND};
 use crate::protocol::native::{RepairCommand, RepairKind, Request};
 use crate::sim::Violation;
 
@@ -93,6 +93,12 @@ fn skip_damage(cluster: &mut Cluster, at: PartitionId, leader: u32) -> Result<()
         cluster.crash(leader, Crash::Power);
         cluster.start(leader);
     }
+    if !cluster.wait(CONVERGENCE_NS, |cluster| cluster.has_in_sync(3))?
+        && has_voter_in_doubt(cluster, at, leader)
+    {
+        cluster.count("voter released by the operator");
+        cluster.alter(&[("unclean.leader.election.enable", "true".to_owned())]);
+    }
     cluster.await_isr(3)?;
     let losses = cluster.process(leader).expect("it runs").store(at).losses(at);
     for loss in losses.into_iter().filter(|loss| loss.cause == Cause::GivenUp) {
@@ -103,4 +109,21 @@ fn skip_damage(cluster: &mut Cluster, at: PartitionId, leader: u32) -> Result<()
             .extend(loss.offsets.map(|offset| (at, offset)));
     }
     Ok(())
+}
+
+/// Whether a voter has missed the commit of records that the leader cannot read. Its copy might be a fork, so it waits.
+fn has_voter_in_doubt(cluster: &Cluster, at: PartitionId, leader: u32) -> bool {
+    let process = |node: u32| cluster.hosts[&node].process.as_ref().expect("all run");
+    let losses = process(leader).store(at).losses(at);
+    let is_unreadable = |offset: Offset| {
+        losses
+            .iter()
+            .any(|it| it.cause == Cause::Unreadable && it.offsets.contains(&offset.0))
+    };
+    let voters = cluster.record(at).filter(|record| record.has_voters());
+    let mut views = voters
+        .iter()
+        .flat_map(|record| record.eligible_nodes())
+        .filter_map(|node| process(node).view(at));
+    views.any(|view| view.high_watermark < view.log_end && is_unreadable(view.high_watermark))
 }

@@ -87,7 +87,11 @@ impl Log {
     pub(crate) fn repairable_ranges(&self) -> impl Iterator<Item = RepairableRange> {
         let spliced = match &self.compaction.wanted {
             Some(wanted) => vec![wanted.clone()],
-            None if self.given_up.is_empty() && !self.needs_splice(self.log_start) => Vec::new(),
+            None if !self.is_given_up_in(self.log_start, self.log_end())
+                && !self.needs_splice(self.log_start) =>
+            {
+                Vec::new()
+            }
             None => {
                 let all = self.unresolved_damage().into_iter().map(|damage| damage.offsets);
                 all.filter(|offsets| self.needs_splice(Offset(offsets.start)))
@@ -122,7 +126,7 @@ impl Log {
         };
         let holds = |damage: &Damage| damage.offsets.contains(&offset.0);
         self.is_given_up_in(from, to)
-            && self.given_up_at(offset).is_none()
+            && !self.is_given_up_in(offset, offset.plus(1))
             && self.damage.iter().chain(&self.unreadable).any(holds)
             && !self.repairable_in_place().any(holds)
             && !self.can_refill(offset)

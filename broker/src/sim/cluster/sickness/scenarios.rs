@@ -87,7 +87,12 @@ pub(in crate::sim::cluster) fn slow_broker(cluster: &mut Cluster) -> Result<(), 
         has_left,
         format!("node {node} stays in sync with a slow {}", part.name()),
     )?;
-    let is_back = |cluster: &Cluster| records(cluster).iter().any(|record| record.isr.contains(&node));
+    // It must stand in while late packets keep a healthy follower out.
+    let is_back = |cluster: &Cluster| {
+        records(cluster)
+            .iter()
+            .any(|record| record.isr.len() == 3 || record.leader == Some(node))
+    };
     ensure(!cluster.wait(2 * PROBATION_NS, is_back)?, "the slow broker flaps")?;
     cure(cluster);
     let has_returned = cluster.wait(PROBATION_NS + DETECTION_NS, |cluster| cluster.has_in_sync(3))?;

@@ -366,6 +366,11 @@ fn a_range_is_repaired_after_its_end_was_given_up() {
             let end = rig.damaged()[0].1;
             let suffix = end - 10..end;
             rig.call(|store, now, out| store.give_up_suffix(now, 5, P, suffix.clone(), out));
+            assert_eq!(
+                rig.store.repairable_partitions(),
+                [P],
+                "also before that is durable"
+            );
             assert_eq!(rig.done(5), Ok(()));
             if restarts {
                 rig = rig.damaged_by(0, |_, _| ());
