@@ -88,6 +88,8 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     }
     let [is_deposed, crashes, loses_controller, fails_reads] =
         [1, 2, 4, 8].map(|bit| cluster.plan.seed & bit != 0);
+    // It takes a second complete follower to show which side was committed.
+    let lacks_witness = cluster.plan.has_quorum || !cluster.has_in_sync(3);
     let committed = view(cluster).map(|it| it.high_watermark);
     cluster.crash(leader, Crash::Power);
     if is_deposed {
@@ -139,7 +141,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
         cluster.interrupt_reads(&[node], id, seconds)?;
     }
     cluster.run_for(5 * SECOND)?;
-    if fails_reads || (crashes && cluster.plan.has_quorum) {
+    if fails_reads || (crashes && lacks_witness) {
         let skipped = cluster.plan.has_quorum.then_some(followers[0]);
         decide_fork(cluster, leader, skipped)?;
     }
