@@ -305,6 +305,11 @@ fn transactions_stay_whole_in_each_scenario() {
     }
 }
 
+#[test]
+fn a_write_that_fails_before_registration_leaves_the_last_candidate_eligible() {
+    run(Plan::new(6_684_134, 40).with_sick_brokers()).expect("no violation");
+}
+
 /// A replica restarts with a stale transaction table, which it cannot rebuild before its partition is opened.
 #[test]
 fn a_restart_after_a_repair_leaves_no_transaction_hanging() {

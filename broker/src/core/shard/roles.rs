@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use ringfence_engine::error::CommandError;
+use ringfence_engine::error::{CommandError, FenceReason};
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
 
 use super::partition::{Partition, Role};
 use super::{Shard, StoreCall};
+use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
 use crate::core::in_doubt::InDoubt;
 use crate::core::metadata::records::PartitionRecord;
@@ -191,6 +192,11 @@ impl Shard {
             }
         }
         self.configure_log(id, topic);
+        if role.is_none()
+            && self.store.view(id).and_then(|view| view.fenced) == Some(FenceReason::SegmentFailed)
+        {
+            out.send_event(ShardEvent::ReplicasFailed(vec![id]));
+        }
         if record.leader != Some(me) {
             self.make_follower(now, id, record, out);
             return;

@@ -105,7 +105,11 @@ impl Shard {
             }
             StoreEvent::PartitionFenced { partition, reason } => {
                 tracing::error!(%partition, %reason, "partition fenced");
-                out.send_event(ShardEvent::ReplicasFailed(vec![partition]));
+                // The controller takes a replica that is failed at registration for one that has lost records. After a failed
+                // write the journal has them all, so that report waits until the replica has a role.
+                if reason != FenceReason::SegmentFailed || self.partitions.get(&partition).is_some() {
+                    out.send_event(ShardEvent::ReplicasFailed(vec![partition]));
+                }
                 self.fail_parked(now, partition, InDoubt::Fenced, out);
             }
             StoreEvent::ShardFenced { reason } => self.on_shard_fenced(now, reason, out),

@@ -33,7 +33,7 @@ impl Cluster {
         let host = self.hosts.get_mut(&node).expect("it was started");
         let process = host.process.as_mut().expect("it is running");
         host.session = Some(BrokerSession::join(&mut process.admin, &process.boot));
-        let damaged = ShardEvent::ReplicasFailed(process.suspects());
+        let damaged = ShardEvent::ReplicasFailed(process.failed_in_recovery.clone());
         self.on_shard_event(node, ShardId(0), damaged);
     }
 

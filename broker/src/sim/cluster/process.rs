@@ -77,6 +77,7 @@ pub(super) struct Process {
     pub(super) drive_ids: DriveIds,
     pub(super) boot: Boot,
     pub(super) admin: Admin,
+    pub(super) failed_in_recovery: Vec<PartitionId>,
     cores: Vec<Core>,
     connections: u32,
 }
@@ -90,6 +91,7 @@ impl Process {
         persisted: &PersistedState,
     ) -> Process {
         let (boot, admin) = persisted.boot(info, config, &stores);
+        let failed_in_recovery = stores.iter().flat_map(Store::fenced_partitions).collect();
         let cores = (0..).zip(stores).map(|(id, store)| {
             let stats = Arc::new(ShardStats::default());
             Core {
@@ -114,6 +116,7 @@ impl Process {
             drive_ids: DriveIds::of(&info.space),
             boot,
             admin,
+            failed_in_recovery,
             cores: cores.collect(),
             connections: 0,
         }
