@@ -276,12 +276,14 @@ impl Shard {
             return (None, String::new());
         };
         let kept = format!(
-            "broker {node} has the damaged offsets below {end}, which are repaired once those after them are given up"
+            "broker {node} has the damaged offsets below {end}, which are repaired once it has caught up"
         );
         match losses.is_empty() {
             true => (
                 Some(WireError::InvalidRequest),
-                format!("{kept}; wait for that, or stop that broker to give them up too"),
+                format!(
+                    "{kept}; give up any later damage and wait, or stop that broker to give these up too"
+                ),
             ),
             false => (None, kept),
         }

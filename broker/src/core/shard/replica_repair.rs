@@ -98,7 +98,7 @@ struct Attempt {
     unavailable: BTreeSet<Offset>,
     /// Batches from `first` on that are not yet passed to the store, and the offset after them.
     gathered: Option<(Vec<u8>, Offset)>,
-    /// The replicas whose logs were seen to end in a loss of this one, with those ends.
+    /// The log ends of the replicas whose copies cannot complete a repair yet.
     log_ends: BTreeMap<u32, Offset>,
 }
 
@@ -121,7 +121,7 @@ impl Attempt {
     }
 }
 
-/// A replica that has damaged offsets up to `end`, and cannot fetch the following ones.
+/// A replica that has damaged offsets up to `end`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PartialCopy {
     pub(super) node: u32,
@@ -160,7 +160,7 @@ impl ReplicaRepairs {
         losses.any(|loss| loss.cause != Cause::GivenUp && self.may_be_elsewhere(metadata, id, &loss.offsets))
     }
 
-    /// The longest log of a live replica that ends in a loss of this one, and has the beginning of `offsets`.
+    /// The longest log of a live replica that has the beginning of `offsets`, but cannot complete their repair yet.
     pub(super) fn partial_copy(
         &self,
         metadata: &MetadataCache,
@@ -190,12 +190,17 @@ impl ReplicaRepairs {
     fn note_log_end(&mut self, store: &Store, node: u32, part: &FetchedPartition<BufSlice>) {
         // With a horizon, the field has another meaning.
         let end = part.log_end.filter(|_| part.diverging_end.is_none());
+        // A replica that has missed the commit supplies its copy only later.
+        let is_held_back = |end: Offset| {
+            part.error == Some(WireError::OffsetOutOfRange)
+                || store
+                    .losses(part.partition)
+                    .iter()
+                    .any(|loss| loss.offsets.contains(&end.0))
+        };
         if let Some((attempt, end)) = self.attempts.get_mut(&part.partition).zip(end)
             && part.log_start <= Some(attempt.first)
-            && store
-                .losses(part.partition)
-                .iter()
-                .any(|loss| loss.offsets.contains(&end.0))
+            && is_held_back(end)
         {
             attempt.log_ends.insert(node, end);
         }
