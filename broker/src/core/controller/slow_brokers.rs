@@ -153,15 +153,16 @@ impl SlowBrokers {
             .map(|(node, part, drives)| SlowBroker { node, part, drives })
     }
 
-    /// One of two brokers that blame only each other, while nobody else is blamed. Without either, no commit crosses their link.
+    /// One of the only two brokers that blame each other. Without either, no commit crosses their link.
     fn end_of_slow_link(&self) -> Option<u32> {
         let reports = self.reports.iter();
-        let mut blames = reports.flat_map(|(node, (_, it))| it.slow_peers.iter().map(|peer| (*node, *peer)));
-        let (lower, higher) = blames.next()?;
+        let blames = reports.flat_map(|(node, (_, it))| it.slow_peers.iter().map(|peer| (*node, *peer)));
+        let mut pairs = blames.filter(|(node, peer)| {
+            node < peer && (self.reports.get(peer)).is_some_and(|(_, it)| it.slow_peers.contains(node))
+        });
+        let (lower, higher) = pairs.next().filter(|_| pairs.next().is_none())?;
         let is_convicted = self.verdict.is_some_and(|it| it.node == lower);
-        blames
-            .eq([(higher, lower)])
-            .then_some(if is_convicted { lower } else { higher })
+        Some(if is_convicted { lower } else { higher })
     }
 
     fn slow_disk(&self) -> Option<u32> {
@@ -261,6 +262,15 @@ mod tests {
             ..Latencies::default()
         };
         assert_eq!(Rig::default().run(1_000, report), Some((2, SlowPart::Link)));
+        let with_late_ping = |node| report(if node == 3 { 2 } else { node });
+        let mut rig = Rig::default();
+        rig.run(400, report);
+        rig.run(200, with_late_ping);
+        assert_eq!(rig.run(400, report), Some((2, SlowPart::Link)));
+        assert_eq!(
+            Rig::default().run(1_000, with_late_ping),
+            Some((1, SlowPart::Link))
+        );
     }
 
     #[test]
