@@ -157,6 +157,10 @@ pub enum Mutant {
     FailedSpliceCountsAsClean,
     /// A `.diverged` file expires when the log start passes its first record, not its last.
     DivergedExpiresEarly,
+    /// The retry of a batch that was given up is acknowledged as a duplicate.
+    GivenUpBatchIsDuplicate,
+    /// Records that are appended after damage at the log end are not indexed.
+    IndexEndsAtDamage,
 }
 
 #[cfg(any(test, feature = "canary"))]

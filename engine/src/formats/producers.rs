@@ -112,6 +112,22 @@ impl Producer {
         self.incomplete &= usize::from(self.cached) < CACHED_BATCHES;
     }
 
+    /// Drops the batch that `retry` stores again because it was given up, and the later ones. Returns whether an earlier one is left.
+    #[cold]
+    fn rewind_to(&mut self, epoch: i16, retry: &ProducedBatch) -> bool {
+        let original = self
+            .batches()
+            .iter()
+            .position(|batch| batch.first_sequence == retry.first_sequence);
+        let Some(kept) = original.filter(|kept| *kept > 0 && epoch == self.epoch && retry.base >= self.end())
+        else {
+            return false;
+        };
+        self.batches[kept..].fill(ProducedBatch::default());
+        self.cached = kept as u8;
+        true
+    }
+
     /// Whether the cached batches are all that the producer wrote in its epoch.
     fn has_whole_epoch(&self) -> bool {
         let may_follow_others = self.incomplete || usize::from(self.cached) == CACHED_BATCHES;
@@ -225,7 +241,9 @@ impl ProducerTable {
             Entry::Occupied(known) => {
                 let known = known.into_mut();
                 self.incomplete -= usize::from(known.incomplete);
-                if !continues(known, header.producer_epoch, &batch) {
+                if !continues(known, header.producer_epoch, &batch)
+                    && !known.rewind_to(header.producer_epoch, &batch)
+                {
                     *known = fresh(known.incomplete);
                 }
                 known
@@ -472,6 +490,6 @@ fn expect_sequence(header: &BatchHeader, expected: i32) -> Verdict {
 }
 
 /// The sequence after `last`.
-fn next_sequence(last: i32) -> i32 {
+pub(crate) fn next_sequence(last: i32) -> i32 {
     last.checked_add(1).unwrap_or(0)
 }

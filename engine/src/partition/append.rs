@@ -1,9 +1,10 @@
 //! Checks whether a batch continues a log, and adds it in memory.
 
+use crate::canary::Mutant;
 use crate::clock::WallTime;
 use crate::error::AppendError;
 use crate::formats::batch::{self, BatchHeader, HEADER_BYTES, TimestampType};
-use crate::formats::producers::Verdict;
+use crate::formats::producers::{Producer, Verdict, next_sequence};
 use crate::journal::PlacedBatch;
 use crate::partition::log::Log;
 use crate::partition::requests::Appended;
@@ -38,6 +39,11 @@ impl Log {
         };
         match self.producers.check(header) {
             Verdict::Append => Ok(None),
+            Verdict::Duplicate { base, .. }
+                if self.given_up_at(base).is_some() && !Mutant::GivenUpBatchIsDuplicate.is_on() =>
+            {
+                self.check_given_up_retry(header, base).map(|()| None)
+            }
             Verdict::Duplicate { base, end } => Ok(Some(Appended {
                 base,
                 end,
@@ -61,6 +67,26 @@ impl Log {
                 producer_id,
                 found: header.producer_epoch,
                 current,
+            }),
+        }
+    }
+
+    /// The retry of the batch at `base`, which was given up, is stored again. It must not follow a later batch of its producer.
+    #[cold]
+    fn check_given_up_retry(&self, header: &BatchHeader, base: Offset) -> Result<(), AppendError> {
+        let cached = self
+            .producers
+            .get(header.producer_id)
+            .map_or(&[][..], Producer::batches);
+        match cached
+            .iter()
+            .rfind(|batch| batch.base > base && self.given_up_at(batch.base).is_none())
+        {
+            None => Ok(()),
+            Some(later) => Err(AppendError::OutOfOrderSequence {
+                producer_id: header.producer_id,
+                found: header.base_sequence,
+                expected: next_sequence(later.last_sequence),
             }),
         }
     }

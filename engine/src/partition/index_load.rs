@@ -1,11 +1,12 @@
 //! Loads a segment's index: takes the valid prefix of the index file, then scans the rest of the segment.
 
+use crate::canary::Mutant;
 use crate::formats::index::{self, IndexBuilder, Resync, SegmentIndex, SegmentKey, Stretch, WalkStop};
 use crate::io::{DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
 use crate::limits::BLOCK;
 use crate::partition::damage::{Cause, Damage, damage_at};
 use crate::partition::log::Log;
-use crate::partition::segment::{FileState, IndexState};
+use crate::partition::segment::{FileState, IndexState, SegmentState};
 use crate::types::{Offset, Pos};
 
 const B: u64 = BLOCK as u64;
@@ -247,7 +248,11 @@ impl IndexLoader<'_> {
 
     /// Continues behind damage that ends at position `end`.
     pub(crate) fn on_damage_noted(&mut self, end: u64) -> Next {
-        match end < self.log.segments[self.at].end().0 && self.skip_known_damage() {
+        let segment = &self.log.segments[self.at];
+        // Appends are indexed only if the index reaches the segment's end.
+        let has_more = end < segment.end().0
+            || (segment.state() == SegmentState::Active && !Mutant::IndexEndsAtDamage.is_on());
+        match has_more && self.skip_known_damage() {
             true => self.scan(),
             false => Next::Loaded,
         }

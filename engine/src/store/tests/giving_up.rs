@@ -1,6 +1,7 @@
 //! Operator decisions about losses: giving up damaged offsets, and accepting losses of unknown extent.
 
 use super::*;
+use crate::canary::Mutant;
 use crate::io::FileClass;
 use crate::io::sim::{Crash, Fault, FaultKind, OpKind, When};
 use crate::partition::damage::Cause;
@@ -231,4 +232,77 @@ fn a_stale_transaction_table_is_rebuilt_once_the_damage_is_given_up() {
         rig.pass(10_000);
         assert_eq!(rig.store.stable_offset(P, Offset(10)), stable);
     }
+}
+
+/// Sequence `n` of one producer is at offset `n`, up to 4. The batches of `lost` are given up.
+fn with_batches_given_up(lost: std::ops::Range<u64>) -> Rig {
+    let mut rig = Rig::new();
+    (0..5).for_each(|sequence| assert!(retry(&mut rig, sequence).is_ok()));
+    (0..2).for_each(|_| rig.checkpoint());
+    let (path, size) = (
+        format!("logs/{}/{:020}.log", P.dir_name(), 0),
+        sequenced(0).len() as u64,
+    );
+    let harm = |disk: &mut SimDisk| {
+        lost.clone()
+            .for_each(|offset| assert!(disk.flip_bit(&path, offset * size + 100, 1)));
+    };
+    let mut rig = rig.try_restart(Crash::Kill, harm).expect("recovery");
+    lost.clone()
+        .for_each(|offset| assert!(rig.read(P, Offset(offset)).is_err()));
+    assert_eq!(rig.give_up(lost), Ok(()));
+    rig
+}
+
+fn sequenced(sequence: i32) -> Vec<u8> {
+    batch_of(&vec![7; 10_000], 5, Some((77, sequence))).to_vec()
+}
+
+/// Returns the batch's offset, and whether it is a duplicate.
+fn retry(rig: &mut Rig, sequence: i32) -> Result<(u64, bool), AppendError> {
+    rig.append_batch(P, &sequenced(sequence));
+    rig.appended().map(|it| (it.base.0, it.duplicate))
+}
+
+#[test]
+fn the_retry_of_a_batch_that_was_given_up_is_stored_once() {
+    for first in [0, 3] {
+        let mut rig = with_batches_given_up(first..5);
+        let offsets = Vec::from_iter((0..first).chain(5..10 - first));
+        for is_repeated in [false, true] {
+            for (sequence, offset) in (0..).zip(&offsets) {
+                assert_eq!(
+                    retry(&mut rig, sequence),
+                    Ok((*offset, is_repeated || *offset < 5))
+                );
+            }
+            rig.settle();
+            rig = rig.restart(Crash::Power);
+        }
+        assert_eq!(rig.consume(0), Ok(offsets));
+    }
+}
+
+#[test]
+fn the_retry_of_a_batch_that_was_given_up_does_not_follow_a_later_one() {
+    let mut rig = with_batches_given_up(2..3);
+    assert!(matches!(
+        retry(&mut rig, 2),
+        Err(AppendError::OutOfOrderSequence { expected: 5, .. })
+    ));
+    assert_eq!(retry(&mut rig, 3), Ok((3, true)));
+}
+
+#[test]
+fn records_after_damage_at_the_log_end_are_served() {
+    let mut rig = with_batches_given_up(4..5);
+    rig.append_durably(&small(1));
+    assert_eq!(rig.consume(0), Ok(vec![0, 1, 2, 3, 5]), "a record is hidden");
+}
+
+#[test]
+#[should_panic(expected = "a record is hidden")]
+fn an_index_that_ends_at_damage_is_caught() {
+    Mutant::set(Some(Mutant::IndexEndsAtDamage));
+    records_after_damage_at_the_log_end_are_served();
 }

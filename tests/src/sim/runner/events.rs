@@ -236,8 +236,23 @@ impl Runner {
             Err(ReadError::UnknownPartition(_)) if partition.is_dropping() => Ok(()),
             Err(ReadError::Busy) => Ok(()),
             Err(ReadError::Disk(_)) if profile.may_fence() => Ok(()),
-            Err(ReadError::Damaged { .. }) if profile.may_damage() => Ok(()),
+            Err(ReadError::Damaged { .. }) if profile.may_damage() => self.check_listed(id, offset),
             Err(error) => partition.violation(format!("read at {offset} below {limit}: {error}")),
+        }
+    }
+
+    /// Damage that is not listed can be neither repaired nor given up.
+    fn check_listed(&mut self, id: PartitionId, offset: u64) -> Result<(), Violation> {
+        let store = self.node()?.store_of(id);
+        let is_in_log = store
+            .view(id)
+            .is_some_and(|it| (it.log_start.0..it.log_end.0).contains(&offset));
+        let losses = store.losses(id);
+        match is_in_log && !losses.iter().any(|loss| loss.offsets.contains(&offset)) {
+            true => Err(Violation(format!(
+                "{id}: offset {offset} is refused as damaged, but not listed in {losses:?}"
+            ))),
+            false => Ok(()),
         }
     }
 

@@ -393,3 +393,21 @@ fn a_lost_file_is_repaired_around_a_range_that_was_given_up() {
         assert_repaired_except(rig, &mut source, &(first..next));
     }
 }
+
+/// Only an unclean election truncates that far, because the segment is committed.
+#[test]
+fn an_uncompacted_log_is_copied_again_after_a_truncation_into_a_rewritten_segment() {
+    let (rig, mut source, segment) = uncleaned_pair(1);
+    let mut rig = rig.damaged_by(1, SimDisk::lose_file);
+    rig.call(|store, now, out| store.give_up_suffix(now, 5, P, segment.end - 1..segment.end, out));
+    assert_eq!(rig.done(5), Ok(()));
+    rig.commit_all(P);
+    assert!(rig.repair_from(&mut source));
+    rig.run_cleaner(1_000);
+    assert_eq!(rig.store.horizon(P).removed, Offset(segment.end));
+    rig.call(|store, now, out| store.truncate(now, 6, P, Offset(segment.start + 1), out));
+    assert_eq!(rig.done(6), Ok(()));
+    rig.copy_from(&mut source, usize::MAX).expect("it continues");
+    let mut rig = rig.restart(Crash::Power);
+    assert!(rig.damaged().is_empty() && rig.entries() == source.entries());
+}
