@@ -319,6 +319,16 @@ pub enum Mutant {
     GivesUpPartialCopy,
     /// A rolled-back leader wins every comparison with the only other voter.
     ForkOutvotesLastVoter,
+    /// A follower that may have been restored replaces an unreadable leader without a comparison.
+    UnverifiedFollowerTakesOver,
+    /// A repair gives up offsets before the followers have been asked for them.
+    GivesUpUnasked,
+    /// A damaged leader stays although only another ISR member can bring the ISR up to its minimum.
+    DamagedLeaderBlocksIsr,
+    /// A produce keeps waiting for the commit of offsets that were given up.
+    AcknowledgesGivenUp,
+    /// A failed write is reported before registration, which the controller takes for a loss of records.
+    EarlyWriteFailureIsLoss,
 }
 
 #[cfg(feature = "canary")]

@@ -657,6 +657,7 @@ fn assert_mode_catches(canary: Canary, mode: Plan, symptom: &str) {
     let found = seeds::search(canary, 200, |seed| {
         let plan = mode.with_seed(seed);
         let violation = run(plan.with_canary(Some(canary))).err()?;
+        println!("{canary:?}: seed {seed}: {violation}");
         violation.to_string().contains(symptom).then_some(plan)
     });
     let plan = found.unwrap_or_else(|| panic!("no seed shows '{symptom}' with {canary:?}"));
@@ -974,6 +975,28 @@ fn a_repair_that_gives_up_a_followers_records_is_caught() {
 }
 
 #[test]
+fn a_give_up_beside_a_partial_copy_and_a_retrying_producer_is_checked() {
+    let mode = RECORDS.with_scenario(Some(Scenario::PartialCopy));
+    for (canary, symptom) in [
+        (Canary::Mutant(Mutant::GivesUpUnasked), "differ"),
+        (Canary::Mutant(Mutant::DamagedLeaderBlocksIsr), "each ISR has 3"),
+        (Canary::Engine(Engine::GivenUpBatchIsDuplicate), "belongs to"),
+    ] {
+        assert_mode_catches(canary, mode, symptom);
+    }
+}
+
+#[test]
+fn a_restored_follower_that_replaces_an_unreadable_leader_is_caught() {
+    let mode = RECORDS.with_scenario(Some(Scenario::UnreadableWinner));
+    assert_mode_catches(
+        Canary::Mutant(Mutant::UnverifiedFollowerTakesOver),
+        mode,
+        "committed",
+    );
+}
+
+#[test]
 fn a_fork_that_outvotes_the_committed_records_is_caught() {
     let mode = with_quorum(Scenario::ResumedSnapshot);
     for mutant in [
@@ -1019,4 +1042,11 @@ fn bugs_of_share_groups_are_caught() {
     ] {
         assert_mode_catches(Canary::Mutant(mutant), RECORDS.with_share_group(true), symptom);
     }
+}
+
+#[test]
+fn a_failed_write_that_costs_the_last_candidate_is_caught() {
+    let plan = Plan::new(6_684_134, 40).with_sick_brokers();
+    let canary = Canary::Mutant(Mutant::EarlyWriteFailureIsLoss);
+    run(plan.with_canary(Some(canary))).expect_err("the partition stays without a leader");
 }

@@ -114,7 +114,8 @@ impl Repair {
             "log_end": response.log_end.0,
             "unnamed_bytes": response.unnamed_bytes,
             "losses": response.losses.iter().map(report_object).collect::<Vec<_>>(),
-            "transactions": transactions::object(survey),
+            "kept": Some(&response.message).filter(|it| !it.is_empty()),
+        "transactions": transactions::object(survey),
         })
     }
 

@@ -22,12 +22,14 @@ pub(crate) enum InDoubt {
     Fenced,
     ReplicaDeleted,
     Unregistered,
+    /// Uncommitted offsets were given up, perhaps with the batch.
+    GivenUp,
 }
 
 impl InDoubt {
     pub(crate) fn native(self) -> WireError {
         let error = match self {
-            InDoubt::TimedOut => WireError::RequestTimedOut,
+            InDoubt::TimedOut | InDoubt::GivenUp => WireError::RequestTimedOut,
             InDoubt::IsrShrank | InDoubt::Unregistered => WireError::NotEnoughReplicasAfterAppend,
             InDoubt::Deposed | InDoubt::SessionExpired => WireError::NotLeaderOrFollower,
             InDoubt::Fenced => WireError::StorageError,
@@ -51,6 +53,7 @@ impl InDoubt {
     pub(crate) fn message(self) -> &'static str {
         match self {
             InDoubt::SessionExpired => SESSION_EXPIRED,
+            InDoubt::GivenUp => "damaged offsets were given up, which may include this batch; retry",
             InDoubt::Unregistered => {
                 "the transaction coordinator has not confirmed the partition, and the batch may be stored; retry"
             }

@@ -3,6 +3,7 @@
 mod downgrade;
 mod live_settings;
 mod registry;
+mod repair;
 mod shares;
 mod stored;
 mod transactions;
@@ -96,6 +97,7 @@ for_releases! {
     a_release_replays_the_current_journal: downgrade::replay_journal;
     a_release_opens_a_stopped_replica: downgrade::open_stopped_replica;
     a_release_ignores_stored_revocations: downgrade::ignore_revocations;
+    a_release_copies_a_rewritten_segment: repair::copy_rewritten_segment;
     share_groups_begin_after_the_last_upgrade: shares::upgrade_cluster;
     share_groups_end_the_way_back: shares::upgrade_node;
 }

@@ -382,6 +382,11 @@ fn repair_spares_the_offsets_that_a_follower_has() {
     };
     let kept = format!("Kept: broker {} has the damaged offsets below 10", pair.follower);
     wait_until("the follower's part is known", || report("0..20").contains(&kept));
+    let summary = object(broker, &["repair", "t", "--partition", "0", "--skip-damaged"], 0);
+    assert!(
+        summary["kept"].as_str().is_some_and(|it| it.contains("below 10")),
+        "{summary}"
+    );
     assert!(report("10..20").contains("offsets 10..20:"));
     broker.run("repair t --partition 0 --skip-range 0..20 --confirm", "");
     wait_until("the rest is repaired", || {

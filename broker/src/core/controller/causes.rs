@@ -17,7 +17,11 @@ pub(super) fn explain(
     brokers: &Brokers,
     request: Option<&IsrChangeRequest>,
 ) -> String {
-    if let Some(claim) = request.filter(|it| it.is_claim(before) && after.leader == Some(it.from)) {
+    let claim = request.filter(|it| it.is_claim(before) && after.leader_epoch != before.leader_epoch);
+    if let Some(claim) = claim.filter(|it| it.intent().is_none()) {
+        return format!("broker {} could not read the leader's newest records", claim.from);
+    }
+    if let Some(claim) = claim.filter(|it| after.leader == Some(it.from)) {
         return format!(
             "broker {} had committed records that the leader lacked",
             claim.from
@@ -27,7 +31,7 @@ pub(super) fn explain(
         request.filter(|it| it.intent() == Some(Intent::Yield) && after.leader_epoch != before.leader_epoch)
     {
         return format!(
-            "broker {} handed over: its followers could not reach it, or one that served its consumers was down",
+            "broker {} handed over: its followers could not reach it or read its log, or one that served its consumers was down",
             request.from
         );
     }

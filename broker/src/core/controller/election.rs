@@ -55,6 +55,20 @@ impl IsrChangeRequest {
             && candidates(record).any(|node| node == self.from)
     }
 
+    /// Whether this claim does not dispute the leader's log, and comes from a candidate that may have been restored.
+    pub(super) fn is_unverified_claim(
+        &self,
+        record: &PartitionRecord,
+        at: PartitionId,
+        brokers: &Brokers,
+    ) -> bool {
+        self.is_claim(record)
+            && self.intent().is_none()
+            && !record.has_voters()
+            && brokers.is_unverified(self.from, at)
+            && !Mutant::UnverifiedFollowerTakesOver.is_on()
+    }
+
     /// The requested ISR without the new members that may not join. A new member must be alive in the named generation
     /// and not shutting down.
     fn granted(&self, record: &PartitionRecord, brokers: &Brokers, at: PartitionId) -> Vec<u32> {
@@ -94,6 +108,8 @@ pub(super) struct PartitionInputs<'a> {
     pub(super) verdict: Option<&'a Verdict>,
     /// A stopped voter objects to the end of the quorum.
     pub(super) keeps_quorum: bool,
+    /// The last leader, if it was deposed as [unreadable](super::unreadable).
+    pub(super) unreadable: Option<u32>,
 }
 
 impl PartitionInputs<'_> {
@@ -143,13 +159,16 @@ pub(super) fn next_record(
     let claim = inputs
         .isr_request
         .filter(|it| it.is_claim(&next) && brokers.may_lead(it.from, at));
-    if let Some(claim) = claim.filter(|_| !next.has_voters()) {
+    let is_refused = claim.is_some_and(|it| it.is_unverified_claim(&next, at, brokers));
+    if let Some(claim) = claim.filter(|_| !next.has_voters() && !is_refused) {
         // The other candidates may have truncated to the leader's log.
         (next.isr, next.eligible) = (vec![claim.from], Vec::new());
         start_epoch(&mut next, Some(claim.from));
     }
     if let Some(verdict) = inputs.verdict.filter(|it| applies(it, record, at, brokers)) {
         apply_verdict(&mut next, verdict, min_isr);
+        // The winner would otherwise wait for it to confirm the log.
+        next.retain_eligible(|node| Some(*node) != inputs.unreadable);
     }
     remove_unavailable_replicas(&mut next, &record.isr, at, settings, brokers);
     let withdrawal = inputs.isr_request.filter(|it| it.is_withdrawal(record));
@@ -165,7 +184,8 @@ pub(super) fn next_record(
         begin_reassignment(&mut next, target);
     }
     let finished = finish_reassignment(&mut next);
-    let needs_new_epoch = finished || needs_epoch_bump(&next, at, brokers);
+    // In a new epoch, a follower whose claim is refused tries to read from the leader again.
+    let needs_new_epoch = finished || is_refused || needs_epoch_bump(&next, at, brokers);
     let among_voters = next.has_voters().then(|| next.clone());
     choose_leader(&mut next, at, brokers, inputs.requested, min_isr, needs_new_epoch);
     let yields = intent == Some(Intent::Yield) && next.leader == record.leader;

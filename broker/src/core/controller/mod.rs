@@ -51,6 +51,7 @@ mod takeover;
 mod tests;
 mod topics;
 mod unclean;
+mod unreadable;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -252,6 +253,7 @@ pub struct Controller {
     leaderless: BTreeMap<PartitionId, u64>,
     survivors: survivors::Survivors,
     quorums: quorum::Quorums,
+    unreadable_leaders: unreadable::UnreadableLeaders,
     slow_brokers: slow_brokers::SlowBrokers,
     writes: Writes,
     waiters: Vec<Waiter>,
@@ -334,6 +336,7 @@ impl Controller {
             leaderless: BTreeMap::new(),
             survivors: survivors::Survivors::default(),
             quorums: quorum::Quorums::default(),
+            unreadable_leaders: unreadable::UnreadableLeaders::default(),
             slow_brokers: slow_brokers::SlowBrokers::default(),
             writes: Writes::new(lineage.term()),
             waiters: Vec::new(),

@@ -258,10 +258,9 @@ impl Controller {
         else {
             return true;
         };
-        if let Some(node) = self
-            .quorums
-            .discredited(&record, at, |node| survey.reports.contains(node))
-        {
+        let reports = |node| survey.reports.contains(node);
+        let unreadable = self.unreadable_leaders.dispensable(&record, at, reports);
+        if let Some(node) = self.quorums.discredited(&record, at, reports).or(unreadable) {
             survey.reports.disregard(node);
         }
         let Some(winner) = survey.reports.winners(&record).pop() else {

@@ -389,6 +389,13 @@ impl Controller {
         for (index, record) in (first..).zip(old) {
             let at = PartitionId { topic: id, index };
             let isr_request = self.isr_requests.remove(&at);
+            if let Some(claim) = isr_request
+                .as_ref()
+                .filter(|it| it.is_unverified_claim(record, at, &self.brokers))
+            {
+                self.unreadable_leaders
+                    .on_claim(record, at, claim.from, &mut self.brokers);
+            }
             let dropped = self.dropped.remove(&at).unwrap_or_default();
             let target = self.moves.remove(&at);
             if target.is_some() {
@@ -406,6 +413,7 @@ impl Controller {
                         &self.brokers,
                         self.stepped_at.saturating_sub(self.began_at),
                     ),
+                unreadable: self.unreadable_leaders.get(at),
                 dropped: &dropped,
                 awaited: Some(self.restore.awaited()),
                 target: target.as_deref(),
@@ -419,6 +427,7 @@ impl Controller {
                 next.clone_from(record);
             }
             self.quorums.track(self.stepped_at, at, (record, &next), &inputs);
+            self.unreadable_leaders.track(at, &next);
             let lost_tail = has_lost_tail(&next, &topic.settings, self.restore.survey_floor());
             let needs_comparison = has_unverified_candidate(&next, at, &self.brokers);
             if next.leader.is_none() && (topic.settings.unclean || lost_tail || needs_comparison) {

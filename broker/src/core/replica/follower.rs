@@ -256,7 +256,12 @@ impl Follower {
 
     /// Whether the follower is a voter that has stopped. The others may lack what it has.
     pub(crate) fn objects(&self) -> bool {
-        self.stage == Stage::Stopped && self.is_voter() && !self.only_claims
+        self.disputes() && self.is_voter()
+    }
+
+    /// Whether the follower has stopped because the leader lacks records.
+    pub(crate) fn disputes(&self) -> bool {
+        self.stage == Stage::Stopped && !self.only_claims
     }
 
     pub(crate) fn is_voter(&self) -> bool {

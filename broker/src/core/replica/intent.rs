@@ -16,7 +16,7 @@ pub(crate) enum Intent {
     EndQuorum,
     /// A voter has [stopped](super::safety_stop), so the others must not go on without it.
     KeepQuorum,
-    /// A voter claims the partition because the leader has forgotten records, so the leader's log must not win again.
+    /// A candidate claims the partition because the leader has forgotten records, so the leader's log must not win again.
     Dispute,
 }
 

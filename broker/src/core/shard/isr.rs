@@ -40,6 +40,7 @@ impl Shard {
         if !self.unstable_isrs.is_empty() {
             self.review_throttle();
         }
+        self.resume_repairs(now, out);
         self.repair_from_replicas(now, out);
         self.review_resyncs(now, out);
         self.send_claims(out);
@@ -55,11 +56,11 @@ impl Shard {
                 continue;
             };
             let me = (self.metadata.node().node.0, 0);
-            let isr = match (follower.claims_leadership(), follower.objects()) {
-                (true, true) => vec![me, Intent::Dispute.member()],
-                (true, false) => vec![me],
-                (false, true) => vec![Intent::KeepQuorum.member()],
-                (false, false) => continue,
+            let isr = match follower.claims_leadership() {
+                true if follower.disputes() => vec![me, Intent::Dispute.member()],
+                true => vec![me],
+                false if follower.objects() => vec![Intent::KeepQuorum.member()],
+                false => continue,
             };
             out.send_event(ShardEvent::AlterIsr {
                 partition: *id,
@@ -145,7 +146,15 @@ impl Shard {
         }
         let is_isolated = self.metadata.settings().evicts_slow_brokers
             && leader.is_isolated(now.mono, record, is_up, |it| self.follower_sessions.heard_at(it));
-        if let Some(event) = next_request(now, lag, id, leader, is_isolated || strands_consumers) {
+        let blocks_isr = (record.isr.len() as u32) < topic.settings.min_insync_replicas
+            && self.replica_repairs.wants_successor(&self.store, id, record);
+        if let Some(event) = next_request(
+            now,
+            lag,
+            id,
+            leader,
+            is_isolated || strands_consumers || blocks_isr,
+        ) {
             out.send_event(event);
         }
         if leader.may_change_isr() {

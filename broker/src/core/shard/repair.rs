@@ -1,7 +1,8 @@
 //! The operator's Inspect and Repair requests on the owning shard: report damage, and give up lost records.
 //!
-//! A repair first reads the batches around each loss, so that the operator sees which timestamps and producers are
-//! affected. Only a confirmed repair changes anything. The response is sent once the change is durable, and the report
+//! A repair first waits for the followers to be asked for their copies. It then reads the batches around each loss, so that
+//! the operator sees which timestamps and producers are affected.
+//! Only a confirmed repair changes anything. The response is sent once the change is durable, and the report
 //! is logged.
 
 use std::collections::BTreeSet;
@@ -19,6 +20,7 @@ use crate::canary::Mutant;
 use crate::core::call::CallRef;
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
+use crate::core::in_doubt::InDoubt;
 use crate::core::metadata_cache::MetadataCache;
 use crate::core::work::WorkResult;
 use crate::protocol::error::WireError;
@@ -30,6 +32,8 @@ use crate::protocol::native::{
 const MAX_REPORTED_RANGES: usize = 1000;
 /// Maximum ranges per repair whose neighbouring batches are read.
 const MAX_RANGES_WITH_NEIGHBOURS: usize = 32;
+/// How long a request waits for the followers to be asked for the damaged offsets.
+const FOLLOWER_WAIT_MS: u64 = 3_000;
 
 const REPEATED: &str = "the response would exceed queued.max.request.bytes; repeat this partition less often";
 
@@ -62,6 +66,15 @@ impl RepeatBudget {
         self.bytes_left = self.bytes_left.saturating_sub(bytes(&result));
         Some(result)
     }
+}
+
+/// A request that waits until it is known what the followers have.
+#[derive(Debug)]
+pub(super) struct WaitingRepair {
+    call: CallRef,
+    orders: Vec<(u32, RepairCommand)>,
+    partitions: BTreeSet<PartitionId>,
+    until: u64,
 }
 
 /// The repairs of one request.
@@ -153,6 +166,49 @@ impl Shard {
         now: Now,
         call: CallRef,
         orders: Vec<(u32, RepairCommand)>,
+        out: &mut Outbox,
+    ) {
+        let skips = orders
+            .iter()
+            .filter(|(_, command)| command.kind != RepairKind::LogEnd);
+        self.waiting_repairs.push(WaitingRepair {
+            call,
+            partitions: skips.map(|(_, command)| command.partition).collect(),
+            orders,
+            until: now.after_ms(FOLLOWER_WAIT_MS),
+        });
+        self.resume_repairs(now, out);
+    }
+
+    /// Continues the requests whose wait is over, and asks the followers on behalf of the others.
+    pub(super) fn resume_repairs(&mut self, now: Now, out: &mut Outbox) {
+        for mut waiting in std::mem::take(&mut self.waiting_repairs) {
+            waiting.partitions.retain(|id| self.has_untried_source(*id));
+            if waiting.partitions.is_empty() || waiting.until <= now.mono {
+                self.prepare_repair(now, waiting, out);
+            } else {
+                waiting
+                    .partitions
+                    .iter()
+                    .for_each(|id| self.replica_repairs.expedite(*id));
+                self.waiting_repairs.push(waiting);
+            }
+        }
+        if !self.waiting_repairs.is_empty() {
+            self.repair_from_replicas(now, out);
+        }
+    }
+
+    fn has_untried_source(&self, id: PartitionId) -> bool {
+        let untried_source = self.untried_source(id);
+        let mut losses = self.store.losses(id).into_iter();
+        losses.any(|loss| loss.cause != Cause::GivenUp && untried_source(&loss.offsets).is_some())
+    }
+
+    fn prepare_repair(
+        &mut self,
+        now: Now,
+        WaitingRepair { call, orders, .. }: WaitingRepair,
         out: &mut Outbox,
     ) {
         let mut budget = RepeatBudget::new(&self.metadata);
@@ -259,11 +315,15 @@ impl Shard {
         whole.map_or(first.0, |loss| loss.offsets.start)..command.next.0
     }
 
-    /// Removes the offsets from `losses` that can be repaired once the others are given up. Returns the response's error
-    /// and message.
+    /// Removes the offsets from `losses` that a live follower has, or may have. Returns the response's error and message.
     fn spare_copies(&self, id: PartitionId, losses: &mut Vec<Damage>) -> (Option<WireError>, String) {
-        let mut spared = None;
+        let untried_source = self.untried_source(id);
+        let (mut untried, mut spared) = (None, None);
         losses.retain_mut(|loss| {
+            if let Some(node) = untried_source(&loss.offsets) {
+                untried.get_or_insert((node, loss.offsets.start));
+                return false;
+            }
             let copy = self
                 .replica_repairs
                 .partial_copy(&self.metadata, id, &loss.offsets);
@@ -272,17 +332,20 @@ impl Shard {
             }
             !loss.offsets.is_empty()
         });
-        let Some(PartialCopy { node, end }) = spared else {
-            return (None, String::new());
+        let kept = match (untried, spared) {
+            (Some((node, first)), _) => format!(
+                "broker {node} may still supply the damaged offsets at {first}, so run this again later"
+            ),
+            (None, Some(PartialCopy { node, end })) => format!(
+                "broker {node} has the damaged offsets below {end}, which are repaired once it has caught up"
+            ),
+            (None, None) => return (None, String::new()),
         };
-        let kept = format!(
-            "broker {node} has the damaged offsets below {end}, which are repaired once it has caught up"
-        );
         match losses.is_empty() {
             true => (
                 Some(WireError::InvalidRequest),
                 format!(
-                    "{kept}; give up any later damage and wait, or stop that broker to give these up too"
+                    "{kept}; give up any other damage and wait, or stop that broker to give these up too"
                 ),
             ),
             false => (None, kept),
@@ -432,10 +495,25 @@ impl Shard {
                 let event = ShardEvent::ReplicaRepaired(command.partition);
                 out.send_event(event);
             }
-            (Some((_, command, _)), Ok(())) => self.replica_repairs.on_given_up(command.partition),
+            (Some((_, command, response)), Ok(())) => {
+                let (id, end) = (
+                    command.partition,
+                    response.losses.iter().map(|it| it.loss.next).max(),
+                );
+                self.on_given_up(now, id, end, out);
+            }
             (None, _) => {}
         }
         self.advance_repair(now, key, out);
+    }
+
+    /// A commit of the offsets up to `end` no longer shows that their batches are stored.
+    fn on_given_up(&mut self, now: Now, id: PartitionId, end: Option<Offset>, out: &mut Outbox) {
+        self.replica_repairs.on_given_up(id);
+        let leader = self.partitions.get(&id).and_then(|state| state.leader());
+        if leader.is_some_and(|it| Some(it.high_watermark()) < end) && !Mutant::AcknowledgesGivenUp.is_on() {
+            self.fail_parked(now, id, InDoubt::GivenUp, out);
+        }
     }
 
     /// Logs the records that were given up.

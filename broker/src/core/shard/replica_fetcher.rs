@@ -386,6 +386,7 @@ impl Shard {
         for part in &parts {
             if lane == LinkId::REPAIR_LANE {
                 self.on_copy(now, node, part, out);
+                self.resume_repairs(now, out);
             } else if let Some(token) = fork_check {
                 self.on_fork_check_read(now, part.partition, out, |check| {
                     check.on_leader_read(now, token, part)

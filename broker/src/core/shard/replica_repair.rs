@@ -16,12 +16,14 @@
 //! A segment file with unreadable sectors is rewritten. Its readable parts come from the local log, so two replicas
 //! whose disks fail at different offsets can repair each other.
 
+mod copies;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use ringfence_engine::batch;
 use ringfence_engine::compaction::Horizon;
-use ringfence_engine::damage::Cause;
+use ringfence_engine::damage::{Cause, Damage};
 use ringfence_engine::error::{CommandError, ReadError};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::restore::RepairableRange;
@@ -35,6 +37,7 @@ use super::{Shard, StoreCall};
 use crate::canary::Mutant;
 use crate::core::call::CallRef;
 use crate::core::event::Outbox;
+use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata_cache::MetadataCache;
 use crate::core::metadata_cache::NodeInfo;
 use crate::core::replica::follower::Follower;
@@ -43,6 +46,8 @@ use crate::core::replica::leader::Leader;
 use crate::core::work::{FetchResult, WorkResult};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{FetchPartition, FetchRequest, FetchedPartition, Isolation, Request};
+use copies::Copies;
+pub(super) use copies::PartialCopy;
 
 /// Maximum partitions under repair at once.
 const MAX_CONCURRENT_REPAIRS: usize = 4;
@@ -87,8 +92,9 @@ struct Attempt {
     /// does not know the high watermark, may still have it. Reporting permanent damage then could make an operator give
     /// up recoverable records.
     denied: BTreeSet<u32>,
-    /// Each replica with the first offsets of the ranges that it cannot supply, because of damage or a shorter log.
-    lacking: BTreeSet<(u32, Offset)>,
+    copies: Copies,
+    /// The replica whose copy the store is writing.
+    source: Option<u32>,
     /// The local log has already been tried.
     tried_local: bool,
     /// First offset of the range under repair.
@@ -98,14 +104,19 @@ struct Attempt {
     unavailable: BTreeSet<Offset>,
     /// Batches from `first` on that are not yet passed to the store, and the offset after them.
     gathered: Option<(Vec<u8>, Offset)>,
-    /// The log ends of the replicas whose copies cannot complete a repair yet.
-    log_ends: BTreeMap<u32, Offset>,
+    /// The leader epoch in which this replica has asked for a successor.
+    yielded_in: Option<u32>,
 }
 
 impl Attempt {
-    fn lacks(&self, node: u32, offsets: Range<Offset>) -> bool {
-        let mut known = self.lacking.range((node, offsets.start)..(node, offsets.end));
-        known.next().is_some()
+    /// The rebuild of a file can also fail before the damage.
+    fn note_tried(&mut self, node: u32, losses: &[Damage]) {
+        let ahead = losses
+            .iter()
+            .filter(|loss| loss.cause != Cause::GivenUp && loss.offsets.end > self.first.0);
+        if let Some(start) = ahead.map(|loss| Offset(loss.offsets.start)).min() {
+            self.copies.note_tried(node, start.max(self.first));
+        }
     }
 
     /// Buffers a piece of a damaged range. Returns all pieces once they reach `end`.
@@ -119,13 +130,6 @@ impl Attempt {
         self.gathered = Some((bytes, last.next_offset()));
         None
     }
-}
-
-/// A replica that has damaged offsets up to `end`.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct PartialCopy {
-    pub(super) node: u32,
-    pub(super) end: Offset,
 }
 
 /// The repairs in progress.
@@ -167,15 +171,51 @@ impl ReplicaRepairs {
         id: PartitionId,
         offsets: &Range<u64>,
     ) -> Option<PartialCopy> {
-        let (attempt, first) = (self.attempts.get(&id)?, Offset(offsets.start));
-        let copies = attempt
-            .log_ends
-            .iter()
-            .map(|(&node, &end)| PartialCopy { node, end });
+        let copies = self.attempts.get(&id)?.copies.partial(offsets);
         copies
-            .filter(|copy| copy.end > first && metadata.brokers().contains_key(&copy.node))
-            .filter(|copy| !attempt.lacks(copy.node, first..copy.end.min(Offset(offsets.end))))
+            .filter(|copy| metadata.brokers().contains_key(&copy.node))
             .max_by_key(|copy| copy.end)
+    }
+
+    /// Whether it is known how much of `offsets` a replica can supply.
+    fn has_heard(&self, id: PartitionId, node: u32, offsets: &Range<u64>) -> bool {
+        self.attempts
+            .get(&id)
+            .is_some_and(|it| it.copies.is_known(node, offsets))
+    }
+
+    /// Whether a leader whose ISR is too small should hand over. Another member has damaged offsets that it supplies only after
+    /// a commit, which may need a follower that lacks them. One epoch is enough to try: the successor may be damaged too.
+    pub(super) fn wants_successor(
+        &mut self,
+        store: &Store,
+        id: PartitionId,
+        record: &PartitionRecord,
+    ) -> bool {
+        let Some(attempt) = self.attempts.get_mut(&id) else {
+            return false;
+        };
+        let is_in_isr = |loss: &Damage| {
+            loss.cause != Cause::GivenUp
+                && attempt
+                    .copies
+                    .partial(&loss.offsets)
+                    .any(|copy| record.isr.contains(&copy.node))
+        };
+        store.losses(id).iter().any(is_in_isr)
+            && *attempt.yielded_in.get_or_insert(record.leader_epoch) == record.leader_epoch
+            && !Mutant::DamagedLeaderBlocksIsr.is_on()
+    }
+
+    /// Ends the backoff, because an operator waits.
+    pub(super) fn expedite(&mut self, id: PartitionId) {
+        if let Some(Attempt {
+            stage: RepairState::Backoff(until),
+            ..
+        }) = self.attempts.get_mut(&id)
+        {
+            *until = 0;
+        }
     }
 
     /// Ends the backoff, because what held up the repair has been given up.
@@ -202,15 +242,14 @@ impl ReplicaRepairs {
             && part.log_start <= Some(attempt.first)
             && is_held_back(end)
         {
-            attempt.log_ends.insert(node, end);
+            attempt.copies.note_log_end(node, end);
         }
     }
 
     /// Whether another replica has not confirmed that it lacks these offsets. It counts even while it is down.
     fn may_be_elsewhere(&self, metadata: &MetadataCache, id: PartitionId, offsets: &Range<u64>) -> bool {
         let attempt = self.attempts.get(&id);
-        let lacks =
-            |node: u32| attempt.is_some_and(|it| it.lacks(node, Offset(offsets.start)..Offset(offsets.end)));
+        let lacks = |node: u32| attempt.is_some_and(|it| it.copies.lacks(node, offsets));
         let (me, record) = (metadata.node().node.0, metadata.partition(id));
         record.is_some_and(|record| record.replicas.iter().any(|node| *node != me && !lacks(*node)))
     }
@@ -342,6 +381,20 @@ impl Shard {
                 .may_restore_batches(&self.store, &self.metadata, id)
     }
 
+    /// Returns a function that names a live follower that may still supply some damaged offsets, because it has not failed to.
+    pub(super) fn untried_source(&self, id: PartitionId) -> impl Fn(&Range<u64>) -> Option<u32> {
+        let leads = self.partitions.get(&id).and_then(Partition::leader).is_some();
+        let is_repairing = leads && self.next_damage(id).is_some() && !Mutant::GivesUpUnasked.is_on();
+        let (sources, limit) = (self.sources(id), self.repair_limit(id).filter(|_| is_repairing));
+        move |offsets| {
+            limit.filter(|limit| offsets.start < limit.0)?;
+            sources
+                .iter()
+                .copied()
+                .find(|node| !self.replica_repairs.has_heard(id, *node, offsets))
+        }
+    }
+
     /// The other live replicas, in the order in which they are tried.
     fn sources(&self, id: PartitionId) -> Vec<u32> {
         let topic = self.metadata.topic(id.topic);
@@ -368,12 +421,13 @@ impl Shard {
             damage_index: 0,
             failed: 0,
             denied: BTreeSet::new(),
-            lacking: BTreeSet::new(),
+            copies: Copies::default(),
+            source: None,
             tried_local: false,
             first: Offset(0),
             unavailable: BTreeSet::new(),
             gathered: None,
-            log_ends: BTreeMap::new(),
+            yielded_in: None,
         });
         if attempt.first.0 != damage.offsets.start {
             attempt.gathered = None;
@@ -387,7 +441,7 @@ impl Shard {
             fork_check: None,
         };
         if damage.ask_yourself && !attempt.tried_local {
-            attempt.stage = RepairState::Reading;
+            (attempt.stage, attempt.source) = (RepairState::Reading, None);
             let request = ReadRequest {
                 token: self.store_calls.insert(StoreCall::OwnCopy),
                 partition: id,
@@ -400,7 +454,7 @@ impl Shard {
         }
         let node = sources[attempt.failed % sources.len()];
         let until = now.after_ms(REQUEST_TIMEOUT_MS);
-        attempt.stage = RepairState::Fetching { node, until };
+        (attempt.stage, attempt.source) = (RepairState::Fetching { node, until }, Some(node));
         if let Some(broker) = self.metadata.brokers().get(&node) {
             let link_id = LinkId::for_repair(id, node, broker.shards.max(1));
             self.links.queue_repair_read(link_id, id, piece);
@@ -559,7 +613,14 @@ impl Shard {
                 attempt.denied.insert(from);
             }
             if is_denial || part.log_end.is_some_and(|end| end <= attempt.first) {
-                attempt.lacking.insert((from, attempt.first));
+                attempt.copies.note_lacking(from, attempt.first);
+            }
+            // A candidate without a role has just started.
+            let is_candidate = |it: &PartitionRecord| it.isr.contains(&from) || it.eligible.contains(&from);
+            if part.error != Some(WireError::NotLeaderOrFollower)
+                || !self.metadata.partition(id).is_some_and(is_candidate)
+            {
+                attempt.note_tried(from, &self.store.losses(id));
             }
         }
         self.on_repair_failed(now, id);
@@ -623,6 +684,11 @@ impl Shard {
             }
             Err(error) => {
                 tracing::warn!(partition = %id, %error, "cannot repair damaged offsets with another replica's copy");
+                if let Some(attempt) = self.replica_repairs.attempts.get_mut(&id)
+                    && let Some(node) = attempt.source
+                {
+                    attempt.note_tried(node, &self.store.losses(id));
+                }
                 self.on_repair_failed(now, id);
             }
         }

@@ -8,6 +8,7 @@ use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
 use super::follower_session::FollowerRead;
 use super::{Shard, epochs, repair};
+use crate::canary::Mutant;
 use crate::core::call::CallRef;
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
@@ -107,7 +108,10 @@ impl Shard {
                 tracing::error!(%partition, %reason, "partition fenced");
                 // The controller takes a replica that is failed at registration for one that has lost records. After a failed
                 // write the journal has them all, so that report waits until the replica has a role.
-                if reason != FenceReason::SegmentFailed || self.partitions.get(&partition).is_some() {
+                if reason != FenceReason::SegmentFailed
+                    || self.partitions.get(&partition).is_some()
+                    || Mutant::EarlyWriteFailureIsLoss.is_on()
+                {
                     out.send_event(ShardEvent::ReplicasFailed(vec![partition]));
                 }
                 self.fail_parked(now, partition, InDoubt::Fenced, out);

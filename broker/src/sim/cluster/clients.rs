@@ -127,6 +127,12 @@ impl Clients {
         (self.finishing, self.deleting) = (true, false);
     }
 
+    /// Leaves the producers, which only finish their batches.
+    pub(super) fn only_retry(&mut self) {
+        self.finish();
+        self.all.retain(|client| client.role.writes());
+    }
+
     pub(super) fn only_delete(&mut self) {
         (self.finishing, self.deleting) = (true, true);
     }

@@ -32,6 +32,8 @@ pub(super) struct Judge {
     epochs: BTreeMap<PartitionId, (u32, u32, Option<u32>)>,
     /// Offsets that have no record. They must not have been promised.
     pub(super) given_up: BTreeSet<(PartitionId, u64)>,
+    /// Records without a value may lie between the numbered ones. The log start must not pass them.
+    pub(super) accepts_unnumbered: bool,
     pub(super) deletions: Deletions,
     pub(super) requests: Requests,
     /// Present in a run with compacted topics.
@@ -109,6 +111,12 @@ impl Judge {
         self.promised
             .get(&partition)
             .is_some_and(|known| known.contains_key(&offset))
+    }
+
+    pub(super) fn has_promised_from(&self, partition: PartitionId, offset: u64) -> bool {
+        self.promised
+            .get(&partition)
+            .is_some_and(|known| known.range(offset..).next().is_some())
     }
 
     /// Leaves the check of all records so far to the caller. Returns their numbers by offset.
@@ -467,15 +475,18 @@ impl Cluster {
         let mut records = batch::records(log);
         records.retain(|record| record.offset.0 >= start);
         let offsets = (start..).filter(|offset| !self.judge.given_up.contains(&(id, *offset)));
-        for (offset, record) in offsets.zip(&records) {
+        let skipped = self.judge.given_up.range((id, 0)..(id, start)).count() as u64;
+        let numbered = offsets
+            .zip(&records)
+            .filter(|(_, it)| it.value.is_some() || !self.judge.accepts_unnumbered);
+        for (expected, (offset, record)) in (self.first + start - skipped..).zip(numbered) {
             let found = record.value.and_then(number);
             self.judge.refusals.check(id, record.value)?;
             // Each record is written once, in order.
-            if record.offset.0 != offset || found != Some(self.first + offset) {
+            if record.offset.0 != offset || found != Some(expected) {
                 return Err(Violation(format!(
-                    "{id}: record {found:?} is at offset {}, where {} belongs to {offset}",
-                    record.offset,
-                    self.first + offset
+                    "{id}: record {found:?} is at offset {}, where {expected} belongs to {offset}",
+                    record.offset
                 )));
             }
         }

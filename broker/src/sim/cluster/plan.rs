@@ -115,6 +115,8 @@ impl Plan {
                     | Scenario::ResumedSnapshot
                     | Scenario::ResumedAlone
                     | Scenario::DamagedWinner
+                    | Scenario::UnreadableWinner
+                    | Scenario::PartialCopy
                     | Scenario::Drives
             )
         );

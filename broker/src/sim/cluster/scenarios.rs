@@ -113,6 +113,10 @@ pub enum Scenario {
     ResumedAlone,
     /// A leader wins a comparison although its log is damaged where its followers' logs end.
     DamagedWinner,
+    /// A leader cannot read its newest records, and one of its followers was restored.
+    UnreadableWinner,
+    /// A leader loses unacknowledged batches of which one follower has some. They are given up while their producer retries.
+    PartialCopy,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -157,6 +161,8 @@ impl Cluster {
             Scenario::LoweredMinimum => self.lower_minimum(),
             Scenario::DamagedFork => self.lose_fork(),
             Scenario::DamagedWinner => super::damaged_winner::run(self),
+            Scenario::UnreadableWinner => super::damaged_winner::run_with_restore(self),
+            Scenario::PartialCopy => super::damaged_winner::run_with_partial_copy(self),
             Scenario::DamagedEligible => self.damage_eligible(),
             Scenario::CutController => self.cut_controller(),
             Scenario::StaleFork => self.restore_fork(),

@@ -55,7 +55,7 @@ pub(super) fn await_next_commit(cluster: &mut Cluster, leader: u32) -> Result<()
     };
     let view = cluster.process(leader).and_then(|process| process.view(id));
     let (end, deadline) = (view.expect("it leads").log_end.0, cluster.now + CONVERGENCE_NS);
-    while !cluster.judge.has_promised(id, end) {
+    while !cluster.judge.has_promised_from(id, end) {
         if cluster.now > deadline {
             return Err(Violation(format!("{id}: offset {end} is never acknowledged")));
         }

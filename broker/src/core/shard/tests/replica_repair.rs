@@ -5,10 +5,12 @@ use ringfence_engine::io::sim::{SimConfig, SimDisk};
 use ringfence_engine::types::Offset;
 
 use super::replicas::{Nodes, partition};
-use super::rig::MS;
+use super::rig::{MS, batch_of};
 use crate::core::work::{WorkKind, WorkResult};
 use crate::protocol::error::WireError;
-use crate::protocol::native::{FetchPartition, RecordDeletion, RepairCommand, RepairKind};
+use crate::protocol::native::{
+    Acks, FetchPartition, ProduceBatch, RecordDeletion, RepairCommand, RepairKind,
+};
 
 /// Path and position of the middle of a record's batch in its segment file.
 fn place_of(disk: &SimDisk, offset: u64) -> (String, u64) {
@@ -399,4 +401,75 @@ fn a_lost_tail_that_no_replica_has_blocks_followers_until_it_is_given_up() {
     nodes.run_until("the next record is committed", |n| {
         n.store(2).view(partition()).unwrap().high_watermark == Offset(6)
     });
+}
+
+fn skip_damaged() -> WorkKind {
+    let command = RepairCommand {
+        partition: partition(),
+        kind: RepairKind::Damaged,
+        first: Offset(0),
+        next: Offset(0),
+        confirmed: true,
+    };
+    WorkKind::Repair(vec![(0, command)])
+}
+
+#[test]
+fn a_give_up_first_lets_the_followers_supply_their_copies() {
+    let mut nodes = Nodes::with_copies(2);
+    nodes.lead(1, 2, &[1, 2], &[]);
+    nodes.restart(1, |disk| rot(disk, 25));
+    nodes.scrub(1);
+    assert_eq!(nodes.damaged(1), [25]);
+    nodes.begin(1, skip_damaged());
+    nodes.run(1_000 * MS);
+    assert!(matches!(nodes.response(), Some(WorkResult::Repair(parts)) if !parts[0].1.done));
+    assert_eq!(batch::batches(&nodes.compare()).count(), 60);
+}
+
+#[test]
+fn a_produce_that_waits_for_offsets_that_are_given_up_is_not_acknowledged() {
+    let produce = |acks| {
+        let batch = ProduceBatch {
+            partition: partition(),
+            epoch: None,
+            records: batch_of(9_000, Some((7, 0))),
+        };
+        WorkKind::Produce {
+            acks,
+            batches: vec![(0, batch)],
+        }
+    };
+    let mut nodes = Nodes::new(2);
+    nodes.lead(1, 1, &[1, 2], &[1]);
+    nodes.work(1, produce(Acks::Leader));
+    nodes.store(1).request_checkpoint();
+    nodes.run(500 * MS);
+    nodes.lead(1, 2, &[1, 2], &[]);
+    nodes.restart(1, |disk| rot(disk, 0));
+    nodes.send_metadata(2);
+    nodes.run(1_000 * MS);
+    nodes.begin(1, produce(Acks::All));
+    nodes.run(10 * MS);
+    assert!(nodes.response().is_none(), "the retry waits for the commit");
+    nodes.begin(1, skip_damaged());
+    nodes.run(100 * MS);
+    nodes.lead(1, 2, &[1], &[1]);
+    let results = [nodes.response(), nodes.response()].map(|it| it.expect("a response"));
+    let has_failed = |it: &WorkResult| matches!(it, WorkResult::Produce(parts) if parts[0].1.error.is_some());
+    assert!(
+        results.iter().any(has_failed),
+        "a lost batch is acknowledged: {results:?}"
+    );
+    assert!(!has_failed(&nodes.work(1, produce(Acks::All))));
+    nodes.run_until("the retry is replicated", |n| n.log_end(2) == Offset(2));
+}
+
+#[cfg(feature = "canary")]
+#[test]
+#[should_panic(expected = "a lost batch is acknowledged")]
+fn an_acknowledgement_of_offsets_that_are_given_up_is_caught() {
+    use crate::canary::Mutant;
+    Mutant::set(Some(Mutant::AcknowledgesGivenUp));
+    a_produce_that_waits_for_offsets_that_are_given_up_is_not_acknowledged();
 }
