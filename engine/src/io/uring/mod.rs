@@ -22,6 +22,7 @@ mod portable;
 mod recv_buffers;
 mod request;
 mod ring;
+mod short_turns;
 mod slab;
 mod socket;
 mod syncs;
@@ -53,6 +54,7 @@ use disk::DiskDriver;
 use net::NetDriver;
 use recv_buffers::RecvBuffers;
 use ring::{Cqe, Kind, Ring, Tag};
+use short_turns::ShortTurns;
 use slab::{Key, Slab};
 
 /// How many times a dropped reactor waits up to 50 ms for the kernel to finish its operations.
@@ -223,6 +225,7 @@ pub struct Reactor {
     /// Completions taken from the ring and not dispatched yet.
     cqes: VecDeque<Cqe>,
     turn_bytes: usize,
+    short_turns: ShortTurns,
     grain: usize,
     direct_warned: bool,
     /// Whether a mailbox wake-up arrived during [`Disk::run`] and is still to be reported.
@@ -282,6 +285,7 @@ impl Reactor {
             wakes: Slab::new(),
             cqes: VecDeque::new(),
             turn_bytes: cfg.turn_bytes.max(1),
+            short_turns: ShortTurns::default(),
             grain,
             direct_warned: false,
             mail_pending: false,
@@ -399,7 +403,12 @@ impl Reactor {
     ) -> Result<(), RingError> {
         self.send_wakes();
         self.net.arm_deferred_receives(&mut self.ring);
-        self.net.start_sends(&mut self.ring, self.turn_bytes.div_ceil(2));
+        let send_bytes = if self.short_turns.was_last() {
+            0
+        } else {
+            self.turn_bytes.div_ceil(2)
+        };
+        self.net.start_sends(&mut self.ring, send_bytes);
         let mut wait = self.wait_timeout(wait_until);
         let mut mail = std::mem::take(&mut self.mail_pending);
         if mail {
@@ -474,8 +483,12 @@ impl Reactor {
 
     /// Dispatches completions until none are left or they have delivered `turn_bytes`.
     fn dispatch_some(&mut self, handler: &mut dyn FnMut(IoEvent<'_>)) {
+        let postponed = self
+            .short_turns
+            .plan(&mut self.cqes, |cqe| self.disk.is_read(cqe.tag.key));
         let mut bytes = 0;
         while bytes < self.turn_bytes
+            && self.cqes.len() > postponed
             && let Some(cqe) = self.cqes.pop_front()
         {
             // Disk reads count too: verifying the data costs about as much as receiving it from a socket.
