@@ -1,9 +1,8 @@
 //! The operator's Inspect and Repair requests on the owning shard: report damage, and give up lost records.
 //!
 //! A repair first waits for the followers to be asked for their copies. It then reads the batches around each loss, so that
-//! the operator sees which timestamps and producers are affected.
-//! Only a confirmed repair changes anything. The response is sent once the change is durable, and the report
-//! is logged.
+//! the operator sees which timestamps and producers are affected. Only a confirmed repair changes anything. The response is
+//! sent once the change is durable, and the report is logged.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -345,7 +344,7 @@ impl Shard {
             true => (
                 Some(WireError::InvalidRequest),
                 format!(
-                    "{kept}; give up any other damage and wait, or stop that broker to give these up too"
+                    "{kept}; give up any other damage and wait. If that does not help, see 'Damaged data' in docs/troubleshooting.md"
                 ),
             ),
             false => (None, kept),

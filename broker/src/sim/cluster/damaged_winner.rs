@@ -55,7 +55,6 @@ pub(super) fn run_with_restore(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.count("restored directory");
     cluster.put_back(restored, backup);
     cluster.clients.only_retry();
-
     cluster.start(leader);
     cluster.start(restored);
     let seconds = if cluster.plan.seed % 2 == 1 { 40 } else { 8 };
@@ -196,9 +195,9 @@ fn give_up(cluster: &mut Cluster, at: PartitionId, leader: u32) -> Result<(), Vi
         }
     }
     if !cluster.wait(CONVERGENCE_NS, |cluster| cluster.has_in_sync(3))?
-        && has_voter_in_doubt(cluster, at, leader)
+        && has_follower_in_doubt(cluster, at, leader)
     {
-        cluster.count("voter released by the operator");
+        cluster.count("follower released by the operator");
         cluster.alter(&[("unclean.leader.election.enable", "true".to_owned())]);
     }
     cluster.await_isr(3)?;
@@ -221,8 +220,8 @@ fn give_up(cluster: &mut Cluster, at: PartitionId, leader: u32) -> Result<(), Vi
     Ok(())
 }
 
-/// Whether a voter has missed the commit of records that the leader cannot read. Its copy might be a fork, so it waits.
-fn has_voter_in_doubt(cluster: &Cluster, at: PartitionId, leader: u32) -> bool {
+/// Whether a commit may have skipped a follower whose newest records the leader cannot read. Its copy might be a fork, so it waits.
+fn has_follower_in_doubt(cluster: &Cluster, at: PartitionId, leader: u32) -> bool {
     let process = |node: u32| cluster.hosts[&node].process.as_ref().expect("all run");
     let losses = process(leader).store(at).losses(at);
     let is_unreadable = |offset: Offset| {
@@ -230,10 +229,15 @@ fn has_voter_in_doubt(cluster: &Cluster, at: PartitionId, leader: u32) -> bool {
             .iter()
             .any(|it| it.cause == Cause::Unreadable && it.offsets.contains(&offset.0))
     };
-    let voters = cluster.record(at).filter(|record| record.has_voters());
-    let mut views = voters
-        .iter()
-        .flat_map(|record| record.eligible_nodes())
+    let Some(record) = cluster.record(at) else {
+        return false;
+    };
+    let may_be_skipped =
+        |node: &u32| !record.isr.contains(node) && (record.has_voters() || !record.eligible.contains(node));
+    let mut views = cluster
+        .nodes()
+        .into_iter()
+        .filter(may_be_skipped)
         .filter_map(|node| process(node).view(at));
     views.any(|view| view.high_watermark < view.log_end && is_unreadable(Offset(view.log_end.0 - 1)))
 }

@@ -140,8 +140,13 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
         let seconds = if cluster.plan.seed & 16 == 0 { 4 } else { 45 };
         cluster.interrupt_reads(&[node], id, seconds)?;
     }
-    cluster.run_for(5 * SECOND)?;
-    if fails_reads || (crashes && lacks_witness) {
+    // A slow witness can also leave the ISR just before the fork is found.
+    let mut loses_witness = false;
+    for _ in 0..500 {
+        cluster.run_for(10 * MS)?;
+        loses_witness |= cluster.record(id).is_some_and(|it| it.isr.len() == 1);
+    }
+    if fails_reads || (crashes && (lacks_witness || loses_witness)) {
         let skipped = cluster.plan.has_quorum.then_some(followers[0]);
         decide_fork(cluster, leader, skipped)?;
     }
