@@ -38,6 +38,8 @@ const POLL_NS: u64 = 100_000;
 const QUIET_NS: u64 = 100_000;
 /// Reads and catch-up yield to a busy journal for this long. After that, only the limit restricts them.
 const YIELD_NS: u64 = 1_000_000;
+/// How long deletion waits for a gap between the journal writes of light producers.
+const GAP_WAIT_NS: u64 = 3_000_000;
 /// The cost of the smallest operation and of a sync, in bytes.
 const MIN_COST: u64 = 16 << 10;
 const SYNC_COST: u64 = 64 << 10;
@@ -383,7 +385,10 @@ impl IoScheduler {
         let state = &self.classes[class];
         let pauses = class != IoClass::WriteBack as usize && self.is_contended();
         let pause = self.duty.paused_until(self.now).filter(|_| pauses);
-        let pause_end = state.resumes_at.max(pause.unwrap_or(0));
+        let mut pause_end = state.resumes_at.max(pause.unwrap_or(0));
+        if class == IoClass::Deletion as usize && self.is_pacing() {
+            pause_end = self.next_gap(pause_end);
+        }
         match self.journal.first() {
             // A synced write leaves the device idle between its steps, which one read can use.
             Some(_) if class == IoClass::Read as usize && self.flights.is_empty() && self.next.is_none() => {
@@ -396,6 +401,18 @@ impl IoScheduler {
                 (class != IoClass::Scrub as usize).then_some(oldest.since + HUNG_NS)
             }
             _ => Some(pause_end),
+        }
+    }
+
+    /// When a step that is due at `due` is least likely to delay a journal write: just after one. It does not wait for that if
+    /// the journal is silent or never rests.
+    fn next_gap(&self, due: u64) -> u64 {
+        if !self.journal.is_empty() {
+            due.max(self.busy_since + GAP_WAIT_NS)
+        } else if due.max(self.now) <= self.journal_done_at + QUIET_NS {
+            due
+        } else {
+            due.max(self.journal_done_at + GAP_WAIT_NS)
         }
     }
 

@@ -205,3 +205,18 @@ fn write_back_that_fell_behind_keeps_up_until_producers_pause() {
     assert_eq!(run(1_032, calm), 32, "a checkpoint has freed the journal");
     assert!(run(1_300, calm) <= 5, "the next burst");
 }
+
+#[test]
+fn deletion_begins_just_after_a_journal_write_or_in_silence() {
+    for (delay, starts) in [(0, true), (GAP_WAIT_NS / 2, false), (GAP_WAIT_NS, true)] {
+        let mut rig = Rig::new(1);
+        rig.submit(0, IoClass::Journal);
+        rig.complete();
+        rig.submit(0, IoClass::Journal);
+        rig.submit(0, IoClass::Deletion);
+        assert_eq!(rig.turn(), 0);
+        rig.complete();
+        rig.now += delay;
+        assert_eq!(rig.turn() > 0, starts, "after {delay} ns");
+    }
+}
