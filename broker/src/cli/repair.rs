@@ -115,7 +115,7 @@ impl Repair {
             "unnamed_bytes": response.unnamed_bytes,
             "losses": response.losses.iter().map(report_object).collect::<Vec<_>>(),
             "kept": Some(&response.message).filter(|it| !it.is_empty()),
-        "transactions": transactions::object(survey),
+            "transactions": transactions::object(survey),
         })
     }
 
