@@ -387,7 +387,8 @@ impl IoScheduler {
         let pause = self.duty.paused_until(self.now).filter(|_| pauses);
         let mut pause_end = state.resumes_at.max(pause.unwrap_or(0));
         if class == IoClass::Deletion as usize && self.is_pacing() {
-            pause_end = self.next_gap(pause_end);
+            // A shard with long turns can miss every gap.
+            pause_end = self.next_gap(pause_end).min(pause_end + GAP_WAIT_NS);
         }
         match self.journal.first() {
             // A synced write leaves the device idle between its steps, which one read can use.

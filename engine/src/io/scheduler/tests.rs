@@ -220,3 +220,16 @@ fn deletion_begins_just_after_a_journal_write_or_in_silence() {
         assert_eq!(rig.turn() > 0, starts, "after {delay} ns");
     }
 }
+
+#[test]
+fn deletion_begins_although_every_gap_is_missed() {
+    let mut rig = Rig::new(1);
+    rig.submit(0, IoClass::Deletion);
+    let has_begun = (0..4).any(|_| {
+        rig.submit(0, IoClass::Journal);
+        rig.complete();
+        rig.now += GAP_WAIT_NS / 3;
+        rig.turn() > 0
+    });
+    assert!(has_begun);
+}
