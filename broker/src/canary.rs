@@ -325,10 +325,12 @@ pub enum Mutant {
     GivesUpUnasked,
     /// A damaged leader stays although only another ISR member can bring the ISR up to its minimum.
     DamagedLeaderBlocksIsr,
-    /// A produce keeps waiting for the commit of offsets that were given up.
+    /// A batch is acknowledged although it is damaged or given up.
     AcknowledgesGivenUp,
     /// A failed write is reported before registration, which the controller takes for a loss of records.
     EarlyWriteFailureIsLoss,
+    /// A repair gives up offsets that a follower could not read during an outage of its disk.
+    GivesUpDuringOutage,
 }
 
 #[cfg(feature = "canary")]

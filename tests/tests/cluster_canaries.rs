@@ -980,7 +980,10 @@ fn a_give_up_beside_a_partial_copy_and_a_retrying_producer_is_checked() {
     for (canary, symptom) in [
         (Canary::Mutant(Mutant::GivesUpUnasked), "differ"),
         (Canary::Mutant(Mutant::DamagedLeaderBlocksIsr), "each ISR has 3"),
-        (Canary::Engine(Engine::GivenUpBatchIsDuplicate), "belongs to"),
+        (
+            Canary::Engine(Engine::GivenUpBatchIsDuplicate),
+            "is not acknowledged",
+        ),
     ] {
         assert_mode_catches(canary, mode, symptom);
     }

@@ -22,14 +22,14 @@ pub(crate) enum InDoubt {
     Fenced,
     ReplicaDeleted,
     Unregistered,
-    /// Uncommitted offsets were given up, perhaps with the batch.
-    GivenUp,
+    /// The leader's copy is damaged or given up. A repair may still bring it back.
+    Damaged,
 }
 
 impl InDoubt {
     pub(crate) fn native(self) -> WireError {
         let error = match self {
-            InDoubt::TimedOut | InDoubt::GivenUp => WireError::RequestTimedOut,
+            InDoubt::TimedOut | InDoubt::Damaged => WireError::RequestTimedOut,
             InDoubt::IsrShrank | InDoubt::Unregistered => WireError::NotEnoughReplicasAfterAppend,
             InDoubt::Deposed | InDoubt::SessionExpired => WireError::NotLeaderOrFollower,
             InDoubt::Fenced => WireError::StorageError,
@@ -53,7 +53,9 @@ impl InDoubt {
     pub(crate) fn message(self) -> &'static str {
         match self {
             InDoubt::SessionExpired => SESSION_EXPIRED,
-            InDoubt::GivenUp => "damaged offsets were given up, which may include this batch; retry",
+            InDoubt::Damaged => {
+                "the stored batch is damaged; retry, and see 'Damaged data' in docs/troubleshooting.md"
+            }
             InDoubt::Unregistered => {
                 "the transaction coordinator has not confirmed the partition, and the batch may be stored; retry"
             }

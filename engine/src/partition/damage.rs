@@ -115,6 +115,14 @@ impl Log {
         (range.offsets.start <= offset.0).then_some(range)
     }
 
+    /// Whether `offset` is damaged, unreadable or given up, and not deleted.
+    #[cold]
+    pub(crate) fn is_lost(&self, offset: Offset) -> bool {
+        let is_unreadable = self.unreadable.iter().any(|it| it.offsets.contains(&offset.0));
+        offset >= self.log_start
+            && (is_unreadable || self.damage_at(offset).is_some() || self.given_up_at(offset).is_some())
+    }
+
     /// Whether the batch at `base` may be served to a read at `asked`: not if the range is given up.
     pub(crate) fn may_serve(&self, base: Offset, requested: Offset) -> bool {
         self.given_up_at(base.max(requested)).is_none()
@@ -267,6 +275,7 @@ impl Log {
 
     /// Whether any range is damaged, unreadable or given up.
     #[must_use]
+    #[inline]
     pub fn has_losses(&self) -> bool {
         !(self.damage.is_empty() && self.unreadable.is_empty() && self.given_up.is_empty())
     }

@@ -213,6 +213,14 @@ impl Store {
         self.served(log).is_some_and(|log| !log.damage.is_empty())
     }
 
+    /// Whether `offset` is in one of the log's [`Store::losses`].
+    #[inline]
+    #[must_use]
+    pub fn is_lost_at(&self, log: LogHandle, offset: Offset) -> bool {
+        self.served(log)
+            .is_some_and(|log| log.has_losses() && log.is_lost(offset))
+    }
+
     /// The counts of one partition.
     #[must_use]
     pub fn producer_counts(&self, partition: PartitionId) -> ProducerCounts {

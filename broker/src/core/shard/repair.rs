@@ -19,7 +19,6 @@ use crate::canary::Mutant;
 use crate::core::call::CallRef;
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
-use crate::core::in_doubt::InDoubt;
 use crate::core::metadata_cache::MetadataCache;
 use crate::core::work::WorkResult;
 use crate::protocol::error::WireError;
@@ -170,6 +169,9 @@ impl Shard {
         let skips = orders
             .iter()
             .filter(|(_, command)| command.kind != RepairKind::LogEnd);
+        for (_, command) in skips.clone() {
+            self.replica_repairs.retry_unreadable_copies(command.partition);
+        }
         self.waiting_repairs.push(WaitingRepair {
             call,
             partitions: skips.map(|(_, command)| command.partition).collect(),
@@ -494,25 +496,10 @@ impl Shard {
                 let event = ShardEvent::ReplicaRepaired(command.partition);
                 out.send_event(event);
             }
-            (Some((_, command, response)), Ok(())) => {
-                let (id, end) = (
-                    command.partition,
-                    response.losses.iter().map(|it| it.loss.next).max(),
-                );
-                self.on_given_up(now, id, end, out);
-            }
+            (Some((_, command, _)), Ok(())) => self.replica_repairs.on_given_up(command.partition),
             (None, _) => {}
         }
         self.advance_repair(now, key, out);
-    }
-
-    /// A commit of the offsets up to `end` no longer shows that their batches are stored.
-    fn on_given_up(&mut self, now: Now, id: PartitionId, end: Option<Offset>, out: &mut Outbox) {
-        self.replica_repairs.on_given_up(id);
-        let leader = self.partitions.get(&id).and_then(|state| state.leader());
-        if leader.is_some_and(|it| Some(it.high_watermark()) < end) && !Mutant::AcknowledgesGivenUp.is_on() {
-            self.fail_parked(now, id, InDoubt::GivenUp, out);
-        }
     }
 
     /// Logs the records that were given up.

@@ -106,16 +106,30 @@ struct Attempt {
     gathered: Option<(Vec<u8>, Offset)>,
     /// The leader epoch in which this replica has asked for a successor.
     yielded_in: Option<u32>,
+    /// Before this monotonic time, not even an operator's request repeats a failed read.
+    earliest_retry: u64,
 }
 
 impl Attempt {
-    /// The rebuild of a file can also fail before the damage.
-    fn note_tried(&mut self, node: u32, losses: &[Damage]) {
+    /// The damaged offset that this attempt is for. The rebuild of a file can also fail before it.
+    fn target(&self, losses: &[Damage]) -> Option<Offset> {
         let ahead = losses
             .iter()
             .filter(|loss| loss.cause != Cause::GivenUp && loss.offsets.end > self.first.0);
-        if let Some(start) = ahead.map(|loss| Offset(loss.offsets.start)).min() {
-            self.copies.note_tried(node, start.max(self.first));
+        ahead.map(|loss| Offset(loss.offsets.start).max(self.first)).min()
+    }
+
+    fn note_tried(&mut self, node: u32, losses: &[Damage]) {
+        if let Some(target) = self.target(losses) {
+            self.copies.note_tried(node, target);
+        }
+    }
+
+    fn note_failed_read(&mut self, now: Now, node: u32, losses: &[Damage]) {
+        if let Some(target) = self.target(losses)
+            && !self.copies.note_failed_read(now, node, target)
+        {
+            self.earliest_retry = now.after_ms(BACKOFF_MS / 10);
         }
     }
 
@@ -211,10 +225,18 @@ impl ReplicaRepairs {
     pub(super) fn expedite(&mut self, id: PartitionId) {
         if let Some(Attempt {
             stage: RepairState::Backoff(until),
+            earliest_retry,
             ..
         }) = self.attempts.get_mut(&id)
         {
-            *until = 0;
+            *until = (*until).min(*earliest_retry);
+        }
+    }
+
+    /// A disk may have come back during the backoff.
+    pub(super) fn retry_unreadable_copies(&mut self, id: PartitionId) {
+        if let Some(attempt) = self.attempts.get_mut(&id) {
+            attempt.copies.forget_unreadable();
         }
     }
 
@@ -428,6 +450,7 @@ impl Shard {
             unavailable: BTreeSet::new(),
             gathered: None,
             yielded_in: None,
+            earliest_retry: 0,
         });
         if attempt.first.0 != damage.offsets.start {
             attempt.gathered = None;
@@ -617,10 +640,15 @@ impl Shard {
             }
             // A candidate without a role has just started.
             let is_candidate = |it: &PartitionRecord| it.isr.contains(&from) || it.eligible.contains(&from);
-            if part.error != Some(WireError::NotLeaderOrFollower)
-                || !self.metadata.partition(id).is_some_and(is_candidate)
-            {
-                attempt.note_tried(from, &self.store.losses(id));
+            match part.error {
+                Some(WireError::NotLeaderOrFollower)
+                    if self.metadata.partition(id).is_some_and(is_candidate) => {}
+                Some(WireError::StorageError | WireError::Overloaded | WireError::DiskFull)
+                    if !Mutant::GivesUpDuringOutage.is_on() =>
+                {
+                    attempt.note_failed_read(now, from, &self.store.losses(id));
+                }
+                _ => attempt.note_tried(from, &self.store.losses(id)),
             }
         }
         self.on_repair_failed(now, id);

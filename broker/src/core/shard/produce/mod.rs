@@ -29,6 +29,7 @@ use super::replica_repair::ReplicaRepairs;
 use super::session::Authority;
 use super::store_events::StoreCall;
 use super::transactions::{GatedWrite, ShardTransactions};
+use crate::canary::Mutant;
 use crate::core::call::CallRef;
 use crate::core::in_doubt::{InDoubt, SESSION_EXPIRED};
 use crate::core::metadata_cache::MetadataCache;
@@ -546,10 +547,13 @@ impl Produces {
             return;
         }
         let (is_unsafe, log_start) = (cx.authority.is_ack_unsafe(state, acks), log_start(cx, state));
-        while let Some(part) = state.parked.queue(acks).pop_up_to(end) {
+        while let Some((batch_end, part)) = state.parked.queue(acks).pop_up_to(end) {
             cx.stats.parked_produces.sub(1);
             match is_unsafe {
                 true => self.fail_in_doubt(cx.now, part, state, InDoubt::SessionExpired),
+                false if is_lost(cx, state, batch_end) => {
+                    self.fail_in_doubt(cx.now, part, state, InDoubt::Damaged);
+                }
                 false => self.purgatory.acknowledge(part, log_start),
             }
         }
@@ -643,6 +647,13 @@ fn waiting(calls: &Table<StoreCall>, token: u64) -> Option<Append> {
 #[inline]
 fn log_start(cx: &Context<'_>, state: &Partition) -> Option<Offset> {
     Some(cx.store.view_at(state.log()?)?.log_start)
+}
+
+/// Whether the batch that ends at `end` is known to be damaged. Its producer may then have the only copy.
+#[inline]
+fn is_lost(cx: &Context<'_>, state: &Partition, end: Offset) -> bool {
+    let last = Offset(end.0 - 1);
+    state.log().is_some_and(|log| cx.store.is_lost_at(log, last)) && !Mutant::AcknowledgesGivenUp.is_on()
 }
 
 fn is_transactional(records: &[u8]) -> bool {

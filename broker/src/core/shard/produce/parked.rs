@@ -21,10 +21,14 @@ impl Queue {
         }
     }
 
-    /// Removes the first batch if it ends at or before `limit`.
+    /// Removes the first batch if it ends at or before `limit`, and returns it with its end.
     #[inline]
-    pub(super) fn pop_up_to(&mut self, limit: Offset) -> Option<PartRef> {
-        if self.has_up_to(limit) { self.pop() } else { None }
+    pub(super) fn pop_up_to(&mut self, limit: Offset) -> Option<(Offset, PartRef)> {
+        if self.has_up_to(limit) {
+            self.0.pop_front()
+        } else {
+            None
+        }
     }
 
     #[inline]
@@ -100,7 +104,8 @@ mod tests {
         let mut visited = Vec::new();
         queue.visit(Offset(5), Offset(8), |part| visited.push(part));
         assert_eq!(visited, [PartRef::first_of(4)]);
-        let mut up_to = |end| std::iter::from_fn(|| queue.pop_up_to(Offset(end))).collect::<Vec<_>>();
+        let mut up_to =
+            |end| std::iter::from_fn(|| Some(queue.pop_up_to(Offset(end))?.1)).collect::<Vec<_>>();
         assert!(up_to(4).is_empty());
         assert_eq!(up_to(5), [1, 3].map(PartRef::first_of));
         assert_eq!(up_to(8), [PartRef::first_of(4)]);

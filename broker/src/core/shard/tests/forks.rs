@@ -81,6 +81,29 @@ fn a_candidate_confirms_no_record_that_could_not_be_compared() {
     }
 }
 
+/// The controller keeps the follower eligible until the ISR has its minimum without it.
+#[test]
+fn a_lower_minimum_releases_a_follower_whose_tail_stays_unreadable() {
+    let mut nodes = forked(&[1, 2], BYTES, |node, disk| {
+        if node == 2 {
+            (2..END.0).for_each(|offset| spoil(disk, offset));
+        }
+    });
+    nodes.settings[0] = ("min.insync.replicas", "2");
+    nodes.record.eligible = vec![2];
+    nodes.lead(1, 1, &[1], &[1, 2]);
+    nodes.stalled = None;
+    nodes.write(1, 1, BYTES);
+    nodes.wait(100);
+    assert_eq!(nodes.log_end(2), END, "it waits");
+    nodes.settings[0] = ("min.insync.replicas", "1");
+    nodes.record.eligible.clear();
+    nodes.lead(1, 1, &[1], &[1, 2]);
+    nodes.wait(150);
+    assert_eq!(high_watermark(&mut nodes, 2), Offset(END.0 + 1));
+    assert!(nodes.log(1).is_ok() && nodes.log(1) == nodes.log(2));
+}
+
 #[test]
 fn a_fork_that_begins_in_unreadable_batches_is_truncated_whole() {
     for damage in [rot, spoil] {

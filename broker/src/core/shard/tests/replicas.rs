@@ -60,7 +60,7 @@ pub(super) struct Nodes {
     sockets: HashMap<i32, usize>,
     packets: VecDeque<(usize, usize, Packet)>,
     time: u64,
-    record: PartitionRecord,
+    pub(super) record: PartitionRecord,
     pub(super) settings: Vec<(&'static str, &'static str)>,
     /// The number of partitions, which share `record`.
     pub(super) partitions: usize,
