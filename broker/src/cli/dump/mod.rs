@@ -27,7 +27,7 @@ use serde_json::{Map, Value, json};
 
 use super::output::CliError;
 use discarded::{Discarded, Ranges};
-use walk::collect;
+use walk::{collect, mark_deleted};
 
 /// How often, and after what pause, a running broker's file is checked again when it looks damaged.
 const RECHECKS: usize = 5;
@@ -43,7 +43,8 @@ const RECHECK_PAUSE: Duration = Duration::from_millis(300);
 Knows segments, indexes, epoch checkpoints, producer snapshots, identity files, journal files and checkpoints;
 a directory means all of those below it. The broker may be running: --verify then reports only damage that
 it finds twice. Ranges given up with `ringfence repair` are not damage. Files that compaction has not finished
-or has superseded are listed but not read. A .diverged file is read only if you name it.")]
+or has superseded are listed but not read. A .diverged file is read, and the directory of a deleted partition
+verified, only if you name it.")]
 pub(super) struct Dump {
     /// Files or directories
     #[arg(required = true)]
@@ -71,6 +72,8 @@ enum Kind {
     Unfinished,
     /// A segment or index that a cleaned segment has replaced.
     Superseded,
+    /// In the directory of a partition that awaits its removal.
+    Deleted,
     /// Batches that a follower saved before it truncated them. Among other files they would pass for part of the log.
     Diverged {
         is_named: bool,
@@ -117,6 +120,7 @@ impl Kind {
             Kind::Index(_) => "index",
             Kind::Unfinished => "unfinished",
             Kind::Superseded => "superseded",
+            Kind::Deleted => "deleted",
             Kind::Diverged { .. } => "diverged",
             Kind::Producers => "producer snapshot",
             Kind::Epochs => "leader-epoch checkpoint",
@@ -169,9 +173,7 @@ impl Dump {
                     path.display()
                 )));
             }
-            for (path, kind) in found {
-                report.file(&path, kind)?;
-            }
+            report.files_of(path, found)?;
         }
         report.out.flush()?;
         match (self.verify, report.problems) {
@@ -224,12 +226,19 @@ struct Report {
 }
 
 impl Report {
+    fn files_of(&mut self, named: &Path, mut found: Vec<(PathBuf, Kind)>) -> Result<(), CliError> {
+        if self.verify {
+            mark_deleted(named, &mut found);
+        }
+        found.iter().try_for_each(|(path, kind)| self.file(path, *kind))
+    }
+
     fn file(&mut self, path: &Path, kind: Kind) -> Result<(), CliError> {
         self.path = path.to_owned();
         self.files += 1;
         if matches!(
             kind,
-            Kind::Unfinished | Kind::Superseded | Kind::Diverged { is_named: false }
+            Kind::Unfinished | Kind::Superseded | Kind::Deleted | Kind::Diverged { is_named: false }
         ) && (self.verify || self.json)
         {
             return self.write("file", vec![("verdict", json!(kind.name()))]);
@@ -285,7 +294,7 @@ impl Report {
             Kind::Segment(base) => segment::dump(self, path, base),
             Kind::Index(base) => small::index(self, path, base),
             Kind::Diverged { is_named: true } => segment::dump_diverged(self, path),
-            Kind::Unfinished | Kind::Superseded | Kind::Diverged { .. } => Ok(()),
+            Kind::Unfinished | Kind::Superseded | Kind::Deleted | Kind::Diverged { .. } => Ok(()),
             Kind::Journal => journal::dump(self, path),
             Kind::Snapshot => small::snapshot(self, path),
             Kind::NodeMeta => small::node_meta(self, path),

@@ -34,9 +34,7 @@ fn problems(path: &Path) -> u64 {
         findings: Vec::new(),
         discarded: Discarded::default(),
     };
-    for (path, kind) in collect(path).unwrap() {
-        report.file(&path, kind).unwrap();
-    }
+    report.files_of(path, collect(path).unwrap()).unwrap();
     report.problems
 }
 
@@ -268,4 +266,17 @@ fn a_diverged_file_is_read_only_if_it_is_named() {
     check(&name, &bytes, [bytes.len() * 8 - 20].into_iter());
     let half = put(root.path(), &name, &bytes[..bytes.len() / 2]);
     assert_eq!((problems(&half), problems(root.path())), (1, 0));
+}
+
+#[test]
+fn a_partly_removed_partition_is_verified_only_if_it_is_named() {
+    let root = tempfile::tempdir().unwrap();
+    let bytes = segment(20);
+    put(root.path(), LOG, &bytes[..bytes.len() / 3]);
+    put(root.path(), INDEX, &sealed_index(&bytes));
+    assert!(problems(root.path()) > 0);
+    let deleted = root.path().join(format!("{}.1.1-delete", PARTITION.dir_name()));
+    fs::rename(root.path().join(PARTITION.dir_name()), &deleted).unwrap();
+    assert_eq!(problems(root.path()), 0);
+    assert!(problems(&deleted) > 0 && problems(&deleted.join(INDEX)) > 0);
 }

@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use ringfence_engine::names::{self, SegmentName};
+use ringfence_engine::removal::DELETE_SUFFIX;
 
 use super::Kind;
 use crate::server::datadir::layout::{self, MARKER};
@@ -22,6 +23,17 @@ pub(super) fn collect(path: &Path) -> io::Result<Vec<(PathBuf, Kind)>> {
         .chunk_by_mut(|a, b| a.0.parent() == b.0.parent())
         .for_each(mark_leftovers);
     Ok(walk.found)
+}
+
+/// Marks the files of deleted partitions, unless `named` is their directory or one of them. Any of their neighbours may be gone.
+pub(super) fn mark_deleted(named: &Path, files: &mut [(PathBuf, Kind)]) {
+    for (path, kind) in files {
+        let dir = path.strip_prefix(named).ok().and_then(Path::parent);
+        let name = dir.and_then(Path::file_name).and_then(|name| name.to_str());
+        if name.is_some_and(|name| name.ends_with(DELETE_SUFFIX) && names::is_directory(name)) {
+            *kind = Kind::Deleted;
+        }
+    }
 }
 
 /// Marks the files of one directory that are not part of its log.
