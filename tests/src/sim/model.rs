@@ -171,6 +171,8 @@ pub(super) struct Observed {
     pub fenced: bool,
     /// The journal is corrupt, and may have lost a command that gave up a range.
     pub may_forget_orders: bool,
+    /// The ranges that the store lists as given up. Behind damage, reads cannot tell them from damaged ones.
+    pub given_up: Vec<std::ops::Range<u64>>,
 }
 
 #[derive(Debug, Clone)]
@@ -519,6 +521,7 @@ fn explains_gaps(state: &State, seen: &Observed) -> Result<(), String> {
     let is_behind_damage = |from: u64| {
         let gap = state.gap_at(from);
         gap.is_some_and(|(start, _)| seen.refused.iter().any(|(_, to)| *to == start))
+            && seen.given_up.iter().any(|range| range.contains(&from))
     };
     let refused = seen.refused.iter().map(|(from, _)| from);
     let refused = refused.filter(|from| !is_behind_damage(**from));

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ringfence_engine::damage::Cause;
 use ringfence_engine::error::ReadError;
 use ringfence_engine::store::ReadBytes;
 use ringfence_engine::types::PartitionId;
@@ -117,6 +118,11 @@ impl Runner {
             return self.partitions[&id]
                 .violation(format!("reopened with durable end {durable}, log end {end}"));
         }
+        let losses = self.node()?.store_of(id).losses(id).into_iter();
+        seen.given_up = losses
+            .filter(|loss| loss.cause == Cause::GivenUp)
+            .map(|loss| loss.offsets)
+            .collect();
         self.read_everything(id, &mut seen)?;
         let lenient = self.plan.profile.may_damage();
         let wall_ms = self.node()?.now().wall_ms;
