@@ -719,7 +719,10 @@ impl Log {
         log.oldest = entry.oldest;
         log.fenced = entry.damaged.then_some(FenceReason::Damaged);
         log.damage = entry.damage.clone();
-        log.given_up = entry.given_up.clone();
+        // The snapshot lists pending commands last, whatever their offsets.
+        for range in &entry.given_up {
+            log.give_up(range.offsets.clone(), range.since_ms);
+        }
         log.unnamed_loss = entry.unnamed_loss;
         log.trusted_producers = entry.trusted_producers.clone();
         log.leftovers = !entry.vouched.is_empty();

@@ -306,3 +306,22 @@ fn an_index_that_ends_at_damage_is_caught() {
     Mutant::set(Some(Mutant::IndexEndsAtDamage));
     records_after_damage_at_the_log_end_are_served();
 }
+
+#[test]
+fn a_give_up_that_is_pending_at_a_checkpoint_survives_beside_a_higher_one() {
+    for turns in 0..20 {
+        let mut rig = with_losses();
+        assert_eq!(rig.give_up(7..8), Ok(()));
+        rig.settle();
+        rig.store.request_checkpoint();
+        for _ in 0..turns {
+            rig.turn();
+        }
+        let slow = Fault::new(FaultKind::Stall(200_000_000), When::Nth(0)).kind(OpKind::Write);
+        rig.disk.add_fault(slow.class(FileClass::Journal));
+        assert_eq!(rig.give_up(2..5), Ok(()));
+        rig.settle();
+        let served = rig.restart(Crash::Power).consume(0);
+        assert_eq!(served, Ok(vec![0, 1, 5, 6, 8, 9]), "after {turns} turns");
+    }
+}
