@@ -1,7 +1,7 @@
 //! The damaged ranges of a log, and the ranges that the operator gave up.
 //!
 //! Damage is recorded for exactly the offsets that it hit: reads of them fail with a typed error, and the rest is
-//! served. A range, or its end, is given up by a durable command. From then on readers skip it even if its bytes
+//! served. A range, or a part of it, is given up by a durable command. From then on readers skip it even if its bytes
 //! turn out to be intact, because two consumers must not see different histories.
 //!
 //! Invariant: within one list no range contains another, and the ranges are sorted by first offset. So they are sorted
@@ -11,9 +11,10 @@ use std::fmt;
 use std::ops::Range;
 
 use crate::formats::batch;
+use crate::limits::BLOCK;
 use crate::partition::log::Log;
 use crate::partition::old_epochs::Missing;
-use crate::types::{Offset, Pos};
+use crate::types::{LeaderEpoch, Offset, Pos};
 
 /// Why a range is not served as it was written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -212,6 +213,28 @@ impl Log {
         (before - self.damage.len()) as u64
     }
 
+    /// Records the damage in a segment's bad `blocks` as unreadable too, so that it is not repaired in place.
+    pub(crate) fn mark_unreadable(&mut self, segment: Offset, blocks: &[Pos], since_ms: Option<i64>) {
+        let is_hit = |it: &&Damage| {
+            let overlaps = |block: &Pos| block.0 < it.bytes.end && it.bytes.start < block.0 + BLOCK as u64;
+            it.segment == segment && blocks.iter().any(overlaps)
+        };
+        for damage in Vec::from_iter(self.damage.iter().filter(is_hit).cloned()) {
+            let since_ms = since_ms.unwrap_or(damage.since_ms);
+            self.add_damage(Damage {
+                cause: Cause::Unreadable,
+                since_ms,
+                ..damage
+            });
+        }
+    }
+
+    /// Whether a range counts as corrupt because it is unreadable. Snapshots leave it out like any unreadable one.
+    pub(crate) fn is_bad_sector(&self, damage: &Damage) -> bool {
+        let twin = damage_at(&self.unreadable, Offset(damage.offsets.start));
+        damage.cause == Cause::Rotten && twin.is_some_and(|twin| twin.offsets == damage.offsets)
+    }
+
     /// The damaged range that holds this byte of a segment.
     pub(crate) fn damage_on_disk(&self, segment: Offset, pos: Pos) -> Option<&Damage> {
         self.damage
@@ -292,7 +315,11 @@ impl Log {
             cause: Cause::GivenUp,
             since_ms: range.since_ms,
         });
-        let open = self.damage.iter().chain(&self.unreadable);
+        let open = self
+            .damage
+            .iter()
+            .filter(|it| !self.is_bad_sector(it))
+            .chain(&self.unreadable);
         let open = open.flat_map(|damage| {
             let parts = self.not_given_up(&damage.offsets).into_iter();
             parts.map(|offsets| Damage {
@@ -347,14 +374,20 @@ impl Log {
     /// It never spans two epochs. Otherwise the later epoch would start at another offset on the follower, which would
     /// then truncate forever.
     pub(crate) fn filler(&self, offset: Offset) -> Result<Option<(Vec<u8>, Offset)>, Missing> {
-        let Some(GivenUp { offsets, .. }) = self.given_up_at(offset) else {
-            return Ok(None);
-        };
-        let epoch = self.epoch_of(offset)?;
+        match self.given_up_at(offset) {
+            Some(_) => Ok(self.filler_after(offset, self.epoch_of(offset)?)),
+            None => Ok(None),
+        }
+    }
+
+    /// Like [`Log::filler`], with the epoch to use if the table has dropped that of `offset`.
+    pub(crate) fn filler_after(&self, offset: Offset, before: LeaderEpoch) -> Option<(Vec<u8>, Offset)> {
+        let GivenUp { offsets, .. } = self.given_up_at(offset)?;
+        let epoch = self.epochs.epoch_at(offset).unwrap_or(before);
         let mut epochs = self.epochs.slice(offset, Offset(offsets.end));
         let later = epochs.find(|entry| entry.start > offset);
         let end = later.map_or(offsets.end, |entry| entry.start.0);
         let next = Offset(end.min(offset.0 + batch::empty::MAX_SPAN));
-        Ok(Some((batch::empty::given_up(offset, next, epoch), next)))
+        Some((batch::empty::given_up(offset, next, epoch), next))
     }
 }

@@ -6,14 +6,17 @@ use crate::io::{DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
 use crate::limits::BLOCK;
 use crate::partition::damage::{Cause, Damage, damage_at};
 use crate::partition::log::Log;
+use crate::partition::salvage::{Evidence, Progress, Salvage};
 use crate::partition::segment::{FileState, IndexState, SegmentState};
-use crate::types::{Offset, Pos};
+use crate::types::{Now, Offset, Pos};
 
 const B: u64 = BLOCK as u64;
 /// Read size of a segment scan.
 const STEP: u64 = 1 << 20;
 /// Read size right after damage. With much damage, most of a large read would be repeated many times.
 const STEP_AFTER_DAMAGE: u64 = 64 << 10;
+/// Linux's default timeout of a disk command. I/O errors that last longer are examined block by block.
+const OUTAGE_MS: i64 = 30_000;
 /// Upper bound on the size of an index file.
 const MAX_INDEX_FILE: u64 = 16 << 20;
 
@@ -35,6 +38,7 @@ enum Step {
     /// That read has failed, and is repeated block by block.
     Salvage {
         from: Pos,
+        error: DiskError,
     },
 }
 
@@ -50,8 +54,8 @@ pub struct Load {
     from_file: bool,
     /// The position from which the segment was scanned, if it was.
     walked: Option<Pos>,
-    /// The blocks so far of a window that is read block by block.
-    salvaged: Vec<u8>,
+    salvage: Option<Salvage>,
+    bad_blocks: Vec<Pos>,
 }
 
 impl Load {
@@ -120,7 +124,8 @@ impl IndexLoader<'_> {
             window: STEP,
             needed: 0,
             walked: None,
-            salvaged: Vec::new(),
+            salvage: None,
+            bad_blocks: Vec::new(),
         }));
         let how = OpenHow {
             class: FileClass::Index,
@@ -169,15 +174,23 @@ impl IndexLoader<'_> {
         segment.index_distrusted = false;
         segment.index_salvages = false;
         segment.index_hint = None;
+        let since_ms = self
+            .log
+            .unreadable
+            .iter()
+            .filter(|it| it.segment == base)
+            .map(|it| it.since_ms)
+            .min();
         if let Some(walked) = walked {
             // The scan has read the ranges that were recorded as unreadable.
             self.log
                 .unreadable
                 .retain(|it| it.segment != base || it.bytes.start < walked.0);
         }
+        self.log.mark_unreadable(base, &self.load.bad_blocks, since_ms);
     }
 
-    pub(crate) fn on_completion(&mut self, result: Result<Done, DiskError>) -> Next {
+    pub(crate) fn on_completion(&mut self, now: Now, result: Result<Done, DiskError>) -> Next {
         let segment = &self.log.segments[self.at];
         match (self.load.step, result) {
             (Step::Open { file }, Ok(Done::Opened { len })) if len > 0 && !segment.index_distrusted => {
@@ -199,35 +212,62 @@ impl IndexLoader<'_> {
                 *self.read_bytes += bytes.len() as u64;
                 self.scan_window(&self.window(from, &bytes))
             }
-            (Step::Walk { from }, Err(DiskError::Io(_))) if segment.index_salvages => {
-                self.load.salvaged.clear();
-                self.salvage(from, &[])
+            (Step::Walk { from }, Err(error @ DiskError::Io(_))) => self.on_io_error(now, from, error),
+            (Step::Salvage { from, error }, Ok(Done::Read(block))) if !block.is_empty() => {
+                self.salvage(from, Some(&block), error)
             }
-            (Step::Salvage { from }, Ok(Done::Read(block))) if !block.is_empty() => {
-                self.salvage(from, &block)
-            }
-            (Step::Salvage { from }, Ok(_) | Err(DiskError::Io(_))) => self.salvage(from, &[0; BLOCK]),
+            (Step::Salvage { from, error }, Ok(_) | Err(DiskError::Io(_))) => self.salvage(from, None, error),
             (Step::Walk { .. } | Step::Salvage { .. }, Err(error)) => {
-                let unread = self
-                    .load
-                    .damage_until(segment.tail.end(), segment.next, Cause::Unreadable);
-                Next::Failed(unread, error)
+                Next::Failed(self.rest(Cause::Unreadable), error)
             }
             (Step::Segment | Step::Walk { .. }, _) => Next::Wait,
         }
     }
 
-    /// Adds a block to the window that starts at `from`, and reads the next one. Zeros fail the scan like any damage.
-    fn salvage(&mut self, from: Pos, block: &[u8]) -> Next {
+    /// Damage from the scan position to the segment's end.
+    fn rest(&self, cause: Cause) -> Damage {
+        let segment = &self.log.segments[self.at];
+        self.load.damage_until(segment.tail.end(), segment.next, cause)
+    }
+
+    /// No record of the segment is served without its index, so a lasting error must not end every scan.
+    fn on_io_error(&mut self, now: Now, from: Pos, error: DiskError) -> Next {
+        let (segment, rest) = (&self.log.segments[self.at], self.rest(Cause::Unreadable));
+        let has_lasted = |it: &Damage| it.segment == segment.base && it.since_ms + OUTAGE_MS <= now.wall_ms;
+        let evidence = if segment.index_salvages {
+            Evidence::AnyFailure
+        } else if !rest.offsets.is_empty() && self.log.not_given_up(&rest.offsets).is_empty() {
+            return Next::Damaged(self.rest(Cause::Rotten));
+        } else if self.log.unreadable.iter().any(has_lasted)
+            || self.log.is_given_up_in(segment.base, segment.next)
+        {
+            Evidence::SameFailures
+        } else {
+            return Next::Failed(rest, error);
+        };
+        self.load.salvage = Some(Salvage::new(from, evidence));
+        self.load.step = Step::Salvage { from, error };
+        self.read_block(from)
+    }
+
+    /// Adds a block to the window that starts at `from`. The zeros for bad blocks fail the scan like any damage.
+    fn salvage(&mut self, from: Pos, block: Option<&[u8]>, error: DiskError) -> Next {
         let (segment, load) = (&self.log.segments[self.at], &mut *self.load);
-        load.step = Step::Salvage { from };
-        load.salvaged.extend_from_slice(block);
-        let pos = from.plus(load.salvaged.len() as u64);
-        if pos >= load.window_end(segment.end()).min(segment.tail.start()) || pos != pos.floor(B) {
-            let bytes = std::mem::take(&mut load.salvaged);
-            return self.scan_window(&self.window(from, &bytes));
+        let end = load.window_end(segment.end()).min(segment.tail.start());
+        match load.salvage.as_mut().map(|salvage| salvage.on_block(block, end)) {
+            Some(Progress::Read(pos)) => self.read_block(pos),
+            Some(Progress::Done { bytes, bad }) => {
+                // A tail that is about to be truncated needs no new file.
+                load.bad_blocks
+                    .extend(bad.into_iter().filter(|_| !segment.index_salvages));
+                self.scan_window(&self.window(from, &bytes))
+            }
+            Some(Progress::Inconclusive) | None => Next::Failed(self.rest(Cause::Unreadable), error),
         }
-        match segment.file {
+    }
+
+    fn read_block(&mut self, pos: Pos) -> Next {
+        match self.log.segments[self.at].file {
             FileState::Open(file) => Next::Read(DiskOp::Read {
                 file,
                 pos: pos.0,

@@ -12,6 +12,7 @@ pub(crate) mod old_epochs;
 pub(crate) mod producer_rebuild;
 pub(crate) mod repair;
 pub(crate) mod requests;
+mod salvage;
 pub mod segment;
 pub(crate) mod settings;
 pub mod snapshot;

@@ -197,7 +197,11 @@ fn vouched_segments(log: &Log, open: &[&Segment]) -> Vec<Offset> {
 }
 
 fn encode_damage(log: &Log, out: &mut Vec<u8>) {
-    let mut kept: Vec<&Damage> = log.damage.iter().filter(|damage| damage.is_kept()).collect();
+    let mut kept: Vec<&Damage> = log
+        .damage
+        .iter()
+        .filter(|damage| damage.is_kept() && !log.is_bad_sector(damage))
+        .collect();
     kept.extend(log.lost_in_missing_files());
     kept.sort_by_key(|damage| damage.offsets.start);
     out.put_u32(kept.len() as u32);

@@ -159,9 +159,25 @@ impl Store {
         self.journal_give_up(now, token, partition, checked, out);
     }
 
-    /// Like [`Store::give_up`], but `offsets` may begin within a damaged range. The part before them stays repairable.
+    /// Like [`Store::check_give_up`], but `offsets` may begin and end within damaged ranges.
     #[doc(hidden)]
-    pub fn give_up_suffix(
+    pub fn check_give_up_part(
+        &self,
+        partition: PartitionId,
+        offsets: &Range<u64>,
+    ) -> Result<(), CommandError> {
+        let mut whole = offsets.clone();
+        for loss in self.losses(partition) {
+            if loss.offsets.start.max(offsets.start) < loss.offsets.end.min(offsets.end) {
+                whole = whole.start.min(loss.offsets.start)..whole.end.max(loss.offsets.end);
+            }
+        }
+        self.check_give_up(partition, &whole)
+    }
+
+    /// Like [`Store::give_up`], but `offsets` may begin and end within damaged ranges, whose rest stays repairable.
+    #[doc(hidden)]
+    pub fn give_up_part(
         &mut self,
         now: Now,
         token: u64,
@@ -169,10 +185,7 @@ impl Store {
         offsets: Range<u64>,
         out: &mut Outbox,
     ) {
-        let mut losses = self.losses(partition).into_iter();
-        let first = losses.find(|loss| loss.offsets.contains(&offsets.start));
-        let whole = first.map_or(offsets.start, |loss| loss.offsets.start)..offsets.end;
-        let checked = self.check_give_up(partition, &whole).map(|()| offsets);
+        let checked = self.check_give_up_part(partition, &offsets).map(|()| offsets);
         self.journal_give_up(now, token, partition, checked, out);
     }
 

@@ -630,7 +630,7 @@ impl Store {
             Pending::Checkpoint => self.checkpoint_step(now, result, out),
             Pending::List { log } => self.listed(now, log, result, out),
             Pending::IndexLoad { log, base } => {
-                self.drive_index_load(now, log, base, out, |loader| loader.on_completion(result));
+                self.drive_index_load(now, log, base, out, |loader| loader.on_completion(now, result));
             }
             Pending::Rebuild { log } => self.rebuild_file_step(now, log, result, out),
             Pending::Read { read, log, segment } => self.read_done(now, read, log, segment, result, out),

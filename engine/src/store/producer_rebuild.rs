@@ -69,8 +69,7 @@ impl Log {
     /// The transaction table may skip only batches that no repair brings back.
     fn note_rebuild_read(&mut self, result: &Result<ReadBytes, ReadError>) {
         if let Err(ReadError::Damaged { from, to }) = *result
-            && to > self.log_start
-            && self.given_up_at(from).is_none()
+            && !self.not_given_up(&(from.max(self.log_start).0..to.0)).is_empty()
             && let Some(rebuild) = self.rebuild.as_mut()
         {
             rebuild.transactions = None;

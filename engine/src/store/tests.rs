@@ -2,6 +2,7 @@
 //! the tests crate.
 
 mod ageing;
+mod bad_sectors;
 mod belief;
 mod clocks;
 mod compaction;

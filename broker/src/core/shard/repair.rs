@@ -468,7 +468,7 @@ impl Shard {
                     RepairKind::LogEnd => self.store.accept_loss(now, token, partition, &mut out.disk),
                     RepairKind::Range | RepairKind::Damaged => {
                         self.store
-                            .give_up_suffix(now, token, partition, range, &mut out.disk);
+                            .give_up_part(now, token, partition, range, &mut out.disk);
                     }
                 }
             }

@@ -191,7 +191,10 @@ impl Splice {
         if !is_ready || self.swap.writer.queued() > MAX_QUEUED || !holds(batches, from) {
             return Err(CommandError::Busy);
         }
-        let usable = usable(log, batches, from, end);
+        let mut usable = usable(log, batches, from, end);
+        while let Some(marker) = usable.last().and_then(|(last, _)| marker_after(log, last, end)) {
+            usable.push(marker);
+        }
         let to = usable.last().ok_or(CommandError::NoCopy)?.0.next_offset();
         self.mixture = match self.mixture.with((from, to), log.log_start, source) {
             Ok(mixture) => mixture,
@@ -331,6 +334,13 @@ impl Splice {
 
 fn holds(batches: &[u8], offset: Offset) -> bool {
     batch::peek(batches).is_some_and(|first| (first.base_offset..first.next_offset()).contains(&offset))
+}
+
+/// The marker for given-up offsets that follow a copied batch. A local read may not know their epoch before the repair.
+fn marker_after(log: &Log, last: &BatchHeader, end: Offset) -> Option<(BatchHeader, BufSlice)> {
+    let from = Some(last.next_offset()).filter(|from| *from < end && log.epoch_of(*from).is_err())?;
+    let (marker, _) = log.filler_after(from, last.leader_epoch?)?;
+    within(batch::peek(&marker)?, BufSlice::copy_of(&marker), from, end).ok()
 }
 
 /// The leading batches that are intact, belong to this log and lie within `from..end`.

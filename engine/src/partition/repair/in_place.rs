@@ -24,6 +24,7 @@ use crate::io::{DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
 use crate::partition::checks::batches_are_good;
 use crate::partition::damage::{Cause, Damage};
 use crate::partition::log::Log;
+use crate::partition::segment::IndexState;
 use crate::partition::task::{Purpose, Task};
 use crate::types::{Now, Offset, Pos};
 
@@ -236,6 +237,12 @@ impl Log {
         whole
     }
 
+    /// A scan stops at damage that reaches the segment's end. Reads beyond that would not notice a repair.
+    fn index_ends_before(&self, copy: &VerifiedCopy) -> bool {
+        let index = self.segment(copy.segment).map(|segment| &segment.index);
+        matches!(index, Some(IndexState::Ready(builder)) if builder.next_offset() < copy.next)
+    }
+
     /// A range that an earlier release recorded for a missing file can end with intact batches, which no other replica may
     /// have.
     fn is_intact_in_memory(&self, damage: &Damage) -> bool {
@@ -356,8 +363,9 @@ impl Repair<'_> {
         if result.is_ok() {
             self.log.invalidate_producers(bytes, now);
             self.stats.restored_bytes += copy.to.0 - copy.from.0;
-            if self.log.clear_repaired_damage(copy) {
-                self.stats.restored_ranges += 1;
+            let is_whole = self.log.clear_repaired_damage(copy);
+            self.stats.restored_ranges += u64::from(is_whole);
+            if is_whole || self.log.index_ends_before(copy) {
                 self.tasks
                     .extend([Task::InvalidateIndex(copy.segment), Task::LoadIndex(copy.segment)]);
             }

@@ -93,11 +93,17 @@ pub(super) fn next_for_time(log: &Log, searched: Offset, target: Target, limit: 
         let Next::JobResult(JobResult::Refused(ReadError::Damaged { from, .. })) = next else {
             return next;
         };
-        match log.given_up_at(from.max(log.log_start)) {
+        match log.given_up_at(from.max(searched).max(log.log_start)) {
             Some(range) => searched = Offset(range.offsets.end),
             None => return next,
         }
     }
+}
+
+/// Offsets that were given up as unreadable are in no damaged range, and their bytes must not be read.
+fn refuse_given_up(log: &Log, from: Offset) -> Option<Next> {
+    let to = Offset(log.given_up_at(from)?.offsets.end);
+    Some(refuse(ReadError::Damaged { from, to }))
 }
 
 fn look_for_time(log: &Log, from: Offset, timestamp: i64, limit: Offset) -> Next {
@@ -109,6 +115,9 @@ fn look_for_time(log: &Log, from: Offset, timestamp: i64, limit: Offset) -> Next
         });
     }
     for segment in log.segments.iter().filter(|s| s.next > from) {
+        if let Some(refusal) = refuse_given_up(log, segment.base.max(from)) {
+            return refusal;
+        }
         let IndexState::Ready(builder) = &segment.index else {
             return Next::Wait(Blocked::Index(segment.base));
         };
@@ -121,6 +130,9 @@ fn look_for_time(log: &Log, from: Offset, timestamp: i64, limit: Offset) -> Next
         if let Some(interval) = found {
             if interval.first >= limit {
                 return Next::JobResult(JobResult::Time(None));
+            }
+            if let Some(refusal) = refuse_given_up(log, interval.first.max(from)) {
+                return refusal;
             }
             if let Some(damage) = log.damage_in(interval.first.max(from), interval.next) {
                 return refuse_damaged(damage);

@@ -14,13 +14,13 @@ fn with_losses() -> Rig {
 }
 
 impl Rig {
-    fn give_up(&mut self, offsets: std::ops::Range<u64>) -> Result<(), CommandError> {
+    pub(super) fn give_up(&mut self, offsets: std::ops::Range<u64>) -> Result<(), CommandError> {
         self.call(|store, now, out| store.give_up(now, 77, P, offsets, out));
         self.done(77)
     }
 
     /// Reads on from `offset` as a consumer does: values by offset, until the end or an error.
-    fn consume(&mut self, mut offset: u64) -> Result<Vec<u64>, ReadError> {
+    pub(super) fn consume(&mut self, mut offset: u64) -> Result<Vec<u64>, ReadError> {
         let mut seen = Vec::new();
         while Offset(offset) < self.view(P).log_end {
             let read = self.read(P, Offset(offset))?;
@@ -190,6 +190,18 @@ fn a_lookup_by_time_passes_over_what_was_given_up() {
     assert!(matches!(seek(&mut rig), Err(ReadError::Damaged { .. })));
     assert_eq!(rig.give_up(3..5), Ok(()));
     assert_eq!(seek(&mut rig), Ok(Some((Offset(5), 5))));
+}
+
+#[test]
+fn a_lookup_by_time_ends_at_damage_whose_beginning_was_given_up() {
+    let mut rig = Rig::scrubbing();
+    (0..40).for_each(|i| rig.append_durably(&value(i)));
+    let mut rig = rig.reopen(|disk| (0..2).for_each(|offset| super::scrub::flip(disk, offset)));
+    rig.scrub_round();
+    rig.call(|store, now, out| store.give_up_part(now, 6, P, 0..1, out));
+    assert_eq!(rig.done(6), Ok(()));
+    let found = super::reading::lookup(&mut rig, 0);
+    assert!(matches!(found, Err(ReadError::Damaged { .. })), "{found:?}");
 }
 
 #[test]

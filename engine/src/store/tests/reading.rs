@@ -121,7 +121,7 @@ fn batches_between_damaged_ones_are_served() {
     }
 }
 
-fn lookup(rig: &mut Rig, timestamp: i64) -> Result<Option<(Offset, i64)>, ReadError> {
+pub(super) fn lookup(rig: &mut Rig, timestamp: i64) -> Result<Option<(Offset, i64)>, ReadError> {
     let limit = rig.view(P).log_end;
     rig.call(|store, now, out| store.offset_for_time(now, 3, P, timestamp, limit, out));
     rig.wait(|event| match event {

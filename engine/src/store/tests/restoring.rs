@@ -869,8 +869,24 @@ fn a_lost_range_stays_a_gap_when_only_its_end_is_given_up() {
     rig.store.check_files();
     rig.settle();
     for (suffix, gap) in [(2..3, Some(0..2)), (0..2, None)] {
-        rig.call(|store, now, out| store.give_up_suffix(now, 5, P, suffix, out));
+        rig.call(|store, now, out| store.give_up_part(now, 5, P, suffix, out));
         assert_eq!(rig.done(5), Ok(()));
         assert_eq!(rig.store.sequence_gaps(P, 77).next(), gap);
     }
+}
+
+#[test]
+fn the_repaired_beginning_of_damage_at_a_segments_end_is_served() {
+    let mut rig = Rig::scrubbing();
+    (0..4).for_each(|i| rig.append_durably(&small(i)));
+    let no = rig.store.find_no(P).expect("known");
+    rig.call(|store, _, out| store.roll(no, out));
+    rig.append_durably(&small(4));
+    let (log, end) = (batches(&mut rig, 0), 4);
+    let mut rig = rig.reopen(|disk| (end - 2..end).for_each(|offset| flip(disk, offset)));
+    rig.scrub_round();
+    assert_eq!(rig.restore(&log[end as usize - 2]), Ok(()));
+    rig.call(|store, now, out| store.give_up(now, 5, P, end - 1..end, out));
+    assert_eq!(rig.done(5), Ok(()));
+    assert_eq!(batches(&mut rig, 0)[end as usize - 2], log[end as usize - 2]);
 }

@@ -49,7 +49,7 @@ impl Rig {
 }
 
 /// Path and position of the middle of a record of `P`, as the index of the segments has it.
-fn position_of(disk: &SimDisk, offset: u64) -> (String, u64) {
+pub(super) fn position_of(disk: &SimDisk, offset: u64) -> (String, u64) {
     let dir = format!("logs/{}", P.dir_name());
     for name in disk.names(&dir).expect("a directory") {
         if !name.name.ends_with(".log") {

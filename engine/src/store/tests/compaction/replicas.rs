@@ -33,6 +33,11 @@ impl Rig {
 
     /// Repairs from `lender` for a while; whether no damage is left.
     fn repair_from(&mut self, lender: &mut Rig) -> bool {
+        self.repair_from_part(lender, true)
+    }
+
+    /// Without `lends_all`, the lender lacks the offsets that are given up here.
+    fn repair_from_part(&mut self, lender: &mut Rig, lends_all: bool) -> bool {
         for _ in 0..200 {
             let Some(range) = self.store.repairable_range(P, 0, Offset(u64::MAX)) else {
                 return true;
@@ -40,7 +45,11 @@ impl Rig {
             let batches = lender
                 .batches_from(P, Offset(range.offsets.start))
                 .expect("readable");
-            let piece: Vec<u8> = batches.into_iter().take(3).flat_map(|(_, bytes)| bytes).collect();
+            let log = self.store.find(P).expect("known");
+            let batches = batches
+                .into_iter()
+                .take_while(|(it, _)| log.given_up_at(it.base_offset).is_none() || lends_all);
+            let piece: Vec<u8> = batches.take(3).flat_map(|(_, bytes)| bytes).collect();
             let copy = (&BufSlice::copy_of(&piece), lender.store.horizon(P));
             self.call(|store, now, out| store.restore_from(now, 70, P, copy, out));
             _ = self.done(70);
@@ -365,7 +374,7 @@ fn a_range_is_repaired_after_its_end_was_given_up() {
             }
             let end = rig.damaged()[0].1;
             let suffix = end - 10..end;
-            rig.call(|store, now, out| store.give_up_suffix(now, 5, P, suffix.clone(), out));
+            rig.call(|store, now, out| store.give_up_part(now, 5, P, suffix.clone(), out));
             assert_eq!(
                 rig.store.repairable_partitions(),
                 [P],
@@ -399,7 +408,7 @@ fn a_lost_file_is_repaired_around_a_range_that_was_given_up() {
 fn an_uncompacted_log_is_copied_again_after_a_truncation_into_a_rewritten_segment() {
     let (rig, mut source, segment) = uncleaned_pair(1);
     let mut rig = rig.damaged_by(1, SimDisk::lose_file);
-    rig.call(|store, now, out| store.give_up_suffix(now, 5, P, segment.end - 1..segment.end, out));
+    rig.call(|store, now, out| store.give_up_part(now, 5, P, segment.end - 1..segment.end, out));
     assert_eq!(rig.done(5), Ok(()));
     rig.commit_all(P);
     assert!(rig.repair_from(&mut source));
@@ -410,4 +419,37 @@ fn an_uncompacted_log_is_copied_again_after_a_truncation_into_a_rewritten_segmen
     rig.copy_from(&mut source, usize::MAX).expect("it continues");
     let mut rig = rig.restart(Crash::Power);
     assert!(rig.damaged().is_empty() && rig.entries() == source.entries());
+}
+
+/// Also where the epoch table has dropped the epoch of the given-up offsets.
+#[test]
+fn a_range_is_repaired_after_its_beginning_or_its_middle_was_given_up() {
+    for (skip, epochs) in [(0, 0), (10, 0), (0, 120), (10, 120)] {
+        let (mut rig, mut source, segment) = uncleaned_pair(1);
+        for epoch in 2..2 + epochs {
+            for rig in [&mut rig, &mut source] {
+                rig.call(|store, now, out| store.begin_epoch(now, 1, P, LeaderEpoch(epoch), out));
+            }
+            rig.put("key", Some(b"1"));
+            rig.commit_all(P);
+            source.copy_from(&mut rig, usize::MAX).expect("it continues");
+        }
+        let mut rig = rig.damaged_by(1, SimDisk::lose_file);
+        let part = segment.start + skip..segment.start + skip + 10;
+        rig.call(|store, now, out| store.give_up_part(now, 5, P, part.clone(), out));
+        assert_eq!(rig.done(5), Ok(()));
+        rig.commit_all(P);
+        assert!(rig.repair_from_part(&mut source, false), "{skip}, {epochs}");
+        assert_repaired_except(rig, &mut source, &part);
+    }
+}
+
+#[test]
+fn a_lookup_by_time_passes_over_unreadable_offsets_that_were_given_up() {
+    let mut rig = pair().0.damaged_by(0, |disk, path| disk.spoil(path, 0));
+    let (first, next, _) = rig.damaged()[0];
+    rig.call(|store, now, out| store.give_up(now, 5, P, first..next, out));
+    assert_eq!(rig.done(5), Ok(()));
+    let found = crate::store::tests::reading::lookup(&mut rig, 0);
+    assert_eq!(found.map(|it| it.map(|(offset, _)| offset.0)), Ok(Some(next)));
 }
