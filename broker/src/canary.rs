@@ -331,6 +331,14 @@ pub enum Mutant {
     EarlyWriteFailureIsLoss,
     /// A repair gives up offsets that a follower could not read during an outage of its disk.
     GivesUpDuringOutage,
+    /// A repair gives up offsets that a follower lacked before the operator's request.
+    GivesUpOnOldResponse,
+    /// A repair gives up offsets that the leader can read again after an outage of its disk.
+    GivesUpOwnCopy,
+    /// A repair gives up a whole damaged range, of which a follower lacks only the beginning.
+    GivesUpBeyondSharedDamage,
+    /// A producer's retry is stored although the original may return from a copy that is damaged for now.
+    SequenceIgnoresDamagedCopy,
 }
 
 #[cfg(feature = "canary")]

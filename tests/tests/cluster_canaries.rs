@@ -975,6 +975,14 @@ fn a_repair_that_gives_up_a_followers_records_is_caught() {
 }
 
 #[test]
+fn a_give_up_of_more_than_every_replica_has_lost_is_caught() {
+    let mode = RECORDS.with_scenario(Some(Scenario::SharedDamage));
+    for mutant in [Mutant::GivesUpBeyondSharedDamage, Mutant::GivesUpDuringOutage] {
+        assert_mode_catches(Canary::Mutant(mutant), mode, "although a replica had it");
+    }
+}
+
+#[test]
 fn a_give_up_beside_a_partial_copy_and_a_retrying_producer_is_checked() {
     let mode = RECORDS.with_scenario(Some(Scenario::PartialCopy));
     for (canary, symptom) in [

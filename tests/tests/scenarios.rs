@@ -166,6 +166,11 @@ fn an_eligible_replica_damaged_where_it_diverges_rejoins_the_isr() {
 }
 
 #[test]
+fn only_what_every_replica_has_lost_is_given_up() {
+    told(Scenario::SharedDamage, 4);
+}
+
+#[test]
 fn damage_where_the_followers_end_costs_no_committed_record() {
     told(Scenario::DamagedWinner, 8);
     told(Scenario::UnreadableWinner, 2);

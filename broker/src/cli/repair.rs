@@ -5,6 +5,8 @@ mod scan;
 mod survey;
 mod transactions;
 
+use std::ops::Range;
+
 use clap::{ArgGroup, Args};
 use ringfence_engine::types::Offset;
 use serde_json::{Value, json};
@@ -13,7 +15,7 @@ use super::Remote;
 use super::damage::{loss_object, time};
 use super::output::{self, CliError, line};
 use crate::client::{Client, ClientError};
-use crate::protocol::native::{LossReport, Neighbour, RepairCommand, RepairKind, Repaired};
+use crate::protocol::native::{LossReport, Neighbour, NodeId, RepairCommand, RepairKind, Repaired};
 use survey::Survey;
 
 /// Report lost records of a partition, and give them up so that clients can continue
@@ -90,20 +92,36 @@ impl Repair {
         };
         let mut response = send(&client, command(false)).await?;
         let end = response.log_end.0;
-        let ranges = response
-            .losses
-            .iter()
-            .map(|report| report.loss.first.0..report.loss.next.0);
-        let lost = Vec::from_iter(ranges.chain(self.accept_loss.then_some(end..end)));
+        let lost = Vec::from_iter(ranges(&response).chain(self.accept_loss.then_some(end..end)));
         // A repair may change what the leader knows of its transactions.
-        let survey = Survey::take(&client, &topic, self.partition, &lost, end).await;
+        let mut survey = Survey::take(&client, &topic, self.partition, &lost, end).await;
+        if !self.accept_loss {
+            for node in self.replicas_down(&client).await.unwrap_or_default() {
+                eprintln!(
+                    "note: broker {node} is down and may have these records; they are repaired if it returns before they are given up"
+                );
+            }
+        }
         if self.confirm {
             response = send(&client, command(true)).await?;
+            survey.note_unexamined(ranges(&response).filter(|range| !lost.contains(range)));
         }
         match self.remote.json {
             true => output::json(&self.object(&response, &survey)),
             false => self.print(&response, &survey),
         }
+    }
+
+    /// The replicas that the leader cannot ask for their copies.
+    async fn replicas_down(&self, client: &Client) -> Result<Vec<NodeId>, ClientError> {
+        let live = client.cluster_info().await?.brokers;
+        let partitions = client.describe_topic(&self.topic).await?.partitions.into_iter();
+        let replicas = partitions
+            .filter(|it| it.index == self.partition)
+            .flat_map(|it| it.replicas);
+        Ok(replicas
+            .filter(|node| live.iter().all(|broker| broker.node != *node))
+            .collect())
     }
 
     fn object(&self, response: &Repaired, survey: &Survey) -> Value {
@@ -143,6 +161,13 @@ impl Repair {
             false => "Nothing was changed; --confirm gives it up permanently.",
         })
     }
+}
+
+fn ranges(response: &Repaired) -> impl Iterator<Item = Range<u64>> {
+    response
+        .losses
+        .iter()
+        .map(|report| report.loss.first.0..report.loss.next.0)
 }
 
 async fn send(client: &Client, command: RepairCommand) -> Result<Repaired, ClientError> {

@@ -31,6 +31,8 @@ pub(super) fn copy_rewritten_segment(release: Release) {
             .run("repair t --partition 0 --skip-damaged", "")
             .contains("below 10")
     });
+    let preview = leader.cli(&["repair", "t", "--partition", "0", "--skip-damaged"], b"");
+    assert!(preview.stderr.contains("broker 3 is down"), "{}", preview.stderr);
     leader.run("repair t --partition 0 --skip-damaged --confirm", "");
     wait_until("the rest is repaired", || {
         leader.cli(&["consume", "t"], b"").code == 0

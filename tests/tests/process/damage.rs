@@ -395,3 +395,66 @@ fn repair_spares_the_offsets_that_a_follower_has() {
     assert_eq!(consumed(broker, "t"), Vec::from_iter((0..10).chain([20])));
     pair.wait_isr(&[pair.leader, pair.follower]);
 }
+
+/// The leader loses a file of five batches, and the follower the second and the fourth of them.
+#[test]
+fn repair_gives_up_only_what_both_replicas_have_lost() {
+    let Some(mut pair) = Pair::start("shared_damage") else {
+        return;
+    };
+    let (leader, follower, cluster) = (pair.leader, pair.follower, &mut pair.cluster);
+    for lines in [10..11, 11..20, 20..21, 21..30] {
+        cluster.produce(leader, "t", lines);
+    }
+    cluster
+        .node(leader)
+        .run("topics alter t --config segment.ms=1", "");
+    cluster.produce(leader, "t", 30..31);
+    // More than the journals hold, so that a start cannot replay the records.
+    cluster.wait_in_sync(cluster.create("ballast", 1, &[]), 1);
+    cluster.node(leader).run(
+        "produce ballast",
+        &format!("{}\n", "x".repeat(999)).repeat(20_000),
+    );
+    let [rotten, lost] = [follower, leader].map(|node| {
+        assert!(cluster.node(node).stop().success());
+        cluster
+            .node(node)
+            .setup
+            .data
+            .join(format!("logs/{}/{:020}.log", pair.at.dir_name(), 0))
+    });
+    std::fs::remove_file(lost).expect("the first segment");
+    let mut bytes = std::fs::read(&rotten).expect("the first segment");
+    for value in [b"line 10", b"line 20"] {
+        let pos = bytes
+            .windows(value.len())
+            .position(|it| it == value)
+            .expect("it is stored");
+        bytes[pos] ^= 1;
+    }
+    std::fs::write(rotten, bytes).expect("it is writable");
+    cluster.restart_together(&[leader, follower]);
+    pair.wait_isr(&[leader, follower]);
+    let expected = Vec::from_iter((0..31).filter(|offset| ![10, 20].contains(offset)));
+    let broker = &*pair.cluster.node(leader);
+    wait_until("no damage remains", || {
+        // A refusal asks for another run.
+        let _ = broker.cli(
+            &["repair", "t", "--partition", "0", "--skip-damaged", "--confirm"],
+            b"",
+        );
+        broker.cli(&["scrub", "t"], b"").code == 0
+    });
+    assert_eq!(consumed(broker, "t"), expected);
+    // A restart ends the backoff of the follower's repair.
+    assert!(pair.cluster.node(follower).stop().success());
+    pair.cluster.restart_together(&[follower]);
+    pair.wait_isr(&[leader, follower]);
+    let broker = &*pair.cluster.node(follower);
+    wait_until("the follower has given them up too", || {
+        broker.cli(&["scrub", "t"], b"").code == 0
+    });
+    assert!(pair.cluster.node(leader).stop().success());
+    assert_eq!(consumed(pair.cluster.node(follower), "t"), expected);
+}

@@ -66,6 +66,14 @@ impl Survey {
         survey
     }
 
+    /// Names the ranges that were found only after the survey.
+    pub(super) fn note_unexamined(&mut self, ranges: impl Iterator<Item = Range<u64>>) {
+        let has_transactions = !self.unknown.is_empty();
+        let notes = ranges
+            .map(|range| format!("transactions that cross offsets {range:?}, which were found meanwhile"));
+        self.unknown.extend(notes.filter(|_| has_transactions));
+    }
+
     /// The damaged ranges, and those that were given up earlier.
     async fn all_losses(&mut self, client: &Client, partition: PartitionId) -> Vec<Loss> {
         let response = client.inspect(Inspection::Tell, 0, vec![partition]).await;

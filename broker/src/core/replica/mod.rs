@@ -1,6 +1,7 @@
 //! The replication rules for the leader and the followers of a partition.
 
 pub(crate) mod acceptance;
+pub(crate) mod copy_check;
 pub(crate) mod failed;
 pub(crate) mod follower;
 pub(crate) mod horizon;

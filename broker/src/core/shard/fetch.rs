@@ -281,8 +281,13 @@ impl Shard {
             self.store.scrub(partition, since_ms);
         }
         let (key, at) = match self.store_calls.remove(token) {
-            Some(StoreCall::RepairRead { call, index, horizon }) => {
-                return self.on_repair_read(now, (call, index), (partition, horizon), result, out);
+            Some(StoreCall::RepairRead {
+                call,
+                index,
+                offset,
+                horizon,
+            }) => {
+                return self.on_repair_read(now, (call, index), (partition, offset, horizon), result, out);
             }
             Some(StoreCall::SaveDiverged) => {
                 return self.with_diverged_tails(now, out, |tails, cx| tails.on_read(cx, partition, result));
@@ -296,7 +301,7 @@ impl Shard {
             Some(StoreCall::FollowerRead(read)) => {
                 return self.on_follower_read(now, token, read, result, out);
             }
-            Some(StoreCall::Neighbour(place)) => return self.on_neighbour(now, place, result, out),
+            Some(StoreCall::LossRead(place)) => return self.on_loss_read(now, place, result, out),
             _ => return,
         };
         let may_be_repaired = matches!(result, Err(ReadError::Damaged { .. })) && self.may_repair(partition);

@@ -58,6 +58,7 @@ use crate::core::group::GroupCoordinator;
 use crate::core::listener::ConnectionQuota;
 use crate::core::metadata_cache::{MetadataCache, NodeInfo};
 use crate::core::peers::{PeerResult, Peers};
+use crate::core::replica::copy_check::CopyChecks;
 use crate::core::replica::moves::MoveProgress;
 use crate::core::replica::resync::ResyncGuard;
 use crate::core::share::{ShareIoResult, Shares};
@@ -123,6 +124,7 @@ pub(crate) struct Shard {
     links: Links,
     latency_probe: latencies::LatencyProbe,
     replica_repairs: ReplicaRepairs,
+    copy_checks: CopyChecks,
     waiting_repairs: Vec<repair::WaitingRepair>,
     resync_guard: ResyncGuard,
     diverged_tails: DivergedTails,
@@ -225,6 +227,7 @@ impl Shard {
             deadlines: BTreeSet::new(),
             follower_sessions,
             replica_repairs: ReplicaRepairs::default(),
+            copy_checks: CopyChecks::default(),
             waiting_repairs: Vec::new(),
             resync_guard: ResyncGuard::default(),
             diverged_tails: DivergedTails::default(),

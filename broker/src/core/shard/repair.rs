@@ -1,6 +1,6 @@
 //! The operator's Inspect and Repair requests on the owning shard: report damage, and give up lost records.
 //!
-//! A repair first waits for the followers to be asked for their copies. It then reads the batches around each loss, so that
+//! A repair first [checks the followers' copies](crate::core::replica::copy_check). It then reads the batches around each loss, so that
 //! the operator sees which timestamps and producers are affected. Only a confirmed repair changes anything. The response is
 //! sent once the change is durable, and the report is logged.
 
@@ -10,20 +10,23 @@ use std::ops::Range;
 use ringfence_engine::batch;
 use ringfence_engine::damage::{Cause, Damage};
 use ringfence_engine::error::{CommandError, FenceReason, ReadError};
-use ringfence_engine::store::{ReadBytes, ReadRequest};
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::store::{ReadBytes, ReadRequest, Store};
 use ringfence_engine::types::{Now, Offset, PartitionId};
 
-use super::replica_repair::PartialCopy;
+use super::replica_fetcher::LinkId;
+use super::replica_repair::Piece;
 use super::{Shard, StoreCall, Task};
 use crate::canary::Mutant;
 use crate::core::call::CallRef;
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
 use crate::core::metadata_cache::MetadataCache;
+use crate::core::replica::copy_check::{Findings, Kept, Probe, Scope, Step};
 use crate::core::work::WorkResult;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
-    Inspected, Inspection, Loss, LossReport, Neighbour, RepairCommand, RepairKind, Repaired,
+    FetchedPartition, Inspected, Inspection, Loss, LossReport, Neighbour, RepairCommand, RepairKind, Repaired,
 };
 
 /// Maximum damaged ranges reported per partition.
@@ -85,13 +88,21 @@ pub(super) struct RepairTask {
     parts: Vec<(u32, RepairCommand, Repaired)>,
 }
 
-/// Identifies a neighbouring batch by its loss and its side (`behind` means after the loss).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Side {
+    Before,
+    /// The loss itself, which may date from an outage of the disk.
+    Within(Offset),
+    Behind,
+}
+
+/// Identifies a read at a loss.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct NeighbourPosition {
+pub(super) struct LossRead {
     task: u64,
     part: u32,
     loss: u32,
-    behind: bool,
+    side: Side,
 }
 
 impl Loss {
@@ -169,30 +180,29 @@ impl Shard {
         let skips = orders
             .iter()
             .filter(|(_, command)| command.kind != RepairKind::LogEnd);
-        for (_, command) in skips.clone() {
-            self.replica_repairs.retry_unreadable_copies(command.partition);
-        }
+        let partitions = BTreeSet::from_iter(skips.map(|(_, command)| command.partition));
+        partitions.iter().for_each(|id| self.copy_checks.restart(*id));
         self.waiting_repairs.push(WaitingRepair {
             call,
-            partitions: skips.map(|(_, command)| command.partition).collect(),
+            partitions,
             orders,
             until: now.after_ms(FOLLOWER_WAIT_MS),
         });
         self.resume_repairs(now, out);
     }
 
-    /// Continues the requests whose wait is over, and asks the followers on behalf of the others.
+    /// Advances the copy checks, and continues the requests whose wait is over.
     pub(super) fn resume_repairs(&mut self, now: Now, out: &mut Outbox) {
-        for mut waiting in std::mem::take(&mut self.waiting_repairs) {
-            waiting.partitions.retain(|id| self.has_untried_source(*id));
-            if waiting.partitions.is_empty() || waiting.until <= now.mono {
-                self.prepare_repair(now, waiting, out);
-            } else {
-                waiting
-                    .partitions
-                    .iter()
-                    .for_each(|id| self.replica_repairs.expedite(*id));
-                self.waiting_repairs.push(waiting);
+        let all = std::mem::take(&mut self.waiting_repairs);
+        let is_awaited = |id| all.iter().any(|waiting| waiting.partitions.contains(&id));
+        for id in self.copy_checks.active(is_awaited) {
+            self.check_copies(now, id, is_awaited(id));
+        }
+        for waiting in all {
+            let is_settled = |id: &PartitionId| self.copies(*id).is_some_and(Findings::is_settled);
+            match waiting.until <= now.mono || waiting.partitions.iter().all(is_settled) {
+                true => self.prepare_repair(now, waiting, out),
+                false => self.waiting_repairs.push(waiting),
             }
         }
         if !self.waiting_repairs.is_empty() {
@@ -200,10 +210,62 @@ impl Shard {
         }
     }
 
-    fn has_untried_source(&self, id: PartitionId) -> bool {
-        let untried_source = self.untried_source(id);
-        let mut losses = self.store.losses(id).into_iter();
-        losses.any(|loss| loss.cause != Cause::GivenUp && untried_source(&loss.offsets).is_some())
+    pub(super) fn on_copy_check(
+        &mut self,
+        now: Now,
+        token: u64,
+        part: &FetchedPartition<BufSlice>,
+        out: &mut Outbox,
+    ) {
+        self.copy_checks.on_response(now, token, part);
+        match self.waiting_repairs.is_empty() {
+            true => self.check_copies(now, part.partition, false),
+            false => self.resume_repairs(now, out),
+        }
+    }
+
+    fn check_copies(&mut self, now: Now, id: PartitionId, is_awaited: bool) {
+        if self.copy_checks.is_due(now, id, is_awaited) {
+            let scope = Scope {
+                followers: self.followers_to_ask(id),
+                damaged: unresolved(&self.store, id).map(|loss| loss.offsets).collect(),
+                stalls: self.replica_repairs.stalls(id),
+            };
+            self.copy_checks.begin_round(now, id, scope, is_awaited);
+        }
+        match self.copy_checks.poll(now, id) {
+            Step::Wait => {}
+            Step::Send { token, probe } => {
+                if let Some(broker) = self.metadata.brokers().get(&probe.node) {
+                    let link_id = LinkId::for_copy_check(id, probe.node, broker.shards.max(1));
+                    self.links
+                        .queue_repair_read(link_id, id, Piece::for_copy_check(probe.offset, token));
+                }
+            }
+            Step::Ended => {
+                self.links.cancel_copy_check(id);
+                if is_awaited && !self.copies(id).is_some_and(Findings::is_settled) {
+                    self.replica_repairs
+                        .expedite(id, unresolved(&self.store, id).count());
+                }
+            }
+        }
+    }
+
+    /// The other live replicas. A follower asks nobody, because it refuses to give up.
+    fn followers_to_ask(&self, id: PartitionId) -> Vec<u32> {
+        let follows = self
+            .partitions
+            .get(&id)
+            .is_some_and(|state| state.follower().is_some());
+        match follows || Mutant::GivesUpUnasked.is_on() {
+            true => Vec::new(),
+            false => self.sources(id),
+        }
+    }
+
+    fn copies(&self, id: PartitionId) -> Option<&Findings> {
+        self.copy_checks.findings(id, &self.followers_to_ask(id))
     }
 
     fn prepare_repair(
@@ -233,10 +295,10 @@ impl Shard {
             carried_out: false,
             parts,
         }));
-        for (position, request) in self.neighbours(key) {
-            let token = self.store_calls.insert(StoreCall::Neighbour(position));
+        for (position, partition, offset) in self.loss_reads(key) {
+            let token = self.store_calls.insert(StoreCall::LossRead(position));
             self.store
-                .read(now, ReadRequest { token, ..request }, &mut out.disk);
+                .read(now, one_batch(token, partition, offset), &mut out.disk);
         }
         self.advance_repair(now, key, out);
     }
@@ -259,14 +321,19 @@ impl Shard {
                 ..Repaired::failed(partition, WireError::NotLeaderOrFollower)
             };
         }
-        let offsets = self.whole_range(command);
+        let offsets = whole_range(&self.store, command, self.copies(partition));
         let within = |d: &Damage| offsets.start <= d.offsets.start && d.offsets.end <= offsets.end;
-        let all = self.store.losses(partition).into_iter();
-        let damaged = all.filter(|damage| damage.cause != Cause::GivenUp);
+        let requested = |d: Damage| {
+            part_of(
+                &d,
+                d.offsets.start.max(command.first.0)..d.offsets.end.min(command.next.0),
+            )
+        };
+        let damaged = unresolved(&self.store, partition);
         let (refused, losses): (Option<CommandError>, Vec<Damage>) = match command.kind {
             RepairKind::Range => (
                 self.store.check_give_up(partition, &offsets).err(),
-                damaged.filter(within).collect(),
+                damaged.filter(within).map(requested).collect(),
             ),
             RepairKind::Damaged => {
                 let damaged: Vec<Damage> = damaged.collect();
@@ -304,44 +371,27 @@ impl Shard {
         }
     }
 
-    /// The requested offsets. If they begin where a partial copy ends, as a report's do, also the damage before them.
-    fn whole_range(&self, command: &RepairCommand) -> Range<u64> {
-        let (id, first) = (command.partition, command.first);
-        let whole = self.store.losses(id).into_iter().find(|loss| {
-            let copy = self
-                .replica_repairs
-                .partial_copy(&self.metadata, id, &loss.offsets);
-            loss.offsets.contains(&first.0) && copy.is_some_and(|copy| copy.end == first)
-        });
-        whole.map_or(first.0, |loss| loss.offsets.start)..command.next.0
-    }
-
     /// Removes the offsets from `losses` that a live follower has, or may have. Returns the response's error and message.
     fn spare_copies(&self, id: PartitionId, losses: &mut Vec<Damage>) -> (Option<WireError>, String) {
-        let untried_source = self.untried_source(id);
-        let (mut untried, mut spared) = (None, None);
-        losses.retain_mut(|loss| {
-            if let Some(node) = untried_source(&loss.offsets) {
-                untried.get_or_insert((node, loss.offsets.start));
-                return false;
-            }
-            let copy = self
-                .replica_repairs
-                .partial_copy(&self.metadata, id, &loss.offsets);
-            if let Some(copy) = copy.filter(|_| !Mutant::GivesUpPartialCopy.is_on()) {
-                (loss.offsets.start, spared) = (copy.end.0, Some(copy));
-            }
-            !loss.offsets.is_empty()
-        });
-        let kept = match (untried, spared) {
-            (Some((node, first)), _) => format!(
-                "broker {node} may still supply the damaged offsets at {first}, so run this again later"
-            ),
-            (None, Some(PartialCopy { node, end })) => format!(
-                "broker {node} has the damaged offsets below {end}, which are repaired once it has caught up"
-            ),
-            (None, None) => return (None, String::new()),
+        let unasked = Findings::default();
+        let copies = self.copies(id).unwrap_or(&unasked);
+        let Some(&node) = self.followers_to_ask(id).first().or(copies.followers().first()) else {
+            return (None, String::new());
         };
+        let Some(offset) = losses
+            .iter()
+            .find_map(|loss| copies.first_kept(loss.offsets.clone()))
+        else {
+            return (None, String::new());
+        };
+        let kept = copies
+            .kept(offset)
+            .unwrap_or(Kept::Unknown(Probe { node, offset }));
+        let holes = losses.iter().flat_map(|loss| {
+            let holes = copies.holes(loss.offsets.clone());
+            holes.map(|offsets| part_of(loss, offsets))
+        });
+        *losses = holes.collect();
         match losses.is_empty() {
             true => (
                 Some(WireError::InvalidRequest),
@@ -349,12 +399,12 @@ impl Shard {
                     "{kept}; give up any other damage and wait. If that does not help, see 'Damaged data' in docs/troubleshooting.md"
                 ),
             ),
-            false => (None, kept),
+            false => (None, kept.to_string()),
         }
     }
 
-    /// Builds the reads of the batches around a task's losses.
-    fn neighbours(&mut self, key: u64) -> Vec<(NeighbourPosition, ReadRequest)> {
+    /// Builds the reads at and around a task's losses.
+    fn loss_reads(&mut self, key: u64) -> Vec<(LossRead, PartitionId, Offset)> {
         let Some(Task::Repair(task)) = self.tasks.get_mut(key) else {
             return Vec::new();
         };
@@ -363,28 +413,29 @@ impl Shard {
             let Some(view) = self.store.view(command.partition) else {
                 continue;
             };
-            for (loss, report) in (0u32..).zip(&response.losses).take(MAX_RANGES_WITH_NEIGHBOURS) {
+            for (loss, report) in (0u32..).zip(&response.losses).take(MAX_REPORTED_RANGES) {
                 let (first, next) = (report.loss.first, report.loss.next);
-                let sides = [(false, first.0.checked_sub(1).map(Offset)), (true, Some(next))];
-                for (behind, offset) in sides {
+                let has_neighbours = (loss as usize) < MAX_RANGES_WITH_NEIGHBOURS;
+                let sides = [
+                    (
+                        Side::Before,
+                        first.0.checked_sub(1).map(Offset).filter(|_| has_neighbours),
+                    ),
+                    (Side::Within(first), Some(first)),
+                    (Side::Behind, has_neighbours.then_some(next)),
+                ];
+                for (side, offset) in sides {
                     let in_log = |offset: &Offset| (view.log_start..view.log_end).contains(offset);
                     let Some(offset) = offset.filter(in_log) else {
                         continue;
                     };
-                    let position = NeighbourPosition {
+                    let position = LossRead {
                         task: key,
                         part,
                         loss,
-                        behind,
+                        side,
                     };
-                    let request = ReadRequest {
-                        token: 0,
-                        partition: command.partition,
-                        offset,
-                        limit: view.log_end,
-                        max_bytes: 1,
-                    };
-                    reads.push((position, request));
+                    reads.push((position, command.partition, offset));
                 }
             }
         }
@@ -392,10 +443,10 @@ impl Shard {
         reads
     }
 
-    pub(super) fn on_neighbour(
+    pub(super) fn on_loss_read(
         &mut self,
         now: Now,
-        position: NeighbourPosition,
+        position: LossRead,
         result: Result<ReadBytes, ReadError>,
         out: &mut Outbox,
     ) {
@@ -403,17 +454,17 @@ impl Shard {
             return;
         };
         task.left -= 1;
-        let report = task
-            .parts
-            .get_mut(position.part as usize)
-            .and_then(|(_, _, response)| response.losses.get_mut(position.loss as usize));
-        // An unreadable neighbour is left out of the report.
-        if let (Some(report), Ok(read)) = (report, result) {
-            let side = match position.behind {
-                true => &mut report.behind,
-                false => &mut report.before,
+        if let Some((_, command, response)) = task.parts.get_mut(position.part as usize)
+            && let Some(offset) = response.on_read(position, result)
+        {
+            task.left += 1;
+            let position = LossRead {
+                side: Side::Within(offset),
+                ..position
             };
-            side.extend(neighbour(&read, position.behind));
+            let token = self.store_calls.insert(StoreCall::LossRead(position));
+            self.store
+                .read(now, one_batch(token, command.partition, offset), &mut out.disk);
         }
         self.advance_repair(now, position.task, out);
     }
@@ -531,6 +582,50 @@ impl Shard {
     }
 }
 
+fn one_batch(token: u64, partition: PartitionId, offset: Offset) -> ReadRequest {
+    ReadRequest {
+        token,
+        partition,
+        offset,
+        limit: Offset(u64::MAX),
+        max_bytes: 1,
+    }
+}
+
+/// The damaged ranges that are not given up.
+fn unresolved(store: &Store, id: PartitionId) -> impl Iterator<Item = Damage> + use<> {
+    store
+        .losses(id)
+        .into_iter()
+        .filter(|loss| loss.cause != Cause::GivenUp)
+}
+
+/// The requested offsets. If they begin or end with a part that no follower has, as a report's do, also the rest of that damage.
+fn whole_range(store: &Store, command: &RepairCommand, copies: Option<&Findings>) -> Range<u64> {
+    let (first, next) = (command.first.0, command.next.0);
+    let mut whole = first..next;
+    let Some(copies) = copies.filter(|_| first < next) else {
+        return whole;
+    };
+    for loss in unresolved(store, command.partition) {
+        if copies.holes(loss.offsets.clone()).any(|hole| hole.start == first) {
+            whole.start = loss.offsets.start;
+        }
+        if copies.holes(loss.offsets.clone()).any(|hole| hole.end == next) {
+            whole.end = loss.offsets.end;
+        }
+    }
+    whole
+}
+
+/// The part of a loss at `offsets`. Its bytes are those of the whole, as an upper bound.
+fn part_of(loss: &Damage, offsets: Range<u64>) -> Damage {
+    Damage {
+        offsets,
+        ..loss.clone()
+    }
+}
+
 /// The ranges to give up, one for each store command.
 fn ranges(command: &RepairCommand, response: &Repaired) -> Vec<Range<u64>> {
     let losses = response.losses.iter().map(|report| &report.loss);
@@ -613,6 +708,29 @@ impl Inspected {
 }
 
 impl Repaired {
+    /// Adds a read to the report. Returns the offset to read next, if known damage covers only a part of the loss.
+    fn on_read(&mut self, position: LossRead, result: Result<ReadBytes, ReadError>) -> Option<Offset> {
+        let report = self.losses.get_mut(position.loss as usize)?;
+        match (position.side, result) {
+            (Side::Before, Ok(read)) => report.before.extend(neighbour(&read, false)),
+            (Side::Behind, Ok(read)) => report.behind.extend(neighbour(&read, true)),
+            (Side::Within(offset), Ok(read)) => {
+                neighbour(&read, true).filter(|_| !Mutant::GivesUpOwnCopy.is_on())?;
+                self.error = Some(WireError::NotDamaged);
+                self.message = format!(
+                    "offset {offset} can be read again; run `ringfence scrub` to find what is still damaged"
+                );
+                self.losses.clear();
+            }
+            (Side::Within(offset), Err(ReadError::Damaged { to, .. })) => {
+                return (offset < to && to < report.loss.next).then_some(to);
+            }
+            // An unreadable neighbour is left out of the report.
+            (_, Err(_)) => {}
+        }
+        None
+    }
+
     /// Includes the neighbours that are yet to be read.
     fn heap_bytes(&self) -> usize {
         let fixed = size_of::<LossReport>() + 2 * size_of::<Neighbour>();

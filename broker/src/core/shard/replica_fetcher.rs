@@ -327,7 +327,10 @@ impl Shard {
         let Some(no) = self.links.forget_conn(conn) else {
             return;
         };
-        let node = self.links.get(no).id.node;
+        let LinkId { node, lane, .. } = self.links.get(no).id;
+        if lane == LinkId::COPY_CHECK_LANE {
+            self.copy_checks.on_disconnected(node);
+        }
         for id in self.links.get(no).on_closed(now) {
             self.on_repair_link_closed(now, node, id);
         }
@@ -375,7 +378,7 @@ impl Shard {
     /// Handles a response. Returns whether to keep the connection.
     fn on_link_frame(&mut self, now: Now, no: LinkNo, bytes: BufSlice, out: &mut Outbox) -> bool {
         let LinkId { node, lane, .. } = self.links.get(no).id;
-        let fork_check = self.links.get(no).awaited_fork_check();
+        let token = self.links.get(no).awaited_token();
         let is_pong = lane == LinkId::PING_LANE && self.links.get(no).is_open();
         let Some(parts) = self.links.get(no).on_frame(bytes) else {
             return false;
@@ -387,7 +390,9 @@ impl Shard {
             if lane == LinkId::REPAIR_LANE {
                 self.on_copy(now, node, part, out);
                 self.resume_repairs(now, out);
-            } else if let Some(token) = fork_check {
+            } else if let Some(token) = token.filter(|_| lane == LinkId::COPY_CHECK_LANE) {
+                self.on_copy_check(now, token, part, out);
+            } else if let Some(token) = token {
                 self.on_fork_check_read(now, part.partition, out, |check| {
                     check.on_leader_read(now, token, part)
                 });

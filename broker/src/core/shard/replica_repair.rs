@@ -21,7 +21,7 @@ mod copies;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use ringfence_engine::batch;
+use ringfence_engine::batch::{self, BatchHeader};
 use ringfence_engine::compaction::Horizon;
 use ringfence_engine::damage::{Cause, Damage};
 use ringfence_engine::error::{CommandError, ReadError};
@@ -47,7 +47,6 @@ use crate::core::work::{FetchResult, WorkResult};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{FetchPartition, FetchRequest, FetchedPartition, Isolation, Request};
 use copies::Copies;
-pub(super) use copies::PartialCopy;
 
 /// Maximum partitions under repair at once.
 const MAX_CONCURRENT_REPAIRS: usize = 4;
@@ -93,8 +92,6 @@ struct Attempt {
     /// up recoverable records.
     denied: BTreeSet<u32>,
     copies: Copies,
-    /// The replica whose copy the store is writing.
-    source: Option<u32>,
     /// The local log has already been tried.
     tried_local: bool,
     /// First offset of the range under repair.
@@ -106,33 +103,11 @@ struct Attempt {
     gathered: Option<(Vec<u8>, Offset)>,
     /// The leader epoch in which this replica has asked for a successor.
     yielded_in: Option<u32>,
-    /// Before this monotonic time, not even an operator's request repeats a failed read.
-    earliest_retry: u64,
+    /// This many more failed rounds are followed by no backoff, because an operator waits.
+    expedited_rounds: usize,
 }
 
 impl Attempt {
-    /// The damaged offset that this attempt is for. The rebuild of a file can also fail before it.
-    fn target(&self, losses: &[Damage]) -> Option<Offset> {
-        let ahead = losses
-            .iter()
-            .filter(|loss| loss.cause != Cause::GivenUp && loss.offsets.end > self.first.0);
-        ahead.map(|loss| Offset(loss.offsets.start).max(self.first)).min()
-    }
-
-    fn note_tried(&mut self, node: u32, losses: &[Damage]) {
-        if let Some(target) = self.target(losses) {
-            self.copies.note_tried(node, target);
-        }
-    }
-
-    fn note_failed_read(&mut self, now: Now, node: u32, losses: &[Damage]) {
-        if let Some(target) = self.target(losses)
-            && !self.copies.note_failed_read(now, node, target)
-        {
-            self.earliest_retry = now.after_ms(BACKOFF_MS / 10);
-        }
-    }
-
     /// Buffers a piece of a damaged range. Returns all pieces once they reach `end`.
     fn gather(&mut self, piece: &[u8], end: Offset) -> Option<Vec<u8>> {
         let (last, _) = batch::batches(piece).map_while(Result::ok).last()?;
@@ -153,7 +128,8 @@ pub(super) struct ReplicaRepairs {
 }
 
 impl ReplicaRepairs {
-    /// Whether a repair may bring back batches of a producer that the producer table lacks.
+    /// Whether a repair may bring back batches of a producer that the producer table lacks. A damaged copy counts,
+    /// because the damage may be partial or pass.
     pub(super) fn may_restore_batches_of(
         &self,
         store: &Store,
@@ -163,7 +139,10 @@ impl ReplicaRepairs {
     ) -> bool {
         let mut gaps = store.sequence_gaps(id, producer_id);
         gaps.any(|gap| {
-            self.may_be_elsewhere(metadata, id, &gap) || self.partial_copy(metadata, id, &gap).is_some()
+            self.may_be_elsewhere(metadata, id, |copies, node| {
+                copies.ends_before(node, &gap)
+                    || (Mutant::SequenceIgnoresDamagedCopy.is_on() && copies.lacks(node, &gap))
+            })
         }) && !Mutant::SequenceIgnoresLostBatches.is_on()
     }
 
@@ -175,27 +154,16 @@ impl ReplicaRepairs {
         id: PartitionId,
     ) -> bool {
         let mut losses = store.losses(id).into_iter();
-        losses.any(|loss| loss.cause != Cause::GivenUp && self.may_be_elsewhere(metadata, id, &loss.offsets))
+        losses.any(|loss| {
+            loss.cause != Cause::GivenUp
+                && self.may_be_elsewhere(metadata, id, |copies, node| copies.lacks(node, &loss.offsets))
+        })
     }
 
-    /// The longest log of a live replica that has the beginning of `offsets`, but cannot complete their repair yet.
-    pub(super) fn partial_copy(
-        &self,
-        metadata: &MetadataCache,
-        id: PartitionId,
-        offsets: &Range<u64>,
-    ) -> Option<PartialCopy> {
-        let copies = self.attempts.get(&id)?.copies.partial(offsets);
-        copies
-            .filter(|copy| metadata.brokers().contains_key(&copy.node))
-            .max_by_key(|copy| copy.end)
-    }
-
-    /// Whether it is known how much of `offsets` a replica can supply.
-    fn has_heard(&self, id: PartitionId, node: u32, offsets: &Range<u64>) -> bool {
-        self.attempts
-            .get(&id)
-            .is_some_and(|it| it.copies.is_known(node, offsets))
+    /// The offsets at which every replica has failed.
+    pub(super) fn stalls(&self, id: PartitionId) -> Vec<Offset> {
+        let attempt = self.attempts.get(&id);
+        attempt.map_or_else(Vec::new, |it| it.unavailable.iter().copied().collect())
     }
 
     /// Whether a leader whose ISR is too small should hand over. Another member has damaged offsets that it supplies only after
@@ -211,32 +179,23 @@ impl ReplicaRepairs {
         };
         let is_in_isr = |loss: &Damage| {
             loss.cause != Cause::GivenUp
-                && attempt
-                    .copies
-                    .partial(&loss.offsets)
-                    .any(|copy| record.isr.contains(&copy.node))
+                && record
+                    .isr
+                    .iter()
+                    .any(|node| attempt.copies.is_partial(*node, &loss.offsets))
         };
         store.losses(id).iter().any(is_in_isr)
             && *attempt.yielded_in.get_or_insert(record.leader_epoch) == record.leader_epoch
             && !Mutant::DamagedLeaderBlocksIsr.is_on()
     }
 
-    /// Ends the backoff, because an operator waits.
-    pub(super) fn expedite(&mut self, id: PartitionId) {
-        if let Some(Attempt {
-            stage: RepairState::Backoff(until),
-            earliest_retry,
-            ..
-        }) = self.attempts.get_mut(&id)
-        {
-            *until = (*until).min(*earliest_retry);
-        }
-    }
-
-    /// A disk may have come back during the backoff.
-    pub(super) fn retry_unreadable_copies(&mut self, id: PartitionId) {
+    /// Tries each of the damaged `ranges` without a backoff, because an operator waits.
+    pub(super) fn expedite(&mut self, id: PartitionId, ranges: usize) {
         if let Some(attempt) = self.attempts.get_mut(&id) {
-            attempt.copies.forget_unreadable();
+            attempt.expedited_rounds = ranges.saturating_sub(1);
+            if let RepairState::Backoff(until) = &mut attempt.stage {
+                *until = 0;
+            }
         }
     }
 
@@ -268,10 +227,15 @@ impl ReplicaRepairs {
         }
     }
 
-    /// Whether another replica has not confirmed that it lacks these offsets. It counts even while it is down.
-    fn may_be_elsewhere(&self, metadata: &MetadataCache, id: PartitionId, offsets: &Range<u64>) -> bool {
+    /// Whether another replica is not ruled out as a source. It counts even while it is down.
+    fn may_be_elsewhere(
+        &self,
+        metadata: &MetadataCache,
+        id: PartitionId,
+        is_ruled_out: impl Fn(&Copies, u32) -> bool,
+    ) -> bool {
         let attempt = self.attempts.get(&id);
-        let lacks = |node: u32| attempt.is_some_and(|it| it.copies.lacks(node, offsets));
+        let lacks = |node: u32| attempt.is_some_and(|it| is_ruled_out(&it.copies, node));
         let (me, record) = (metadata.node().node.0, metadata.partition(id));
         record.is_some_and(|record| record.replicas.iter().any(|node| *node != me && !lacks(*node)))
     }
@@ -286,8 +250,10 @@ pub(super) struct Piece {
     scrub_for: Option<LeaderEpoch>,
     /// The source must be cleaned up to here, because the tombstones below are purged in this log.
     clean_to: Option<Offset>,
-    /// The leader epoch and the token of a fork check.
-    fork_check: Option<(LeaderEpoch, u64)>,
+    /// The leader epoch of a fork check.
+    fork_check: Option<LeaderEpoch>,
+    /// Matches the response to a fork check or a copy check.
+    token: Option<u64>,
 }
 
 impl Piece {
@@ -299,6 +265,7 @@ impl Piece {
             scrub_for,
             clean_to: None,
             fork_check: None,
+            token: None,
         }
     }
 
@@ -306,13 +273,23 @@ impl Piece {
     pub(super) fn for_fork_check(first: Offset, bytes: u32, epoch: LeaderEpoch, token: u64) -> Piece {
         Piece {
             bytes,
-            fork_check: Some((epoch, token)),
+            fork_check: Some(epoch),
+            token: Some(token),
             ..Piece::for_verification(first, None)
         }
     }
 
-    pub(super) fn fork_check_token(self) -> Option<u64> {
-        self.fork_check.map(|(_, token)| token)
+    /// A read of one batch, which shows whether a follower has it.
+    pub(super) fn for_copy_check(first: Offset, token: u64) -> Piece {
+        Piece {
+            bytes: 1,
+            token: Some(token),
+            ..Piece::for_verification(first, None)
+        }
+    }
+
+    pub(super) fn token(self) -> Option<u64> {
+        self.token
     }
 
     /// Builds the fetch request for the piece.
@@ -326,7 +303,7 @@ impl Piece {
             generation: me.generation,
             partitions: vec![FetchPartition {
                 partition,
-                epoch: self.fork_check.map(|(epoch, _)| epoch),
+                epoch: self.fork_check,
                 offset: self.first,
                 max_bytes: self.bytes,
                 last_fetched_epoch: self.scrub_for,
@@ -403,22 +380,8 @@ impl Shard {
                 .may_restore_batches(&self.store, &self.metadata, id)
     }
 
-    /// Returns a function that names a live follower that may still supply some damaged offsets, because it has not failed to.
-    pub(super) fn untried_source(&self, id: PartitionId) -> impl Fn(&Range<u64>) -> Option<u32> {
-        let leads = self.partitions.get(&id).and_then(Partition::leader).is_some();
-        let is_repairing = leads && self.next_damage(id).is_some() && !Mutant::GivesUpUnasked.is_on();
-        let (sources, limit) = (self.sources(id), self.repair_limit(id).filter(|_| is_repairing));
-        move |offsets| {
-            limit.filter(|limit| offsets.start < limit.0)?;
-            sources
-                .iter()
-                .copied()
-                .find(|node| !self.replica_repairs.has_heard(id, *node, offsets))
-        }
-    }
-
     /// The other live replicas, in the order in which they are tried.
-    fn sources(&self, id: PartitionId) -> Vec<u32> {
+    pub(super) fn sources(&self, id: PartitionId) -> Vec<u32> {
         let topic = self.metadata.topic(id.topic);
         let Some(record) = topic.and_then(|topic| topic.partitions.get(id.index as usize)) else {
             return Vec::new();
@@ -444,13 +407,12 @@ impl Shard {
             failed: 0,
             denied: BTreeSet::new(),
             copies: Copies::default(),
-            source: None,
             tried_local: false,
             first: Offset(0),
             unavailable: BTreeSet::new(),
             gathered: None,
             yielded_in: None,
-            earliest_retry: 0,
+            expedited_rounds: 0,
         });
         if attempt.first.0 != damage.offsets.start {
             attempt.gathered = None;
@@ -462,9 +424,10 @@ impl Shard {
             scrub_for: None,
             clean_to: Some(self.store.horizon(id).purged).filter(|purged| *purged > attempt.first),
             fork_check: None,
+            token: None,
         };
         if damage.ask_yourself && !attempt.tried_local {
-            (attempt.stage, attempt.source) = (RepairState::Reading, None);
+            attempt.stage = RepairState::Reading;
             let request = ReadRequest {
                 token: self.store_calls.insert(StoreCall::OwnCopy),
                 partition: id,
@@ -477,7 +440,7 @@ impl Shard {
         }
         let node = sources[attempt.failed % sources.len()];
         let until = now.after_ms(REQUEST_TIMEOUT_MS);
-        (attempt.stage, attempt.source) = (RepairState::Fetching { node, until }, Some(node));
+        attempt.stage = RepairState::Fetching { node, until };
         if let Some(broker) = self.metadata.brokers().get(&node) {
             let link_id = LinkId::for_repair(id, node, broker.shards.max(1));
             self.links.queue_repair_read(link_id, id, piece);
@@ -559,13 +522,17 @@ impl Shard {
             attempt.failed += 1;
             let rounds = (attempt.failed / sources) as u32;
             let is_round = attempt.failed.is_multiple_of(sources);
+            let backs_off = is_round && attempt.expedited_rounds == 0;
             if is_round {
                 attempt.damage_index += 1;
-                attempt.gathered = None;
+                attempt.expedited_rounds = attempt.expedited_rounds.saturating_sub(1);
+                attempt
+                    .unavailable
+                    .extend(attempt.gathered.take().map(|(_, next)| next));
                 attempt.tried_local = false;
                 attempt.unavailable.insert(attempt.first);
             }
-            let backoff_ms = match is_round {
+            let backoff_ms = match backs_off {
                 true => BACKOFF_MS << rounds.saturating_sub(1).min(MAX_BACKOFF_DOUBLINGS),
                 false => 0,
             };
@@ -582,6 +549,7 @@ impl Shard {
         out: &mut Outbox,
     ) {
         self.replica_repairs.note_log_end(&self.store, from, part);
+        self.copy_checks.on_repair_response(from, part);
         let id = part.partition;
         let damage = self.next_damage(id);
         let is_source =
@@ -593,10 +561,10 @@ impl Shard {
         let leads = |state: &Partition| state.follower().and_then(Follower::leader) == Some(from);
         let follows = self.partitions.get(&id).is_some_and(leads);
         if let Some(damage) = damage.as_ref().filter(|_| follows)
-            && is_given_up(&part.records, damage)
-            && self.store.check_give_up(id, &damage.offsets).is_ok()
+            && let Some(offsets) = given_up_part(&part.records, damage)
+            && self.store.check_give_up_part(id, &offsets).is_ok()
         {
-            self.give_up_too(now, id, damage.offsets.clone(), out);
+            self.give_up_too(now, id, offsets, out);
             return;
         }
         let is_unavailable = attempt.unavailable.contains(&attempt.first);
@@ -638,18 +606,6 @@ impl Shard {
             if is_denial || part.log_end.is_some_and(|end| end <= attempt.first) {
                 attempt.copies.note_lacking(from, attempt.first);
             }
-            // A candidate without a role has just started.
-            let is_candidate = |it: &PartitionRecord| it.isr.contains(&from) || it.eligible.contains(&from);
-            match part.error {
-                Some(WireError::NotLeaderOrFollower)
-                    if self.metadata.partition(id).is_some_and(is_candidate) => {}
-                Some(WireError::StorageError | WireError::Overloaded | WireError::DiskFull)
-                    if !Mutant::GivesUpDuringOutage.is_on() =>
-                {
-                    attempt.note_failed_read(now, from, &self.store.losses(id));
-                }
-                _ => attempt.note_tried(from, &self.store.losses(id)),
-            }
         }
         self.on_repair_failed(now, id);
         if self.may_repair(id) {
@@ -683,7 +639,7 @@ impl Shard {
             attempt.stage = RepairState::Writing;
         }
         let token = self.store_calls.insert(StoreCall::Restore);
-        self.store.give_up(now, token, id, offsets, &mut out.disk);
+        self.store.give_up_part(now, token, id, offsets, &mut out.disk);
     }
 
     /// Handles the result of writing a copy.
@@ -712,11 +668,6 @@ impl Shard {
             }
             Err(error) => {
                 tracing::warn!(partition = %id, %error, "cannot repair damaged offsets with another replica's copy");
-                if let Some(attempt) = self.replica_repairs.attempts.get_mut(&id)
-                    && let Some(node) = attempt.source
-                {
-                    attempt.note_tried(node, &self.store.losses(id));
-                }
                 self.on_repair_failed(now, id);
             }
         }
@@ -761,6 +712,7 @@ impl Shard {
                 let token = self.store_calls.insert(StoreCall::RepairRead {
                     call,
                     index,
+                    offset: request.offset,
                     horizon: own,
                 });
                 let read = ReadRequest {
@@ -772,7 +724,7 @@ impl Shard {
                 };
                 self.store.read_as(now, IoClass::CatchUp, read, &mut out.disk);
             }
-            Err(error) => self.respond_to_repair_read(now, call, index, partition, Err(error), out),
+            Err(error) => self.respond_to_repair_read(now, call, index, partition, Err((error, None)), out),
         }
     }
 
@@ -791,14 +743,17 @@ impl Shard {
         &mut self,
         now: Now,
         (call, index): (CallRef, u32),
-        (partition, before): (PartitionId, Horizon),
+        (partition, offset, before): (PartitionId, Offset, Horizon),
         result: Result<ReadBytes, ReadError>,
         out: &mut Outbox,
     ) {
         let horizon = horizon::spanning(before, self.store.horizon(partition));
-        let result = result
-            .map(|read| (read, horizon))
-            .map_err(|error| WireError::from(&error));
+        let result = result.map(|read| (read, horizon)).map_err(|error| {
+            (
+                WireError::from(&error),
+                damage_end(&self.store, partition, offset, &error),
+            )
+        });
         self.respond_to_repair_read(now, call, index, partition, result, out);
     }
 
@@ -808,18 +763,22 @@ impl Shard {
         call: CallRef,
         index: u32,
         partition: PartitionId,
-        result: Result<(ReadBytes, Horizon), WireError>,
+        result: Result<(ReadBytes, Horizon), (WireError, Option<Offset>)>,
         out: &mut Outbox,
     ) {
         let response = match result {
-            Err(error @ WireError::OffsetOutOfRange) => FetchedPartition {
+            Err((error @ WireError::OffsetOutOfRange, _)) => FetchedPartition {
                 epoch: self.leading(partition, None).ok().map(Partition::assigned_epoch),
                 high_watermark: self.repair_limit(partition),
                 log_start: self.store.view(partition).map(|view| view.log_start),
                 log_end: self.store.view(partition).map(|view| view.log_end),
                 ..FetchedPartition::failed(partition, error)
             },
-            Err(error) => FetchedPartition::failed(partition, error),
+            Err((error, damage_end)) => FetchedPartition {
+                // The offsets after this replica's damage must not be given up with it.
+                log_start: damage_end,
+                ..FetchedPartition::failed(partition, error)
+            },
             Ok((read, source)) => {
                 let view = self.store.view(partition);
                 let mut part = FetchedPartition {
@@ -843,14 +802,27 @@ impl Shard {
     }
 }
 
-/// Whether a response starts with a given-up marker that covers the whole damaged range.
-fn is_given_up(records: &[BufSlice], damage: &RepairableRange) -> bool {
-    let first = records.first().and_then(|piece| batch::peek(piece));
-    first.is_some_and(|first| {
-        first.is_given_up()
-            && first.base_offset.0 <= damage.offsets.start
-            && first.next_offset().0 >= damage.offsets.end
-    })
+/// The end of the offsets whose reads fail like that of `offset`. After an I/O error it is known once the scrub has been there.
+fn damage_end(store: &Store, id: PartitionId, offset: Offset, error: &ReadError) -> Option<Offset> {
+    match error {
+        ReadError::Damaged { to, .. } => Some(*to),
+        ReadError::Disk(_) => {
+            let loss = store
+                .losses(id)
+                .into_iter()
+                .find(|loss| loss.offsets.contains(&offset.0));
+            loss.map(|loss| Offset(loss.offsets.end))
+        }
+        _ => None,
+    }
+}
+
+/// The beginning of a damaged range that a response's first batch marks as given up. A file of no prescribed length can
+/// store a marker for a part of it instead.
+fn given_up_part(records: &[BufSlice], damage: &RepairableRange) -> Option<Range<u64>> {
+    let marker = batch::peek(records.first()?).filter(BatchHeader::is_given_up)?;
+    let part = damage.offsets.start..damage.offsets.end.min(marker.next_offset().0);
+    (marker.base_offset.0 <= part.start && (part == damage.offsets || damage.bytes.is_some())).then_some(part)
 }
 
 /// Returns the batches of a response that lie within the damaged range. `or_given_up` includes given-up markers.

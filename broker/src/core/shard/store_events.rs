@@ -29,8 +29,8 @@ pub(super) enum StoreCall {
     Epoch { command: u64, epoch: LeaderEpoch },
     /// A replica deletion, for a control command.
     Drop(super::deletion::ReplicaDeletion),
-    /// A read of a batch next to a damaged range, for a repair report.
-    Neighbour(repair::NeighbourPosition),
+    /// A read of a batch in or next to a damaged range, for a repair report.
+    LossRead(repair::LossRead),
     /// Giving up damaged records, for a part of a repair task.
     Repair { task: u64, part: u32 },
     /// A read of old epochs that are no longer in the epoch table.
@@ -39,6 +39,7 @@ pub(super) enum StoreCall {
     RepairRead {
         call: CallRef,
         index: u32,
+        offset: Offset,
         horizon: Horizon,
     },
     /// A local read of a segment file that is being rewritten.

@@ -1,6 +1,7 @@
 //! Runs [`super::Scenario::DamagedWinner`], [`super::Scenario::UnreadableWinner`] and [`super::Scenario::PartialCopy`].
 
 use ringfence_engine::damage::Cause;
+use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::{Offset, PartitionId};
 
@@ -116,11 +117,11 @@ fn write_uneven_tails(
     Ok(view.expect("it leads").high_watermark.0)
 }
 
-/// Moves a leader's records out of the journal. Returns its log end.
-fn seal(cluster: &mut Cluster, leader: u32, at: PartitionId) -> Result<u64, Violation> {
-    let process = cluster.process(leader).expect("it leads");
+/// Moves a replica's records out of the journal. Returns its log end.
+pub(super) fn seal(cluster: &mut Cluster, node: u32, at: PartitionId) -> Result<u64, Violation> {
+    let process = cluster.process(node).expect("it runs");
     process.roll_and_checkpoint(at);
-    let end = process.view(at).expect("it leads").log_end.0;
+    let end = process.view(at).expect("it has a replica").log_end.0;
     cluster.run_for(100 * MS)?;
     Ok(end)
 }
@@ -145,7 +146,7 @@ fn commit_and_crash(
     Ok(())
 }
 
-fn crash_all(cluster: &mut Cluster, damaged: u32) {
+pub(super) fn crash_all(cluster: &mut Cluster, damaged: u32) {
     for node in cluster.nodes() {
         cluster.crash(node, Crash::Kill);
     }
@@ -169,17 +170,20 @@ fn restore_follower(
     cluster.run_for(10 * SECOND)
 }
 
-/// The operator gives up all damage, twice in a row. That must cost no record that a follower has.
-fn give_up(cluster: &mut Cluster, at: PartitionId, leader: u32) -> Result<(), Violation> {
-    let command = RepairCommand {
-        partition: at,
+pub(super) fn skip_damaged(partition: PartitionId) -> Request<BufSlice> {
+    Request::Repair(vec![RepairCommand {
+        partition,
         kind: RepairKind::Damaged,
         first: Offset(0),
         next: Offset(0),
         confirmed: true,
-    };
+    }])
+}
+
+/// The operator gives up all damage, twice in a row. That must cost no record that a follower has.
+fn give_up(cluster: &mut Cluster, at: PartitionId, leader: u32) -> Result<(), Violation> {
     for _ in 0..2 {
-        cluster.send_requests(leader, [Request::Repair(vec![command.clone()])]);
+        cluster.send_requests(leader, [skip_damaged(at)]);
         cluster.run_for(20 * MS)?;
     }
     if cluster.rng.odds(1, 3) {
@@ -191,7 +195,7 @@ fn give_up(cluster: &mut Cluster, at: PartitionId, leader: u32) -> Result<(), Vi
     // More damage may be found, and an early request may have been refused.
     for _ in 0..4 {
         if !cluster.wait(5 * SECOND, |cluster| cluster.has_in_sync(3))? {
-            cluster.send_requests(leader, [Request::Repair(vec![command.clone()])]);
+            cluster.send_requests(leader, [skip_damaged(at)]);
         }
     }
     if !cluster.wait(CONVERGENCE_NS, |cluster| cluster.has_in_sync(3))?

@@ -37,6 +37,7 @@ mod resumed_snapshot;
 mod rot;
 mod scenarios;
 mod settings;
+mod shared_damage;
 mod sickness;
 mod stale;
 mod store;

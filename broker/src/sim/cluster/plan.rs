@@ -117,6 +117,7 @@ impl Plan {
                     | Scenario::DamagedWinner
                     | Scenario::UnreadableWinner
                     | Scenario::PartialCopy
+                    | Scenario::SharedDamage
                     | Scenario::Drives
             )
         );

@@ -191,6 +191,16 @@ impl Cluster {
         }
     }
 
+    /// Flips a bit in the last byte of the batches at `offsets`.
+    pub(super) fn corrupt_batches(&mut self, node: u32, id: PartitionId, offsets: &[u64]) {
+        let Some(disk) = self.disk_of(node) else { return };
+        let batches = batches_on(disk, id, 0);
+        for stored in offsets.iter().filter_map(|offset| batches.get(offset)) {
+            disk.flip_bit(&stored.path, stored.pos + stored.bytes.len() as u64 - 1, 0);
+        }
+        self.count("rotten range");
+    }
+
     /// Runs [`super::Scenario::FailedSource`].
     pub(super) fn fail_source(&mut self) -> Result<(), Violation> {
         self.leave_two_replicas()?;

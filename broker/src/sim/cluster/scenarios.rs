@@ -117,6 +117,8 @@ pub enum Scenario {
     UnreadableWinner,
     /// A leader loses unacknowledged batches of which one follower has some. They are given up while their producer retries.
     PartialCopy,
+    /// Every replica loses some of the same records. They are given up between disk outages and crashes.
+    SharedDamage,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -162,6 +164,7 @@ impl Cluster {
             Scenario::DamagedFork => self.lose_fork(),
             Scenario::DamagedWinner => super::damaged_winner::run(self),
             Scenario::UnreadableWinner => super::damaged_winner::run_with_restore(self),
+            Scenario::SharedDamage => super::shared_damage::run(self),
             Scenario::PartialCopy => super::damaged_winner::run_with_partial_copy(self),
             Scenario::DamagedEligible => self.damage_eligible(),
             Scenario::CutController => self.cut_controller(),

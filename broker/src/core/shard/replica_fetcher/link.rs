@@ -54,8 +54,8 @@ struct InFlightRequest {
     deadline: u64,
     /// For a repair read: the damaged partition.
     copy: Option<PartitionId>,
-    /// For the read of a fork check: its token.
-    fork_check: Option<u64>,
+    /// For the read of a fork check or a copy check: its token.
+    token: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -206,7 +206,7 @@ impl Link {
             copy: read
                 .filter(|_| self.id.lane == LinkId::REPAIR_LANE)
                 .map(|(id, _)| id),
-            fork_check: read.and_then(|(_, piece)| piece.fork_check_token()),
+            token: read.and_then(|(_, piece)| piece.token()),
         });
         frame
     }
@@ -267,9 +267,9 @@ impl Link {
         ))
     }
 
-    /// The token of the fork check that the next response is for.
-    pub(super) fn awaited_fork_check(&self) -> Option<u64> {
-        self.in_flight.front()?.fork_check
+    /// The token of the check that the next response is for.
+    pub(super) fn awaited_token(&self) -> Option<u64> {
+        self.in_flight.front()?.token
     }
 
     /// Decodes the response to the oldest request in flight and returns its partitions. `None` closes the connection.

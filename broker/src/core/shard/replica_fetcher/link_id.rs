@@ -16,6 +16,8 @@ impl LinkId {
     pub(super) const VERIFICATION_LANE: u16 = 0x7ffe;
     /// Pings wait behind no records.
     pub(super) const PING_LANE: u16 = 0x7ffd;
+    /// A copy check waits behind no repair.
+    pub(super) const COPY_CHECK_LANE: u16 = 0x7ffc;
 
     /// The link on which the shard `own` pings `node`, which has `shards` shards.
     pub(in crate::core::shard) fn for_ping(own: ShardId, node: u32, shards: u16) -> LinkId {
@@ -30,6 +32,13 @@ impl LinkId {
     pub(in crate::core::shard) fn for_verification(id: PartitionId, node: u32, shards: u16) -> LinkId {
         LinkId {
             lane: LinkId::VERIFICATION_LANE,
+            ..LinkId::for_repair(id, node, shards)
+        }
+    }
+
+    pub(in crate::core::shard) fn for_copy_check(id: PartitionId, node: u32, shards: u16) -> LinkId {
+        LinkId {
+            lane: LinkId::COPY_CHECK_LANE,
             ..LinkId::for_repair(id, node, shards)
         }
     }

@@ -241,6 +241,10 @@ impl Links {
         self.cancel_reads(LinkId::REPAIR_LANE, id);
     }
 
+    pub(in crate::core::shard) fn cancel_copy_check(&mut self, id: PartitionId) {
+        self.cancel_reads(LinkId::COPY_CHECK_LANE, id);
+    }
+
     fn cancel_reads(&mut self, lane: u16, id: PartitionId) {
         for link in self.links.iter_mut().filter(|link| link.id.lane == lane) {
             link.repair_reads.remove(&id);

@@ -9,6 +9,7 @@ mod fetch_sessions;
 mod follower_sessions;
 mod forks;
 mod frugality;
+mod give_up;
 mod kafka;
 mod leaders;
 mod meter;

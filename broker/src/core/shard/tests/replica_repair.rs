@@ -4,17 +4,14 @@ use ringfence_engine::batch;
 use ringfence_engine::io::sim::{SimConfig, SimDisk};
 use ringfence_engine::types::Offset;
 
-use super::diverged_tails::read_errors;
 use super::replicas::{Nodes, partition};
-use super::rig::{MS, batch_of};
+use super::rig::MS;
 use crate::core::work::{WorkKind, WorkResult};
 use crate::protocol::error::WireError;
-use crate::protocol::native::{
-    Acks, FetchPartition, ProduceBatch, RecordDeletion, RepairCommand, RepairKind,
-};
+use crate::protocol::native::{FetchPartition, RecordDeletion, RepairCommand, RepairKind};
 
 /// Path and position of the middle of a record's batch in its segment file.
-fn place_of(disk: &SimDisk, offset: u64) -> (String, u64) {
+pub(super) fn place_of(disk: &SimDisk, offset: u64) -> (String, u64) {
     let dir = format!("logs/{}", partition().dir_name());
     for name in disk.names(&dir).expect("a directory") {
         let path = format!("{dir}/{}", name.name);
@@ -43,7 +40,7 @@ pub(super) fn spoil(disk: &mut SimDisk, offset: u64) {
 }
 
 /// Deletes the segment file that holds a record.
-fn lose_file(disk: &mut SimDisk, offset: u64) {
+pub(super) fn lose_file(disk: &mut SimDisk, offset: u64) {
     let (path, _) = place_of(disk, offset);
     disk.lose_file(&path);
 }
@@ -54,7 +51,7 @@ impl Nodes {
         Nodes::with_copies(3)
     }
 
-    fn with_copies(count: u32) -> Nodes {
+    pub(super) fn with_copies(count: u32) -> Nodes {
         let mut nodes = Nodes::new(count);
         let all: Vec<u32> = (1..=count).collect();
         nodes.lead(1, 1, &all, &all);
@@ -67,7 +64,7 @@ impl Nodes {
         nodes
     }
 
-    fn damaged(&mut self, node: u32) -> Vec<u64> {
+    pub(super) fn damaged(&mut self, node: u32) -> Vec<u64> {
         let losses = self.store(node).losses(partition()).into_iter();
         losses.flat_map(|damage| damage.offsets).collect()
     }
@@ -402,171 +399,4 @@ fn a_lost_tail_that_no_replica_has_blocks_followers_until_it_is_given_up() {
     nodes.run_until("the next record is committed", |n| {
         n.store(2).view(partition()).unwrap().high_watermark == Offset(6)
     });
-}
-
-fn skip_damaged() -> WorkKind {
-    let command = RepairCommand {
-        partition: partition(),
-        kind: RepairKind::Damaged,
-        first: Offset(0),
-        next: Offset(0),
-        confirmed: true,
-    };
-    WorkKind::Repair(vec![(0, command)])
-}
-
-#[test]
-fn a_give_up_first_lets_the_followers_supply_their_copies() {
-    let mut nodes = Nodes::with_copies(2);
-    nodes.lead(1, 2, &[1, 2], &[]);
-    nodes.restart(1, |disk| rot(disk, 25));
-    nodes.scrub(1);
-    assert_eq!(nodes.damaged(1), [25]);
-    nodes.begin(1, skip_damaged());
-    nodes.run(1_000 * MS);
-    assert!(matches!(nodes.response(), Some(WorkResult::Repair(parts)) if !parts[0].1.done));
-    assert_eq!(batch::batches(&nodes.compare()).count(), 60);
-}
-
-/// The leader has lost offset 25, and the follower's disk has failed all reads for `seconds`.
-fn with_failing_follower(seconds: u64) -> Nodes {
-    let mut nodes = Nodes::with_copies(2);
-    nodes.lead(1, 2, &[1, 2], &[]);
-    nodes.restart(1, |disk| rot(disk, 25));
-    nodes.restart(2, |_| ());
-    nodes.run(100 * MS);
-    nodes.disk(2).add_fault(read_errors());
-    nodes.scrub(1);
-    nodes.wait(seconds);
-    assert_eq!(nodes.damaged(1), [25]);
-    nodes
-}
-
-fn gives_up(nodes: &mut Nodes) -> bool {
-    nodes.begin(1, skip_damaged());
-    nodes.wait(4);
-    match nodes.response() {
-        Some(WorkResult::Repair(parts)) => parts[0].1.done,
-        other => panic!("{other:?}"),
-    }
-}
-
-#[test]
-fn an_outage_of_a_followers_disk_costs_no_record() {
-    for (seconds, has_ended) in [(1, false), (40, true)] {
-        let mut nodes = with_failing_follower(seconds);
-        if has_ended {
-            nodes.disk(2).clear_faults();
-        }
-        assert!(!gives_up(&mut nodes), "a copy is hidden after {seconds} s");
-        nodes.disk(2).clear_faults();
-        nodes.wait(70);
-        assert_eq!(batch::batches(&nodes.compare()).count(), 60);
-    }
-}
-
-#[cfg(feature = "canary")]
-#[test]
-#[should_panic(expected = "a copy is hidden")]
-fn a_give_up_during_an_outage_is_caught() {
-    use crate::canary::Mutant;
-    Mutant::set(Some(Mutant::GivesUpDuringOutage));
-    an_outage_of_a_followers_disk_costs_no_record();
-}
-
-#[test]
-fn a_copy_that_stays_unreadable_does_not_block_a_give_up() {
-    assert!(gives_up(&mut with_failing_follower(40)));
-}
-
-/// The first batch of an idempotent producer, or its retry.
-fn produce(acks: Acks) -> WorkKind {
-    let batch = ProduceBatch {
-        partition: partition(),
-        epoch: None,
-        records: batch_of(9_000, Some((7, 0))),
-    };
-    WorkKind::Produce {
-        acks,
-        batches: vec![(0, batch)],
-    }
-}
-
-fn has_failed(result: &WorkResult) -> bool {
-    matches!(result, WorkResult::Produce(parts) if parts[0].1.error.is_some())
-}
-
-#[test]
-fn the_retry_of_a_damaged_batch_is_acknowledged_only_once_it_is_stored() {
-    for (damage, copies) in [rot, spoil, lose_file]
-        .into_iter()
-        .flat_map(|it| [(it, 1), (it, 2)])
-    {
-        let (mut nodes, all) = (Nodes::new(copies), Vec::from_iter(1..=copies));
-        nodes.lead(1, 1, &all, &all);
-        assert!(!has_failed(&nodes.work(1, produce(Acks::All))));
-        nodes.write(1, 20, 5_000);
-        nodes.store(1).request_checkpoint();
-        nodes.wait(1);
-        nodes.stalled = Some(2);
-        nodes.lead(1, 2, &[1], &all);
-        nodes.restart(1, |disk| damage(disk, 0));
-        nodes.scrub(1);
-        for acks in [Acks::Leader, Acks::All] {
-            assert!(
-                has_failed(&nodes.work(1, produce(acks))),
-                "a lost batch is acknowledged"
-            );
-        }
-        nodes.stalled = None;
-        nodes.wait(10);
-        let is_alone = copies == 1;
-        assert_eq!(gives_up(&mut nodes), is_alone);
-        assert!(!has_failed(&nodes.work(1, produce(Acks::All))));
-        assert_eq!(nodes.log_end(1), Offset(21 + u64::from(is_alone)));
-    }
-}
-
-#[cfg(feature = "canary")]
-#[test]
-#[should_panic(expected = "a lost batch is acknowledged")]
-fn an_acknowledgement_of_a_damaged_batch_is_caught() {
-    use crate::canary::Mutant;
-    Mutant::set(Some(Mutant::AcknowledgesGivenUp));
-    the_retry_of_a_damaged_batch_is_acknowledged_only_once_it_is_stored();
-}
-
-#[test]
-fn a_produce_that_waits_for_offsets_that_are_given_up_is_not_acknowledged() {
-    let mut nodes = Nodes::new(2);
-    nodes.lead(1, 1, &[1, 2], &[1]);
-    nodes.work(1, produce(Acks::Leader));
-    nodes.store(1).request_checkpoint();
-    nodes.run(500 * MS);
-    nodes.lead(1, 2, &[1, 2], &[]);
-    nodes.restart(1, |disk| rot(disk, 0));
-    nodes.send_metadata(2);
-    nodes.run(1_000 * MS);
-    nodes.begin(1, produce(Acks::All));
-    nodes.run(10 * MS);
-    assert!(nodes.response().is_none(), "the retry waits for the commit");
-    nodes.begin(1, skip_damaged());
-    nodes.run(100 * MS);
-    nodes.lead(1, 2, &[1], &[1]);
-    let results = [nodes.response(), nodes.response()].map(|it| it.expect("a response"));
-    assert!(
-        results.iter().any(has_failed),
-        "a lost batch is acknowledged: {results:?}"
-    );
-    assert!(!has_failed(&nodes.work(1, produce(Acks::All))));
-    nodes.run_until("the retry is replicated", |n| n.log_end(2) == Offset(2));
-}
-
-#[cfg(feature = "canary")]
-#[test]
-#[should_panic(expected = "a lost batch is acknowledged")]
-fn an_acknowledgement_of_offsets_that_are_given_up_is_caught() {
-    use crate::canary::Mutant;
-    Mutant::set(Some(Mutant::AcknowledgesGivenUp));
-    a_produce_that_waits_for_offsets_that_are_given_up_is_not_acknowledged();
 }
