@@ -725,6 +725,11 @@ impl Repaired {
             (Side::Within(offset), Err(ReadError::Damaged { to, .. })) => {
                 return (offset < to && to < report.loss.next).then_some(to);
             }
+            (Side::Within(offset), Err(error)) if WireError::from(&error) == WireError::Overloaded => {
+                self.error = Some(WireError::Overloaded);
+                self.message = format!("cannot check offset {offset} ({error}); run this again later");
+                self.losses.clear();
+            }
             // An unreadable neighbour is left out of the report.
             (_, Err(_)) => {}
         }

@@ -160,6 +160,12 @@ fn offsets_that_the_leader_can_read_again_are_not_given_up() {
     nodes.disk(1).add_fault(read_errors());
     nodes.scrub(1);
     nodes.disk(1).clear_faults();
+    let shortage = Fault::new(FaultKind::Error(DiskError::TooManyFiles), When::From(0));
+    nodes
+        .disk(1)
+        .add_fault(shortage.class(FileClass::Segment).kind(OpKind::Read));
+    assert!(!gives_up(&mut nodes), "a shortage is taken for damage");
+    nodes.disk(1).clear_faults();
     let refusal = repair(&mut nodes, skip_damaged());
     assert!(!refusal.done && refusal.message.contains("scrub"), "{refusal:?}");
     nodes.scrub(1);
