@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Value, json};
 
 use super::Remote;
@@ -10,11 +10,14 @@ use super::consume::choose_partitions;
 use super::output::{self, CliError, Table, or_dash};
 use crate::client::Client;
 use crate::client::groups::{
-    Description, GroupClient, GroupClientError, Positions, SHARE, TopicPartition, lag,
+    Description, GroupClient, GroupClientError, Positions, QueueState, SHARE, TopicPartition, lag,
 };
 use crate::core::text::joined;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::native::{TIMESTAMP_EARLIEST, TIMESTAMP_LATEST};
+
+/// From here on a number could be a date such as 20261201, or seconds or milliseconds since 1970.
+const LEAST_NUMERIC_TIME: i64 = 19_700_101;
 
 /// List, describe, reset and delete consumer and share groups
 #[derive(Debug, Args)]
@@ -65,17 +68,27 @@ struct Reset {
     /// Only these partitions of the topic
     #[arg(long, value_name = "P", requires = "topic")]
     partition: Vec<u32>,
-    /// The new position; it is kept within each partition's records
+    /// The new position; it is kept within each partition's records. A TIME is like 2026-12-01T00:00:00Z
     #[arg(long, value_name = "beginning|end|OFFSET|TIME", value_parser = target)]
     to: Target,
+    /// The type of a group that does not exist yet [default: share if it has share.* settings, else consumer]
+    #[arg(long = "type", value_name = "TYPE")]
+    group_type: Option<GroupType>,
     /// Change the offsets; without it they are only shown
     #[arg(long)]
     execute: bool,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum GroupType {
+    Consumer,
+    Share,
+}
+
 #[derive(Debug, Clone, Copy)]
 enum Target {
     Offset(i64),
+    End,
     Time(i64),
 }
 
@@ -89,7 +102,7 @@ pub(super) fn group_id(text: &str) -> Result<String, String> {
 fn target(text: &str) -> Result<Target, String> {
     match (text, text.parse(), super::timestamp(text)) {
         ("beginning" | "earliest", ..) => Ok(Target::Offset(0)),
-        ("end" | "latest", ..) => Ok(Target::Offset(i64::MAX)),
+        ("end" | "latest", ..) | (_, Ok(i64::MAX), _) => Ok(Target::End),
         (_, Ok(offset @ 0..), _) => Ok(Target::Offset(offset)),
         (_, _, Some(time)) => Ok(Target::Time(time)),
         _ => Err(
@@ -257,9 +270,11 @@ async fn describe(groups: &mut GroupClient, group: &str, as_json: bool) -> Resul
 impl Reset {
     async fn run(&self, client: &Client, groups: &mut GroupClient) -> Result<(), CliError> {
         let mut old = groups.committed(&self.named.group).await?;
-        let is_share = old.is_empty() && groups.is_share_group(&self.named.group).await?;
+        let is_share = self.group_type(groups, !old.is_empty()).await? == GroupType::Share;
+        let mut known = Vec::from_iter(old.keys().cloned());
         if is_share {
             let queues = groups.queues(&self.named.group).await?;
+            known.extend(queues.iter().map(QueueState::at));
             old.extend(queues.iter().filter_map(|it| Some((it.at(), it.offset?))));
         }
         let partitions: Vec<TopicPartition> = match &self.topic {
@@ -270,14 +285,15 @@ impl Reset {
                     .map(|at| (name.clone(), at.index.cast_signed()))
                     .collect()
             }
-            None if old.is_empty() => {
+            None if known.is_empty() => {
                 return Err(CliError::failed(
                     "the group has no committed offsets; name a topic with --topic",
                 ));
             }
-            None => old.keys().cloned().collect(),
+            None => known,
         };
         let new = self.resolve(groups, partitions).await?;
+        self.check_offset(&new)?;
         if self.execute && is_share {
             groups.reset_share_group(&self.named.group, &new).await?;
         } else if self.execute {
@@ -291,6 +307,51 @@ impl Reset {
         self.print(&old, &new)
     }
 
+    /// A reset creates a missing group, and consumers of the other type cannot join that.
+    async fn group_type(&self, groups: &mut GroupClient, has_offsets: bool) -> Result<GroupType, CliError> {
+        let group = &self.named.group;
+        let (found, name) = if has_offsets {
+            (GroupType::Consumer, "consumer")
+        } else if groups.is_share_group(group).await? {
+            (GroupType::Share, SHARE)
+        } else if let Some(chosen) = self.group_type {
+            return Ok(chosen);
+        } else if groups.has_share_settings(group).await? {
+            eprintln!(
+                "The group has share.* settings, so it is taken for a share group; --type overrides that."
+            );
+            return Ok(GroupType::Share);
+        } else {
+            eprintln!(
+                "The group has no offsets yet, and is taken for a consumer group; share consumers need --type share."
+            );
+            return Ok(GroupType::Consumer);
+        };
+        match self.group_type {
+            Some(chosen) if chosen != found => Err(CliError::failed(format!(
+                "a {name} group has this id; leave out --type, or remove it first with `ringfence groups delete`"
+            ))),
+            _ => Ok(found),
+        }
+    }
+
+    /// An offset past every end skips all records, so it is refused if it may be meant as a time.
+    fn check_offset(&self, new: &Positions) -> Result<(), CliError> {
+        let Target::Offset(offset) = self.to else {
+            return Ok(());
+        };
+        let short = new.values().filter(|it| **it < offset).count();
+        if short == new.len() && offset >= LEAST_NUMERIC_TIME {
+            return Err(CliError::failed(format!(
+                "offset {offset} is past the end of every partition, so nothing was changed; write a time like 2026-12-01T00:00:00Z, or skip all records with --to end"
+            )));
+        }
+        if short > 0 {
+            eprintln!("Offset {offset} is past the end of {short} partition(s); their end is used instead.");
+        }
+        Ok(())
+    }
+
     async fn resolve(
         &self,
         groups: &mut GroupClient,
@@ -299,6 +360,7 @@ impl Reset {
         let starts = groups.offsets_at(partitions.iter(), TIMESTAMP_EARLIEST).await?;
         let ends = groups.offsets_at(partitions.iter(), TIMESTAMP_LATEST).await?;
         let wanted = match self.to {
+            Target::End => ends.clone(),
             Target::Time(ms) => groups.offsets_at(partitions.iter(), ms).await?,
             Target::Offset(offset) => partitions.iter().map(|at| (at.clone(), offset)).collect(),
         };

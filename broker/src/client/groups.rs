@@ -26,7 +26,7 @@ use crate::protocol::kafka::wire::Field;
 use crate::protocol::kafka::{Api, RequestHeader};
 use crate::protocol::native::{Isolation, TIMESTAMP_LATEST};
 use crate::settings::HostPort;
-pub(crate) use shares::{Deliveries, SHARE};
+pub(crate) use shares::{Deliveries, QueueState, SHARE};
 pub(crate) use stored::StoredPartition;
 pub(crate) use transactions::{Listing, ONGOING, only_open};
 

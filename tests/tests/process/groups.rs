@@ -51,9 +51,14 @@ fn a_group_resumes_shows_its_lag_and_is_reset_and_deleted() {
         &["groups", "reset-offsets", "g", "--to", "beginning"],
         0,
     );
+    for time in ["1796083200000", "1796083200", "20261201"] {
+        let reset = ["groups", "reset-offsets", "g", "--to", time, "--execute"];
+        assert!(run(&f.broker, &reset, 1).contains("past the end"));
+    }
     assert_eq!(consume(&f.broker, "g", "9"), "c\nd\ne\n");
     for (to, expected) in [
         ("4", "e\n"),
+        ("1000", ""),
         ("2001-01-01T00:00:00Z", "a\n"),
         ("2999-01-01T00:00:00Z", ""),
     ] {

@@ -1,8 +1,10 @@
 //! Share groups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Description, GroupClient, GroupLag, Member, Positions, Result, TopicPartition, check, flatten};
+use super::{
+    Description, GroupClient, GroupLag, Member, Positions, Result, TopicPartition, check, flatten, lag, retry,
+};
 use crate::protocol::kafka::Api;
 use crate::protocol::kafka::groups::{
     ConsumerDescribeRequest, ListGroupsRequest, ListGroupsResponse, ListedGroup,
@@ -11,7 +13,11 @@ use crate::protocol::kafka::share::{
     AlterShareOffsetsRequest, AlterShareOffsetsResponse, DescribeShareOffsetsRequest,
     DescribeShareOffsetsResponse, PartitionStart, ShareDescribeResponse, ShareOffsetsQuery, TopicStarts,
 };
+use crate::protocol::kafka::topics::{ConfigResource, DescribeConfigsRequest, DescribeConfigsResponse};
+use crate::protocol::native::{TIMESTAMP_EARLIEST, TIMESTAMP_LATEST};
+use crate::settings::describe::Origin;
 
+const GROUP_RESOURCE: i8 = 32;
 /// The type of such a group.
 pub(crate) const SHARE: &str = "share";
 
@@ -53,6 +59,22 @@ impl GroupClient {
             .call_coordinator(group, (Api::ListGroups, 5), &request, verdict)
             .await?;
         Ok(listed.groups.iter().any(|it| it.group == group))
+    }
+
+    /// Whether a `share.*` setting is set for the group. False if the caller may not see its settings.
+    pub(crate) async fn has_share_settings(&mut self, group: &str) -> Result<bool> {
+        let request = DescribeConfigsRequest {
+            resources: vec![ConfigResource {
+                kind: GROUP_RESOURCE,
+                name: group.to_owned(),
+                keys: None,
+            }],
+            ..DescribeConfigsRequest::default()
+        };
+        let response: DescribeConfigsResponse =
+            retry(async || self.call_any(Api::DescribeConfigs.header(4), &request).await).await?;
+        let mut settings = response.resources.iter().flat_map(|it| &it.settings);
+        Ok(settings.any(|it| it.name.starts_with("share.") && it.source == Origin::Group as i8))
     }
 
     pub(super) async fn describe_share_group(&mut self, group: &str) -> Result<Description> {
@@ -116,8 +138,42 @@ impl GroupClient {
                 }
             }));
         }
+        let added = self
+            .added_queues(queues.iter().map(QueueState::at).collect())
+            .await?;
+        queues.extend(added);
         queues.sort_by_cached_key(QueueState::at);
         Ok(queues)
+    }
+
+    /// The partitions that were added while no member subscribed. They have no state yet, but all their records wait.
+    async fn added_queues(&mut self, known: BTreeSet<TopicPartition>) -> Result<Vec<QueueState>> {
+        let metadata = self
+            .metadata(known.iter().map(|(topic, _)| topic.as_str()))
+            .await?;
+        let mut added = flatten(metadata.topics.into_iter().map(|topic| {
+            (
+                topic.name.unwrap_or_default(),
+                topic.partitions.iter().map(|it| it.index).collect(),
+            )
+        }));
+        added.retain(|at| !known.contains(at));
+        if added.is_empty() {
+            return Ok(Vec::new());
+        }
+        let starts = self.offsets_at(added.iter(), TIMESTAMP_EARLIEST).await?;
+        let ends = self.offsets_at(added.iter(), TIMESTAMP_LATEST).await?;
+        let queues = added.into_iter().map(|at| {
+            let start = starts.get(&at).copied().unwrap_or(0);
+            QueueState {
+                offset: Some(start),
+                lag: ends.get(&at).map(|end| lag(start, *end)),
+                topic: at.0,
+                partition: at.1,
+                deliveries: Deliveries::default(),
+            }
+        });
+        Ok(queues.collect())
     }
 
     pub(super) async fn share_lag(&mut self, group: ListedGroup) -> Result<GroupLag> {
