@@ -339,6 +339,10 @@ pub enum Mutant {
     GivesUpBeyondSharedDamage,
     /// A producer's retry is stored although the original may return from a copy that is damaged for now.
     SequenceIgnoresDamagedCopy,
+    /// A share group applies `share.auto.offset.reset` to a partition that was added to one of its topics.
+    ShareResetsAddedPartition,
+    /// A share group has no start offset in a partition until a member fetches that one.
+    ShareStartsOnlyFetched,
 }
 
 #[cfg(feature = "canary")]

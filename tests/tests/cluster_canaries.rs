@@ -1050,6 +1050,8 @@ fn bugs_of_share_groups_are_caught() {
         (Mutant::ShareCloseReleasesAll, "locks overlap"),
         (Mutant::ShareDeliversAborted, "an aborted read"),
         (Mutant::ShareLocksNeverExpire, "reach the end"),
+        (Mutant::ShareResetsAddedPartition, "has skipped (2,"),
+        (Mutant::ShareStartsOnlyFetched, "start offset in every partition"),
     ] {
         assert_mode_catches(Canary::Mutant(mutant), RECORDS.with_share_group(true), symptom);
     }

@@ -24,7 +24,12 @@ program, bootstrap, cluster, logs, *clients = sys.argv[1:]
 COMMON = {"bootstrap.servers": bootstrap, "log_level": 0}
 PARTITIONS = 3
 TIMEOUT = 120
-SETTINGS = {"share.auto.offset.reset": "earliest", "share.record.lock.duration.ms": "15000"}
+SETTINGS = {
+    "share.auto.offset.reset": "earliest",
+    "share.record.lock.duration.ms": "15000",
+    "share.session.timeout.ms": "10000",
+    "share.heartbeat.interval.ms": "1000",
+}
 numbers = itertools.count()
 produced = set()
 

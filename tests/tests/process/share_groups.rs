@@ -1,5 +1,7 @@
 //! Share groups together with restarts, deletions, compaction, moves, limits and the command line.
 
+mod events;
+
 use std::ops::Range;
 
 use kafka_protocol::messages::MetadataRequest;
@@ -259,6 +261,17 @@ fn join_cluster(cluster: &Members, replicas: u16) -> Vec<u32> {
     cluster.record(at).expect("it exists").replicas
 }
 
+fn reassign(broker: &Broker, replicas: &[u32]) {
+    let dir = scratch();
+    let path = dir.path().join("plan");
+    let plan = json!({"version": 1, "partitions": [{"topic": "t", "partition": 0, "replicas": replicas}]});
+    std::fs::write(&path, plan.to_string()).expect("a scratch file");
+    broker.run(
+        &format!("reassign --execute --plan {} --wait", path.display()),
+        "",
+    );
+}
+
 #[test]
 fn progress_follows_a_reassignment_and_needs_no_etcd() {
     let Some(mut cluster) = Members::start("share_reassignment", 3, |setup| setup) else {
@@ -267,16 +280,8 @@ fn progress_follows_a_reassignment_and_needs_no_etcd() {
     let old = join_cluster(&cluster, 1)[0];
     let mut a = consumer(cluster.node(old), "a");
     assert_eq!((a.fetch(), a.acknowledge(3..=6, ACCEPT)), (vec![(0..=9, 1)], 0));
-    let (dir, new) = (scratch(), old % 3 + 1);
-    let (path, plan) = (
-        dir.path().join("plan"),
-        json!({"version": 1, "partitions": [{"topic": "t", "partition": 0, "replicas": [new]}]}),
-    );
-    std::fs::write(&path, plan.to_string()).expect("a scratch file");
-    cluster.node(old).run(
-        &format!("reassign --execute --plan {} --wait", path.display()),
-        "",
-    );
+    let new = old % 3 + 1;
+    reassign(cluster.node(old), &[new]);
     wait_until("the new leader", || {
         a.fetch_once().current_leader.leader_id == new as i32
     });

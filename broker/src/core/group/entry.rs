@@ -32,8 +32,8 @@ pub(super) const MODERN_COMMIT: i16 = 9;
 
 const NOT_CLASSIC: GroupError = GroupError::GROUP_NOT_FOUND.because("the group uses group.protocol=consumer");
 const NOT_CONSUMER: GroupError = GroupError::GROUP_NOT_FOUND.because("the group uses group.protocol=classic");
-const NOT_SHARE: GroupError =
-    GroupError::GROUP_NOT_FOUND.because("a consumer group has this id; choose another group.id");
+const NOT_SHARE: GroupError = GroupError::GROUP_NOT_FOUND
+    .because("a consumer group has this id; choose another group.id, or delete that group");
 const IS_SHARE: GroupError =
     GroupError::GROUP_NOT_FOUND.because("a share group has this id; choose another group.id");
 

@@ -183,6 +183,10 @@ messages! {
         client_id: String [0..],
         client_host: String [0..],
         topics: Vec<String> [0..],
+        @tagged {
+            /// What the member was last sent. The tag is far above Kafka's.
+            1_000 => assignment: Assignment [0..],
+        }
     }
 
     struct HeldTopic {

@@ -16,6 +16,7 @@ use crate::protocol::kafka::groups::{
 };
 use crate::protocol::kafka::share::{DescribedShareGroup, ShareHeartbeatRequest, TopicShareOffsets};
 use crate::protocol::native::share::{ShareState, StateRequest};
+use crate::protocol::native::transaction::Stamp;
 
 /// Offsets that take effect when their transaction commits.
 #[derive(Debug)]
@@ -97,6 +98,12 @@ pub(crate) enum GroupResponse {
     Listed(Vec<ListedGroup>),
     DescribedShare(DescribedShareGroup),
     ShareState(ShareState),
+    /// A response to a leader, with the partitions that need a start offset and their tokens. The shard unwraps it.
+    WithUnstarted {
+        response: Box<GroupResponse>,
+        group: Arc<str>,
+        partitions: Vec<(PartitionId, Stamp)>,
+    },
     /// The coordinator leaves their lag open.
     ShareOffsets(Vec<TopicShareOffsets>),
     /// For each topic of the request: whether the group had offsets in it.

@@ -57,6 +57,6 @@ pub(super) fn subscription(info: &MemberValue) -> usize {
 }
 
 /// A member of a share group without its record.
-pub(super) fn share_member(topics: usize) -> usize {
-    512 + 72 * topics
+pub(super) fn share_member(topics: usize, partitions: usize) -> usize {
+    640 + 136 * topics + 40 * partitions
 }

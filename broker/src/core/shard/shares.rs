@@ -6,6 +6,7 @@ use ringfence_engine::store::Store;
 use ringfence_engine::types::{Now, Offset, PartitionId};
 
 use super::Shard;
+use super::partition::Role;
 use super::partitions::Partitions;
 use super::session::Authority;
 use crate::core::event::Outbox;
@@ -23,14 +24,24 @@ struct LedLogs<'a> {
 
 impl Logs for LedLogs<'_> {
     fn view(&self, at: PartitionId, reads_committed: bool) -> Result<LogView, WireError> {
-        let leader = self.authority.undisputed_leader(self.partitions, at, None);
-        let Some((leader, view)) = leader.zip(self.store.view(at)).filter(|_| !self.is_stopping) else {
+        let led = self
+            .partitions
+            .get(&at)
+            .and_then(|state| Some((state, state.leader()?, self.store.view(at)?)));
+        let Some((state, leader, view)) = led.filter(|(state, leader, _)| {
+            matches!(state.role(), Role::Leading | Role::BecomingLeader)
+                && !self.is_stopping
+                && !self.authority.may_be_deposed(at, leader)
+        }) else {
             return Err(match self.authority.metadata.topic(at.topic) {
                 Some(_) => WireError::NotLeaderOrFollower,
                 None => WireError::UnknownTopicId,
             });
         };
+        // A leader that succeeds itself keeps its locks, but reads nothing until the new epoch is durable.
+        let is_served = state.role() == Role::Leading;
         let end = match reads_committed {
+            _ if !is_served => view.log_start,
             true => self
                 .store
                 .readable_offset(at, leader.high_watermark())
@@ -38,10 +49,10 @@ impl Logs for LedLogs<'_> {
             false => leader.high_watermark(),
         };
         Ok(LogView {
-            epoch: leader.epoch(),
+            epoch: state.assigned_epoch(),
             start: view.log_start,
             end,
-            is_current: leader.is_high_watermark_current(),
+            is_current: is_served && leader.is_high_watermark_current(),
         })
     }
 

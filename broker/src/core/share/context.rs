@@ -7,6 +7,7 @@ use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, ShardId};
 
 use super::lag::Place;
 use super::message::{OwnerMessage, SessionEvent, ShareMessage, ShareResult};
+use super::starts::StartLookup;
 use crate::core::call::CallRef;
 use crate::core::coordinator::{Ticket, topic};
 use crate::core::group::GroupResult;
@@ -86,6 +87,9 @@ pub(super) enum Purpose {
     Queue(u64),
     Visit(u64),
     Lag(Place),
+    Start(StartLookup),
+    /// Nobody does.
+    Proposal,
 }
 
 #[derive(Debug, Default)]

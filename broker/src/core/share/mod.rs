@@ -12,6 +12,7 @@ mod queue;
 mod queues;
 mod request;
 mod sessions;
+mod starts;
 mod window;
 
 use ringfence_engine::types::PartitionId;
@@ -69,6 +70,8 @@ impl Shares {
         match (cx.take_purpose(token), result) {
             (Some(Purpose::Queue(id)), ShareIoResult::State(it)) => self.queues.on_state(cx, id, it),
             (Some(Purpose::Lag(place)), ShareIoResult::State(it)) => self.lags.on_end(cx, place, &it),
+            (Some(Purpose::Start(lookup)), ShareIoResult::State(it)) => lookup.on_end(cx, &it),
+            (Some(Purpose::Proposal), ShareIoResult::State(_)) => {}
             (Some(Purpose::Visit(id)), ShareIoResult::Read(it)) => self.queues.on_read(cx, id, it),
             unexpected => debug_assert!(false, "a result of another kind than its request: {unexpected:?}"),
         }
@@ -82,8 +85,9 @@ impl Shares {
         ticket: Ticket,
         result: GroupResult,
     ) -> Option<GroupResult> {
-        self.lags
-            .begin(&mut Context::new(env, &mut self.effects), ticket, result)
+        let cx = &mut Context::new(env, &mut self.effects);
+        let result = result.map(|response| starts::begin(cx, response));
+        self.lags.begin(cx, ticket, result)
     }
 
     /// Whether any share group reads a partition of this shard.

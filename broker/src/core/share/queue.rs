@@ -1,4 +1,4 @@
-//! A queue: one partition for one share group, during one leader epoch and under one token.
+//! A queue: one partition for one share group, under one leader and under one token.
 
 mod storage;
 mod waiters;
@@ -35,6 +35,12 @@ const MIN_READ_BYTES: usize = 16 << 10;
 const PAUSE_MS: u64 = 20;
 /// An unused queue is dropped after this long.
 const IDLE_MS: u64 = 60_000;
+/// The errors of a read that met a deletion or a new epoch. The queue follows both by itself.
+const TRANSIENT: [WireError; 3] = [
+    WireError::OffsetOutOfRange,
+    WireError::FencedLeaderEpoch,
+    WireError::LeaderNotAvailable,
+];
 const NO_RENEWAL: GroupError =
     GroupError::INVALID_RECORD_STATE.because("the group has share.renew.acknowledge.enable=false");
 const UNCONFIRMED: &str =
@@ -112,9 +118,11 @@ impl Queue {
         let log = cx
             .logs
             .view(self.identity.partition, self.settings.reads_committed)?;
-        if log.epoch != self.identity.epoch {
+        // The next epoch, as after a follower's move, leaves no room for another leader in between.
+        if !matches!(log.epoch.0.checked_sub(self.identity.epoch.0), Some(0 | 1)) {
             return Err(WireError::NotLeaderOrFollower);
         }
+        self.identity.epoch = log.epoch;
         if self.storage.is_loaded() {
             self.window.advance_to(log.start.0);
         }
@@ -166,7 +174,7 @@ impl Queue {
         }
         match self.storage.next_wake(&self.window) {
             Some(due) if due > cx.now.mono => {}
-            Some(_) if log.is_current => {
+            Some(_) if log.is_current || self.storage.is_loaded() => {
                 let call = self
                     .storage
                     .next_call(cx.now, &self.identity, &self.settings, &self.window);
@@ -330,9 +338,8 @@ impl Queue {
         let room = self.room_for_locks(now, end.saturating_sub(from));
         if room == 0 {
             self.paused_until = Some(now.after_ms(PAUSE_MS));
-            // The start follows a deletion by itself. Clients discard records that come with an error.
-            let is_reported =
-                |error: &WireError| *error != WireError::OffsetOutOfRange && outcome.acquired.is_empty();
+            // Clients discard records that come with an error.
+            let is_reported = |error: &WireError| !TRANSIENT.contains(error) && outcome.acquired.is_empty();
             outcome.error = read.error.filter(is_reported).map(GroupError::from);
             return Some(from);
         }

@@ -276,6 +276,7 @@ messages! {
         owned: Option<Vec<AssignedTopic>> [0..],
     }
 
+    #[derive(PartialEq)]
     struct AssignedTopic {
         id: TopicId [0..],
         partitions: Vec<i32> [0..],
@@ -291,6 +292,7 @@ messages! {
         assignment: Nullable<Assignment> [0..],
     }
 
+    #[derive(PartialEq)]
     struct Assignment {
         topics: Vec<AssignedTopic> [0..],
     }

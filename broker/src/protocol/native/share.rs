@@ -15,6 +15,9 @@ pub(crate) const API: ApiVersions = ApiVersions {
     last: 1,
 };
 
+/// The sequence number of a store that only proposes a start offset. A coordinator without proposals refuses it as too low.
+pub(crate) const PROPOSAL: i64 = -1;
+
 messages! {
     /// With a group, it goes to the coordinator, and loads or stores. Without, it asks the leader for its high watermark.
     struct StateRequest {
@@ -79,6 +82,17 @@ impl StateRequest {
         PartitionId {
             topic: self.topic,
             index: self.index.cast_unsigned(),
+        }
+    }
+}
+
+impl Progress {
+    pub(crate) fn starting_at(found: &StateResponse) -> Progress {
+        Progress {
+            start: found.offset,
+            epoch: found.leader_epoch,
+            epoch_offset: found.offset,
+            ..Progress::default()
         }
     }
 }

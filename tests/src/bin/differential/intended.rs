@@ -79,6 +79,13 @@ pub(crate) const INTENDED: &[Intended] = &[
         }),
     },
     Intended {
+        reason: "A share response without a new leader names broker -1; Kafka names broker 0, to which franz-go then turns",
+        evidence: Evidence::Matches(|e, d| {
+            let leader = |id: i32| json!(json!({"LeaderId": id, "LeaderEpoch": id}).to_string());
+            e.request.api.starts_with("Share") && d.kafka == leader(0) && d.ringfence == leader(-1)
+        }),
+    },
+    Intended {
         reason: "AlterShareGroupOffsets does not reveal the id of a topic that the client may not describe",
         evidence: Evidence::Matches(|e, d| {
             e.request.api == "AlterShareGroupOffsets"

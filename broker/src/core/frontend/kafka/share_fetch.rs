@@ -229,8 +229,8 @@ impl Handler<'_> {
             Some(error @ (WireError::NotLeaderOrFollower | WireError::FencedLeaderEpoch)) => {
                 leaders.note(self, at, error).unwrap_or_default()
             }
-            // Kafka leaves the field at zero.
-            _ => CurrentLeader { node: 0, epoch: 0 },
+            // Kafka sends zeros, which franz-go takes for a move to broker 0.
+            _ => CurrentLeader::default(),
         }
     }
 }

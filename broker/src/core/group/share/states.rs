@@ -10,10 +10,12 @@ use crate::core::group::account::NO_ROOM_FOR_ASSIGNMENT;
 use crate::core::group::context::Context;
 use crate::core::group::records::{Key, RecordError, Value};
 use crate::core::group::{GroupResponse, GroupResult, weight};
+use crate::core::metadata::topic::Topic;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::TopicPartitions;
 use crate::protocol::kafka::share::{ShareOffset, TopicShareOffsets};
-use crate::protocol::native::share::{Progress, ShareState, StateRequest};
+use crate::protocol::native::share::{PROPOSAL, Progress, ShareState, StateRequest};
+use crate::protocol::native::transaction::Stamp;
 
 /// A state with so few runs is stored whatever the budget says, so that its group goes on.
 const FREE_RUNS: usize = 8;
@@ -34,6 +36,39 @@ pub(super) fn exists(cx: &Context<'_>, at: PartitionId) -> bool {
     cx.stored.contains_key(&key(at))
 }
 
+fn keys_of<'a>(cx: &'a Context<'_>, topic: TopicId) -> impl Iterator<Item = &'a Key> {
+    let own = cx
+        .stored
+        .range(Key::ShareState(topic, 0)..=Key::ShareState(topic, i32::MAX));
+    own.map(|(key, _)| key)
+}
+
+/// The partitions without a state, each with its start for [`reset`]. `share.auto.offset.reset` is only for a topic
+/// that is new to the group: producers may use an added partition before any member does.
+pub(super) fn missing(cx: &Context<'_>, topic: &Topic) -> Vec<(PartitionId, i64)> {
+    let is_new = keys_of(cx, topic.id).next().is_none() || Mutant::ShareResetsAddedPartition.is_on();
+    let missing = super::partitions(topic).filter(|at| !exists(cx, *at));
+    missing.map(|at| (at, if is_new { -1 } else { 0 })).collect()
+}
+
+/// The partitions without a start offset, with their tokens.
+pub(super) fn unstarted(cx: &Context<'_>) -> Vec<(PartitionId, Stamp)> {
+    let found = cx.stored.keys().filter_map(|key| {
+        let &Key::ShareState(topic, index) = key else {
+            return None;
+        };
+        let state = get(cx, key).filter(|it| it.progress.start < 0)?;
+        Some((
+            PartitionId {
+                topic,
+                index: index.cast_unsigned(),
+            },
+            state.token,
+        ))
+    });
+    found.collect()
+}
+
 pub(super) fn initial_weight(cx: &Context<'_>) -> usize {
     weight::record(&key(PartitionId::default()), &ShareState::default().encode()) + cx.group.len()
 }
@@ -48,6 +83,13 @@ pub(super) fn load_or_store(cx: &mut Context<'_>, request: StateRequest) -> Grou
         cx.store(key, &stored);
         return Ok(GroupResponse::ShareState(stored));
     };
+    if state.sequence == PROPOSAL {
+        GroupError::FENCED_STATE_EPOCH.unless(state.token == stored.token && stored.progress.start < 0)?;
+        // A leader that is choosing a later start has to load this one.
+        (stored.token, stored.progress) = (cx.new_token(), state.progress);
+        cx.store(key, &stored);
+        return Ok(GroupResponse::Done);
+    }
     let is_current = state.token == stored.token && state.sequence >= stored.sequence;
     GroupError::FENCED_STATE_EPOCH.unless(is_current || Mutant::ShareStoreIgnoresToken.is_on())?;
     let fits = || cx.may_grow(cx.stored_weight(&key), weight::record(&key, &state.encode()));
@@ -72,10 +114,7 @@ pub(super) fn reset(cx: &mut Context<'_>, at: PartitionId, start: i64) {
 
 /// Returns whether the group had any state in the topic.
 pub(in crate::core::group) fn delete(cx: &mut Context<'_>, topic: TopicId) -> bool {
-    let own = cx
-        .stored
-        .range(Key::ShareState(topic, 0)..=Key::ShareState(topic, i32::MAX));
-    let keys = Vec::from_iter(own.map(|(key, _)| key.clone()));
+    let keys = Vec::from_iter(keys_of(cx, topic).cloned());
     keys.iter().for_each(|key| cx.erase(key));
     !keys.is_empty()
 }

@@ -205,10 +205,5 @@ impl Storage {
 }
 
 fn starting_at(found: &StateResponse) -> Window {
-    Window::restore(&Progress {
-        start: found.offset,
-        epoch: found.leader_epoch,
-        epoch_offset: found.offset,
-        ..Progress::default()
-    })
+    Window::restore(&Progress::starting_at(found))
 }

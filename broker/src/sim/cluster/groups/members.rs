@@ -95,7 +95,7 @@ impl Member {
             Member::Writer(own) => own.target(),
             Member::Reader(own) => own.target(),
             Member::Hoarder(own) => own.target(),
-            Member::Feeder(_) => Feeder::TARGET,
+            Member::Feeder(own) => own.target(),
             Member::ShareConsumer(own) => own.target(),
             _ => super::OFFSETS,
         }

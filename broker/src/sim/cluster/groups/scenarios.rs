@@ -139,7 +139,7 @@ impl GroupRun<'_> {
         self.cluster.isolated.clear();
     }
 
-    fn administer(&mut self, request: Request<BufSlice>, fresh: TopicId) {
+    pub(super) fn administer(&mut self, request: Request<BufSlice>, fresh: TopicId) {
         self.cluster
             .control
             .administer(self.cluster.now_at(0), request, fresh);

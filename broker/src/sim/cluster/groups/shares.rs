@@ -4,6 +4,7 @@ mod administrator;
 mod consumer;
 mod deliveries;
 mod feeder;
+mod growth;
 
 use ringfence_engine::io::buf::BufSlice;
 
@@ -43,9 +44,9 @@ fn decode<T: Field>(api: Api, frame: &[u8]) -> Result<T, Violation> {
         .map_err(|error| Violation(format!("a malformed {api:?} response: {error}")))
 }
 
-fn settings() -> SettingsChange {
+fn settings(reset: &str) -> SettingsChange {
     let set = [
-        ("share.auto.offset.reset", "earliest".to_owned()),
+        ("share.auto.offset.reset", reset.to_owned()),
         ("share.isolation.level", "read_committed".to_owned()),
         ("share.record.lock.duration.ms", LOCK_MS.to_string()),
         ("share.delivery.count.limit", DELIVERY_LIMIT.to_string()),
@@ -64,7 +65,7 @@ fn settings() -> SettingsChange {
 }
 
 /// Stores the group's settings, as a broker's control thread would.
-fn configure(cluster: &mut Cluster) -> Result<(), Violation> {
+fn configure(cluster: &mut Cluster, reset: &str) -> Result<(), Violation> {
     let deadline = cluster.now + CONVERGENCE_NS;
     while cluster.now < deadline {
         let mut mirrors = cluster
@@ -76,7 +77,7 @@ fn configure(cluster: &mut Cluster) -> Result<(), Violation> {
                 .is_ok_and(|state| state.group_settings(GROUP).is_none())
         });
         let proposal = lacking.and_then(|mirror| {
-            let edit = settings().plan(
+            let edit = settings(reset).plan(
                 mirror.state().ok()?,
                 &BrokerSettings::of(&Default::default()).groups,
             );
@@ -96,7 +97,11 @@ impl GroupRun<'_> {
     pub(super) fn run_share_group(&mut self) -> Result<(), Violation> {
         self.owners.ledger.has_rot = self.cluster.rotting.is_some();
         self.begin_transactions(Transactions::Random)?;
-        configure(self.cluster)?;
+        let grows = self.cluster.plan.seed % 5 > 2;
+        configure(self.cluster, if grows { "latest" } else { "earliest" })?;
+        if grows {
+            growth::start_group(self)?;
+        }
         let writers = Writer::all(Transactions::Random)
             .skip(self.cluster.plan.seed as usize / 8 % 4)
             .take(1)
@@ -107,12 +112,17 @@ impl GroupRun<'_> {
             Member::ShareAdministrator(ShareAdministrator::new(self.cluster.plan.seed % 5 < 2));
         self.clients = writers
             .chain(consumers)
-            .chain([administrator, Member::Feeder(Feeder::default())])
+            .chain([administrator, Member::Feeder(Feeder::new(0))])
             .map(Client::new)
             .collect();
         for _ in 0..self.cluster.plan.faults {
             self.run_between(50, 600)?;
             store::act(self)?;
+            match grows.then(|| self.cluster.rng.below(4)) {
+                Some(0) => growth::grow(self)?,
+                Some(1) => self.cluster.move_partition_of(ledger::TOPIC.to_owned(), 3),
+                _ => {}
+            }
             match self.cluster.rng.below(6) {
                 0 => self.inject(Transactions::Random)?,
                 1 => self.inject_random_fault(OFFSETS),
@@ -120,6 +130,9 @@ impl GroupRun<'_> {
             }
         }
         self.cluster.heal();
+        if grows {
+            growth::finish(self)?;
+        }
         self.await_first_commit()?;
         self.drain_queue()
     }

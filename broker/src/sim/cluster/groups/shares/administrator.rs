@@ -26,6 +26,7 @@ pub(in crate::sim::cluster::groups) struct ShareAdministrator {
     /// The request in flight was sent after the last write.
     is_last: bool,
     pub(super) is_at_end: bool,
+    pub(super) has_seen_starts: bool,
 }
 
 impl ShareAdministrator {
@@ -41,6 +42,7 @@ impl ShareAdministrator {
             member_epoch: 0,
             is_last: false,
             is_at_end: false,
+            has_seen_starts: false,
         }
     }
 
@@ -108,12 +110,10 @@ impl ShareAdministrator {
                 let group = decode::<DescribeShareOffsetsResponse>(api, frame)?
                     .groups
                     .remove(0);
-                let drained = group
-                    .topics
-                    .iter()
-                    .flat_map(|it| &it.partitions)
-                    .filter(|it| it.lag == 0);
-                self.is_at_end = self.is_last && drained.count() == PARTITIONS as usize;
+                let partitions = || group.topics.iter().flat_map(|it| &it.partitions);
+                let all = (PARTITIONS + seen.added_partitions) as usize;
+                self.has_seen_starts = partitions().filter(|it| it.start >= 0).count() == all;
+                self.is_at_end = self.is_last && partitions().filter(|it| it.lag == 0).count() == all;
                 group.error
             }
         };

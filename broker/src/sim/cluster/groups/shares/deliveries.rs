@@ -27,6 +27,7 @@ pub(in crate::sim::cluster::groups) struct Deliveries {
     /// Clients cause no further trouble.
     pub(super) is_draining: bool,
     pub(super) is_log_complete: bool,
+    pub(super) added_partitions: u32,
     pub(super) events: BTreeMap<&'static str, u64>,
     /// Acknowledged outside transactions.
     pub(super) fed: Vec<RecordId>,

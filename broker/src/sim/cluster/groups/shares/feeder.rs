@@ -1,4 +1,4 @@
-//! Writes records outside transactions to the first partition, so that the share group has work while those stall.
+//! Writes records outside transactions to one partition, so that the share group has work while those stall.
 
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{ApiVersionsRequest, ProduceRequest};
@@ -15,6 +15,7 @@ use crate::sim::kafka::topic_name;
 
 #[derive(Debug, Default)]
 pub(in crate::sim::cluster::groups) struct Feeder {
+    index: u32,
     /// Each record has a key of its own, so compaction keeps it.
     keys: u64,
     in_flight: i64,
@@ -22,12 +23,22 @@ pub(in crate::sim::cluster::groups) struct Feeder {
 }
 
 impl Feeder {
-    pub(in crate::sim::cluster::groups) const TARGET: PartitionId = PartitionId {
-        topic: TOPIC_ID,
-        index: 0,
-    };
     /// No transaction has this value.
     pub(in crate::sim::cluster::groups) const VALUE: &[u8] = b"job";
+
+    pub(super) fn new(index: u32) -> Feeder {
+        Feeder {
+            index,
+            ..Feeder::default()
+        }
+    }
+
+    pub(in crate::sim::cluster::groups) fn target(&self) -> PartitionId {
+        PartitionId {
+            topic: TOPIC_ID,
+            index: self.index,
+        }
+    }
 
     pub(in crate::sim::cluster::groups) fn request(&mut self, rng: &mut Rng, seen: &Deliveries) -> Vec<u8> {
         self.is_done = seen.is_draining;
@@ -46,7 +57,9 @@ impl Feeder {
             };
             batch.push(record).expect("the batch is small");
         }
-        let part = PartitionProduceData::default().with_records(batch.finish().map(Into::into));
+        let part = PartitionProduceData::default()
+            .with_index(self.index.cast_signed())
+            .with_records(batch.finish().map(Into::into));
         let topic = TopicProduceData::default()
             .with_name(topic_name(TOPIC))
             .with_partition_data(vec![part]);
@@ -72,7 +85,7 @@ impl Feeder {
             return Ok(Next::FindCoordinator);
         }
         seen.fed
-            .extend((0..self.in_flight).map(|delta| (0, part.base_offset + delta)));
+            .extend((0..self.in_flight).map(|delta| (self.index, part.base_offset + delta)));
         Ok(Next::Served)
     }
 }
