@@ -86,7 +86,7 @@ async function damageAndMoves(tab) {
   await respond(tab, 200, {
     damage: [{ ...id, broker: 1, from: 5, to: 9, since_ms: 0, given_up: false, cause: 'bad checksum' }],
     reassignments: [{ ...id, replicas: [1, 2, 4], adding: [4], removing: [1] }],
-    faults: [], deletions: [], errors: ['broker 3 is down'],
+    faults: [], scenarios: [], deletions: [], errors: ['broker 3 is down'],
   });
   await tab.visit('operations');
   assert.deepEqual(await tab.rows('Damaged ranges'), [['orders/4', '1', '5–8', 'damaged', '1970-01-01 00:00:00.000', 'bad checksum']]);
@@ -97,7 +97,8 @@ async function damageAndMoves(tab) {
 /** @param {Tab} tab */
 async function balancer(tab) {
   await respond(tab, 200, {
-    brokers: [{ id: 4, state: 'down', controller: false, mode: 'decommissioning', replicas: 9, replica_bytes: null, disk: null, shards: [] }],
+    brokers: [{ id: 4, state: 'down', severity: 'warning', problems: ['down'], controller: false,
+      mode: 'decommissioning', replicas: 9, replica_bytes: null, disk: null, shards: [] }],
     balancer: { rebalancing: false, moves_running: 2, moves_waiting: 7, bytes_left: 3e9, throttle: 5e7, blocked: 'orders/4 has no leader' },
   });
   await tab.visit('brokers');

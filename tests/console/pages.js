@@ -145,9 +145,10 @@ async function groups({ tab }) {
 /** @param {Suite} suite */
 async function faults({ tab, controller }) {
   await ringfence(controller, ['fault', 'add', 'eio', '--operation', 'read', '--path', 'no-such-file']);
+  await ringfence(controller, ['fault', 'scenario', 'fail-requests', '--api', 'DeleteTopics']);
   await eventually(async () => {
     await tab.visit('operations');
-    assert.match((await tab.rows('Active faults'))[0]?.[0] ?? '', /no-such-file/);
+    assert.match((await tab.rows('Active faults')).map((row) => row[0]).join('\n'), /^scenario fail-requests .*\n.*no-such-file/);
   });
   await tab.screenshot('operations');
   await ringfence(controller, ['fault', 'clear']);

@@ -83,6 +83,7 @@ impl ClusterView {
                 take_offsets(standing, leader);
             }
         }
+        super::broker_state::name_failed_drives(&mut info);
         Some(ClusterView {
             info,
             silent,

@@ -11,6 +11,7 @@ use super::{Client, ClientError, Credentials, client_hello};
 use crate::protocol::native::balance::{BalanceRequest, BalanceStatus};
 use crate::protocol::native::cause::RefusalCause;
 use crate::protocol::native::json::JsonRequest;
+use crate::protocol::native::scenario::{LocalRequest, ScenarioReport, ScenarioRequest};
 use crate::protocol::native::traffic::{Traffic, TrafficRequest};
 use crate::protocol::native::{BrokerInfo, DEFAULT_MAX_FRAME, MetadataRequest, Request, Response, Scope};
 
@@ -66,6 +67,19 @@ impl Client {
             }
         }
         Err(ClientError::NoBootstrap)
+    }
+
+    /// The fault scenarios that one broker knows, with its own counts.
+    pub(crate) async fn scenarios_of(
+        &self,
+        broker: &BrokerInfo,
+        timeout: Duration,
+    ) -> Result<ScenarioReport, ClientError> {
+        let (address, request) = (
+            address(&broker.host, broker.port.into()),
+            ScenarioRequest::Local(LocalRequest::List),
+        );
+        call((&address, None), &self.inner.credentials, &request, timeout).await
     }
 
     /// The live brokers.

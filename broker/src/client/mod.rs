@@ -10,6 +10,7 @@
 //! - Every wait has a deadline; every error names its cause and the next step.
 
 mod admin;
+pub(crate) mod broker_state;
 mod bytes;
 pub(crate) mod channel;
 mod cluster_view;

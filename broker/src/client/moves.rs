@@ -55,7 +55,7 @@ impl ClusterView {
         partitions.filter(|it| !it.adding.is_empty() || !it.removing.is_empty())
     }
 
-    fn shard_on(&self, node: NodeId, partition: PartitionId) -> Option<&ShardStatus> {
+    pub(crate) fn shard_on(&self, node: NodeId, partition: PartitionId) -> Option<&ShardStatus> {
         let broker = self.info.brokers.iter().find(|it| it.node == node)?;
         let wanted = (node, partition.shard(broker.shards));
         self.info.shards.iter().find(|it| (it.node, it.shard) == wanted)

@@ -52,6 +52,13 @@ pub struct NodeInfo {
     pub settings: Arc<BTreeMap<String, String>>,
 }
 
+impl NodeInfo {
+    /// Whether the node has started without the partition's drive, and so cannot even serve reads.
+    pub(crate) fn lacks_drive_of(&self, at: PartitionId) -> bool {
+        self.space.is_offline(at.shard(self.space.drive_count()))
+    }
+}
+
 /// This node, as clients see it.
 pub(crate) fn broker_info(node: &NodeInfo) -> BrokerInfo {
     BrokerInfo {
@@ -293,10 +300,19 @@ impl MetadataCache {
     }
 
     /// Whether a replica's drive is unusable, while its broker may be up.
-    pub(crate) fn is_on_failed_drive(&self, node: u32, at: ringfence_engine::types::PartitionId) -> bool {
-        let own = self.node();
+    pub(crate) fn is_on_failed_drive(&self, node: u32, at: PartitionId) -> bool {
         self.failed_drives.holds(node, at)
-            || (node == own.node.0 && own.space.is_offline(at.shard(own.space.drive_count())))
+            || (node == self.node.node.0 && self.node.space.is_on_failed_drive(at))
+    }
+
+    /// Whether a replica's broker is a live member of the cluster, and its drive works.
+    pub(crate) fn is_replica_online(&self, node: u32, at: PartitionId) -> bool {
+        self.brokers.contains_key(&node) && !self.is_on_failed_drive(node, at)
+    }
+
+    pub(crate) fn is_drained(&self, node: u32) -> bool {
+        self.security()
+            .is_some_and(|state| state.is_drained(NodeId(node)))
     }
 
     pub(crate) fn set_slow_broker(&mut self, slow: Option<SlowBroker>) {

@@ -1,17 +1,20 @@
 //! Space on the file systems of the segments and the journal, as last sampled by the control thread. Shards must not
 //! query it themselves, because the system call may block on the disk.
 
-use std::sync::OnceLock;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use ringfence_engine::store::Shortage;
-use ringfence_engine::types::ShardId;
+use ringfence_engine::types::{PartitionId, ShardId};
 use rustix::fs::StatVfs;
 
 use super::drives::DriveId;
 
 /// If a write fails for lack of space while this much is free, it has hit a quota, or the space was freed just now.
 const AMPLE_BYTES: u64 = 128 << 20;
+
+pub(crate) const UNREADABLE: &str = "it returns I/O errors for reads; check the kernel's log, and replace it";
 
 /// Total and free disk space. All zero until the first sample.
 #[derive(Debug, Default)]
@@ -29,8 +32,55 @@ pub(crate) struct Drive {
     pub(crate) path: String,
     pub(crate) id: DriveId,
     pub(crate) usage: Usage,
+    /// The device number of its file system.
+    pub(crate) device: OnceLock<u64>,
     /// Why a shard of it could not start, and the next step.
     pub(crate) outage: OnceLock<String>,
+    pub(crate) health: DriveHealth,
+}
+
+/// What the shards and the control thread have seen of a drive since the start.
+#[derive(Debug, Default)]
+pub(crate) struct DriveHealth {
+    /// Those that are fenced or stalled.
+    failed_shards: Mutex<BTreeSet<ShardId>>,
+    /// Spares the readers the lock.
+    has_failed_shard: AtomicBool,
+    is_unreadable: AtomicBool,
+}
+
+impl DriveHealth {
+    fn failed_shards(&self) -> MutexGuard<'_, BTreeSet<ShardId>> {
+        self.failed_shards.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set_shard_failed(&self, shard: ShardId, has_failed: bool) {
+        if has_failed || self.has_failed_shard.load(Ordering::Relaxed) {
+            let mut shards = self.failed_shards();
+            shards.remove(&shard);
+            shards.extend(has_failed.then_some(shard));
+            self.has_failed_shard.store(!shards.is_empty(), Ordering::Relaxed);
+        }
+    }
+
+    /// Returns whether that is a change.
+    pub(crate) fn set_unreadable(&self, is_unreadable: bool) -> bool {
+        self.is_unreadable.swap(is_unreadable, Ordering::Relaxed) != is_unreadable
+    }
+}
+
+impl Drive {
+    /// Whether it is offline or unreadable, or one of its shards is fenced or stalled. Whatever places or reports this
+    /// broker's replicas goes by this.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.outage.get().is_some()
+            || self.is_unreadable()
+            || self.health.has_failed_shard.load(Ordering::Relaxed)
+    }
+
+    fn is_unreadable(&self) -> bool {
+        self.health.is_unreadable.load(Ordering::Relaxed)
+    }
 }
 
 impl DiskSpace {
@@ -54,6 +104,35 @@ impl DiskSpace {
     pub(crate) fn is_offline(&self, shard: ShardId) -> bool {
         self.drive_of(shard)
             .is_some_and(|(_, drive)| drive.outage.get().is_some())
+    }
+
+    pub(crate) fn is_unreadable(&self, shard: ShardId) -> bool {
+        self.drive_of(shard)
+            .is_some_and(|(_, drive)| drive.is_unreadable())
+    }
+
+    /// Whether the partition belongs on one of several drives that [has failed](Drive::has_failed).
+    pub(crate) fn is_on_failed_drive(&self, at: PartitionId) -> bool {
+        self.drive_of(at.shard(self.drive_count()))
+            .is_some_and(|(_, drive)| drive.has_failed())
+    }
+
+    /// Whether the failure of its drive has reached this shard. Until then it goes on serving.
+    pub(crate) fn has_shard_failed(&self, shard: ShardId) -> bool {
+        let is_listed = |(_, drive): (u16, &Drive)| drive.health.failed_shards().contains(&shard);
+        self.is_offline(shard) || self.is_unreadable(shard) || self.drive_of(shard).is_some_and(is_listed)
+    }
+
+    /// The total and free bytes of all working drives. A file system that several share counts once.
+    pub(crate) fn capacity(&self) -> Option<(u64, u64)> {
+        if self.drives.is_empty() {
+            return self.get();
+        }
+        let mut seen = BTreeSet::new();
+        let working = self.drives.iter().filter(|drive| !drive.has_failed());
+        let distinct = working.filter(|drive| drive.device.get().is_none_or(|it| seen.insert(*it)));
+        let usages = distinct.filter_map(|drive| drive.usage.get());
+        usages.reduce(|sum, (total, free)| (sum.0.saturating_add(total), sum.1.saturating_add(free)))
     }
 
     /// Names a shard's drive before the `problem`, or before its outage if it has one.
@@ -153,6 +232,27 @@ impl Usage {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn capacity_counts_each_working_file_system_once() {
+        let drive = |device: u64| Drive {
+            device: device.into(),
+            ..Drive::default()
+        };
+        let space = DiskSpace::of([7, 7, 8].map(drive).into());
+        space.drives.iter().for_each(|it| it.usage.set(100, 10));
+        assert_eq!(space.capacity(), Some((200, 20)));
+        let health = &space.drives[2].health;
+        health.set_shard_failed(ShardId(5), true);
+        health.set_shard_failed(ShardId(2), false);
+        assert_eq!(space.capacity(), Some((100, 10)));
+        assert_eq!(
+            [2, 5].map(|it| space.has_shard_failed(ShardId(it))),
+            [false, true]
+        );
+        health.set_shard_failed(ShardId(5), false);
+        assert_eq!(space.capacity(), Some((200, 20)));
+    }
 
     #[test]
     fn blocks_inodes_and_quota_are_told_apart() {

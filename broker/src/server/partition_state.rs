@@ -11,6 +11,8 @@ pub(crate) enum State {
     /// There is no leader. The listed replicas have all acknowledged records, and one will lead when it returns.
     Offline {
         wait_for: Vec<NodeId>,
+        /// Why one of them cannot lead although its broker runs; may be empty.
+        cause: String,
     },
     /// The leader does not respond, and no other leader has been elected yet.
     LeaderUnresponsive(NodeId),
@@ -57,7 +59,10 @@ pub(crate) fn state(standing: &PartitionStatus) -> State {
         let mut wait_for = [standing.isr.as_slice(), &standing.eligible].concat();
         wait_for.sort_unstable();
         wait_for.dedup();
-        return State::Offline { wait_for };
+        return State::Offline {
+            wait_for,
+            cause: standing.fenced.clone(),
+        };
     }
     if !standing.fenced.is_empty() {
         return State::Fenced(standing.fenced.clone());
@@ -93,10 +98,13 @@ pub(crate) fn is_moving(standing: &PartitionStatus) -> bool {
 impl fmt::Display for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            State::Offline { wait_for } if wait_for.is_empty() => f.write_str(
+            State::Offline { wait_for, .. } if wait_for.is_empty() => f.write_str(
                 "offline, no replica is known to be complete: see `ringfence elect --type unclean`",
             ),
-            State::Offline { wait_for } => write!(f, "offline, waits for {}", joined(wait_for)),
+            State::Offline { wait_for, cause } if !cause.is_empty() => {
+                write!(f, "offline, waits for {}: {cause}", joined(wait_for))
+            }
+            State::Offline { wait_for, .. } => write!(f, "offline, waits for {}", joined(wait_for)),
             State::LeaderUnresponsive(leader) => write!(f, "its leader, {leader}, does not respond"),
             State::Fenced(why) => f.write_str(why),
             State::UnderReplicated { without } => write!(f, "without {}", joined(without)),

@@ -14,6 +14,8 @@ use ringfence_harness::process::{Broker, Setup, cli, wait_until};
 use super::log_start::patient;
 use super::{Fixture, assert_refused, partition, plain, values_of};
 
+mod failed;
+
 const KAFKA_STORAGE_ERROR: i16 = 56;
 
 fn on(mut setup: Setup, dirs: &[&PathBuf]) -> Setup {
@@ -105,7 +107,7 @@ fn an_unmounted_drive_is_offline_and_untouched_until_it_returns() {
             "{text}"
         );
     }
-    f.broker.run("topics create other --partitions 2", "");
+    f.broker.run("topics create other --partitions 1", "");
     f.broker.run("topics delete other", "");
     assert!(f.broker.stop().success());
     fs::remove_dir(&b).expect("the mount point is still empty");

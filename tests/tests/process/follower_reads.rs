@@ -79,6 +79,19 @@ fn a_follower_serves_a_record_once_it_is_committed_and_not_before() {
         batch.len()
     );
 
+    for (flag, preferred) in [("", -1), (" --cancel", near.cast_signed())] {
+        cluster
+            .node(leader)
+            .run(&format!("cluster drain {near}{flag}"), "");
+        wait_until("only a follower in service has consumers", || {
+            send(&mut to_leader, near, 0, 0);
+            send(&mut to_follower, near, 0, 0);
+            let (of_leader, of_follower) = (receive(&mut to_leader), receive(&mut to_follower));
+            of_leader.preferred_read_replica.0 == preferred
+                && (of_follower.error_code == 0) == (preferred > 0)
+        });
+    }
+
     cluster
         .node(leader)
         .run("config set replica.selector.class=LeaderSelector", "");

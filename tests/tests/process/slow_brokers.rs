@@ -53,6 +53,15 @@ fn a_sick_leader_is_replaced_and_named_and_returns() {
                 && status["brokers"].as_array().expect("a list").iter().any(is_named)
                 && observer.run("cluster", "").contains(&said)
                 && observer.admin("/api/v1/health").contains(&said)
+                && observer
+                    .admin("/api/v1/brokers")
+                    .contains(&format!("slow {part}"))
+                && observer
+                    .run("cluster status", "")
+                    .contains(&format!("slow {part}"))
+                && observer
+                    .admin("/api/v1/operations")
+                    .contains(scenario.split(' ').next().expect("a name"))
         });
         observer.run("fault clear", "");
     }

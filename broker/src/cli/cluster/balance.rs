@@ -12,7 +12,6 @@ use crate::cli::output::{self, CliError, Table, line, or_dash};
 use crate::client::Client;
 use crate::protocol::native::NodeId;
 use crate::protocol::native::balance::{BalanceRequest, BalanceStatus};
-use crate::protocol::native::traffic::TrafficRequest;
 
 const POLL: Duration = Duration::from_millis(250);
 const REPORT_EVERY: Duration = Duration::from_secs(2);
@@ -61,7 +60,7 @@ impl Decommission {
             return self.cancel(&client, &before).await;
         }
         if !force && !is_decommissioning(&before, node) {
-            check_space(&client, &before, node).await?;
+            super::space::check(&client, &before, node).await?;
         }
         let mut status = client
             .balance(BalanceRequest::Decommission {
@@ -111,39 +110,6 @@ impl Decommission {
 
 fn is_decommissioning(status: &BalanceStatus, node: u32) -> bool {
     status.broker(node).is_some_and(|broker| broker.decommissioning)
-}
-
-/// Refuses if the other brokers are known to lack the space for a broker's replicas.
-async fn check_space(client: &Client, status: &BalanceStatus, node: u32) -> Result<(), CliError> {
-    let cluster = client.look(REQUEST_TIMEOUT).await?;
-    let held = cluster
-        .info
-        .partitions
-        .iter()
-        .filter(|it| it.replicas.contains(&NodeId(node)));
-    let needed: u64 = held
-        .map(|it| cluster.bytes(it.partition, &Vec::from_iter(it.leader.map(|leader| leader.0))))
-        .sum();
-    let (traffic, _) = client
-        .traffic(&cluster.info.brokers, &TrafficRequest::default(), REQUEST_TIMEOUT)
-        .await?;
-    let others: Vec<_> = status
-        .brokers
-        .iter()
-        .filter(|it| it.takes_replicas && it.node != node)
-        .collect();
-    let free: Option<u64> = others
-        .iter()
-        .map(|it| Some(traffic.disks.get(&it.node)?.free_bytes))
-        .sum();
-    match free.filter(|free| *free < needed && !others.is_empty()) {
-        Some(free) => Err(CliError::failed(format!(
-            "broker {node} holds {}, and the other disks have {} free; add a broker or shorten a retention first",
-            HumanBytes(needed),
-            HumanBytes(free)
-        ))),
-        None => Ok(()),
-    }
 }
 
 /// Move all leadership off a broker, for maintenance
@@ -196,13 +162,23 @@ pub(super) struct Status {
 impl Status {
     pub(super) async fn run(self) -> Result<(), CliError> {
         let client = self.remote.connect().await?;
-        let status = measured(&client, client.balance(BalanceRequest::Status).await?).await;
+        let mut status = client.balance(BalanceRequest::Status).await?;
+        let cluster = client.look(REQUEST_TIMEOUT).await.ok();
+        if let Some(cluster) = &cluster {
+            status = cluster.measure(status);
+        }
         let mut table = Table::new(&["BROKER", "RACK", "STATE", "MODE", "REPLICAS", "LEADERS"]);
         for broker in &status.brokers {
+            let problems = cluster
+                .as_ref()
+                .map(|it| it.broker_problem_names(NodeId(broker.node)).join(", "));
+            let liveness = if broker.live { "up" } else { "down" };
             table.row(vec![
                 broker.node.to_string(),
                 or_dash(Some(printable(&broker.rack)).filter(|rack| !rack.is_empty())),
-                if broker.live { "up" } else { "down" }.to_owned(),
+                problems
+                    .filter(|it| !it.is_empty())
+                    .unwrap_or_else(|| liveness.to_owned()),
                 or_dash(broker.mode()),
                 broker.replicas.to_string(),
                 broker.leaders.to_string(),

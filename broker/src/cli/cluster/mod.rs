@@ -3,6 +3,7 @@
 mod balance;
 mod forget;
 mod rebalance;
+mod space;
 mod text;
 mod value;
 mod wait;

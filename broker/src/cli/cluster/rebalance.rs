@@ -13,7 +13,7 @@ use crate::cli::Remote;
 use crate::cli::output::{self, CliError, Table, line};
 use crate::cli::reassign::target;
 use crate::client::{Client, ClusterView};
-use crate::core::planner::{self, Availability, Layout, Move, Scope};
+use crate::core::planner::{self, Availability, Healing, Layout, Move, Scope};
 use crate::core::text::joined;
 use crate::protocol::native::PartitionStatus;
 use crate::protocol::native::balance::{BalanceRequest, BalanceStatus, BrokerStatus};
@@ -118,6 +118,8 @@ struct Preview {
     /// Before and after.
     loads: BTreeMap<u32, [Load; 2]>,
     planning: Duration,
+    /// Partitions that keep a replica on a failed drive.
+    unhealed: usize,
 }
 
 impl Preview {
@@ -126,6 +128,12 @@ impl Preview {
         let (layout, began) = (layout(&cluster, status), Instant::now());
         let moves = planner::plan(&layout);
         let planning = began.elapsed();
+        let unhealed = cluster
+            .info
+            .partitions
+            .iter()
+            .filter(|it| healing(&layout.brokers, it) == Healing::Blocked)
+            .count();
         let names: HashMap<_, _> = cluster
             .info
             .topics
@@ -140,6 +148,7 @@ impl Preview {
             moves: moves.collect(),
             loads,
             planning,
+            unhealed,
         }
     }
 
@@ -162,6 +171,7 @@ impl Preview {
             "brokers": Vec::from_iter(brokers),
             "copies": copies,
             "bytes": bytes,
+            "left_on_failed_drives": self.unhealed,
             "planning_ms": self.planning.as_millis() as u64,
         }))
     }
@@ -177,8 +187,18 @@ impl Preview {
             ]);
         }
         line(&brokers.text())?;
+        if self.unhealed > 0 {
+            line(&format!(
+                "{} partition(s) keep a replica on a failed drive: no other broker can take it, or no working leader can send it. \
+                 Restore the drive that `ringfence cluster` names, or add a broker.",
+                self.unhealed
+            ))?;
+        }
         if self.moves.is_empty() {
-            return line("The cluster is balanced: nothing to move.");
+            return line(match self.unhealed {
+                0 => "The cluster is balanced: nothing to move.",
+                _ => "There is nothing else to move.",
+            });
         }
         let mut moves = Table::new(&["TOPIC", "PARTITION", "FROM", "TO"]);
         for (topic, it) in self.moves.iter().take(MOVES_SHOWN) {
@@ -205,29 +225,38 @@ impl Preview {
 }
 
 fn layout(cluster: &ClusterView, status: &BalanceStatus) -> Layout {
-    let broker = |broker: &BrokerStatus| planner::Broker {
-        node: broker.node,
-        rack: broker.rack.clone(),
-        shards: (cluster.info.brokers.iter())
-            .find(|it| it.node.0 == broker.node)
-            .map_or(1, |it| it.shards),
-        availability: Availability::of(broker.decommissioning, broker.takes_replicas, broker.drained),
+    let broker = |broker: &BrokerStatus| {
+        let live = cluster.info.brokers.iter().find(|it| it.node.0 == broker.node);
+        planner::Broker::of_status(broker, live.map_or(1, |it| it.shards))
     };
+    let brokers = Vec::from_iter(status.brokers.iter().map(broker));
     let partition = |status: &PartitionStatus| {
         let replicas = target(status);
+        let is_leaving =
+            |it: &planner::Broker| it.availability == Availability::Leaving && replicas.contains(&it.node);
+        let is_movable = match healing(&brokers, status) {
+            Healing::Unneeded => !super::is_moving(status),
+            Healing::Due => true,
+            Healing::Blocked => brokers.iter().any(is_leaving),
+        };
         planner::Partition {
             id: status.partition,
             factor: replicas.len(),
             bytes: cluster.bytes(status.partition, &replicas),
             replicas,
-            is_movable: status.leader.is_some() && !super::is_moving(status),
+            is_movable: status.leader.is_some() && is_movable,
         }
     };
     Layout {
-        brokers: status.brokers.iter().map(broker).collect(),
         partitions: cluster.info.partitions.iter().map(partition).collect(),
+        brokers,
         scope: Scope::Rebalance,
     }
+}
+
+fn healing(brokers: &[planner::Broker], status: &PartitionStatus) -> Healing {
+    let has_working_leader = status.leader.is_some() && status.fenced.is_empty();
+    Healing::of(brokers, status.partition, &target(status), has_working_leader)
 }
 
 fn loads(layout: &Layout, moves: &[Move]) -> BTreeMap<u32, [Load; 2]> {

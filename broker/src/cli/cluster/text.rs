@@ -1,7 +1,5 @@
 //! The text output of `ringfence cluster`.
 
-use std::collections::BTreeSet;
-
 use super::super::followers;
 use super::super::output::{Table, or_dash};
 use super::{metric_total, names};
@@ -70,7 +68,11 @@ fn metadata_problems(info: &ClusterInfo) -> String {
             "etcd was restored, and retention and compaction are suspended until {missing} more broker(s) start or are forgotten\n"
         );
     }
-    if info.partitions.iter().any(|standing| standing.leader.is_none()) {
+    if info
+        .partitions
+        .iter()
+        .any(|it| it.leader.is_none() && (it.replicas.len() > 1 || it.fenced.is_empty()))
+    {
         text += "offline partitions wait for missing replicas; `ringfence elect --type unclean` goes on without them, and may lose records\n";
     }
     text
@@ -101,35 +103,23 @@ fn brokers(look: &ClusterView) -> String {
             or_dash(look.version(node)),
         ]);
     };
-    let mut away: BTreeSet<NodeId> = info
-        .partitions
-        .iter()
-        .flat_map(|standing| &standing.replicas)
-        .copied()
-        .collect();
-    for broker in &info.brokers {
-        away.remove(&broker.node);
-        let slow = look.slow_broker().filter(|slow| slow.node == broker.node.0);
-        let slow = slow.map_or_else(String::new, |slow| format!("slow {}", slow.part.name()));
-        let state = match look.silent.contains(&broker.node) {
-            true => "does not respond",
-            false
-                if info
-                    .shards
-                    .iter()
-                    .any(|shard| shard.node == broker.node && !shard.fenced.is_empty()) =>
-            {
-                "refuses writes"
-            }
-            false if !slow.is_empty() => &slow,
-            false if info.controller == Some(broker.node) => "controller",
-            false => "ok",
+    for node in look.nodes() {
+        let Some(broker) = info.brokers.iter().find(|it| it.node == node) else {
+            row(node, "-".to_owned(), "-".to_owned(), "away");
+            continue;
         };
-        let address = format!("{}:{}", broker.host, broker.port);
-        row(broker.node, address, broker.shards.to_string(), state);
-    }
-    for node in away {
-        row(node, "-".to_owned(), "-".to_owned(), "away");
+        let problems = look.broker_problem_names(node).join(", ");
+        let state = match problems.as_str() {
+            "" if info.controller == Some(node) => "controller",
+            "" => "ok",
+            problems => problems,
+        };
+        row(
+            node,
+            format!("{}:{}", broker.host, broker.port),
+            broker.shards.to_string(),
+            state,
+        );
     }
     table.text()
 }

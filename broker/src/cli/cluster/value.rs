@@ -43,6 +43,7 @@ fn broker_object(broker: &BrokerInfo, look: &ClusterView) -> Value {
         "shards": broker.shards,
         "generation": broker.generation,
         "answers": !look.silent.contains(&broker.node),
+        "problems": look.broker_problem_names(broker.node),
         "version": look.version(broker.node),
         "slow": look.slow_broker().filter(|slow| slow.node == broker.node.0).map(|slow| slow.part.name()),
     })

@@ -98,19 +98,10 @@ pub(super) async fn connect_unless_down(remote: &Remote) -> Result<Option<Client
 pub(super) fn print(report: &ScenarioReport) -> Result<(), CliError> {
     let mut table = Table::new(&["SCENARIO", "FIRED", "OPTIONS"]);
     for started in &report.scenarios {
-        let fields = serde_json::json!(started.scenario);
-        let given = fields
-            .as_object()
-            .into_iter()
-            .flatten()
-            .filter(|(key, value)| *key != "scenario" && !value.is_null());
-        let options: Vec<_> = given
-            .map(|(key, value)| format!("{key}={}", value.to_string().trim_matches('"')))
-            .collect();
         table.row(vec![
             started.scenario.kind.to_string(),
             started.fired.to_string(),
-            options.join(" "),
+            started.scenario.options(),
         ]);
     }
     if !table.is_empty() {

@@ -18,6 +18,7 @@ use super::cluster;
 use super::output::{self, CliError, Table, line};
 use crate::client::{Client, ClusterView};
 use crate::core::planner::shards::{Planned, Shards, avoidable_imbalance, balance_leaders};
+use crate::core::planner::{Availability, Broker};
 use crate::core::text::joined;
 use crate::protocol::native::balance::BalanceStatus;
 use crate::protocol::native::{Move, NodeId, PartitionStatus};
@@ -119,12 +120,12 @@ impl Reassign {
     async fn generate(&self, client: &Client) -> Result<(), CliError> {
         let look = cluster::look(client).await?;
         let mut brokers = self.chosen_brokers(&look)?;
-        let mut drained = Vec::new();
-        if self.brokers.is_empty()
-            && let Some(status) = client.balance_status(&look).await
-        {
-            leave_out_unavailable(&mut brokers, &status);
-            drained.extend(status.brokers.iter().filter(|it| it.drained).map(|it| it.node));
+        let status = client.balance_status(&look).await.unwrap_or_default();
+        let mut limits = Vec::from_iter(status.brokers.iter().map(|it| Broker::of_status(it, 1)));
+        match self.brokers.is_empty() {
+            true => leave_out_unavailable(&mut brokers, &status),
+            // Naming a broker does not mend its drives.
+            false => limits.retain(|it| matches!(it.availability, Availability::Impaired(_))),
         }
         let (mut names, mut partitions, mut current) = (Vec::new(), Vec::new(), Vec::new());
         let all = look
@@ -149,6 +150,7 @@ impl Reassign {
                 )));
             }
             for standing in standings {
+                check_drives((topic, standing), factor, &brokers, &limits)?;
                 let replicas = target(standing);
                 current.push(CurrentAssignment {
                     topic: standing.partition.topic,
@@ -159,11 +161,11 @@ impl Reassign {
                 names.push(topic);
             }
         }
-        for (planned, replicas) in partitions.iter_mut().zip(spread(&current, &brokers, &drained)) {
+        for (planned, replicas) in partitions.iter_mut().zip(spread(&current, &brokers, &limits)) {
             planned.replicas = replicas;
         }
         for topic in partitions.chunk_by_mut(|a, b| a.partition.topic == b.partition.topic) {
-            balance_leaders(topic, &shard_counts(&look));
+            even_out_shards(topic, &shard_counts(&look), &limits);
         }
         let copies: usize = partitions.iter().map(|it| it.copies(&it.replicas)).sum();
         let assignment = |(topic, planned): (&String, Planned)| Assignment {
@@ -439,6 +441,41 @@ fn unchanged(status: &PartitionStatus) -> Planned {
         current: target(status),
         replicas: target(status),
     }
+}
+
+/// Refuses a factor that only a new replica on a failed or full drive could reach.
+fn check_drives(
+    (topic, status): (&str, &PartitionStatus),
+    factor: usize,
+    brokers: &Racks,
+    limits: &[Broker],
+) -> Result<(), CliError> {
+    let excluded = limits
+        .iter()
+        .filter(|it| it.availability.excludes(status.partition))
+        .map(|it| it.node);
+    let unable =
+        Vec::from_iter(excluded.filter(|node| brokers.contains_key(node) && !target(status).contains(node)));
+    if factor + unable.len() <= brokers.len() {
+        return Ok(());
+    }
+    Err(CliError::failed(format!(
+        "partition {} of '{topic}' would be on a failed or full drive of broker {}; restore it, or name more brokers with --brokers",
+        status.partition.index,
+        joined(&unable)
+    )))
+}
+
+/// An exchange can give any replica to another partition, so brokers that lack a drive stay out of it.
+fn even_out_shards(topic: &mut [Planned], shards: &Shards, limits: &[Broker]) {
+    let impaired = limits
+        .iter()
+        .filter(|it| matches!(it.availability, Availability::Impaired(_)));
+    let is_bound = |planned: &Planned| impaired.clone().any(|it| planned.replicas.contains(&it.node));
+    topic.sort_by_cached_key(is_bound);
+    let free = topic.partition_point(|it| !is_bound(it));
+    balance_leaders(&mut topic[..free], shards);
+    topic.sort_by_key(|it| it.partition);
 }
 
 fn shard_counts(cluster: &ClusterView) -> Shards {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ringfence_engine::types::{PartitionId, TopicId};
 
-use crate::core::planner::{self, Availability, Broker, Layout, Partition, Scope};
+use crate::core::planner::{self, Availability, Broker, Layout, Outage, Partition, Scope};
 
 /// Brokers with their racks.
 pub(super) type Racks = BTreeMap<u32, String>;
@@ -19,15 +19,19 @@ pub(super) struct CurrentAssignment {
     pub(super) factor: usize,
 }
 
-/// Returns each partition's new replicas on these brokers, preferred leader first. No factor may exceed the number of
-/// brokers.
-pub(super) fn spread(current: &[CurrentAssignment], racks: &Racks, drained: &[u32]) -> Vec<Vec<u32>> {
-    let broker = |(node, rack): (&u32, &String)| Broker {
-        node: *node,
-        rack: rack.clone(),
-        // The caller evens out the shards, because the ids below are not those of the partitions.
-        shards: 1,
-        availability: Availability::of(false, true, drained.contains(node)),
+/// Returns each partition's new replicas on these brokers, preferred leader first. `current` has whole topics, in the order
+/// of their partitions. Brokers without `limits` take everything. No factor may exceed the number of brokers.
+pub(super) fn spread(current: &[CurrentAssignment], racks: &Racks, limits: &[Broker]) -> Vec<Vec<u32>> {
+    let broker = |(node, rack): (&u32, &String)| {
+        let limited = limits.iter().find(|it| it.node == *node);
+        Broker {
+            node: *node,
+            rack: rack.clone(),
+            // The caller evens out the shards.
+            shards: 1,
+            availability: limited.map_or(Availability::Open, |it| it.availability),
+            outage: limited.map_or(Outage::NONE, |it| it.outage),
+        }
     };
     let partition = |(index, assignment): (u32, &CurrentAssignment)| Partition {
         id: PartitionId {
@@ -39,16 +43,18 @@ pub(super) fn spread(current: &[CurrentAssignment], racks: &Racks, drained: &[u3
         bytes: 0,
         is_movable: true,
     };
+    let topics = current.chunk_by(|a, b| a.topic == b.topic);
     let layout = Layout {
         brokers: racks.iter().map(broker).collect(),
-        partitions: (0..).zip(current).map(partition).collect(),
+        partitions: topics.flat_map(|topic| (0..).zip(topic)).map(partition).collect(),
         scope: Scope::Rebalance,
     };
-    let mut assignments: Vec<Vec<u32>> = current.iter().map(|it| it.replicas.clone()).collect();
-    for planned in planner::plan(&layout) {
-        assignments[planned.partition.index as usize] = planned.to;
-    }
-    assignments
+    let mut moved = BTreeMap::from_iter(planner::plan(&layout).into_iter().map(|it| (it.partition, it.to)));
+    layout
+        .partitions
+        .into_iter()
+        .map(|it| moved.remove(&it.id).unwrap_or(it.replicas))
+        .collect()
 }
 
 #[cfg(test)]
@@ -77,7 +83,14 @@ mod tests {
 
     #[test]
     fn a_drained_broker_gets_nothing_that_it_would_have_to_lead() {
-        let assignments = super::spread(&all(&vec![vec![1]; 6], 1), &on_racks(1..=3, 1), &[3]);
+        let drained = Broker {
+            node: 3,
+            rack: String::new(),
+            shards: 1,
+            availability: Availability::Drained,
+            outage: Outage::NONE,
+        };
+        let assignments = super::spread(&all(&vec![vec![1]; 6], 1), &on_racks(1..=3, 1), &[drained]);
         assert!(assignments.contains(&vec![2]) && !assignments.contains(&vec![3]));
     }
 

@@ -17,7 +17,7 @@ use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId, TopicId};
 use self::relay::Relay;
 pub(crate) use self::relay::TopicChange;
 use crate::core::command::{ControlCommand, ShardEvent};
-use crate::core::metadata::assignment::{Assignable, of_new};
+use crate::core::metadata::assignment::{Assignable, check_drives, id_on_working_drives, of_new};
 use crate::core::metadata::catalog::{Catalog, NewTopic};
 use crate::core::metadata::copy::MetadataCopy;
 use crate::core::metadata::producer_ids::ProducerIds;
@@ -34,9 +34,10 @@ use crate::core::metadata_cache::{NodeInfo, broker_info};
 use crate::core::replica::failed::FailedReplicas;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
-    AlterTopic, ClusterInfo, ControllerEpoch, CreateTopic, DeleteTopic, FailedReplica, MetricValue, NodeId,
-    PartitionInfo, PartitionStatus, PartitionsDropped, Refusal, Request, Response, SessionResponse,
-    ShardStatus, TopicCreated, TopicDeletion, TopicDescription, TopicListed, TopicName, TopicSetting,
+    AddPartitions, AlterTopic, ClusterInfo, ControllerEpoch, CreateTopic, DeleteTopic, FailedReplica,
+    MetricValue, NodeId, PartitionInfo, PartitionStatus, PartitionsDropped, Refusal, Request, Response,
+    SessionResponse, ShardStatus, TopicCreated, TopicDeletion, TopicDescription, TopicListed, TopicName,
+    TopicSetting,
 };
 use crate::settings::TRANSACTIONS_TOPIC;
 use crate::settings::describe::Describer;
@@ -435,10 +436,11 @@ impl<S: MetadataStore> AdminService<S> {
         let moved = update
             .reassigned_away(me)
             .into_iter()
-            .map(|it| (it, Initiator::Controller));
+            .flat_map(|it| self.split_by_drive_health(it));
+        let moved = Vec::from_iter(moved.map(|it| (it, Initiator::Controller)));
         let resyncs = resyncs.into_iter().map(|it| (it, Initiator::Broker));
         // Deletions go first: a replica that is resynced must not report its old offset in the new epoch.
-        for (dropped, initiator) in moved.chain(resyncs) {
+        for (dropped, initiator) in moved.into_iter().chain(resyncs) {
             let (topic, partitions) = (dropped.topic, dropped.partitions.clone());
             self.send_drop(Job::Clear(dropped, initiator), topic, partitions, commands);
         }
@@ -464,6 +466,20 @@ impl<S: MetadataStore> AdminService<S> {
             );
         }
         Ok(())
+    }
+
+    /// Keeps a failed drive from holding up the deletions on the others. Those on an offline one wait for the next start.
+    fn split_by_drive_health(&self, moved: PartitionsDropped) -> impl Iterator<Item = PartitionsDropped> {
+        let topic = moved.topic;
+        let at = |index: &u32| PartitionId { topic, index: *index };
+        let present = moved
+            .partitions
+            .into_iter()
+            .filter(|it| !self.node.lacks_drive_of(at(it)));
+        let (failed, working): (Vec<u32>, Vec<u32>) =
+            present.partition(|it| self.node.space.is_on_failed_drive(at(it)));
+        let parts = [working, failed].into_iter().filter(|it| !it.is_empty());
+        parts.map(move |partitions| PartitionsDropped { topic, partitions })
     }
 
     /// The failed replicas to report to the controller.
@@ -680,16 +696,7 @@ impl<S: MetadataStore> AdminService<S> {
             Request::CreateTopic(request) => self.create(origin, &request, fresh_id, now_ms, commands),
             Request::DeleteTopic(request) => self.delete(origin, &request, now_ms, commands),
             Request::AlterTopic(request) => self.alter(origin, &request, commands),
-            Request::AddPartitions(request) => {
-                let before = self.catalog.topic(&request.name).ok();
-                let topic = self.catalog.add_partitions(&request);
-                self.follow_shard_load(before.as_deref(), topic.as_deref().map(Some));
-                topic.map(|topic| {
-                    // With `validate_only` the topic is unchanged, so the command has no effect.
-                    let response = Box::new(Response::AddPartitions);
-                    self.send_topics(Job::Respond { origin, response }, vec![topic], commands);
-                })
-            }
+            Request::AddPartitions(request) => self.grow(origin, &request, commands),
             Request::ListTopics => self.list().map(|response| respond(origin, response, commands)),
             Request::ListDeletions => self
                 .deletions()
@@ -762,6 +769,16 @@ impl<S: MetadataStore> AdminService<S> {
         let (partitions, replication_factor) = of_new(request, &Assignable::only(me))?.unwrap_or(counted);
         let mut config = TopicConfig::new(settings)?;
         config.goal = self.factors.shortfall(request, replication_factor);
+        let space = &self.node.space;
+        let first_round = partitions.min(space.drive_count().into());
+        let id =
+            match id_on_working_drives(&request.name, id, first_round, |at| !space.is_on_failed_drive(at)) {
+                // Applications that create their topics at each start expect this error.
+                Err(_) if self.catalog.topic(&request.name).is_ok() => {
+                    return Err(TopicError::Exists(request.name.clone()));
+                }
+                id => id?,
+            };
         let new = NewTopic {
             name: &request.name,
             id,
@@ -794,6 +811,24 @@ impl<S: MetadataStore> AdminService<S> {
         Ok(())
     }
 
+    fn grow(
+        &mut self,
+        origin: RequestOrigin,
+        request: &AddPartitions,
+        commands: &mut Commands,
+    ) -> Result<(), TopicError> {
+        let before = self.catalog.topic(&request.name)?;
+        let (space, present) = (&self.node.space, before.partitions.len() as u32);
+        let first_round = present..request.total.min(present + u32::from(space.drive_count()));
+        check_drives(before.id, first_round, |at| !space.is_on_failed_drive(at))?;
+        let topic = self.catalog.add_partitions(request);
+        self.follow_shard_load(Some(&before), topic.as_deref().map(Some));
+        // With `validate_only` the topic is unchanged, so the command has no effect.
+        let response = Box::new(Response::AddPartitions);
+        self.send_topics(Job::Respond { origin, response }, vec![topic?], commands);
+        Ok(())
+    }
+
     fn delete(
         &mut self,
         origin: RequestOrigin,
@@ -806,16 +841,23 @@ impl<S: MetadataStore> AdminService<S> {
         self.follow_shard_load(topic.as_deref().ok(), topic.as_ref().map(|_| None));
         let topic = topic?;
         tracing::info!(topic = %topic.name, id = %topic.id, "topic deleted");
+        let indexes = Vec::from_iter(0..topic.partitions.len() as u32);
+        // A failed drive may never finish. The tombstone waits for it, and the response does not.
+        let awaits_files = !indexes.iter().any(|&index| {
+            self.node.space.is_on_failed_drive(PartitionId {
+                topic: topic.id,
+                index,
+            })
+        });
         let job = Job::Drop {
             topic: topic.id,
-            origin: Some(origin),
+            origin: awaits_files.then_some(origin),
         };
-        self.send_drop(
-            job,
-            topic.id,
-            (0..topic.partitions.len() as u32).collect(),
-            commands,
-        );
+        self.send_drop(job, topic.id, indexes, commands);
+        if !awaits_files {
+            let response = Box::new(Response::DeleteTopic);
+            self.send_topics(Job::Respond { origin, response }, Vec::new(), commands);
+        }
         Ok(())
     }
 
@@ -880,8 +922,23 @@ impl<S: MetadataStore> AdminService<S> {
                     own: own.contains(key),
                 })
                 .collect(),
-            partitions: partition_infos(&topic, |leader| self.shards_of(leader)),
+            partitions: self.partition_infos(&topic),
         }))
+    }
+
+    /// A single node holds no elections, so its records name it as the leader even of logs that it lacks.
+    fn partition_infos(&self, topic: &Topic) -> Vec<PartitionInfo> {
+        let mut infos = partition_infos(topic, |leader| self.shards_of(leader));
+        for info in &mut infos {
+            let at = PartitionId {
+                topic: topic.id,
+                index: info.index,
+            };
+            if info.leader == Some(self.node.node) && self.node.lacks_drive_of(at) {
+                (info.leader, info.error) = (None, Some(WireError::StorageError));
+            }
+        }
+        infos
     }
 
     fn request_report(&mut self, origin: RequestOrigin, commands: &mut Commands) {
@@ -966,10 +1023,7 @@ impl<S: MetadataStore> AdminService<S> {
                         tracing::error!(%topic, %error, "cannot remove the tombstone of a completed deletion");
                     }
                 }
-                // The tombstone waits for an offline drive.
-                let is_offline =
-                    |(at, _): &(PartitionId, _)| self.node.space.is_offline(at.shard(self.node.shards));
-                let response = match open.failed.iter().all(is_offline) {
+                let response = match open.failed.is_empty() {
                     true => Response::DeleteTopic,
                     false => Response::Refused(Refusal::because(
                         WireError::StorageError,
@@ -991,12 +1045,11 @@ impl<S: MetadataStore> AdminService<S> {
         }
     }
 
-    /// Partitions without a local replica, as the controller's metadata describes them.
-    fn elsewhere(&self, here: &[PartitionStatus]) -> Vec<PartitionStatus> {
+    /// Partitions that no shard here has reported, as the metadata describes them.
+    fn elsewhere(&self, topics: &[Arc<Topic>], here: &[PartitionStatus]) -> Vec<PartitionStatus> {
         let here: BTreeSet<PartitionId> = here.iter().map(|standing| standing.partition).collect();
-        let topics = self.records.iter().flat_map(|records| records.topics());
-        let all = topics.flat_map(|topic| {
-            partition_infos(topic, |leader| self.shards_of(leader))
+        let all = topics.iter().flat_map(|topic| {
+            self.partition_infos(topic)
                 .into_iter()
                 .zip(&topic.partitions)
                 .map(|(info, record)| (topic.id, info, record))
@@ -1026,6 +1079,7 @@ impl<S: MetadataStore> AdminService<S> {
         };
         all.map(standing)
             .filter(|standing| !here.contains(&standing.partition))
+            .filter(|standing| self.records.is_some() || self.node.lacks_drive_of(standing.partition))
             .collect()
     }
 
@@ -1034,13 +1088,13 @@ impl<S: MetadataStore> AdminService<S> {
         mut shards: Vec<ShardStatus>,
         mut partitions: Vec<PartitionStatus>,
     ) -> Response<BufSlice> {
-        partitions.extend(self.elsewhere(&partitions));
-        shards.sort_unstable_by_key(|standing| standing.shard);
-        partitions.sort_unstable_by_key(|standing| standing.partition);
         let topics = match self.topics() {
             Ok(topics) => topics,
             Err(error) => return refused(&error),
         };
+        partitions.extend(self.elsewhere(&topics, &partitions));
+        shards.sort_unstable_by_key(|standing| standing.shard);
+        partitions.sort_unstable_by_key(|standing| standing.partition);
         if let Some(records) = &self.records {
             partitions.retain(|standing| records.topic(standing.partition.topic).is_some());
             let unreconciled = (UNRECONCILED.to_owned(), u64::from(records.unreconciled()));

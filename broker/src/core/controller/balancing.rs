@@ -167,6 +167,7 @@ impl Controller {
             self.mark_broker_dirty(node);
         }
         self.brokers.set_goals(&goals);
+        self.registrar.set_drained(goals.drained.clone());
         let state = ClusterState {
             topics: &self.topics,
             brokers: &self.brokers,

@@ -3,12 +3,13 @@
 use ringfence_engine::types::{Now, PartitionId};
 
 use super::admin::{Outcome, Result, numbers, refuse};
-use super::election::RequestedElection;
+use super::election::{RequestedElection, without};
 use super::shortfall;
 use super::unclean::SurveyScope;
 use super::writes::Waiter;
 use super::{Controller, Outbox, chunk_of};
 use crate::core::metadata::assignment::check_brokers;
+use crate::core::metadata::drives::FailedDrives;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{ElectRequest, ElectionKind, ReassignRequest, Refusal};
 use crate::settings::goal::MIN_ISR;
@@ -72,7 +73,7 @@ impl Controller {
                 .iter()
                 .map(|record| record.target_replica_count()),
         );
-        let live = self.assignable().live;
+        let (live, failed) = (self.assignable().live, self.brokers.failed_drives());
         let mut moves = Vec::new();
         for wanted in &request.moves {
             let target = numbers(&wanted.replicas);
@@ -93,6 +94,7 @@ impl Controller {
                 topic: id,
                 index: wanted.partition,
             };
+            check_drives(&without(&target, &record.replicas), at, &failed)?;
             moves.push((at, target));
         }
         let reduces = |(at, target): &(PartitionId, Vec<u32>)| {
@@ -122,6 +124,20 @@ impl Controller {
         self.waiters.push(Waiter::moves(call, partitions));
         Ok(Outcome::Started)
     }
+}
+
+/// A move to a failed drive would never end.
+fn check_drives(added: &[u32], at: PartitionId, failed: &FailedDrives) -> Result<()> {
+    added
+        .iter()
+        .find(|node| failed.holds(**node, at))
+        .map_or(Ok(()), |node| {
+            let message = format!(
+                "partition {} would be on a failed drive of broker {node}; choose another broker",
+                at.index
+            );
+            Err(Refusal::because(WireError::InvalidReplicaAssignment, message))
+        })
 }
 
 /// With fewer replicas than `min.insync.replicas`, every `acks=all` write would be refused.

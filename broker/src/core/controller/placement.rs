@@ -81,7 +81,14 @@ impl<'a> Placement<'a> {
         replicas
     }
 
-    pub(super) fn is_live(&self, node: u32) -> bool {
+    /// Whether a replica there could be written now.
+    pub(super) fn takes(&self, node: u32, at: PartitionId) -> bool {
+        self.live
+            .iter()
+            .any(|it| it.node == node && !it.availability.excludes(at))
+    }
+
+    fn is_live(&self, node: u32) -> bool {
         self.live.iter().any(|it| it.node == node)
     }
 

@@ -1,7 +1,7 @@
 //! The controller's side of the [registry](crate::core::security::registry): it commits changes one transaction at a time,
 //! sends them to the brokers with the topics, and responds once every live broker has applied them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ringfence_engine::io::buf::BufSlice;
 
@@ -13,7 +13,7 @@ use crate::core::metadata::{Commit, MetadataError, Transaction, Version, Version
 use crate::core::security::broker_settings::settings_key;
 use crate::core::security::registry::wire::{Page, Position, Proposal, Report, Start};
 use crate::core::security::registry::{Batch, Budget, Edit, Listing, Registry, Serial, Writer};
-use crate::core::security::state::PREFIX;
+use crate::core::security::state::{DRAINED, DrainedRecord, PREFIX};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{Refusal, Response};
 use crate::settings::live::StoredSettings;
@@ -81,6 +81,8 @@ pub(super) struct Registrar {
     is_rewriting_topics: bool,
     /// Brokers that have left the cluster, and whose settings are still stored.
     removed: Vec<u32>,
+    /// What the record [`DRAINED`] shall be.
+    drained: Option<Vec<u8>>,
     paused_until: u64,
 }
 
@@ -260,7 +262,9 @@ impl Registrar {
                 }
             }
             None => InFlight {
-                batch: self.next_maintenance(is_reconciled)?,
+                batch: self
+                    .next_maintenance(is_reconciled)
+                    .or_else(|| self.update_drained(serial))?,
                 edits: 0,
             },
         };
@@ -319,6 +323,17 @@ impl Registrar {
             // Nobody else would repeat it.
             own => self.queue.extend(own),
         }
+    }
+
+    pub(super) fn set_drained(&mut self, brokers: BTreeSet<u32>) {
+        self.drained = (!brokers.is_empty()).then(|| encode(DrainedRecord { brokers }));
+    }
+
+    fn update_drained(&self, serial: Serial) -> Option<Batch> {
+        (self.registry.get(DRAINED).value() != self.drained.as_deref()).then(|| {
+            let edit = Edit::from((DRAINED.to_owned(), self.drained.clone()));
+            self.registry.edit(&[edit], serial)
+        })
     }
 
     fn next_maintenance(&mut self, is_reconciled: bool) -> Option<Batch> {

@@ -108,8 +108,8 @@ impl Controller {
                 continue;
             }
             let mut target = placement.complete(record.replicas.clone(), index, factor);
-            // An offline broker gets its replica when it is back.
-            target.retain(|node| record.replicas.contains(node) || placement.is_live(*node));
+            // An offline broker or drive gets its replica when it is back.
+            target.retain(|node| record.replicas.contains(node) || placement.takes(*node, at));
             if target.len() > record.replicas.len() {
                 moves.push((at, target));
             }

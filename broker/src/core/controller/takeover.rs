@@ -57,6 +57,7 @@ impl Controller {
         self.balancer.load(goals);
         self.balancer_throttle = self.balancer.throttle();
         self.brokers.set_goals(self.balancer.goals());
+        self.registrar.set_drained(self.balancer.goals().drained.clone());
         self.exempt_former_members();
         for (key, found) in &records {
             if let Some(name) = key.strip_prefix(TOPICS) {

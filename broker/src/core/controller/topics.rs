@@ -14,7 +14,7 @@ use super::writes::Write;
 use super::{ChunkId, Controller, Outbox, StoredTopic, min_isr};
 use crate::canary::Mutant;
 use crate::core::features::{self, FeatureLevel};
-use crate::core::metadata::assignment::{check_added, of_new};
+use crate::core::metadata::assignment::{check_added, check_drives, id_on_working_drives, of_new};
 use crate::core::metadata::records::{CHUNK, PartitionRecord, Tombstone, encode, tombstone_key, topic_key};
 use crate::core::metadata::shard_load::ShardLoad;
 use crate::core::metadata::topic::Topic;
@@ -182,6 +182,8 @@ impl Controller {
             self.topic_weight_bound = self.topic_weight(1);
         }
         self.check_memory(None, shape)?;
+        let id = id_on_working_drives(&request.name, id, count, self.drive_test(0, &request.assignment))
+            .map_err(refused)?;
         if request.validate_only {
             let checked = TopicCreated {
                 id: TopicId::default(),
@@ -210,6 +212,15 @@ impl Controller {
         let steps = steps_of(&stored, 0);
         self.begin(call, steps, Finish::Create(Box::new(stored)), out);
         Ok(Outcome::Started)
+    }
+
+    /// Tells whether a new partition can have a replica on a working drive. The `assignment` begins at index `first`.
+    fn drive_test(&self, first: u32, assignment: &[Vec<NodeId>]) -> impl Fn(PartitionId) -> bool {
+        let (failed, usable) = (self.brokers.failed_drives(), nodes(&self.usable_brokers()));
+        move |at| match assignment.get((at.index - first) as usize) {
+            Some(chosen) => chosen.iter().any(|node| !failed.holds(node.0, at)),
+            None => usable.iter().any(|node| !failed.holds(*node, at)),
+        }
     }
 
     /// Refuses a feature that a registered broker lacks.
@@ -351,6 +362,13 @@ impl Controller {
         let (added, factor) = (request.total - present, stored.topic.max_replica_count());
         check_replicas(&stored.topic.settings, factor, self.size())
             .and_then(|()| check_added(&request.assignment, added, factor, &self.assignable()))
+            .and_then(|()| {
+                check_drives(
+                    id,
+                    present..request.total,
+                    self.drive_test(present, &request.assignment),
+                )
+            })
             .map_err(|error| refuse(&error))?;
         let shape = TopicShape::of(&stored.topic);
         self.check_memory(Some(shape), shape.with_partitions(request.total))?;

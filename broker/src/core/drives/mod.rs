@@ -32,6 +32,7 @@ impl Default for Drives {
 impl Drives {
     /// However many there are.
     pub(crate) const ALL: Drives = Drives { count: 1, mask: 1 };
+    pub(crate) const NONE: Drives = Drives { count: 1, mask: 0 };
 
     pub(crate) fn from_bits(count: u16, mask: u32) -> Drives {
         let count = count.clamp(1, u32::BITS as u16);
@@ -52,6 +53,11 @@ impl Drives {
             .into_iter()
             .fold(0, |mask, shard| mask | 1 << (shard.0 % count));
         Drives { count, mask }
+    }
+
+    /// Those of these drives whose number passes the test.
+    pub(crate) fn filter(self, keep: impl Fn(u16) -> bool) -> Drives {
+        Drives::of_shards(self.count, self.numbers().filter(|it| keep(*it)).map(ShardId))
     }
 
     /// Drives of different layouts add up to all.

@@ -1,12 +1,20 @@
-//! Validation of manual replica assignments for new partitions.
+//! Validation of where new partitions go: manual replica assignments, and failed drives.
 //!
 //! An assignment lists the replicas of each new partition in index order, preferred leader first. An empty one leaves
 //! the placement to the cluster.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
+
+use ringfence_engine::io::rng::Rng;
+use ringfence_engine::types::{PartitionId, TopicId};
 
 use crate::core::metadata::validation::TopicError;
 use crate::protocol::native::{CreateTopic, NodeId};
+use crate::settings::is_internal_topic;
+
+/// Enough to hit each of 32 drives.
+const ID_ATTEMPTS: usize = 1_000;
 
 fn refuse<T>(message: String) -> Result<T, TopicError> {
     Err(TopicError::Assignment(message))
@@ -28,6 +36,40 @@ impl Assignable {
             absent: Vec::new(),
         }
     }
+}
+
+/// Refuses new partitions for which there is no working drive.
+pub(crate) fn check_drives(
+    topic: TopicId,
+    mut new: Range<u32>,
+    has_drive: impl Fn(PartitionId) -> bool,
+) -> Result<(), TopicError> {
+    match new.find(|&index| !has_drive(PartitionId { topic, index })) {
+        Some(index) => refuse(format!(
+            "partition {index} would be on a failed drive, because partitions take the drives in turn; ask for fewer \
+             partitions, or restore the drive that `ringfence cluster` names"
+        )),
+        None => Ok(()),
+    }
+}
+
+/// The id of a new topic, which decides its drives: `preferred`, or another if that puts a partition on a failed one.
+pub(crate) fn id_on_working_drives(
+    name: &str,
+    preferred: TopicId,
+    partitions: u32,
+    has_drive: impl Fn(PartitionId) -> bool,
+) -> Result<TopicId, TopicError> {
+    let check = |id| check_drives(id, 0..partitions, &has_drive);
+    let Err(error) = check(preferred) else {
+        return Ok(preferred);
+    };
+    let bits = u128::from_be_bytes(preferred.0);
+    let mut rng = Rng::new(bits as u64);
+    let mut others = (0..ID_ATTEMPTS).map(|_| TopicId((bits ^ u128::from(rng.bits())).to_be_bytes()));
+    // Without its topic no group or transaction would work, instead of those on the working drives.
+    let fallback = is_internal_topic(name).then_some(preferred);
+    others.find(|id| check(*id).is_ok()).or(fallback).ok_or(error)
 }
 
 /// Checks that `replicas` are distinct and all among `available`.

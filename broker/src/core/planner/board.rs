@@ -6,6 +6,7 @@ use smallvec::SmallVec;
 
 use super::shards::Planned;
 use super::{Availability, Layout, Partition};
+use crate::core::drives::Drives;
 
 /// 2^32 divided by the golden ratio.
 const GOLDEN: u32 = 0x9e37_79b9;
@@ -25,6 +26,7 @@ pub(super) struct Load {
     rack: usize,
     shards: u16,
     pub(super) availability: Availability,
+    dead_drives: Drives,
     pub(super) replicas: usize,
     pub(super) by_topic: Vec<u32>,
     pub(super) bytes: u64,
@@ -67,6 +69,7 @@ impl<'a> Board<'a> {
                 broker.node,
                 board.add_broker((broker.node, broker.shards), rack, broker.availability),
             );
+            board.brokers[position].dead_drives = broker.outage.dead;
         }
         for at in board.order.clone() {
             board.topics[board.topic_of[at]].push(at);
@@ -86,6 +89,7 @@ impl<'a> Board<'a> {
             rack,
             shards,
             availability,
+            dead_drives: Drives::NONE,
             replicas: 0,
             by_topic: vec![0; self.topics.len()],
             bytes: 0,
@@ -107,8 +111,20 @@ impl<'a> Board<'a> {
         (0..self.brokers.len()).filter(|broker| self.brokers[*broker].availability.takes_replicas())
     }
 
-    pub(super) fn is_leaving(&self, broker: usize) -> bool {
-        self.brokers[broker].availability == Availability::Leaving
+    /// Whether a broker has to give up its replica of the partition.
+    pub(super) fn is_leaving(&self, at: usize, broker: usize) -> bool {
+        let load = &self.brokers[broker];
+        load.availability == Availability::Leaving || load.dead_drives.holds(self.partitions[at].id)
+    }
+
+    /// A broker's share shrinks with its working drives. Otherwise they would get the load of the others too.
+    fn is_within_share(&self, from: usize, to: usize) -> bool {
+        let Availability::Impaired(excluded) = self.brokers[to].availability else {
+            return true;
+        };
+        let all = usize::from(excluded.bits().0);
+        let working = all - excluded.numbers().count();
+        (self.brokers[to].replicas + 1) * all < self.brokers[from].replicas * working
     }
 
     pub(super) fn partition(&self, at: usize) -> &'a Partition {
@@ -151,7 +167,7 @@ impl<'a> Board<'a> {
         let counts = |other: usize| {
             self.brokers[other].rack == self.brokers[broker].rack
                 && Some(other) != except
-                && !self.is_leaving(other)
+                && !self.is_leaving(at, other)
         };
         self.replicas[at].iter().filter(|other| counts(**other)).count()
     }
@@ -163,6 +179,7 @@ impl<'a> Board<'a> {
             && !replicas.contains(&to)
             && self.in_rack(at, to, Some(from)) <= self.in_rack(at, from, Some(from))
             && self.partitions[at].is_movable
+            && self.is_within_share(from, to)
             && !self.brokers[to].availability.excludes(self.partitions[at].id)
             && !self.brokers[to].availability.is_last_resort(replicas.len())
     }

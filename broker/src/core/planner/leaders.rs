@@ -88,7 +88,7 @@ impl<'a> Handovers<'a> {
         if let Some((leader, followers)) = board.replicas(at).split_first() {
             let open = followers
                 .iter()
-                .filter(|it| board.broker(**it).availability.takes_replicas());
+                .filter(|it| board.broker(**it).availability.takes(board.partition(at).id));
             open.for_each(|follower| self.edges[*leader][*follower].push(at));
         }
     }

@@ -1,6 +1,6 @@
 //! Plans where replicas belong: a pure function of brokers and partitions.
 //!
-//! In order of priority, a plan empties leaving brokers, keeps a partition's replicas on different racks, and evens out
+//! In order of priority, a plan empties leaving brokers and dead drives, keeps a partition's replicas on different racks, and evens out
 //! the replicas of each topic and of all. The preferred leaders follow likewise, and then each topic's leaders by shard.
 //! Bytes are evened out as far as that leaves room. Only copying costs anything, so each step first revises the copies
 //! that earlier steps chose.
@@ -8,15 +8,18 @@
 mod board;
 mod bytes;
 mod leaders;
+mod outage;
 mod replicas;
 pub(crate) mod shards;
 #[cfg(test)]
 mod tests;
 
-use ringfence_engine::types::PartitionId;
+use ringfence_engine::types::{PartitionId, ShardId};
 
 use super::drives::Drives;
+use crate::protocol::native::balance::BrokerStatus;
 use board::{Board, Copying};
+pub(crate) use outage::{Healing, Outage};
 use shards::{Planned, Shards};
 
 /// What a broker may be given.
@@ -50,6 +53,10 @@ impl Availability {
         )
     }
 
+    pub(crate) fn takes(self, at: PartitionId) -> bool {
+        self.takes_replicas() && !self.excludes(at)
+    }
+
     /// What is left while these drives take no writes.
     pub(crate) fn without(self, drives: Drives) -> Availability {
         match self {
@@ -77,6 +84,23 @@ pub(crate) struct Broker {
     pub(crate) rack: String,
     pub(crate) shards: u16,
     pub(crate) availability: Availability,
+    pub(crate) outage: Outage,
+}
+
+impl Broker {
+    /// As a plan that an operator asks for sees it: such a plan does not wait for failed drives.
+    pub(crate) fn of_status(status: &BrokerStatus, shards: u16) -> Broker {
+        let drives = |numbers: &[u16]| Drives::of_shards(status.drives, numbers.iter().copied().map(ShardId));
+        let failed = drives(&status.failed_drives);
+        let availability = Availability::of(status.decommissioning, status.takes_replicas, status.drained);
+        Broker {
+            node: status.node,
+            rack: status.rack.clone(),
+            shards,
+            availability: availability.without(drives(&status.excluded_drives)),
+            outage: Outage { failed, dead: failed },
+        }
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -93,7 +117,7 @@ pub(crate) struct Partition {
 /// How much a plan changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scope {
-    /// Only partitions with a replica on a leaving broker.
+    /// Only partitions with a replica on a leaving broker or a dead drive.
     Evacuate,
     Rebalance,
 }

@@ -14,7 +14,7 @@ pub(super) fn evacuate(board: &mut Board<'_>) {
             board.remove(at, broker);
         }
         for from in board.replicas(at).clone() {
-            if board.is_leaving(from)
+            if board.is_leaving(at, from)
                 && let Some(to) = best_target(board, at)
             {
                 board.shift(at, from, to);
@@ -44,7 +44,7 @@ pub(super) fn separate_racks(board: &mut Board<'_>) {
 fn most_dispensable(board: &Board<'_>, at: usize) -> Option<usize> {
     let rank = |&it: &usize| {
         (
-            board.is_leaving(it),
+            board.is_leaving(at, it),
             board.in_rack(at, it, None),
             board.alike(at, it),
             board.broker(it).replicas,

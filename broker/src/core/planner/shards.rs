@@ -164,7 +164,7 @@ pub(crate) fn avoidable_imbalance(topic: &[Planned], shards: &Shards) -> Option<
 mod tests {
     use ringfence_engine::types::TopicId;
 
-    use super::super::{Availability, Broker, Layout, Partition, Scope, plan};
+    use super::super::{Availability, Broker, Layout, Outage, Partition, Scope, plan};
     use super::*;
 
     /// As Kafka's tools assign them: partition `p` is on the brokers from `p % brokers` on.
@@ -231,6 +231,7 @@ mod tests {
                 rack: String::new(),
                 shards: 1,
                 availability: Availability::Open,
+                outage: Outage::NONE,
             };
             let partition = |it: &Planned| Partition {
                 id: it.partition,

@@ -16,6 +16,7 @@ fn layout(partitions: u32, factor: u32, (used, brokers): (u32, u32), racks: u32)
         rack: (node % racks).to_string(),
         shards: 1,
         availability: Availability::Open,
+        outage: Outage::NONE,
     };
     let partition = |index| Partition {
         id: PartitionId {
@@ -223,4 +224,20 @@ proptest! {
         prop_assert!((0..5).any(|_| execute(&mut cluster) == 0));
         prop_assert_eq!(plan(&cluster), []);
     }
+}
+
+#[test]
+fn a_dead_drive_is_emptied_and_its_neighbour_keeps_its_share() {
+    let (mut cluster, dead) = (layout(60, 2, (3, 3), 1), Drives::from_bits(2, 1));
+    cluster.brokers[0].availability = Availability::Impaired(dead);
+    cluster.brokers[0].outage = Outage { failed: dead, dead };
+    cluster.scope = Scope::Evacuate;
+    assert_eq!(execute(&mut cluster), 20);
+    cluster.scope = Scope::Rebalance;
+    execute(&mut cluster);
+    let kept = Vec::from_iter(cluster.partitions.iter().filter(|it| it.replicas.contains(&0)));
+    assert!(kept.iter().all(|it| !dead.holds(it.id)));
+    // It has one of five working drives.
+    assert!(kept.len() <= 120 / 5, "{}", kept.len());
+    assert_eq!(plan(&cluster), []);
 }

@@ -1,6 +1,6 @@
 //! Users, ACLs, quotas, stored settings and the addresses of further listeners: their records, and an immutable index of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
@@ -18,6 +18,7 @@ use crate::core::metadata::records::{decode, encode};
 use crate::core::metadata::{MetadataError, Versioned};
 use crate::core::quota::Quotas;
 use crate::protocol::acl::ResourceType;
+use crate::protocol::native::NodeId;
 use crate::settings::group::GroupOverrides;
 use crate::settings::live::{Scope, StoredSettings};
 use crate::settings::security::{Settings, bootstrap_user, has_authorizer};
@@ -30,10 +31,17 @@ pub(super) const GROUPS: &str = "groups/";
 pub(super) const SETTINGS: &str = "settings/";
 pub(super) const QUOTAS: &str = "quotas/";
 pub(crate) const LISTENERS: &str = "listeners/";
+/// The one record that tells the brokers which of them are drained. The controller derives it from its goals.
+pub(crate) const DRAINED: &str = "drained";
 pub(super) const MAX_RECORDS: usize = 100_000;
 
 /// A key and its new value; `None` removes it.
 pub(crate) type Write = (String, Option<Vec<u8>>);
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct DrainedRecord {
+    pub(crate) brokers: BTreeSet<u32>,
+}
 
 #[derive(Serialize, Deserialize)]
 struct UserRecord {
@@ -142,6 +150,7 @@ pub(crate) struct SecurityState {
     groups: RedBlackTreeMapSync<String, GroupOverrides>,
     settings: Arc<StoredSettings>,
     quotas: Quotas,
+    drained: BTreeSet<u32>,
     /// Of all records.
     weight: usize,
 }
@@ -183,6 +192,8 @@ impl SecurityState {
                 settings.retain(|_, _| exists);
                 Arc::make_mut(&mut self.settings).set(node.map_or(Scope::Cluster, Scope::Broker), settings);
             }
+            Some(DRAINED) if exists => self.drained = decode::<DrainedRecord>(key, value)?.brokers,
+            Some(DRAINED) => self.drained.clear(),
             Some(QUOTAS) => match decode(key, value)? {
                 QuotaRecord { entity, limits } if exists => self.quotas.insert(entity, limits),
                 QuotaRecord { entity, .. } => self.quotas.remove(&entity),
@@ -190,6 +201,10 @@ impl SecurityState {
             _ => {}
         }
         Ok(())
+    }
+
+    pub(crate) fn is_drained(&self, node: NodeId) -> bool {
+        self.drained.contains(&node.0)
     }
 
     fn set_acl(&mut self, acl: Arc<Acl>, exists: bool) {

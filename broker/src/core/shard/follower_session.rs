@@ -188,11 +188,17 @@ impl Shard {
         let mut shards = BTreeSet::from([self.id]);
         for topic in self.metadata.topics() {
             for (index, record) in (0..).zip(&topic.partitions) {
-                let is_limited = |node| self.metadata.throttle() == 0 || record.adding.contains(node);
-                let catches_up = |node| {
+                let is_limited = |node: &u32| self.metadata.throttle() == 0 || record.adding.contains(node);
+                let catches_up = |node: &u32| {
                     is_limited(node)
                         && !record.isr.contains(node)
-                        && self.metadata.brokers().contains_key(node)
+                        && self.metadata.is_replica_online(
+                            *node,
+                            PartitionId {
+                                topic: topic.id,
+                                index,
+                            },
+                        )
                 };
                 if record.leader == Some(self.metadata.node().node.0)
                     && record.replicas.iter().any(catches_up)

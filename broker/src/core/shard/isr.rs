@@ -111,9 +111,7 @@ impl Shard {
         let (Some(state), Some(topic), Some(record)) = (state, topic, record) else {
             return;
         };
-        let is_up = |node: u32| {
-            self.metadata.brokers().contains_key(&node) && !self.metadata.is_on_failed_drive(node, id)
-        };
+        let is_up = |node: u32| self.metadata.is_replica_online(node, id);
         // Such consumers stay with the follower until the leader changes.
         let strands_consumers = state.has_sent_consumers_to(|node| !is_up(node) && !record.has_voters());
         let slot = state.slot();
@@ -169,7 +167,7 @@ impl Shard {
 /// How long a leader waits for a candidate to confirm its log. Writes may be waiting too.
 fn patience(metadata: &MetadataCache, node: u32, at: PartitionId, lag: u64) -> u64 {
     match metadata.slow_broker() {
-        _ if !metadata.brokers().contains_key(&node) || metadata.is_on_failed_drive(node, at) => 0,
+        _ if !metadata.is_replica_online(node, at) => 0,
         Some(slow) if slow.covers(node, at) => lag / 5,
         _ => lag,
     }

@@ -507,7 +507,7 @@ impl Shard {
             self.transactions.sweep(now, &self.partitions);
             self.retry_drops(now, out);
             self.retry_epochs(now, out);
-            self.stats.publish_stalls(&self.store, now.mono);
+            self.publish_disk_health(now);
             if self.metrics_at <= now.mono {
                 let many = self.partitions.len() as u64 / PARTITIONS_PER_INTERVAL;
                 self.metrics_at = now.mono.saturating_add(many * PUBLISH_INTERVAL_NS);

@@ -10,6 +10,7 @@ use crate::core::event::Outbox;
 use crate::core::in_doubt::SESSION_EXPIRED;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::security::SecurityState;
+use crate::core::space::UNREADABLE;
 use crate::core::stats::METRICS;
 use crate::protocol::native::{self, NodeId, PartitionStatus, ShardStatus};
 
@@ -35,7 +36,15 @@ impl Shard {
     /// Ends a shortage whose cause was injected, so that the next heartbeat no longer reports it.
     pub(crate) fn forget_shortage(&mut self, now: Now) {
         self.store.forget_shortage();
+        self.publish_disk_health(now);
+    }
+
+    pub(super) fn publish_disk_health(&self, now: Now) {
         self.stats.publish_stalls(&self.store, now.mono);
+        if let Some((_, drive)) = self.metadata.node().space.drive_of(self.id) {
+            let has_failed = self.store.fenced().is_some() || self.store.stalled().is_some();
+            drive.health.set_shard_failed(self.id, has_failed);
+        }
     }
 
     pub(super) fn publish(&mut self, now: Now) {
@@ -61,7 +70,7 @@ impl Shard {
         self.stats.journal_write_p99_us.set(p99 / 1000);
         self.recent_stages.update(now.mono, &self.stats.produce_stages);
         self.stats.publish_store(&self.store, &gauges);
-        self.stats.publish_stalls(&self.store, now.mono);
+        self.publish_disk_health(now);
     }
 
     pub(super) fn report(&mut self, now: Now, token: u64, out: &mut Outbox) {
@@ -113,6 +122,7 @@ impl Shard {
                     wait.cause
                 )
             }
+            (None, None) if space.is_unreadable(self.id) => UNREADABLE.to_owned(),
             (None, None) => shortage.unwrap_or_default(),
         };
         match problem.is_empty() {
@@ -129,6 +139,7 @@ impl Shard {
             .map(|(number, _)| ("drive".to_owned(), number.into()))
             .into_iter()
             .chain(free)
+            .chain(drive.map(|(_, it)| ("drive_online".to_owned(), u64::from(!it.has_failed()))))
     }
 
     fn partition_status(&self, now: Now, id: PartitionId, state: &Partition) -> PartitionStatus {

@@ -122,7 +122,7 @@ impl Shard {
             StoreEvent::StallEnded { lasted } => {
                 let (shard, ms) = (self.id.0, lasted / 1_000_000);
                 tracing::warn!(shard, ms, "disk stall ended");
-                self.stats.publish_stalls(&self.store, now.mono);
+                self.publish_disk_health(now);
             }
         }
     }
@@ -177,12 +177,13 @@ impl Shard {
     fn on_stall(&mut self, now: Now, wait: Wait) {
         let (shard, ms) = (self.id.0, wait.lasted(now.mono) / 1_000_000);
         tracing::warn!(shard, ms, cause = %wait.cause, "disk stalled: new records are refused until it recovers");
-        self.stats.publish_stalls(&self.store, now.mono);
+        self.publish_disk_health(now);
     }
 
     fn on_shard_fenced(&mut self, now: Now, reason: FenceReason, out: &mut Outbox) {
         tracing::error!(shard = self.id.0, %reason, "shard fenced: it refuses writes until the process restarts");
         self.stats.shard_fenced.set(1);
+        self.publish_disk_health(now);
         out.send_event(ShardEvent::Fenced(reason));
         let all: Vec<PartitionId> = self.partitions.keys().copied().collect();
         for partition in all {

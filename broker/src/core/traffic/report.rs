@@ -70,7 +70,7 @@ impl Accounting {
                     .unwrap_or_default(),
             )
         });
-        let disk = node.space.get().map(|(total_bytes, free_bytes)| {
+        let disk = node.space.capacity().map(|(total_bytes, free_bytes)| {
             (
                 node.node.0,
                 Disk {

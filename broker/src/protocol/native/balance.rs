@@ -79,6 +79,11 @@ pub(crate) struct BrokerStatus {
     pub(crate) decommissioning: bool,
     pub(crate) replicas: usize,
     pub(crate) leaders: usize,
+    /// 0 from a controller before 0.4.0.
+    pub(crate) drives: u16,
+    pub(crate) failed_drives: Vec<u16>,
+    /// The failed or full drives of a broker that takes replicas on its others.
+    pub(crate) excluded_drives: Vec<u16>,
 }
 
 impl BrokerStatus {

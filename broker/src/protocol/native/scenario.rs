@@ -114,6 +114,22 @@ pub(crate) struct Scenario {
     pub(crate) when: Option<Moment>,
 }
 
+impl Scenario {
+    /// Those that are set, as `key=value`.
+    pub(crate) fn options(&self) -> String {
+        let fields = serde_json::json!(self);
+        let given = fields
+            .as_object()
+            .into_iter()
+            .flatten()
+            .filter(|(key, value)| *key != "scenario" && !value.is_null());
+        let options: Vec<_> = given
+            .map(|(key, value)| format!("{key}={}", value.to_string().trim_matches('"')))
+            .collect();
+        options.join(" ")
+    }
+}
+
 fn delay_ms(text: &str) -> Result<u32, &'static str> {
     let with_unit = || u32::try_from(humantime::parse_duration(text).ok()?.as_millis()).ok();
     (text.parse().ok().or_else(with_unit)).ok_or("expected milliseconds, or a duration such as 500ms or 2s")

@@ -108,7 +108,7 @@ pub(crate) struct Row {
     pub(crate) usage: Usage,
 }
 
-/// The file system of a broker's segments.
+/// The file system of a broker's segments, or the sum of its working drives.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Disk {
     pub(crate) total_bytes: u64,

@@ -3,7 +3,9 @@
 use serde_json::{Value, json};
 
 use super::api::ApiError;
-use super::cluster::{Cluster, Snapshot, metric};
+use super::cluster::{Cluster, Snapshot};
+use super::health::Severity;
+use crate::client::broker_state::{BrokerProblem, metric};
 use crate::client::groups::address;
 use crate::core::security::Access;
 use crate::core::stats::stages::{STAGES, figure_names};
@@ -15,8 +17,7 @@ pub(super) async fn list(cluster: &Cluster, access: &Access) -> Result<Value, Ap
     let snapshot = cluster.snapshot().await?;
     let (balance, traffic) = tokio::join!(cluster.balance(&snapshot), cluster.traffic(Sort::Bytes));
     let balance = balance.as_deref().ok().and_then(Option::as_ref);
-    let mut nodes = snapshot.down();
-    nodes.extend(snapshot.look.info.brokers.iter().map(|broker| broker.node));
+    let mut nodes = snapshot.look.nodes();
     // Only the controller knows of a stopped broker without replicas.
     nodes.extend(
         balance
@@ -88,13 +89,16 @@ fn broker(
     let info = &snapshot.look.info;
     let live = info.brokers.iter().find(|broker| broker.node == node);
     let shards = info.shards.iter().filter(|shard| shard.node == node);
+    let worst = snapshot.look.broker_problems(node).first().copied();
     json!({
         "id": node.0,
-        "state": match live {
-            None => "down",
-            Some(_) if snapshot.look.silent.contains(&node) => "unresponsive",
-            Some(_) => "up",
+        "state": match worst {
+            Some(BrokerProblem::Down) => "down",
+            Some(BrokerProblem::Unresponsive) => "unresponsive",
+            _ => "up",
         },
+        "severity": worst.map_or(Severity::Ok, Severity::of_broker),
+        "problems": snapshot.look.broker_problem_names(node),
         "controller": info.controller == Some(node),
         "address": live.map(|broker| address(&broker.host, broker.port.into())),
         "kafka_address": live.filter(|broker| broker.kafka_port > 0).map(|broker| address(&broker.kafka_host, broker.kafka_port.into())),

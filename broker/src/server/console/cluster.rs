@@ -1,7 +1,7 @@
 //! The console's view of the cluster. All viewers share it, so the shards' work does not grow with their number.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -11,6 +11,7 @@ use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 
 use super::OwnBroker;
 use super::api::ApiError;
+use crate::client::broker_state::metric;
 use crate::client::groups::{GroupClient, GroupLag, Listing, Positions, address};
 use crate::client::{Client, ClientConfig, ClusterView};
 use crate::protocol::kafka::transactions::DescribedTransaction;
@@ -53,14 +54,6 @@ pub(super) struct Snapshot {
     earlier: Option<(Shards, f64)>,
 }
 
-pub(super) fn metric(shard: &ShardStatus, name: &str) -> Option<u64> {
-    shard
-        .figures
-        .iter()
-        .find(|metric| metric.name == name)
-        .map(|metric| metric.value)
-}
-
 impl Snapshot {
     fn new(client: Client, look: ClusterView, earlier: Option<&Snapshot>) -> Snapshot {
         let earlier = earlier
@@ -96,20 +89,6 @@ impl Snapshot {
         let partitions = self.look.info.partitions.iter();
         partitions
             .filter_map(|standing| Some((self.names.get(&standing.partition.topic)?.as_str(), standing)))
-    }
-
-    /// Brokers that have replicas and are not in the cluster.
-    pub(super) fn down(&self) -> BTreeSet<NodeId> {
-        let mut nodes: BTreeSet<NodeId> = self
-            .look
-            .info
-            .partitions
-            .iter()
-            .flat_map(|standing| &standing.replicas)
-            .copied()
-            .collect();
-        nodes.retain(|node| self.look.info.brokers.iter().all(|broker| broker.node != *node));
-        nodes
     }
 
     /// The shards on which a metric is not zero, and its value.

@@ -10,8 +10,10 @@ use serde_json::{Value, json};
 
 use super::api::ApiRequest;
 use super::cluster::{Cluster, Snapshot};
+use crate::client::broker_state::BrokerProblem;
 use crate::core::security::Access;
 use crate::core::text::joined;
+use crate::protocol::native::NodeId;
 use crate::server::partition_state::{State, observed_state};
 
 const MAX_EXAMPLES: usize = 10;
@@ -27,6 +29,15 @@ pub(super) enum Severity {
 }
 
 impl Severity {
+    pub(super) fn of_broker(problem: BrokerProblem) -> Severity {
+        match problem {
+            BrokerProblem::Down | BrokerProblem::Slow(_) => Severity::Warning,
+            BrokerProblem::Unresponsive | BrokerProblem::FailedDrive(_) | BrokerProblem::RefusesWrites => {
+                Severity::Critical
+            }
+        }
+    }
+
     pub(super) fn of(state: &State) -> Severity {
         match state {
             State::Offline { .. } | State::LeaderUnresponsive(_) | State::Fenced(_) => Severity::Critical,
@@ -102,31 +113,45 @@ pub(super) async fn get(cluster: &Cluster, request: &ApiRequest) -> Value {
 }
 
 fn of_brokers(snapshot: &Snapshot) -> impl Iterator<Item = Problem> {
-    let down = snapshot.down().into_iter().map(|node| {
-        let detail = "It has replicas but is not in the cluster. Start it, or move its replicas with `ringfence reassign`.";
-        problem(Severity::Warning, format!("Broker {node} is down"), detail)
-    });
-    let slow = snapshot.look.slow_broker().map(|slow| {
-        let title = format!("Broker {} has a slow {}", slow.node, slow.part.name());
-        let detail = format!(
-            "It leads and is in sync only where it must, and returns by itself. Check {}.",
-            slow.suspects()
-        );
-        problem(Severity::Warning, title, detail)
-    });
-    down.chain(slow).chain(snapshot.look.silent.iter().map(|node| {
-        let role = if snapshot.look.info.controller == Some(*node) {
-            ", the controller,"
-        } else {
-            ""
-        };
-        let detail = "It still counts as live. Check its process and the network to its native port.";
-        problem(
-            Severity::Critical,
-            format!("Broker {node}{role} does not respond"),
-            detail,
-        )
-    }))
+    snapshot.look.nodes().into_iter().flat_map(move |node| {
+        let problems = snapshot.look.broker_problems(node).into_iter();
+        problems.filter_map(move |found| of_broker(snapshot, node, found))
+    })
+}
+
+fn of_broker(snapshot: &Snapshot, node: NodeId, found: BrokerProblem) -> Option<Problem> {
+    let severity = Severity::of_broker(found);
+    Some(match found {
+        BrokerProblem::Down => problem(
+            severity,
+            format!("Broker {node} is down"),
+            "It has replicas but is not in the cluster. Start it, or move its replicas with `ringfence reassign`.",
+        ),
+        BrokerProblem::Unresponsive => {
+            let is_controller = snapshot.look.info.controller == Some(node);
+            let role = if is_controller { ", the controller," } else { "" };
+            problem(
+                severity,
+                format!("Broker {node}{role} does not respond"),
+                "It still counts as live. Check its process and the network to its native port.",
+            )
+        }
+        BrokerProblem::FailedDrive(drive) => problem(
+            severity,
+            format!("Drive {drive} of broker {node} has failed"),
+            "Restore or replace it. In a cluster, `ringfence cluster rebalance` moves its replicas to other brokers.",
+        ),
+        BrokerProblem::Slow(slow) => problem(
+            severity,
+            format!("Broker {node} has a slow {}", slow.part.name()),
+            format!(
+                "It has handed over its leadership and left the ISRs that can do without it. It returns once it is fast again. Check {}.",
+                slow.suspects()
+            ),
+        ),
+        // Each shard is listed with its reason.
+        BrokerProblem::RefusesWrites => return None,
+    })
 }
 
 fn of_clocks(snapshot: &Snapshot) -> impl Iterator<Item = Problem> {

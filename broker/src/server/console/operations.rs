@@ -10,6 +10,8 @@ use super::topics::ids;
 use crate::client::{Bytes, ClientError};
 use crate::core::fault::sentence;
 use crate::core::security::Access;
+use crate::protocol::native::cause::RefusalCause;
+use crate::protocol::native::scenario::{ScenarioReport, Started};
 use crate::protocol::native::{InspectRequest, Inspection, NodeId, Request, Response};
 use crate::server::partition_state::is_moving;
 
@@ -17,12 +19,12 @@ const MAX_ITEMS: usize = 1000;
 const INSPECTED_AT_ONCE: usize = 5000;
 
 /// Collects items from each broker. A broker that fails adds to `errors` instead.
-async fn gather(
+async fn gather<T>(
     what: &str,
     nodes: BTreeSet<NodeId>,
     errors: &mut Vec<String>,
-    load: impl AsyncFn(NodeId) -> Result<Vec<Value>, ClientError>,
-) -> Vec<Value> {
+    load: impl AsyncFn(NodeId) -> Result<Vec<T>, ClientError>,
+) -> Vec<T> {
     let mut items = Vec::new();
     for node in nodes {
         match tokio::time::timeout(REQUEST_TIMEOUT, load(node)).await {
@@ -60,6 +62,14 @@ pub(super) async fn get(snapshot: &Snapshot, access: &Access) -> Value {
         faults(snapshot, node).await
     })
     .await;
+    let reports = gather(
+        "scenarios",
+        with(&["fault_injection"]),
+        &mut errors,
+        async |node| scenario_report(snapshot, node).await.map(Vec::from_iter),
+    )
+    .await;
+    let scenarios = scenarios(reports, access);
     let controller = snapshot.look.info.controller.into_iter().collect();
     let deletions = gather("deletions", controller, &mut errors, async |_| {
         deletions(snapshot, access).await
@@ -78,7 +88,7 @@ pub(super) async fn get(snapshot: &Snapshot, access: &Access) -> Value {
         })
     });
     let reassignments: Vec<Value> = reassignments.collect();
-    json!({"damage": damage, "faults": faults, "deletions": deletions, "reassignments": reassignments, "errors": errors})
+    json!({"damage": damage, "faults": faults, "scenarios": scenarios, "deletions": deletions, "reassignments": reassignments, "errors": errors})
 }
 
 async fn damage(snapshot: &Snapshot, access: &Access, node: NodeId) -> Result<Vec<Value>, ClientError> {
@@ -126,6 +136,28 @@ async fn faults(snapshot: &Snapshot, node: NodeId) -> Result<Vec<Value>, ClientE
         json!({"broker": node.0, "id": standing.id, "rule": sentence(&standing.rule), "fired": fired})
     });
     Ok(rules.collect())
+}
+
+async fn scenario_report(snapshot: &Snapshot, node: NodeId) -> Result<Option<ScenarioReport>, ClientError> {
+    let Some(broker) = snapshot.look.info.brokers.iter().find(|it| it.node == node) else {
+        return Ok(None);
+    };
+    match snapshot.client.scenarios_of(broker, REQUEST_TIMEOUT).await {
+        Err(error) if error.refusal_cause() == Some(RefusalCause::TooOld) => Ok(None),
+        report => report.map(Some),
+    }
+}
+
+fn scenarios(reports: Vec<ScenarioReport>, access: &Access) -> Vec<Value> {
+    let mut all = ScenarioReport::default();
+    reports.into_iter().for_each(|report| all.merge(report));
+    let is_visible = |it: &&Started| it.scenario.topic.as_ref().is_none_or(|topic| access.sees(topic));
+    let row = |Started {
+                   id, scenario, fired, ..
+               }: &Started| {
+        json!({"id": id, "scenario": scenario.kind, "broker": scenario.broker, "options": scenario.options(), "fired": fired})
+    };
+    all.scenarios.iter().filter(is_visible).map(row).collect()
 }
 
 async fn deletions(snapshot: &Snapshot, access: &Access) -> Result<Vec<Value>, ClientError> {

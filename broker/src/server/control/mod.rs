@@ -6,6 +6,7 @@
 pub(crate) mod broker_session;
 mod candidate;
 mod controller_watch;
+mod disk_watch;
 pub(crate) mod entry;
 pub(crate) mod faults;
 mod local_writes;
@@ -28,7 +29,6 @@ use std::time::{Duration, Instant};
 
 use ringfence_engine::io::mailbox::Endpoint;
 use ringfence_engine::io::uring::now;
-use ringfence_engine::names::{JOURNAL, LOGS};
 use ringfence_engine::types::{LeaderEpoch, ShardId};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -38,7 +38,6 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Notify, oneshot};
 
 use super::console::{Console, OwnBroker};
-use super::datadir::layout;
 use super::http::{self, Health};
 use super::runtime::ServeError;
 use super::runtime::mailbox::{Outgoing, Post};
@@ -92,8 +91,6 @@ const RETRY: Duration = Duration::from_millis(1);
 const CONTROLLED_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a controlled shutdown checks whether it is complete.
 const SHUTDOWN_POLL: Duration = Duration::from_millis(10);
-/// How often the data directory's free space is measured.
-const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 /// Between attempts to replace a failed metadata file.
 const RECOVER_EVERY: Duration = Duration::from_secs(1);
 
@@ -175,38 +172,6 @@ enum TopicUpdates {
     Current,
     AwaitingProfile,
     AwaitingFullUpdate,
-}
-
-/// Measures the data directory's free space periodically.
-async fn watch_space(node: NodeInfo) {
-    if node.space.drive_count() > 1 {
-        return (0..node.space.drives.len())
-            .for_each(|drive| drop(tokio::task::spawn_local(watch_drive(node.clone(), drive))));
-    }
-    loop {
-        for (name, usage) in [(LOGS, &node.space.segments), (JOURNAL, &node.space.journal)] {
-            let data = node.data_dir.clone();
-            // On a network file system this can block for a long time.
-            let measure = move || rustix::fs::statvfs(layout::home_of(data.as_ref(), name));
-            if let Ok(Ok(stat)) = tokio::task::spawn_blocking(measure).await {
-                usage.update(name, &stat);
-            }
-        }
-        tokio::time::sleep(SPACE_INTERVAL).await;
-    }
-}
-
-/// A task per drive, because one may hang. The directory of an offline one may be on another disk.
-async fn watch_drive(node: NodeInfo, number: usize) {
-    let drive = &node.space.drives[number];
-    while drive.outage.get().is_none() {
-        let path = drive.path.clone();
-        if let Ok(Ok(stat)) = tokio::task::spawn_blocking(move || rustix::fs::statvfs(path)).await {
-            drive.usage.update(&drive.path, &stat);
-            node.space.follow_fullest();
-        }
-        tokio::time::sleep(SPACE_INTERVAL).await;
-    }
 }
 
 /// Connects other threads to shard 0.
@@ -313,7 +278,7 @@ impl Control {
             console: Console::new(own.clone()),
         };
         tokio::task::spawn_local(http::serve(listener, site));
-        tokio::task::spawn_local(watch_space(setup.node.clone()));
+        tokio::task::spawn_local(disk_watch::watch_space(setup.node.clone()));
         let interval = Duration::from_millis(BrokerSettings::of(&setup.node.settings).group_lag_interval_ms);
         if !interval.is_zero() {
             let client =

@@ -9,18 +9,13 @@ use prometheus_client::metrics::MetricType;
 
 use super::encoding::encode_value;
 use crate::core::space::DiskSpace;
-use crate::core::stats::{Kind, ShardStats};
+use crate::core::stats::Kind;
 
 /// Exports the total and free space of the data directory's file systems.
 #[derive(Debug)]
-pub(super) struct SpaceMetrics(pub(super) Arc<DiskSpace>, pub(super) Vec<Arc<ShardStats>>);
+pub(super) struct SpaceMetrics(pub(super) Arc<DiskSpace>);
 
 impl SpaceMetrics {
-    fn is_online(&self, drive: usize) -> bool {
-        let mut shards = self.1.iter().skip(drive).step_by(self.0.drives.len());
-        shards.all(|stats| stats.shard_fenced.get() == 0 && stats.stalled_since.get() == 0)
-    }
-
     fn by_drive(
         &self,
         encoder: &mut DescriptorEncoder<'_>,
@@ -77,7 +72,7 @@ impl Collector for SpaceMetrics {
         )?;
         let help = "1 for each of several drives unless it is missing, has failed or hangs";
         self.by_drive(&mut encoder, "drive_online", help, |it| {
-            Some(self.is_online(it).into())
+            Some(u64::from(!self.0.drives[it].has_failed()))
         })
     }
 }

@@ -31,7 +31,7 @@ use ringfence_engine::store::Shortage;
 use ringfence_engine::types::ShardId;
 
 use crate::core::controller::exhaustion;
-use crate::core::space::DiskSpace;
+use crate::core::space::{DiskSpace, UNREADABLE};
 use crate::core::stats::ShardStats;
 use crate::protocol::error::WireError;
 use controller::ControllerCollector;
@@ -75,7 +75,7 @@ impl Health {
             Info::new([("version", env!("CARGO_PKG_VERSION"))]),
         );
         registry.register_collector(Box::new(ShardMetrics(stats.clone())));
-        registry.register_collector(Box::new(SpaceMetrics(Arc::clone(&space), stats.clone())));
+        registry.register_collector(Box::new(SpaceMetrics(Arc::clone(&space))));
         registry.register_collector(Box::new(isr_changes::IsrChanges(stats.clone())));
         registry.register_collector(Box::new(request_latency::RequestLatencyMetrics(stats.clone())));
         registry.register_collector(Box::new(topic_metrics::TopicMetrics::new(stats.clone())));
@@ -118,10 +118,12 @@ impl Health {
         &self.stats
     }
 
-    /// The shards that a heartbeat reports as impaired: their disk is stalled, or they lack a resource.
+    /// The shards that a heartbeat reports as impaired: their disk is stalled or unreadable, or they lack a resource.
     pub(crate) fn impaired_shards(&self) -> impl Iterator<Item = ShardId> {
         let shards = (0u16..).zip(&self.stats);
-        let stalled = shards.filter(|(_, stats)| stats.stalled_since.get() > 0);
+        let stalled = shards.filter(|(shard, stats)| {
+            stats.stalled_since.get() > 0 || self.space.is_unreadable(ShardId(*shard))
+        });
         let exhausted = exhaustion::report(self.stats.iter().map(Arc::as_ref));
         stalled.map(|(shard, _)| ShardId(shard)).chain(exhausted)
     }
@@ -138,6 +140,15 @@ impl Health {
             ))
         };
         self.stats.iter().enumerate().filter_map(line).collect()
+    }
+
+    /// A line for each drive that cannot be read.
+    fn unreadable(&self) -> String {
+        let drives = (0..self.space.drive_count()).map(ShardId);
+        let unreadable = drives.filter(|first| self.space.is_unreadable(*first));
+        unreadable
+            .map(|first| self.space.on_drive(first, format!("{UNREADABLE}\n")))
+            .collect()
     }
 
     /// A line for each shard that lacks a resource. The node stays ready: it still serves reads, and deletions that
@@ -172,7 +183,7 @@ impl Health {
 
     fn readiness(&self) -> (u16, String) {
         match (self.not_ready.borrow().as_str(), self.stuck()) {
-            ("", None) => match self.stalled() + &self.metadata.local_failure() {
+            ("", None) => match self.stalled() + &self.unreadable() + &self.metadata.local_failure() {
                 lines if lines.is_empty() => (200, "ok\n".to_owned()),
                 lines => (503, lines),
             },

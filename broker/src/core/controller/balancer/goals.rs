@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
+use crate::core::controller::election::without;
 use crate::protocol::native::balance::BalanceRequest;
 
 pub(in crate::core::controller) const GOALS: &str = "balancer";
@@ -109,6 +110,7 @@ impl Goals {
         }
         let count_racks =
             |nodes: &[u32]| BTreeSet::from_iter(nodes.iter().filter_map(|it| racks.get(it))).len();
+        let impaired = Vec::from_iter(open.iter().copied().filter(|it| !cluster.brokers.can_write(*it)));
         let mut checked = BTreeSet::new();
         for partition in cluster
             .partitions()
@@ -120,15 +122,22 @@ impl Goals {
                 ));
             }
             let replicas = partition.target();
-            if !checked.insert(replicas.clone()) {
+            let lacks_drive = Vec::from_iter(
+                impaired
+                    .iter()
+                    .copied()
+                    .filter(|it| !cluster.takes(*it, partition.at)),
+            );
+            if !checked.insert((replicas.clone(), lacks_drive.clone())) {
                 continue;
             }
+            let open = without(&open, &lacks_drive);
             let kept = replicas.iter().filter(|it| stays(it) && !open.contains(it));
             let places: Vec<u32> = kept.chain(&open).copied().collect();
             if places.len() < replicas.len() {
                 return Err(format!(
-                    "{partition} has {} replicas, and only {} other brokers can hold them; add or start a broker, or lower \
-                     the replication factor with `ringfence reassign`",
+                    "{partition} has {} replicas, and only {} other brokers can hold them; add or start a broker, \
+                     restore a failed or full drive, or lower the replication factor with `ringfence reassign`",
                     replicas.len(),
                     places.len()
                 ));

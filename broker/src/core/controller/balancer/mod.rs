@@ -3,6 +3,7 @@
 //! Planning needs the sizes of partitions and can take longer than a heartbeat may wait, so the driver does it. A plan
 //! is therefore always somewhat stale, and each move is checked when it starts.
 
+mod drives;
 mod goals;
 mod state;
 
@@ -12,10 +13,11 @@ use ringfence_engine::types::PartitionId;
 
 use super::MS;
 use crate::canary::Mutant;
-use crate::core::planner::{Layout, Move, Scope};
-use crate::protocol::native::DiskId;
+use crate::core::planner::{Availability, Healing, Layout, Move, Scope};
 use crate::protocol::native::balance::{BalanceRequest, BalanceStatus, BrokerStatus};
+use crate::protocol::native::{DiskId, NodeId};
 use crate::settings::BalanceConfig;
+use drives::DriveFailures;
 pub(super) use goals::{GOALS, Goals};
 pub(super) use state::ClusterState;
 
@@ -56,6 +58,7 @@ pub(super) struct Balancer {
     is_balanced: bool,
     /// Each broker's liveness, and since when it has had it.
     liveness: BTreeMap<u32, (bool, u64)>,
+    drive_failures: DriveFailures,
     poll_at: u64,
     plan_at: u64,
     /// When continuous balancing next looks at the cluster.
@@ -185,6 +188,7 @@ impl Balancer {
         }
         self.poll_at = now + POLL_NS;
         self.track_brokers(now, cluster);
+        self.track_drives(now, cluster);
         self.retire_moves(cluster, &is_pending, &mut actions);
         let is_active = |at: &&PartitionId| {
             is_pending(**at) || cluster.partition(**at).is_some_and(|it| cluster.is_copying(it))
@@ -204,11 +208,11 @@ impl Balancer {
         actions
     }
 
-    /// A broker that comes or goes outdates the plan.
     fn was_working(&self) -> bool {
         self.goals.has_work() || self.goals.throttle.is_some() || self.config.is_continuous
     }
 
+    /// A broker that comes or goes outdates the plan.
     fn track_brokers(&mut self, now: u64, cluster: ClusterState<'_>) {
         let dated = cluster.brokers.nodes().map(|node| {
             let known = self
@@ -231,6 +235,15 @@ impl Balancer {
             self.discard_plan();
             // Brokers tend to start and stop together.
             self.review_at = now + self.config.interval_ms * MS;
+        }
+    }
+
+    /// So does a drive that fails or recovers.
+    fn track_drives(&mut self, now: u64, cluster: ClusterState<'_>) {
+        if self.drive_failures.track(now, self.goals.rebalancing, cluster) {
+            let review_at = self.review_at;
+            self.discard_plan();
+            self.review_at = review_at;
         }
     }
 
@@ -326,13 +339,22 @@ impl Balancer {
         ))
     }
 
-    /// Brokers that lose their replicas. A drained one is expected to be down.
+    /// Whether continuous balancing has stopped waiting for a broker or its drive. A drained one is under maintenance.
+    fn is_overdue(&self, now: u64, node: u32, since: u64) -> bool {
+        self.config.is_continuous
+            && now >= since + self.config.dead_ms * MS
+            && !self.goals.drained.contains(&node)
+    }
+
+    fn is_drive_dead(&self, now: u64, node: u32, drive: u16) -> bool {
+        let failure = self.drive_failures.get(NodeId(node), drive);
+        failure.is_some_and(|it| it.precedes_rebalance || self.is_overdue(now, node, it.since))
+    }
+
+    /// Brokers that lose their replicas.
     fn leaving(&self, now: u64) -> BTreeSet<u32> {
         let is_dead = |(node, (is_live, since)): &(&u32, &(bool, u64))| {
-            self.config.is_continuous
-                && !is_live
-                && now >= since + self.config.dead_ms * MS
-                && !self.goals.drained.contains(node)
+            !is_live && self.is_overdue(now, **node, *since)
         };
         let dead = self.liveness.iter().filter(is_dead).map(|(node, _)| node);
         dead.chain(&self.goals.decommissioning).copied().collect()
@@ -346,11 +368,13 @@ impl Balancer {
             return;
         }
         let leaving = self.leaving(now);
+        let brokers = cluster.planner_brokers(&leaving, |node, drive| self.is_drive_dead(now, node, drive));
         let must_move = |it: state::Partition<'_>| {
             it.record
                 .replicas
                 .iter()
                 .any(|node| leaving.contains(node) && !it.record.removing.contains(node))
+                || cluster.healing(&brokers, it) == Healing::Due
         };
         let scope = if cluster.partitions().any(must_move) {
             Scope::Evacuate
@@ -362,7 +386,7 @@ impl Balancer {
         } else {
             return;
         };
-        self.planning = Planning::Wanted(cluster.layout(&leaving, scope));
+        self.planning = Planning::Wanted(cluster.layout(brokers, &leaving, scope));
     }
 
     pub(super) fn status(&self, cluster: ClusterState<'_>) -> BalanceStatus {
@@ -393,6 +417,12 @@ impl Balancer {
             decommissioning: self.goals.decommissioning.contains(&node),
             replicas: 0,
             leaders: 0,
+            drives: cluster.brokers.get(node).map_or(1, |it| it.drives.count()),
+            failed_drives: cluster.failed_drives(node).numbers().collect(),
+            excluded_drives: match cluster.brokers.availability(node) {
+                Availability::Impaired(drives) => drives.numbers().collect(),
+                _ => Vec::new(),
+            },
         };
         let mut brokers: BTreeMap<u32, BrokerStatus> =
             cluster.brokers.nodes().map(|node| (node, status(node))).collect();

@@ -8,8 +8,9 @@ use ringfence_engine::types::{PartitionId, TopicId};
 use crate::core::controller::StoredTopic;
 use crate::core::controller::brokers::{BrokerState, Brokers};
 use crate::core::controller::election::target_of;
+use crate::core::drives::Drives;
 use crate::core::metadata::records::PartitionRecord;
-use crate::core::planner::{self, Availability, Layout, Scope};
+use crate::core::planner::{self, Availability, Healing, Layout, Outage, Scope};
 
 #[derive(Clone, Copy)]
 pub(in crate::core::controller) struct ClusterState<'a> {
@@ -82,7 +83,29 @@ impl<'a> ClusterState<'a> {
     }
 
     pub(super) fn takes(self, node: u32, at: PartitionId) -> bool {
-        self.takes_replicas(node) && !self.brokers.availability(node).excludes(at)
+        self.brokers.availability(node).takes(at)
+    }
+
+    /// The failed drives of a live broker. A single directory counts as one drive.
+    pub(super) fn failed_drives(self, node: u32) -> Drives {
+        let is_impaired = self.is_live(node) && !self.brokers.can_write(node);
+        let Some(broker) = self.brokers.get(node).filter(|_| is_impaired) else {
+            return Drives::NONE;
+        };
+        let (topic, shards) = (TopicId::default(), broker.info.shards);
+        let one_per_shard = (0..shards.into()).map(|index| PartitionId { topic, index });
+        let failed = one_per_shard.filter(|at| !self.brokers.may_serve(node, *at));
+        Drives::of_shards(broker.drives.count(), failed.map(|at| at.shard(shards)))
+    }
+
+    pub(super) fn healing(self, brokers: &[planner::Broker], partition: Partition<'_>) -> Healing {
+        let works = |leader| self.brokers.is_replica_online(leader, partition.at);
+        Healing::of(
+            brokers,
+            partition.at,
+            &partition.target(),
+            partition.record.leader.is_some_and(works),
+        )
     }
 
     /// Whether a partition is gaining the replicas that its topic lacked for want of brokers.
@@ -91,13 +114,13 @@ impl<'a> ClusterState<'a> {
         partition.record.removing.is_empty() && self.topics.get(&partition.at.topic).is_some_and(has_goal)
     }
 
-    /// Whether a move is copying records, as opposed to waiting for a broker.
-    pub(super) fn is_copying(self, Partition { record, .. }: Partition<'_>) -> bool {
+    /// Whether a move is copying records, as opposed to waiting for a broker or a drive.
+    pub(super) fn is_copying(self, Partition { record, at, .. }: Partition<'_>) -> bool {
         let mut behind = record
             .replicas
             .iter()
             .filter(|it| !record.isr.contains(it) && !record.removing.contains(it));
-        record.leader.is_some() && behind.any(|node| self.is_live(*node))
+        record.leader.is_some() && behind.any(|node| self.brokers.may_serve(*node, at))
     }
 
     pub(super) fn check_registered(self, node: u32) -> Result<(), String> {
@@ -123,8 +146,19 @@ impl<'a> ClusterState<'a> {
         }
     }
 
-    /// The planner's input, without sizes.
-    pub(super) fn layout(self, leaving: &BTreeSet<u32>, scope: Scope) -> Layout {
+    /// `is_dead` tells whether a broker's failed drive loses its replicas.
+    pub(super) fn planner_brokers(
+        self,
+        leaving: &BTreeSet<u32>,
+        is_dead: impl Fn(u32, u16) -> bool,
+    ) -> Vec<planner::Broker> {
+        let outage = |node| {
+            let failed = self.failed_drives(node);
+            Outage {
+                failed,
+                dead: failed.filter(|drive| is_dead(node, drive)),
+            }
+        };
         let broker = |node| planner::Broker {
             node,
             rack: self.rack(node).to_owned(),
@@ -133,21 +167,34 @@ impl<'a> ClusterState<'a> {
                 true => Availability::Leaving,
                 false => self.brokers.availability(node),
             },
+            outage: outage(node),
         };
+        self.brokers.nodes().map(broker).collect()
+    }
+
+    /// The planner's input, without sizes.
+    pub(super) fn layout(
+        self,
+        brokers: Vec<planner::Broker>,
+        leaving: &BTreeSet<u32>,
+        scope: Scope,
+    ) -> Layout {
         let partition = |partition: Partition<'_>| {
             let replicas = partition.target();
-            let must_move = replicas.iter().any(|node| leaving.contains(node));
+            let healing = self.healing(&brokers, partition);
+            let must_move = healing == Healing::Due || replicas.iter().any(|node| leaving.contains(node));
+            let may_move = healing == Healing::Unneeded && !partition.is_moving();
             planner::Partition {
                 id: partition.at,
                 factor: replicas.len(),
                 replicas,
                 bytes: 0,
-                is_movable: partition.record.leader.is_some() && (must_move || !partition.is_moving()),
+                is_movable: partition.record.leader.is_some() && (must_move || may_move),
             }
         };
         Layout {
-            brokers: self.brokers.nodes().map(broker).collect(),
             partitions: self.partitions().map(partition).collect(),
+            brokers,
             scope,
         }
     }

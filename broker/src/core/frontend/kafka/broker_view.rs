@@ -94,9 +94,11 @@ impl<'a> BrokerView<'a> {
         serves.then_some(node)
     }
 
-    /// The id of a partition's leader, if clients can connect to it.
+    /// The id of a partition's leader, if it has the log and clients can connect to it.
     pub(super) fn leader(self, leader: Option<u32>, at: PartitionId) -> Option<i32> {
-        Some(self.replica(self.reachable(leader?)?, at))
+        let own = self.metadata.node();
+        let leader = leader.filter(|node| *node != own.node.0 || !own.lacks_drive_of(at))?;
+        Some(self.replica(self.reachable(leader)?, at))
     }
 
     /// The id of the controller, which is that of its first shard.
@@ -121,7 +123,8 @@ impl<'a> BrokerView<'a> {
         self.node_of(id).cast_unsigned() == self.metadata.node().node.0
     }
 
-    /// The partitions of a topic that the broker leads to which the client has connected.
+    /// The partitions of a topic that the broker leads to which the client has connected. Those that a failed drive
+    /// has stopped are left out, as when their broker is down, so that they do not fail a listing of the rest.
     pub(super) fn led_partitions(self, name: &str) -> impl Iterator<Item = PartitionId> {
         let me = Some(self.metadata.node().node.0);
         let led = self.metadata.named(name).into_iter().flat_map(move |topic| {
@@ -133,7 +136,8 @@ impl<'a> BrokerView<'a> {
                 index,
             })
         });
-        led.filter(move |at| self.hosts(*at))
+        let node = self.metadata.node();
+        led.filter(move |at| self.hosts(*at) && !node.space.has_shard_failed(at.shard(node.shards)))
     }
 
     /// Whether this node's replica of a partition belongs to the broker that the client has connected to. Clients send

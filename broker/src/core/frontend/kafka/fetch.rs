@@ -47,7 +47,7 @@ impl Handler<'_> {
         Plan::Draft(operation, Draft::Fetch(draft))
     }
 
-    /// The brokers of a rack that the client can reach, if there are any.
+    /// The brokers of a rack that the client can reach, if there are any. A drained one is about to stop.
     fn brokers_in(&self, rack: &str) -> Option<Arc<[u32]>> {
         if rack.is_empty() || !self.metadata.settings().selects_by_rack {
             return None;
@@ -56,7 +56,7 @@ impl Handler<'_> {
             .metadata
             .brokers()
             .iter()
-            .filter(|(_, broker)| broker.rack == rack);
+            .filter(|(node, broker)| broker.rack == rack && !self.metadata.is_drained(**node));
         let nodes: Arc<[u32]> = brokers
             .filter_map(|(node, _)| self.view().reachable(*node))
             .collect();

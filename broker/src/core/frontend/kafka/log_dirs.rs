@@ -37,12 +37,9 @@ pub(super) fn check_move(metadata: &MetadataCache, at: PartitionId, path: &str) 
     }
 }
 
-fn has_failed(info: &ClusterInfo, drive: Drives) -> bool {
-    let shards = info.shards.iter().filter(|it| drive.has_shard(it.shard));
-    !drive.is_all()
-        && shards
-            .flat_map(|it| &it.figures)
-            .any(|it| it.name == "shard_fenced" && it.value > 0)
+fn has_failed(node: &NodeInfo, drive: Drives) -> bool {
+    let mut drives = drive.numbers().filter_map(|it| node.space.drive_of(ShardId(it)));
+    drives.any(|(_, it)| it.has_failed())
 }
 
 /// As in Kafka, a failed directory has neither replicas nor sizes.
@@ -54,7 +51,7 @@ pub(super) fn describe(
     let signed = |bytes: Option<u64>| bytes.map_or(-1, |it| i64::try_from(it).unwrap_or(i64::MAX));
     let describe = |(drive, path, usage): (Drives, &str, &Usage)| {
         let (error, topics) = match info {
-            Ok(info) if has_failed(info, drive) => (Some(WireError::StorageError), Vec::new()),
+            Ok(_) if has_failed(node, drive) => (Some(WireError::StorageError), Vec::new()),
             Ok(info) => (None, sizes(info, drive)),
             Err(error) => (Some(*error), Vec::new()),
         };

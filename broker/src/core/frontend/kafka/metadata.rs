@@ -111,9 +111,15 @@ impl Handler<'_> {
                 .into_iter()
                 .zip(results.iter().map(|result| outcome(Some(result)).error));
             let refused = refused.filter(|(_, error)| *error != 0).map(|(name, error)| {
-                // Another client may have created the topic, and this broker will learn of it soon.
-                let is_transient = WireError::from_code(error)
-                    .is_some_and(|error| error.retriable() || error == WireError::TopicAlreadyExists);
+                // Another client may have created the topic, and this broker will learn of it soon. A drive
+                // that hangs may recover.
+                let is_transient = WireError::from_code(error).is_some_and(|error| {
+                    error.retriable()
+                        || matches!(
+                            error,
+                            WireError::TopicAlreadyExists | WireError::InvalidReplicaAssignment
+                        )
+                });
                 (
                     name,
                     if is_transient {

@@ -472,7 +472,7 @@ fn is_throttled(cx: &Context<'_>, leader: &Leader, id: PartitionId, node: u32) -
     if cx.metadata.throttle() == 0 {
         return leader.has_min_isr();
     }
-    let is_live = |node| cx.metadata.brokers().contains_key(&node);
+    let is_live = |node| cx.metadata.is_replica_online(node, id);
     let record = cx.metadata.partition(id);
     record.is_some_and(|record| is_optional_copy(cx.now, (leader, record), node, is_live))
 }

@@ -13,6 +13,7 @@
  *   sync_mean_us: Maybe, sync_p99_us: Maybe, produce_stages: {stage: string, mean_us: number, p99_us: number}[]}} Shard
  * @typedef {{id: number, state: 'up' | 'unresponsive' | 'down', controller: boolean, address: string | null,
  *   kafka_address: string | null, rack: string | null, shards: Shard[], mode: 'drained' | 'decommissioning' | null,
+ *   severity: Severity, problems: string[],
  *   replicas: Maybe, replica_bytes: Maybe, disk: {total_bytes: number, free_bytes: number} | null}} Broker
  * @typedef {{rebalancing: boolean, moves_running: number, moves_waiting: number, bytes_left: number, throttle: number,
  *   blocked: string | null}} Balancer
@@ -62,6 +63,7 @@
  * @property {{damage: (PartitionId & {broker: number, from: number, to: number, since_ms: Maybe, given_up: boolean,
  *     cause: string})[],
  *   faults: {broker: number, id: number, rule: string, fired: number}[],
+ *   scenarios: {id: number, scenario: string, broker: Maybe, options: string, fired: number}[],
  *   deletions: {topic: string, partitions: number, deleted_ms: Maybe, deleting: number[], away: number[]}[],
  *   reassignments: (PartitionId & {replicas: number[], adding: number[], removing: number[]})[],
  *   errors: string[]}} operations

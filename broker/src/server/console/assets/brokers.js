@@ -10,8 +10,6 @@ import { badge, heading, notice, prose, stats, table } from './widgets.js';
 /** @typedef {import('./api.js').Broker} Broker @typedef {import('./api.js').Shard} Shard */
 /** @typedef {'produced_bytes_per_s' | 'fetched_bytes_per_s' | 'written_bytes_per_s' | 'sync_p99_us'} Measure */
 
-const TONES = /** @type {const} */ ({ up: 'ok', unresponsive: 'warning', down: 'critical' });
-
 /** @param {Shard[]} shards @param {Measure} measure */
 function headline(shards, measure) {
   const values = shards.flatMap((shard) => shard[measure] ?? []);
@@ -73,7 +71,8 @@ function shardName({ shard, drive, drive_free_bytes: free }) {
 function describe(broker) {
   const facts = [['native', broker.address], ['Kafka', broker.kafka_address], ['rack', broker.rack]];
   return h('section', { class: 'card', 'data-key': `broker ${broker.id}` },
-    h('h2', {}, `Broker ${broker.id}`, badge(TONES[broker.state], broker.state), broker.controller && badge('info', 'controller'),
+    h('h2', {}, `Broker ${broker.id}`, badge(broker.severity, broker.problems.join(', ') || broker.state),
+      broker.controller && badge('info', 'controller'),
       broker.mode && badge('warning', broker.mode),
       h('small', {}, facts.filter(([, value]) => value).map((fact) => fact.join(' ')).join(' · '))),
     storage(broker),

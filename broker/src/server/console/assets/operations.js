@@ -9,7 +9,8 @@ const brokers = (list) => list.map((id) => `broker ${id}`).join(', ') || UNKNOWN
 
 /** @type {import('./route.js').Page} */
 export async function operationsPage(_route, signal) {
-  const { damage, faults, deletions, reassignments, errors } = await get('operations', {}, signal);
+  const { damage, faults, scenarios, deletions, reassignments, errors } = await get('operations', {}, signal);
+  const active = [...scenarios.map((row) => ({ ...row, rule: `scenario ${row.scenario} ${row.options}` })), ...faults];
   return [
     heading('Operations'),
     incomplete(errors),
@@ -21,10 +22,10 @@ export async function operationsPage(_route, signal) {
       ['Since (UTC)', (row) => time(row.since_ms), 'tight'],
       ['Cause', (row) => row.cause, 'name'],
     ])),
-    card('Active faults', table(faults, (row) => `${row.broker} ${row.id}`, 'No faults are injected.', [
+    card('Active faults', table(active, (row) => `${row.broker} ${row.id} ${row.rule}`, 'No faults are injected.', [
       ['Rule', (row) => row.rule, 'name'],
-      ['Broker', (row) => row.broker, 'number'],
-      ['Rule id', (row) => row.id, 'number'],
+      ['Broker', (row) => row.broker ?? 'all', 'number'],
+      ['Id', (row) => row.id, 'number'],
       ['Fired', (row) => count(row.fired), 'number'],
     ])),
     card('Pending deletions', table(deletions, (row) => row.topic, 'No deletions are pending.', [

@@ -8,7 +8,9 @@ use ringfence_engine::types::{Offset, PartitionId};
 use super::{bays, disk, replace};
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::replica::leader::isr::FLAP_WINDOW_NS;
+use crate::settings::BalanceConfig;
 use crate::sim::Violation;
+use crate::sim::cluster::moved_back::reassign;
 use crate::sim::cluster::sickness::scenarios::ensure;
 use crate::sim::cluster::{Cluster, MS, SECOND, sickness};
 
@@ -76,6 +78,9 @@ pub(in crate::sim::cluster) fn run(cluster: &mut Cluster) -> Result<(), Violatio
     // Three restarts count as flapping, and the simulated network may then deny a follower its steady interval.
     let has_flapped = cluster.plan.seed % 8 == 7;
     settle_with_grace(cluster, if has_flapped { FLAP_WINDOW_NS } else { 0 })?;
+    if cluster.plan.seed % 5 < 2 {
+        replace_replicas(cluster)?;
+    }
     // The faults begin while a replacement is being copied.
     let target = Target::random(cluster);
     cluster.crash(target.node, Crash::Kill);
@@ -230,6 +235,83 @@ fn offer_stale_copy(cluster: &mut Cluster, target: Target) -> Result<(), Violati
     cluster.data_lost.insert(node);
     bays(cluster, node).dirs[at].replaces = true;
     Ok(())
+}
+
+/// Returns once each partition has exactly these replicas, in sync.
+fn assign(cluster: &mut Cluster, replicas: impl Fn(PartitionId) -> Vec<u32>) -> Result<(), Violation> {
+    let is_assigned = |cluster: &Cluster, at| {
+        cluster
+            .record(at)
+            .is_some_and(|it| it.replicas == replicas(at) && it.isr.len() == it.replicas.len())
+    };
+    let is_done = |cluster: &Cluster| {
+        cluster
+            .partitions()
+            .into_iter()
+            .all(|at| is_assigned(cluster, at))
+    };
+    // A request is lost if the controller changes, and refused until a restarted broker is admitted.
+    for _ in 0..10 {
+        for at in cluster.partitions() {
+            reassign(cluster, at, &replicas(at));
+        }
+        if cluster.wait(SECOND, is_done)? {
+            break;
+        }
+    }
+    cluster.wait(FLAP_WINDOW_NS, is_done)?;
+    cluster.expect("the partitions are reassigned", is_done)
+}
+
+/// Continuous balancing copies nothing on a healthy cluster, waits for a failed drive, and then replaces its replicas.
+fn replace_replicas(cluster: &mut Cluster) -> Result<(), Violation> {
+    let config = BalanceConfig {
+        is_continuous: true,
+        interval_ms: 200,
+        dead_ms: 2_000,
+        throttle: 0,
+        max_moves: 2,
+    };
+    let (nodes, partitions) = (cluster.nodes(), cluster.partitions());
+    let in_turn = |at: PartitionId, count| {
+        Vec::from_iter(nodes.iter().copied().cycle().skip(at.index as usize).take(count))
+    };
+    assign(cluster, |at| in_turn(at, 2))?;
+    cluster.control.configure_balancer(config);
+    let has_moved =
+        |cluster: &Cluster, at| cluster.record(at).is_some_and(|it| it.replicas != in_turn(at, 2));
+    let is_restless = cluster.wait(config.dead_ms * MS + SECOND / 2, |cluster| {
+        partitions.iter().any(|at| has_moved(cluster, *at))
+    })?;
+    ensure(!is_restless, "the balancer moves replicas of a healthy cluster")?;
+
+    cluster.count("dead drive's replicas replaced");
+    let at = *cluster.rng.pick(&partitions);
+    let target = Target {
+        node: *cluster.rng.pick(&in_turn(at, 2)),
+        drive: at.shard(cluster.plan.drives()).0,
+    };
+    if cluster.rng.odds(1, 2) {
+        break_drive(cluster, target, 0, u64::MAX);
+    } else {
+        cluster.crash(target.node, Crash::Power);
+        bays(cluster, target.node).unmounted = Some(target.drive);
+        cluster.start(target.node);
+    }
+    let is_hasty = cluster.wait(config.dead_ms * MS, |cluster| has_moved(cluster, at))?;
+    ensure(!is_hasty, "the balancer does not wait for a failed drive")?;
+    cluster.expect("the replicas of a dead drive are replaced", |cluster| {
+        target.all(cluster, true, |it| {
+            it.isr.len() == 2 && !it.replicas.contains(&target.node)
+        })
+    })?;
+    cluster.control.configure_balancer(BalanceConfig {
+        is_continuous: false,
+        ..config
+    });
+    cluster.heal();
+    assign(cluster, |at| in_turn(at, 3))?;
+    settle(cluster)
 }
 
 /// A wipe among the usual faults replaces one drive.

@@ -1,0 +1,96 @@
+//! What is wrong with a broker. The commands and the console's pages all take it from here.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use super::ClusterView;
+use crate::core::metadata::slowness::SlowBroker;
+use crate::protocol::native::{ClusterInfo, NodeId, ShardStatus};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BrokerProblem {
+    Down,
+    /// It counts as live, but has not responded.
+    Unresponsive,
+    /// One of several, by number.
+    FailedDrive(u64),
+    /// For another reason than a failed drive.
+    RefusesWrites,
+    Slow(SlowBroker),
+}
+
+impl fmt::Display for BrokerProblem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            BrokerProblem::Down => f.write_str("down"),
+            BrokerProblem::Unresponsive => f.write_str("does not respond"),
+            BrokerProblem::FailedDrive(drive) => write!(f, "drive {drive} failed"),
+            BrokerProblem::RefusesWrites => f.write_str("refuses writes"),
+            BrokerProblem::Slow(slow) => write!(f, "slow {}", slow.part.name()),
+        }
+    }
+}
+
+pub(crate) fn metric(shard: &ShardStatus, name: &str) -> Option<u64> {
+    shard.figures.iter().find(|it| it.name == name).map(|it| it.value)
+}
+
+fn failed_drive(shard: &ShardStatus) -> Option<u64> {
+    metric(shard, "drive").filter(|_| metric(shard, "drive_online") == Some(0))
+}
+
+/// Names the failed drive in the status of each partition that is led from it, or waits for it.
+pub(super) fn name_failed_drives(info: &mut ClusterInfo) {
+    for shard in info.shards.iter().filter(|it| !it.fenced.is_empty()) {
+        let node = shard.node;
+        let broker = info.brokers.iter().find(|it| it.node == node);
+        let Some((broker, drive)) = broker.zip(failed_drive(shard)) else {
+            continue;
+        };
+        for status in &mut info.partitions {
+            let is_awaited = || status.isr.contains(&node) || status.eligible.contains(&node);
+            if status.partition.shard(broker.shards) == shard.shard
+                && status.leader.map_or_else(is_awaited, |leader| leader == node)
+            {
+                status.fenced = format!("drive {drive} of broker {node} has failed");
+            }
+        }
+    }
+}
+
+impl ClusterView {
+    /// The live brokers, and the others that have replicas.
+    pub(crate) fn nodes(&self) -> BTreeSet<NodeId> {
+        let holders = self.info.partitions.iter().flat_map(|it| &it.replicas).copied();
+        holders
+            .chain(self.info.brokers.iter().map(|it| it.node))
+            .collect()
+    }
+
+    /// The most severe first.
+    pub(crate) fn broker_problems(&self, node: NodeId) -> Vec<BrokerProblem> {
+        if self.info.brokers.iter().all(|it| it.node != node) {
+            return vec![BrokerProblem::Down];
+        }
+        let shards = || self.info.shards.iter().filter(|it| it.node == node);
+        let mut problems = Vec::from_iter(self.silent.contains(&node).then_some(BrokerProblem::Unresponsive));
+        let drives = BTreeSet::from_iter(shards().filter_map(failed_drive));
+        problems.extend(drives.into_iter().map(BrokerProblem::FailedDrive));
+        let refuses = shards().any(|it| !it.fenced.is_empty() && failed_drive(it).is_none());
+        problems.extend(refuses.then_some(BrokerProblem::RefusesWrites));
+        problems.extend(
+            self.slow_broker()
+                .filter(|it| it.node == node.0)
+                .map(BrokerProblem::Slow),
+        );
+        problems
+    }
+
+    /// The same in words.
+    pub(crate) fn broker_problem_names(&self, node: NodeId) -> Vec<String> {
+        self.broker_problems(node)
+            .iter()
+            .map(BrokerProblem::to_string)
+            .collect()
+    }
+}
