@@ -10,6 +10,9 @@ use crate::types::{Now, Offset};
 
 /// Partitions examined in one tick.
 const CHECK_SLICE: usize = 256;
+/// The longest pause between rounds. They also drive the cleaner and the expiry of producers, which must not wait for a
+/// longer `retention_check_ms`.
+const MAX_ROUND_MS: u64 = 5_000;
 /// Producers are checked for expiry ten times per `producer.id.expiration.ms`, and at least this often.
 const PRODUCER_CHECK_MS: u64 = 600_000;
 
@@ -20,14 +23,29 @@ pub(crate) struct Retention {
     /// Whether this round expires producers, which scans every table, and when that is next due.
     expires_producers: bool,
     producers_due: u64,
+    /// With a `retention_check_ms` of several rounds: when segments are next deleted, and what this round does for that.
+    deletion_due: Option<u64>,
+    step: Step,
     /// The monotonic times at which the logs' settings are known to be current; `None` for always.
     lease: Option<Range<u64>>,
+}
+
+/// How far a round goes with expired segments.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Only finds them.
+    Find,
+    /// Also rolls the active ones, so that they are sealed in time.
+    Roll,
+    #[default]
+    Delete,
 }
 
 /// The logs to examine now.
 pub(crate) struct Slice {
     pub(crate) logs: Range<usize>,
     pub(crate) expires_producers: bool,
+    pub(crate) step: Step,
 }
 
 impl Retention {
@@ -56,16 +74,35 @@ impl Retention {
         }
         if self.next == 0 {
             self.begin_round(now, cfg.producer_expiry_ms);
+            self.step = self.next_step(now, cfg.retention_check_ms);
         }
         let logs = self.next..(self.next + CHECK_SLICE).min(count);
         (self.next, self.due) = match logs.end == count {
-            true => (0, now.after_ms(cfg.retention_check_ms)),
+            true => (0, now.after_ms(cfg.retention_check_ms.min(MAX_ROUND_MS))),
             false => (logs.end, now.mono),
         };
         Some(Slice {
             logs,
             expires_producers: self.expires_producers,
+            step: self.step,
         })
+    }
+
+    /// A deletion could not begin, so the next round deletes too.
+    pub(crate) fn retry_deletion(&mut self, now: Now) {
+        self.deletion_due = Some(now.mono);
+    }
+
+    fn next_step(&mut self, now: Now, check_ms: u64) -> Step {
+        let due = *self.deletion_due.get_or_insert(now.after_ms(check_ms));
+        if check_ms <= MAX_ROUND_MS || now.mono >= due {
+            self.deletion_due = Some(now.after_ms(check_ms));
+            Step::Delete
+        } else if now.after_ms(2 * MAX_ROUND_MS) >= due {
+            Step::Roll
+        } else {
+            Step::Find
+        }
     }
 
     fn begin_round(&mut self, now: Now, producer_expiry_ms: u64) {
@@ -146,5 +183,38 @@ impl<'a> RetainedLog<'a> {
             newest = newest.max(if stated > time.earliest() { -1 } else { stated });
         }
         Ok(false)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::ShardId;
+
+    #[test]
+    fn a_long_interval_delays_only_deletion() {
+        let cfg = StoreConfig {
+            retention_check_ms: 20_000,
+            ..StoreConfig::new(1, ShardId(0))
+        };
+        let at = |seconds: u64| Now {
+            mono: seconds * 1_000_000_000,
+            wall_ms: 0,
+        };
+        let mut retention = Retention::default();
+        let steps = [0, 5, 10, 15, 20, 25].map(|second| retention.poll(at(second), 1, &cfg).unwrap().step);
+        assert_eq!(
+            steps,
+            [
+                Step::Find,
+                Step::Find,
+                Step::Roll,
+                Step::Roll,
+                Step::Delete,
+                Step::Find
+            ]
+        );
+        retention.retry_deletion(at(25));
+        assert_eq!(retention.poll(at(30), 1, &cfg).unwrap().step, Step::Delete);
     }
 }

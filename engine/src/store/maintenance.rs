@@ -6,7 +6,7 @@ use crate::io::buf::BufSlice;
 use crate::io::scheduler::IoClass;
 use crate::io::{DiskError, Done};
 use crate::maintenance::cleaner::Cleaner;
-use crate::maintenance::retention::{NeedsIndex, RetainedLog};
+use crate::maintenance::retention::{NeedsIndex, RetainedLog, Step};
 use crate::maintenance::scrub::{Scrub, ScrubView};
 use crate::maintenance::{Conditions, Context};
 use crate::partition::compaction::Horizon;
@@ -158,13 +158,18 @@ impl Store {
             return;
         };
         let time = self.wall_time(now);
+        let step = if self.is_disk_full() {
+            Step::Delete
+        } else {
+            slice.step
+        };
         let logs = slice.logs.map(|no| LogNo(no as u32));
         for no in logs.clone() {
             self.with_repair(now, no, out, |repair| repair.discard_stale_files());
             if slice.expires_producers {
                 self.expire_producers(now, no, out);
             }
-            self.apply_retention(now, no, out);
+            self.apply_retention(now, no, step, out);
             self.maintain_transactions(now, no, out);
         }
         if self.retention.may_delete(now) {
@@ -202,7 +207,7 @@ impl Store {
         }
     }
 
-    fn apply_retention(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+    fn apply_retention(&mut self, now: Now, no: LogNo, step: Step, out: &mut Outbox) {
         let time = self.wall_time(now);
         let Some(log) = self.log_mut(no) else { return };
         log.complete_append_times(time);
@@ -215,14 +220,16 @@ impl Store {
         if log.needs_listing() {
             return self.files().list_segments(no, out);
         }
-        if log.needs_roll(time) {
+        if step != Step::Find && log.needs_roll(time) {
             self.roll(no, out);
         }
         match self.retained(no).map(|log| log.new_start(time)) {
             Some(Err(NeedsIndex(base))) => self.files().load_index(no, base, out),
+            _ if step != Step::Delete => {}
             Some(Ok(Some(start))) if self.retention.may_delete(now) && self.commit.has_command_room() => {
                 self.raise_log_start(now, no, start, None);
             }
+            Some(Ok(Some(_))) => self.retention.retry_deletion(now),
             _ => {}
         }
     }
