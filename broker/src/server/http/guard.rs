@@ -78,6 +78,10 @@ impl Guard {
         identity.is_encrypted || self.authenticates(identity) || self.hosts.allow(headers)
     }
 
+    pub(super) fn is_configured_host(&self, headers: &HeaderMap) -> bool {
+        self.hosts.is_configured(headers)
+    }
+
     /// `None` when the request needs a login and has no valid one.
     pub(super) async fn access(
         &self,

@@ -34,6 +34,15 @@ impl KnownHosts {
         KnownHosts(allowed.chain(listeners::hosts(settings)).map(normal).collect())
     }
 
+    /// Whether the settings name this host. A wildcard address stands for every host that is [allowed](Self::allow).
+    pub(super) fn is_configured(&self, headers: &HeaderMap) -> bool {
+        let is_wildcard =
+            |known: &str| known == "*" || known.parse().is_ok_and(|it: IpAddr| it.is_unspecified());
+        self.allow(headers)
+            && requested(headers)
+                .is_some_and(|host| self.0.iter().any(|known| *known == host || is_wildcard(known)))
+    }
+
     pub(super) fn allow(&self, headers: &HeaderMap) -> bool {
         let Some(host) = requested(headers) else {
             // Browsers always send one.
@@ -49,6 +58,20 @@ impl KnownHosts {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_wildcard_listener_has_every_address_and_local_name() {
+        for (bound, host, expected) in [
+            ("0.0.0.0", "kafka", true),
+            ("[::]", "192.0.2.1", true),
+            ("0.0.0.0", "stranger.example", false),
+            ("127.0.0.1", "kafka", false),
+        ] {
+            let known = KnownHosts::new(&[("listeners".into(), format!("KAFKA://{bound}:1"))].into());
+            let headers = HeaderMap::from_iter([(HOST, host.parse().unwrap())]);
+            assert_eq!(known.is_configured(&headers), expected, "{bound} {host}");
+        }
+    }
 
     #[test]
     fn only_names_that_no_third_party_can_own_are_known() {

@@ -93,7 +93,15 @@ impl Site {
 
     /// Whether a request that has its [`Access`] may read records or change something, as far as its ACLs allow.
     fn is_trusted(&self, request: &Parts, (address, identity): (IpAddr, &Identity)) -> bool {
-        self.guard.authenticates(identity) || (self.guard.trusts_loopback() && is_local(address, request))
+        let is_near = is_local(address, request) || self.is_for_dev(address, request);
+        self.guard.authenticates(identity) || (self.guard.trusts_loopback() && is_near)
+    }
+
+    /// `ringfence dev` relays from `--bind` to loopback, and is open under that address and the advertised name.
+    fn is_for_dev(&self, peer: IpAddr, request: &Parts) -> bool {
+        self.scenarios.as_ref().is_some_and(|it| it.setup().is_disposable)
+            && is_from_loopback(peer, request)
+            && self.guard.is_configured_host(&request.headers)
     }
 
     /// Returns once the process is about to be replaced by one that inherits the listener.
@@ -167,9 +175,16 @@ fn failure(status: u16, message: &str) -> Page {
 
 /// The peer's address is not enough: a web page can point its own name at loopback, and a proxy may run there.
 fn is_local(peer: IpAddr, request: &Parts) -> bool {
-    let is_loopback = |address: IpAddr| address.to_canonical().is_loopback();
     let names_loopback = hosts::requested(&request.headers)
         .is_some_and(|name| name == "localhost" || name.parse().is_ok_and(is_loopback));
+    names_loopback && is_from_loopback(peer, request)
+}
+
+fn is_loopback(address: IpAddr) -> bool {
+    address.to_canonical().is_loopback()
+}
+
+fn is_from_loopback(peer: IpAddr, request: &Parts) -> bool {
     let is_forwarded = [
         "forwarded",
         "x-forwarded-for",
@@ -179,7 +194,7 @@ fn is_local(peer: IpAddr, request: &Parts) -> bool {
     ]
     .iter()
     .any(|name| request.headers.contains_key(*name));
-    is_loopback(peer) && names_loopback && !is_forwarded
+    is_loopback(peer) && !is_forwarded
 }
 
 #[cfg(test)]
