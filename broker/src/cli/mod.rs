@@ -35,6 +35,7 @@ mod top;
 mod topics;
 mod transactions;
 mod users;
+mod warnings;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -238,7 +239,8 @@ fn timestamp(text: &str) -> Option<i64> {
     let (local, east_minutes) = match text.rfind(['+', '-']).filter(|at| *at > "2026-12-01".len()) {
         Some(at) => {
             let (hours, minutes) = text[at + 1..].split_once(':')?;
-            let minutes = i64::from(hours.parse::<u8>().ok()?) * 60 + i64::from(minutes.parse::<u8>().ok()?);
+            let below = |text: &str, end: i64| text.parse().ok().filter(|it: &i64| (0..end).contains(it));
+            let minutes = below(hours, 24)? * 60 + below(minutes, 60)?;
             (
                 &text[..at],
                 if text[at..].starts_with('+') {

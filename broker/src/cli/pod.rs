@@ -10,11 +10,11 @@ use clap::{Args, Parser};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::output::CliError;
-use super::serve::{Serve, file_and_environment};
+use super::serve::{Serve, read_settings};
 use crate::protocol::native::cause::RefusalCause;
 use crate::server::http::Standby;
 use crate::server::tls::Gateway;
-use crate::settings::Config;
+use crate::settings::{Config, Layer};
 
 const RACK: &str = "RINGFENCE_BROKER_RACK";
 const DECOMMISSIONED: &str =
@@ -46,7 +46,7 @@ impl Pod {
     pub(super) fn run(self) -> Result<(), CliError> {
         check_rack()?;
         let Err(error) = self.serve() else { return Ok(()) };
-        let config = file_and_environment(Some(&self.config)).and_then(|layers| Config::from_layers(&layers));
+        let config = read_settings(Some(&self.config), Layer::flags(Vec::new()));
         match config {
             Ok(config) if is_decommissioned(&error, &config) => super::on_runtime(async {
                 idle(&config).await.map_err(|error| {

@@ -208,13 +208,15 @@ fn joined<const N: usize>(addresses: [Option<String>; N]) -> Option<String> {
     (!named.is_empty()).then(|| named.join(","))
 }
 
-pub(super) fn file_and_environment(file: Option<&Path>) -> Result<Vec<Layer>, ConfigError> {
+/// A broker's settings from its file, the environment and `flags`, for every command that needs them.
+pub(super) fn read_settings(file: Option<&Path>, flags: Layer) -> Result<Config, ConfigError> {
     let mut layers = Vec::new();
     if let Some(path) = file {
         layers.push(read_file(path)?);
     }
     layers.push(Layer::from_os_env(std::env::vars_os())?);
-    Ok(layers)
+    layers.push(flags);
+    Config::from_layers(&layers)
 }
 
 fn read_file(path: &Path) -> Result<Layer, ConfigError> {
@@ -233,9 +235,7 @@ struct Program {
 
 impl Host for Program {
     fn read_settings(&self) -> Result<Config, ConfigError> {
-        let mut layers = file_and_environment(self.file.as_deref())?;
-        layers.push(self.flags.clone());
-        Config::from_layers(&layers)
+        read_settings(self.file.as_deref(), self.flags.clone())
     }
 
     fn set_log_levels(&self, levels: Option<&LogLevels>) {

@@ -19,7 +19,8 @@ use crate::protocol::native::{
     Inspected, Inspection, NodeId, PartitionInfo, PartitionStatus, TopicDescription, TopicListed,
     TopicSetting,
 };
-use crate::settings::forecast::Edit;
+use crate::settings::MAX_MESSAGE_BYTES;
+use crate::settings::forecast::{Edit, Forecast};
 
 /// Create, list, describe, change and delete topics
 #[derive(Debug, Args)]
@@ -162,7 +163,7 @@ fn done(remote: &Remote, sentence: &str, object: &Value) -> Result<(), CliError>
 impl Create {
     async fn run(self) -> Result<(), CliError> {
         let client = self.remote.connect().await?;
-        let name = self.name;
+        let (name, notes) = (self.name, Forecast::of_new_topic(&self.config).notes);
         let created = client
             .create_topic(NewTopic {
                 name: name.clone(),
@@ -178,6 +179,7 @@ impl Create {
             .await;
         match created {
             Ok(id) => {
+                notes.iter().for_each(|note| eprintln!("note: {note}"));
                 let object = json!({"name": name, "id": id.to_string(), "created": true});
                 done(&self.remote, &format!("created topic {name} ({id})"), &object)
             }
@@ -249,7 +251,9 @@ impl Describe {
         // A topic description lacks offline brokers and reassignments.
         let look = cluster::look_if_allowed(&client).await?;
         let mut described = Vec::with_capacity(topics.len());
-        for topic in topics {
+        for mut topic in topics {
+            let sources = sources.next().unwrap_or_default();
+            apply_journal_limit(&mut topic, &sources);
             let count = topic.partitions.len() as u32;
             let partitions: Vec<Named> = damage::partitions(&topic.name, topic.id, count).collect();
             let (found, standings) = match &look {
@@ -263,7 +267,7 @@ impl Describe {
                 topic,
                 found,
                 standings,
-                sources: sources.next().unwrap_or_default(),
+                sources,
             });
         }
         if self.remote.json {
@@ -280,6 +284,15 @@ impl Describe {
         }
         described.iter().try_for_each(print_topic)?;
         output::print(&deletions::table(&deletions))
+    }
+}
+
+/// Only DescribeConfigs knows whether a journal is too small for the configured size of a batch.
+fn apply_journal_limit(topic: &mut TopicDescription, described: &[SettingDescribed]) {
+    let limit = described.iter().find(|it| it.name == MAX_MESSAGE_BYTES);
+    let shown = topic.settings.iter_mut().find(|it| it.key == MAX_MESSAGE_BYTES);
+    if let Some((shown, limit)) = shown.zip(limit.and_then(|it| it.value.clone())) {
+        shown.value = limit;
     }
 }
 

@@ -25,6 +25,13 @@ pub(super) fn of(config: &Config) -> Vec<String> {
             "max.connections.per.ip=0 admits no client; name the allowed ones in max.connections.per.ip.overrides".to_owned(),
         );
     }
+    if !config.is_clustered()
+        && let Some(key) = config.given.keys().find(|key| key.starts_with("etcd."))
+    {
+        found.push(format!(
+            "{key} has no effect: this broker is a single node until metadata.store names an etcd"
+        ));
+    }
     found
 }
 

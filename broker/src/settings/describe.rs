@@ -95,6 +95,31 @@ impl Described {
         self.candidates.insert(0, candidate);
     }
 
+    /// Replaces the value by the one in effect. What was configured remains among the candidates.
+    pub(crate) fn set_effective(&mut self, value: Option<String>) {
+        if let Some(default) = self
+            .candidates
+            .first_mut()
+            .filter(|it| it.origin == Origin::Default)
+        {
+            default.value.clone_from(&value);
+        }
+        self.value = value;
+    }
+
+    /// Lowers a topic's `max.message.bytes` to what a journal takes.
+    pub(crate) fn limit_to_journal(&mut self, most: usize) {
+        if self.value.as_ref().and_then(|it| it.parse().ok()) > Some(most) {
+            let limit = Inherited {
+                value: most.to_string(),
+                source: ValueSource::Journal,
+            };
+            self.candidates
+                .splice(..0, Candidate::inherited(&self.name, &limit));
+            self.value = Some(limit.value);
+        }
+    }
+
     pub(crate) fn origin(&self) -> Origin {
         self.candidates
             .first()
@@ -251,7 +276,10 @@ impl<'a> Describer<'a> {
                     .chain(fallback.and_then(|it| Candidate::inherited(name, it)))
                     .chain(self.candidates(&BrokerEntry::inherited_by(name)))
                     .collect(),
-                doc: TopicKey::find(name).map(|key| key.doc),
+                doc: Some(
+                    TopicKey::find(name)
+                        .map_or("Stored for Kafka's tools; it has no effect here.", |key| key.doc),
+                ),
             }
         });
         described.collect()

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use super::etcd::{EtcdTls, EtcdUser};
+use super::memory::MIN_REQUEST_MEMORY;
 use super::{
     BrokerSettings, Config, ConfigError, HostPort, KEYS, Key, Layer, MetadataChoice, Source, conflicts,
     foreign, is_loopback, layering, listeners, security, units,
@@ -90,7 +91,7 @@ impl Draft {
         };
         let value = units::normalize(
             key.name,
-            foreign::unlimited(key, value.trim()).unwrap_or(value.trim()),
+            foreign::substitute(key, value.trim()).unwrap_or(value.trim()),
         )
         .map_err(bad_value)?;
         key.set(self, &value).map_err(bad_value)?;
@@ -173,12 +174,21 @@ impl Draft {
             .and_then(|()| config.check_effects())
             .map_err(ConfigError::Contradiction)?;
         check_addresses(&config)?;
+        if !config.given.contains_key("max.in.flight.bytes.per.connection") {
+            config.limits.max_connection_bytes = default_connection_bytes(&config);
+        }
         check_limits(&config)?;
         for conflict in conflicts::of(&config) {
             tracing::warn!("{conflict}");
         }
         Ok(config)
     }
+}
+
+/// Kafka has no such limit, so a file of Kafka's raises only the size of a request.
+fn default_connection_bytes(config: &Config) -> usize {
+    let usual = Draft::default().config.limits.max_connection_bytes;
+    usual.max(config.limits.max_request_bytes)
 }
 
 fn check_limits(config: &Config) -> Result<(), ConfigError> {
@@ -189,7 +199,10 @@ fn check_limits(config: &Config) -> Result<(), ConfigError> {
             limits.max_connection_bytes, limits.max_request_bytes
         )));
     }
-    if limits.max_shard_bytes < limits.max_connection_bytes {
+    // A small host has such limits by default, and then a connection gets half of the shard's.
+    let is_like_default = limits.max_shard_bytes as u64 >= MIN_REQUEST_MEMORY
+        && limits.max_connection_bytes <= default_connection_bytes(config);
+    if limits.max_shard_bytes < limits.max_connection_bytes && !is_like_default {
         return Err(ConfigError::Contradiction(format!(
             "queued.max.request.bytes ({}) must not be below max.in.flight.bytes.per.connection ({})",
             limits.max_shard_bytes, limits.max_connection_bytes

@@ -76,6 +76,16 @@ impl Config {
         )
     }
 
+    /// Whether a setting's default promises a protection that this broker lacks, so that it would be refused if it were set.
+    pub(crate) fn has_idle_default(&self, key: &str) -> bool {
+        match key {
+            _ if self.given.contains_key(key) => false,
+            "allow.everyone.if.no.acl.found" => !has_authorizer(&self.given),
+            "sasl.enabled.mechanisms" => self.policies().iter().all(|(policy, _)| !policy.protocol.sasl),
+            _ => false,
+        }
+    }
+
     /// The weaknesses to warn of at startup, apart from plaintext listeners.
     pub(crate) fn exposures(&self) -> Vec<Exposure> {
         let all = [

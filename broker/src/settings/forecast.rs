@@ -196,9 +196,7 @@ impl Forecast {
                 after.values.get(key).cloned(),
             );
         }
-        for (key, _) in edit.set.iter().filter(|(key, _)| InertKey::find(key).is_some()) {
-            forecast.note_inert(key);
-        }
+        forecast.notes.extend(Forecast::of_new_topic(&edit.set).notes);
         forecast.tightenings.extend(Tightening::between(topic, &after));
         Ok(forecast)
     }
@@ -278,6 +276,14 @@ impl Forecast {
         }
         let key = key.to_owned();
         self.changes.push(ValueChange { key, old, new });
+    }
+
+    pub(crate) fn of_new_topic(settings: &[(String, String)]) -> Forecast {
+        let mut forecast = Forecast::default();
+        for (key, _) in settings.iter().filter(|(key, _)| InertKey::find(key).is_some()) {
+            forecast.note_inert(key);
+        }
+        forecast
     }
 
     fn note_inert(&mut self, key: &str) {

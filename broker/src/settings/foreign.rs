@@ -32,16 +32,25 @@ pub(super) fn is_security(key: &str) -> bool {
     SECURITY.iter().any(|prefix| key.starts_with(prefix))
 }
 
+const KAFKA_KEYS: &str = include_str!("kafka_keys.txt");
+
+/// Whether it is a security setting of Kafka with its default, which asks for nothing.
+fn is_security_default(key: &str, value: &str) -> bool {
+    KAFKA_KEYS
+        .lines()
+        .any(|line| line.split_once('=') == Some((key, value)))
+}
+
 /// Whether it is one of Kafka's broker settings that have no effect here.
 pub(super) fn is_of_kafka(key: &str) -> bool {
-    include_str!("kafka_keys.txt").lines().any(|known| {
+    KAFKA_KEYS.lines().any(|known| {
         known
             .strip_suffix('*')
             .map_or(key == known, |prefix| key.starts_with(prefix))
     })
 }
 
-/// In TOML, a line below `[log.cleaner]` belongs to that table, whose keys are all ignored.
+/// In TOML, a line below `[log.cleaner]` belongs to that table.
 fn is_misplaced_security(key: &str) -> bool {
     let mut endings = key.match_indices('.').map(|(at, _)| &key[at + 1..]);
     !OTHER_SYSTEMS.iter().any(|prefix| key.starts_with(prefix))
@@ -58,15 +67,27 @@ pub(super) fn canonical(key: &str) -> &str {
     }
 }
 
-/// Our value for Kafka's "unlimited", where that is out of our range. Memory and descriptors always have a limit here.
-pub(super) fn unlimited(key: &Key, value: &str) -> Option<&'static str> {
-    match (key.name, value) {
-        ("max.connections", "2147483647")
-        | ("queued.max.request.bytes", "-1")
-        | ("leader.replication.throttled.rate", "9223372036854775807") => key.default,
-        ("connections.max.idle.ms", "-1") => Some("9223372036854775807"),
-        _ => None,
-    }
+/// Our value for one of Kafka's that is out of our range. Warns if it means something else.
+pub(super) fn substitute(key: &Key, value: &str) -> Option<&'static str> {
+    let (ours, why) = match (key.name, value) {
+        ("leader.replication.throttled.rate", "9223372036854775807") => return key.default,
+        ("connections.max.idle.ms", "-1") => return Some("9223372036854775807"),
+        ("max.connections", "2147483647") | ("queued.max.request.bytes", "-1") => {
+            (key.default?, "there is always a limit")
+        }
+        ("replica.selector.class", class) if is_selector_plugin(class) => {
+            ("LeaderSelector", "plugins are not supported")
+        }
+        _ => return None,
+    };
+    tracing::warn!("{}={value} is taken as {ours}, because {why}", key.name);
+    Some(ours)
+}
+
+pub(super) fn is_selector_plugin(class: &str) -> bool {
+    class
+        .rsplit_once('.')
+        .is_some_and(|(_, name)| !["LeaderSelector", "RackAwareReplicaSelector"].contains(&name))
 }
 
 /// Whether this is a setting of Kafka that can be ignored. The error says why it must not be.
@@ -79,6 +100,7 @@ pub(super) fn is_ignorable(key: &str, value: &str) -> Result<bool, String> {
         "process.roles" if !value.contains("broker") => {
             "there are no dedicated controllers; run etcd on this host instead"
         }
+        _ if is_security_default(key, value) => return Ok(true),
         _ if is_security(key) => {
             return Err(format!(
                 "this security setting is not supported{}; remove it, or see `ringfence serve --help` for those that are",
@@ -90,7 +112,7 @@ pub(super) fn is_ignorable(key: &str, value: &str) -> Result<bool, String> {
                 )
             ));
         }
-        _ if is_of_kafka(key) && is_misplaced_security(key) => {
+        _ if is_misplaced_security(key) => {
             "a security setting has no effect under this prefix; in TOML, move it above the first [table]"
         }
         _ => return Ok(is_of_kafka(key)),

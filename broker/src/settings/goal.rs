@@ -66,6 +66,16 @@ impl Factors {
         }
     }
 
+    /// The factor of a new topic that chooses none, in a cluster. A configured factor that cannot be met is refused
+    /// later, except for the internal topics, for which no client could choose another.
+    pub(crate) fn initial(self, topic: &str, brokers: impl FnOnce() -> u16) -> u16 {
+        let goal = self.goal(topic);
+        match goal.configured == 0 || is_internal_topic(topic) {
+            true => brokers().clamp(1, goal.replicas),
+            false => goal.replicas,
+        }
+    }
+
     /// The goal of a new topic that gets `factor` replicas, if that is less than its default.
     pub(crate) fn shortfall(self, request: &CreateTopic, factor: u16) -> Option<ReplicaGoal> {
         let is_default = request.replication_factor == 0 && request.assignment.is_empty();

@@ -120,6 +120,12 @@ impl GroupKey {
 
     fn check(&self, config: &GroupConfig, text: &str) -> Result<(), String> {
         let name = self.name;
+        if let Kind::Number { field, .. } = self.kind
+            && text.parse::<i32>() == Ok(*field(&mut config.values(None)))
+        {
+            // The brokers' default may lie outside the bounds.
+            return Ok(());
+        }
         match self.bounds(config) {
             Some((bounds, [least, most])) if !text.parse().is_ok_and(|it| bounds.contains(&it)) => {
                 Err(format!(

@@ -216,7 +216,43 @@ pub(crate) fn shard_listener_names(given: &BTreeMap<String, String>) -> Vec<Stri
     .collect()
 }
 
+/// `given` holds only one layer's list, or only the Kafka listeners. Adds those that it lacks.
+fn completed<const N: usize>(given: &str, all: [(&str, Option<String>); N]) -> String {
+    let listed = names(given);
+    let missing = all
+        .into_iter()
+        .filter(|(name, _)| listed.iter().all(|it| it != name));
+    let missing = missing.filter_map(|(name, address)| Some(format!("{name}://{}", address?)));
+    Vec::from_iter(super::security::list(given).map(str::to_owned).chain(missing)).join(",")
+}
+
 impl Config {
+    /// `listeners` as all layers have set it together.
+    pub(crate) fn merged_listeners(&self) -> Option<String> {
+        let (usual, first) = (Config::blank(), shard_listener_names(&self.given).remove(1));
+        let changed = |own: SocketAddr, usual: SocketAddr| (own != usual).then(|| own.to_string());
+        let kafka = self.kafka.map_or_else(|| "off".to_owned(), |it| it.to_string());
+        let all = [
+            (&*first, (self.kafka != usual.kafka).then_some(kafka)),
+            (NATIVE, changed(self.native, usual.native)),
+            (CONTROLLER, changed(self.cluster.control, usual.cluster.control)),
+            (ADMIN, changed(self.admin, usual.admin)),
+        ];
+        Some(completed(self.given.get("listeners")?, all))
+    }
+
+    /// The same for `advertised.listeners`.
+    pub(crate) fn merged_advertised_listeners(&self) -> Option<String> {
+        let first = shard_listener_names(&self.given).remove(1);
+        let all = [
+            (&*first, &self.advertised_kafka),
+            (NATIVE, &self.advertised_native),
+            (CONTROLLER, &self.cluster.advertised_control),
+        ];
+        let all = all.map(|(name, address)| (name, address.as_ref().map(HostPort::to_string)));
+        Some(completed(self.given.get("advertised.listeners")?, all))
+    }
+
     pub(crate) fn kafka_listeners(&self) -> Vec<KafkaListener> {
         let Some(address) = self.kafka else {
             return Vec::new();

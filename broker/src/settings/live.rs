@@ -101,7 +101,7 @@ pub(crate) fn validate(name: &str, value: &str) -> Result<String, String> {
             let value = units::normalize(name, value).map_err(invalid)?;
             let mut draft = Draft::default();
             key.set(&mut draft, &value).map_err(invalid)?;
-            check_intent(key, &value, &draft.settings).map_err(|why| invalid(why.to_owned()))?;
+            check_intent(key, &value).map_err(|why| invalid(why.to_owned()))?;
             Ok(value)
         }
         Some(_) => Err(format!(
@@ -115,10 +115,9 @@ pub(crate) fn validate(name: &str, value: &str) -> Result<String, String> {
 }
 
 /// Refuses values that a file may have, but that would not do what their user expects.
-fn check_intent(key: &Key, value: &str, parsed: &BrokerSettings) -> Result<(), &'static str> {
-    let is_leader_selector = matches!(value.rsplit('.').next(), Some("LeaderSelector" | ""));
+fn check_intent(key: &Key, value: &str) -> Result<(), &'static str> {
     match key.name {
-        "replica.selector.class" if !parsed.selects_by_rack && !is_leader_selector => {
+        "replica.selector.class" if foreign::is_selector_plugin(value) => {
             Err("plugins are not supported; expected RackAwareReplicaSelector or LeaderSelector")
         }
         _ => Ok(()),

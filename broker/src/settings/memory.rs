@@ -6,6 +6,8 @@ const ASSUMED_MEMORY: u64 = 16 << 30;
 const DEFAULT_SIXTEENTHS: u64 = 11;
 
 pub(crate) const TOPIC_MEMORY: &str = "topic.memory.bytes";
+/// The smallest default of `queued.max.request.bytes`.
+pub(crate) const MIN_REQUEST_MEMORY: u64 = 8 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StateKind {

@@ -93,7 +93,10 @@ fn bad_values_are_refused_by_name() {
     ));
     assert!(matches!(Layer::from_toml("= 3"), Err(ConfigError::Syntax(_))));
     assert!(matches!(
-        build(&[("socket.request.max.bytes", "200000000")]),
+        build(&[
+            ("socket.request.max.bytes", "200000000"),
+            ("max.in.flight.bytes.per.connection", "199999999")
+        ]),
         Err(ConfigError::Contradiction(_))
     ));
 }

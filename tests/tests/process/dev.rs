@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use kafka_protocol::messages::MetadataRequest;
 use ringfence_harness::dev::Dev;
@@ -246,4 +246,39 @@ fn its_journal_fits_a_raised_message_limit() {
         sandbox.produce(("t", 0), &"x".repeat(2_900_000), -1).ok(),
         Some(0)
     );
+}
+
+#[test]
+fn it_serves_faults_and_records_under_its_advertised_name() {
+    for (brokers, name) in [(1, "kafka"), (2, "kafka.tests.example")] {
+        let (dir, kafka, admin) = (scratch(), free_address(), free_address());
+        let options = format!(
+            "dev --stop-on-eof --topic t --set num.io.threads=2 --brokers {brokers} --bind {} --port {} --admin-port {} --advertise {name}",
+            kafka.ip(),
+            kafka.port(),
+            admin.port()
+        );
+        let mut command = Command::new(program());
+        command.args(options.split(' ')).env("TMPDIR", dir.path());
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped());
+        let dev = command.spawn().expect("dev starts");
+        wait_until("its admin port", || TcpStream::connect(admin).is_ok());
+        for (target, body) in [
+            ("GET /api/v1/topic-records?topic=t", ""),
+            ("POST /api/v1/faults", r#"{"scenario": "slow-disk"}"#),
+            ("DELETE /api/v1/faults", ""),
+        ] {
+            for (host, expected) in [(name, 200), ("other", 403), ("other.example", 403)] {
+                let headers = [JSON, &format!("Host: {host}:{}", admin.port())];
+                let (status, text) =
+                    http::send(admin, target, &headers, body, &Identity::default()).expect("a response");
+                assert_eq!(status, expected, "{target} at {host}: {text}");
+            }
+        }
+        let log = dev.wait_with_output().expect("it ends with its input").stderr;
+        assert!(String::from_utf8_lossy(&log).contains("no effect here: num.io.threads"));
+    }
 }

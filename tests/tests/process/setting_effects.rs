@@ -211,3 +211,62 @@ fn existing_topics_obey_a_raised_minimum_isr() {
             == NOT_ENOUGH_REPLICAS
     });
 }
+
+#[test]
+fn retention_waits_for_its_interval() {
+    let started = std::time::Instant::now();
+    let f = Fixture::with(|setup| setup.small().config("log.retention.check.interval.ms", "12000"));
+    f.broker.run("topics create t --config retention.ms=1d", "");
+    let mut client = connect(&f.broker);
+    assert_eq!(
+        client.produce("t", 0, &plain(&[b"dated years ago"])).error_code,
+        0
+    );
+    wait_until("the record is deleted", || {
+        client.list_offsets("t", 0, EARLIEST).offset == 1
+    });
+    assert!(started.elapsed().as_secs() >= 12);
+}
+
+#[test]
+fn ambiguous_arguments_neither_skip_nor_delete_records() {
+    let f = Fixture::with(|setup| setup.small());
+    let created = f
+        .broker
+        .cli(&["topics", "create", "t", "--config", "flush.ms=1"], b"");
+    assert!(created.stderr.contains("no effect"), "{created:?}");
+    f.broker.run("produce t", "a\nb\n");
+    for (command, cause) in [
+        ("consume t --from 1798761600000", "1798761600000"),
+        ("consume t --group g --from 1798761600", "1798761600"),
+        ("consume t --group g --follow --from 20261201", "20261201"),
+        ("consume t --group g --isolation committed --from 2026", "2026"),
+        ("consume t --from 1h", "expected"),
+        ("consume t --from 01/02/2026", "expected"),
+        ("consume t --from 2026-12-01T00:00:00-80:00", "expected"),
+        (
+            "topics alter t --config retention.ms=7d --config retention.ms=7",
+            "twice",
+        ),
+        (
+            "topics alter t --config retention.ms=7 --delete-config retention.ms",
+            "twice",
+        ),
+        (
+            "topics alter t --config cleanup.policy=compact --config cleanup.policy=delete",
+            "twice",
+        ),
+        ("topics alter t --config retention.ms=1GB", "duration"),
+        ("topics alter t --config retention.bytes=7d", "size"),
+        ("topics alter t --config retention.ms=1.000", "expected"),
+        ("config set log.retention.hours=30m", "multiple"),
+        (
+            "config set log.retention.ms=7 log.retention.hours=168",
+            "only one",
+        ),
+    ] {
+        assert_refused(&f.broker, command, cause);
+    }
+    assert_eq!(f.broker.run("consume t --from -0", ""), "");
+    assert_eq!(f.broker.run("consume t --group g", ""), "a\nb\n");
+}

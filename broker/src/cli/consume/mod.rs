@@ -39,7 +39,7 @@ pub(super) struct Consume {
     /// Only these partitions [default: all]
     #[arg(long, value_name = "P")]
     partition: Vec<u32>,
-    /// Where to begin in each partition: beginning, end, an offset, -N for the last N offsets, or a time
+    /// Where to begin in each partition: beginning, end, an offset, -N for the last N offsets, or a time (UTC unless it has a zone)
     #[arg(
         long,
         value_name = "beginning|end|OFFSET|-N|TIME",

@@ -23,7 +23,7 @@ impl FromStr for Position {
         match (text, text.parse::<i64>()) {
             ("beginning" | "earliest", _) => Ok(Position::At(StartAt::Beginning)),
             ("end" | "latest", _) => Ok(Position::At(StartAt::End)),
-            (_, Ok(count)) if count < 0 => Ok(Position::Last(count.unsigned_abs())),
+            (_, Ok(count)) if text.starts_with('-') => Ok(Position::Last(count.unsigned_abs())),
             (_, Ok(offset)) => Ok(Position::At(StartAt::Offset(Offset(offset.unsigned_abs())))),
             _ => timestamp(text).map(Position::Time).ok_or("expected beginning, end, an offset, -N for the last N, or a time such as 2026-12-01T00:00:00Z"),
         }

@@ -66,6 +66,10 @@ pub(super) fn of(
         .entry(IO_DRIVER.to_owned())
         .or_insert_with(|| working_driver(directory).to_owned());
     fit_messages(dev, &mut settings)?;
+    // The brokers log only errors.
+    for warning in crate::cli::warnings::collect(|| config(&settings)).1 {
+        eprintln!("warning: {warning}");
+    }
     Ok(settings)
 }
 

@@ -2,6 +2,7 @@
 
 mod advice;
 mod cgroups;
+mod configuration;
 mod cpus;
 mod devices;
 mod drives;
@@ -21,10 +22,11 @@ use serde_json::{Value, json};
 
 use super::output::{self, CliError, line};
 use crate::server::datadir::layout;
-use crate::server::runtime::examine_host;
+use crate::server::runtime::{check_sizes, examine_host, needed_descriptors};
 use crate::server::sizing::{Machine, default_shards};
 use crate::server::tls::Certificates;
-use crate::settings::{Config, Exposure, Layer};
+use crate::settings::{Config, Exposure};
+use configuration::{checked, existing};
 use host::Host;
 use tuning::Directory;
 
@@ -36,18 +38,18 @@ const DESCRIPTORS: u64 = 65_536;
 #[command(after_help = "Examples:
   ringfence doctor --data-dir /var/lib/ringfence
   ringfence doctor --data-dir /var/lib/ringfence --pid 4242
-  ringfence doctor --json
+  ringfence doctor --config /etc/ringfence/ringfence.toml --json
 
 No setting is changed: each tuning warning prints the command that fixes it.
 Exit status 1 means that a broker cannot run like this; warnings leave it at 0.")]
 pub(super) struct Doctor {
-    /// The data directory to check, or several, separated by commas; they must exist
-    #[arg(long, value_name = "DIR", default_value = ".")]
-    data_dir: PathBuf,
+    /// The data directory to check, or several, separated by commas; they must exist [default: log.dirs, or else the current directory]
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
     /// Also check a directory that the journal is to move to; it must exist
     #[arg(long, value_name = "DIR")]
     journal_dir: Option<PathBuf>,
-    /// Also check the listeners and certificates of this broker configuration
+    /// Check the settings, directories, listeners and certificates of the broker with this configuration file
     #[arg(long, value_name = "FILE", env = "RINGFENCE_CONFIG")]
     config: Option<PathBuf>,
     /// Check the cgroup limits and CPU affinity of this running broker instead of this command's own
@@ -59,10 +61,12 @@ pub(super) struct Doctor {
 }
 
 impl Doctor {
+    /// Those of `--data-dir`.
     fn data_dirs(&self) -> Vec<PathBuf> {
-        match self.data_dir.to_str().filter(|_| !self.data_dir.is_dir()) {
+        let list = self.data_dir.as_deref().filter(|dir| !dir.is_dir());
+        match list.and_then(Path::to_str) {
             Some(list) => list.split(',').map(|dir| dir.trim().into()).collect(),
-            None => vec![self.data_dir.clone()],
+            None => Vec::from_iter(self.data_dir.clone()),
         }
     }
 
@@ -81,24 +85,15 @@ impl Doctor {
                 "process {pid} does not exist or is hidden from this user; `pidof ringfence` lists running brokers"
             )));
         }
-        let needs = Needs {
-            descriptors: DESCRIPTORS,
-        };
-        let machine = Machine::detect();
-        let mut findings = examine_host(&dirs[0], needs, default_shards(machine), self.io_driver());
-        findings.push(resources(machine));
-        findings.extend(dirs[1..].iter().flat_map(|dir| layout::examine(dir)));
-        findings.extend(dirs.iter().flat_map(|dir| self.examine_layout(dir)));
-        if dirs.len() > 1 {
-            let metadata = self.load_config().ok().and_then(|it| it.settings().metadata_dir);
-            findings.extend(drives::examine(&dirs, metadata.as_deref()));
+        let mut findings = Vec::new();
+        let config = checked(&mut findings, || configuration::read(self));
+        findings.extend(self.examine_machine(&host, config.as_ref(), dirs));
+        if let Some(config) = &config {
+            findings
+                .extend(self.examine_security(config).unwrap_or_else(|error| {
+                    vec![finding("configuration", Verdict::Fail, error.to_string())]
+                }));
         }
-        let directories = Vec::from_iter(dirs.iter().flat_map(|dir| self.directories(dir)));
-        findings.extend(tuning::examine(&host, &directories));
-        findings.extend(
-            self.examine_security()
-                .unwrap_or_else(|error| vec![finding("configuration", Verdict::Fail, error.to_string())]),
-        );
         if self.json {
             output::json(&findings.iter().map(object).collect::<Vec<_>>())?;
         } else {
@@ -112,22 +107,66 @@ impl Doctor {
         }
     }
 
-    fn load_config(&self) -> Result<Config, Box<dyn std::error::Error>> {
-        let mut layers = super::serve::file_and_environment(self.config.as_deref())?;
-        layers.push(Layer::flags(vec![("log.dirs".to_owned(), ".".to_owned())]));
-        Ok(Config::from_layers(&layers)?)
+    /// `config` is `None` if the settings are invalid. Then only `named` directories are known.
+    fn examine_machine(&self, host: &Host, config: Option<&Config>, named: Vec<PathBuf>) -> Vec<Finding> {
+        let (settings, mut findings) = (config.map(Config::settings).unwrap_or_default(), Vec::new());
+        let dirs = if named.is_empty() {
+            settings.data_dirs
+        } else {
+            named
+        };
+        let mut locate = |key, dir: &PathBuf| checked(&mut findings, || existing(key, dir));
+        let probed = Vec::from_iter(dirs.iter().filter_map(|dir| locate("log.dirs", dir)));
+        let journal =
+            (self.journal_dir.clone()).or_else(|| locate("log.journal.dir", settings.journal_dir.as_ref()?));
+        let metadata = settings
+            .metadata_dir
+            .as_ref()
+            .and_then(|dir| locate("metadata.log.dir", dir));
+        let Some((first, others)) = probed.split_first() else {
+            return findings;
+        };
+        let machine = Machine::detect();
+        // Without a file, the broker's cores and sizes are in flags that are unknown here.
+        let shards = config
+            .filter(|_| self.config.is_some() && probed.len() == dirs.len())
+            .and_then(|config| checked(&mut findings, || check_sizes(config, machine, &probed)));
+        let needs = Needs {
+            descriptors: DESCRIPTORS.max(config.map_or(0, needed_descriptors)),
+        };
+        findings.extend(examine_host(
+            first,
+            needs,
+            shards.unwrap_or(default_shards(machine)),
+            settings.io_driver,
+        ));
+        findings.push(resources(machine));
+        findings.extend(
+            others
+                .iter()
+                .chain(&journal)
+                .chain(&metadata)
+                .flat_map(|dir| layout::examine(dir)),
+        );
+        findings.extend(journal.as_deref().and_then(free_space));
+        findings.extend(
+            dirs.iter()
+                .filter(|dir| dir.is_dir())
+                .flat_map(|dir| examine_layout(dir)),
+        );
+        if dirs.len() > 1 {
+            findings.extend(drives::examine(&dirs, settings.metadata_dir.as_deref()));
+        }
+        let tuned = probed.iter().flat_map(|dir| file_systems(dir)).chain(journal);
+        findings.extend(tuning::examine(
+            host,
+            &Vec::from_iter(tuned.filter_map(|dir| Directory::at(&dir))),
+        ));
+        findings
     }
 
-    /// Errors in the settings are a finding of their own.
-    fn io_driver(&self) -> ringfence_engine::io::uring::Driver {
-        self.load_config()
-            .map(|config| config.settings().io_driver)
-            .unwrap_or_default()
-    }
-
-    fn examine_security(&self) -> Result<Vec<Finding>, Box<dyn std::error::Error>> {
-        let config = self.load_config()?;
-        let certificates = Certificates::load(&config)?;
+    fn examine_security(&self, config: &Config) -> Result<Vec<Finding>, Box<dyn std::error::Error>> {
+        let certificates = Certificates::load(config)?;
         let (verdict, found, fix) = match config.plaintext_warning() {
             _ if certificates.has_expired() => (
                 Verdict::Fail,
@@ -158,31 +197,29 @@ impl Doctor {
         let expired = expired.map(|found| finding("certificate", Verdict::Warn, found));
         Ok(summary.into_iter().chain(exposures).chain(expired).collect())
     }
+}
 
-    /// The data directory and its parts on other file systems. A broken layout has its own finding.
-    fn directories(&self, data: &PathBuf) -> Vec<Directory> {
-        let external = layout::inspect(data).unwrap_or_default();
-        let others = layout::other_file_systems(data, external);
-        let all = [data].into_iter().chain(&others).chain(&self.journal_dir);
-        all.filter_map(|dir| Directory::at(dir)).collect()
-    }
+/// The data directory and its parts on other file systems. A broken layout has its own finding.
+fn file_systems(data: &Path) -> Vec<PathBuf> {
+    let others = layout::other_file_systems(data, layout::inspect(data).unwrap_or_default());
+    [data.to_owned()].into_iter().chain(others).collect()
+}
 
-    /// The links and mounts in the data directory, and each further file system.
-    fn examine_layout(&self, data: &Path) -> Vec<Finding> {
-        let external = match layout::inspect(data) {
-            Ok(external) => external,
-            Err(error) => return vec![finding("layout", Verdict::Fail, error.to_string())],
-        };
-        let found = format!("{} linked or mounted directories", external.len());
-        let others = layout::other_file_systems(data, external);
-        let mut findings = vec![finding("layout", Verdict::Ok, found)];
-        findings.extend(free_space(data));
-        for dir in others.iter().chain(&self.journal_dir) {
-            findings.extend(layout::examine(dir));
-            findings.extend(free_space(dir));
-        }
-        findings
+/// The links and mounts in the data directory, and each further file system.
+fn examine_layout(data: &Path) -> Vec<Finding> {
+    let external = match layout::inspect(data) {
+        Ok(external) => external,
+        Err(error) => return vec![finding("layout", Verdict::Fail, error.to_string())],
+    };
+    let found = format!("{} linked or mounted directories", external.len());
+    let others = layout::other_file_systems(data, external);
+    let mut findings = vec![finding("layout", Verdict::Ok, found)];
+    findings.extend(free_space(data));
+    for dir in &others {
+        findings.extend(layout::examine(dir));
+        findings.extend(free_space(dir));
     }
+    findings
 }
 
 fn finding(name: &'static str, verdict: Verdict, found: String) -> Finding {

@@ -40,6 +40,7 @@ impl Preview {
         as_json: bool,
         apply: impl Future<Output = Result<(), CliError>>,
     ) -> Result<(), CliError> {
+        check_unambiguous(edit)?;
         if self.dry_run {
             endpoint.validate(resource, edit).await?;
             return Report::of(endpoint, resource, edit).await?.print(as_json);
@@ -58,6 +59,22 @@ impl Preview {
         notes.iter().for_each(|note| eprintln!("note: {note}"));
         Ok(())
     }
+}
+
+/// The order of arguments must not decide whether records are deleted.
+fn check_unambiguous(edit: &Edit) -> Result<(), CliError> {
+    for (key, value) in edit
+        .set
+        .iter()
+        .filter(|(key, _)| DELETING.contains(&meaning(key)))
+    {
+        if edit.unset.contains(key) || edit.set.iter().any(|other| other.0 == *key && other.1 != *value) {
+            return Err(CliError::Usage(format!(
+                "'{key}' is given twice; give only the change that you mean"
+            )));
+        }
+    }
+    Ok(())
 }
 
 async fn forecast(endpoint: &Endpoint, resource: Resource<'_>, edit: &Edit) -> Result<Forecast, CliError> {

@@ -81,6 +81,10 @@ impl<S: MetadataStore> Catalog<S> {
         self.budget = budget;
     }
 
+    pub(crate) fn set_max_batch_bytes(&mut self, bytes: usize) {
+        self.limits.message_bytes = bytes;
+    }
+
     fn check_memory(
         &mut self,
         before: Option<TopicShape<'_>>,

@@ -26,7 +26,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
-use storage::Storage;
+use storage::{DriveSetup, Storage};
 
 use ringfence_engine::config::StoreConfig;
 use ringfence_engine::error::Fatal;
@@ -43,10 +43,12 @@ use tokio::sync::oneshot;
 use super::control::entry::{OnEmptyEtcd, create_or_join_cluster};
 use super::control::faults::numbered;
 use super::control::{self, Membership, random_id};
+use super::datadir::layout::Journals;
 use super::datadir::{DataDir, DataDirError};
 use super::http::EarlyProbes;
 use super::recovery;
 use super::scenarios::Restart;
+use super::sizing::journal::{self, JOURNAL_STEP, JournalLayout, largest_batch};
 use super::sizing::{JournalDisk, Machine, Sizes, host_defaults, journal_for, request_limits, state_limits};
 use super::tls::Gateway;
 use crate::core::budget::Budgets;
@@ -74,16 +76,6 @@ const OTHER_DESCRIPTORS: u64 = 4096;
 
 /// Minimum number of file descriptors kept for uses other than segments.
 const MIN_OTHER_DESCRIPTORS: u64 = 256;
-
-/// Journal files are a multiple of this many bytes: the largest frame grain.
-const JOURNAL_STEP: u64 = 64 << 10;
-
-/// The engine's minimum number of files per journal.
-const MIN_JOURNAL_FILES: u64 = 5;
-/// If this many journal files can each take batches of [`USUAL_LARGEST_BATCH`], the files are not made smaller. Topics
-/// often raise `max.message.bytes` to 10 MiB.
-const ENOUGH_JOURNAL_FILES: u64 = 8;
-const USUAL_LARGEST_BATCH: u64 = 11 << 20;
 
 /// Why the node failed to start or stopped.
 #[derive(Debug, Error)]
@@ -223,7 +215,6 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
     let buffers = store.buffer_bytes() * u64::from(shards);
     let budgets = Budgets::new(state_limits(config, machine, shards, buffers));
     tracing::info!(requests_per_shard = config.limits.max_shard_bytes, state = ?budgets.limits(), "memory budgets");
-    warn_of_small_journals(config);
     let admin = restart.admin_listener(config.admin)?;
     let mut binder = restart.binder();
     let ports = Ports::claim(config, shards, &mut binder)?;
@@ -247,6 +238,12 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
         ..store.clone()
     };
     let drive_setups = storage.open_journals(config, &template, shards, &ring)?;
+    let max_batch = opened_batch_limit(config, &drive_setups);
+    warn_of_small_journals(config, max_batch);
+    catalog.set_max_batch_bytes(max_batch);
+    if let Some(membership) = &mut membership {
+        membership.settings.limits.message_bytes = max_batch;
+    }
     let node = NodeInfo {
         space: storage.space(),
         ..node_info(config, ports.native(), ports.first_kafka(), shards, &boot)
@@ -269,12 +266,8 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
         node: node.clone(),
         epoch: boot.epoch,
         settings: SettingsService::new(
-            LiveSettings::new(
-                config.clone(),
-                StoredSettings::default(),
-                topic_limits(config).message_bytes,
-            )
-            .on_host(host_defaults(config, shards, &store, &budgets)),
+            LiveSettings::new(config.clone(), StoredSettings::default(), max_batch)
+                .on_host(host_defaults(config, shards, &store, &budgets)),
             host,
         ),
         endpoint: endpoints.pop().expect("the mesh has one corner more than shards"),
@@ -409,9 +402,13 @@ pub(crate) fn examine_host(dir: &std::path::Path, needs: Needs, shards: u16, dri
     findings
 }
 
+pub(crate) fn needed_descriptors(config: &Config) -> u64 {
+    config.limits.max_connections as u64 + OTHER_DESCRIPTORS
+}
+
 fn check_host(data: &DataDir, config: &Config, shards: u16) -> Result<(), ServeError> {
     let needs = Needs {
-        descriptors: config.limits.max_connections as u64 + OTHER_DESCRIPTORS,
+        descriptors: needed_descriptors(config),
     };
     check_findings(examine_host(
         data.path(),
@@ -435,17 +432,42 @@ fn check_findings(findings: Vec<Finding>) -> Result<(), ServeError> {
     }
 }
 
-/// Warns if the journal cannot take batches of `max.message.bytes`, because producers do not learn of the lower limit.
-fn warn_of_small_journals(config: &Config) {
-    let (most, usual) = (
-        topic_limits(config).message_bytes,
-        config.topic_defaults.max_message_bytes,
-    );
-    if most < usual {
+/// Makes a start's choice of shards and sizes for these existing drives, with its errors and warnings, and changes nothing.
+/// Returns the number of shards.
+pub(crate) fn check_sizes(config: &Config, machine: Machine, dirs: &[PathBuf]) -> Result<u16, ServeError> {
+    let shards = pick_cores(&config.cores, machine, dirs.len())?.len() as u16;
+    let disks = dirs
+        .iter()
+        .map(|dir| JournalDisk::of(dir, &Journals::find(dir).unwrap_or_default()));
+    if let Some(mut disk) = JournalDisk::deciding(disks, dirs.len() as u16) {
+        if let Some(dir) = config.settings().journal_dir {
+            disk = disk.moved_to(dir, &dirs[0]);
+        }
+        let bytes = choose_sizes(config, machine, shards, &disk)?.journal;
+        let layout = JournalLayout::of(bytes, config.topic_defaults.max_message_bytes);
+        warn_of_small_journals(config, largest_batch(layout.file_bytes));
+    }
+    Ok(shards)
+}
+
+/// The largest batch that every journal takes. One that was not replaced, as on a full disk, has its earlier layout.
+fn opened_batch_limit(config: &Config, drives: &[DriveSetup]) -> usize {
+    let configured = max_batch_bytes(config);
+    let limits = drives.iter().filter(|drive| drive.set.is_some()).map(|drive| {
+        let journals = Journals::find(&drive.ring.data_dir).unwrap_or_default();
+        journals.file_bytes.map_or(configured, largest_batch)
+    });
+    limits.min().unwrap_or(configured)
+}
+
+/// Not an error, because a broker on a full disk must start.
+fn warn_of_small_journals(config: &Config, most: usize) {
+    let wanted = config.topic_defaults.max_message_bytes;
+    if most < wanted {
         tracing::warn!(
-            most,
-            usual,
-            "the journal is too small for batches of max.message.bytes, so larger ones are refused; raise --journal-bytes"
+            "message.max.bytes is {wanted}, but the journal is too small for batches above {most} bytes, so those are \
+             refused; set log.journal.bytes to at least {}, with that much free space for each shard",
+            journal::bytes_for(wanted)
         );
     }
 }
@@ -613,7 +635,7 @@ fn node_info(
     }
 }
 
-/// The largest batch that fits into the journal.
+/// The largest batch that fits into a new journal.
 pub(crate) fn max_batch_bytes(config: &Config) -> usize {
     store_config(config, ShardId(0)).max_batch_bytes(JOURNAL_STEP as usize)
 }
@@ -634,21 +656,14 @@ fn store_config(config: &Config, shard: ShardId) -> StoreConfig {
     let settings = config.settings();
     store.producers = settings.max_producers;
     store.producer_expiry_ms = settings.producer_expiry_ms;
-    store.retention_check_ms = store.retention_check_ms.min(settings.retention_check_ms);
+    store.retention_check_ms = settings.retention_check_ms;
     store.epoch_entries = config.epoch_entries;
     store.scrub_interval_ms = config.scrub_interval_ms;
     let bytes = config
         .journal_bytes
         .unwrap_or_else(|| journal_for(config.memory_bytes));
-    // Size files for eight batches of the maximum size, even if that means fewer files.
-    let files = |batch: u64| bytes / (8 * (batch + JOURNAL_STEP));
-    let most = match files(USUAL_LARGEST_BATCH) {
-        enough if enough >= ENOUGH_JOURNAL_FILES => enough.min(store.journal_files as u64),
-        _ => store.journal_files as u64,
-    };
-    let files = files(config.topic_defaults.max_message_bytes as u64).clamp(MIN_JOURNAL_FILES, most);
-    store.journal_files = files as usize;
-    store.journal_file_bytes = (bytes / files / JOURNAL_STEP * JOURNAL_STEP).max(JOURNAL_STEP);
+    let layout = JournalLayout::of(bytes, config.topic_defaults.max_message_bytes);
+    (store.journal_files, store.journal_file_bytes) = (layout.files, layout.file_bytes);
     store.checkpoint_bytes = store.checkpoint_bytes.min(bytes / 4);
     if let Some(bytes) = config.memory_bytes {
         // Code, receive buffers and requests in flight count too.

@@ -1,6 +1,7 @@
 //! Defaults that fit the machine: the number of shards, and the memory and journal of each. Explicit settings always win.
 
 pub(crate) mod device;
+pub(crate) mod journal;
 mod machine;
 
 use std::path::{Path, PathBuf};
@@ -12,8 +13,9 @@ use thiserror::Error;
 use super::datadir::layout::{self, Journals};
 use crate::core::budget::Budgets;
 use crate::settings::live::Overrides;
-use crate::settings::memory::MemoryLimits;
+use crate::settings::memory::{MIN_REQUEST_MEMORY, MemoryLimits};
 use crate::settings::{Config, Limits};
+use journal::{JournalLayout, largest_batch};
 pub(crate) use machine::{Machine, cgroup_directories};
 
 /// Peak buffer memory of a shard with the engine's defaults.
@@ -25,8 +27,6 @@ const FULL_JOURNAL: u64 = 1 << 30;
 const MIN_JOURNAL: u64 = 64 << 20;
 /// The three snapshot files of a shard.
 const SNAPSHOT_BYTES: u64 = 6 << 20;
-/// The smallest default of `queued.max.request.bytes`.
-const MIN_REQUEST_MEMORY: u64 = 8 << 20;
 /// Requests and responses take up to this multiple of their length, because buffers are rounded up.
 const RESPONSE_OVERHEAD: u64 = 2;
 /// What an empty broker takes.
@@ -56,6 +56,8 @@ pub(crate) struct JournalDisk {
     holds_segments: bool,
     /// Number of shards and bytes per shard of the journals in use.
     existing: Option<(u16, u64)>,
+    /// The length of their files.
+    file_bytes: Option<u64>,
 }
 
 impl JournalDisk {
@@ -66,6 +68,7 @@ impl JournalDisk {
                 .map_or(u64::MAX, |(_, free)| free.saturating_add(journals.reclaimable)),
             holds_segments: layout::device(&path) == layout::device(&layout::home_of(data, LOGS)),
             existing: journals.complete.filter(|(_, bytes)| *bytes > 0),
+            file_bytes: journals.file_bytes,
             path,
         }
     }
@@ -80,6 +83,16 @@ impl JournalDisk {
                 .map(|(shards, bytes)| (shards.saturating_mul(count), bytes)),
             ..disk
         })
+    }
+
+    /// As it will be once the journals of `data` are in `dir`.
+    pub(crate) fn moved_to(self, dir: PathBuf, data: &Path) -> JournalDisk {
+        JournalDisk {
+            free: layout::space(&dir).map_or(u64::MAX, |(_, free)| free),
+            holds_segments: layout::device(&dir) == layout::device(&layout::home_of(data, LOGS)),
+            path: dir,
+            ..self
+        }
     }
 
     /// The maximum size of a default journal. Even on a dedicated disk, journals need room for a second generation.
@@ -132,11 +145,27 @@ impl Sizes {
             (None, Some(bytes)) if journal_for(config.memory_bytes) == FULL_JOURNAL => bytes,
             (None, _) => journal_for(memory).min(disk.share(shards).max(existing.unwrap_or(0))),
         };
+        let batch = config.topic_defaults.max_message_bytes;
+        let takes = |bytes| largest_batch(JournalLayout::of(bytes, batch).file_bytes).min(batch);
+        let needed = journal::bytes_for(batch);
+        let may_grow = config.journal_bytes.is_none()
+            && config.given.contains_key("message.max.bytes")
+            // Recovery may hold most of the journal in memory.
+            && needed <= config.memory_bytes.unwrap_or(share)
+            && needed <= disk.share(shards).max(existing.unwrap_or(0));
+        let journal = if may_grow && takes(journal) < batch {
+            needed
+        } else {
+            journal
+        };
+        let has_short_files = disk
+            .file_bytes
+            .is_some_and(|bytes| largest_batch(bytes) < takes(journal));
         disk.check(shards, journal)?;
         Ok(Sizes {
             memory,
             journal,
-            resize_journal: config.journal_bytes.is_some() || existing != Some(journal),
+            resize_journal: config.journal_bytes.is_some() || existing != Some(journal) || has_short_files,
         })
     }
 }
@@ -177,6 +206,10 @@ pub(crate) fn host_defaults(
             config.memory_bytes.unwrap_or(store.memory_bytes),
         ),
         ("log.journal.bytes", config.journal_bytes.unwrap_or(FULL_JOURNAL)),
+        (
+            "max.in.flight.bytes.per.connection",
+            config.limits.max_connection_bytes as u64,
+        ),
         ("log.burst.bytes", store.burst_bytes),
         (
             "log.cleaner.dedupe.buffer.size",
@@ -249,6 +282,7 @@ mod tests {
             free,
             holds_segments: true,
             existing,
+            file_bytes: existing.map(|(_, bytes)| bytes / 16),
         };
         let sizes = Sizes::choose(
             &Config::from_layers(&[layer]).unwrap(),
@@ -300,6 +334,25 @@ mod tests {
             choose(&[("log.journal.bytes", 2 * GIB)], 64 * GIB, 0, existing).unwrap(),
             (None, 2 * GIB, true)
         );
+    }
+
+    #[test]
+    fn a_journal_follows_a_raised_message_limit_where_it_can() {
+        let grown = journal::bytes_for(50 << 20);
+        for (limit, memory, free, expected) in [
+            (4, 64, 100, (GIB, false)),
+            (20, 64, 100, (GIB, true)),
+            (50, 64, 100, (grown, true)),
+            (50, 4, 100, (GIB, true)),
+            (50, 64, 4, (GIB, true)),
+        ] {
+            let settings = [("message.max.bytes", limit * MIB)];
+            let (_, journal, resizes) = choose(&settings, memory * GIB, free * GIB, Some((2, GIB))).unwrap();
+            assert_eq!((journal, resizes), expected, "{limit} {memory} {free}");
+        }
+        for batch in (61..64 << 20).step_by(99_991) {
+            assert!(largest_batch(JournalLayout::of(journal::bytes_for(batch), batch).file_bytes) >= batch);
+        }
     }
 
     #[test]

@@ -10,9 +10,11 @@ use crate::protocol::error::WireError;
 use crate::protocol::kafka::topics::SettingChange;
 use crate::protocol::native::{Refusal, Request, Setting, ThrottleRequest};
 use crate::settings::describe::{Described, Describer, Origin, ValueType};
+use crate::settings::forecast::meaning;
+use crate::settings::goal::{DEFAULT_FACTOR, Factors, OFFSETS_FACTOR};
 use crate::settings::live::{self, is_live};
 use crate::settings::log_levels::{LOG_LEVEL, LogLevels, ROOT};
-use crate::settings::{Durability, TRANSACTIONS_TOPIC};
+use crate::settings::{Durability, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 
 /// Kafka's reassignment tool sets these on every broker. Here they are one throttle for the whole cluster.
 const THROTTLES: [&str; 2] = [
@@ -65,7 +67,60 @@ impl Handler<'_> {
                 }),
             }
         }
+        settings
+            .iter_mut()
+            .for_each(|setting| self.resolve_value(setting));
         Ok(settings)
+    }
+
+    /// Describes the value in effect where that is not the configured text.
+    fn resolve_value(&self, setting: &mut Described) {
+        let config = self.metadata.live_settings().config();
+        setting.set_effective(match &*setting.name {
+            DEFAULT_FACTOR => Some(self.initial_factor("").to_string()),
+            OFFSETS_FACTOR => Some(self.initial_factor(OFFSETS_TOPIC).to_string()),
+            "listeners" => config.merged_listeners(),
+            "advertised.listeners" => config.merged_advertised_listeners(),
+            name if config.has_idle_default(name) => None,
+            _ => return,
+        });
+    }
+
+    fn initial_factor(&self, topic: &str) -> u16 {
+        match self.metadata.is_clustered() {
+            true => Factors::new(self.metadata.settings()).initial(topic, || self.cluster_size()),
+            false => 1,
+        }
+    }
+
+    /// As for the controller, a broker that is down counts unless only others have replicas.
+    fn cluster_size(&self) -> u16 {
+        let partitions = || self.metadata.topics().flat_map(|topic| &topic.partitions);
+        let absent = self.metadata.fenced_brokers().iter().filter(|broker| {
+            partitions().next().is_none() || partitions().any(|it| it.replicas.contains(&broker.node.0))
+        });
+        u16::try_from(self.metadata.brokers().len() + absent.count()).unwrap_or(u16::MAX)
+    }
+
+    /// Tools send back all that was described, such as the default in hours beside the milliseconds that override it.
+    fn drop_overridden_spellings(&self, set: &mut Vec<Setting>) {
+        let mut sent = Describer::live(self.metadata.live_settings()).broker();
+        sent.retain(|it| {
+            set.iter()
+                .any(|given| given.key == it.name && Some(&given.value) == it.value.as_ref())
+        });
+        for described in &sent {
+            let spellings = sent
+                .iter()
+                .filter(|it| meaning(&it.name) == meaning(&described.name));
+            // Of equal sources, the finer unit comes first.
+            if spellings
+                .min_by_key(|it| it.origin() as i8)
+                .is_some_and(|it| it.name != described.name)
+            {
+                set.retain(|it| it.key != described.name);
+            }
+        }
     }
 
     pub(super) fn alter_broker_incrementally(&self, name: &str, changes: &[SettingChange]) -> Change {
@@ -105,6 +160,9 @@ impl Handler<'_> {
             ));
         }
         self.check_durability(&set)?;
+        if set.iter().filter(|it| live::is_topic_default(&it.key)).count() > 1 {
+            self.drop_overridden_spellings(&mut set);
+        }
         let node = (!name.is_empty()).then(|| self.own_node(name)).transpose()?;
         let change = BrokerChange {
             node,

@@ -24,7 +24,7 @@ use crate::protocol::kafka::topics::{
 use crate::protocol::native::{AlterTopic, Refusal, Request, Setting};
 use crate::settings::describe::{Described, Describer, Origin, ValueType, topic_value_type};
 use crate::settings::live::is_live;
-use crate::settings::{TopicConfig, TopicSettings};
+use crate::settings::{MAX_MESSAGE_BYTES, TopicConfig, TopicSettings};
 
 /// Kinds of resources.
 const TOPIC: i8 = 2;
@@ -138,14 +138,25 @@ impl Handler<'_> {
         Plan::respond(response)
     }
 
+    fn topic_settings(&self, topic: &Topic) -> Vec<Described> {
+        let (live, node) = (self.metadata.live_settings(), self.metadata.node().node.0);
+        let mut settings = Describer::live(live).topic(&topic.config, &topic.settings);
+        // The controller has applied the limits of smaller journals than this broker's.
+        if let Some(limit) = settings.iter_mut().find(|it| it.name == MAX_MESSAGE_BYTES)
+            && topic.partitions.iter().any(|it| it.replicas.contains(&node))
+        {
+            limit.limit_to_journal(live.max_batch_bytes());
+        }
+        settings
+    }
+
     fn settings(&self, wanted: &ConfigResource) -> Result<Vec<Described>, Refusal> {
-        let describer = Describer::live(self.metadata.live_settings());
         match wanted.kind {
             TOPIC => {
                 check_name(&wanted.name)?;
                 let topic = self.metadata.named(&wanted.name);
                 let topic = topic.ok_or_else(|| Refusal::of(WireError::UnknownTopicOrPartition))?;
-                Ok(describer.topic(&topic.config, &topic.settings))
+                Ok(self.topic_settings(topic))
             }
             GROUP => self.group_settings(&wanted.name),
             BROKER => self.broker_settings(&wanted.name),

@@ -31,7 +31,13 @@ impl Handler<'_> {
             return Err(Refusal::because(WireError::InvalidRequest, message));
         }
         let config = self.metadata.group_config();
-        for setting in &change.set {
+        // A value that the group has already stays valid when the bounds narrow.
+        let own = self.metadata.group_settings(&change.group);
+        for setting in change
+            .set
+            .iter()
+            .filter(|it| own.and_then(|own| own.get(&it.key)) != Some(&it.value))
+        {
             config
                 .check_override(&setting.key, &setting.value)
                 .map_err(|why| Refusal::because(WireError::InvalidConfig, why))?;

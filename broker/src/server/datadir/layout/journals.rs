@@ -19,6 +19,8 @@ use super::{LayoutError, names_in};
 pub(crate) struct Journals {
     /// Number of shards and bytes per shard, if all shards have a journal.
     pub(crate) complete: Option<(u16, u64)>,
+    /// The length of each file, if all shards have a journal.
+    pub(crate) file_bytes: Option<u64>,
     /// The frame grain that the journals were written with.
     pub(crate) grain: Option<usize>,
     /// Bytes of unfinished journals, which startup deletes or reuses.
@@ -38,6 +40,9 @@ impl Journals {
         let leftovers = files_of(&data.join(JOURNAL).join(unfinished.to_string()))?;
         Ok(Journals {
             complete: is_complete.then(|| (set.shards, total(&ring, fs::Metadata::len))),
+            file_bytes: total(&ring, fs::Metadata::len)
+                .checked_div(ring.len() as u64)
+                .filter(|_| is_complete),
             grain: ring.iter().find_map(|path| read_grain(path)),
             reclaimable: total(&leftovers, |file| file.blocks() * 512),
         })
