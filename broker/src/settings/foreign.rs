@@ -97,7 +97,7 @@ pub(super) fn is_ignorable(key: &str, value: &str) -> Result<bool, String> {
         "log.cleanup.policy" if value != "delete" => {
             "the default is always delete, which would remove records that you expect to keep; set cleanup.policy per topic"
         }
-        "process.roles" if !value.contains("broker") => {
+        "process.roles" if !value.is_empty() && !value.contains("broker") => {
             "there are no dedicated controllers; run etcd on this host instead"
         }
         _ if is_security_default(key, value) => return Ok(true),
