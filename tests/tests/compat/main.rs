@@ -33,16 +33,18 @@ enum Release {
     First,
     Second,
     Third,
+    Fourth,
 }
 
 impl Release {
-    const ALL: [Release; 3] = [Release::First, Release::Second, Release::Third];
+    const ALL: [Release; 4] = [Release::First, Release::Second, Release::Third, Release::Fourth];
 
     fn commit(self) -> &'static str {
         match self {
             Release::First => "94d7d89",
             Release::Second => "e5757be",
             Release::Third => "2f88c1d",
+            Release::Fourth => "3e29998",
         }
     }
 
@@ -54,7 +56,7 @@ impl Release {
     fn with_all_features(self, setup: Setup, ca: &Authority) -> Setup {
         match self {
             Release::First => setup,
-            Release::Second | Release::Third => keyed::eager(setup).secure(ca),
+            _ => keyed::eager(setup).secure(ca),
         }
     }
 
@@ -81,7 +83,7 @@ macro_rules! for_releases {
 }
 
 for_releases! {
-    [first: First, second: Second, third: Third]
+    [first: First, second: Second, third: Third, fourth: Fourth]
     a_stopped_node_opens_whole: |release| upgrade_single_node(release, |old| assert!(old.stop().success()), "2");
     a_killed_node_opens_whole: |release| upgrade_single_node(release, Broker::kill, "2");
     a_killed_node_opens_whole_on_fewer_shards: |release| upgrade_single_node(release, Broker::kill, "1");
@@ -92,12 +94,17 @@ for_releases! {
 }
 
 for_releases! {
-    [third: Third]
+    [third: Third, fourth: Fourth]
     an_upgrade_keeps_settings_users_and_acls_throughout: registry::upgrade_cluster;
     a_release_replays_the_current_journal: downgrade::replay_journal;
     a_release_opens_a_stopped_replica: downgrade::open_stopped_replica;
     a_release_ignores_stored_revocations: downgrade::ignore_revocations;
     a_release_copies_a_rewritten_segment: repair::copy_rewritten_segment;
+}
+
+// This release lacks share groups.
+for_releases! {
+    [third: Third]
     share_groups_begin_after_the_last_upgrade: shares::upgrade_cluster;
     share_groups_end_the_way_back: shares::upgrade_node;
 }
@@ -474,7 +481,7 @@ fn upgrade_under_load(release: Release) {
         members.node(node).setup.program = program().to_owned();
         members.restart(node);
         assert_holds_lines(release, &members, topic, 1_000 * (node + 1));
-        assert_quorum_waits_for_all(members.node(node), node == 3);
+        assert_quorum_waits_for_all(members.node(node), node == 3 || release >= Release::Fourth);
         match &mut additions {
             Some(additions) => additions.assert_kept(members.node(node)),
             None => {

@@ -10,12 +10,13 @@ use ringfence_broker::native::TIMESTAMP_EARLIEST;
 use ringfence_harness::transactions::{Producer, Protocol, Router};
 use ringfence_tests::members::Members;
 use ringfence_tests::process::{Broker, Setup, program, scratch, wait_until};
+use ringfence_tests::share::{self, ShareConsumer};
 use tempfile::TempDir;
 
 use super::{PARTITIONS, Release, fill, kafka, native, output, partitions};
 
 /// The first release that has the feature, a command, and its input.
-const CHANGES: [(Release, &str, &str); 8] = [
+const CHANGES: [(Release, &str, &str); 10] = [
     (
         Release::First,
         "topics create queue --partitions 1 --config retention.ms=-1 --config segment.bytes=7654321",
@@ -36,10 +37,16 @@ const CHANGES: [(Release, &str, &str); 8] = [
         "",
     ),
     (Release::Third, "produce ledger", "plain\n"),
+    (
+        Release::Fourth,
+        "topics create jobs --partitions 1 --config retention.ms=-1 --config commit.rule=quorum",
+        "",
+    ),
+    (Release::Fourth, "produce jobs", "a\nb\nc\n"),
 ];
 
 /// The first release that has the feature, a command, and a part of its output.
-const EXPECTED: [(Release, &str, &str); 7] = [
+const EXPECTED: [(Release, &str, &str); 9] = [
     (Release::First, "topics describe queue", "7654321"),
     (Release::First, "consume queue --from beginning", "0\n1\n2\n"),
     (
@@ -55,6 +62,8 @@ const EXPECTED: [(Release, &str, &str); 7] = [
         "consume ledger --isolation committed",
         "plain\ncommitted\n",
     ),
+    (Release::Fourth, "topics describe jobs", "quorum"),
+    (Release::Fourth, "consume jobs", "a\nb\nc\n"),
 ];
 
 /// The files of a node or a cluster, unpacked.
@@ -150,9 +159,37 @@ fn change(release: Release, brokers: &[Broker]) {
                 .contains("committed")
         });
     }
+    if release >= Release::Fourth {
+        share::configure(&brokers[0], "share.auto.offset.reset", "earliest");
+        let (mut consumer, jobs) = take_jobs(brokers);
+        assert_eq!(jobs, [0, 1, 2]);
+        assert_eq!(consumer.acknowledge(1..=1, share::ACCEPT), 0);
+    }
 }
 
-fn assert_changed(release: Release, broker: &Broker) {
+/// A share consumer at the leader of `jobs`, and the offsets that it has acquired.
+fn take_jobs(brokers: &[Broker]) -> (ShareConsumer, Vec<i64>) {
+    assert_eq!(share::heartbeat(brokers, "m", 0, "jobs").error_code, 0);
+    let mut consumers = Vec::from_iter(
+        brokers
+            .iter()
+            .map(|broker| ShareConsumer::new(broker, "m", "jobs")),
+    );
+    let mut offsets = Vec::new();
+    wait_until("the last job", || {
+        consumers.rotate_left(1);
+        let acquired = consumers[0].fetch_once().acquired_records;
+        offsets.extend(acquired.iter().flat_map(|it| it.first_offset..=it.last_offset));
+        offsets.contains(&2)
+    });
+    (consumers.swap_remove(0), offsets)
+}
+
+fn assert_changed(release: Release, brokers: &[Broker]) {
+    let broker = &brokers[brokers.len() / 2];
+    if release >= Release::Fourth {
+        assert_eq!(take_jobs(brokers).1, [0, 2]);
+    }
     for (_, command, expected) in EXPECTED.iter().filter(|row| row.0 <= release) {
         let found = broker.run(command, "");
         assert!(
@@ -163,15 +200,20 @@ fn assert_changed(release: Release, broker: &Broker) {
     }
 }
 
-fn store_node(release: Release) -> Archive {
+/// With two drives below its data directory.
+fn on_drives(mut setup: Setup) -> Setup {
+    setup.data = format!("{0}/a,{0}/b", setup.data.display()).into();
+    setup
+}
+
+fn store_node(release: Release, layout: fn(Setup) -> Setup) -> Archive {
     let dir = scratch();
-    let mut brokers = [Setup::of(release.program(), dir.path())
-        .small()
-        .cores("2")
-        .start()];
+    let setup = Setup::of(release.program(), dir.path()).small().cores("2");
+    let mut brokers = [layout(setup.clone()).start()];
     fill(&brokers[0], release);
     change(release, &brokers);
     let digest = node_digest(&brokers[0]);
+    brokers[0].setup = setup;
     Archive(scratch()).take(&mut brokers, &digest)
 }
 
@@ -190,15 +232,33 @@ fn store_cluster(release: Release) -> Archive {
 #[test]
 fn a_node_of_every_release_opens_whole() {
     for release in Release::ALL {
-        let (archive, dir) = (Archive::open(release, "node", store_node), scratch());
+        let (archive, dir) = (
+            Archive::open(release, "node", |it| store_node(it, |setup| setup)),
+            scratch(),
+        );
         let setup = ageless(Setup::new(dir.path()).small().cores("2"));
         replace(&archive.path(1), &setup.data);
         let mut broker = setup.start();
         archive.assert_digest(&node_digest(&broker));
-        assert_changed(release, &broker);
+        assert_changed(release, std::slice::from_ref(&broker));
         assert_eq!(kafka(&broker).fetch("deleted", 0, 0).error_code, 3);
         assert!(broker.stop().success());
         output(program(), &["dump", "--verify", &setup.data.to_string_lossy()]);
+    }
+}
+
+#[test]
+fn the_drives_of_every_release_open_whole() {
+    for release in Release::ALL.into_iter().filter(|it| *it >= Release::Fourth) {
+        let (archive, dir) = (
+            Archive::open(release, "drives", |it| store_node(it, on_drives)),
+            scratch(),
+        );
+        let setup = ageless(Setup::new(dir.path()).small().cores("2"));
+        replace(&archive.path(1), &setup.data);
+        let brokers = [on_drives(setup).start()];
+        archive.assert_digest(&node_digest(&brokers[0]));
+        assert_changed(release, &brokers);
     }
 }
 
@@ -214,7 +274,7 @@ fn a_cluster_of_every_release_opens_whole() {
         members.etcd.restore(&archive.0);
         members.restart_together(&[1, 2, 3]);
         archive.assert_digest(&cluster_digest(&members));
-        assert_changed(release, &members.brokers[1]);
+        assert_changed(release, &members.brokers);
         members.produce(3, "kept", 1_000..1_100);
     }
 }
