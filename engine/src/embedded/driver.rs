@@ -10,11 +10,12 @@ use super::handle::Reply;
 use super::sequencer::{Operation, Sequencer};
 use super::{EngineError, Options, Pending};
 use crate::config::StoreConfig;
-use crate::io::Disk;
+use crate::formats::meta::JournalSet;
 use crate::io::fault::Fault;
 use crate::io::mailbox::{Endpoint, Waker, mesh};
 use crate::io::uring::{Injector, IoEvent, Reactor, RingConfig, now};
-use crate::recovery::open_set;
+use crate::io::{Disk, blocks};
+use crate::recovery::{JOURNAL_SET, open_set};
 use crate::store::Store;
 use crate::types::Now;
 
@@ -165,6 +166,16 @@ impl Driver {
         if let Some((seed, plan)) = &options.faults {
             reactor.inject(Injector::new(0, *seed));
             set_faults(&mut reactor, plan.clone())?;
+        }
+        let set = fs::read(ring.data_dir.join(JOURNAL_SET)).ok();
+        if let Some(set) = set.and_then(|bytes| JournalSet::decode(&bytes).ok()) {
+            for shard in 0..set.shards {
+                blocks::own_journal(
+                    &ring
+                        .data_dir
+                        .join(crate::recovery::journal_dir(set.generation, shard)),
+                );
+            }
         }
         let sequencer = recover(&mut reactor, options, now())?;
         Ok(Driver { reactor, sequencer })

@@ -4,6 +4,8 @@
 //! waiting. Operations of one file that depend on each other are never in flight together; the driver may complete
 //! operations in any order. A buffer handed over in an operation is immutable until its completion.
 
+#[doc(hidden)]
+pub mod blocks;
 pub mod buf;
 pub mod fault;
 mod file_ids;

@@ -467,10 +467,20 @@ impl Store {
                 self.written_moved(no, piece.base, before, out);
             }
             // The bytes are in memory and in the journal: they are written again when there is space.
-            Err(DiskError::NoSpace) => self.allocation_failed(now, no, DiskError::NoSpace, out),
+            Err(DiskError::NoSpace) => self.write_back_lacks_space(now, no, out),
             Err(_) => self.fence_partition(no, FenceReason::SegmentFailed, out),
         }
         self.queue_write_back(no);
+    }
+
+    /// The range is allocated, but a copy of the file shares its first block. Checkpoints must not wait for these bytes, because
+    /// deletions need them to free space.
+    fn write_back_lacks_space(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
+        self.allocation_failed(now, no, DiskError::NoSpace, out);
+        if let Some(log) = self.log_mut(no) {
+            log.is_displaced = true;
+        }
+        self.checkpoint.carry_unallocated_bytes(no, &mut self.logs);
     }
 
     /// Continues after a segment's written position has advanced from `before`.

@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use ringfence_broker::error::WireError;
 use ringfence_engine::types::PartitionId;
@@ -15,6 +16,20 @@ use super::{Fixture, can_have};
 impl Fixture {
     fn ballast(&self) -> PathBuf {
         self.ground.path().join("ballast")
+    }
+
+    /// Restarts on a copy of the data directory that `cp` made with these options. The original stays.
+    fn move_to_copy(&mut self, options: &[&str]) {
+        assert!(self.broker.stop().success());
+        let (data, original) = (&self.broker.setup.data, self.ground.path().join("original"));
+        fs::rename(data, &original).expect("a rename");
+        let copied = Command::new("cp")
+            .arg("-a")
+            .args(options)
+            .args([&original, data])
+            .status();
+        assert!(copied.is_ok_and(|status| status.success()));
+        self.broker = self.broker.setup.start();
     }
 
     /// Appends under full load until the volume has no more room.
@@ -95,5 +110,37 @@ fn a_full_ext4_refuses_records_and_nothing_else() {
 fn a_full_xfs_refuses_records_and_nothing_else() {
     if can_have(FileSystem::Xfs, "a_full_xfs_refuses_records_and_nothing_else") {
         a_full_volume_refuses_records_and_nothing_else(FileSystem::Xfs);
+    }
+}
+
+#[test]
+fn a_copy_with_shared_blocks_or_holes_survives_a_full_volume() {
+    for (kind, options) in [
+        (FileSystem::Xfs, &["--reflink=always"][..]),
+        (FileSystem::Ext4, &["--reflink=never", "--sparse=always"]),
+    ] {
+        if !can_have(kind, "a_copy_with_shared_blocks_or_holes_survives_a_full_volume") {
+            continue;
+        }
+        let mut f = Fixture::new(kind);
+        assert_eq!(f.stream.work(&mut f.connect(), 20), Ok(()));
+        f.broker.run("topics create quiet", "");
+        f.broker.run("produce quiet", "before\n");
+        f.move_to_copy(options);
+        f.broker.run("topics create victim", "");
+        f.broker
+            .run("produce victim", &format!("{}\n", "v".repeat(50_000)).repeat(100));
+        // The segment's last block is shared too, and is rewritten only once the volume is full.
+        let after = format!("{}\n", "a".repeat(5_000));
+        f.broker.run("produce quiet", &after);
+        fill(&f.ballast());
+        f.write_until_refused();
+        f.connect().delete_topic("victim").expect("deletion works");
+        f.wait_for_service(0);
+        fill(&f.ballast());
+        f.write_until_refused();
+        f.broker.kill_and_restart();
+        f.check();
+        assert_eq!(f.broker.run("consume quiet", ""), format!("before\n{after}"));
     }
 }

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
+use ringfence_engine::io::blocks;
 use ringfence_engine::meta::{MetaError, NodeMeta};
 use ringfence_engine::recovery::JOURNAL_SET;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
@@ -151,7 +152,7 @@ impl DataDir {
             Ok(wanted)
         };
         match keep() {
-            Ok(RESERVE_BYTES) => {}
+            Ok(RESERVE_BYTES) => blocks::own(&self.path.join(RESERVE)),
             Ok(bytes) => tracing::warn!(
                 bytes,
                 "only part of the space for a start on a full disk could be reserved"

@@ -10,6 +10,7 @@ use ringfence_engine::config::StoreConfig;
 use ringfence_engine::io::Disk;
 use ringfence_engine::io::probe::{self, Verdict};
 use ringfence_engine::io::uring::{Reactor, RingConfig, now};
+use ringfence_engine::io::{Disk, blocks};
 use ringfence_engine::meta::JournalSet;
 use ringfence_engine::recovery::open_drive_set;
 use ringfence_engine::scheduler::DeviceQueue;
@@ -275,6 +276,14 @@ impl OpenDrive {
         let grain = self.journals.grain.unwrap_or(disk.grain());
         let set = open_drive_set(&mut disk, template, counts, grain, now())
             .map_err(|source| ServeError::Recover { shard, source })?;
+        for shard in 0..set.shards {
+            blocks::own_journal(
+                &self
+                    .data
+                    .path()
+                    .join(ringfence_engine::recovery::journal_dir(set.generation, shard)),
+            );
+        }
         if let Some(mut label) = self.label.filter(|label| !label.has_journals) {
             label.has_journals = true;
             drives::write_label(self.data.path(), label)?;

@@ -263,6 +263,7 @@ fn open_checked(path: &Path) -> Result<Opened, Unusable> {
         return Err(because("it is missing".to_owned()));
     }
     reserve::renew(path);
+    ringfence_engine::io::blocks::own(path);
     let database = create(path).map_err(|error| match error {
         DatabaseError::DatabaseAlreadyOpen => Unusable::InUse,
         other => because(other.to_string()),
