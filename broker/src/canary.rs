@@ -343,6 +343,8 @@ pub enum Mutant {
     ShareResetsAddedPartition,
     /// A share group has no start offset in a partition until a member fetches that one.
     ShareStartsOnlyFetched,
+    /// A candidate that started on an empty mount point is eligible again, whichever directory it has.
+    AnyDirectoryIsReinstated,
 }
 
 #[cfg(feature = "canary")]

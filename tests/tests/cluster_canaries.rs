@@ -777,6 +777,7 @@ fn ignoring_missing_records_is_caught() {
             Scenario::PartialRestore,
             "restored logs",
         ),
+        (Mutant::AnyDirectoryIsReinstated, Scenario::Unmounted, ""),
         (
             Mutant::StopEndsOutsideIsr,
             Scenario::UndetectedRestore,

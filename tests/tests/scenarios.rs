@@ -79,6 +79,11 @@ fn a_stale_last_replica_does_not_lead() {
 }
 
 #[test]
+fn mounting_the_drives_undoes_a_start_without_them() {
+    with_sick_brokers(Scenario::Unmounted, 0, 2..=7);
+}
+
+#[test]
 fn a_leader_with_restored_logs_costs_no_record() {
     told(Scenario::PartialRestore, 2);
     told(Scenario::UndetectedRestore, 4);

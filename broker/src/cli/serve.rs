@@ -22,7 +22,7 @@ pub(super) struct Serve {
     /// Data directory, or one per drive, separated by commas; created at the first start
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
-    /// One of several data directories that takes the place of a lost drive; its replicas are copied again
+    /// A data directory that takes the place of a lost drive; its replicas are copied again
     #[arg(long, value_name = "DIR")]
     replace_dir: Vec<PathBuf>,
     /// Directory of the journal, usually on a faster device; an existing journal is moved there [default: where it is]

@@ -22,7 +22,7 @@ pub const KEYS: &[Key] = &[
         "The data directory, or one directory per drive, separated by commas. Required.",
         Field(|s, v| put(&mut s.data_dirs, directories(v)?))),
     key("metadata.log.dir", Text, None,
-        "With several drives, where the broker's identity and metadata are kept, preferably on a mirrored system disk. Default: the first drive.",
+        "A directory on another disk, preferably a mirrored system disk, by which the broker notices that a drive is not mounted. With several drives, it also holds the broker's identity and metadata, which are otherwise on the first drive.",
         Field(|s, v| put(&mut s.metadata_dir, Some(PathBuf::from(v)).filter(|_| !v.is_empty())))),
     key("log.journal.dir", Text, None,
         "Directory for the journal, usually on a faster device. An existing journal is moved there at startup. Default: its current location.",

@@ -31,6 +31,7 @@ mod leaderless;
 mod live_settings;
 mod log_start;
 mod monitoring;
+mod mounts;
 mod pair;
 mod probes;
 mod scenarios;

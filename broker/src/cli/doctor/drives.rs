@@ -1,12 +1,26 @@
-//! What a start would make of several data directories.
+//! What a start would make of the data directories.
 
 use std::path::{Path, PathBuf};
 
 use ringfence_engine::io::probe::{Finding, Verdict};
 
 use super::finding;
+use crate::protocol::native::NodeId;
 use crate::server::datadir::drives::{DrivesError, Survey};
 use crate::server::datadir::layout;
+use crate::server::datadir::mount_guard::MountGuard;
+use crate::settings::Config;
+
+pub(super) fn examine_single(config: &Config, dir: &Path) -> Option<Finding> {
+    let error = MountGuard::check(
+        NodeId(config.node_id),
+        dir,
+        config.settings().metadata_dir.as_deref(),
+        &[],
+    )
+    .err()?;
+    Some(finding("drives", Verdict::Fail, error.to_string()))
+}
 
 pub(super) fn examine(dirs: &[PathBuf], metadata: Option<&Path>) -> Vec<Finding> {
     let mut findings = assignments(dirs, metadata)

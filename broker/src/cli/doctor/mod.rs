@@ -156,6 +156,8 @@ impl Doctor {
         );
         if dirs.len() > 1 {
             findings.extend(drives::examine(&dirs, settings.metadata_dir.as_deref()));
+        } else if let Some(config) = config {
+            findings.extend(drives::examine_single(config, &dirs[0]));
         }
         let tuned = probed.iter().flat_map(|dir| file_systems(dir)).chain(journal);
         findings.extend(tuning::examine(

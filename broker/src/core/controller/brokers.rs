@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId};
 
 use super::balancer::Goals;
+use super::displaced::Directory;
 use crate::canary::Mutant;
 use crate::core::drives::Drives;
 use crate::core::features::FeatureLevel;
@@ -44,6 +45,10 @@ struct PendingAdmission {
     wiped: bool,
     /// The drives with which it joined its ISRs.
     admitted_drives: DriveIds,
+    /// The incarnation that joined them; 0 if it is unknown.
+    admitted_incarnation: u64,
+    /// The latest incarnations of its present directory.
+    incarnations: Vec<u64>,
     /// Partitions that may have lost their last records.
     suspect: BTreeSet<PartitionId>,
     /// Its boot generation is not above the previous one, so leaders cannot tell the two incarnations apart.
@@ -275,12 +280,22 @@ impl Brokers {
                 .is_some_and(|earlier| earlier.info.generation >= request.broker.generation),
             needs_epoch: BTreeSet::new(),
             admitted_drives: earlier.as_ref().map(|it| it.drives.clone()).unwrap_or_default(),
+            admitted_incarnation: earlier.as_ref().map_or(0, |it| it.incarnation),
+            incarnations: request.lives.clone(),
         };
         if let Some(earlier) = earlier.filter(|earlier| !earlier.admitted) {
             lost.wiped |= earlier.pending.wiped;
             lost.admitted_drives = earlier.pending.admitted_drives;
+            lost.admitted_incarnation = earlier.pending.admitted_incarnation;
             lost.rewound |= earlier.pending.rewound;
             lost.suspect.extend(earlier.pending.suspect);
+        }
+        if lost.wiped {
+            tracing::warn!(
+                node,
+                "the broker has started with another data directory, and copies its replicas again. If its drives are not mounted, \
+                 mount them and restart it"
+            );
         }
         let mut broker = Broker {
             info: request.broker.clone(),
@@ -672,8 +687,7 @@ impl Brokers {
 
     /// Whether a new incarnation awaits admission.
     pub(super) fn is_arriving(&self, node: u32) -> bool {
-        self.get(node)
-            .is_some_and(|broker| broker.state == BrokerState::Arriving)
+        self.arriving(node).is_some()
     }
 
     /// Whether a broker is in a controlled shutdown.
@@ -690,10 +704,35 @@ impl Brokers {
 
     /// Whether a broker that awaits admission has lost records of the partition that an ISR member must have.
     pub(super) fn has_lost_records(&self, node: u32, at: PartitionId) -> bool {
-        let arriving = self
-            .get(node)
-            .filter(|broker| broker.state == BrokerState::Arriving);
-        arriving.is_some_and(|broker| self.is_wiped(node, at) || broker.pending.suspect.contains(&at))
+        (self.is_arriving(node) && self.is_wiped(node, at)) || self.arrives_damaged(node, at)
+    }
+
+    fn arriving(&self, node: u32) -> Option<&Broker> {
+        self.get(node)
+            .filter(|broker| broker.state == BrokerState::Arriving)
+    }
+
+    /// Whether a broker awaits admission with a replica that may have lost its last records.
+    pub(super) fn arrives_damaged(&self, node: u32, at: PartitionId) -> bool {
+        self.arriving(node)
+            .is_some_and(|broker| broker.pending.suspect.contains(&at))
+    }
+
+    /// Whether a broker awaits admission with the replica in this directory.
+    pub(super) fn arrives_with(&self, node: u32, at: PartitionId, directory: Directory) -> bool {
+        self.arriving(node).is_some_and(|broker| {
+            broker.pending.incarnations.contains(&directory.incarnation)
+                && broker.drives.of_partition(at) == directory.drive
+        })
+    }
+
+    /// The directory that held the replica, if its broker awaits admission with another one.
+    pub(super) fn displaced_directory(&self, node: u32, at: PartitionId) -> Option<Directory> {
+        let pending = &self.arriving(node)?.pending;
+        (self.is_wiped(node, at) && pending.admitted_incarnation != 0).then(|| Directory {
+            incarnation: pending.admitted_incarnation,
+            drive: pending.admitted_drives.of_partition(at),
+        })
     }
 }
 

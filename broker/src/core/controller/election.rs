@@ -8,6 +8,7 @@ use ringfence_engine::types::{LeaderEpoch, PartitionId};
 
 use super::brokers::Brokers;
 use super::comparison::{Verdict, candidates};
+use super::displaced::DisplacedReplica;
 use super::restored::reset_to_floor;
 use super::{quorum, slow_brokers};
 use crate::canary::{self, Canary, Mutant};
@@ -110,6 +111,7 @@ pub(super) struct PartitionInputs<'a> {
     pub(super) keeps_quorum: bool,
     /// The last leader, if it was deposed as [unreadable](super::unreadable).
     pub(super) unreadable: Option<u32>,
+    pub(super) displaced: &'a [DisplacedReplica],
 }
 
 impl PartitionInputs<'_> {
@@ -171,6 +173,9 @@ pub(super) fn next_record(
         next.retain_eligible(|node| Some(*node) != inputs.unreadable);
     }
     remove_unavailable_replicas(&mut next, &record.isr, at, settings, brokers);
+    for replica in inputs.displaced {
+        replica.withhold(&mut next, settings, brokers);
+    }
     let withdrawal = inputs.isr_request.filter(|it| it.is_withdrawal(record));
     // An ISR member asked only to leave the ISR, even if it has just become eligible.
     if let Some(withdrawal) = withdrawal.filter(|it| !record.isr.contains(&it.from)) {
@@ -203,6 +208,9 @@ pub(super) fn next_record(
     slow_brokers::evict(&mut next, at, brokers, min_isr);
     if intent == Some(Intent::BeginQuorum) {
         quorum::begin(record, &mut next, brokers, min_isr);
+    }
+    for replica in inputs.displaced {
+        replica.reinstate(&mut next, at, settings, brokers);
     }
     // A leader has every committed record. Once it has stopped leading, nothing would show that.
     if candidates(&next).all(|node| next.leader == Some(node)) {

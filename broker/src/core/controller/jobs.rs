@@ -314,10 +314,7 @@ pub(super) fn steps_of(stored: &StoredTopic, first: u32) -> VecDeque<(Transactio
     let all = (0u32..).zip(stored.topic.partitions.chunks(CHUNK as usize));
     let (mut named, mut last) = (Vec::new(), Transaction::default());
     for (chunk, records) in all.skip(first as usize) {
-        let (key, bytes) = (
-            partitions_key(id, chunk),
-            stored.moved.encode_chunk(chunk, records),
-        );
+        let (key, bytes) = (partitions_key(id, chunk), stored.encode_chunk(chunk, records));
         match stored.chunks.get(chunk as usize) {
             // An existing chunk must change atomically with the partition count.
             Some(version) => {

@@ -118,6 +118,7 @@ impl<'a> Merge<'a> {
             version: Version(0),
             chunks: Vec::new(),
             moved: MoveHistory::default(),
+            displaced: Default::default(),
             busy: false,
         };
         self.assign(&mut stored, copied, copy);
@@ -161,7 +162,7 @@ impl<'a> Merge<'a> {
             batch.put(
                 partitions_key(id, chunk),
                 original.chunks[chunk as usize],
-                original.moved.encode_chunk(chunk, records),
+                original.encode_chunk(chunk, records),
             );
         }
         self.steps.extend(batch.finish());

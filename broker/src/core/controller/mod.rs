@@ -21,6 +21,7 @@ mod cluster_admin;
 mod comparison;
 pub(crate) mod defaults;
 mod deletion;
+mod displaced;
 pub(crate) mod election;
 pub(crate) mod exhaustion;
 mod heartbeats;
@@ -45,6 +46,7 @@ pub(crate) mod replica_machine;
 pub(crate) mod restored;
 mod shortfall;
 mod slow_brokers;
+mod stored_chunk;
 mod survivors;
 mod takeover;
 #[cfg(test)]
@@ -214,8 +216,19 @@ struct StoredTopic {
     /// The version of each chunk of partitions.
     chunks: Vec<Version>,
     moved: MoveHistory,
+    displaced: displaced::Displaced,
     /// A write of the topic's own record is in flight.
     busy: bool,
+}
+
+impl StoredTopic {
+    fn encode_chunk(&self, chunk: u32, records: &[PartitionRecord]) -> Vec<u8> {
+        stored_chunk::StoredChunk::encode(
+            records,
+            &self.moved.of_chunk(chunk),
+            self.displaced.of_chunk(chunk),
+        )
+    }
 }
 
 /// The state of the controller during one term.

@@ -7,9 +7,11 @@ use ringfence_engine::types::{Now, TopicId};
 use super::balancer::{GOALS, Goals};
 use super::changes::Item;
 use super::deletion::Deletion;
+use super::displaced::Displaced;
 use super::kept_defaults::KEPT_DEFAULTS;
-use super::move_history::{MoveHistory, StoredChunk};
+use super::move_history::MoveHistory;
 use super::restored::RestoreState;
+use super::stored_chunk::StoredChunk;
 use super::writes::Write;
 use super::{ChunkId, Controller, Outbox, SHORT_SESSION_NS, StoredTopic};
 use crate::core::metadata::records::{
@@ -90,11 +92,11 @@ impl Controller {
         let record: TopicRecord = decode(key, &found.value)?;
         let id = topic_id(key, &record.id)?;
         let (mut versions, mut partitions) = (Vec::new(), Vec::new());
-        let mut moved = MoveHistory::default();
+        let (mut moved, mut displaced) = (MoveHistory::default(), Displaced::default());
         for chunk in 0..record.partitions.div_ceil(CHUNK) {
             let (version, stored) = chunks.remove(&(id, chunk)).unwrap_or_default();
             versions.push(version);
-            moved.load(&stored);
+            stored.load_into(&mut moved, &mut displaced);
             partitions.extend(stored.into_records());
         }
         if partitions.len() != record.partitions as usize {
@@ -119,6 +121,7 @@ impl Controller {
             version: found.version,
             chunks: versions,
             moved,
+            displaced,
             busy: false,
         });
         Ok(())

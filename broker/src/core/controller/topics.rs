@@ -206,6 +206,7 @@ impl Controller {
             version: Version(0),
             chunks: Vec::new(),
             moved: MoveHistory::default(),
+            displaced: Default::default(),
             busy: false,
         };
         self.names.insert(request.name.clone(), id);

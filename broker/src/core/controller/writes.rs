@@ -9,12 +9,14 @@ use std::ops::Range;
 use ringfence_engine::types::{Now, PartitionId, TopicId};
 
 use super::changes::Item;
+use super::displaced::DisplacedReplica;
 use super::election::{PartitionInputs, has_lost_tail, has_unverified_candidate, next_record};
 use super::jobs::Job;
 use super::lineage::LastWrite;
 use super::move_history::MoveHistory;
 use super::partition_machine::PartitionStage;
 use super::replica_machine::ReplicaStage;
+use super::stored_chunk::StoredChunk;
 use super::survivors::sole_survivor;
 use super::{ChunkId, Controller, Effect, ElectionCause, MS, Outbox, chunk_of, quorum, respond};
 use crate::core::metadata::records::{
@@ -49,6 +51,7 @@ pub(super) struct Change {
     version: Version,
     records: Vec<PartitionRecord>,
     moved: MoveHistory,
+    displaced: Vec<DisplacedReplica>,
     /// The cause of each election in it.
     elections: Vec<ElectionCause>,
     decisions: Vec<(PartitionId, timeline::Change)>,
@@ -344,7 +347,7 @@ impl Controller {
                 continue;
             };
             let key = partitions_key(chunk.0, chunk.1);
-            let bytes = change.moved.encode_chunk(chunk.1, &change.records);
+            let bytes = StoredChunk::encode(&change.records, &change.moved, change.displaced.clone());
             if batch.put(key, change.version, bytes) {
                 parts.push(Vec::new());
             }
@@ -382,6 +385,7 @@ impl Controller {
             version: stored.chunks[chunk as usize],
             records: Vec::with_capacity(old.len()),
             moved: stored.moved.of_chunk(chunk),
+            displaced: Vec::new(),
             elections: Vec::new(),
             decisions: Vec::new(),
             dropped: Vec::new(),
@@ -414,6 +418,7 @@ impl Controller {
                         self.stepped_at.saturating_sub(self.began_at),
                     ),
                 unreadable: self.unreadable_leaders.get(at),
+                displaced: stored.displaced.of_partition(index),
                 dropped: &dropped,
                 awaited: Some(self.restore.awaited()),
                 target: target.as_deref(),
@@ -451,6 +456,13 @@ impl Controller {
                 change.records.push(record.clone());
                 continue;
             }
+            // The candidates of a record from a backup prove nothing.
+            if record.leader_epoch >= inputs.floor {
+                let displaced = stored
+                    .displaced
+                    .after(at, (record, &next), &topic.settings, &self.brokers);
+                change.displaced.extend(displaced);
+            }
             change
                 .elections
                 .extend(ElectionCause::of(record, &next, at, &self.brokers));
@@ -473,7 +485,8 @@ impl Controller {
         }
         // A late copy may have other replicas, so even a move to the present ones is a change.
         let is_confirmed = self.unreconciled() > 0 && change.moved != stored.moved.of_chunk(chunk);
-        (change.records != old || is_confirmed).then_some(change)
+        let is_changed = change.records != old || change.displaced != stored.displaced.of_chunk(chunk);
+        (is_changed || is_confirmed).then_some(change)
     }
 
     /// Runs the actions whose chunks are committed.
@@ -679,6 +692,11 @@ impl Controller {
         };
         stored.chunks[chunk as usize] = version;
         stored.moved.extend(change.moved);
+        // The right directory may have arrived before the wrong one was admitted, and so before its entry existed.
+        if !change.displaced.is_empty() && change.displaced != stored.displaced.of_chunk(chunk) {
+            self.dirty.insert(change.chunk);
+        }
+        stored.displaced.replace_chunk(chunk, change.displaced);
         // A record may only have inherited its mark, so the decision tells which elections are unclean.
         let unclean = change.decisions.iter().filter(|(_, decision)| decision.unclean);
         let unclean: Vec<PartitionId> = unclean.map(|(at, _)| *at).collect();

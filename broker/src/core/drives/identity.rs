@@ -67,11 +67,11 @@ pub(crate) struct Directory {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub(crate) enum Mismatch {
     #[error(
-        "this broker has {stored} drives, but log.dirs names {given}; name them all, also one that has failed. To change their number, decommission the broker and start it with empty directories"
+        "this broker has {stored} drives, but log.dirs names {given}; name them all, also one that has failed. To change their number, see 'Add a drive' in docs/reference/drives.md"
     )]
     Count { stored: usize, given: usize },
     #[error(
-        "{0} holds the data of a broker with one directory; name it alone. To add drives, decommission the broker and start it with empty directories"
+        "{0} holds the data of a broker with one directory; name it alone. To add drives, see 'Add a drive' in docs/reference/drives.md"
     )]
     Whole(String),
     #[error(

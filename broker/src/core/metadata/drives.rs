@@ -38,8 +38,11 @@ impl DriveIds {
 
     /// Whether the partition's drive is another than in `earlier`. Without ids, only the directory's own id tells.
     pub(crate) fn is_replaced(&self, earlier: &DriveIds, at: PartitionId) -> bool {
-        let id = |ids: &DriveIds| ids.drives.get(usize::from(at.shard(ids.count()).0)).copied();
-        earlier.are_several() && id(self) != id(earlier)
+        earlier.are_several() && self.of_partition(at) != earlier.of_partition(at)
+    }
+
+    pub(crate) fn of_partition(&self, at: PartitionId) -> Option<DriveId> {
+        self.drives.get(usize::from(at.shard(self.count()).0)).copied()
     }
 
     /// A broker's stored record. With drives, it has a format that earlier controllers refuse.

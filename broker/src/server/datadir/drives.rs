@@ -14,11 +14,11 @@ use ringfence_engine::recovery::JOURNAL_SET;
 use thiserror::Error;
 
 use super::{DataDirError, NODE_META, layout, replace};
-use crate::core::drives::identity::{Content, Directory, DriveSet, Label, Mismatch};
+use crate::core::drives::identity::{Content, Directory, DriveSet, Label, Mismatch, Outage};
 use crate::core::metadata::records::{decode, encode};
 
 pub(crate) const LABEL: &str = "drive.json";
-const HOME: &str = "metadata";
+pub(super) const HOME: &str = "metadata";
 /// Twice, because the broker cannot start without it.
 const RECORDS: [&str; 2] = ["drives.json", "drives.copy.json"];
 /// A drive that takes longer for a step of the start is left out. Linux's timeout of a disk command.
@@ -28,8 +28,14 @@ const DEADLINE: Duration = Duration::from_secs(30);
 pub(crate) enum DrivesError {
     #[error(transparent)]
     Mismatch(#[from] Mismatch),
-    #[error("--replace-dir {0} is not one of several log.dirs; spell it as there")]
+    #[error("--replace-dir {0} is not one of log.dirs; spell it as there")]
     NotListed(PathBuf),
+    #[error(
+        "--replace-dir is needed only with several log.dirs or a separate metadata.log.dir; start without it"
+    )]
+    NothingToReplace,
+    #[error("metadata.log.dir shows that this broker has a drive at {dir}, but {outage}")]
+    OnlyDriveMissing { dir: PathBuf, outage: Outage },
     #[error("the list of drives in {0} is damaged; restore that directory from a backup")]
     DamagedRecord(PathBuf),
     #[error("no drive is usable: {0}")]
@@ -56,6 +62,11 @@ pub(crate) fn within_deadline<T: Send + 'static>(
             .map_err(|_| format!("it has not responded for {} s", DEADLINE.as_secs()))
     });
     results.collect()
+}
+
+/// Without a trailing slash, and without resolving links.
+pub(super) fn absolute(path: &Path) -> PathBuf {
+    PathBuf::from_iter(&std::path::absolute(path).unwrap_or_else(|_| path.to_owned()))
 }
 
 fn content(dir: &Path) -> Content {
@@ -102,10 +113,8 @@ impl Survey {
         metadata: Option<&Path>,
         replacements: &[PathBuf],
     ) -> Result<Survey, DrivesError> {
-        let absolute =
-            |path: &PathBuf| PathBuf::from_iter(&std::path::absolute(path).unwrap_or_else(|_| path.clone()));
         let [paths, replacements] =
-            [paths, replacements].map(|list| Vec::from_iter(list.iter().map(absolute)));
+            [paths, replacements].map(|list| Vec::from_iter(list.iter().map(|path| absolute(path))));
         if let Some(path) = replacements.iter().find(|path| !paths.contains(path)) {
             return Err(DrivesError::NotListed(path.clone()));
         }

@@ -6,6 +6,7 @@
 
 pub(crate) mod drives;
 pub(crate) mod layout;
+pub(crate) mod mount_guard;
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};

@@ -340,7 +340,7 @@ fn supervise(
                     && let Some(sender) = recovered.take()
                 {
                     // Before the node serves, so that no client's records take the space.
-                    storage.keep_reserves();
+                    storage.prepare_next_start();
                     // The send fails only if the control thread failed, which that thread reports itself.
                     let _ = sender.send(any_changed);
                 }

@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ringfence_engine::config::StoreConfig;
-use ringfence_engine::io::Disk;
 use ringfence_engine::io::probe::{self, Verdict};
 use ringfence_engine::io::uring::{Reactor, RingConfig, now};
 use ringfence_engine::io::{Disk, blocks};
@@ -19,8 +18,10 @@ use ringfence_engine::types::ShardId;
 use super::{ServeError, random};
 use crate::core::drives::identity::{Assignment, Label, Mismatch, Outage};
 use crate::core::space::{DiskSpace, Drive};
+use crate::protocol::native::NodeId;
 use crate::server::datadir::drives::{self, DrivesError, Survey};
 use crate::server::datadir::layout::{self, Journals, LayoutError, Ownership};
+use crate::server::datadir::mount_guard::MountGuard;
 use crate::server::datadir::{DataDir, DataDirError};
 use crate::server::sizing::JournalDisk;
 use crate::server::sizing::device::BlockDevice;
@@ -49,6 +50,7 @@ pub(super) struct Storage {
     /// By drive; `None` if it is offline.
     drives: Vec<Option<OpenDrive>>,
     space: Arc<DiskSpace>,
+    guard: Option<MountGuard>,
 }
 
 impl Storage {
@@ -72,10 +74,10 @@ impl Storage {
             check_host(&home)?;
             return Storage::of_several(config, &survey, home);
         }
-        if let Some(path) = replacements.first() {
-            return Err(refusal(DrivesError::NotListed(path.clone())));
-        }
-        drives::check_alone(&config.data_dir, settings.metadata_dir.as_deref()).map_err(refusal)?;
+        let (dir, metadata) = (&config.data_dir, settings.metadata_dir.as_deref());
+        drives::check_alone(dir, metadata).map_err(refusal)?;
+        let guard =
+            MountGuard::check(NodeId(config.node_id), dir, metadata, replacements).map_err(refusal)?;
         let home = Arc::new(DataDir::open(&config.data_dir)?);
         check_host(&home)?;
         let drives = vec![Some(OpenDrive::of(Arc::clone(&home), config)?)];
@@ -83,6 +85,7 @@ impl Storage {
             home,
             drives,
             space: Arc::default(),
+            guard,
         })
     }
 
@@ -125,6 +128,7 @@ impl Storage {
         let storage = Storage {
             home: Arc::new(home),
             drives: online.collect(),
+            guard: None,
             space,
         };
         storage.check_several().map(|()| storage)
@@ -177,8 +181,9 @@ impl Storage {
             .is_some_and(|device| device.is_near(core))
     }
 
-    /// Reserves space for the next start on a full disk.
-    pub(super) fn keep_reserves(&self) {
+    /// The next start may find a full disk, or no mount.
+    pub(super) fn prepare_next_start(&self) {
+        self.guard.iter().for_each(MountGuard::arm);
         self.home.keep_reserve();
         let others = self.online().filter(|it| !Arc::ptr_eq(&it.data, &self.home));
         drives::within_deadline(

@@ -43,6 +43,7 @@ mod stale;
 mod store;
 mod succession;
 mod two_restored;
+mod unmounted;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

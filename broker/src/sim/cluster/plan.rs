@@ -111,6 +111,7 @@ impl Plan {
             Some(
                 Scenario::Outage
                     | Scenario::LyingDisk
+                    | Scenario::Unmounted
                     | Scenario::Restored
                     | Scenario::ResumedSnapshot
                     | Scenario::ResumedAlone

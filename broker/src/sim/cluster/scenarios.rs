@@ -119,6 +119,8 @@ pub enum Scenario {
     PartialCopy,
     /// Every replica loses some of the same records. They are given up between disk outages and crashes.
     SharedDamage,
+    /// All brokers start on empty mount points, and later with their drives. No unclean election may be needed.
+    Unmounted,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -150,6 +152,7 @@ impl Cluster {
             Scenario::LostFrame => super::lost_frame::run(self),
             Scenario::PartialRestore => super::partial_restore::run(self, true),
             Scenario::UndetectedRestore => super::partial_restore::run(self, false),
+            Scenario::Unmounted => super::unmounted::run(self),
             Scenario::TwoRestored => super::two_restored::run(self),
             Scenario::ResumedSnapshot => super::resumed_snapshot::run(self),
             Scenario::ResumedAlone => super::resumed_snapshot::run_without_witness(self),

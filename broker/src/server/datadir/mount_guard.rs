@@ -1,0 +1,82 @@
+//! Keeps a broker with one data directory from taking an empty mount point for a first start.
+//!
+//! Such a broker keeps its metadata in that directory. A small file below `metadata.log.dir` records that it has one.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::drives::{DrivesError, HOME, absolute};
+use super::{NODE_META, make_dirs, replace};
+use crate::core::drives::identity::Outage;
+use crate::core::metadata::records::{decode, encode};
+use crate::protocol::native::NodeId;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Record {
+    /// The last start had `--replace-dir`. A flag that stays in a unit file must not act again.
+    was_requested: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct MountGuard {
+    home: PathBuf,
+    /// It has the node id, because brokers on one host may share the setting.
+    file: String,
+    record: Record,
+}
+
+impl MountGuard {
+    /// Refuses a directory that is empty although the broker has run before. Changes nothing.
+    pub(crate) fn check(
+        node: NodeId,
+        dir: &Path,
+        metadata: Option<&Path>,
+        replacements: &[PathBuf],
+    ) -> Result<Option<MountGuard>, DrivesError> {
+        let dir = absolute(dir);
+        if let Some(path) = replacements.iter().find(|path| absolute(path) != dir) {
+            return Err(DrivesError::NotListed(path.clone()));
+        }
+        let Some(metadata) = metadata.filter(|it| !absolute(it).starts_with(&dir)) else {
+            return match replacements.is_empty() {
+                true => Ok(None),
+                false => Err(DrivesError::NothingToReplace),
+            };
+        };
+        let guard = MountGuard {
+            home: metadata.join(HOME),
+            file: format!("node-{node}.json"),
+            record: Record {
+                was_requested: !replacements.is_empty(),
+            },
+        };
+        let is_empty = matches!(dir.join(NODE_META).try_exists(), Ok(false));
+        let outage = match guard.stored().filter(|_| is_empty) {
+            Some(_) if replacements.is_empty() => Outage::Empty,
+            Some(last) if last.was_requested => Outage::RequestSpent,
+            _ => return Ok(Some(guard)),
+        };
+        Err(DrivesError::OnlyDriveMissing { dir, outage })
+    }
+
+    /// A damaged file still shows that the broker has run.
+    fn stored(&self) -> Option<Record> {
+        let bytes = fs::read(self.home.join(&self.file)).ok()?;
+        Some(decode(&self.file, &bytes).unwrap_or_default())
+    }
+
+    /// To be called once the directory has its identity, and before the broker serves.
+    pub(crate) fn arm(&self) {
+        if self.stored() == Some(self.record) {
+            return;
+        }
+        // Not fatal: releases before 0.4.0 never touch this path, so it need not be writable.
+        if let Err(error) =
+            make_dirs(&self.home).and_then(|()| replace(&self.home, &self.file, &encode(self.record)))
+        {
+            tracing::warn!(%error, "metadata.log.dir is not writable, so a start without the data mount will not be noticed");
+        }
+    }
+}
