@@ -173,7 +173,7 @@ pub const KEYS: &[Key] = &[
         "How often it checks, and how long it waits after a broker has started or stopped.",
         Field(|s, v| put_number(&mut s.balance.interval_ms, v, 1, INT_MAX))).live(),
     key("auto.balance.dead.broker.ms", Long, Some("900000"),
-        "How long a broker that is not drained may be down before its replicas are replaced.",
+        "How long a broker that is not drained, or one of its drives, may be down before its replicas are replaced.",
         Field(|s, v| put_number(&mut s.balance.dead_ms, v, 1, INT_MAX))).live(),
     key("balance.throttled.rate", Long, Some("33554432"),
         "Bytes per second that each broker sends to the new replicas of a rebalance, a decommission or a growing topic; 0 is unlimited.",

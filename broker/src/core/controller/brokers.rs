@@ -132,6 +132,13 @@ impl Broker {
         !self.fenced.is_empty() && self.fenced.contains(&at.shard(self.info.shards))
     }
 
+    /// A single directory counts as one drive.
+    pub(super) fn failed_drives(&self) -> Drives {
+        // Exhausted shards have marked ids, and still serve.
+        let shards = self.fenced.iter().filter(|it| it.0 < self.info.shards);
+        Drives::of_shards(self.drives.count(), shards.copied())
+    }
+
     /// Whether it awaits admission, and the partition's drive is a replacement.
     fn has_new_drive(&self, at: PartitionId) -> bool {
         self.drives.is_replaced(&self.pending.admitted_drives, at) && !Mutant::IgnoresDriveId.is_on()
@@ -610,18 +617,7 @@ impl Brokers {
     }
 
     pub(super) fn failed_drives(&self) -> FailedDrives {
-        let failed = |broker: &Broker| {
-            // Exhausted shards have marked ids, and still serve.
-            let shards = broker
-                .fenced
-                .iter()
-                .copied()
-                .filter(|it| it.0 < broker.info.shards);
-            (
-                broker.info.node.0,
-                Drives::of_shards(broker.drives.count(), shards),
-            )
-        };
+        let failed = |broker: &Broker| (broker.info.node.0, broker.failed_drives());
         FailedDrives(
             self.live()
                 .filter(|it| it.drives.are_several())

@@ -28,7 +28,7 @@ use crate::protocol::native::{
 use crate::settings::TopicConfig;
 use crate::settings::compaction::Cleanup;
 use crate::settings::goal::{Factors, MIN_ISR};
-use crate::settings::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC, is_internal_topic};
+use crate::settings::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 
 const AWAITED_KEYS: [&str; 7] = [
     MIN_ISR,
@@ -260,12 +260,8 @@ impl Controller {
             0 => self.defaults.partitions(self.settings.partitions),
             count => count,
         };
-        let goal = self.factors().goal(&request.name);
         let factor = match request.replication_factor {
-            0 if goal.configured == 0 || is_internal_topic(&request.name) => {
-                self.size().clamp(1, goal.replicas)
-            }
-            0 => goal.replicas,
+            0 => self.factors().initial(&request.name, || self.size()),
             asked => asked,
         };
         (count, factor)

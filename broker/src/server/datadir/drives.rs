@@ -65,7 +65,7 @@ pub(crate) fn within_deadline<T: Send + 'static>(
 }
 
 /// Without a trailing slash, and without resolving links.
-pub(super) fn absolute(path: &Path) -> PathBuf {
+pub(crate) fn absolute(path: &Path) -> PathBuf {
     PathBuf::from_iter(&std::path::absolute(path).unwrap_or_else(|_| path.to_owned()))
 }
 

@@ -80,14 +80,6 @@ fn recover(setup: &ShardSetup, reactor: &mut Reactor) -> Result<(Store, Recovery
     Ok((offline_store(setup.store.clone()), RecoveryReport::default()))
 }
 
-/// Kafka's APIs name a log directory by its absolute path.
-fn with_absolute_directory(mut node: NodeInfo) -> NodeInfo {
-    if let Ok(path) = std::path::absolute(&node.data_dir) {
-        node.data_dir = path.components().as_path().display().to_string();
-    }
-    node
-}
-
 /// A shard's thread.
 pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Result<(), ServeError> {
     let id = setup.id;
@@ -114,7 +106,7 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
         ),
         shard: Shard::with_budgets(
             id,
-            with_absolute_directory(setup.node),
+            setup.node,
             setup.limits,
             store,
             Arc::clone(&setup.stats),

@@ -629,7 +629,9 @@ fn node_info(
         kafka,
         rack: config.cluster.rack.clone(),
         creates_topics: config.creates_topics,
-        data_dir: config.data_dir.display().to_string(),
+        data_dir: super::datadir::drives::absolute(&config.data_dir)
+            .display()
+            .to_string(),
         space: Arc::default(),
         settings: Arc::new(config.given.clone()),
     }

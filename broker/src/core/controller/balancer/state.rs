@@ -86,16 +86,10 @@ impl<'a> ClusterState<'a> {
         self.brokers.availability(node).takes(at)
     }
 
-    /// The failed drives of a live broker. A single directory counts as one drive.
+    /// The failed drives of a live broker.
     pub(super) fn failed_drives(self, node: u32) -> Drives {
-        let is_impaired = self.is_live(node) && !self.brokers.can_write(node);
-        let Some(broker) = self.brokers.get(node).filter(|_| is_impaired) else {
-            return Drives::NONE;
-        };
-        let (topic, shards) = (TopicId::default(), broker.info.shards);
-        let one_per_shard = (0..shards.into()).map(|index| PartitionId { topic, index });
-        let failed = one_per_shard.filter(|at| !self.brokers.may_serve(node, *at));
-        Drives::of_shards(broker.drives.count(), failed.map(|at| at.shard(shards)))
+        let live = self.brokers.get(node).filter(|_| self.is_live(node));
+        live.map_or(Drives::NONE, |broker| broker.failed_drives())
     }
 
     pub(super) fn healing(self, brokers: &[planner::Broker], partition: Partition<'_>) -> Healing {
