@@ -161,6 +161,8 @@ pub enum Mutant {
     GivenUpBatchIsDuplicate,
     /// Records that are appended after damage at the log end are not indexed.
     IndexEndsAtDamage,
+    /// Retention deletes in every round of maintenance, however long its interval is.
+    RetentionIgnoresInterval,
 }
 
 #[cfg(any(test, feature = "canary"))]

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use crate::canary::Mutant;
 use crate::clock::WallTime;
 use crate::config::StoreConfig;
 use crate::partition::log::{Listing, Log, LogState};
@@ -95,7 +96,7 @@ impl Retention {
 
     fn next_step(&mut self, now: Now, check_ms: u64) -> Step {
         let due = *self.deletion_due.get_or_insert(now.after_ms(check_ms));
-        if check_ms <= MAX_ROUND_MS || now.mono >= due {
+        if check_ms <= MAX_ROUND_MS || now.mono >= due || Mutant::RetentionIgnoresInterval.is_on() {
             self.deletion_due = Some(now.after_ms(check_ms));
             Step::Delete
         } else if now.after_ms(2 * MAX_ROUND_MS) >= due {

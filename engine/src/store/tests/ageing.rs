@@ -73,6 +73,27 @@ fn retention_does_not_depend_on_restarts() {
 }
 
 #[test]
+fn expired_records_stay_until_the_next_retention_check() {
+    use crate::canary::Mutant;
+
+    for (mutant, waits) in [(None, true), (Some(Mutant::RetentionIgnoresInterval), false)] {
+        Mutant::set(mutant);
+        let cfg = StoreConfig {
+            retention_check_ms: LIMIT_MS,
+            ..config()
+        };
+        let settings = LogSettings {
+            retention_ms: Some(1),
+            ..settings()
+        };
+        let mut rig = Rig::with(SimDisk::new(1, SimConfig::default()), 1, cfg, settings).unwrap();
+        rig.append_durably(b"expired");
+        let seconds = seconds_until(rig, Restarts::Never, |rig| rig.view(P).log_start > Offset(0)).unwrap();
+        assert_eq!(seconds == LIMIT_S, waits, "{seconds} s");
+    }
+}
+
+#[test]
 fn segment_ms_does_not_depend_on_restarts() {
     for restarts in RESTARTS {
         let mut rig = start(LogSettings {
