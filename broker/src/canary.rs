@@ -345,6 +345,10 @@ pub enum Mutant {
     ShareStartsOnlyFetched,
     /// A candidate that started on an empty mount point is eligible again, whichever directory it has.
     AnyDirectoryIsReinstated,
+    /// The controller's own broker has a full session, although the next controller waits only briefly for it.
+    ControllersBrokerHasFullSession,
+    /// A broker applies changed defaults to its topics before the controller has said where they are overruled.
+    TopicsPrecedeProfile,
 }
 
 #[cfg(feature = "canary")]

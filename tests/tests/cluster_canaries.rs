@@ -1064,3 +1064,25 @@ fn a_failed_write_that_costs_the_last_candidate_is_caught() {
     let canary = Canary::Mutant(Mutant::EarlyWriteFailureIsLoss);
     run(plan.with_canary(Some(canary))).expect_err("the partition stays without a leader");
 }
+
+#[test]
+fn breaking_a_rule_of_the_session_is_caught() {
+    for (mutant, scenario, symptom) in [
+        (
+            Mutant::ControllersBrokerHasFullSession,
+            Scenario::DeposedController,
+            "may still lead",
+        ),
+        (
+            Mutant::TopicsPrecedeProfile,
+            Scenario::OverruledDefault,
+            "overrule",
+        ),
+    ] {
+        assert_mode_catches(
+            Canary::Mutant(mutant),
+            RECORDS.with_scenario(Some(scenario)),
+            symptom,
+        );
+    }
+}

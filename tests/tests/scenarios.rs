@@ -79,6 +79,12 @@ fn a_stale_last_replica_does_not_lead() {
 }
 
 #[test]
+fn a_member_keeps_the_rules_of_its_session() {
+    told(Scenario::DeposedController, 2);
+    told(Scenario::OverruledDefault, 2);
+}
+
+#[test]
 fn mounting_the_drives_undoes_a_start_without_them() {
     with_sick_brokers(Scenario::Unmounted, 0, 2..=7);
 }

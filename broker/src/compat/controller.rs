@@ -7,8 +7,13 @@ use crate::core::controller::Event as Current;
 pub use crate::core::controller::{
     Controller, ControllerMetrics as Figures, Effect, ElectionCause as Occasion, Outbox, Settings,
 };
+use crate::core::metadata::page::TopicUpdate;
+use crate::core::metadata::records::PartitionRecord;
+use crate::core::metadata::topic::Topic;
 use crate::core::metadata::{Commit, MetadataError};
-use crate::protocol::native::Request;
+use crate::core::wire::v1;
+use crate::protocol::native::{Request, TopicState};
+use crate::settings::TopicSettings;
 
 /// An input to the controller.
 #[derive(Debug)]
@@ -50,8 +55,35 @@ impl Controller {
     }
 }
 
+impl TopicState {
+    /// The wire form of a topic, without its partitions.
+    #[must_use]
+    pub fn of(topic: &Topic) -> TopicState {
+        TopicUpdate::of(topic).into()
+    }
+
+    /// Adds a partition.
+    pub fn add(&mut self, index: u32, record: &PartitionRecord) {
+        self.partitions.push(v1::encode_partition(index, record));
+    }
+
+    /// Builds the topic over the receiving broker's `defaults`. Partitions that this update omits come from `known`.
+    #[must_use]
+    pub fn into_topic(self, known: Option<&Topic>, defaults: &TopicSettings) -> Topic {
+        TopicUpdate::from(self).into_topic(known, defaults)
+    }
+}
+
 pub mod defaults {
-    pub use crate::core::controller::defaults::report;
+    use crate::core::wire::{Profile, v1};
+    use crate::protocol::native::ReplicaEnd;
+    use crate::settings::TopicSettings;
+
+    /// What a broker adds to the `ends` of each heartbeat: its topic defaults, and the largest batch that it can store.
+    #[must_use]
+    pub fn report(defaults: &TopicSettings, max_batch_bytes: usize) -> Vec<ReplicaEnd> {
+        v1::encode_profile(&Profile::new(defaults, max_batch_bytes)).collect()
+    }
 }
 
 pub mod election {

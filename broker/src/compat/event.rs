@@ -20,9 +20,12 @@ pub use crate::core::call::CallRef;
 use crate::core::in_doubt::InDoubt;
 use crate::core::message::Message;
 pub use crate::core::message::{Handover, Peer};
+use crate::core::metadata::fenced::RegisteredBrokers;
+use crate::core::wire::{IsrRequest, LogReport, LogRequest, v1};
 use crate::core::{command, event, work};
+use crate::protocol::native::InSync;
 
-/// Converts a tuple field between its released and its internal type. Most are the same.
+/// Converts a field between its released and its internal type. Most are the same.
 trait Convert<T> {
     fn convert(self) -> T;
 }
@@ -31,6 +34,31 @@ impl<T> Convert<T> for T {
     fn convert(self) -> T {
         self
     }
+}
+
+/// These released fields have the form of protocol version 1.
+macro_rules! conversions {
+    ($($value:ident: $from:ty => $to:ty = $body:expr;)*) => {$(
+        impl Convert<$to> for $from {
+            fn convert(self) -> $to {
+                let $value = self;
+                $body
+            }
+        }
+    )*};
+}
+
+conversions! {
+    asked: Vec<PartitionId> => Vec<LogRequest> = v1::decode_log_requests(&asked);
+    requests: Vec<LogRequest> => Vec<PartitionId> = v1::encode_log_requests(&requests);
+    ends: Vec<ReplicaEnd> => Vec<LogReport> = v1::decode_logs(&ends);
+    reports: Vec<LogReport> => Vec<ReplicaEnd> = v1::encode_logs(&reports);
+    brokers: Vec<BrokerInfo> => RegisteredBrokers = v1::decode_brokers(brokers);
+    brokers: RegisteredBrokers => Vec<BrokerInfo> = v1::encode_brokers(brokers);
+    isr: Vec<(u32, u64)> => IsrRequest =
+        v1::decode_isr(isr.into_iter().map(|it| InSync { node: NodeId(it.0), generation: it.1 }).collect());
+    request: IsrRequest => Vec<(u32, u64)> =
+        v1::encode_isr(request).into_iter().map(|it| (it.node.0, it.generation)).collect();
 }
 
 impl Convert<Vec<(u32, ProducedPartition)>> for Vec<(u32, work::ProduceResult)> {
@@ -111,7 +139,7 @@ macro_rules! mirror {
             fn into_internal(self) -> $module::$internal {
                 match self {$(
                     Self::$variant $(($($item),*))? $({$($field),*})? =>
-                        $module::$internal::$target $(($($item.convert()),*))? $({$($field),*})?,
+                        $module::$internal::$target $(($($item.convert()),*))? $({$($field: $field.convert()),*})?,
                 )*}
             }
 
@@ -119,7 +147,7 @@ macro_rules! mirror {
             fn from_internal(value: $module::$internal) -> Result<Self, $module::$internal> {
                 match value {
                     $($module::$internal::$target $(($($item),*))? $({$($field),*})? =>
-                        Ok(Self::$variant $(($($item.convert()),*))? $({$($field),*})?),)*
+                        Ok(Self::$variant $(($($item.convert()),*))? $({$($field: $field.convert()),*})?),)*
                     #[allow(unreachable_patterns, reason = "the internal enum may grow")]
                     other => Err(other),
                 }

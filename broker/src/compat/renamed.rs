@@ -110,8 +110,12 @@ impl UnknownProducers {
 }
 
 impl Records {
+    /// Applies a heartbeat response. Returns the update once its last page has arrived.
+    pub fn take(&mut self, response: SessionResponse, defaults: &TopicSettings) -> Option<Update> {
+        self.apply(crate::core::wire::Update::from(response).metadata, defaults)
+    }
+
     renamed! {
-        take(self: &mut Self, response: SessionResponse, defaults: &TopicSettings) -> Option<Update> => apply;
         #[must_use]
         vouch_for(self: &Self, node: u32) -> bool => are_replicas_verified;
         #[must_use]

@@ -8,10 +8,10 @@ use ringfence_engine::io::Socket;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId, TopicId};
 
+use crate::core::metadata::fenced::RegisteredBrokers;
 use crate::core::metadata::topic::Topic;
-use crate::protocol::native::{
-    BrokerInfo, NodeId, PartitionStatus, ReplicaEnd, Request, Response, ShardStatus,
-};
+use crate::core::wire::{IsrRequest, LogReport, LogRequest};
+use crate::protocol::native::{NodeId, PartitionStatus, Request, Response, ShardStatus};
 
 /// A command from the control thread to a shard.
 #[derive(Debug)]
@@ -32,10 +32,10 @@ pub(crate) enum ControlCommand {
         forget: bool,
     },
     /// Report the log ends of those of these replicas that this shard owns, with [`ShardEvent::LogEnds`].
-    ReportLogEnds(Vec<PartitionId>),
+    ReportLogEnds(Vec<LogRequest>),
     /// The brokers of the cluster, including this one, and the controller.
     Brokers {
-        brokers: Vec<BrokerInfo>,
+        brokers: RegisteredBrokers,
         controller: NodeId,
     },
     /// The cluster's replication throttle for replicas outside the ISR, in bytes per second for the whole broker. With
@@ -89,18 +89,15 @@ pub(crate) enum ShardEvent {
     },
     /// The shard needs a connection to `shard` of broker `node`, which leads partitions that it follows.
     Dial { node: u32, shard: ShardId },
-    /// Asks the controller to change the ISR that the partition has at `partition_epoch`. A leader proposes a new ISR;
-    /// a follower sends an empty one to remove itself, or itself alone to claim the partition.
+    /// Asks the controller to change the ISR that the partition has at `partition_epoch`.
     AlterIsr {
         partition: PartitionId,
         leader_epoch: LeaderEpoch,
         partition_epoch: u32,
-        /// The proposed members, each with the boot generation in which it reported its progress; 0 if the leader knows
-        /// it only from the stored ISR.
-        isr: Vec<(u32, u64)>,
+        isr: IsrRequest,
     },
     /// The response to [`ControlCommand::ReportLogEnds`].
-    LogEnds(Vec<ReplicaEnd>),
+    LogEnds(Vec<LogReport>),
     /// The shard needs producer ids.
     ProducerIdsWanted,
     /// The response to [`ControlCommand::Report`].

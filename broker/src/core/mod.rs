@@ -16,6 +16,7 @@ pub(crate) mod in_doubt;
 #[cfg(any(test, feature = "sim"))]
 pub(crate) mod invariants;
 pub(crate) mod listener;
+pub(crate) mod member;
 pub(crate) mod message;
 pub(crate) mod metadata;
 pub(crate) mod metadata_cache;
@@ -35,4 +36,5 @@ pub(crate) mod text;
 pub(crate) mod timeline;
 pub(crate) mod traffic;
 pub(crate) mod transaction;
+pub(crate) mod wire;
 pub(crate) mod work;

@@ -115,7 +115,8 @@ fn main() -> ExitCode {
                 .with_transactions(args.transactions)
                 .with_compaction(args.compaction)
                 .with_share_group(args.shares)
-                .with_sick_brokers();
+                .with_sick_brokers()
+                .with_hosted_controller();
             let result = catch_unwind(AssertUnwindSafe(|| {
                 run(plan).map_err(|violation| violation.to_string())
             }));

@@ -5,9 +5,7 @@
 
 mod relay;
 
-use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
-use std::rc::Rc;
 use std::sync::Arc;
 
 use ringfence_engine::error::{CommandError, FenceReason};
@@ -20,6 +18,7 @@ use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::metadata::assignment::{Assignable, check_drives, id_on_working_drives, of_new};
 use crate::core::metadata::catalog::{Catalog, NewTopic};
 use crate::core::metadata::copy::MetadataCopy;
+use crate::core::metadata::page::MetadataPage;
 use crate::core::metadata::producer_ids::ProducerIds;
 use crate::core::metadata::records::{FollowedRecord, PartitionRecord};
 use crate::core::metadata::records::{SHARE_GROUPS_FORMAT, UPGRADED_FORMAT};
@@ -32,12 +31,12 @@ use crate::core::metadata::view::{Records, UNRECONCILED};
 use crate::core::metadata::{MetadataError, MetadataStore};
 use crate::core::metadata_cache::{NodeInfo, broker_info};
 use crate::core::replica::failed::FailedReplicas;
+use crate::core::wire::Update;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
     AddPartitions, AlterTopic, ClusterInfo, ControllerEpoch, CreateTopic, DeleteTopic, FailedReplica,
     MetricValue, NodeId, PartitionInfo, PartitionStatus, PartitionsDropped, Refusal, Request, Response,
-    SessionResponse, ShardStatus, TopicCreated, TopicDeletion, TopicDescription, TopicListed, TopicName,
-    TopicSetting,
+    ShardStatus, TopicCreated, TopicDeletion, TopicDescription, TopicListed, TopicName, TopicSetting,
 };
 use crate::settings::TRANSACTIONS_TOPIC;
 use crate::settings::describe::Describer;
@@ -108,8 +107,7 @@ pub(crate) struct AdminService<S> {
     controller: Option<NodeId>,
     /// The stored controller epoch and store revision that this data directory last followed.
     followed: FollowedRecord,
-    /// Shared with the session, which sends it.
-    copy: Rc<RefCell<MetadataCopy>>,
+    copy: MetadataCopy,
     /// Metrics that name why the cluster cannot fail over.
     blockers: Vec<String>,
     /// Deleted replicas that the controller must be told of.
@@ -148,7 +146,7 @@ impl<S: MetadataStore> AdminService<S> {
             joined: false,
             controller: None,
             followed: FollowedRecord::default(),
-            copy: Rc::default(),
+            copy: MetadataCopy::default(),
             blockers: Vec::new(),
             dropped: Vec::new(),
             suspects: FailedReplicas::default(),
@@ -284,8 +282,8 @@ impl<S: MetadataStore> AdminService<S> {
         self.followed
     }
 
-    pub(crate) fn copy(&self) -> Rc<RefCell<MetadataCopy>> {
-        Rc::clone(&self.copy)
+    pub(crate) fn copy(&self) -> &MetadataCopy {
+        &self.copy
     }
 
     pub(crate) fn set_blockers(&mut self, metrics: Vec<String>) {
@@ -298,7 +296,7 @@ impl<S: MetadataStore> AdminService<S> {
     /// When its metadata cannot be read.
     pub(crate) fn join(&mut self) -> Result<(), MetadataError> {
         self.followed = self.catalog.followed()?;
-        self.copy.replace(MetadataCopy::load(self.catalog.store_mut())?);
+        self.copy = MetadataCopy::load(self.catalog.store_mut())?;
         self.records = Some(Records::after(ControllerEpoch(self.followed.epoch)));
         Ok(())
     }
@@ -325,11 +323,11 @@ impl<S: MetadataStore> AdminService<S> {
     pub(crate) fn on_metadata_update(
         &mut self,
         controller: NodeId,
-        mut response: SessionResponse,
+        update: Update,
         commands: &mut Commands,
     ) -> Result<(), MetadataError> {
-        let wanted = std::mem::take(&mut response.asked);
-        self.apply_records(controller, response, commands)?;
+        let wanted = update.log_requests;
+        self.apply_records(controller, update.metadata, commands)?;
         // After the records: a shard reports only on partitions that it knows.
         if !wanted.is_empty() {
             commands.extend(
@@ -343,7 +341,7 @@ impl<S: MetadataStore> AdminService<S> {
     fn apply_records(
         &mut self,
         controller: NodeId,
-        response: SessionResponse,
+        page: MetadataPage,
         commands: &mut Commands,
     ) -> Result<(), MetadataError> {
         let Some(records) = &mut self.records else {
@@ -351,13 +349,13 @@ impl<S: MetadataStore> AdminService<S> {
         };
         // The epoch is durable before the broker obeys it, so that the broker can reveal a restore that loses this
         // controller's term.
-        if response.controller_epoch > records.epoch() {
-            let (epoch, seen) = (response.controller_epoch.0, response.store);
+        if page.controller_epoch > records.epoch() {
+            let (epoch, seen) = (page.controller_epoch.0, page.store_revision);
             self.followed = FollowedRecord { epoch, seen };
             self.catalog.follow(self.followed)?;
         }
         let (was_slow, had_failed) = (records.slow_broker(), records.failed_drives().clone());
-        let Some(update) = records.apply(response, self.catalog.defaults()) else {
+        let Some(update) = records.apply(page, self.catalog.defaults()) else {
             return Ok(());
         };
         let failed_drives = records.failed_drives().clone();
@@ -378,11 +376,7 @@ impl<S: MetadataStore> AdminService<S> {
             commands.extend((0..self.node.shards).map(command));
         }
         // A broker whose disk is full must still hand over its partitions.
-        if let Err(error) = self
-            .copy
-            .borrow_mut()
-            .save(self.catalog.store_mut(), records, &update)
-        {
+        if let Err(error) = self.copy.save(self.catalog.store_mut(), records, &update) {
             tracing::warn!(%error, "cannot update the local copy of the cluster's metadata; retrying with the next change");
         }
         if update.topics.iter().any(|topic| topic.name == TRANSACTIONS_TOPIC)

@@ -5,7 +5,7 @@ use crate::core::metadata::boot::{Start, boot};
 use crate::core::metadata::validation::TopicLimits;
 use crate::protocol::native::{
     AddPartitions, ClusterId, ControllerEpoch, DescribeTopic, ElectRequest, ElectionKind, ElectionResult,
-    Move, PartitionState, ReassignRequest, Setting, ThrottleRequest, TopicState,
+    Move, PartitionState, ReassignRequest, SessionResponse, Setting, ThrottleRequest, TopicState,
 };
 use crate::server::store::embedded::Embedded;
 use crate::settings::TopicSettings;
@@ -262,7 +262,7 @@ fn a_member_applies_the_controllers_metadata_before_it_responds() {
     let response = bench.full_update(id, "theirs", 1, Vec::new());
     bench
         .service
-        .on_metadata_update(NodeId(1), response, &mut commands)
+        .on_metadata_update(NodeId(1), response.into(), &mut commands)
         .unwrap();
     let topics: Commands = commands.drain(4..).collect();
     assert!(
@@ -322,7 +322,7 @@ impl Bench {
     fn apply(&mut self, response: SessionResponse) -> Commands {
         let mut commands = Commands::new();
         self.service
-            .on_metadata_update(NodeId(1), response, &mut commands)
+            .on_metadata_update(NodeId(1), response.into(), &mut commands)
             .unwrap();
         commands.retain(|(_, command)| matches!(command, ControlCommand::Topics { .. }));
         self.done(&commands)

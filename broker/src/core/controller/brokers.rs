@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId};
+use ringfence_engine::types::{LeaderEpoch, PartitionId};
 
 use super::balancer::Goals;
 use super::displaced::Directory;
@@ -18,8 +18,9 @@ use crate::core::metadata::records::BrokerRecord;
 use crate::core::metadata::rollback::HeartbeatCounts;
 use crate::core::metadata::slowness::SlowBroker;
 use crate::core::planner::Availability;
+use crate::core::wire::{Heartbeat, ShardHealth};
 use crate::protocol::error::WireError;
-use crate::protocol::native::{BrokerInfo, DiskId, NodeId, SessionRequest};
+use crate::protocol::native::{BrokerInfo, DiskId, NodeId};
 
 /// A broker's state in the controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,7 +83,7 @@ pub(super) struct Broker {
     pending: PendingAdmission,
     /// Partitions that it has neither caught up in nor won a [comparison](super::comparison) of since an unclean shutdown.
     unverified: BTreeSet<PartitionId>,
-    fenced: Vec<ShardId>,
+    shards: ShardHealth,
     /// Failed replicas, each with the latest epoch in which it may have reported its offset to a leader.
     suspect: BTreeMap<PartitionId, LeaderEpoch>,
 }
@@ -100,12 +101,13 @@ impl Broker {
 
     /// Whether `request` comes from this incarnation's data directory. One that was rolled back counts as another
     /// directory.
-    fn is_on_disk_of(&self, request: &SessionRequest) -> bool {
-        self.disk == request.disk && (self.incarnation == 0 || request.lives.contains(&self.incarnation))
+    fn is_on_disk_of(&self, request: &Heartbeat) -> bool {
+        self.disk == request.disk
+            && (self.incarnation == 0 || request.incarnations.contains(&self.incarnation))
     }
 
     /// Whether `request` comes from another process while this incarnation may still be running.
-    fn excludes(&self, now: u64, session: u64, request: &SessionRequest) -> bool {
+    fn excludes(&self, now: u64, session: u64, request: &Heartbeat) -> bool {
         let may_be_running = match self.state {
             BrokerState::Known => true,
             BrokerState::Gone => false,
@@ -129,14 +131,12 @@ impl Broker {
 
     /// Whether the partition's shard is fenced.
     fn is_fenced(&self, at: PartitionId) -> bool {
-        !self.fenced.is_empty() && self.fenced.contains(&at.shard(self.info.shards))
+        !self.shards.failed.is_empty() && self.shards.failed.contains(&at.shard(self.info.shards))
     }
 
     /// A single directory counts as one drive.
     pub(super) fn failed_drives(&self) -> Drives {
-        // Exhausted shards have marked ids, and still serve.
-        let shards = self.fenced.iter().filter(|it| it.0 < self.info.shards);
-        Drives::of_shards(self.drives.count(), shards.copied())
+        Drives::of_shards(self.drives.count(), self.shards.failed.iter().copied())
     }
 
     /// Whether it awaits admission, and the partition's drive is a replacement.
@@ -223,19 +223,14 @@ impl Brokers {
             admitted: true,
             pending: PendingAdmission::default(),
             unverified: BTreeSet::new(),
-            fenced: Vec::new(),
+            shards: ShardHealth::default(),
             suspect: BTreeMap::new(),
         };
         self.all.insert(node, broker);
     }
 
     /// Handles a heartbeat. `now` and the timeout `session` are in monotonic nanoseconds.
-    pub(super) fn on_heartbeat(
-        &mut self,
-        now: u64,
-        session: u64,
-        request: &SessionRequest,
-    ) -> HeartbeatOutcome {
+    pub(super) fn on_heartbeat(&mut self, now: u64, session: u64, request: &Heartbeat) -> HeartbeatOutcome {
         let node = request.broker.node.0;
         if let Some(known) = self.all.get_mut(&node) {
             if known.state == BrokerState::Forgotten {
@@ -273,7 +268,7 @@ impl Brokers {
     }
 
     /// Replaces whatever incarnation was known with the one that sent `request`.
-    fn register(&mut self, now: u64, request: &SessionRequest) {
+    fn register(&mut self, now: u64, request: &Heartbeat) {
         let node = request.broker.node.0;
         let earlier = self.all.remove(&node);
         let version = earlier.as_ref().map_or(Version(0), |earlier| earlier.version);
@@ -281,14 +276,18 @@ impl Brokers {
             wiped: earlier
                 .as_ref()
                 .is_some_and(|earlier| !earlier.is_on_disk_of(request)),
-            suspect: request.suspect.iter().map(|copy| copy.partition).collect(),
+            suspect: request
+                .failed_replicas
+                .iter()
+                .map(|copy| copy.partition)
+                .collect(),
             rewound: earlier
                 .as_ref()
                 .is_some_and(|earlier| earlier.info.generation >= request.broker.generation),
             needs_epoch: BTreeSet::new(),
             admitted_drives: earlier.as_ref().map(|it| it.drives.clone()).unwrap_or_default(),
             admitted_incarnation: earlier.as_ref().map_or(0, |it| it.incarnation),
-            incarnations: request.lives.clone(),
+            incarnations: request.incarnations.clone(),
         };
         if let Some(earlier) = earlier.filter(|earlier| !earlier.admitted) {
             lost.wiped |= earlier.pending.wiped;
@@ -307,8 +306,8 @@ impl Brokers {
         let mut broker = Broker {
             info: request.broker.clone(),
             disk: request.disk,
-            drives: DriveIds::reported(&request.ends),
-            incarnation: request.lives.last().copied().unwrap_or(0),
+            drives: request.drives.clone(),
+            incarnation: request.incarnation(),
             state: BrokerState::Gone,
             version,
             last_heartbeat_at: now,
@@ -318,7 +317,7 @@ impl Brokers {
             admitted: false,
             pending: lost,
             unverified: BTreeSet::new(),
-            fenced: request.fenced.clone(),
+            shards: request.shards.clone(),
             suspect: suspects(request),
         };
         broker.enter(BrokerState::Arriving);
@@ -326,10 +325,10 @@ impl Brokers {
     }
 
     /// Whether a later heartbeat of the same incarnation is known: this one was delayed, or its sender was rolled back.
-    pub(super) fn is_superseded(&self, request: &SessionRequest, counts: &HeartbeatCounts) -> bool {
+    pub(super) fn is_superseded(&self, request: &Heartbeat) -> bool {
         self.get(request.broker.node.0).is_some_and(|known| {
-            let count = counts.get(known.incarnation);
-            request.lives.last() == Some(&known.incarnation)
+            let count = request.counts.get(known.incarnation);
+            request.incarnations.last() == Some(&known.incarnation)
                 && count.is_some()
                 && count < known.heartbeat_count
         })
@@ -362,7 +361,7 @@ impl Brokers {
     }
 
     /// Whether the incarnation that sent `request` had been declared dead.
-    pub(super) fn was_declared_dead(&self, request: &SessionRequest) -> bool {
+    pub(super) fn was_declared_dead(&self, request: &Heartbeat) -> bool {
         let known = self.all.get(&request.broker.node.0);
         known.is_some_and(|known| {
             known.state == BrokerState::Gone
@@ -586,28 +585,24 @@ impl Brokers {
 
     /// Whether a replica's shard lacks a resource for new records: see [`super::exhaustion`].
     pub(super) fn is_exhausted(&self, node: u32, at: PartitionId) -> bool {
-        let reports = self.get(node).filter(|broker| !broker.fenced.is_empty());
-        reports.is_some_and(|broker| {
-            broker
-                .fenced
-                .contains(&super::exhaustion::marked(at.shard(broker.info.shards)))
-        })
+        let reports = self
+            .get(node)
+            .filter(|broker| !broker.shards.exhausted.is_empty());
+        reports.is_some_and(|broker| broker.shards.exhausted.contains(&at.shard(broker.info.shards)))
     }
 
     /// Whether a broker is in session, stays so, and accepts writes on all its shards.
     pub(super) fn can_write(&self, node: u32) -> bool {
-        self.get(node)
-            .is_some_and(|broker| broker.state == BrokerState::Live && broker.fenced.is_empty())
+        self.get(node).is_some_and(|broker| {
+            broker.state == BrokerState::Live && broker.shards.impaired().next().is_none()
+        })
     }
 
     /// What a broker may be given. Everything that picks brokers for replicas goes by this.
     pub(super) fn availability(&self, node: u32) -> Availability {
         let live = self.get(node).filter(|broker| broker.state == BrokerState::Live);
         let impaired = live.map_or(Drives::ALL, |broker| {
-            Drives::of_shards(
-                broker.drives.count(),
-                broker.fenced.iter().copied().map(super::exhaustion::unmarked),
-            )
+            Drives::of_shards(broker.drives.count(), broker.shards.impaired())
         });
         Availability::of(self.decommissioning.contains(&node), true, self.is_drained(node)).without(impaired)
     }
@@ -732,21 +727,21 @@ impl Brokers {
     }
 }
 
-fn suspects(request: &SessionRequest) -> BTreeMap<PartitionId, LeaderEpoch> {
-    let suspects = request.suspect.iter();
+fn suspects(request: &Heartbeat) -> BTreeMap<PartitionId, LeaderEpoch> {
+    let suspects = request.failed_replicas.iter();
     suspects.map(|copy| (copy.partition, copy.epoch)).collect()
 }
 
 impl Broker {
     /// Applies a heartbeat of the same incarnation. Returns whether the broker's partitions must be recomputed.
-    fn update(&mut self, request: &SessionRequest) -> bool {
+    fn update(&mut self, request: &Heartbeat) -> bool {
         let moved = self.info != request.broker;
         let suspect = suspects(request);
-        let fenced = self.fenced != request.fenced || self.suspect != suspect;
+        let fenced = self.shards != request.shards || self.suspect != suspect;
         self.info.clone_from(&request.broker);
-        self.fenced.clone_from(&request.fenced);
+        self.shards.clone_from(&request.shards);
         self.suspect = suspect;
-        let state = match (self.state, request.leaving) {
+        let state = match (self.state, request.is_leaving) {
             (BrokerState::Arriving, _) => BrokerState::Arriving,
             (_, true) => BrokerState::Leaving,
             (_, false) => BrokerState::Live,

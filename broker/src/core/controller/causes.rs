@@ -8,7 +8,7 @@ use super::brokers::Brokers;
 use super::election::IsrChangeRequest;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata::slowness::SlowPart;
-use crate::core::replica::intent::Intent;
+use crate::core::wire::IsrRequest;
 
 pub(super) fn explain(
     before: &PartitionRecord,
@@ -18,7 +18,7 @@ pub(super) fn explain(
     request: Option<&IsrChangeRequest>,
 ) -> String {
     let claim = request.filter(|it| it.is_claim(before) && after.leader_epoch != before.leader_epoch);
-    if let Some(claim) = claim.filter(|it| it.intent().is_none()) {
+    if let Some(claim) = claim.filter(|it| !it.disputes()) {
         return format!("broker {} could not read the leader's newest records", claim.from);
     }
     if let Some(claim) = claim.filter(|it| after.leader == Some(it.from)) {
@@ -27,15 +27,15 @@ pub(super) fn explain(
             claim.from
         );
     }
-    if let Some(request) =
-        request.filter(|it| it.intent() == Some(Intent::Yield) && after.leader_epoch != before.leader_epoch)
-    {
+    if let Some(request) = request.filter(|it| {
+        matches!(it.change.request, IsrRequest::Yield(_)) && after.leader_epoch != before.leader_epoch
+    }) {
         return format!(
             "broker {} handed over: its followers could not reach it or read its log, or one that served its consumers was down",
             request.from
         );
     }
-    let is_requested = request.is_some_and(|it| it.intent().is_none());
+    let is_requested = request.is_some_and(|it| it.proposed_isr().is_some());
     let replaced = before
         .leader
         .filter(|_| before.leader_epoch != after.leader_epoch);

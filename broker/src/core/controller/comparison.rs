@@ -13,28 +13,9 @@ use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 use super::brokers::Brokers;
 use crate::canary::Mutant;
 use crate::core::metadata::records::PartitionRecord;
-use crate::protocol::native::ReplicaEnd;
+use crate::core::wire::{LogPosition, LogReport};
 
-/// The epoch of a record and the offset after it. Without an epoch, the log has no record before that offset.
-type Position = (Option<LeaderEpoch>, Offset);
-
-/// What a replica [reported](super::history::report).
-#[derive(Debug, Default)]
-struct History {
-    /// Its log start, where its recent epochs end, and its log end. Release 0.1.0 may report only the last.
-    positions: Vec<Position>,
-    /// `None` from a release that does not record accepted epochs.
-    accepted: Option<LeaderEpoch>,
-}
-
-impl History {
-    fn parse(ends: &[ReplicaEnd]) -> History {
-        let mut positions: Vec<Position> = ends.iter().map(|end| (end.epoch, end.end)).collect();
-        let has_accepted = matches!(positions[..], [_, (None, _), _, ..]);
-        let accepted = has_accepted.then(|| LeaderEpoch(positions.remove(1).1.0 as u32));
-        History { positions, accepted }
-    }
-
+impl LogReport {
     fn start(&self) -> Offset {
         match self.positions[..] {
             [(None, start), _, ..] => start,
@@ -42,7 +23,7 @@ impl History {
         }
     }
 
-    fn end(&self) -> Position {
+    fn end(&self) -> LogPosition {
         self.positions.last().copied().unwrap_or((None, Offset(0)))
     }
 
@@ -53,13 +34,13 @@ impl History {
 
     /// Whether this log starts at or after the end of `other`, and ends later. Without an accepted epoch, nothing else
     /// shows that an empty log is the newer one.
-    fn is_past(&self, other: &History) -> bool {
+    fn is_past(&self, other: &LogReport) -> bool {
         let (_, end) = other.end();
         self.accepted.is_none() && self.positions.len() > 1 && self.start() >= end && self.end().1 > end
     }
 
     /// Whether this log continues `other`.
-    fn extends(&self, other: &History) -> bool {
+    fn extends(&self, other: &LogReport) -> bool {
         let (epoch, end) = other.end();
         let has_last_record = || self.positions.iter().any(|own| own.0 == epoch && own.1 >= end);
         self.end().1 > end && (epoch.is_none() || has_last_record() || self.start() >= end)
@@ -67,7 +48,7 @@ impl History {
 
     /// The offset up to which the log start of `other` applies to this log. Records of epochs that `other` never
     /// accepted stay: an unclean election may have reused their offsets.
-    fn start_by(&self, other: &History) -> Offset {
+    fn start_by(&self, other: &LogReport) -> Offset {
         let known = self
             .positions
             .iter()
@@ -91,16 +72,16 @@ pub(super) struct Verdict {
 
 /// The reports on one partition, by node.
 #[derive(Debug, Default)]
-pub(super) struct Reports(BTreeMap<u32, History>);
+pub(super) struct Reports(BTreeMap<u32, LogReport>);
 
 impl Reports {
-    pub(super) fn insert(&mut self, node: u32, ends: &[ReplicaEnd]) {
-        self.0.insert(node, History::parse(ends));
+    pub(super) fn insert(&mut self, node: u32, report: LogReport) {
+        self.0.insert(node, report);
     }
 
     /// Ranks a node's log last. It still counts as having reported.
     pub(super) fn disregard(&mut self, node: u32) {
-        self.0.entry(node).and_modify(|log| *log = History::default());
+        self.0.entry(node).and_modify(|log| *log = LogReport::default());
     }
 
     pub(super) fn contains(&self, node: u32) -> bool {
@@ -186,24 +167,25 @@ mod tests {
     use super::*;
 
     /// A log's start, its accepted epoch unless an earlier release reports it, and the (epoch, end) of its epochs.
-    type Log<'a> = (u64, Option<u64>, &'a [(u32, u64)]);
+    type Log<'a> = (u64, Option<u32>, &'a [(u32, u64)]);
 
     fn reports(logs: [Log<'_>; 2]) -> Reports {
         let mut reports = Reports::default();
         for (node, (start, accepted, epochs)) in (1..).zip(logs) {
-            let head = [Some(start), accepted, epochs.is_empty().then_some(start)];
-            let head = head.into_iter().flatten().map(|offset| (None, offset));
-            let ends = head.chain(
+            let mut positions = vec![(None, Offset(start)); 1 + usize::from(epochs.is_empty())];
+            positions.extend(
                 epochs
                     .iter()
-                    .map(|(epoch, end)| (Some(LeaderEpoch(*epoch)), *end)),
+                    .map(|(epoch, end)| (Some(LeaderEpoch(*epoch)), Offset(*end))),
             );
-            let ends = ends.map(|(epoch, end)| ReplicaEnd {
-                partition: PartitionId::default(),
-                epoch,
-                end: Offset(end),
-            });
-            reports.insert(node, &ends.collect::<Vec<_>>());
+            reports.insert(
+                node,
+                LogReport {
+                    positions,
+                    accepted: accepted.map(LeaderEpoch),
+                    ..LogReport::default()
+                },
+            );
         }
         reports
     }

@@ -5,107 +5,34 @@
 //! whose own default lost is sent the winner with each topic, as an inherited value. Profiles are stored, so a broker counts while it is down. When it
 //! leaves, its retention and durability are [kept](super::kept_defaults).
 //!
-//! Protocol version 1 has no field for a profile. It travels in a heartbeat's `ends`, as partitions of a reserved topic id, which older controllers
-//! ignore. Older brokers report none and keep their own defaults.
+//! Brokers of an early release report no profile, and keep their own defaults.
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::{Offset, PartitionId, TopicId};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use super::kept_defaults::{KEPT_DEFAULTS, Kept, KeptDefaults, kept_keys};
 use crate::canary::Mutant;
 use crate::core::metadata::Transaction;
 use crate::core::metadata::copy::MetadataCopy;
+use crate::core::metadata::page::TopicUpdate;
 use crate::core::metadata::prevailing::PrevailingDefaults;
 use crate::core::metadata::records::encode;
 use crate::core::metadata::topic::Topic;
-use crate::core::metadata::topic_state::{FALLBACK, GOAL, INHERITED};
-use crate::protocol::native::{ReplicaEnd, Setting};
+use crate::core::wire::Profile;
 use crate::settings::agreement::{self, EXTRAS, Extra, RULES, Rule};
 use crate::settings::forecast::DELETING;
 use crate::settings::goal::{DEFAULT_FACTOR, DEFAULT_REPLICAS, Factors, MIN_ISR, OFFSETS_FACTOR};
 use crate::settings::live::{LiveSettings, Scope};
 use crate::settings::min_isr::MinIsrDefault;
 use crate::settings::{
-    BrokerSettings, Holder, Inherited, MAX_MESSAGE_BYTES, TopicConfig, TopicSettings, TopicValues,
-    ValueSource,
+    Holder, Inherited, MAX_MESSAGE_BYTES, TopicConfig, TopicSettings, TopicValues, ValueSource,
 };
 
-const CARRIER: TopicId = TopicId(*b"broker-defaults.");
-const MAX_BATCH_BYTES: &str = "journal.max.batch.bytes";
-const BATCH_POSITION: u32 = 0;
-/// Reported by a broker that tells inherited values from chosen ones. Others get both as settings of the topic.
-const KNOWS_SOURCES: &str = "knows.sources";
-const SOURCES_POSITION: u32 = 99;
 const DIFFERENT: &str = "brokers differ in a topic default, and all use this value; configure them alike";
 const PARTITIONS: &str = "num.partitions";
 
-fn key_at(index: u32) -> Option<&'static str> {
-    let rules = RULES.iter().map(|rule| (rule.position(), rule.key));
-    let extras = EXTRAS.iter().map(|extra| (extra.position, extra.key));
-    let mut all = [
-        (BATCH_POSITION, MAX_BATCH_BYTES),
-        (SOURCES_POSITION, KNOWS_SOURCES),
-    ]
-    .into_iter()
-    .chain(rules)
-    .chain(extras);
-    all.find_map(|(position, key)| (position == index).then_some(key))
-}
-
-fn entry((index, value): (u32, u64)) -> ReplicaEnd {
-    ReplicaEnd {
-        partition: PartitionId {
-            topic: CARRIER,
-            index,
-        },
-        epoch: None,
-        end: Offset(value),
-    }
-}
-
-/// The rest of a broker's [`report`], from the settings that it was given.
-pub(crate) fn report_extras(given: &BTreeMap<String, String>) -> impl Iterator<Item = ReplicaEnd> {
-    let settings = BrokerSettings::of(given);
-    EXTRAS
-        .iter()
-        .map(move |extra| entry((extra.position, extra.get(&settings))))
-}
-
-/// What a broker adds to the `ends` of each heartbeat: its topic defaults, and the largest batch that it can store.
-#[must_use]
-pub fn report(defaults: &TopicSettings, max_batch_bytes: usize) -> Vec<ReplicaEnd> {
-    let defaults = TopicValues::new(defaults.clone());
-    let rules = RULES.iter().map(|rule| (rule.position(), rule.get(&defaults)));
-    let batch = (BATCH_POSITION, max_batch_bytes as u64);
-    std::iter::once(batch)
-        .chain(rules)
-        .chain([(SOURCES_POSITION, 1)])
-        .map(entry)
-        .collect()
-}
-
-/// What one broker reported; empty for an older one. Its field is part of the broker's record.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Profile {
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    profile: BTreeMap<String, u64>,
-}
-
 impl Profile {
-    pub(super) fn reported(ends: &[ReplicaEnd]) -> Profile {
-        let entries = ends.iter().filter(|end| end.partition.topic == CARRIER);
-        let entry = |end: &ReplicaEnd| Some((key_at(end.partition.index)?.to_owned(), end.end.0));
-        Profile {
-            profile: entries.filter_map(entry).collect(),
-        }
-    }
-
-    fn get(&self, key: &str) -> Option<u64> {
-        self.profile.get(key).copied()
-    }
-
     fn is_overruled(&self, rule: &Rule, agreed: &TopicValues) -> bool {
         self.get(rule.key).is_some_and(|own| own != rule.get(agreed))
     }
@@ -184,7 +111,7 @@ impl ClusterDefaults {
             return false;
         }
         let differs = known.is_some() || self.profiles.values().any(|other| *other != profile);
-        match profile.profile.is_empty() {
+        match profile.is_empty() {
             true => self.profiles.remove(&node),
             false => self.profiles.insert(node, profile),
         };
@@ -244,15 +171,15 @@ impl ClusterDefaults {
     }
 
     /// Whether a broker runs 0.3.0 or later, and so understands what that release adds to a topic's settings.
-    pub(super) fn reads_carriers(&self, node: u32) -> bool {
+    pub(super) fn knows_sources(&self, node: u32) -> bool {
         self.profiles
             .get(&node)
-            .is_some_and(|it| it.get(KNOWS_SOURCES).is_some())
+            .is_some_and(|it| it.get(Profile::KNOWS_SOURCES).is_some())
     }
 
     /// What a broker's copy needs for [`ClusterDefaults::recover`].
     pub(super) fn prevailing_over(&self, node: u32) -> PrevailingDefaults {
-        let profile = self.profiles.get(&node).filter(|_| self.reads_carriers(node));
+        let profile = self.profiles.get(&node).filter(|_| self.knows_sources(node));
         let ranks = kept_keys().filter_map(|key| {
             let own = profile?.get(key)?;
             let rank = self.largest(key).filter(|rank| *rank != own)?;
@@ -426,43 +353,34 @@ impl ClusterDefaults {
         }
     }
 
-    /// Adds to a topic's own `settings` what `node` would otherwise get wrong.
-    pub(super) fn complete(&self, node: u32, topic: &Topic, settings: &mut Vec<Setting>) {
+    /// A topic without its partitions, and with what `node` would otherwise get wrong.
+    pub(super) fn topic_for(&self, node: u32, topic: &Topic) -> TopicUpdate {
+        let mut update = TopicUpdate::of(topic);
         let Some(profile) = self.profiles.get(&node) else {
-            return;
-        };
-        let setting = |(key, value): (&str, &str)| Setting {
-            key: key.to_owned(),
-            value: value.to_owned(),
+            return update;
         };
         let config = self.config_for(profile, topic);
-        let inherited = config.inherited().iter().map(|(key, inherited)| Setting {
-            key: format!("{INHERITED}{key}"),
-            value: serde_json::json!(inherited).to_string(),
-        });
-        let chosen = DELETING.into_iter().filter(|key| config.is_chosen(key));
-        let carriers = inherited.chain(chosen.filter_map(|key| self.fallback(profile, key)));
-        *settings = match profile.get(KNOWS_SOURCES) {
-            Some(_) => config.overrides().map(setting).chain(carriers).collect(),
-            None => config.applied().map(setting).collect(),
-        };
-        let goal = config.goal.filter(|_| profile.get(DEFAULT_FACTOR).is_some());
-        if let Some(goal) = goal.and_then(|goal| serde_json::to_string(&goal).ok()) {
-            settings.push(setting((GOAL, &goal)));
+        if self.knows_sources(node) {
+            update.set_settings(config.overrides());
+            update.inherited = config.inherited().clone().into_iter().collect();
+            let chosen = DELETING.into_iter().filter(|key| config.is_chosen(key));
+            update.fallbacks = chosen
+                .filter_map(|key| Some((key.to_owned(), self.fallback(profile, key)?)))
+                .collect();
+        } else {
+            update.set_settings(config.applied());
         }
+        update.goal = config.goal.filter(|_| profile.get(DEFAULT_FACTOR).is_some());
+        update
     }
 
-    /// Carries the agreed default of a setting, if this profile has another.
-    fn fallback(&self, profile: &Profile, key: &'static str) -> Option<Setting> {
+    /// The agreed default of a setting, if this profile has another.
+    fn fallback(&self, profile: &Profile, key: &'static str) -> Option<Inherited> {
         let own = profile.get(key)?;
         let rank = self.largest(key).filter(|rank| *rank != own)?;
-        let fallback = Inherited {
+        Some(Inherited {
             value: agreement::rule(key)?.show_rank(rank),
             source: self.source(key, Some(rank)),
-        };
-        Some(Setting {
-            key: format!("{FALLBACK}{key}"),
-            value: serde_json::json!(fallback).to_string(),
         })
     }
 
@@ -503,10 +421,12 @@ impl ClusterDefaults {
     /// The largest batch that all replicas of a topic can store, if a leader with this profile would accept larger ones.
     fn replica_limit(&self, leader: &Profile, topic: &Topic) -> Option<u64> {
         let accepted = leader
-            .get(MAX_BATCH_BYTES)?
+            .get(Profile::MAX_BATCH_BYTES)?
             .min(topic.settings.max_message_bytes as u64);
         let limit = |(node, profile): (&u32, &Profile)| {
-            let limit = profile.get(MAX_BATCH_BYTES).filter(|limit| *limit < accepted)?;
+            let limit = profile
+                .get(Profile::MAX_BATCH_BYTES)
+                .filter(|limit| *limit < accepted)?;
             topic
                 .partitions
                 .iter()
@@ -520,11 +440,11 @@ impl ClusterDefaults {
 #[cfg(test)]
 mod tests {
     use ringfence_engine::batch::TimestampType;
+    use ringfence_engine::types::TopicId;
 
     use super::*;
     use crate::core::metadata::records::{PartitionRecord, ThrottleRecord, decode};
-    use crate::protocol::native::TopicState;
-    use crate::settings::Durability;
+    use crate::settings::{BrokerSettings, Durability};
 
     const LARGE: usize = 8 << 20;
 
@@ -553,12 +473,8 @@ mod tests {
 
     fn cluster(batch_limit_of_2: usize) -> ClusterDefaults {
         let mut cluster = ClusterDefaults::new(careless());
-        cluster.set(1, "disk", Profile::reported(&report(&careless(), LARGE)));
-        assert!(cluster.set(
-            2,
-            "disk",
-            Profile::reported(&report(&careful(), batch_limit_of_2))
-        ));
+        cluster.set(1, "disk", Profile::new(&careless(), LARGE));
+        assert!(cluster.set(2, "disk", Profile::new(&careful(), batch_limit_of_2)));
         cluster
     }
 
@@ -572,9 +488,10 @@ mod tests {
             config,
             partitions: vec![PartitionRecord::without_leader(replicas.to_vec())],
         };
-        let mut state = TopicState::of(&topic);
-        cluster.complete(1, &topic, &mut state.settings);
-        state.into_topic(None, &careless()).settings
+        cluster
+            .topic_for(1, &topic)
+            .into_topic(None, &careless())
+            .settings
     }
 
     #[test]
@@ -585,7 +502,7 @@ mod tests {
             applied(&cluster, &[("retention.ms", "5")], &[1]).retention_ms,
             Some(5)
         );
-        assert!(cluster.set(2, "disk", Profile::reported(&report(&careless(), LARGE))));
+        assert!(cluster.set(2, "disk", Profile::new(&careless(), LARGE)));
         assert_eq!(applied(&cluster, &[], &[1]), careless());
     }
 
@@ -594,9 +511,7 @@ mod tests {
             .iter()
             .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
             .collect();
-        let mut ends = report(&careful(), LARGE);
-        ends.extend(report_extras(&given));
-        Profile::reported(&ends)
+        Profile::new(&careful(), LARGE).with_extras(&given)
     }
 
     #[test]
@@ -622,11 +537,8 @@ mod tests {
             config,
             partitions: Vec::new(),
         };
-        let [mut older, mut newer] = [TopicState::of(&topic), TopicState::of(&topic)];
-        cluster.complete(2, &topic, &mut older.settings);
-        assert_eq!(older, TopicState::of(&topic));
-        cluster.complete(3, &topic, &mut newer.settings);
-        let reported = newer.into_topic(None, &careful()).config;
+        assert_eq!(cluster.topic_for(2, &topic), TopicUpdate::of(&topic));
+        let reported = cluster.topic_for(3, &topic).into_topic(None, &careful()).config;
         let own =
             BrokerSettings::of(&[("log.cleaner.delete.retention.ms".to_owned(), "5".to_owned())].into());
         let policy = reported.compaction(own.topic.options).unwrap();

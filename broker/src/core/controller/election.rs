@@ -4,7 +4,7 @@
 //! `next_record` computes the next record from the present state, whichever event changed it. The controller therefore
 //! keeps no history of events.
 
-use ringfence_engine::types::{LeaderEpoch, PartitionId};
+use ringfence_engine::types::PartitionId;
 
 use super::brokers::Brokers;
 use super::comparison::{Verdict, candidates};
@@ -15,43 +15,60 @@ use crate::canary::{self, Canary, Mutant};
 use crate::core::metadata::quorum::Quorum;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::replica::failed::is_replaceable;
-use crate::core::replica::intent::Intent;
+use crate::core::wire::{IsrChange, IsrRequest};
+use crate::protocol::native::InSync;
 use crate::settings::{Durability, TopicSettings};
 
 /// A leader's request to change the ISR, or a follower's [withdrawal](IsrChangeRequest::is_withdrawal).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct IsrChangeRequest {
     pub(super) from: u32,
-    pub(super) leader_epoch: LeaderEpoch,
-    pub(super) partition_epoch: u32,
-    /// Each member with the boot generation that the leader saw; 0 matches any.
-    pub(super) isr: Vec<(u32, u64)>,
+    pub(super) change: IsrChange,
 }
 
 impl IsrChangeRequest {
-    pub(super) fn intent(&self) -> Option<Intent> {
-        Intent::of(&self.isr)
+    /// The ISR that the request asks for, unless it has another purpose.
+    pub(super) fn proposed_isr(&self) -> Option<Vec<InSync>> {
+        match self.change.request {
+            IsrRequest::Set(ref members) => Some(members.clone()),
+            IsrRequest::Claim {
+                node,
+                disputes: false,
+            } => Some(vec![InSync { node, generation: 0 }]),
+            IsrRequest::Withdraw => Some(Vec::new()),
+            _ => None,
+        }
+    }
+
+    /// Whether the sender has found that the leader has forgotten records.
+    pub(super) fn disputes(&self) -> bool {
+        matches!(self.change.request, IsrRequest::Claim { disputes: true, .. })
     }
 
     /// Whether the request comes from the current leader and names the current leader epoch and partition epoch.
     fn is_current(&self, record: &PartitionRecord) -> bool {
         let present = (record.leader, record.leader_epoch, record.partition_epoch);
-        present == (Some(self.from), self.leader_epoch.0, self.partition_epoch)
+        present
+            == (
+                Some(self.from),
+                self.change.leader_epoch.0,
+                self.change.partition_epoch,
+            )
     }
 
-    /// Whether a follower asks to be removed, which an empty ISR denotes. One whose log is damaged where it diverges
+    /// Whether a follower asks to be removed. One whose log is damaged where it diverges
     /// from the leader's gives up its eligibility: only a replica that no clean election can choose may truncate below
     /// the damage. An [exhausted](super::exhaustion) one leaves the ISR.
     fn is_withdrawal(&self, record: &PartitionRecord) -> bool {
-        self.isr.is_empty()
-            && (self.leader_epoch.0, self.partition_epoch) == (record.leader_epoch, record.partition_epoch)
+        self.change.request == IsrRequest::Withdraw
+            && (self.change.leader_epoch.0, self.change.partition_epoch)
+                == (record.leader_epoch, record.partition_epoch)
     }
 
-    /// Whether a candidate [claims](crate::core::replica::safety_stop) the partition, which an ISR of itself alone denotes.
+    /// Whether a candidate [claims](crate::core::replica::safety_stop) the partition.
     pub(super) fn is_claim(&self, record: &PartitionRecord) -> bool {
-        let members = self.isr.strip_suffix(&[Intent::Dispute.member()]);
-        members.unwrap_or(&self.isr) == [(self.from, 0)]
-            && self.leader_epoch.0 == record.leader_epoch
+        matches!(self.change.request, IsrRequest::Claim { node, .. } if node.0 == self.from)
+            && self.change.leader_epoch.0 == record.leader_epoch
             && record.leader.is_some_and(|leader| leader != self.from)
             && candidates(record).any(|node| node == self.from)
     }
@@ -64,7 +81,7 @@ impl IsrChangeRequest {
         brokers: &Brokers,
     ) -> bool {
         self.is_claim(record)
-            && self.intent().is_none()
+            && !self.disputes()
             && !record.has_voters()
             && brokers.is_unverified(self.from, at)
             && !Mutant::UnverifiedFollowerTakesOver.is_on()
@@ -72,14 +89,20 @@ impl IsrChangeRequest {
 
     /// The requested ISR without the new members that may not join. A new member must be alive in the named generation
     /// and not shutting down.
-    fn granted(&self, record: &PartitionRecord, brokers: &Brokers, at: PartitionId) -> Vec<u32> {
-        let may_be = |(node, generation): &&(u32, u64)| {
-            record.isr.contains(node)
-                || (record.replicas.contains(node)
-                    && brokers.is_online_in_generation(*node, *generation, at)
-                    && !brokers.is_shutting_down(*node))
+    fn granted(&self, record: &PartitionRecord, brokers: &Brokers, at: PartitionId) -> Option<Vec<u32>> {
+        let may_be = |InSync { node, generation }: &InSync| {
+            record.isr.contains(&node.0)
+                || (record.replicas.contains(&node.0)
+                    && brokers.is_online_in_generation(node.0, *generation, at)
+                    && !brokers.is_shutting_down(node.0))
         };
-        self.isr.iter().filter(may_be).map(|(node, _)| *node).collect()
+        Some(
+            self.proposed_isr()?
+                .into_iter()
+                .filter(may_be)
+                .map(|it| it.node.0)
+                .collect(),
+        )
     }
 }
 
@@ -151,12 +174,12 @@ pub(super) fn next_record(
     let isr_request = inputs
         .isr_request
         .filter(|isr_request| isr_request.is_current(record));
-    let intent = isr_request.and_then(IsrChangeRequest::intent);
-    if intent == Some(Intent::EndQuorum) && !inputs.keeps_quorum {
+    let of_leader = isr_request.map(|it| &it.change.request);
+    if matches!(of_leader, Some(IsrRequest::EndQuorum(_))) && !inputs.keeps_quorum {
         next.eligible.clear();
     }
-    if let Some(isr_request) = isr_request.filter(|_| intent.is_none()) {
-        set_isr(&mut next, isr_request.granted(record, brokers, at), min_isr);
+    if let Some(isr) = isr_request.and_then(|it| it.granted(record, brokers, at)) {
+        set_isr(&mut next, isr, min_isr);
     }
     let claim = inputs
         .isr_request
@@ -193,7 +216,7 @@ pub(super) fn next_record(
     let needs_new_epoch = finished || is_refused || needs_epoch_bump(&next, at, brokers);
     let among_voters = next.has_voters().then(|| next.clone());
     choose_leader(&mut next, at, brokers, inputs.requested, min_isr, needs_new_epoch);
-    let yields = intent == Some(Intent::Yield) && next.leader == record.leader;
+    let yields = matches!(of_leader, Some(IsrRequest::Yield(_))) && next.leader == record.leader;
     relieve_leader(
         &mut next,
         at,
@@ -206,7 +229,7 @@ pub(super) fn next_record(
     }
     remove_stopping_followers(&mut next, brokers, min_isr);
     slow_brokers::evict(&mut next, at, brokers, min_isr);
-    if intent == Some(Intent::BeginQuorum) {
+    if matches!(of_leader, Some(IsrRequest::BeginQuorum(_))) {
         quorum::begin(record, &mut next, brokers, min_isr);
     }
     for replica in inputs.displaced {

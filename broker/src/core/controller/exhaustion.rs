@@ -2,33 +2,13 @@
 //!
 //! Unlike a fenced replica, an exhausted one can still lead: it serves reads and deletions, with which the operator makes room. So it
 //! only yields to an ISR member that can write. It stays in the ISR until it fails to copy a batch, and then asks to leave.
-//!
-//! A heartbeat lists exhausted shards among the fenced ones, with the highest bit of the id set. Older controllers
-//! match no shard to such an id.
 
-use ringfence_engine::types::{PartitionId, ShardId};
+use ringfence_engine::types::PartitionId;
 
 use super::brokers::Brokers;
 use super::election::{elect, set_isr};
 use crate::canary::Mutant;
 use crate::core::metadata::records::PartitionRecord;
-use crate::core::stats::ShardStats;
-
-const EXHAUSTED: u16 = 1 << 15;
-
-/// What a broker adds to the `fenced` shards of its heartbeat, given the metrics of all its shards.
-pub(crate) fn report<'a>(shards: impl IntoIterator<Item = &'a ShardStats>) -> impl Iterator<Item = ShardId> {
-    let exhausted = (0..).zip(shards).filter(|(_, stats)| stats.shortage().is_some());
-    exhausted.map(|(shard, _)| marked(ShardId(shard)))
-}
-
-pub(super) fn marked(shard: ShardId) -> ShardId {
-    ShardId(shard.0 | EXHAUSTED)
-}
-
-pub(super) fn unmarked(shard: ShardId) -> ShardId {
-    ShardId(shard.0 & !EXHAUSTED)
-}
 
 /// Moves leadership to an ISR member that can write. `withdrawing` is a replica that asks to leave the ISR, so that acknowledgements need
 /// not wait for `replica.lag.time.max.ms`.

@@ -9,14 +9,12 @@ use ringfence_engine::types::{Offset, PartitionId, TopicId};
 
 use super::brokers::BrokerState;
 use super::changes::Item;
-use super::{Controller, MS, Outbox, history, respond};
+use super::{Controller, MS, Outbox, respond};
 use crate::core::features::FeatureLevel;
-use crate::core::metadata::fenced;
-use crate::core::metadata::slowness::SlowBroker;
-use crate::core::security::registry::wire::Report;
-use crate::protocol::native::{
-    BrokerInfo, ControllerEpoch, Response, SessionRequest, SessionResponse, TopicGone, TopicState,
-};
+use crate::core::metadata::fenced::RegisteredBrokers;
+use crate::core::metadata::page::{MetadataPage, TopicUpdate};
+use crate::core::wire::{Heartbeat, LogRequest, Update};
+use crate::protocol::native::{ControllerEpoch, Response, TopicGone};
 
 /// Time for ISR requests that leaders sent before a decision to reach the controller.
 const QUIET_PERIOD_NS: u64 = 100_000_000;
@@ -91,7 +89,7 @@ impl Sessions {
     }
 
     /// The report requests that are due for a broker.
-    fn due_report_requests(&mut self, node: u32, now: u64) -> Vec<PartitionId> {
+    fn due_report_requests(&mut self, node: u32, now: u64) -> Vec<LogRequest> {
         let first = PartitionId {
             topic: TopicId([0; 16]),
             index: 0,
@@ -102,9 +100,12 @@ impl Sessions {
         };
         let requested = self.asked.range_mut((node, first)..=(node, last));
         let due = requested.filter(|(_, (at, _))| *at == 0 || now >= *at + REPORT_RETRY_NS);
-        due.flat_map(|((_, partition), (at, start))| {
+        due.map(|((_, partition), (at, start))| {
             *at = now.max(1);
-            std::iter::once(*partition).chain(start.map(history::demand))
+            LogRequest {
+                partition: *partition,
+                start: *start,
+            }
         })
         .collect()
     }
@@ -130,22 +131,14 @@ impl Controller {
     }
 
     /// Parks a heartbeat until there is something to send, and completes the broker's previous one.
-    pub(super) fn park(
-        &mut self,
-        now: u64,
-        call: u64,
-        request: &SessionRequest,
-        wants_counts: bool,
-        out: &mut Outbox,
-    ) {
+    pub(super) fn park(&mut self, now: u64, call: u64, request: Heartbeat, out: &mut Outbox) {
         let heartbeat = ParkedHeartbeat {
             call,
             known: (request.controller_epoch == self.epoch).then_some(request.known),
             until: now + u64::from(request.max_wait_ms) * MS,
-            wants_counts,
+            wants_counts: !request.counts.is_empty(),
         };
-        self.registrar
-            .on_report(request.broker.node.0, Report::attached(request));
+        self.registrar.on_report(request.broker.node.0, request.registry);
         if let Some(known) = heartbeat.known {
             self.sessions.acknowledged.insert(request.broker.node.0, known);
         }
@@ -155,33 +148,31 @@ impl Controller {
     }
 
     /// Counts are confirmed only after the takeover, by which the other brokers have reported theirs.
-    fn complete(&self, heartbeat: &ParkedHeartbeat, mut response: SessionResponse, out: &mut Outbox) {
+    fn complete(&self, heartbeat: &ParkedHeartbeat, mut response: Update, out: &mut Outbox) {
         if heartbeat.wants_counts && self.has_taken_over {
-            response.gone.extend(self.brokers.heartbeat_counts().carriers());
+            response.counts = self.brokers.heartbeat_counts();
         }
-        respond(heartbeat.call, Response::Session(response), out);
+        respond(heartbeat.call, Response::Session(response.into()), out);
     }
 
     /// Responds to a superseded heartbeat. Only its sender can tell whether it was rolled back.
     pub(super) fn respond_with_counts(&self, call: u64, out: &mut Outbox) {
         let mut response = self.empty_response(None);
-        response.gone.extend(self.brokers.heartbeat_counts().carriers());
-        respond(call, Response::Session(response), out);
+        response.counts = self.brokers.heartbeat_counts();
+        respond(call, Response::Session(response.into()), out);
     }
 
-    fn empty_response(&self, known: Option<u64>) -> SessionResponse {
-        SessionResponse {
-            // Epoch 0 makes a broker without metadata of this term ask for a full update again.
+    fn empty_response(&self, known: Option<u64>) -> Update {
+        let metadata = MetadataPage {
             controller_epoch: known.map_or(ControllerEpoch(0), |_| self.epoch),
-            store: known.map_or(0, |_| self.latest_revision.0),
+            store_revision: known.map_or(0, |_| self.latest_revision.0),
             revision: known.unwrap_or(0),
-            anew: false,
-            complete: false,
-            brokers: Vec::new(),
             throttle: self.effective_throttle(),
-            topics: Vec::new(),
-            gone: Vec::new(),
-            asked: Vec::new(),
+            ..MetadataPage::default()
+        };
+        Update {
+            metadata,
+            ..Update::default()
         }
     }
 
@@ -212,8 +203,8 @@ impl Controller {
             let is_behind = known != Some(self.changes.last()) || self.registrar.has_changes_for(node);
             let has_changes = is_behind && !self.writes.is_group_incomplete(now);
             let response = match admitted && (has_changes || !asked.is_empty()) {
-                true => SessionResponse {
-                    asked,
+                true => Update {
+                    log_requests: asked,
                     ..self.next_page(node, known)
                 },
                 false if now >= until => self.empty_response(known),
@@ -225,38 +216,61 @@ impl Controller {
         }
     }
 
-    /// The live brokers, and the fenced ones unless `node` runs a release that would take those for live.
-    fn brokers_for(&self, node: u32) -> Vec<BrokerInfo> {
-        let mut brokers: Vec<BrokerInfo> = self.live().cloned().collect();
-        if self.sessions.stamped.contains(&node) {
-            brokers.extend(self.brokers.fenced().map(|broker| fenced::mark(&broker.info)));
+    /// What every page repeats, as far as the release of `node` understands it.
+    fn cluster_state_for(&self, node: u32) -> MetadataPage {
+        let is_stamped = self.sessions.stamped.contains(&node);
+        let fenced = self.brokers.fenced().filter(|_| is_stamped);
+        MetadataPage {
+            controller_epoch: self.epoch,
+            store_revision: self.latest_revision.0,
+            brokers: RegisteredBrokers {
+                live: self.live().cloned().collect(),
+                fenced: fenced.map(|broker| broker.info.clone()).collect(),
+            },
+            throttle: self.effective_throttle(),
+            notice: is_stamped.then(|| self.notice()),
+            slow: self
+                .brokers
+                .slow()
+                .filter(|_| self.brokers.has_level(node, FeatureLevel::SLOW_BROKERS)),
+            failed_drives: match self.brokers.has_level(node, FeatureLevel::DRIVES) {
+                true => self.brokers.failed_drives(),
+                false => Default::default(),
+            },
+            prevailing: self.defaults.prevailing_over(node),
+            ..MetadataPage::default()
         }
-        brokers
     }
 
     /// One page of the changes since `known`.
-    fn next_page(&mut self, node: u32, known: Option<u64>) -> SessionResponse {
+    fn next_page(&mut self, node: u32, known: Option<u64>) -> Update {
+        let mut metadata = self.cluster_state_for(node);
         if known.is_none() {
             self.sessions.full_update_at.insert(node, self.changes.last());
+            metadata.begins_full_update = true;
         }
-        let mut topics: BTreeMap<TopicId, TopicState> = BTreeMap::new();
-        let notice = self
-            .sessions
-            .stamped
-            .contains(&node)
-            .then(|| self.notice().carrier());
-        let slow = (self.brokers.slow()).filter(|_| self.brokers.has_level(node, FeatureLevel::SLOW_BROKERS));
-        let mut gone = Vec::from_iter(notice.into_iter().chain(slow.map(SlowBroker::carrier)));
-        if self.brokers.has_level(node, FeatureLevel::DRIVES) {
-            gone.extend(self.brokers.failed_drives().carriers());
+        let cut_at = self.add_changes(node, known.unwrap_or(0), &mut metadata);
+        // A full update always has a page, by which the broker tells this controller from an older one.
+        let needs_page = known.is_none() || self.registrar.has_changes_for(node);
+        let registry = needs_page.then(|| self.registrar.page(node)).flatten();
+        metadata.revision = cut_at.unwrap_or(self.changes.last());
+        metadata.is_last = cut_at.is_none() && registry.as_ref().is_none_or(|page| page.is_last);
+        Update {
+            metadata,
+            registry: registry.map(Ok),
+            ..Update::default()
         }
-        let mut revision = self.changes.last();
-        let mut complete = true;
-        for (count, (at, item)) in self.changes.since(known.unwrap_or(0)).enumerate() {
+    }
+
+    /// Adds the topics that have changed since `known`. Returns the last revision in the page if there are more.
+    fn add_changes(&mut self, node: u32, known: u64, page: &mut MetadataPage) -> Option<u64> {
+        let mut topics: BTreeMap<TopicId, TopicUpdate> = BTreeMap::new();
+        let (mut revision, mut cut_at) = (known, None);
+        for (count, (at, item)) in self.changes.since(known).enumerate() {
             // Never end a page at the broker's `outdated` revision: its next heartbeat would report that revision and
             // restart the full update.
             if count >= MAX_PAGE_RECORDS && self.sessions.outdated.get(&node) != Some(&revision) {
-                complete = false;
+                cut_at = Some(revision);
                 break;
             }
             revision = at;
@@ -268,7 +282,7 @@ impl Controller {
                     if let Some(deletion) = self.deletions.get_mut(&id) {
                         deletion.mark_sent(node);
                         let partitions = deletion.partitions;
-                        gone.push(TopicGone { id, partitions });
+                        page.deleted.push(TopicGone { id, partitions });
                     }
                     continue;
                 }
@@ -276,38 +290,16 @@ impl Controller {
             let Some(stored) = self.topics.get(&id) else {
                 continue;
             };
-            let state = topics.entry(id).or_insert_with(|| {
-                let mut state = TopicState::of(&stored.topic);
-                self.defaults.complete(node, &stored.topic, &mut state.settings);
-                state
-            });
+            let topic = topics
+                .entry(id)
+                .or_insert_with(|| self.defaults.topic_for(node, &stored.topic));
             if let Some(index) = index {
-                let record = &stored.topic.partitions[index as usize];
-                state.add(index, record);
-                if !record.before.is_empty() && self.defaults.reads_carriers(node) {
-                    state.add_origin(index, &record.before);
-                }
+                let mut record = stored.topic.partitions[index as usize].clone();
+                record.before.retain(|_| self.defaults.knows_sources(node));
+                topic.partitions.push((index, record));
             }
         }
-        let prevailing = self.defaults.prevailing_over(node).carrier();
-        // A full update always has a page, by which the broker tells this controller from an older one.
-        let needs_page = known.is_none() || self.registrar.has_changes_for(node);
-        let page = needs_page.then(|| self.registrar.page(node)).flatten();
-        SessionResponse {
-            controller_epoch: self.epoch,
-            store: self.latest_revision.0,
-            revision: if complete { self.changes.last() } else { revision },
-            anew: known.is_none(),
-            complete: complete && page.as_ref().is_none_or(|page| page.is_last),
-            brokers: self.brokers_for(node),
-            throttle: self.effective_throttle(),
-            topics: prevailing
-                .into_iter()
-                .chain(topics.into_values())
-                .chain(page.map(|page| page.carrier()))
-                .collect(),
-            gone,
-            asked: Vec::new(),
-        }
+        page.topics = topics.into_values().collect();
+        cut_at
     }
 }

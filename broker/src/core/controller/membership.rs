@@ -1,41 +1,31 @@
 //! Brokers joining and leaving: heartbeats, new incarnations and expired sessions.
 
 use std::collections::BTreeSet;
+use std::mem::take;
 
 use ringfence_engine::types::PartitionId;
 
 use super::brokers::{HeartbeatOutcome, disk_name};
 use super::changes::Item;
 use super::comparison::is_candidate;
-use super::defaults::Profile;
 use super::election::IsrChangeRequest;
 use super::writes::Waiter;
 use super::{ChunkId, Controller, Effect, Outbox, chunk_of, respond};
 use crate::canary::{self, Canary};
 use crate::core::features::FeatureLevel;
-use crate::core::metadata::drives::DriveIds;
 use crate::core::metadata::records::{CHUNK, PartitionRecord};
-use crate::core::metadata::rollback::HeartbeatCounts;
-use crate::core::metadata::slowness::Latencies;
 use crate::core::metadata::topic::Topic;
-use crate::core::replica::intent::Intent;
+use crate::core::wire::{Heartbeat, IsrRequest, Profile};
 use crate::protocol::error::WireError;
 use crate::protocol::native::cause::RefusalCause;
-use crate::protocol::native::{DiskId, Refusal, Response, SessionRequest};
+use crate::protocol::native::{DiskId, Refusal, Response};
 use crate::settings::COMMIT_RULE;
 use crate::settings::compaction::Cleanup;
 
 impl Controller {
-    pub(super) fn on_heartbeat(
-        &mut self,
-        now: u64,
-        call: u64,
-        request: Box<SessionRequest>,
-        out: &mut Outbox,
-    ) {
+    pub(super) fn on_heartbeat(&mut self, now: u64, call: u64, mut request: Heartbeat, out: &mut Outbox) {
         let node = request.broker.node.0;
-        let counts = HeartbeatCounts::reported(&request);
-        if self.brokers.is_superseded(&request, &counts) {
+        if self.brokers.is_superseded(&request) {
             return self.respond_with_counts(call, out);
         }
         if let Err(refusal) = self.check_sender(now, &request) {
@@ -49,7 +39,7 @@ impl Controller {
                 return;
             }
             HeartbeatOutcome::Known => {
-                if request.rebooted {
+                if request.is_unverified {
                     // The previous controller may have failed before it finished comparing these logs.
                     self.mark_replicas_unverified(node, |record| {
                         record.eligible.contains(&node)
@@ -64,7 +54,7 @@ impl Controller {
             HeartbeatOutcome::Repeated { changed: false } => {}
             HeartbeatOutcome::New => {
                 self.on_new_incarnation(node);
-                if request.rebooted {
+                if request.is_unverified {
                     tracing::info!(
                         node,
                         "no clean shutdown: its replicas lead only after catching up, or after a comparison with the other eligible ones"
@@ -76,56 +66,48 @@ impl Controller {
         // What the others have requested came with a lower count, so perhaps after a rollback.
         for other in self
             .brokers
-            .raise_counts(&counts)
+            .raise_counts(&request.counts)
             .into_iter()
             .filter(|it| *it != node)
         {
             self.isr_requests.retain(|_, pending| pending.from != other);
         }
-        self.apply_profile(node, request.disk, Profile::reported(&request.ends));
+        self.apply_profile(node, request.disk, take(&mut request.profile));
         self.dirty.extend(self.survivors.confirm(node));
-        for wanted in &request.wanted {
-            let isr_request = IsrChangeRequest {
-                from: node,
-                leader_epoch: wanted.leader_epoch,
-                partition_epoch: wanted.partition_epoch,
-                isr: wanted
-                    .isr
-                    .iter()
-                    .map(|member| (member.node.0, member.generation))
-                    .collect(),
-            };
-            if isr_request.intent() == Some(Intent::KeepQuorum) {
-                self.quorums.on_objection(now, wanted.partition);
+        for change in take(&mut request.isr_changes) {
+            let at = change.partition;
+            if change.request == IsrRequest::KeepQuorum {
+                self.quorums.on_objection(now, at);
                 continue;
             }
-            self.isr_requests.insert(wanted.partition, isr_request);
-            self.dirty.insert(chunk_of(wanted.partition));
+            self.isr_requests
+                .insert(at, IsrChangeRequest { from: node, change });
+            self.dirty.insert(chunk_of(at));
         }
         for dropped in &request.dropped {
             self.on_dropped(node, dropped);
         }
-        let latencies = Latencies::reported(&request.ends);
+        let latencies = take(&mut request.latencies);
         self.slow_brokers
             .on_report(now, node, latencies, !self.has_taken_over);
-        self.on_log_reports(node, &request.ends);
-        self.park(now, call, &request, !counts.is_empty(), out);
+        self.on_log_reports(node, take(&mut request.logs));
+        self.park(now, call, request, out);
     }
 
     /// Checks that the sender of a heartbeat may belong to this cluster.
-    fn check_sender(&mut self, now: u64, request: &SessionRequest) -> Result<(), Refusal> {
+    fn check_sender(&mut self, now: u64, request: &Heartbeat) -> Result<(), Refusal> {
         let node = request.broker.node.0;
         self.check_history(now, request)?;
         if self.balancer.is_removed(node, request.disk) {
             return Err(RefusalCause::Decommissioned.refusal(node));
         }
-        let level = FeatureLevel::of(request.lives.last().copied().unwrap_or(0));
+        let level = FeatureLevel::of(request.incarnation());
         if let Some(feature) = self.feature_above(level) {
             let message =
                 format!("the cluster uses {feature}, which the release on node {node} lacks; upgrade it");
             return Err(Refusal::because(WireError::UnsupportedVersion, message));
         }
-        if DriveIds::reported(&request.ends).are_several()
+        if request.drives.are_several()
             && let Some(old) = self.brokers.first_below(FeatureLevel::DRIVES)
         {
             let message = crate::core::features::lacking(old, "several log.dirs");

@@ -19,13 +19,12 @@ mod causes;
 mod changes;
 mod cluster_admin;
 mod comparison;
-pub(crate) mod defaults;
+mod defaults;
 mod deletion;
 mod displaced;
 pub(crate) mod election;
-pub(crate) mod exhaustion;
+mod exhaustion;
 mod heartbeats;
-pub(crate) mod history;
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
 mod jobs;
@@ -596,7 +595,7 @@ impl Controller {
         out: &mut Outbox,
     ) {
         match request {
-            Request::Session(request) => self.on_heartbeat(now.mono, call, request, out),
+            Request::Session(request) => self.on_heartbeat(now.mono, call, (*request).into(), out),
             other => self.on_admin_request(now, call, other, fresh, out),
         }
     }

@@ -18,7 +18,6 @@ use crate::core::features::FeatureLevel;
 use crate::core::metadata::quorum::Quorum;
 use crate::core::metadata::records::{CHUNK, PartitionRecord};
 use crate::core::metadata::slowness::{SlowPart, least_copies};
-use crate::core::replica::intent::Intent;
 
 /// A stopped voter repeats its objection several times within this.
 const OBJECTION_NS: u64 = 3_000 * MS;
@@ -138,7 +137,7 @@ impl Quorums {
         } else if let Some(leader) = record.leader {
             self.deposed.insert(at, leader);
             let claim = inputs.isr_request.filter(|it| it.is_claim(record));
-            if let Some(claim) = claim.filter(|it| it.intent() == Some(Intent::Dispute)) {
+            if let Some(claim) = claim.filter(|it| it.disputes()) {
                 self.disputed.insert(at, claim.from);
             }
         }

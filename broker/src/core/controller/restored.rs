@@ -22,8 +22,9 @@ use crate::core::metadata::records::{
 };
 use crate::core::metadata::stamp::{Notice, Stamp};
 use crate::core::metadata::{MetadataError, Transaction, Version, Versioned};
+use crate::core::wire::Heartbeat;
 use crate::protocol::error::WireError;
-use crate::protocol::native::{ControllerEpoch, Refusal, SessionRequest};
+use crate::protocol::native::{ControllerEpoch, Refusal};
 
 /// Key of the [`Recovery`].
 const RECOVERY: &str = "recovery";
@@ -220,8 +221,8 @@ fn floor_above(epoch: u32) -> u32 {
 
 impl Controller {
     /// Refuses a heartbeat while restored metadata is reconciled, or because it shows that this is necessary.
-    pub(super) fn check_history(&mut self, now: u64, request: &SessionRequest) -> Result<(), Refusal> {
-        let (node, stamp) = (request.broker.node.0, Stamp::reported(&request.ends));
+    pub(super) fn check_history(&mut self, now: u64, request: &Heartbeat) -> Result<(), Refusal> {
+        let (node, stamp) = (request.broker.node.0, request.stamp);
         if self.is_store_behind(request, stamp) && !canary::has(Canary::BackupUnnoticed) {
             self.collect(now, request, stamp.is_some());
             let message = "etcd lacks metadata that this broker has seen; sending the controller its copy";
@@ -241,7 +242,7 @@ impl Controller {
     }
 
     /// Whether a broker has seen metadata that the store lacks.
-    fn is_store_behind(&self, request: &SessionRequest, stamp: Option<Stamp>) -> bool {
+    fn is_store_behind(&self, request: &Heartbeat, stamp: Option<Stamp>) -> bool {
         let node = request.broker.node.0;
         match stamp {
             Some(stamp) if stamp.is_import() => {
@@ -272,7 +273,7 @@ impl Controller {
     }
 
     /// Suspends decisions, and keeps the newest copy that brokers send.
-    fn collect(&mut self, now: u64, request: &SessionRequest, has_copy: bool) {
+    fn collect(&mut self, now: u64, request: &Heartbeat, has_copy: bool) {
         self.has_taken_over = false;
         let timeout = if has_copy { self.session_ns() } else { 0 };
         let restore = self.restore.phase.get_or_insert(Restore::Collecting {
@@ -282,7 +283,9 @@ impl Controller {
         });
         if let Restore::Collecting { followed, copy, .. } = restore {
             *followed = request.followed.max(*followed);
-            let copies = copy.take().into_iter().chain(MetadataCopy::attached(request));
+            let mut sent = request.copy.as_deref().cloned();
+            sent.iter_mut().for_each(MetadataCopy::drop_inherited);
+            let copies = copy.take().into_iter().chain(sent);
             *copy = copies.max_by_key(|copy| (!copy.head.is_partial, copy.head.stamp.position()));
         }
     }

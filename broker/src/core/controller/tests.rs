@@ -26,7 +26,6 @@ use crate::core::metadata::records::{CONTROLLER_EPOCH, PARTITIONS, TOMBSTONES, T
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
     AddPartitions, DeleteTopic, ElectRequest, ElectionKind, FailedReplica, Move, NodeId, ReassignRequest,
-    SessionRequest,
 };
 use rig::{Rig, assignment, create, create_on};
 

@@ -7,9 +7,9 @@ use ringfence_engine::types::{Offset, PartitionId};
 
 use super::comparison::{self, Reports, is_candidate};
 use super::election::{RequestedElection, has_lost_tail, has_unverified_candidate};
-use super::{ChunkId, Controller, MS, chunk_of, history};
+use super::{ChunkId, Controller, MS, chunk_of};
 use crate::core::metadata::records::{CHUNK, PartitionRecord};
-use crate::protocol::native::ReplicaEnd;
+use crate::core::wire::LogReport;
 use crate::settings::Durability;
 
 /// How long replicas have to report.
@@ -207,11 +207,9 @@ impl Controller {
     }
 
     /// Handles a broker's log reports.
-    pub(super) fn on_log_reports(&mut self, node: u32, ends: &[ReplicaEnd]) {
-        let mut fenced_in = None;
-        for report in ends.chunk_by(|a, b| a.partition == b.partition) {
-            let at = report[0].partition;
-            let epoch = std::mem::replace(&mut fenced_in, history::fenced_epoch(at));
+    pub(super) fn on_log_reports(&mut self, node: u32, reports: Vec<LogReport>) {
+        for report in reports {
+            let (at, epoch) = (report.partition, report.fenced_in.map(|epoch| epoch.0));
             // Until then a voter can still acknowledge records to the old leader.
             if self
                 .record(at)

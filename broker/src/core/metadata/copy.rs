@@ -10,12 +10,11 @@ use serde::{Deserialize, Serialize};
 
 use super::prevailing::PrevailingDefaults;
 use super::records::{PartitionRecord, TopicRecord, decode, encode, fetch};
-use super::stamp::{Stamp, carried, carrier_id};
+use super::stamp::Stamp;
 use super::{MetadataError, MetadataStore, Transaction};
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::view::{Records, Update};
 use crate::protocol::error::WireError;
-use crate::protocol::native::{PartitionsDropped, SessionRequest};
 use crate::settings::goal::MIN_ISR;
 use crate::settings::{Inheritance, ValueSource};
 
@@ -24,11 +23,8 @@ const DELETED: &str = "copy/deleted";
 const BROKERS: &str = "copy/brokers";
 const DEFAULTS: &str = "copy/defaults";
 const TOPICS: &str = "copy/topics/";
-/// Marks the entry of a heartbeat's `dropped` that holds a compressed copy.
-const CARRIER: [u8; 8] = *b"rf-copy.";
 /// Deletions to remember. A topic deleted before these returns, empty, if a backup that has it is restored.
 pub(crate) const MAX_DELETED: usize = 1_000;
-const MAX_UNPACKED_BYTES: usize = 1 << 30;
 
 /// A partition's replica assignment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -289,45 +285,8 @@ impl MetadataCopy {
         self.deleted.ids.contains(&id.to_string())
     }
 
-    /// Adds the stamp to a heartbeat, and the whole copy if the controller [requested](MetadataCopy::WANTED) it.
-    pub(crate) fn attach(&self, request: &mut SessionRequest, is_wanted: bool) {
-        request.ends.push(self.head.stamp.carrier());
-        if is_wanted {
-            request.dropped.extend(self.pack());
-        }
-    }
-
-    fn pack(&self) -> Option<PartitionsDropped> {
-        let mut bytes = snap::raw::Encoder::new().compress_vec(&encode(self)).ok()?;
-        let topic = carrier_id(CARRIER, bytes.len() as u64);
-        bytes.resize(bytes.len().next_multiple_of(4), 0);
-        let partitions = bytes
-            .as_chunks()
-            .0
-            .iter()
-            .map(|word| u32::from_le_bytes(*word))
-            .collect();
-        Some(PartitionsDropped { topic, partitions })
-    }
-
-    /// The copy in a heartbeat, if it has one that can be read.
-    pub(crate) fn attached(request: &SessionRequest) -> Option<MetadataCopy> {
-        let mut entries = request.dropped.iter();
-        let (len, words) =
-            entries.find_map(|entry| Some((carried(CARRIER, entry.topic)?, &entry.partitions)))?;
-        let bytes: Vec<u8> = words.iter().flat_map(|word| word.to_le_bytes()).collect();
-        let packed = bytes.get(..len as usize)?;
-        snap::raw::decompress_len(packed)
-            .ok()
-            .filter(|len| *len <= MAX_UNPACKED_BYTES)?;
-        let mut copy: MetadataCopy =
-            decode(HEAD, &snap::raw::Decoder::new().decompress_vec(packed).ok()?).ok()?;
-        copy.drop_inherited();
-        Some(copy)
-    }
-
     /// Leaves each topic with what its record in etcd had, so that a recovery does not turn defaults into overrides.
-    fn drop_inherited(&mut self) {
+    pub(crate) fn drop_inherited(&mut self) {
         for topic in self.topics.values_mut() {
             let config = &mut topic.record.settings;
             let inherited = config.replace_inherited(Inheritance::new());

@@ -1,18 +1,13 @@
-//! What brokers and the controller exchange about [drives](crate::core::drives), as list entries of protocol version 1.
+//! What brokers and the controller exchange about [drives](crate::core::drives).
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::{Offset, PartitionId};
+use ringfence_engine::types::PartitionId;
 use serde::{Deserialize, Serialize};
 
 use super::records::{encode, encode_upgraded};
-use super::stamp::{carried, carrier_id};
 use crate::core::drives::{DriveId, Drives};
 use crate::core::space::DiskSpace;
-use crate::protocol::native::{ReplicaEnd, TopicGone};
-
-const ID: [u8; 8] = *b"drive-id";
-const FAILED: [u8; 8] = *b"baddrive";
 
 /// The ids of a broker's drives, in heartbeats and in its record. Empty if it has one directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
@@ -62,22 +57,15 @@ impl DriveIds {
         }
     }
 
-    /// Entries for a heartbeat's `ends`.
-    pub(crate) fn carriers(&self) -> impl Iterator<Item = ReplicaEnd> {
-        (0..).zip(&self.drives).map(|(index, id)| ReplicaEnd {
-            partition: PartitionId {
-                topic: carrier_id(ID, id.0),
-                index,
-            },
-            epoch: None,
-            end: Offset(0),
-        })
+    pub(crate) fn iter(&self) -> impl Iterator<Item = DriveId> {
+        self.drives.iter().copied()
     }
+}
 
-    pub(crate) fn reported(ends: &[ReplicaEnd]) -> DriveIds {
-        let ids = ends.iter().filter_map(|end| carried(ID, end.partition.topic));
+impl FromIterator<DriveId> for DriveIds {
+    fn from_iter<I: IntoIterator<Item = DriveId>>(ids: I) -> DriveIds {
         DriveIds {
-            drives: ids.map(DriveId).collect(),
+            drives: ids.into_iter().collect(),
         }
     }
 }
@@ -89,33 +77,5 @@ pub(crate) struct FailedDrives(pub(crate) BTreeMap<u32, Drives>);
 impl FailedDrives {
     pub(crate) fn holds(&self, node: u32, at: PartitionId) -> bool {
         self.0.get(&node).is_some_and(|drives| drives.holds(at))
-    }
-
-    /// Entries for a heartbeat response's `gone`.
-    pub(crate) fn carriers(self) -> impl Iterator<Item = TopicGone> {
-        self.0.into_iter().map(|(node, drives)| {
-            let (count, mask) = drives.bits();
-            TopicGone {
-                id: carrier_id(FAILED, u64::from(mask) << 32 | u64::from(node)),
-                partitions: count.into(),
-            }
-        })
-    }
-
-    /// Removes them from a response's `gone`.
-    pub(crate) fn take(gone: &mut Vec<TopicGone>) -> FailedDrives {
-        let mut failed = FailedDrives::default();
-        gone.retain(|entry| {
-            let number = carried(FAILED, entry.id);
-            let drives = |it: u64| {
-                (
-                    it as u32,
-                    Drives::from_bits(entry.partitions as u16, (it >> 32) as u32),
-                )
-            };
-            failed.0.extend(number.map(drives));
-            number.is_none()
-        });
-        failed
     }
 }

@@ -1,7 +1,4 @@
 //! Brokers that are registered but not in session.
-//!
-//! Protocol version 1 lists only live brokers. A fenced one travels in that list with a shard count of 0, and only to
-//! brokers that report a [stamp](super::stamp).
 
 use ringfence_engine::types::Now;
 
@@ -38,14 +35,24 @@ impl FencedBrokers {
     }
 }
 
-pub(crate) fn mark(broker: &BrokerInfo) -> BrokerInfo {
-    BrokerInfo {
-        shards: 0,
-        ..broker.clone()
+#[derive(Debug, Clone, Default)]
+pub(crate) struct RegisteredBrokers {
+    pub(crate) live: Vec<BrokerInfo>,
+    pub(crate) fenced: Vec<BrokerInfo>,
+}
+
+impl RegisteredBrokers {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &BrokerInfo> {
+        self.live.iter().chain(&self.fenced)
     }
 }
 
-/// Splits a list into its live and its fenced brokers.
-pub(crate) fn split(brokers: Vec<BrokerInfo>) -> (Vec<BrokerInfo>, Vec<BrokerInfo>) {
-    brokers.into_iter().partition(|broker| broker.shards > 0)
+#[cfg(test)]
+impl From<Vec<BrokerInfo>> for RegisteredBrokers {
+    fn from(live: Vec<BrokerInfo>) -> RegisteredBrokers {
+        RegisteredBrokers {
+            live,
+            fenced: Vec::new(),
+        }
+    }
 }

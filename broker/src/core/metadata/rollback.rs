@@ -6,25 +6,13 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::types::{Offset, PartitionId};
-
-use super::stamp::{carried, carrier_id};
 use crate::canary::Mutant;
-use crate::protocol::native::{ReplicaEnd, SessionRequest, TopicGone};
-
-const COUNT: [u8; 8] = *b"hb-count";
 
 /// The highest known count of each incarnation id.
 #[derive(Debug, Default)]
 pub(crate) struct HeartbeatCounts(BTreeMap<u64, u32>);
 
 impl HeartbeatCounts {
-    /// Empty if an earlier release sent the heartbeat.
-    pub(crate) fn reported(request: &SessionRequest) -> HeartbeatCounts {
-        let entry = |end: &ReplicaEnd| Some((carried(COUNT, end.partition.topic)?, end.partition.index));
-        HeartbeatCounts(request.ends.iter().filter_map(entry).collect())
-    }
-
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -33,19 +21,12 @@ impl HeartbeatCounts {
         self.0.get(&incarnation).copied()
     }
 
-    /// Entries for a heartbeat response's `gone`.
-    pub(crate) fn carriers(self) -> impl Iterator<Item = TopicGone> {
-        self.0.into_iter().map(|(incarnation, count)| TopicGone {
-            id: carrier_id(COUNT, incarnation),
-            partitions: count,
-        })
+    pub(crate) fn insert(&mut self, incarnation: u64, count: u32) {
+        self.0.insert(incarnation, count);
     }
 
-    fn take(gone: &mut Vec<TopicGone>) -> HeartbeatCounts {
-        let entry = |it: &TopicGone| Some((carried(COUNT, it.id)?, it.partitions));
-        let counts = gone.iter().filter_map(entry).collect();
-        gone.retain(|it| entry(it).is_none());
-        counts
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, u32)> {
+        self.0.iter().map(|(incarnation, count)| (*incarnation, *count))
     }
 }
 
@@ -80,28 +61,17 @@ impl RollbackDetector {
         }
     }
 
-    /// Entries for a heartbeat's `ends`.
-    pub(crate) fn carriers(&self) -> impl Iterator<Item = ReplicaEnd> {
+    /// For the next heartbeat.
+    pub(crate) fn counts(&self) -> HeartbeatCounts {
         let others = self
             .others
-            .0
             .iter()
             .filter(|_| !Mutant::CountsEndWithController.is_on());
-        let counts = others.chain([(&self.incarnation, &self.count)]);
-        counts.map(|(incarnation, count)| ReplicaEnd {
-            partition: PartitionId {
-                topic: carrier_id(COUNT, *incarnation),
-                index: *count,
-            },
-            epoch: None,
-            end: Offset(0),
-        })
+        others.chain([(self.incarnation, self.count)]).collect()
     }
 
-    /// Removes the counts from a response's `gone`. Only a confirmation raises the own count, so a broker that is cut off
-    /// after a rollback cannot make up the difference.
-    pub(crate) fn on_response(&mut self, gone: &mut Vec<TopicGone>) -> Result<(), RolledBack> {
-        let mut counts = HeartbeatCounts::take(gone);
+    /// Only a confirmation raises the own count, so a broker that is cut off after a rollback cannot make up the difference.
+    pub(crate) fn on_response(&mut self, mut counts: HeartbeatCounts) -> Result<(), RolledBack> {
         match counts.0.remove(&self.incarnation) {
             Some(seen) if seen > self.count => return Err(RolledBack),
             Some(seen) if seen == self.count => (self.count, self.others) = (seen.saturating_add(1), counts),
@@ -118,10 +88,6 @@ mod tests {
     #[test]
     fn only_a_count_that_the_broker_has_not_reached_is_a_rollback() {
         let mut detector = RollbackDetector::new(&[6, 7]);
-        let deleted = TopicGone {
-            id: carrier_id([1; 8], 7),
-            partitions: 100,
-        };
         // Responses may repeat or come late, and name a previous incarnation.
         for (seen, result) in [
             (1, Ok(())),
@@ -131,9 +97,7 @@ mod tests {
             (4, Err(RolledBack)),
         ] {
             let counts = HeartbeatCounts::from_iter([(6, 100), (7, seen)]);
-            let mut gone = Vec::from_iter(counts.carriers().chain([deleted.clone()]));
-            assert_eq!(detector.on_response(&mut gone), result);
-            assert_eq!(gone, std::slice::from_ref(&deleted));
+            assert_eq!(detector.on_response(counts), result);
         }
     }
 }

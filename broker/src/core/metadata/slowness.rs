@@ -1,27 +1,18 @@
 //! What brokers and the controller share about slow brokers: the measurements, the verdict, and its effect on an ISR.
 //!
 //! Both figures are *minima* over a short window. Queues therefore do not show in them, so that load blames nobody.
-//! Protocol version 1 has no fields for any of this, so it travels as list entries that older releases ignore.
 
 use std::collections::BTreeSet;
 
-use ringfence_engine::types::{Offset, PartitionId, ShardId};
+use ringfence_engine::types::{PartitionId, ShardId};
 
 use super::records::PartitionRecord;
-use super::stamp::{carried, carrier_id};
 use crate::canary::Mutant;
 use crate::core::drives::Drives;
-use crate::protocol::native::{ReplicaEnd, TopicGone};
 
 /// A latency is an outlier if it exceeds its reference by this much, and by this factor.
 const MARGIN_NS: u64 = 5_000_000;
 const FACTOR: u64 = 4;
-
-const DISK: [u8; 8] = *b"disktime";
-const SLOWEST: [u8; 8] = *b"slowdisk";
-const PEER: [u8; 8] = *b"slowpeer";
-const CLEARED: [u8; 8] = *b"faultend";
-const VERDICT: [u8; 8] = *b"slownode";
 
 pub(crate) fn is_outlier(nanos: u64, reference: u64) -> bool {
     nanos > reference.saturating_add(MARGIN_NS) && nanos > reference.saturating_mul(FACTOR)
@@ -94,34 +85,6 @@ impl SlowBroker {
         })
     }
 
-    /// An entry of a heartbeat response's `gone`.
-    pub(crate) fn carrier(self) -> TopicGone {
-        let (count, mask) = self.drives.bits();
-        TopicGone {
-            id: carrier_id(VERDICT, u64::from(mask) << 32 | u64::from(self.node)),
-            partitions: u32::from(count) << 8 | self.part as u32,
-        }
-    }
-
-    fn of_carrier(gone: &TopicGone) -> Option<SlowBroker> {
-        let number = carried(VERDICT, gone.id)?;
-        Some(SlowBroker {
-            node: number as u32,
-            drives: Drives::from_bits((gone.partitions >> 8) as u16, (number >> 32) as u32),
-            // A part that a later release adds.
-            part: *SlowPart::ALL
-                .get(gone.partitions as usize & 0xff)
-                .unwrap_or(&SlowPart::Link),
-        })
-    }
-
-    /// Removes the verdict from a response's `gone`, after the notice.
-    pub(crate) fn take(gone: &mut Vec<TopicGone>) -> Option<SlowBroker> {
-        let slow = SlowBroker::of_carrier(gone.first()?)?;
-        gone.remove(0);
-        Some(slow)
-    }
-
     /// Whether this broker's replica stays out of the ISR. A move could not finish without its target.
     pub(crate) fn is_kept_out(self, record: &PartitionRecord, min_isr: u32) -> bool {
         let others = record.isr.iter().filter(|node| **node != self.node).count();
@@ -186,47 +149,6 @@ impl Latencies {
             },
         )
     }
-
-    /// Entries for a heartbeat's `ends`.
-    pub(crate) fn carriers(&self) -> impl Iterator<Item = ReplicaEnd> {
-        let disk = self.disk.map(|nanos| (carrier_id(DISK, nanos), 0));
-        let peers = (self.slow_peers.iter()).map(|node| (carrier_id(PEER, (*node).into()), 0));
-        let verdict = (self.verdict.map(SlowBroker::carrier)).map(|it| (it.id, it.partitions));
-        let cleared = self.is_cleared.then(|| (carrier_id(CLEARED, 0), 0));
-        let (count, mask) = self.slowest.bits();
-        let drives = (count > 1).then(|| (carrier_id(SLOWEST, mask.into()), count.into()));
-        let all = disk
-            .into_iter()
-            .chain(drives)
-            .chain(peers)
-            .chain(verdict)
-            .chain(cleared);
-        all.map(|(topic, index)| ReplicaEnd {
-            partition: PartitionId { topic, index },
-            epoch: None,
-            end: Offset(0),
-        })
-    }
-
-    pub(crate) fn reported(ends: &[ReplicaEnd]) -> Latencies {
-        let mut latencies = Latencies::default();
-        for PartitionId { topic: id, index } in ends.iter().map(|end| end.partition) {
-            latencies.disk = latencies.disk.or(carried(DISK, id));
-            latencies
-                .slow_peers
-                .extend(carried(PEER, id).map(|node| node as u32));
-            if let Some(mask) = carried(SLOWEST, id) {
-                latencies.slowest = Drives::from_bits(index as u16, mask as u32);
-            }
-            latencies.is_cleared |= carried(CLEARED, id).is_some();
-            let verdict = SlowBroker::of_carrier(&TopicGone {
-                id,
-                partitions: index,
-            });
-            latencies.verdict = latencies.verdict.or(verdict);
-        }
-        latencies
-    }
 }
 
 #[cfg(test)]
@@ -242,23 +164,7 @@ mod tests {
     };
 
     #[test]
-    fn latencies_survive_a_heartbeat() {
-        let all = Latencies {
-            disk: Some(0),
-            slow_peers: [0, 7].into(),
-            slowest: Drives::from_bits(4, 2),
-            verdict: Some(SlowBroker {
-                drives: Drives::from_bits(32, 1 << 31),
-                ..SLOW
-            }),
-            is_cleared: true,
-        };
-        for latencies in [Latencies::default(), all] {
-            assert_eq!(
-                Latencies::reported(&Vec::from_iter(latencies.carriers())),
-                latencies
-            );
-        }
+    fn a_verdict_survives_a_report() {
         assert_eq!(
             SlowBroker::of_figure(&SLOW.figure(), SLOW.figure_value()),
             Some(SLOW)

@@ -9,11 +9,13 @@ use ringfence_engine::types::TopicId;
 
 use crate::canary::Mutant;
 use crate::core::metadata::drives::FailedDrives;
+use crate::core::metadata::fenced::RegisteredBrokers;
+use crate::core::metadata::page::MetadataPage;
 use crate::core::metadata::prevailing::PrevailingDefaults;
 use crate::core::metadata::slowness::SlowBroker;
 use crate::core::metadata::stamp::{Notice, Stamp};
 use crate::core::metadata::topic::Topic;
-use crate::protocol::native::{BrokerInfo, ControllerEpoch, PartitionsDropped, SessionResponse, TopicGone};
+use crate::protocol::native::{BrokerInfo, ControllerEpoch, PartitionsDropped, TopicGone};
 use crate::settings::TopicSettings;
 
 /// The name of the metric for [`Records::unreconciled`], which `ringfence cluster` shows too.
@@ -25,8 +27,7 @@ pub struct Records {
     epoch: ControllerEpoch,
     /// The last stale controller epoch that was logged.
     refused: ControllerEpoch,
-    brokers: Vec<BrokerInfo>,
-    fenced: Vec<BrokerInfo>,
+    brokers: RegisteredBrokers,
     throttle: u64,
     /// The throttle last sent to the shards.
     published_throttle: u64,
@@ -91,49 +92,42 @@ impl Records {
         self.epoch
     }
 
-    /// Applies a heartbeat response. Returns the update once its last page has arrived.
-    pub(crate) fn apply(
-        &mut self,
-        mut response: SessionResponse,
-        defaults: &TopicSettings,
-    ) -> Option<Update> {
-        if response.controller_epoch < self.epoch {
-            if response.controller_epoch != self.refused {
+    /// Returns the update once its last page has arrived.
+    pub(crate) fn apply(&mut self, page: MetadataPage, defaults: &TopicSettings) -> Option<Update> {
+        if page.controller_epoch < self.epoch {
+            if page.controller_epoch != self.refused {
                 tracing::error!(
-                    epoch = response.controller_epoch.0,
+                    epoch = page.controller_epoch.0,
                     followed = self.epoch.0,
                     "ignoring a controller with a stale controller epoch"
                 );
-                self.refused = response.controller_epoch;
+                self.refused = page.controller_epoch;
             }
             return None;
         }
-        self.epoch = response.controller_epoch;
-        let notice = Notice::take(&mut response.gone);
-        let slow = SlowBroker::take(&mut response.gone);
-        let failed_drives = FailedDrives::take(&mut response.gone);
-        let prevailing = PrevailingDefaults::take(&mut response.topics);
-        if response.complete {
-            (self.prevailing, self.slow, self.failed_drives) = (prevailing, slow, failed_drives);
-            (self.notice, self.revision) = (notice, response.store);
+        self.epoch = page.controller_epoch;
+        if page.is_last {
+            (self.prevailing, self.slow, self.failed_drives) =
+                (page.prevailing, page.slow, page.failed_drives);
+            (self.notice, self.revision) = (page.notice.unwrap_or_default(), page.store_revision);
         }
-        if response.anew {
+        if page.begins_full_update {
             self.unlisted = self.topics.keys().copied().collect();
         }
-        (self.brokers, self.fenced) = super::fenced::split(response.brokers);
-        self.throttle = response.throttle;
-        for state in response.topics {
+        self.brokers = page.brokers;
+        self.throttle = page.throttle;
+        for state in page.topics {
             let id = state.id;
             let topic = state.into_topic(self.topics.get(&id).map(|known| &**known), defaults);
             self.topics.insert(id, Arc::new(topic));
             self.unlisted.remove(&id);
             self.changed.insert(id);
         }
-        for gone in response.gone {
+        for gone in page.deleted {
             self.forget(gone.id);
             self.gone.push(gone);
         }
-        response.complete.then(|| self.update())
+        page.is_last.then(|| self.update())
     }
 
     fn forget(&mut self, id: TopicId) {
@@ -229,12 +223,12 @@ impl Records {
     /// Live brokers.
     #[must_use]
     pub fn brokers(&self) -> &[BrokerInfo] {
-        &self.brokers
+        &self.brokers.live
     }
 
     /// Live and [fenced](super::fenced) brokers.
-    pub(crate) fn registered_brokers(&self) -> Vec<BrokerInfo> {
-        [&self.brokers[..], &self.fenced].concat()
+    pub(crate) fn registered_brokers(&self) -> RegisteredBrokers {
+        self.brokers.clone()
     }
 
     /// Bytes per second that each broker may send to replicas outside the ISR; 0 leaves it to the broker's setting.
@@ -257,6 +251,6 @@ impl Records {
     /// A live broker.
     #[must_use]
     pub fn broker(&self, node: Option<u32>) -> Option<&BrokerInfo> {
-        self.brokers.iter().find(|broker| Some(broker.node.0) == node)
+        self.brokers().iter().find(|broker| Some(broker.node.0) == node)
     }
 }

@@ -5,7 +5,6 @@ pub(crate) mod copy_check;
 pub(crate) mod failed;
 pub(crate) mod follower;
 pub(crate) mod horizon;
-pub(crate) mod intent;
 pub(crate) mod leader;
 pub(crate) mod log_start;
 pub(crate) mod moves;

@@ -73,12 +73,11 @@ impl Shard {
                 }
                 self.drop_partitions(now, token, (topic, &partitions), forget, out);
             }
-            ControlCommand::ReportLogEnds(partitions) => self.on_log_ends_request(now, &partitions, out),
+            ControlCommand::ReportLogEnds(requests) => self.on_log_ends_request(now, &requests, out),
             ControlCommand::Brokers { brokers, controller } => {
                 self.metadata.set_controller(controller);
-                let (live, fenced) = crate::core::metadata::fenced::split(brokers);
-                self.metadata.set_fenced_brokers(now, fenced);
-                self.on_brokers(now, live);
+                self.metadata.set_fenced_brokers(now, brokers.fenced);
+                self.on_brokers(now, brokers.live);
             }
             ControlCommand::Throttle(granted) => self.throttle(granted),
             ControlCommand::FailedDrives(drives) => self.metadata.set_failed_drives(drives),

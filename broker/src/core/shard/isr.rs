@@ -8,8 +8,8 @@ use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
 use crate::core::metadata::slowness::{Latencies, SlowBroker};
 use crate::core::metadata_cache::MetadataCache;
-use crate::core::replica::intent::Intent;
 use crate::core::replica::leader::Leader;
+use crate::core::wire::IsrRequest;
 
 /// The number of full ISR checks per `replica.lag.time.max.ms`, and the maximum nanoseconds between two.
 const ISR_CHECKS_PER_LAG: u64 = 20;
@@ -55,11 +55,12 @@ impl Shard {
             let Some(follower) = state.follower() else {
                 continue;
             };
-            let me = (self.metadata.node().node.0, 0);
             let isr = match follower.claims_leadership() {
-                true if follower.disputes() => vec![me, Intent::Dispute.member()],
-                true => vec![me],
-                false if follower.objects() => vec![Intent::KeepQuorum.member()],
+                true => IsrRequest::Claim {
+                    node: self.metadata.node().node,
+                    disputes: follower.disputes(),
+                },
+                false if follower.objects() => IsrRequest::KeepQuorum,
                 false => continue,
             };
             out.send_event(ShardEvent::AlterIsr {
@@ -181,19 +182,15 @@ fn next_request(
     leader: &mut Leader,
     should_yield: bool,
 ) -> Option<ShardEvent> {
-    let (isr, intent) = match leader.propose_isr(now.mono, lag) {
-        Some(isr) => (isr, None),
-        None if leader.yields(now.mono, should_yield) => (leader.isr().to_vec(), Some(Intent::Yield)),
-        None => {
-            let intent = leader.propose_quorum(now.mono)?;
-            (leader.isr().to_vec(), Some(intent))
-        }
+    let isr = match leader.propose_isr(now.mono, lag) {
+        Some(isr) => IsrRequest::Set(leader.members(&isr)),
+        None if leader.yields(now.mono, should_yield) => IsrRequest::Yield(leader.members(leader.isr())),
+        None => leader.propose_quorum(now.mono)?,
     };
-    let members = isr.into_iter().map(|node| (node, leader.generation(node)));
     Some(ShardEvent::AlterIsr {
         partition,
         leader_epoch: leader.epoch(),
         partition_epoch: leader.partition_epoch(),
-        isr: members.chain(intent.map(Intent::member)).collect(),
+        isr,
     })
 }

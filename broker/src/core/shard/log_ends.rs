@@ -1,27 +1,52 @@
 //! Reports log ends to the controller, for an election by log comparison.
 
 use ringfence_engine::epochs::EpochOf;
-use ringfence_engine::store::Unread;
+use ringfence_engine::store::{Store, Unread};
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
 use super::epochs::EpochLookupWaiter;
 use super::partition::{Partition, Role};
 use super::{Shard, StoreCall};
 use crate::core::command::ShardEvent;
-use crate::core::controller::history;
 use crate::core::event::Outbox;
 use crate::core::metadata::records::PartitionRecord;
-use crate::protocol::native::ReplicaEnd;
+use crate::core::wire::{LogPosition, LogReport, LogRequest};
+
+/// Ends of earlier epochs in one heartbeat, over all partitions: well within the control port's frame limit.
+const MAX_EPOCH_ENDS: usize = 100_000;
+
+/// The log start, the ends of up to `depth` epochs before `last_epoch`, and the log end.
+///
+/// `None` while the log has unsynced changes, which could be lost before the election ends; the controller asks again.
+fn positions(
+    store: &Store,
+    id: PartitionId,
+    last_epoch: Option<LeaderEpoch>,
+    depth: usize,
+) -> Option<Vec<LogPosition>> {
+    let view = store.view(id).filter(|view| {
+        view.durable_end >= view.log_end && store.durable_log_start(id) >= Some(view.log_start)
+    })?;
+    let previous = |(epoch, _): &LogPosition| {
+        let before = LeaderEpoch((*epoch)?.0.checked_sub(1)?);
+        let (epoch, end) = store.end_offset_for(id, before).ok()??;
+        (end > view.log_start).then_some((Some(epoch), end))
+    };
+    let ends = std::iter::successors(Some((last_epoch, view.log_end)), previous);
+    let mut positions = Vec::from_iter(ends.take(depth + 1).chain([(None, view.log_start)]));
+    positions.reverse();
+    Some(positions)
+}
 
 impl Shard {
-    pub(super) fn on_log_ends_request(&mut self, now: Now, partitions: &[PartitionId], out: &mut Outbox) {
+    pub(super) fn on_log_ends_request(&mut self, now: Now, requests: &[LogRequest], out: &mut Outbox) {
         if crate::core::drives::is_offline(&self.store) {
             return;
         }
-        for (id, start) in history::demanded_starts(partitions) {
+        for (id, start) in requests.iter().filter_map(|it| Some((it.partition, it.start?))) {
             self.adopt_start(now, id, start, out);
         }
-        self.report_log_ends(now, partitions, out);
+        self.report_log_ends(now, &Vec::from_iter(requests.iter().map(|it| it.partition)), out);
     }
 
     /// Raises the log start of a replica that is about to be elected. Another replica has that start, so all below it is committed.
@@ -43,7 +68,7 @@ impl Shard {
     /// Reports the replicas' log ends and epochs to the controller, for an election by log comparison.
     pub(super) fn report_log_ends(&mut self, now: Now, partitions: &[PartitionId], out: &mut Outbox) {
         let mut ends = Vec::new();
-        let depth = history::MAX_EPOCH_ENDS / partitions.len().max(1);
+        let depth = MAX_EPOCH_ENDS / partitions.len().max(1);
         let (me, shards) = (self.id, self.metadata.node().shards);
         for id in partitions.iter().filter(|id| id.shard(shards) == me) {
             match self.store.last_record_epoch(*id) {
@@ -58,27 +83,33 @@ impl Shard {
         }
     }
 
-    fn log_report(&self, id: PartitionId, last_epoch: Option<LeaderEpoch>, depth: usize) -> Vec<ReplicaEnd> {
-        let mut ends = history::report(&self.store, id, last_epoch, depth);
+    fn log_report(
+        &self,
+        id: PartitionId,
+        last_epoch: Option<LeaderEpoch>,
+        depth: usize,
+    ) -> Option<LogReport> {
+        let has_voters = self
+            .metadata
+            .partition(id)
+            .is_some_and(PartitionRecord::has_voters);
         let follower = self.partitions.get(&id).and_then(Partition::follower);
-        if let Some(follower) = follower.filter(|it| it.leader().is_none() && !ends.is_empty())
-            && self
-                .metadata
-                .partition(id)
-                .is_some_and(PartitionRecord::has_voters)
-        {
-            ends.insert(0, history::fence(follower.epoch()));
-        }
-        ends
+        Some(LogReport {
+            partition: id,
+            positions: positions(&self.store, id, last_epoch, depth)?,
+            accepted: Some(self.store.accepted_epoch(id).unwrap_or_default()),
+            fenced_in: follower
+                .filter(|it| has_voters && it.leader().is_none())
+                .map(|it| it.epoch()),
+        })
     }
 
     /// Reports a log end after the epoch of its last record was read. An unreadable epoch is reported as none, which
     /// ranks the replica last.
     pub(super) fn on_end_read(&self, id: PartitionId, out: &mut Outbox) {
         let epoch = self.store.last_record_epoch(id).ok().flatten();
-        let ends = self.log_report(id, epoch, 0);
-        if !ends.is_empty() {
-            out.send_event(ShardEvent::LogEnds(ends));
+        if let Some(report) = self.log_report(id, epoch, 0) {
+            out.send_event(ShardEvent::LogEnds(vec![report]));
         }
     }
 }

@@ -19,7 +19,7 @@ mod scenarios;
 mod security;
 pub(crate) mod settings;
 
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{Cell, OnceCell};
 use std::fs::File;
 use std::io::Read;
 use std::net::SocketAddr;
@@ -51,37 +51,35 @@ use crate::core::budget::Budgets;
 use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::controller;
 use crate::core::fault::Plan;
+use crate::core::member::{DiskStatus, HeartbeatId, Identity, Member, Published, Publisher, Timing};
 use crate::core::message::{JsonCall, JsonResult, Message, SecurityCall, SecurityEvent};
 use crate::core::metadata::catalog::Catalog;
 use crate::core::metadata::rollback::RolledBack;
 use crate::core::metadata::shutdown::StoppedLogs;
 use crate::core::metadata::topic_memory::TopicBudget;
 use crate::core::metadata_cache::{NodeInfo, broker_info};
-use crate::core::security::SecurityState;
 use crate::core::security::registry::Mirror;
 use crate::core::security::state::ListenersRecord;
 use crate::core::stats::ShardStats;
+use crate::core::wire::Update;
 use crate::protocol::error::WireError;
-use crate::protocol::native::{
-    ControllerEpoch, DiskId, InSync, IsrProposal, NodeId, Refusal, Response, SessionResponse,
-};
+use crate::protocol::native::{DiskId, Refusal, Response};
 use crate::server::scenarios::ScenarioSetup;
 use crate::server::store::embedded::{Embedded, Write};
 use crate::server::store::etcd::Etcd;
 use crate::settings::etcd::EtcdConfig;
-use crate::settings::live::LiveSettings;
 use scenarios::Scenarios;
 
 use crate::protocol::native::balance::BalanceRequest;
 use crate::settings::{BrokerSettings, HostPort};
-use broker_session::{BrokerSession, ControllerLink, SessionEvent, SessionSetup, profile_of};
+use broker_session::{BrokerSession, ControllerLink, HeartbeatSender, SessionEvent, SessionSetup};
 use candidate::ControllerCandidate;
 use controller_watch::{ControllerIdentity, own_loopback};
 use faults::{FaultEffect, FaultService};
 use local_writes::LocalWrites;
 use monitor::Monitor;
 use port::Port;
-use security::{SecurityService, SharedMirror, Task, WaitingCall};
+use security::{SecurityService, Task, WaitingCall};
 use settings::SettingsService;
 use tokio::sync::mpsc;
 
@@ -93,6 +91,10 @@ const CONTROLLED_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 const SHUTDOWN_POLL: Duration = Duration::from_millis(10);
 /// Between attempts to replace a failed metadata file.
 const RECOVER_EVERY: Duration = Duration::from_secs(1);
+
+/// See [`Timing`].
+const HEARTBEAT_WAIT_MS: u32 = 300;
+const SESSION_RENEWALS: u64 = 8;
 
 const NO_ETCD: &str = "etcd does not respond yet; retry";
 
@@ -160,18 +162,18 @@ enum Phase {
     Joining,
     /// Serving.
     Ready,
-    /// A controlled shutdown, with its deadline.
-    Leaving(Instant),
+    /// A controlled shutdown.
+    Leaving,
     /// Shards are stopping.
     Stopping,
 }
 
-/// A change of this broker's defaults holds topics back: only updates after its next profile say where they are overruled.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum TopicUpdates {
-    Current,
-    AwaitingProfile,
-    AwaitingFullUpdate,
+/// A node that has reached its cluster's etcd.
+struct Joined {
+    member: Member,
+    session: BrokerSession,
+    /// `None` without a connection to the controller.
+    heartbeats: Option<HeartbeatSender>,
 }
 
 /// Connects other threads to shard 0.
@@ -206,11 +208,7 @@ struct Control {
     security: Option<(UnboundedSender<Task>, mpsc::Receiver<WaitingCall>)>,
     security_calls: mpsc::Sender<WaitingCall>,
     controller_link: Rc<OnceCell<ControllerLink>>,
-    mirror: SharedMirror,
-    /// The mirror's state as the shards have it.
-    published: Arc<SecurityState>,
-    topics: TopicUpdates,
-
+    publisher: Publisher,
     settings: SettingsService,
     /// No topic is opened before the stored settings are loaded: they may keep records that the file's retention deletes.
     has_settings: bool,
@@ -221,7 +219,7 @@ struct Control {
     faults: FaultService,
     scenarios: Scenarios,
     membership: Option<Membership>,
-    member: Option<BrokerSession>,
+    joined: Option<Joined>,
     session_events: (UnboundedSender<SessionEvent>, UnboundedReceiver<SessionEvent>),
     node: NodeInfo,
     listeners: Vec<Vec<SocketAddr>>,
@@ -307,9 +305,7 @@ impl Control {
             security: Some((to_loop, calls)),
             security_calls,
             controller_link: Rc::default(),
-            mirror: Rc::new(RefCell::new(mirror)),
-            published: Arc::default(),
-            topics: TopicUpdates::Current,
+            publisher: Publisher::new(mirror, setup.settings.current()),
             admin_service: AdminService::new(
                 setup.catalog,
                 setup.node.clone(),
@@ -321,7 +317,7 @@ impl Control {
             etcd: None,
             has_settings: false,
             membership: setup.membership,
-            member: None,
+            joined: None,
             session_events: unbounded_channel(),
             faults: FaultService::new(setup.faults.as_ref(), shards),
             scenarios,
@@ -370,7 +366,7 @@ impl Control {
                     is_taken = control.settings.end_reload(), if is_reloading => control.on_reloaded(is_taken),
                     _ = recovery.tick(), if store_failed => control.admin_service.store_mut().recover(),
                     () = tokio::time::sleep(RETRY), if retry => {}
-                    () = tokio::time::sleep(SHUTDOWN_POLL), if matches!(control.phase, Phase::Leaving(_)) => {}
+                    () = tokio::time::sleep(SHUTDOWN_POLL), if control.phase == Phase::Leaving => {}
                 }
             }
             control.endpoint.end_wait();
@@ -451,8 +447,7 @@ impl Control {
         if self.phase == Phase::Opening && self.admin_service.is_serving() {
             self.phase = Phase::Listening(self.listeners.iter().map(Vec::len).sum());
             if self.membership.is_some() {
-                let command = |shard| (ShardId(shard), ControlCommand::InSession { until: 0 });
-                self.send((0..self.node.shards).map(command).collect());
+                self.send(Member::first_commands(self.node.shards));
             }
             for (shard, addresses) in self.listeners.iter().enumerate() {
                 for address in addresses {
@@ -466,10 +461,9 @@ impl Control {
             self.phase = Phase::Ready;
         }
         self.local_writes.begin(self.admin_service.store_mut());
-        self.report_to_controller();
-        if let Phase::Leaving(until) = self.phase
-            && (self.is_handover_complete() || Instant::now() >= until)
-        {
+        self.send_heartbeat_if_due();
+        let has_left = |it: &Joined| it.member.has_left(now().mono, || self.is_handover_complete());
+        if self.phase == Phase::Leaving && self.joined.as_ref().is_some_and(has_left) {
             self.stop_shards();
         }
         if self.phase == Phase::Ready
@@ -520,7 +514,10 @@ impl Control {
 
     fn start_security(&mut self, etcd: Option<Etcd>) {
         if let Some((tasks, calls)) = self.security.take() {
-            let (mirror, link) = (Rc::clone(&self.mirror), Rc::clone(&self.controller_link));
+            let (mirror, link) = (
+                Rc::clone(self.publisher.mirror()),
+                Rc::clone(&self.controller_link),
+            );
             let (settings, budget) = (Arc::clone(&self.node.settings), self.budgets.security.clone());
             let service = SecurityService::new(etcd, tasks, settings, mirror, link, budget);
             tokio::task::spawn_local(service.run(calls));
@@ -529,9 +526,13 @@ impl Control {
 
     fn on_task(&mut self, task: Task) -> Result<(), ServeError> {
         match task {
-            Task::Publish if self.mirror.borrow().state().is_err() => {}
+            Task::Publish if self.publisher.mirror().borrow().state().is_err() => {}
             Task::Publish => {
-                self.publish_mirror();
+                let mut published = self.publisher.publish(self.admin_service.store_mut());
+                if !self.has_settings {
+                    published.settings = Some(Arc::clone(self.publisher.settings()));
+                }
+                self.on_published(published);
                 if !std::mem::replace(&mut self.has_settings, true) && self.phase != Phase::Stopping {
                     match self.etcd.take() {
                         Some(store) => self.enter(store)?,
@@ -554,37 +555,16 @@ impl Control {
         Ok(())
     }
 
-    /// Saves the mirror and passes it to the shards. Returns the previous settings if they have changed.
-    fn publish_mirror(&mut self) -> Option<Arc<LiveSettings>> {
-        self.mirror.borrow_mut().save(self.admin_service.store_mut());
-        let state = self.mirror.borrow().state().ok().cloned();
-        let state = state.filter(|state| !Arc::ptr_eq(state, &self.published))?;
-        self.published = Arc::clone(&state);
-        self.guard.update(&state);
-        for shard in (0..self.node.shards).map(ShardId) {
-            self.send_message(shard, SecurityEvent::State(Arc::clone(&state)).into());
+    fn on_published(&mut self, published: Published) {
+        if let Some(state) = published.security {
+            self.guard.update(&state);
+            for shard in (0..self.node.shards).map(ShardId) {
+                self.send_message(shard, SecurityEvent::State(Arc::clone(&state)).into());
+            }
         }
-        let previous = self.settings.current();
-        (self.settings.set_stored(state.settings()) || !self.has_settings).then(|| {
+        if let Some(settings) = published.settings {
+            self.settings.publish(settings);
             self.apply_settings();
-            previous
-        })
-    }
-
-    /// Applies the settings, users, ACLs and quotas in a metadata update, ahead of its topics.
-    fn apply_registry(&mut self, response: &mut SessionResponse) {
-        let followed = ControllerEpoch(self.admin_service.followed().epoch);
-        self.mirror.borrow_mut().on_response(response, followed);
-        if let Some(previous) = self.publish_mirror()
-            && profile_of(&previous) != profile_of(&self.settings.current())
-            && let Some(member) = &self.member
-        {
-            member.request_full_update();
-            self.topics = TopicUpdates::AwaitingProfile;
-        }
-        response.complete &= self.topics != TopicUpdates::AwaitingProfile;
-        if response.complete {
-            self.topics = TopicUpdates::Current;
         }
     }
 
@@ -597,6 +577,7 @@ impl Control {
 
     fn on_reloaded(&mut self, is_taken: bool) {
         if is_taken {
+            self.publisher.on_reloaded(self.settings.current());
             self.apply_settings();
         }
     }
@@ -608,6 +589,9 @@ impl Control {
         }
         self.gateway.configure(&live);
         self.admin_service.configure(&live);
+        if let Some(joined) = &mut self.joined {
+            joined.member.configure(&live, &mut self.admin_service);
+        }
         if !self.is_in_cluster() && self.phase != Phase::Stopping {
             self.admin_service
                 .set_defaults(live.config().topic_defaults.clone(), &mut commands);
@@ -616,8 +600,8 @@ impl Control {
     }
 
     fn on_balance_request(&mut self, shard: ShardId, call: u64, request: BalanceRequest) {
-        let refusal = match &self.member {
-            Some(member) => return member.forward_balance(shard, call, request),
+        let refusal = match &self.joined {
+            Some(joined) => return joined.session.forward_balance(shard, call, request),
             None if self.is_in_cluster() => Refusal::because(WireError::NotController, NO_ETCD),
             None => Refusal::because(
                 WireError::InvalidRequest,
@@ -748,57 +732,119 @@ impl Control {
             controller_watch,
             cluster: self.node.cluster,
             broker: broker_info(&self.node),
-            disk: membership.disk,
-            followed: self.admin_service.followed(),
-            copy: self.admin_service.copy(),
-            mirror: Rc::clone(&self.mirror),
-            drives: crate::core::metadata::drives::DriveIds::of(&self.node.space),
-            rebooted: membership.rebooted,
-            lives: membership.lives,
-            live_settings: self.settings.subscribe(),
-            stats: self.health.shard_stats().to_vec(),
-            session_ns: session_ms * 1_000_000,
+            session,
             last_response_at,
         };
         self.polite = membership.polite;
-        let member = self
-            .member
-            .insert(BrokerSession::join(session_setup, self.session_events.0.clone()));
-        self.controller_link.get_or_init(|| member.link());
+        let identity = Identity {
+            broker: broker_info(&self.node),
+            disk: membership.disk,
+            drives: crate::core::metadata::drives::DriveIds::of(&self.node.space),
+            incarnations: membership.lives,
+            is_unverified: membership.rebooted,
+        };
+        self.join(identity, session_setup);
         Ok(())
     }
 
-    /// Passes the shards' state and deleted replicas to the session.
-    fn report_to_controller(&mut self) {
-        let dropped = self.admin_service.take_dropped();
-        if let Some(member) = &self.member {
-            let is_durable = !self.local_writes.is_writing();
-            if is_durable && self.admin_service.is_verified() {
-                member.verified();
-            }
-            let is_applied = self.topics == TopicUpdates::Current && !self.admin_service.is_applying();
-            if is_applied && is_durable && self.mirror.borrow_mut().confirm() {
-                member.report_now();
-            }
-            member.dropped(dropped);
-            member.suspect(self.admin_service.suspects());
-            let stalled = (0..self.node.shards)
-                .map(ShardId)
-                .filter(|_| self.local_writes.is_stalled());
-            let impaired = self.admin_service.fenced().chain(self.health.impaired_shards());
-            member.fenced(impaired.chain(stalled).collect());
+    fn join(&mut self, identity: Identity, setup: SessionSetup) {
+        let timing = Timing {
+            session_ns: setup.session.as_nanos() as u64,
+            max_wait_ms: HEARTBEAT_WAIT_MS,
+            renewals: SESSION_RENEWALS,
+        };
+        let stats = self.health.shard_stats().to_vec();
+        let member = Member::new(
+            identity,
+            timing,
+            stats,
+            &mut self.admin_service,
+            self.publisher.settings(),
+        );
+        let session = BrokerSession::join(setup, self.session_events.0.clone());
+        self.controller_link.get_or_init(|| session.link());
+        self.joined = Some(Joined {
+            member,
+            session,
+            heartbeats: None,
+        });
+    }
+
+    fn send_heartbeat_if_due(&mut self) {
+        let Some(Joined {
+            member,
+            heartbeats: Some(heartbeats),
+            ..
+        }) = &mut self.joined
+        else {
+            return;
+        };
+        let without_metadata = (0..self.node.shards)
+            .map(ShardId)
+            .filter(|_| self.local_writes.is_stalled());
+        let disks = DiskStatus {
+            is_syncing: self.local_writes.is_writing(),
+            stalled: self.health.stalled_shards().chain(without_metadata).collect(),
+        };
+        if !self.is_rolled_back && member.poll(&mut self.admin_service, &self.publisher, disks) {
+            let (id, heartbeat) = member.heartbeat(now().mono, &self.admin_service, &self.publisher);
+            heartbeats.send(id, heartbeat);
         }
+    }
+
+    fn joined(&mut self) -> &mut Joined {
+        self.joined.as_mut().expect("only its session sends such events")
+    }
+
+    fn on_heartbeat_response(&mut self, id: HeartbeatId, update: Update) -> Result<(), ServeError> {
+        let Ok(accepted) = self.joined().member.on_response(id, update) else {
+            self.is_rolled_back = true;
+            self.stop_shards();
+            return Ok(());
+        };
+        self.send(accepted.commands);
+        if let Some(update) = accepted.update {
+            self.apply_update(update)?;
+        }
+        if let Some(time) = accepted.current_as_of {
+            self.joined().session.set_current_as_of(time);
+        }
+        Ok(())
+    }
+
+    fn apply_update(&mut self, update: Update) -> Result<(), ServeError> {
+        let Some(Joined {
+            member,
+            session,
+            heartbeats: Some(heartbeats),
+        }) = &mut self.joined
+        else {
+            unreachable!("a response precedes the end of its connection");
+        };
+        session.set_brokers(&update.metadata.brokers);
+        let (published, commands) = member.apply(
+            heartbeats.controller(),
+            update,
+            &mut self.admin_service,
+            &mut self.publisher,
+        )?;
+        self.on_published(published);
+        self.send(commands);
+        if let Ok(topics) = self.admin_service.topics() {
+            self.health.isr.update(self.node.node.0, topics);
+        }
+        Ok(())
     }
 
     /// Whether the node belongs to a cluster, even before it has joined. Such a node never creates topics in its local
     /// store.
     fn is_in_cluster(&self) -> bool {
-        self.membership.is_some() || self.member.is_some()
+        self.membership.is_some() || self.joined.is_some()
     }
 
     /// Handles a shard event that concerns the cluster.
     fn on_cluster_event(&mut self, from: ShardId, event: ShardEvent) {
-        let Some(member) = &self.member else {
+        let Some(Joined { member, session, .. }) = &mut self.joined else {
             if let ShardEvent::AdminRequest { call, .. } = event {
                 let refusal = Refusal::because(WireError::NotController, NO_ETCD);
                 let response = Box::new(Response::Refused(refusal));
@@ -806,29 +852,11 @@ impl Control {
             }
             return;
         };
-        match event {
-            ShardEvent::Dial { node, shard } => member.dial(from, node, shard),
-            ShardEvent::AlterIsr {
-                partition,
-                leader_epoch,
-                partition_epoch,
-                isr,
-            } => member.request_isr_change(IsrProposal {
-                partition,
-                leader_epoch,
-                partition_epoch,
-                isr: isr
-                    .into_iter()
-                    .map(|(node, generation)| InSync {
-                        node: NodeId(node),
-                        generation,
-                    })
-                    .collect(),
-            }),
-            ShardEvent::AdminRequest { call, request } => {
-                member.forward(RequestOrigin { shard: from, call }, *request);
+        match member.on_shard_event(event) {
+            Some(ShardEvent::Dial { node, shard }) => session.dial(from, node, shard),
+            Some(ShardEvent::AdminRequest { call, request }) => {
+                session.forward(RequestOrigin { shard: from, call }, *request);
             }
-            ShardEvent::LogEnds(ends) => member.ends(ends),
             _ => {}
         }
     }
@@ -840,26 +868,19 @@ impl Control {
                 self.etcd = Some(store.map_err(ServeError::Cluster)?);
                 self.start_security(self.etcd.clone());
             }
-            SessionEvent::Defaults(defaults) => {
-                self.topics = TopicUpdates::AwaitingFullUpdate;
-                self.admin_service.set_defaults(defaults, &mut commands);
-            }
             SessionEvent::ForShard(shard, message) => self.send_message(shard, message),
-            SessionEvent::Metadata {
-                controller,
-                mut response,
-            } => {
-                self.apply_registry(&mut response);
-                if let Some(member) = &mut self.member {
-                    member.set_brokers(&response.brokers);
-                }
-                self.admin_service
-                    .on_metadata_update(controller, response, &mut commands)?;
-                if let Ok(topics) = self.admin_service.topics() {
-                    self.health.isr.update(self.node.node.0, topics);
+            SessionEvent::Connected(heartbeats) => {
+                self.joined().member.on_connected(heartbeats.controller());
+                self.joined().heartbeats = Some(heartbeats);
+            }
+            SessionEvent::Response(id, update) => self.on_heartbeat_response(id, *update)?,
+            SessionEvent::Disconnected { is_copy_wanted } => {
+                self.joined().heartbeats = None;
+                self.admin_service.on_session_ended();
+                if is_copy_wanted {
+                    self.joined().member.on_copy_wanted();
                 }
             }
-            SessionEvent::SessionEnded => self.admin_service.on_session_ended(),
             SessionEvent::Waiting(why) if self.phase == Phase::Joining => {
                 self.health.not_ready(format!("waiting for the cluster: {why}"));
             }
@@ -867,20 +888,8 @@ impl Control {
             SessionEvent::Waiting(_) => {}
             SessionEvent::Expelled(why) => {
                 tracing::error!(why, "the cluster rejected this broker; exiting");
-                if self.phase != Phase::Stopping {
-                    self.stop_shards();
-                }
+                self.stop_shards();
                 self.expelled = Some(why);
-            }
-            SessionEvent::RolledBack => {
-                if self.phase != Phase::Stopping {
-                    self.stop_shards();
-                }
-                self.is_rolled_back = true;
-            }
-            SessionEvent::InSession { until } => {
-                let command = |shard| (ShardId(shard), ControlCommand::InSession { until });
-                commands.extend((0..self.node.shards).map(command));
             }
             SessionEvent::Dialed {
                 origin,
@@ -945,15 +954,15 @@ impl Control {
     }
 
     fn stop(&mut self, why: &str) {
-        match (self.phase, &self.member) {
+        match (self.phase, &self.joined) {
             (Phase::Stopping, _) => {}
-            (Phase::Ready, Some(member)) if self.polite && !self.is_handover_complete() => {
+            (Phase::Ready, Some(_)) if self.polite && !self.is_handover_complete() => {
                 tracing::info!(why, "controlled shutdown: handing over leadership");
                 self.health.not_ready("stopping");
-                member.leave();
-                let command = |shard| (ShardId(shard), ControlCommand::ControlledShutdown);
-                self.send((0..self.node.shards).map(command).collect());
-                self.phase = Phase::Leaving(Instant::now() + CONTROLLED_SHUTDOWN_TIMEOUT);
+                let deadline = now().mono + CONTROLLED_SHUTDOWN_TIMEOUT.as_nanos() as u64;
+                let commands = self.joined().member.leave(deadline);
+                self.send(commands);
+                self.phase = Phase::Leaving;
             }
             // A second signal also cuts a controlled shutdown short.
             _ => {
@@ -964,7 +973,9 @@ impl Control {
     }
 
     fn stop_shards(&mut self) {
-        self.phase = Phase::Stopping;
+        if std::mem::replace(&mut self.phase, Phase::Stopping) == Phase::Stopping {
+            return;
+        }
         self.health.not_ready("stopping");
         for shard in 0..self.node.shards {
             self.outgoing

@@ -5,7 +5,7 @@
 
 pub(super) mod direct;
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::OnceCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,13 +18,14 @@ use crate::client::transport::CLIENT_ID;
 use crate::core::budget;
 use crate::core::command::ControlCommand;
 use crate::core::features::{self, FeatureLevel};
+use crate::core::member::SharedMirror;
 use crate::core::message::{AdminCall, Message, SecurityCall, SecurityEvent};
 use crate::core::metadata::MetadataError;
 use crate::core::security::SecurityState;
 use crate::core::security::admin::STORE_FAILED;
 use crate::core::security::broker_settings::SettingsChange;
 use crate::core::security::registry::wire::{Position, Proposal};
-use crate::core::security::registry::{Budget, Edit, Mirror, Source};
+use crate::core::security::registry::{Budget, Edit, Source};
 use crate::core::security::scram::{Hash, Verifier};
 use crate::core::security::state::write_user;
 use crate::protocol::error::WireError;
@@ -49,7 +50,6 @@ const CATCH_UP_POLL: Duration = Duration::from_millis(2);
 const MAX_CONFLICTS: usize = 50;
 pub(super) const MAX_WAITING_CALLS: usize = 256;
 
-pub(super) type SharedMirror = Rc<RefCell<Mirror>>;
 /// A shard's call, and when it arrived.
 pub(super) type WaitingCall = (ShardId, SecurityCall, Instant);
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::settings::live::{LiveSettings, StoredSettings};
+use crate::settings::live::LiveSettings;
 use crate::settings::log_levels::LogLevels;
 use crate::settings::{Config, ConfigError};
 
@@ -39,16 +39,6 @@ impl SettingsService {
 
     pub(super) fn subscribe(&self) -> watch::Receiver<Arc<LiveSettings>> {
         self.current.subscribe()
-    }
-
-    /// Returns whether anything changed.
-    pub(super) fn set_stored(&self, stored: &StoredSettings) -> bool {
-        let has_changed = self.current().stored() != stored;
-        if has_changed {
-            tracing::info!(?stored, "applying stored settings");
-            self.publish(self.current().with_stored(stored.clone()));
-        }
-        has_changed
     }
 
     /// Reads the file again, on another thread: heartbeats must not wait for its disk.
@@ -90,14 +80,14 @@ impl SettingsService {
         if !found.need_restart.is_empty() {
             tracing::warn!("these changes need a restart: {}", found.need_restart.join(", "));
         }
-        self.publish(found.settings);
+        self.publish(Arc::new(found.settings));
         true
     }
 
-    fn publish(&self, settings: LiveSettings) {
+    pub(super) fn publish(&self, settings: Arc<LiveSettings>) {
         if let Some(host) = &self.host {
             host.set_log_levels(settings.values().log_levels.as_ref());
         }
-        self.current.send_replace(Arc::new(settings));
+        self.current.send_replace(settings);
     }
 }

@@ -30,7 +30,6 @@ use prometheus_client::registry::Registry;
 use ringfence_engine::store::Shortage;
 use ringfence_engine::types::ShardId;
 
-use crate::core::controller::exhaustion;
 use crate::core::space::{DiskSpace, UNREADABLE};
 use crate::core::stats::ShardStats;
 use crate::protocol::error::WireError;
@@ -118,14 +117,13 @@ impl Health {
         &self.stats
     }
 
-    /// The shards that a heartbeat reports as impaired: their disk is stalled or unreadable, or they lack a resource.
-    pub(crate) fn impaired_shards(&self) -> impl Iterator<Item = ShardId> {
+    /// The shards whose disk is stalled or unreadable.
+    pub(crate) fn stalled_shards(&self) -> impl Iterator<Item = ShardId> {
         let shards = (0u16..).zip(&self.stats);
         let stalled = shards.filter(|(shard, stats)| {
             stats.stalled_since.get() > 0 || self.space.is_unreadable(ShardId(*shard))
         });
-        let exhausted = exhaustion::report(self.stats.iter().map(Arc::as_ref));
-        stalled.map(|(shard, _)| ShardId(shard)).chain(exhausted)
+        stalled.map(|(shard, _)| ShardId(shard))
     }
 
     /// A line for each shard whose disk is stalled.

@@ -5,6 +5,8 @@
 pub(super) mod scenarios;
 mod subject;
 
+use std::cell::Ref;
+
 use ringfence_engine::io::rng::Rng;
 
 use super::control::Outcome;
@@ -72,8 +74,8 @@ impl Administrator {
 }
 
 impl Cluster {
-    pub(super) fn mirror(&self, node: u32) -> Option<&Mirror> {
-        Some(&self.hosts[&node].session.as_ref()?.mirror)
+    pub(super) fn mirror(&self, node: u32) -> Option<Ref<'_, Mirror>> {
+        Some(self.hosts[&node].session.as_ref()?.publisher.mirror().borrow())
     }
 
     /// Judges the response to the last request, or makes the next one if it is due.
@@ -127,6 +129,7 @@ impl Cluster {
             base: mirror.position(),
             edits: subject.plan(retention, value, mirror.state().expect("valid records")),
         };
+        drop(mirror);
         if let Some(key) = subject.topic_key(retention) {
             let (name, (set, unset)) = (self.wanted.name.clone(), set_or_unset(key, value));
             self.control
@@ -162,7 +165,8 @@ impl Cluster {
     }
 
     fn unrequested_value(&self, node: u32, subject: Subject) -> Option<String> {
-        let state = self.mirror(node)?.state().expect("valid records");
+        let mirror = self.mirror(node)?;
+        let state = mirror.state().expect("valid records");
         let (found, possible) = (
             subject.read(self.administrator.retention, state),
             self.judge.requests.possible(subject),

@@ -11,7 +11,7 @@ use ringfence_engine::io::rng::Rng;
 use ringfence_engine::types::{Now, PartitionId, TopicId};
 
 use super::SESSION_MS;
-use super::broker_session::HeartbeatId;
+use super::broker_session::Sender;
 use crate::core::controller::{Controller, Effect, Event, Settings};
 use crate::core::metadata::copy::MetadataCopy;
 use crate::core::metadata::memory::Memory;
@@ -23,19 +23,15 @@ use crate::core::metadata::topic::Topic;
 use crate::core::metadata::{Commit, MetadataError, MetadataStore, Transaction, Version};
 use crate::core::planner;
 use crate::core::security::registry::wire::Proposal;
+use crate::core::wire::{Heartbeat, Update};
 use crate::protocol::native::balance::{BalanceRequest, BalanceStatus};
-use crate::protocol::native::{
-    BrokerInfo, ControllerEpoch, Request, Response, SessionRequest, SessionResponse,
-};
+use crate::protocol::native::{BrokerInfo, ControllerEpoch, NodeId, Request, Response};
 use crate::settings::BalanceConfig;
 
 /// A message from the controller that the simulation must deliver.
 pub(super) enum ControllerOutput {
     /// A heartbeat response to a node.
-    Response {
-        to: HeartbeatId,
-        response: Box<SessionResponse>,
-    },
+    Response { to: Sender, response: Box<Update> },
     /// The controller asks a node for its copy of the metadata.
     CopyWanted { node: u32 },
     /// A transaction for the store.
@@ -67,9 +63,11 @@ pub(super) struct Control {
     /// The revision of the term's last write; `u64::MAX` once the store has lost that write.
     latest: Version,
     controller: Option<Controller>,
+    /// The broker in whose process the last controller ran; `None` if controllers run apart.
+    host: Option<NodeId>,
     awaited: Option<u64>,
     outcome: Option<Outcome>,
-    calls: BTreeMap<u64, HeartbeatId>,
+    calls: BTreeMap<u64, Sender>,
     next_call: u64,
     balance_config: BalanceConfig,
     /// The topic defaults of the next controller's own broker.
@@ -96,6 +94,7 @@ impl Control {
             term: 0,
             latest: Version(0),
             controller: None,
+            host: None,
             awaited: None,
             outcome: None,
             calls: BTreeMap::new(),
@@ -143,7 +142,7 @@ impl Control {
     }
 
     /// Starts a new controller with the epoch after the last one in the store.
-    pub(super) fn take_over(&mut self, now: Now) {
+    pub(super) fn take_over(&mut self, now: Now, host: Option<NodeId>) {
         let last =
             fetch::<ControllerEpochRecord>(&self.store, CONTROLLER_EPOCH).expect("the store loses nothing");
         self.epoch.0 = last.map_or(0, |(record, _)| record.epoch) + 1;
@@ -169,6 +168,9 @@ impl Control {
         let controller = Controller::new(settings, self.epoch, records, now, &mut out);
         let mut controller = controller.expect("the store loses nothing");
         controller.set_start_revision(since);
+        if let Some(previous) = std::mem::replace(&mut self.host, host).filter(|it| Some(*it) != host) {
+            controller.set_previous_controller(previous.0);
+        }
         controller.configure_balancer(self.balance_config);
         self.plan = None;
         self.controller = Some(controller);
@@ -177,6 +179,16 @@ impl Control {
 
     pub(super) fn controller(&self) -> Option<&Controller> {
         self.controller.as_ref()
+    }
+
+    /// Node 0, which is no broker, if controllers run apart.
+    pub(super) fn host(&self) -> NodeId {
+        self.host.unwrap_or_default()
+    }
+
+    /// See [`super::broker_session::BrokerSession::connection`].
+    pub(super) fn connection(&self) -> Option<u64> {
+        self.host.map(|_| self.term)
     }
 
     pub(super) fn is_there(&self) -> bool {
@@ -214,16 +226,14 @@ impl Control {
         self.step(now, Event::Request { call, request, fresh });
     }
 
-    pub(super) fn on_heartbeat(&mut self, now: Now, sequence: u64, request: Box<SessionRequest>) {
+    pub(super) fn on_heartbeat(&mut self, now: Now, from: Sender, heartbeat: Heartbeat) {
         self.next_call += 1;
-        let (node, generation) = (request.broker.node.0, request.broker.generation);
-        let heartbeat = HeartbeatId {
-            node,
-            generation,
-            sequence,
-        };
-        self.calls.insert(self.next_call, heartbeat);
-        self.send_request(now, Request::Session(request), TopicId::default());
+        self.calls.insert(self.next_call, from);
+        self.send_request(
+            now,
+            Request::Session(Box::new(heartbeat.into())),
+            TopicId::default(),
+        );
     }
 
     /// Sends an admin request and ignores the response.
@@ -323,7 +333,7 @@ impl Control {
                 }
                 Effect::Answer { call, response } => match (self.calls.remove(&call), *response) {
                     (Some(to), Response::Session(response)) => {
-                        let response = Box::new(response);
+                        let response = Box::new(response.into());
                         self.out.push(ControllerOutput::Response { to, response });
                     }
                     (Some(to), Response::Refused(refusal)) if refusal.error == Some(MetadataCopy::WANTED) => {

@@ -1,20 +1,21 @@
-//! A broker's control thread. It connects the real admin service with the shards and the session, as the server does.
+//! A broker's control thread. It connects the real admin service and member with the shards, as the server does.
 
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::ShardId;
 
-use super::broker_session::{BrokerSession, HeartbeatId};
+use super::broker_session::{BrokerSession, Sender};
 use super::mailbox::Delivery;
 use super::persisted::Admin;
 use super::{Cluster, MS, Process, SECOND, SimEvent};
 use crate::core::admin::Commands;
 use crate::core::command::{ControlCommand, ShardEvent};
-use crate::core::message::SecurityEvent;
-use crate::core::metadata::slowness::Latencies;
-use crate::core::stats::ShardStats;
+use crate::core::member::{Identity, Published};
+use crate::core::message::{Message, SecurityEvent};
+use crate::core::metadata::boot::Boot;
+use crate::core::wire::Update;
 use crate::protocol::error::WireError;
-use crate::protocol::native::{InSync, IsrProposal, NodeId, Refusal, Response, SessionResponse};
+use crate::protocol::native::{DiskId, Refusal, Response};
 
 /// The delay of a command to a shard. It is constant, so commands stay in order.
 const COMMAND_DELAY_NS: u64 = 10_000;
@@ -28,11 +29,35 @@ impl Cluster {
         Some((host.session.as_mut()?, &mut host.process.as_mut()?.admin))
     }
 
+    pub(super) fn identity(&self, node: u32, boot: &Boot) -> Identity {
+        let host = &self.hosts[&node];
+        Identity {
+            broker: self.info(node),
+            disk: DiskId((u128::from(host.disk_id) << 64).to_be_bytes()),
+            drives: host
+                .process
+                .as_ref()
+                .map(|it| it.drive_ids.clone())
+                .unwrap_or_default(),
+            incarnations: boot.lives.clone(),
+            is_unverified: boot.rebooted,
+        }
+    }
+
     /// Opens the session of a node whose shards have recovered.
     pub(super) fn join(&mut self, node: u32) {
+        let identity = self.identity(
+            node,
+            &self.hosts[&node].process.as_ref().expect("it is running").boot,
+        );
         let host = self.hosts.get_mut(&node).expect("it was started");
         let process = host.process.as_mut().expect("it is running");
-        host.session = Some(BrokerSession::join(&mut process.admin, &process.boot));
+        host.session = Some(BrokerSession::join(
+            identity,
+            process.shared_stats(),
+            &mut process.admin,
+            &host.settings,
+        ));
         let damaged = ShardEvent::ReplicasFailed(process.failed_in_recovery.clone());
         self.on_shard_event(node, ShardId(0), damaged);
     }
@@ -47,10 +72,10 @@ impl Cluster {
         }
     }
 
-    /// Runs a command on every shard of a node, without a delay.
-    fn command_now(&mut self, node: u32, command: impl Fn() -> ControlCommand) {
-        for shard in self.shards(node) {
-            self.dispatch(node, Delivery::command(shard, command()));
+    /// Runs commands without a delay.
+    fn command_now(&mut self, node: u32, commands: Commands) {
+        for (shard, command) in commands {
+            self.dispatch(node, Delivery::command(shard, command));
         }
     }
 
@@ -68,25 +93,12 @@ impl Cluster {
                 let delay = self.rng.between(100_000, 3 * MS);
                 self.post(delay, node, Delivery::command(from, command));
             }
-            ShardEvent::AlterIsr {
-                partition,
-                leader_epoch,
-                partition_epoch,
-                isr,
-            } => {
-                let isr = isr.into_iter().map(|(node, generation)| InSync {
-                    node: NodeId(node),
-                    generation,
-                });
-                let proposal = IsrProposal {
-                    partition,
-                    leader_epoch,
-                    partition_epoch,
-                    isr: isr.collect(),
-                };
-                self.report(node, |session| session.wanted.push(proposal));
+            ShardEvent::AlterIsr { .. } | ShardEvent::LogEnds(_) => {
+                if let Some((session, _)) = self.joined(node) {
+                    session.member.on_shard_event(event);
+                    self.send_heartbeat(node);
+                }
             }
-            ShardEvent::LogEnds(ends) => self.report(node, |session| session.ends.extend(ends)),
             // Only share groups cause one. The controller's response is always lost.
             ShardEvent::AdminRequest { call, request } => {
                 self.control
@@ -116,114 +128,107 @@ impl Cluster {
         self.send_commands(node, commands);
     }
 
-    /// Adds a report to the next heartbeat, and sends that.
-    fn report(&mut self, node: u32, add: impl FnOnce(&mut BrokerSession)) {
-        if let Some((session, _)) = self.joined(node) {
-            add(session);
-            self.send_heartbeat(node);
-        }
-    }
-
     /// Sends a heartbeat if one is due.
     pub(super) fn send_heartbeat(&mut self, node: u32) {
-        let (info, now, disk) = (self.info(node), self.now, self.hosts[&node].disk_id);
-        let heartbeat = self
-            .joined(node)
-            .and_then(|(session, admin)| session.next_heartbeat(now, info, disk, admin));
-        if let Some((sequence, mut request)) = heartbeat
+        let (now, clock) = (self.now, self.now_at(node).mono);
+        let (connection, controller) = (self.control.connection(), self.control.host());
+        let heartbeat = self.joined(node).and_then(|(session, admin)| {
+            if std::mem::replace(&mut session.connection, connection) != connection {
+                session.member.on_connected(controller);
+            }
+            session.next_heartbeat(now, clock, admin)
+        });
+        if let Some((from, heartbeat)) = heartbeat
             && !self.isolated.contains(&node)
             && !self.is_lost(20)
         {
-            let delay = self.rng.between(50_000, 10 * MS);
-            request
-                .ends
-                .extend_from_slice(&self.hosts[&node].settings.profile);
-            let shards = self.hosts[&node].process.iter().flat_map(Process::stats);
-            request.ends.extend(
-                Latencies::of_broker(shards.map(ShardStats::latencies), self.plan.drives()).carriers(),
-            );
-            request.ends.extend(
-                self.hosts[&node]
-                    .process
-                    .iter()
-                    .flat_map(|it| it.drive_ids.carriers()),
-            );
-            request.fenced.extend(self.exhausted_shards(node));
-            self.schedule(delay, SimEvent::Session { sequence, request });
+            let (delay, heartbeat) = (self.rng.between(50_000, 10 * MS), Box::new(heartbeat));
+            self.schedule(delay, SimEvent::Session { from, heartbeat });
         }
     }
 
-    pub(super) fn on_heartbeat_response(&mut self, to: HeartbeatId, mut response: SessionResponse) {
+    pub(super) fn on_heartbeat_response(&mut self, to: Sender, update: Update) {
         let node = to.node;
-        let Some((session, _)) = self.joined(node) else {
+        let Some((session, _)) = self.joined(node).filter(|(it, _)| it.connection == to.connection) else {
             return;
         };
-        if let Some(Err(error)) = session
-            .rollback
-            .as_mut()
-            .map(|it| it.on_response(&mut response.gone))
-        {
-            assert!(session.is_resumed, "node {node} wrongly finds that {error}");
-            self.count("rollback detected");
-            self.crash(node, Crash::Kill);
-            return self.start(node);
-        }
-        let (until, has_update) = (session.in_session(to), session.on_response(to, &response));
-        if let Some(until) = until.map(|until| self.clock_of(node, until)) {
-            let commands = self
-                .shards(node)
-                .map(|shard| (shard, ControlCommand::InSession { until }));
-            self.send_commands(node, commands.collect());
-        }
-        if has_update {
-            self.apply_update(node, response);
+        session.retry_at = 0;
+        match session.member.on_response(to.heartbeat, update) {
+            Ok(accepted) => {
+                self.send_commands(node, accepted.commands);
+                if let Some(update) = accepted.update {
+                    self.apply_update(node, update);
+                }
+            }
+            Err(error) => {
+                assert!(session.is_resumed, "node {node} wrongly finds that {error}");
+                self.count("rollback detected");
+                self.crash(node, Crash::Kill);
+                self.start(node);
+            }
         }
     }
 
-    fn apply_update(&mut self, node: u32, mut response: SessionResponse) {
-        let applied = (response.store, self.store_operator.restores());
+    fn apply_update(&mut self, node: u32, update: Update) {
+        let applied = (update.metadata.store_revision, self.store_operator.restores());
+        let controller = self.control.host();
         let (session, admin) = self.joined(node).expect("it has a response");
-        let state = session.apply_registry(&mut response, admin);
-        let mut commands = Commands::new();
-        admin
-            .on_metadata_update(NodeId(0), response, &mut commands)
+        let (published, commands) = session
+            .member
+            .apply(controller, update, admin, &mut session.publisher)
             .expect("memory does not fail");
-        // The admin service holds back incomplete updates, and ignores stale controllers.
+        // Incomplete updates are held back, and stale controllers ignored.
         if commands
             .iter()
             .any(|(_, command)| matches!(command, ControlCommand::Topics { .. }))
         {
             session.applied = applied;
         }
-        for (shard, state) in self.shards(node).zip(state.into_iter().cycle()) {
-            self.post(
-                self.command_delay(node),
-                node,
-                Delivery::from_control(shard, SecurityEvent::State(state).into()),
-            );
-        }
+        published.settings.iter().for_each(|it| admin.configure(it));
+        self.send_published(node, &published);
         self.summary.renewed += count_resyncs(node, &commands);
         self.send_commands(node, commands);
     }
 
+    fn send_published(&mut self, node: u32, published: &Published) {
+        for shard in self.shards(node) {
+            let security = published
+                .security
+                .clone()
+                .map(|state| SecurityEvent::State(state).into());
+            for message in security
+                .into_iter()
+                .chain(published.settings.clone().map(Message::Settings))
+            {
+                self.post(
+                    self.command_delay(node),
+                    node,
+                    Delivery::from_control(shard, message),
+                );
+            }
+        }
+    }
+
     pub(super) fn begin_shutdown(&mut self, node: u32) {
-        let until = self.now + SHUTDOWN_TIMEOUT_NS;
-        if let Some((session, _)) = self.joined(node)
-            && session.shutdown_deadline.is_none()
-        {
-            session.shutdown_deadline = Some(until);
-            self.command_now(node, || ControlCommand::ControlledShutdown);
+        let deadline = self.now_at(node).mono + SHUTDOWN_TIMEOUT_NS;
+        if let Some((session, _)) = self.joined(node).filter(|(it, _)| !it.member.is_leaving()) {
+            let commands = session.member.leave(deadline);
+            self.command_now(node, commands);
         }
     }
 
     /// Stops a node in controlled shutdown once its leaderships have moved or the timeout has expired.
     pub(super) fn finish_shutdown(&mut self, node: u32) {
-        let now = self.now;
+        let clock = self.now_at(node).mono;
         if let Some((session, admin)) = self.joined(node)
-            && let Some(deadline) = session.shutdown_deadline
-            && (now >= deadline || admin.is_handover_complete())
+            && session.member.has_left(clock, || admin.is_handover_complete())
         {
-            self.command_now(node, || ControlCommand::Stop);
+            self.command_now(
+                node,
+                self.shards(node)
+                    .map(|shard| (shard, ControlCommand::Stop))
+                    .collect(),
+            );
         }
     }
 

@@ -13,6 +13,7 @@ mod clients;
 mod compaction;
 mod control;
 mod control_thread;
+mod controller_host;
 mod damaged_winner;
 mod drives;
 mod environment;
@@ -65,7 +66,7 @@ pub use plan::{Plan, Summary};
 pub use scenarios::Scenario;
 
 use administrator::Administrator;
-use broker_session::{BrokerSession, HeartbeatId};
+use broker_session::{BrokerSession, Sender};
 use clients::Clients;
 use control::{Control, ControllerOutput};
 use environment::Environment;
@@ -87,9 +88,8 @@ use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata_cache::NodeInfo;
 use crate::core::stats::TruncationKind;
-use crate::protocol::native::{
-    BrokerInfo, ClusterId, CreateTopic, NodeId, Request, SessionRequest, SessionResponse,
-};
+use crate::core::wire::{Heartbeat, Update};
+use crate::protocol::native::{BrokerInfo, ClusterId, CreateTopic, NodeId, Request};
 use crate::settings::HostPort;
 use crate::sim::Violation;
 use crate::sim::shared_disk;
@@ -149,12 +149,12 @@ enum SimEvent {
         delivery: Delivery,
     },
     Session {
-        sequence: u64,
-        request: Box<SessionRequest>,
+        from: Sender,
+        heartbeat: Box<Heartbeat>,
     },
     Response {
-        to: HeartbeatId,
-        response: Box<SessionResponse>,
+        to: Sender,
+        response: Box<Update>,
     },
     Commit {
         term: u64,
@@ -470,6 +470,9 @@ impl Cluster {
         };
         host.session = None;
         self.sickness.on_crash(node);
+        if self.control.host() == NodeId(node) {
+            self.control.kill();
+        }
         if let Some(mut process) = host.process.take() {
             self.summary.cuts += process.total(|stats| stats.cuts[TruncationKind::Diverged as usize].get());
             if self.plan.compaction.is_some() {
@@ -544,6 +547,7 @@ impl Cluster {
 
     fn tick(&mut self) {
         self.vary_environment();
+        controller_host::check_lease(self);
         let now = self.now_at(0);
         self.control.step(now, ControlEvent::Tick);
         self.control.run_planner(now);
@@ -588,7 +592,7 @@ impl Cluster {
                 }
                 ControllerOutput::CopyWanted { node } => {
                     if let Some(session) = self.hosts.get_mut(&node).and_then(|host| host.session.as_mut()) {
-                        session.is_copy_wanted = true;
+                        session.member.on_copy_wanted();
                     }
                 }
                 ControllerOutput::Commit {
@@ -636,7 +640,7 @@ impl Cluster {
     fn on_event(&mut self, event: SimEvent) {
         if let SimEvent::Message { node, .. }
         | SimEvent::Response {
-            to: HeartbeatId { node, .. },
+            to: Sender { node, .. },
             ..
         } = event
             && let Some(wait @ 1..) = self.sickness.resumes_at(node).checked_sub(self.now)
@@ -654,14 +658,13 @@ impl Cluster {
                 self.schedule(TICK_NS, SimEvent::Tick);
             }
             SimEvent::TakeOver => {
-                let now = self.now_at(0);
-                self.control.take_over(now);
+                controller_host::elect(self);
                 self.flush_controller();
             }
-            SimEvent::Session { sequence, request } => {
+            SimEvent::Session { from, heartbeat } => {
                 let now = self.now_at(0);
-                if !self.isolated.contains(&request.broker.node.0) {
-                    self.control.on_heartbeat(now, sequence, request);
+                if !self.isolated.contains(&from.node) && from.connection == self.control.connection() {
+                    self.control.on_heartbeat(now, from, *heartbeat);
                     self.flush_controller();
                 }
             }

@@ -220,15 +220,16 @@ fn start_clone(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
         ..NodeInfo::default()
     };
     let (boot, mut admin) = host.persisted.clone().boot(&info, &host.settings.config, &[]);
-    let mut session = BrokerSession::join(&mut admin, &boot);
-    let clone = BrokerInfo {
+    let mut identity = cluster.identity(node, &boot);
+    identity.broker = BrokerInfo {
         generation: original.generation + 1,
         host: format!("clone-{node}"),
         ..original.clone()
     };
-    let heartbeat = session.next_heartbeat(cluster.now, clone, host.disk_id, &mut admin);
-    let (number, request) = heartbeat.expect("the first heartbeat is due at once");
-    cluster.control.on_heartbeat(now, number, request);
+    let mut session = BrokerSession::join(identity, Vec::new(), &mut admin, &host.settings);
+    let heartbeat = session.next_heartbeat(cluster.now, 0, &mut admin);
+    let (from, heartbeat) = heartbeat.expect("the first heartbeat is due at once");
+    cluster.control.on_heartbeat(now, from, heartbeat);
     match cluster.control.is_live(&original) {
         true => Ok(()),
         false => Err(Violation(format!("a clone displaced node {node}"))),

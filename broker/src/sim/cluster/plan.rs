@@ -32,6 +32,7 @@ pub struct Plan {
     pub(super) has_clock_drill: bool,
     has_sick_brokers: bool,
     pub(super) has_quorum: bool,
+    has_hosted_controller: bool,
     pub(super) has_share_group: bool,
 }
 
@@ -54,6 +55,7 @@ impl Plan {
             has_clock_drill: false,
             has_sick_brokers: false,
             has_quorum: false,
+            has_hosted_controller: false,
             has_share_group: false,
         }
     }
@@ -104,7 +106,7 @@ impl Plan {
     #[doc(hidden)]
     #[must_use]
     pub fn with_sick_brokers(mut self) -> Plan {
-        let is_random = !self.is_scripted() && self.transactions.is_none_or(|it| it == Transactions::Random);
+        let is_random = self.is_random();
         self.has_sick_brokers = is_random && self.seed % 11 >= 2;
         let suits_quorum = matches!(
             self.scenario,
@@ -124,6 +126,22 @@ impl Plan {
         );
         self.has_quorum = (is_random || suits_quorum) && self.seed % 11 >= 5;
         self
+    }
+
+    /// Lets the seed decide whether random faults meet a controller that runs on a broker (7 of 13).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_hosted_controller(mut self) -> Plan {
+        self.has_hosted_controller = self.is_random() && self.seed % 13 >= 6;
+        self
+    }
+
+    pub(super) fn hosts_controller(&self) -> bool {
+        self.has_hosted_controller || self.scenario == Some(Scenario::DeposedController)
+    }
+
+    fn is_random(&self) -> bool {
+        !self.is_scripted() && self.transactions.is_none_or(|it| it == Transactions::Random)
     }
 
     /// Of each broker.

@@ -271,6 +271,10 @@ impl Process {
         self.cores.iter().map(|core| &*core.stats)
     }
 
+    pub(super) fn shared_stats(&self) -> Vec<Arc<ShardStats>> {
+        self.cores.iter().map(|core| Arc::clone(&core.stats)).collect()
+    }
+
     /// A metric, summed over the shards.
     pub(super) fn total(&self, metric: impl Fn(&ShardStats) -> u64) -> u64 {
         self.stats().map(metric).sum()

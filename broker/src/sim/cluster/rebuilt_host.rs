@@ -1,12 +1,10 @@
 //! The scenarios `rebuilt-host` and `late-defaults`. One broker's file has the defaults that the operator relies on; the
 //! others would delete records after a second. Nobody ever lowers them, so the judge allows no deletion.
 
-use ringfence_engine::config::StoreConfig;
 use ringfence_engine::io::sim::Crash;
-use ringfence_engine::types::{PartitionId, ShardId, TopicId};
+use ringfence_engine::types::{PartitionId, TopicId};
 
 use super::{Cluster, SECOND, environment, late_moves, store};
-use crate::core::controller::defaults;
 use crate::protocol::native::{AlterTopic, Request};
 use crate::settings::TopicSettings;
 use crate::settings::goal::MIN_ISR;
@@ -90,11 +88,6 @@ fn restart_with_isr(
 ) -> Result<(), Violation> {
     cluster.crash(node, Crash::Kill);
     let settings = &mut cluster.hosts.get_mut(&node).expect("it is a member").settings;
-    let store = StoreConfig {
-        journal_file_bytes: settings.journal_file_bytes,
-        ..StoreConfig::new(node, ShardId(0))
-    };
-    settings.profile = defaults::report(&file, store.max_batch_bytes(4096));
     settings.config.topic_defaults = file;
     cluster.start(node);
     cluster.expect("the broker is back in sync", |cluster| {

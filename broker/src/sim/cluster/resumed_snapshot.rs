@@ -228,7 +228,7 @@ fn await_load(cluster: &mut Cluster) -> Result<(u32, Vec<u32>), Violation> {
 
 pub(super) fn resume_undetected(cluster: &mut Cluster, mut snapshot: Cluster, node: u32) {
     if let Some((session, _)) = snapshot.joined(node) {
-        session.rollback = None;
+        session.member.stop_counting_heartbeats();
     }
     resume(cluster, snapshot, node);
 }

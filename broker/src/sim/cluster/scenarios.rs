@@ -121,6 +121,10 @@ pub enum Scenario {
     SharedDamage,
     /// All brokers start on empty mount points, and later with their drives. No unclean election may be needed.
     Unmounted,
+    /// The controller's host is cut off. Its broker's session must end before the next controller replaces it.
+    DeposedController,
+    /// One broker's default retention is lowered at run time. The others overrule it, so it must never apply.
+    OverruledDefault,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -152,6 +156,8 @@ impl Cluster {
             Scenario::LostFrame => super::lost_frame::run(self),
             Scenario::PartialRestore => super::partial_restore::run(self, true),
             Scenario::UndetectedRestore => super::partial_restore::run(self, false),
+            Scenario::DeposedController => super::controller_host::depose(self),
+            Scenario::OverruledDefault => super::administrator::scenarios::overrule_default(self),
             Scenario::Unmounted => super::unmounted::run(self),
             Scenario::TwoRestored => super::two_restored::run(self),
             Scenario::ResumedSnapshot => super::resumed_snapshot::run(self),

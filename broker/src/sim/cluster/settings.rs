@@ -8,8 +8,8 @@ use ringfence_engine::types::ShardId;
 
 use super::compaction::Profile;
 use super::{Compaction, Plan, RETENTION_BYTES, Scenario};
-use crate::core::controller::defaults;
-use crate::protocol::native::{CreateTopic, ReplicaEnd, Setting};
+use crate::protocol::native::{CreateTopic, NodeId, Setting};
+use crate::settings::live::{LiveSettings, StoredSettings};
 use crate::settings::{Config, Layer};
 
 /// Unusual settings, each of which one broker in three has. None may lose a record or keep a replica out of the ISR:
@@ -35,8 +35,20 @@ pub(super) struct NodeSettings {
     pub(super) shards: u16,
     pub(super) config: Config,
     pub(super) journal_file_bytes: u64,
-    /// The settings as the broker's heartbeats report them.
-    pub(super) profile: Vec<ReplicaEnd>,
+}
+
+impl NodeSettings {
+    pub(super) fn live(&self, node: NodeId) -> LiveSettings {
+        let store = StoreConfig {
+            journal_file_bytes: self.journal_file_bytes,
+            ..StoreConfig::new(node.0, ShardId(0))
+        };
+        let config = Config {
+            node_id: node.0,
+            ..self.config.clone()
+        };
+        LiveSettings::new(config, StoredSettings::default(), store.max_batch_bytes(4096))
+    }
 }
 
 /// Draws the differences between brokers. It has its own generator, so that it does not affect which faults a seed
@@ -105,15 +117,9 @@ impl Variety {
             .into_iter()
             .map(|(key, value)| (key.to_owned(), value.to_owned()));
         let config = Config::from_layers(&[Layer::flags(flags.collect())]).expect("good settings");
-        let journal_file_bytes = journal_blocks * 4096;
-        let store = StoreConfig {
-            journal_file_bytes,
-            ..StoreConfig::new(0, ShardId(0))
-        };
         NodeSettings {
             shards: shards * self.plan.drives(),
-            journal_file_bytes,
-            profile: defaults::report(&config.topic_defaults, store.max_batch_bytes(4096)),
+            journal_file_bytes: journal_blocks * 4096,
             config,
         }
     }

@@ -139,7 +139,7 @@ impl Cluster {
             let (revision, restores) = session.applied;
             restores == self.store_operator.restores
                 && revision > backup.revision
-                && session.shutdown_deadline.is_none()
+                && !session.member.is_leaving()
         });
         let recoveries = |topic: &Topic| topic.partitions[0].leader_epoch / EPOCH_STEP;
         let is_known = |(_, process): (_, &Process)| {

@@ -4,7 +4,8 @@ use ringfence_engine::types::{LeaderEpoch, PartitionId, TopicId};
 
 use super::elect;
 use super::rig::Rig;
-use crate::protocol::native::{ElectionKind, IsrProposal};
+use crate::core::wire::{IsrChange, IsrRequest};
+use crate::protocol::native::ElectionKind;
 
 fn cluster() -> (Rig, TopicId) {
     let mut rig = Rig::new(3);
@@ -54,11 +55,11 @@ fn a_follower_that_cannot_copy_leaves_the_isr_at_once_if_the_others_are_enough()
     let (mut rig, id) = cluster();
     for node in [3, 2] {
         let record = rig.record(id, 0);
-        rig.brokers.get_mut(&node).unwrap().wanted.push(IsrProposal {
+        rig.brokers.get_mut(&node).unwrap().wanted.push(IsrChange {
             partition: PartitionId { topic: id, index: 0 },
             leader_epoch: LeaderEpoch(record.leader_epoch),
             partition_epoch: record.partition_epoch,
-            isr: Vec::new(),
+            request: IsrRequest::Withdraw,
         });
         rig.run(3);
         assert_eq!(rig.record(id, 0).isr, [1, 2]);

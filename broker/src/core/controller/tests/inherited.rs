@@ -2,11 +2,11 @@
 
 use super::restores::{cluster, restore};
 use super::*;
-use crate::core::controller::defaults::{report, report_extras};
 use crate::core::features::incarnation_id;
 use crate::core::metadata::memory::Memory;
 use crate::core::metadata::records::topic_key;
 use crate::core::security::broker_settings::write_settings;
+use crate::core::wire::Profile;
 use crate::protocol::native::ForgetBroker;
 use crate::protocol::native::balance::BalanceRequest;
 use crate::settings::BrokerSettings;
@@ -25,8 +25,8 @@ fn given(text: &str) -> Overrides {
 
 /// Changes a broker's file, as with SIGHUP.
 fn reload(rig: &mut Rig, node: u32, file: &str) {
-    let mut profile = report(&BrokerSettings::of(&given(file)).topic.settings, 8 << 20);
-    profile.extend(report_extras(&given(file)));
+    let profile =
+        Profile::new(&BrokerSettings::of(&given(file)).topic.settings, 8 << 20).with_extras(&given(file));
     rig.profiles.insert(node, profile);
     rig.run(5);
 }
@@ -168,7 +168,7 @@ fn a_recovery_turns_neither_defaults_nor_limits_into_overrides() {
         retention_ms: None,
         ..TopicSettings::default()
     };
-    rig.profiles.insert(3, report(&unlimited, 90_000));
+    rig.profiles.insert(3, Profile::new(&unlimited, 90_000));
     restore(&mut rig, Memory::default());
     assert_eq!(shown(&rig, "max.message.bytes"), "90000, smallest journal");
     reload(&mut rig, 3, "");

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use ringfence_engine::types::{Offset, ShardId};
+
 use super::*;
 use crate::core::metadata::MetadataStore;
 use crate::core::metadata::copy::MetadataCopy;
 use crate::core::metadata::memory::Memory;
 use crate::core::metadata::records::{CONTROLLER_EPOCH, ControllerEpochRecord, fetch};
 use crate::core::security::registry::{Edit, Mirror};
-use crate::protocol::native::{
-    CreateTopic, DiskId, FailedReplica, IsrProposal, NodeId, PartitionsDropped, ReplicaEnd, SessionResponse,
-    Setting,
-};
+use crate::core::wire::{Heartbeat, IsrChange, IsrRequest, LogReport, Profile, ShardHealth, Update};
+use crate::protocol::native::{CreateTopic, DiskId, FailedReplica, NodeId, PartitionsDropped, Setting};
 
 /// A simulated broker: what it has received and what it will report.
 #[derive(Debug, Clone, Default)]
@@ -38,9 +38,9 @@ pub(super) struct FakeBroker {
     pub(super) followed: ControllerEpoch,
     known: u64,
     pub(super) topics: BTreeMap<TopicId, Topic>,
-    pub(super) wanted: Vec<IsrProposal>,
+    pub(super) wanted: Vec<IsrChange>,
     pub(super) dropped: Vec<PartitionsDropped>,
-    ends: Vec<ReplicaEnd>,
+    logs: Vec<LogReport>,
     /// The end offset that it reports for all its logs in a comparison.
     pub(super) end: u64,
     /// Their start, if it reports that and an accepted epoch.
@@ -62,7 +62,7 @@ pub(super) struct Rig {
     pub(super) brokers: BTreeMap<u32, FakeBroker>,
     pub(super) keepers: BTreeMap<u32, Keeper>,
     /// What brokers report of their defaults.
-    pub(super) profiles: BTreeMap<u32, Vec<ReplicaEnd>>,
+    pub(super) profiles: BTreeMap<u32, Profile>,
     pub(super) responses: BTreeMap<u64, Response<BufSlice>>,
     /// The brokers that get the registry, each with its own store.
     pub(super) mirrors: BTreeMap<u32, (Mirror, Memory)>,
@@ -249,7 +249,7 @@ impl Rig {
         for effect in out {
             match effect {
                 Effect::Answer { call, response } => match (self.asked.remove(&call), *response) {
-                    (Some(node), Response::Session(answer)) => self.hear(node, answer),
+                    (Some(node), Response::Session(answer)) => self.hear(node, answer.into()),
                     (node, response) => {
                         if let Some(keeper) = node.and_then(|node| self.keepers.get_mut(&node)) {
                             keeper.is_wanted = true;
@@ -270,29 +270,28 @@ impl Rig {
         }
     }
 
-    fn hear(&mut self, node: u32, mut answer: SessionResponse) {
+    fn hear(&mut self, node: u32, update: Update) {
+        let mut page = update.metadata;
         let fake = self.brokers.get_mut(&node).unwrap();
-        if !fake.up || fake.deaf || answer.controller_epoch == ControllerEpoch(0) {
+        if !fake.up || fake.deaf || page.controller_epoch == ControllerEpoch(0) {
             return;
         }
         if let Some((mirror, local)) = self.mirrors.get_mut(&node) {
-            mirror.on_response(&mut answer, fake.followed);
+            mirror.on_response(update.registry, &mut page, fake.followed);
             mirror.save(local);
             mirror.confirm();
         }
         if let Some(Keeper { records, copy, .. }) = self.keepers.get_mut(&node) {
-            if let Some(update) = records.apply(answer.clone(), &TopicSettings::default()) {
+            if let Some(update) = records.apply(page.clone(), &TopicSettings::default()) {
                 copy.save(&mut Memory::default(), records, &update).unwrap();
             }
-            fake.followed = answer.controller_epoch;
-            crate::core::metadata::stamp::Notice::take(&mut answer.gone);
+            fake.followed = page.controller_epoch;
         }
-        crate::core::metadata::prevailing::PrevailingDefaults::take(&mut answer.topics);
-        if answer.anew {
+        if page.begins_full_update {
             fake.topics.clear();
         }
-        (fake.epoch, fake.known) = (answer.controller_epoch, answer.revision);
-        for state in answer.topics {
+        (fake.epoch, fake.known) = (page.controller_epoch, page.revision);
+        for state in page.topics {
             let known = fake.topics.get(&state.id).cloned();
             let topic = state.into_topic(known.as_ref(), &TopicSettings::default());
             let moved = (0u32..)
@@ -305,26 +304,24 @@ impl Rig {
             }
             fake.topics.insert(topic.id, topic);
         }
-        fake.deletions += answer.gone.len();
-        for gone in answer.gone {
+        fake.deletions += page.deleted.len();
+        for gone in page.deleted {
             fake.topics.remove(&gone.id);
             let (topic, partitions) = (gone.id, Vec::new());
             fake.dropped.push(PartitionsDropped { topic, partitions });
         }
-        if let Some((_, start)) = history::demanded_starts(&answer.asked).next() {
-            fake.start = Some(start.0);
-        }
-        for partition in answer.asked {
-            let head = fake
-                .start
-                .into_iter()
-                .flat_map(|start| [(None, start), (None, 1)]);
-            let ends = head.chain([(Some(ringfence_engine::types::LeaderEpoch(1)), fake.end)]);
-            fake.ends.extend(ends.map(|(epoch, end)| ReplicaEnd {
-                partition,
-                epoch,
-                end: ringfence_engine::types::Offset(end),
-            }));
+        for request in update.log_requests {
+            fake.start = request.start.map(|start| start.0).or(fake.start);
+            let start = fake.start.map(|start| (None, Offset(start)));
+            fake.logs.push(LogReport {
+                partition: request.partition,
+                positions: start
+                    .into_iter()
+                    .chain([(Some(LeaderEpoch(1)), Offset(fake.end))])
+                    .collect(),
+                accepted: start.map(|_| LeaderEpoch(1)),
+                fenced_in: None,
+            });
         }
     }
 
@@ -349,7 +346,7 @@ impl Rig {
 
     pub(super) fn send_heartbeat(&mut self, node: u32) {
         let fake = self.brokers.get_mut(&node).unwrap();
-        let mut request = SessionRequest {
+        let mut request = Heartbeat {
             broker: BrokerInfo {
                 node: NodeId(node),
                 generation: fake.generation,
@@ -366,36 +363,31 @@ impl Rig {
             controller_epoch: fake.epoch,
             known: fake.known,
             max_wait_ms: 500,
-            leaving: fake.leaving,
-            fenced: fake
-                .fenced
-                .then_some(ringfence_engine::types::ShardId(0))
-                .into_iter()
-                .chain(
-                    fake.exhausted
-                        .then_some(crate::core::controller::exhaustion::marked(Default::default())),
-                )
-                .collect(),
-            suspect: fake.suspect.clone(),
-            rebooted: fake.rebooted,
-            lives: fake.lives.clone(),
-            wanted: std::mem::take(&mut fake.wanted),
+            is_leaving: fake.leaving,
+            shards: ShardHealth {
+                failed: Vec::from_iter(fake.fenced.then_some(ShardId(0))),
+                exhausted: Vec::from_iter(fake.exhausted.then_some(ShardId(0))),
+            },
+            failed_replicas: fake.suspect.clone(),
+            is_unverified: fake.rebooted,
+            incarnations: fake.lives.clone(),
+            isr_changes: std::mem::take(&mut fake.wanted),
             dropped: std::mem::take(&mut fake.dropped),
-            ends: std::mem::take(&mut fake.ends),
+            logs: std::mem::take(&mut fake.logs),
+            profile: self.profiles.get(&node).cloned().unwrap_or_default(),
+            drives: Default::default(),
+            latencies: Default::default(),
+            counts: Default::default(),
+            stamp: None,
+            copy: None,
+            registry: self.mirrors.get(&node).map(|(mirror, _)| mirror.report()),
         };
-        request
-            .ends
-            .extend(self.profiles.get(&node).cloned().unwrap_or_default());
         if let Some(keeper) = self.keepers.get_mut(&node) {
-            keeper
-                .copy
-                .attach(&mut request, std::mem::take(&mut keeper.is_wanted));
-        }
-        if let Some((mirror, _)) = self.mirrors.get(&node) {
-            mirror.report().attach(&mut request);
+            request.stamp = Some(keeper.copy.head.stamp);
+            request.copy = std::mem::take(&mut keeper.is_wanted).then(|| Box::new(keeper.copy.clone()));
         }
         self.asked.insert(self.calls + 1, node);
-        self.call(Request::Session(Box::new(request)));
+        self.call(Request::Session(Box::new(request.into())));
     }
 
     fn commit_all(&mut self) {
@@ -448,18 +440,20 @@ impl Rig {
     }
 
     fn want(&mut self, topic: TopicId, index: u32, isr: &[(u32, u64)]) {
+        let member = |&(node, generation): &(u32, u64)| crate::protocol::native::InSync {
+            node: NodeId(node),
+            generation,
+        };
+        self.request_as_leader(topic, index, IsrRequest::Set(isr.iter().map(member).collect()));
+    }
+
+    pub(super) fn request_as_leader(&mut self, topic: TopicId, index: u32, request: IsrRequest) {
         let record = self.record(topic, index);
-        let wanted = IsrProposal {
+        let wanted = IsrChange {
             partition: PartitionId { topic, index },
-            leader_epoch: ringfence_engine::types::LeaderEpoch(record.leader_epoch),
+            leader_epoch: LeaderEpoch(record.leader_epoch),
             partition_epoch: record.partition_epoch,
-            isr: isr
-                .iter()
-                .map(|(node, generation)| crate::protocol::native::InSync {
-                    node: NodeId(*node),
-                    generation: *generation,
-                })
-                .collect(),
+            request,
         };
         self.brokers
             .get_mut(&record.leader.unwrap())

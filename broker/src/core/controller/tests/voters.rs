@@ -5,8 +5,7 @@ use ringfence_engine::types::{LeaderEpoch, PartitionId, TopicId};
 use super::rig::Rig;
 use crate::core::controller::comparison::candidates;
 use crate::core::features::incarnation_id;
-use crate::core::replica::intent::Intent;
-use crate::protocol::native::IsrProposal;
+use crate::core::wire::{IsrChange, IsrRequest};
 
 /// Node 1 leads the voters 1, 2 and 3.
 fn cluster() -> (Rig, TopicId) {
@@ -21,18 +20,19 @@ fn cluster() -> (Rig, TopicId) {
     }
     rig.run(3);
     let id = rig.create_on("t", &[&[1, 2, 3]]);
-    rig.request_isr(id, &[(1, 0), (2, 0), (3, 0), Intent::BeginQuorum.member()]);
+    rig.request_as_leader(id, 0, IsrRequest::BeginQuorum(Vec::new()));
+    rig.run(2);
     assert!(rig.record(id, 0).has_voters());
     (rig, id)
 }
 
 fn withdraw(rig: &mut Rig, topic: TopicId, node: u32) {
     let record = rig.record(topic, 0);
-    rig.brokers.get_mut(&node).unwrap().wanted.push(IsrProposal {
+    rig.brokers.get_mut(&node).unwrap().wanted.push(IsrChange {
         partition: PartitionId { topic, index: 0 },
         leader_epoch: LeaderEpoch(record.leader_epoch),
         partition_epoch: record.partition_epoch,
-        isr: Vec::new(),
+        request: IsrRequest::Withdraw,
     });
     rig.run(3);
 }

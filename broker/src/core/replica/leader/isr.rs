@@ -4,6 +4,7 @@ use super::Leader;
 use super::progress::Progress;
 use crate::canary::{self, Canary};
 use crate::core::metadata::records::PartitionRecord;
+use crate::protocol::native::{InSync, NodeId};
 
 /// An undecided ISR proposal is resent after this interval.
 const PROPOSAL_RETRY_NS: u64 = 500_000_000;
@@ -17,6 +18,15 @@ pub(crate) const FLAP_WINDOW_NS: u64 = 600_000_000_000;
 const FLAP_REJOIN_DELAY_NS: u64 = 30_000_000_000;
 
 impl Leader {
+    /// Each node with the generation in which it reported its progress.
+    pub(crate) fn members(&self, nodes: &[u32]) -> Vec<InSync> {
+        let member = |node: &u32| InSync {
+            node: NodeId(*node),
+            generation: self.generation(*node),
+        };
+        nodes.iter().map(member).collect()
+    }
+
     /// Applies a newer partition record of the same leader epoch, which resolves all pending ISR proposals. Returns
     /// whether the high watermark advanced.
     pub fn update(&mut self, now: u64, record: &PartitionRecord) -> bool {

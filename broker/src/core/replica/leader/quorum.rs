@@ -10,7 +10,7 @@ use crate::canary::Mutant;
 use crate::core::metadata::quorum::Quorum;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata::slowness::least_copies;
-use crate::core::replica::intent::Intent;
+use crate::core::wire::IsrRequest;
 use crate::settings::Durability;
 
 /// An undecided request is repeated after this long.
@@ -27,7 +27,7 @@ pub(super) struct QuorumState {
     /// The topic has `commit.rule=quorum`.
     is_wanted: bool,
     /// The request since the last partition record, which the controller may already have granted.
-    requested: Option<Intent>,
+    requested: Option<IsrRequest>,
     next_request_at: u64,
 }
 
@@ -35,7 +35,7 @@ impl QuorumState {
     pub(super) fn update(&mut self, now: u64, record: &PartitionRecord) {
         let is_refused = record.quorum() == self.mode;
         self.next_request_at = match self.requested.take() {
-            Some(Intent::BeginQuorum) if is_refused => now + BEGIN_BACKOFF_NS,
+            Some(IsrRequest::BeginQuorum(_)) if is_refused => now + BEGIN_BACKOFF_NS,
             Some(_) if is_refused => self.next_request_at,
             Some(_) => 0,
             None => self.next_request_at,
@@ -85,21 +85,21 @@ impl Leader {
     }
 
     /// The request that begins or ends the quorum, if one is due.
-    pub(crate) fn propose_quorum(&mut self, now: u64) -> Option<Intent> {
+    pub(crate) fn propose_quorum(&mut self, now: u64) -> Option<IsrRequest> {
         if !self.may_change_quorum() || !self.proposals.is_empty() || now < self.quorum.next_request_at {
             return None;
         }
-        let intent = match self.quorum.is_off() {
+        let request = match self.quorum.is_off() {
             true if !self.have_confirmed(&self.isr) => return None,
-            true => Intent::BeginQuorum,
+            true => IsrRequest::BeginQuorum(self.members(&self.isr)),
             false if self.awaits_confirmation() => return None,
             false if self.has_min_isr() && self.isr.iter().all(|node| self.is_complete(*node)) => {
-                Intent::EndQuorum
+                IsrRequest::EndQuorum(self.members(&self.isr))
             }
             false => return None,
         };
-        (self.quorum.requested, self.quorum.next_request_at) = (Some(intent), now + RETRY_NS);
-        Some(intent)
+        (self.quorum.requested, self.quorum.next_request_at) = (Some(request.clone()), now + RETRY_NS);
+        Some(request)
     }
 
     /// Whether a voter could lead without a comparison: it has every committed record, and no deleted one.

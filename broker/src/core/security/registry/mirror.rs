@@ -10,11 +10,11 @@ use super::revocation::{REVOCATIONS, Revocations};
 use super::wire::{Page, Position, Report, Start};
 use super::{Batch, Budget, Edit, Entry, Head, Listing, Registry, Serial, below};
 use crate::canary::Mutant;
-use crate::core::metadata::stamp::Notice;
+use crate::core::metadata::page::MetadataPage;
 use crate::core::metadata::{MetadataError, MetadataStore, Transaction};
 use crate::core::security::SecurityState;
 use crate::core::security::state::{LISTENERS, ListenersRecord, PREFIX, SETTINGS, Write};
-use crate::protocol::native::{ControllerEpoch, SessionResponse};
+use crate::protocol::native::ControllerEpoch;
 
 /// The key prefix of the copy in a broker's own store.
 const COPY: &str = "copy/security/";
@@ -133,31 +133,35 @@ impl Mirror {
         }
     }
 
-    /// Takes the registry's part out of a heartbeat response, and applies it if that completes the update. The topics in
+    /// Takes the registry's part of a heartbeat response, and applies it if that completes the update. The topics in
     /// the response are held back while pages are missing. Controllers before `followed` are ignored.
-    pub(crate) fn on_response(&mut self, response: &mut SessionResponse, followed: ControllerEpoch) {
-        let page = Page::take(response);
-        if response.controller_epoch < followed {
+    pub(crate) fn on_response(
+        &mut self,
+        page: Option<serde_json::Result<Page>>,
+        metadata: &mut MetadataPage,
+        followed: ControllerEpoch,
+    ) {
+        if metadata.controller_epoch < followed {
             return;
         }
-        self.epoch = response.controller_epoch;
+        self.epoch = metadata.controller_epoch;
         match page {
             Some(Ok(page)) => self.stage(page),
             Some(Err(error)) => {
                 tracing::error!(%error, "cannot read the controller's settings, users and ACLs");
                 self.start_over(Source::Controller);
             }
-            None if response.anew => self.start_over(Source::Store),
+            None if metadata.begins_full_update => self.start_over(Source::Store),
             None => {}
         }
-        response.complete &= !self.lacks_pages;
-        if response.complete && self.source == Source::Controller {
+        metadata.is_last &= !self.lacks_pages;
+        if metadata.is_last && self.source == Source::Controller {
             self.merge_staged();
-            let is_recovering = Notice::of(&response.gone).is_some_and(|notice| notice.unreconciled > 0);
+            let is_recovering = metadata.notice.is_some_and(|notice| notice.unreconciled > 0);
             if self.state.is_recovering != is_recovering {
                 Arc::make_mut(&mut self.state).is_recovering = is_recovering;
             }
-            self.suspend_if_ahead(response);
+            self.suspend_if_ahead(metadata);
         }
     }
 
@@ -203,11 +207,10 @@ impl Mirror {
     }
 
     /// Suspends retention while the controller derives it from older defaults than this broker has.
-    fn suspend_if_ahead(&self, response: &mut SessionResponse) {
+    fn suspend_if_ahead(&self, metadata: &mut MetadataPage) {
         if below(&self.outdated, SETTINGS).next().is_some() {
-            let mut notice = Notice::take(&mut response.gone);
+            let notice = metadata.notice.get_or_insert_default();
             notice.unreconciled = notice.unreconciled.max(1);
-            response.gone.insert(0, notice.carrier());
         }
     }
 

@@ -1,19 +1,11 @@
 //! The registry's messages between brokers and the controller.
-//!
-//! Protocol version 1 has no fields for them in heartbeats. They travel as JSON in list entries with a reserved topic id,
-//! which older controllers ignore and older brokers are never sent.
 
-use ringfence_engine::types::TopicId;
 use serde::{Deserialize, Serialize};
 
 use super::{Batch, Edit};
 use crate::protocol::error::WireError;
+use crate::protocol::native::ApiVersions;
 use crate::protocol::native::json::JsonRequest;
-use crate::protocol::native::{
-    ApiVersions, MAX_STRING, PartitionsDropped, SessionRequest, SessionResponse, Setting, TopicState,
-};
-
-const CARRIER: TopicId = TopicId(*b"rf-registry.v1..");
 
 /// A state of the controller's registry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,34 +58,6 @@ pub(crate) struct Report {
     pub(crate) offer: Option<Batch>,
 }
 
-impl Report {
-    pub(crate) fn attach(&self, request: &mut SessionRequest) {
-        let mut text = serde_json::to_vec(self).expect("numbers and text");
-        text.resize(text.len().next_multiple_of(4), b' ');
-        let partitions = text
-            .as_chunks()
-            .0
-            .iter()
-            .map(|word| u32::from_le_bytes(*word))
-            .collect();
-        request.dropped.push(PartitionsDropped {
-            topic: CARRIER,
-            partitions,
-        });
-    }
-
-    /// `None` from a broker of an earlier release.
-    pub(crate) fn attached(request: &SessionRequest) -> Option<Report> {
-        let words = &request
-            .dropped
-            .iter()
-            .find(|entry| entry.topic == CARRIER)?
-            .partitions;
-        let text: Vec<u8> = words.iter().flat_map(|word| word.to_le_bytes()).collect();
-        serde_json::from_slice(&text).ok()
-    }
-}
-
 /// What a page continues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Start {
@@ -111,39 +75,4 @@ pub(crate) struct Page {
     pub(crate) end: Position,
     pub(crate) is_last: bool,
     pub(crate) batch: Batch,
-}
-
-impl Page {
-    /// The page as the last of a response's `topics`.
-    pub(crate) fn carrier(&self) -> TopicState {
-        let text = serde_json::to_string(self).expect("numbers and text");
-        let (mut rest, mut settings) = (text.as_str(), Vec::new());
-        while let Some((piece, next)) = (1..=rest.len().min(MAX_STRING))
-            .rev()
-            .find_map(|at| rest.split_at_checked(at))
-        {
-            settings.push(Setting {
-                key: String::new(),
-                value: piece.to_owned(),
-            });
-            rest = next;
-        }
-        TopicState {
-            id: CARRIER,
-            name: String::new(),
-            settings,
-            count: 0,
-            partitions: Vec::new(),
-        }
-    }
-
-    pub(crate) fn is_in(response: &SessionResponse) -> bool {
-        response.topics.last().is_some_and(|topic| topic.id == CARRIER)
-    }
-
-    pub(super) fn take(response: &mut SessionResponse) -> Option<serde_json::Result<Page>> {
-        let carrier = response.topics.pop_if(|topic| topic.id == CARRIER)?;
-        let text: String = carrier.settings.into_iter().map(|piece| piece.value).collect();
-        Some(serde_json::from_str(&text))
-    }
 }

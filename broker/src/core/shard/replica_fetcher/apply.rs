@@ -25,6 +25,7 @@ use crate::core::shard::epochs::EpochLookupWaiter;
 use crate::core::shard::partitions::{Key, Slot};
 use crate::core::shard::{Shard, StoreCall};
 use crate::core::stats::TruncationKind;
+use crate::core::wire::IsrRequest;
 use crate::protocol::error::WireError;
 use crate::protocol::native::FetchedPartition;
 use crate::protocol::timeline::TruncationCause;
@@ -36,14 +37,12 @@ pub(super) fn leave_eligible_request(partition: PartitionId, follower: &Follower
     is_needed.then(|| leave_isr_request(partition, follower))
 }
 
-/// Builds an `AlterIsr` with an empty ISR. From a follower, that removes it from the ISR, or else from the eligible
-/// set.
 fn leave_isr_request(partition: PartitionId, follower: &Follower) -> (Peer, Message) {
     let request = ShardEvent::AlterIsr {
         partition,
         leader_epoch: follower.epoch(),
         partition_epoch: follower.partition_epoch(),
-        isr: Vec::new(),
+        isr: IsrRequest::Withdraw,
     };
     (Peer::Control, Message::ShardEvent(request))
 }

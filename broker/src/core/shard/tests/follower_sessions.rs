@@ -54,7 +54,7 @@ fn serve(rig: &mut Rig, topic: &Arc<Topic>) -> TopicId {
         rack: String::new(),
     });
     rig.post(ControlCommand::Brokers {
-        brokers: brokers.collect(),
+        brokers: Vec::from_iter(brokers).into(),
         controller: NodeId(1),
     });
     let failed = rig.command(|token| ControlCommand::Topics {
@@ -194,8 +194,8 @@ fn a_follower_outside_the_isr_is_throttled_and_still_joins() {
         follower.run(&mut rig, 100);
     }
     let comes_in = rig.events.iter().any(|(_, event)| {
-        matches!(event, ShardEvent::AlterIsr { partition, isr, .. }
-            if *partition == outside && isr.iter().any(|(node, _)| *node == 3))
+        matches!(event, ShardEvent::AlterIsr { partition, isr: crate::core::wire::IsrRequest::Set(isr), .. }
+            if *partition == outside && isr.iter().any(|it| it.node.0 == 3))
     });
     assert!(comes_in, "{} bytes", follower.bytes(outside));
     // The follower was throttled while it lagged, but not since it was proposed for the ISR.

@@ -220,7 +220,7 @@ fn offsets_of_a_new_leader_come_later_and_its_successor_is_named() {
         });
     };
     rig.post(ControlCommand::Brokers {
-        brokers: vec![broker(1, 9092), broker(2, 9093)],
+        brokers: vec![broker(1, 9092), broker(2, 9093)].into(),
         controller: NodeId(1),
     });
     lead(&mut rig, 1, 1);
@@ -323,7 +323,7 @@ fn epochs_that_a_consumer_names_are_compared() {
     let mut rig = Rig::new(1);
     let ours = topic(1, 1, &[]);
     rig.post(ControlCommand::Brokers {
-        brokers: vec![broker(1, 9092)],
+        brokers: vec![broker(1, 9092)].into(),
         controller: NodeId(1),
     });
     let client = rig.connect(0);
@@ -473,7 +473,7 @@ fn a_leader_that_clients_cannot_dial_is_none() {
     }
     // Broker 3 is gone, and broker 4 has no Kafka port.
     rig.post(ControlCommand::Brokers {
-        brokers: vec![broker(1, 9092), broker(2, 9092), broker(4, 0)],
+        brokers: vec![broker(1, 9092), broker(2, 9092), broker(4, 0)].into(),
         controller: NodeId(3),
     });
     rig.command(|token| ControlCommand::Topics {
@@ -564,10 +564,10 @@ fn librdkafka_sees_a_fenced_broker_for_a_while() {
     let mut rig = Rig::new(1);
     rig.topic(1, 1, &[]);
     let mut listed = |software: &str, after_ms| {
-        let brokers = vec![
-            broker(1, 9092),
-            crate::core::metadata::fenced::mark(&broker(2, 9092)),
-        ];
+        let brokers = crate::core::metadata::fenced::RegisteredBrokers {
+            live: vec![broker(1, 9092)],
+            fenced: vec![broker(2, 9092)],
+        };
         rig.post(ControlCommand::Brokers {
             brokers,
             controller: NodeId(1),

@@ -503,7 +503,7 @@ fn nodes_hear(nodes: &mut Nodes) {
     });
     let infos: Vec<BrokerInfo> = infos.collect();
     for node in 1..=infos.len() as u32 {
-        let (brokers, controller) = (infos.clone(), NodeId(1));
+        let (brokers, controller) = (infos.clone().into(), NodeId(1));
         nodes.command(node, ControlCommand::Brokers { brokers, controller });
     }
 }
@@ -763,7 +763,10 @@ fn a_log_that_starts_beyond_its_divergence_resyncs() {
         nodes.lead(1, 2, &[1], &[1]);
         nodes.write(1, 7, 100);
         // Node 2 is away: a deletion waits for live replicas.
-        let (brokers, controller) = (vec![nodes.at(1).shard.metadata.brokers()[&1].clone()], NodeId(1));
+        let (brokers, controller) = (
+            vec![nodes.at(1).shard.metadata.brokers()[&1].clone()].into(),
+            NodeId(1),
+        );
         nodes.command(1, ControlCommand::Brokers { brokers, controller });
         let cut = RecordDeletion {
             partition: partition(),
@@ -881,7 +884,10 @@ fn idempotent_writes_wait_while_a_replica_that_is_down_may_have_lost_batches() {
         nodes.restart(1, |disk| {
             disk.lose_file(&format!("logs/{}/{:020}.log", partition().dir_name(), 0));
         });
-        let (brokers, controller) = (vec![nodes.at(1).shard.metadata.brokers()[&1].clone()], NodeId(1));
+        let (brokers, controller) = (
+            vec![nodes.at(1).shard.metadata.brokers()[&1].clone()].into(),
+            NodeId(1),
+        );
         nodes.command(1, ControlCommand::Brokers { brokers, controller });
         nodes.write(1, 1, 100);
         let produce = |nodes: &mut Nodes| {

@@ -1,6 +1,5 @@
 //! Forwarding of admin requests to the controller.
 
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -84,7 +83,7 @@ impl BrokerSession {
     /// must delay neither other requests nor heartbeats.
     pub(in crate::server::control) fn forward(&self, origin: RequestOrigin, request: Request<BufSlice>) {
         let mut controller_watch = self.controller_watch.clone();
-        let pending = Rc::clone(&self.pending);
+        let mut current_as_of = self.current_as_of.subscribe();
         let gateway = Arc::clone(&self.gateway);
         let session_events = self.session_events.clone();
         tokio::task::spawn_local(async move {
@@ -112,9 +111,10 @@ impl BrokerSession {
                 change,
             });
             if let Some(is_transient) = is_transient {
+                let responded_at = now().mono;
                 tokio::select! {
                     () = tokio::time::sleep(CHANGE_TIMEOUT) => {}
-                    () = pending.freshness.passed(now().mono), if is_transient => {}
+                    _ = current_as_of.wait_for(|time| *time > responded_at), if is_transient => {}
                 }
                 let _ = session_events.send(SessionEvent::ChangeOverdue(origin));
             }

@@ -188,10 +188,11 @@ mod tests {
     use std::rc::Rc;
 
     use super::*;
+    use crate::core::metadata::page::MetadataPage;
     use crate::core::security::registry::Mirror;
     use crate::core::security::registry::wire::{Page, Position, Start};
     use crate::core::security::state::ListenersRecord;
-    use crate::protocol::native::{ControllerEpoch, SessionResponse};
+    use crate::protocol::native::ControllerEpoch;
 
     fn hear_from_controller(mirror: &mut Mirror) {
         let page = Page {
@@ -200,19 +201,12 @@ mod tests {
             is_last: false,
             batch: Batch::default(),
         };
-        let mut response = SessionResponse {
-            store: 1,
+        let mut metadata = MetadataPage {
             controller_epoch: ControllerEpoch(1),
-            revision: 1,
-            anew: true,
-            complete: false,
-            brokers: Vec::new(),
-            throttle: 0,
-            topics: vec![page.carrier()],
-            gone: Vec::new(),
-            asked: Vec::new(),
+            begins_full_update: true,
+            ..MetadataPage::default()
         };
-        mirror.on_response(&mut response, ControllerEpoch(1));
+        mirror.on_response(Some(Ok(page)), &mut metadata, ControllerEpoch(1));
     }
 
     /// Writes 100 records in two parts. A controller takes over after `commits` of them. Also returns how many are stored.

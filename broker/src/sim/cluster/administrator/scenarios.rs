@@ -4,6 +4,8 @@ use ringfence_engine::io::sim::Crash;
 
 use super::{FOREVER, Subject, Value};
 use crate::core::quota::Resource;
+use crate::core::security::broker_settings::write_settings;
+use crate::core::security::registry::wire::Proposal;
 use crate::core::security::scram::Hash;
 use crate::settings::{Durability, TopicSettings};
 use crate::sim::Violation;
@@ -74,6 +76,37 @@ pub(in crate::sim::cluster) fn overtake_default(cluster: &mut Cluster) -> Result
         let pause = cluster.rng.between(1, 1_500) * MS;
         cluster.run_for(pause)?;
     }
+    Ok(())
+}
+
+pub(in crate::sim::cluster) fn overrule_default(cluster: &mut Cluster) -> Result<(), Violation> {
+    write_records(cluster)?;
+    insist(cluster, &DEFAULT_KEEPS)?;
+    let short = [("log.retention.ms".to_owned(), "1".to_owned())];
+    let edits = vec![write_settings(Some(3), short.into()).into()];
+    cluster
+        .control
+        .propose_unawaited(cluster.now_at(0), Proposal { base: None, edits });
+    cluster.flush_controller();
+    for _ in 0..1_000 {
+        cluster.run_for(MS)?;
+        let (_, admin) = cluster.joined(3).expect("it runs");
+        if admin
+            .topics()
+            .expect("it has joined")
+            .iter()
+            .any(|it| it.settings.retention_ms.is_some())
+        {
+            return Err(Violation(
+                "node 3 applies a retention that the other brokers overrule".to_owned(),
+            ));
+        }
+    }
+    let (session, _) = cluster.joined(3).expect("it runs");
+    assert_eq!(
+        session.publisher.settings().config().topic_defaults.retention_ms,
+        Some(1)
+    );
     Ok(())
 }
 

@@ -2,12 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::config::StoreConfig;
 use ringfence_engine::io::sim::Crash;
-use ringfence_engine::types::{PartitionId, ShardId};
+use ringfence_engine::types::PartitionId;
 
 use super::Workload;
-use crate::core::controller::defaults;
 use crate::sim::Violation;
 use crate::sim::cluster::settings::NodeSettings;
 use crate::sim::cluster::{Cluster, SECOND};
@@ -26,11 +24,6 @@ pub(in crate::sim::cluster) struct Limits {
 
 fn resize_journal(settings: &mut NodeSettings, blocks: u64) {
     settings.journal_file_bytes = blocks * 4096;
-    let store = StoreConfig {
-        journal_file_bytes: settings.journal_file_bytes,
-        ..StoreConfig::new(0, ShardId(0))
-    };
-    settings.profile = defaults::report(&settings.config.topic_defaults, store.max_batch_bytes(4096));
 }
 
 impl Limits {

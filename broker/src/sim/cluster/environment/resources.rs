@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 use ringfence_engine::io::DiskError;
 use ringfence_engine::io::fault::{Fault, FaultKind, OpKind, When};
 use ringfence_engine::io::sim::Crash;
-use ringfence_engine::types::{PartitionId, ShardId};
+use ringfence_engine::types::PartitionId;
 
 use super::Workload;
-use crate::core::controller::exhaustion;
 use crate::sim::Violation;
 use crate::sim::cluster::{Cluster, SECOND};
 
@@ -21,12 +20,12 @@ const WATCH_NS: u64 = 6 * SECOND;
 pub(super) struct Resources(BTreeMap<u32, u64>);
 
 impl Cluster {
-    /// Returns the exhausted shards that a node reports in its heartbeat.
-    pub(in crate::sim::cluster) fn exhausted_shards(&self, node: u32) -> Vec<ShardId> {
-        let processes = self.hosts[&node].process.iter();
-        processes
-            .flat_map(|process| exhaustion::report(process.stats()))
-            .collect()
+    fn has_exhausted_shard(&self, node: u32) -> bool {
+        let mut shards = self.hosts[&node]
+            .process
+            .iter()
+            .flat_map(|process| process.stats());
+        shards.any(|stats| stats.shortage().is_some())
     }
 
     pub(super) fn exhaust(&mut self, node: u32, until: u64) {
@@ -108,10 +107,7 @@ pub(super) fn drill(workload: &mut impl Workload, at: PartitionId) -> Result<(),
     // A throttled replica does not catch up with producers.
     workload.cluster().clients.finish();
     workload.expect("the cluster is back to normal", |cluster| {
-        nodes
-            .iter()
-            .all(|node| cluster.exhausted_shards(*node).is_empty())
-            && cluster.is_whole(at)
+        nodes.iter().all(|node| !cluster.has_exhausted_shard(*node)) && cluster.is_whole(at)
     })?;
     workload.cluster().clients.resume();
     Ok(())

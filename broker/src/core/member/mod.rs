@@ -1,0 +1,321 @@
+//! A broker's side of its session with the controller. The server and the simulator drive it, and only carry its messages.
+//!
+//! The session is a series of long-polling heartbeats, each of which completes when the metadata changes or after a short
+//! wait. A broker with something to report sends the next one at once. Messages may be lost or reordered: the next
+//! response has the latest records, and a leader repeats an ISR request that has no result.
+
+mod publisher;
+mod reports;
+mod session;
+
+use std::sync::Arc;
+
+use ringfence_engine::types::ShardId;
+
+pub(crate) use self::publisher::{Published, Publisher, SharedMirror};
+use self::reports::Reports;
+use self::session::Session;
+pub(crate) use self::session::{HeartbeatId, Timing};
+use crate::canary::Mutant;
+use crate::core::admin::{AdminService, Commands};
+use crate::core::command::{ControlCommand, ShardEvent};
+use crate::core::metadata::drives::DriveIds;
+use crate::core::metadata::rollback::{RollbackDetector, RolledBack};
+use crate::core::metadata::slowness::Latencies;
+use crate::core::metadata::{MetadataError, MetadataStore};
+use crate::core::stats::ShardStats;
+use crate::core::wire::{Heartbeat, IsrChange, Profile, ShardHealth, Update};
+use crate::protocol::native::{BrokerInfo, ControllerEpoch, DiskId, NodeId};
+use crate::settings::live::LiveSettings;
+
+/// One incarnation of a broker. [`Heartbeat`] explains the fields.
+#[derive(Debug)]
+pub(crate) struct Identity {
+    pub(crate) broker: BrokerInfo,
+    pub(crate) disk: DiskId,
+    pub(crate) drives: DriveIds,
+    pub(crate) incarnations: Vec<u64>,
+    pub(crate) is_unverified: bool,
+}
+
+/// What only the driver knows about the broker's disks.
+#[derive(Debug, Default)]
+pub(crate) struct DiskStatus {
+    /// Commits of the local metadata are not durable yet.
+    pub(crate) is_syncing: bool,
+    /// Shards whose disk does not respond.
+    pub(crate) stalled: Vec<ShardId>,
+}
+
+/// What follows from the response to a heartbeat.
+#[derive(Debug)]
+pub(crate) struct Accepted {
+    /// To be sent first, so that they do not wait for the sync of the update.
+    pub(crate) commands: Commands,
+    /// For [`Member::apply`].
+    pub(crate) update: Option<Update>,
+    /// With that update, the broker has all metadata that the controller had at this monotonic time.
+    pub(crate) current_as_of: Option<u64>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Member {
+    identity: Identity,
+    stats: Vec<Arc<ShardStats>>,
+    session: Session,
+    reports: Reports,
+    /// `None` only in the simulator.
+    rollback: Option<RollbackDetector>,
+    profile: Profile,
+    /// No update has said yet where the defaults in `profile` are overruled.
+    awaits_topics: bool,
+    is_copy_wanted: bool,
+    /// The monotonic deadline of a controlled shutdown.
+    leaves_at: Option<u64>,
+}
+
+impl Member {
+    /// `admin` must have [joined](AdminService::join) the cluster.
+    pub(crate) fn new(
+        identity: Identity,
+        timing: Timing,
+        stats: Vec<Arc<ShardStats>>,
+        admin: &mut AdminService<impl MetadataStore>,
+        settings: &LiveSettings,
+    ) -> Member {
+        let mut member = Member {
+            rollback: Some(RollbackDetector::new(&identity.incarnations)),
+            identity,
+            stats,
+            session: Session::new(timing, admin.followed()),
+            reports: Reports::default(),
+            profile: Profile::default(),
+            awaits_topics: true,
+            is_copy_wanted: false,
+            leaves_at: None,
+        };
+        member.configure(settings, admin);
+        member
+    }
+
+    /// Tells the shards that they are part of a cluster, without a session so far. It must precede listening.
+    pub(crate) fn first_commands(shards: u16) -> Commands {
+        to_all(shards, || ControlCommand::InSession { until: 0 })
+    }
+
+    /// Adopts changed topic defaults, and asks for all topics again: the controller adds to each where they are overruled.
+    pub(crate) fn configure(
+        &mut self,
+        settings: &LiveSettings,
+        admin: &mut AdminService<impl MetadataStore>,
+    ) {
+        let profile = Profile::of(settings);
+        if profile == self.profile {
+            return;
+        }
+        let mut commands = Commands::new();
+        admin.set_defaults(settings.config().topic_defaults.clone(), &mut commands);
+        debug_assert!(
+            commands.is_empty(),
+            "only the controller changes a member's topics"
+        );
+        (self.profile, self.awaits_topics) = (profile, true);
+        self.session.request_full_update();
+        self.reports.hurry();
+    }
+
+    /// Begins on a new connection, which carries no response to an earlier heartbeat.
+    pub(crate) fn on_connected(&mut self, controller: NodeId) {
+        self.session.on_connected(controller == self.identity.broker.node);
+    }
+
+    /// The controller has refused a heartbeat to get the broker's copy of the metadata.
+    pub(crate) fn on_copy_wanted(&mut self) {
+        self.is_copy_wanted = true;
+    }
+
+    /// Takes an event that is meant for the controller, and gives back any other.
+    pub(crate) fn on_shard_event(&mut self, event: ShardEvent) -> Option<ShardEvent> {
+        match event {
+            ShardEvent::AlterIsr {
+                partition,
+                leader_epoch,
+                partition_epoch,
+                isr: request,
+            } => {
+                self.reports.add_isr_change(IsrChange {
+                    partition,
+                    leader_epoch,
+                    partition_epoch,
+                    request,
+                });
+            }
+            ShardEvent::LogEnds(logs) => self.reports.add_logs(logs),
+            other => return Some(other),
+        }
+        None
+    }
+
+    /// Collects what there is to report. Returns whether a heartbeat is due.
+    pub(crate) fn poll(
+        &mut self,
+        admin: &mut AdminService<impl MetadataStore>,
+        publisher: &Publisher,
+        disks: DiskStatus,
+    ) -> bool {
+        if !disks.is_syncing {
+            self.identity.is_unverified &= !admin.is_verified();
+            if !self.awaits_topics && !admin.is_applying() && publisher.mirror().borrow_mut().confirm() {
+                self.reports.hurry();
+            }
+        }
+        let exhausted = (0..)
+            .zip(&self.stats)
+            .filter(|(_, stats)| stats.shortage().is_some());
+        let shards = ShardHealth {
+            failed: admin.fenced().chain(disks.stalled).collect(),
+            exhausted: exhausted.map(|(shard, _)| ShardId(shard)).collect(),
+        };
+        self.reports.set_health(shards, admin.suspects());
+        self.reports.add_dropped(admin.take_dropped());
+        self.reports.is_urgent() || self.session.is_idle()
+    }
+
+    /// The next heartbeat, which the caller sends at the monotonic time `now`.
+    pub(crate) fn heartbeat(
+        &mut self,
+        now: u64,
+        admin: &AdminService<impl MetadataStore>,
+        publisher: &Publisher,
+    ) -> (HeartbeatId, Heartbeat) {
+        let id = self.session.on_send(now);
+        let (identity, reports) = (&self.identity, self.reports.take(id));
+        let ((controller_epoch, known), followed) = (self.session.known(), self.session.followed());
+        let heartbeat = Heartbeat {
+            broker: identity.broker.clone(),
+            disk: identity.disk,
+            drives: identity.drives.clone(),
+            incarnations: identity.incarnations.clone(),
+            followed: ControllerEpoch(followed.epoch),
+            seen: followed.seen,
+            controller_epoch,
+            known,
+            max_wait_ms: self.session.max_wait_ms(),
+            is_leaving: self.is_leaving(),
+            is_unverified: identity.is_unverified,
+            shards: reports.shards,
+            failed_replicas: reports.failed_replicas,
+            isr_changes: reports.isr_changes,
+            dropped: reports.dropped,
+            logs: reports.logs,
+            profile: self.profile.clone(),
+            latencies: Latencies::of_broker(
+                self.stats.iter().map(|it| it.latencies()),
+                identity.drives.count(),
+            ),
+            counts: self
+                .rollback
+                .as_ref()
+                .map(RollbackDetector::counts)
+                .unwrap_or_default(),
+            stamp: Some(admin.copy().head.stamp),
+            copy: std::mem::take(&mut self.is_copy_wanted).then(|| Box::new(admin.copy().clone())),
+            registry: Some(publisher.mirror().borrow().report()),
+        };
+        (id, heartbeat)
+    }
+
+    /// # Errors
+    /// When this process has resumed a snapshot. It must exit without a clean shutdown.
+    pub(crate) fn on_response(
+        &mut self,
+        id: HeartbeatId,
+        mut update: Update,
+    ) -> Result<Accepted, RolledBack> {
+        if let Some(rollback) = &mut self.rollback {
+            rollback.on_response(std::mem::take(&mut update.counts))?;
+        }
+        self.reports.confirm(id);
+        let progress = self.session.on_response(id, &update);
+        let extend = |until| {
+            to_all(self.identity.broker.shards, || ControlCommand::InSession {
+                until,
+            })
+        };
+        Ok(Accepted {
+            commands: progress.deadline.map(extend).unwrap_or_default(),
+            update: progress.is_news.then_some(update),
+            current_as_of: progress.current_as_of,
+        })
+    }
+
+    /// Applies an accepted update. The shards must get what it publishes before its commands.
+    ///
+    /// # Errors
+    /// See [`AdminService::on_metadata_update`].
+    pub(crate) fn apply(
+        &mut self,
+        controller: NodeId,
+        mut update: Update,
+        admin: &mut AdminService<impl MetadataStore>,
+        publisher: &mut Publisher,
+    ) -> Result<(Published, Commands), MetadataError> {
+        let followed = ControllerEpoch(admin.followed().epoch);
+        publisher
+            .mirror()
+            .borrow_mut()
+            .on_response(update.registry.take(), &mut update.metadata, followed);
+        let published = publisher.publish(admin.store_mut());
+        if Mutant::TopicsPrecedeProfile.is_on() {
+            self.configure(publisher.settings(), admin);
+        }
+        // These topics are relative to the old defaults, so the shards get none until the next full update.
+        let changed = published
+            .settings
+            .as_ref()
+            .filter(|it| Profile::of(it) != self.profile);
+        update.metadata.is_last &= changed.is_none();
+        self.awaits_topics &= !update.metadata.is_last;
+        let mut commands = Commands::new();
+        admin.on_metadata_update(controller, update, &mut commands)?;
+        if let Some(settings) = changed {
+            self.configure(settings, admin);
+        }
+        Ok((published, commands))
+    }
+
+    /// Begins a controlled shutdown that lasts until the monotonic time `deadline` at most.
+    pub(crate) fn leave(&mut self, deadline: u64) -> Commands {
+        debug_assert!(!self.is_leaving());
+        self.leaves_at = Some(deadline);
+        self.reports.hurry();
+        to_all(self.identity.broker.shards, || ControlCommand::ControlledShutdown)
+    }
+
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.leaves_at.is_some()
+    }
+
+    /// Whether a controlled shutdown is over, so that the shards must stop.
+    pub(crate) fn has_left(&self, now: u64, is_handed_over: impl FnOnce() -> bool) -> bool {
+        self.leaves_at
+            .is_some_and(|deadline| now >= deadline || is_handed_over())
+    }
+}
+
+#[cfg(feature = "sim")]
+impl Member {
+    /// Hides a rollback from the controller, as an earlier release does.
+    pub(crate) fn stop_counting_heartbeats(&mut self) {
+        self.rollback = None;
+    }
+
+    /// The monotonic time until which the shards may act as leaders on their own.
+    pub(crate) fn deadline(&self) -> u64 {
+        self.session.deadline()
+    }
+}
+
+fn to_all(shards: u16, command: impl Fn() -> ControlCommand) -> Commands {
+    (0..shards).map(|shard| (ShardId(shard), command())).collect()
+}

@@ -1,0 +1,81 @@
+//! What a broker has yet to tell the controller.
+
+use std::collections::BTreeMap;
+use std::mem::take;
+
+use ringfence_engine::types::PartitionId;
+
+use super::HeartbeatId;
+use crate::core::wire::{IsrChange, LogReport, ShardHealth};
+use crate::protocol::native::{FailedReplica, PartitionsDropped};
+
+/// The reports in one heartbeat.
+pub(super) struct Sent {
+    pub(super) shards: ShardHealth,
+    pub(super) failed_replicas: Vec<FailedReplica>,
+    pub(super) isr_changes: Vec<IsrChange>,
+    pub(super) logs: Vec<LogReport>,
+    pub(super) dropped: Vec<PartitionsDropped>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Reports {
+    shards: ShardHealth,
+    failed_replicas: Vec<FailedReplica>,
+    isr_changes: BTreeMap<PartitionId, IsrChange>,
+    logs: Vec<LogReport>,
+    /// Each with the first heartbeat that carried it. Nothing would ask for these again, so they repeat until a response.
+    dropped: Vec<(Option<HeartbeatId>, PartitionsDropped)>,
+    is_urgent: bool,
+}
+
+impl Reports {
+    /// Whether the next heartbeat should not wait for the response to the last.
+    pub(super) fn is_urgent(&self) -> bool {
+        self.is_urgent
+    }
+
+    pub(super) fn hurry(&mut self) {
+        self.is_urgent = true;
+    }
+
+    pub(super) fn add_isr_change(&mut self, change: IsrChange) {
+        self.isr_changes.insert(change.partition, change);
+        self.hurry();
+    }
+
+    pub(super) fn add_logs(&mut self, logs: Vec<LogReport>) {
+        self.logs.extend(logs);
+        self.hurry();
+    }
+
+    pub(super) fn add_dropped(&mut self, dropped: Vec<PartitionsDropped>) {
+        self.is_urgent |= !dropped.is_empty();
+        self.dropped.extend(dropped.into_iter().map(|it| (None, it)));
+    }
+
+    pub(super) fn set_health(&mut self, shards: ShardHealth, failed_replicas: Vec<FailedReplica>) {
+        self.is_urgent |= (&self.shards, &self.failed_replicas) != (&shards, &failed_replicas);
+        (self.shards, self.failed_replicas) = (shards, failed_replicas);
+    }
+
+    pub(super) fn take(&mut self, id: HeartbeatId) -> Sent {
+        self.is_urgent = false;
+        for (first, _) in &mut self.dropped {
+            first.get_or_insert(id);
+        }
+        Sent {
+            shards: self.shards.clone(),
+            failed_replicas: self.failed_replicas.clone(),
+            isr_changes: take(&mut self.isr_changes).into_values().collect(),
+            logs: take(&mut self.logs),
+            dropped: self.dropped.iter().map(|(_, it)| it.clone()).collect(),
+        }
+    }
+
+    /// The controller has responded to this heartbeat.
+    pub(super) fn confirm(&mut self, id: HeartbeatId) {
+        self.dropped
+            .retain(|(first, _)| first.is_none_or(|first| first > id));
+    }
+}

@@ -1,0 +1,14 @@
+//! The messages between a broker and the controller. They hold no state.
+//!
+//! Protocol version 1 has no fields for much of their content, and only [`v1`] knows where it travels instead.
+
+mod heartbeat;
+mod profile;
+#[cfg(test)]
+mod tests;
+mod update;
+pub(crate) mod v1;
+
+pub(crate) use heartbeat::{Heartbeat, IsrChange, IsrRequest, LogPosition, LogReport, ShardHealth};
+pub(crate) use profile::Profile;
+pub(crate) use update::{LogRequest, Update};
