@@ -87,7 +87,7 @@ pub mod defaults {
 }
 
 pub mod election {
-    pub use crate::core::controller::election::{begin_reassignment, elect, set_isr};
+    pub use crate::core::controller::elections::rules::{begin_reassignment, elect, set_isr};
 }
 
 pub mod partition_machine {

@@ -44,7 +44,7 @@ impl Controller {
         fresh: TopicId,
         out: &mut Outbox,
     ) {
-        if !self.has_taken_over {
+        if !self.has_taken_over() {
             // The live brokers are not known yet. A topic created now would have all replicas on the first to report.
             return self.delayed.push((call, request, fresh));
         }
@@ -53,7 +53,7 @@ impl Controller {
             Request::DeleteTopic(request) => self.delete(now, call, request, out),
             Request::AlterTopic(request) => self.alter(call, request, out),
             Request::AddPartitions(request) => self.grow(call, request, out),
-            Request::Elect(request) => self.elect(now, call, request),
+            Request::Elect(request) => self.elect(call, request),
             Request::Reassign(request) => self.reassign(call, request, out),
             Request::ListDeletions => {
                 let left = self.deletions_left();

@@ -6,7 +6,6 @@ use ringfence_engine::types::PartitionId;
 
 use super::balancer::{Action, ClusterState, GOALS, Goals};
 use super::changes::Item;
-use super::election::RequestedElection;
 use super::jobs::Finish;
 use super::registrar::Registrar;
 use super::writes::Waiter;
@@ -64,7 +63,7 @@ impl Controller {
     }
 
     pub(super) fn drive_balancer(&mut self, now: u64, out: &mut Outbox) {
-        if !self.has_taken_over {
+        if !self.has_taken_over() {
             return;
         }
         while !self.is_storing_goals
@@ -80,7 +79,7 @@ impl Controller {
             brokers: &self.brokers,
         };
         let is_pending =
-            |at: PartitionId| self.moves.contains_key(&at) || self.writes.is_writing(chunk_of(at));
+            |at: PartitionId| self.elections.is_moving(at) || self.writes.is_writing(chunk_of(at));
         for action in self.balancer.poll(now, state, is_pending) {
             self.apply(action, out);
         }
@@ -117,14 +116,10 @@ impl Controller {
     fn apply(&mut self, action: Action, out: &mut Outbox) {
         match action {
             Action::Reassign(at, target) => {
-                self.moves.insert(at, target);
-                self.dirty.insert(chunk_of(at));
+                self.elections.reassign([(at, target)]);
             }
             Action::ElectPreferred(at) => {
-                self.requested_elections
-                    .entry(at)
-                    .or_insert(RequestedElection::Preferred);
-                self.dirty.insert(chunk_of(at));
+                self.elections.prefer_first_replica(at);
             }
             Action::Store(goals) => self.store_goals(None, goals, None, out),
             // A pending write may give it a replica. The balancer asks again.
@@ -176,6 +171,6 @@ impl Controller {
             self.apply(action, out);
         }
         self.waiters
-            .extend(call.map(|call| Waiter::chunks(call, self.dirty.clone())));
+            .extend(call.map(|call| Waiter::chunks(call, self.elections.dirty().clone())));
     }
 }

@@ -81,7 +81,7 @@ pub(super) struct Broker {
     /// restart. Otherwise a broker that starts twice on an empty disk would keep the ISR memberships of the full one.
     admitted: bool,
     pending: PendingAdmission,
-    /// Partitions that it has neither caught up in nor won a [comparison](super::comparison) of since an unclean shutdown.
+    /// Partitions that it has neither caught up in nor won a [comparison](super::elections::comparison) of since an unclean shutdown.
     unverified: BTreeSet<PartitionId>,
     shards: ShardHealth,
     /// Failed replicas, each with the latest epoch in which it may have reported its offset to a leader.
@@ -583,7 +583,7 @@ impl Brokers {
             .is_some_and(|broker| broker.state == BrokerState::Live)
     }
 
-    /// Whether a replica's shard lacks a resource for new records: see [`super::exhaustion`].
+    /// Whether a replica's shard lacks a resource for new records: see [`ShardHealth`].
     pub(super) fn is_exhausted(&self, node: u32, at: PartitionId) -> bool {
         let reports = self
             .get(node)

@@ -46,7 +46,7 @@ impl Controller {
 
     /// Whether no write is pending or in flight, so that the records in memory reflect all earlier requests.
     pub(super) fn is_quiet(&self) -> bool {
-        self.dirty.is_empty() && self.writes.in_flight() == 0
+        self.elections.dirty().is_empty() && self.writes.in_flight() == 0
     }
 
     /// The transaction that removes a broker's record.

@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 
 use ringfence_engine::types::{PartitionId, TopicId};
 
+use super::Controller;
 use super::replica_machine::ReplicaStage;
-use super::{Controller, chunk_of};
 use crate::core::metadata::records::Tombstone;
 use crate::protocol::native::{NodeId, PartitionsDropped, TopicDeletion};
 
@@ -161,8 +161,7 @@ impl Controller {
                 topic: dropped.topic,
                 index: *index,
             };
-            self.dropped.entry(at).or_default().push(node);
-            self.dirty.insert(chunk_of(at));
+            self.elections.on_replica_deleted(at, NodeId(node));
         }
     }
 

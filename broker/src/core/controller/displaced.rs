@@ -10,7 +10,7 @@ use ringfence_engine::types::PartitionId;
 use serde::{Deserialize, Serialize};
 
 use super::brokers::Brokers;
-use super::comparison::candidates;
+use super::elections::comparison::candidates;
 use crate::canary::Mutant;
 use crate::core::drives::DriveId;
 use crate::core::metadata::quorum::Quorum;

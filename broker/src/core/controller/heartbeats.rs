@@ -149,7 +149,7 @@ impl Controller {
 
     /// Counts are confirmed only after the takeover, by which the other brokers have reported theirs.
     fn complete(&self, heartbeat: &ParkedHeartbeat, mut response: Update, out: &mut Outbox) {
-        if heartbeat.wants_counts && self.has_taken_over {
+        if heartbeat.wants_counts && self.has_taken_over() {
             response.counts = self.brokers.heartbeat_counts();
         }
         respond(heartbeat.call, Response::Session(response.into()), out);
@@ -181,7 +181,7 @@ impl Controller {
         let nodes: Vec<u32> = self.sessions.parked.keys().copied().collect();
         for node in nodes {
             let state = self.brokers.get(node).map(|broker| broker.state);
-            let admitted = self.has_taken_over
+            let admitted = self.has_taken_over()
                 && !self.restore.withholds_metadata()
                 && matches!(state, Some(BrokerState::Live | BrokerState::Leaving));
             let Some(heartbeat) = self.sessions.parked.get(&node) else {

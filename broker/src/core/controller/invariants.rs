@@ -2,7 +2,7 @@
 
 use ringfence_engine::types::PartitionId;
 
-use super::election::{PartitionInputs, has_lost_tail, has_unverified_candidate, next_record};
+use super::elections::unprompted_record;
 use super::{Controller, StoredTopic, chunk_of};
 use crate::core::invariants::{Checked, Within, ensure, is_distinct, is_subset};
 use crate::core::metadata::records::{CHUNK, PartitionRecord};
@@ -14,7 +14,7 @@ impl Controller {
             return Ok(());
         }
         self.check_term()?;
-        self.check_inputs()?;
+        self.elections.check_requests(|at| self.record(at).is_some())?;
         ensure(
             self.topic_weight(1) <= self.topic_weight_bound,
             "topics weigh no more than their bound",
@@ -39,29 +39,17 @@ impl Controller {
         )?;
         if self.restore.is_reconciling() {
             return ensure(
-                !self.has_taken_over,
+                !self.has_taken_over(),
                 "nothing is decided while a restore is reconciled",
             );
         }
-        if !self.has_taken_over || self.restore.withholds_metadata() {
+        if !self.has_taken_over() || self.restore.withholds_metadata() {
             return ensure(
                 self.sessions.has_sent_no_metadata(),
                 "brokers get no metadata before the takeover, or from a backup",
             );
         }
         ensure(self.lineage.is_stored(), "the term is stored before the takeover")
-    }
-
-    fn check_inputs(&self) -> Checked {
-        let requests = self.isr_requests.keys().chain(self.requested_elections.keys());
-        let mut inputs = requests
-            .chain(self.moves.keys())
-            .chain(self.verdicts.keys())
-            .chain(self.dropped.keys());
-        ensure(
-            inputs.all(|at| self.record(*at).is_none() || self.dirty.contains(&chunk_of(*at))),
-            "a partition with a pending input is marked dirty",
-        )
     }
 
     fn check_topic(&self, stored: &StoredTopic) -> Checked {
@@ -89,10 +77,10 @@ impl Controller {
     /// Nothing recomputes a chunk that is not dirty, postponed or being written, so no decision may be left in it.
     fn check_decided(&self, at: PartitionId, record: &PartitionRecord, settings: &TopicSettings) -> Checked {
         let chunk = chunk_of(at);
-        if !self.has_taken_over
-            || self.dirty.contains(&chunk)
+        if !self.has_taken_over()
+            || self.elections.is_dirty(chunk)
             || self.writes.is_writing(chunk)
-            || self.survivors.is_postponed(chunk)
+            || self.elections.is_postponed(chunk)
         {
             return Ok(());
         }
@@ -109,15 +97,10 @@ impl Controller {
         if record.leader.is_some() {
             return Ok(());
         }
-        let next = next_record(record, at, settings, &self.brokers, &PartitionInputs::default());
+        let next = unprompted_record(record, at, settings, &self.brokers);
         ensure(next.leader.is_none(), "a replica that can lead is elected")?;
-        let needs_comparison = settings.unclean
-            || has_lost_tail(record, settings, self.restore.survey_floor())
-            || has_unverified_candidate(record, at, &self.brokers);
-        ensure(
-            !needs_comparison || self.leaderless.contains_key(&at),
-            "a partition that needs a log comparison waits for one",
-        )
+        self.elections
+            .check_leaderless(at, record, settings, &self.brokers, self.restore.survey_floor())
     }
 }
 

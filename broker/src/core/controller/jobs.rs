@@ -239,7 +239,7 @@ impl Controller {
             .topics
             .get(&id)
             .map_or(0, |stored| stored.chunks.len() as u32);
-        self.dirty.extend((0..chunks).map(|chunk| (id, chunk)));
+        self.elections.mark_dirty((0..chunks).map(|chunk| (id, chunk)));
     }
 
     fn on_grown(&mut self, topic: Topic, written: BTreeMap<u32, Version>, version: Version) {
@@ -296,13 +296,7 @@ impl Controller {
 
     /// Discards the pending requests and elections of a topic's partitions.
     fn discard_pending(&mut self, id: TopicId) {
-        self.isr_requests.retain(|at, _| at.topic != id);
-        self.requested_elections.retain(|at, _| at.topic != id);
-        self.dropped.retain(|at, _| at.topic != id);
-        self.moves.retain(|at, _| at.topic != id);
-        self.log_comparisons.retain(|at, _| at.topic != id);
-        self.verdicts.retain(|at, _| at.topic != id);
-        self.leaderless.retain(|at, _| at.topic != id);
+        self.elections.forget_topic(id);
         self.preferred.forget(id);
     }
 }

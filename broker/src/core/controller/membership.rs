@@ -7,18 +7,18 @@ use ringfence_engine::types::PartitionId;
 
 use super::brokers::{HeartbeatOutcome, disk_name};
 use super::changes::Item;
-use super::comparison::is_candidate;
-use super::election::IsrChangeRequest;
+use super::elections::comparison::is_candidate;
+use super::takeover::Readiness;
 use super::writes::Waiter;
-use super::{ChunkId, Controller, Effect, Outbox, chunk_of, respond};
+use super::{ChunkId, Controller, Effect, Outbox, respond};
 use crate::canary::{self, Canary};
 use crate::core::features::FeatureLevel;
 use crate::core::metadata::records::{CHUNK, PartitionRecord};
 use crate::core::metadata::topic::Topic;
-use crate::core::wire::{Heartbeat, IsrRequest, Profile};
+use crate::core::wire::{Heartbeat, Profile};
 use crate::protocol::error::WireError;
 use crate::protocol::native::cause::RefusalCause;
-use crate::protocol::native::{DiskId, Refusal, Response};
+use crate::protocol::native::{DiskId, NodeId, Refusal, Response};
 use crate::settings::COMMIT_RULE;
 use crate::settings::compaction::Cleanup;
 
@@ -46,8 +46,8 @@ impl Controller {
                             || (record.leader.is_none() && is_candidate(record, node))
                     });
                 }
-                self.has_survivor = true;
-                self.has_unverified_survivor |= self.brokers.has_unverified_replicas(node);
+                self.takeover
+                    .on_survivor(self.brokers.has_unverified_replicas(node));
                 self.on_broker_changed(node);
             }
             HeartbeatOutcome::Repeated { changed: true } => self.on_broker_changed(node),
@@ -70,27 +70,19 @@ impl Controller {
             .into_iter()
             .filter(|it| *it != node)
         {
-            self.isr_requests.retain(|_, pending| pending.from != other);
+            self.elections.discard_isr_changes(NodeId(other));
         }
         self.apply_profile(node, request.disk, take(&mut request.profile));
-        self.dirty.extend(self.survivors.confirm(node));
-        for change in take(&mut request.isr_changes) {
-            let at = change.partition;
-            if change.request == IsrRequest::KeepQuorum {
-                self.quorums.on_objection(now, at);
-                continue;
-            }
-            self.isr_requests
-                .insert(at, IsrChangeRequest { from: node, change });
-            self.dirty.insert(chunk_of(at));
-        }
+        self.elections
+            .on_heartbeat(now, NodeId(node), take(&mut request.isr_changes));
         for dropped in &request.dropped {
             self.on_dropped(node, dropped);
         }
         let latencies = take(&mut request.latencies);
         self.slow_brokers
-            .on_report(now, node, latencies, !self.has_taken_over);
-        self.on_log_reports(node, take(&mut request.logs));
+            .on_report(now, node, latencies, !self.has_taken_over());
+        let (elections, mut cx) = self.elections();
+        elections.on_log_reports(&mut cx, node, take(&mut request.logs));
         self.park(now, call, request, out);
     }
 
@@ -146,7 +138,7 @@ impl Controller {
 
     /// Acts on a changed verdict. A broker that ends or restarts starts over.
     pub(super) fn review_slow_brokers(&mut self, now: u64) {
-        if !self.has_taken_over {
+        if !self.has_taken_over() {
             return;
         }
         let is_on = self
@@ -183,8 +175,8 @@ impl Controller {
         for (id, stored) in &mut self.topics {
             stored.topic.settings = stored.topic.config.over(self.defaults.agreed());
             self.changes.note(Item::Topic(*id));
-            self.dirty
-                .extend((0..stored.chunks.len() as u32).map(|chunk| (*id, chunk)));
+            self.elections
+                .mark_dirty((0..stored.chunks.len() as u32).map(|chunk| (*id, chunk)));
         }
     }
 
@@ -192,7 +184,7 @@ impl Controller {
     /// has left every ISR for which it may lack data.
     fn on_new_incarnation(&mut self, node: u32) {
         let hosted = self.partitions_where(|record| record.replicas.contains(&node));
-        self.discard_comparisons(&hosted);
+        self.elections.discard_comparisons(&hosted);
         let mut needs_epoch = hosted;
         needs_epoch.retain(|at| self.brokers.is_rewound(node) || self.brokers.has_new_drive(node, *at));
         needs_epoch.extend(self.partitions_where(|record| record.leader == Some(node)));
@@ -249,7 +241,7 @@ impl Controller {
                 }
             }
         }
-        self.dirty.extend(&chunks);
+        self.elections.mark_dirty(chunks.iter().copied());
         chunks
     }
 
@@ -267,12 +259,35 @@ impl Controller {
         }
         self.metrics.lost_brokers += 1;
         self.sessions.forget(node);
-        self.dirty.extend(self.survivors.release(node));
+        self.elections.on_broker_lost(NodeId(node));
         self.waiters.retain(|waiter| !waiter.admits(node));
         self.changes.note(Item::Brokers);
         self.mark_broker_dirty(node);
         for deletion in self.deletions.values_mut() {
             deletion.on_broker_lost(node);
+        }
+    }
+
+    /// Completes the takeover once it is known which brokers are alive.
+    pub(super) fn try_complete_takeover(&mut self, now: u64, out: &mut Outbox) {
+        if self.has_taken_over() || !self.lineage.is_stored() || self.is_term_over {
+            return;
+        }
+        match self.takeover.review(now, self.session_ns(), &self.brokers) {
+            Readiness::Waiting => return,
+            Readiness::Isolated => return self.resign_as_isolated(out),
+            Readiness::Ready => self.takeover.complete(),
+        }
+        for (node, generation) in Vec::from_iter(
+            self.brokers
+                .unheard()
+                .map(|it| (it.info.node.0, it.info.generation)),
+        ) {
+            self.mark_dead(node, generation);
+        }
+        for (id, stored) in &self.topics {
+            self.elections
+                .mark_dirty((0..stored.chunks.len() as u32).map(|chunk| (*id, chunk)));
         }
     }
 
@@ -282,7 +297,7 @@ impl Controller {
         if expired.is_empty() {
             return;
         }
-        if self.has_taken_over && self.is_isolated(now) {
+        if self.has_taken_over() && self.is_isolated(now) {
             self.resign_as_isolated(out);
             return;
         }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use ringfence_engine::types::TopicId;
 
-use super::election::{target_of, without};
+use super::elections::rules::{target_of, without};
 use super::jobs::{put_topic, steps_of};
 use super::move_history::MoveHistory;
 use super::restored::Recovery;

@@ -5,7 +5,7 @@
 //! value, not a message. The term guards every transaction, so a deposed controller changes nothing.
 //!
 //! - An event only marks the affected chunks as dirty; a chunk is one etcd value with the state of up to `CHUNK`
-//!   partitions. [`election`] computes their new records, which are then written. Events that arrive while a chunk is
+//!   partitions. [`elections`] computes their new records, which are then written. Events that arrive while a chunk is
 //!   being written merge into its next write.
 //! - Brokers receive only committed metadata, never a decision that could be lost.
 //! - A commit with an unknown outcome ends the term. The next controller starts from the store.
@@ -15,21 +15,19 @@ mod alterations;
 mod balancer;
 mod balancing;
 mod brokers;
-mod causes;
 mod changes;
 mod cluster_admin;
-mod comparison;
 mod defaults;
 mod deletion;
 mod displaced;
-pub(crate) mod election;
-mod exhaustion;
+pub(crate) mod elections;
 mod heartbeats;
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
 mod jobs;
 mod kept_defaults;
 mod lineage;
+mod loading;
 mod membership;
 mod merge;
 mod metrics;
@@ -39,23 +37,19 @@ mod partition_admin;
 pub(crate) mod partition_machine;
 mod placement;
 mod preferred;
-mod quorum;
 mod registrar;
 pub(crate) mod replica_machine;
 pub(crate) mod restored;
 mod shortfall;
 mod slow_brokers;
 mod stored_chunk;
-mod survivors;
 mod takeover;
 #[cfg(test)]
 mod tests;
 mod topics;
-mod unclean;
-mod unreadable;
 mod writes;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use ringfence_engine::io::buf::BufSlice;
@@ -80,10 +74,9 @@ use alterations::{Alterations, Term};
 use balancer::Balancer;
 use brokers::Brokers;
 use changes::{Changes, Item};
-use comparison::Verdict;
 use defaults::ClusterDefaults;
 use deletion::Deletion;
-use election::{IsrChangeRequest, RequestedElection};
+use elections::Elections;
 use heartbeats::Sessions;
 use lineage::Lineage;
 pub use metrics::{ControllerMetrics, ElectionCause};
@@ -91,7 +84,7 @@ use move_history::MoveHistory;
 use preferred::PreferredLeaders;
 use registrar::Registrar;
 use restored::RestoreState;
-use unclean::LogComparison;
+use takeover::Takeover;
 use writes::{Waiter, Write, Writes};
 
 const MS: u64 = 1_000_000;
@@ -251,41 +244,17 @@ pub struct Controller {
     live: Option<LiveSettings>,
     changes: Changes,
     sessions: Sessions,
-    /// Chunks whose records must be recomputed.
-    dirty: BTreeSet<ChunkId>,
-    isr_requests: BTreeMap<PartitionId, IsrChangeRequest>,
-    requested_elections: BTreeMap<PartitionId, RequestedElection>,
-    dropped: BTreeMap<PartitionId, Vec<u32>>,
-    /// Requested reassignment targets. An empty target cancels the reassignment.
-    moves: BTreeMap<PartitionId, Vec<u32>>,
-    log_comparisons: BTreeMap<PartitionId, LogComparison>,
-    /// Results of log comparisons that are not written yet.
-    verdicts: BTreeMap<PartitionId, Verdict>,
-    /// Leaderless partitions that may need a log comparison, and when the wait for missing replicas ends.
-    leaderless: BTreeMap<PartitionId, u64>,
-    survivors: survivors::Survivors,
-    quorums: quorum::Quorums,
-    unreadable_leaders: unreadable::UnreadableLeaders,
+    elections: Elections,
     slow_brokers: slow_brokers::SlowBrokers,
     writes: Writes,
     waiters: Vec<Waiter>,
     /// Admin requests that wait for the takeover to complete or for a conflicting write.
     delayed: Vec<(u64, Request<BufSlice>, TopicId)>,
     metrics: ControllerMetrics,
-    began_at: u64,
     stepped_at: u64,
-    /// The takeover is complete: every registered broker has sent a heartbeat or timed out. Nothing is decided before.
-    has_taken_over: bool,
-    /// See [`Controller::set_previous_controller`].
-    previous_controller: Option<u32>,
+    takeover: Takeover,
     /// The revision of the last change, and its monotonic time.
     changed: (u64, u64),
-    /// Some broker still runs its registered incarnation, so the whole cluster was not down.
-    has_survivor: bool,
-    /// Such a broker has unverified replicas: it may have lost records in a power cut.
-    has_unverified_survivor: bool,
-    /// Brokers that were a leader, an ISR member or an eligible replica when the term began.
-    candidate_brokers: BTreeSet<u32>,
     preferred: PreferredLeaders,
     /// The preferred leaders of all committed topics, on the brokers that were usable at the last creation.
     leader_load: ShardLoad,
@@ -338,30 +307,15 @@ impl Controller {
             live: None,
             changes: Changes::default(),
             sessions: Sessions::default(),
-            dirty: BTreeSet::new(),
-            isr_requests: BTreeMap::new(),
-            requested_elections: BTreeMap::new(),
-            dropped: BTreeMap::new(),
-            moves: BTreeMap::new(),
-            log_comparisons: BTreeMap::new(),
-            verdicts: BTreeMap::new(),
-            leaderless: BTreeMap::new(),
-            survivors: survivors::Survivors::default(),
-            quorums: quorum::Quorums::default(),
-            unreadable_leaders: unreadable::UnreadableLeaders::default(),
+            elections: Elections::default(),
             slow_brokers: slow_brokers::SlowBrokers::default(),
             writes: Writes::new(lineage.term()),
             waiters: Vec::new(),
             delayed: Vec::new(),
             metrics: ControllerMetrics::default(),
-            began_at: now.mono,
             stepped_at: now.mono,
-            has_taken_over: false,
-            previous_controller: None,
+            takeover: Takeover::default(),
             changed: (0, 0),
-            has_survivor: false,
-            has_unverified_survivor: false,
-            candidate_brokers: BTreeSet::new(),
             preferred: PreferredLeaders::default(),
             leader_load: ShardLoad::default(),
             balancer: Balancer::default(),
@@ -377,6 +331,7 @@ impl Controller {
             decisions: Vec::new(),
             is_term_over: false,
         };
+        controller.start_timeouts(now);
         controller.adopt_registry();
         controller.load(records, out)?;
         let unheard = controller.brokers.unheard();
@@ -433,7 +388,7 @@ impl Controller {
     }
 
     fn drive_registrar(&mut self, now: Now, out: &mut Outbox) {
-        if !self.has_taken_over {
+        if !self.has_taken_over() {
             return;
         }
         // Until then, those settings may be all that keeps a longer retention.
@@ -461,7 +416,7 @@ impl Controller {
 
     /// Whether some broker may write the registry without the controller, because it runs an earlier release.
     pub(crate) fn may_be_bypassed(&self) -> bool {
-        !self.has_taken_over || self.registrar.has_older_broker()
+        !self.has_taken_over() || self.registrar.has_older_broker()
     }
 
     pub(crate) fn configure_balancer(&mut self, config: crate::settings::BalanceConfig) {
@@ -571,8 +526,7 @@ impl Controller {
         self.rebalance(now.mono);
         self.make_up_shortfalls(now.mono, out);
         self.drive_balancer(now.mono, out);
-        self.survey_leaderless(now.mono);
-        self.end_surveys(now.mono);
+        self.drive_surveys();
         self.write_records(out);
         self.follow_defaults(out);
         self.finish_waiters(out);
@@ -598,6 +552,30 @@ impl Controller {
             Request::Session(request) => self.on_heartbeat(now.mono, call, (*request).into(), out),
             other => self.on_admin_request(now, call, other, fresh, out),
         }
+    }
+
+    fn elections(&mut self) -> (&mut Elections, elections::Context<'_>) {
+        let cx = elections::Context {
+            now: self.stepped_at,
+            term: self.term(),
+            term_age_ns: self.takeover.age_ns(self.stepped_at),
+            settings: &self.settings,
+            topics: &self.topics,
+            restore: &self.restore,
+            brokers: &mut self.brokers,
+            sessions: &mut self.sessions,
+            metrics: &mut self.metrics,
+        };
+        (&mut self.elections, cx)
+    }
+
+    fn drive_surveys(&mut self) {
+        let has_taken_over = self.has_taken_over();
+        let (elections, mut cx) = self.elections();
+        if has_taken_over {
+            elections.survey_leaderless(&mut cx);
+        }
+        elections.end_surveys(&mut cx);
     }
 
     fn term(&self) -> Term {

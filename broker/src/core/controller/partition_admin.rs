@@ -1,17 +1,16 @@
 //! Admin requests about partitions: elections and reassignments.
 
-use ringfence_engine::types::{Now, PartitionId};
+use ringfence_engine::types::PartitionId;
 
 use super::admin::{Outcome, Result, numbers, refuse};
-use super::election::{RequestedElection, without};
+use super::elections::rules::without;
 use super::shortfall;
-use super::unclean::SurveyScope;
 use super::writes::Waiter;
-use super::{Controller, Outbox, chunk_of};
+use super::{Controller, Outbox};
 use crate::core::metadata::assignment::check_brokers;
 use crate::core::metadata::drives::FailedDrives;
 use crate::protocol::error::WireError;
-use crate::protocol::native::{ElectRequest, ElectionKind, ReassignRequest, Refusal};
+use crate::protocol::native::{ElectRequest, ReassignRequest, Refusal};
 use crate::settings::goal::MIN_ISR;
 
 impl Controller {
@@ -32,16 +31,11 @@ impl Controller {
             .collect())
     }
 
-    pub(super) fn elect(&mut self, now: Now, call: u64, request: &ElectRequest) -> Result<Outcome> {
+    pub(super) fn elect(&mut self, call: u64, request: &ElectRequest) -> Result<Outcome> {
         let partitions = self.named(&request.topic, &request.partitions)?;
+        let (elections, mut cx) = self.elections();
         for at in &partitions {
-            match request.kind {
-                ElectionKind::Preferred => {
-                    self.requested_elections.insert(*at, RequestedElection::Preferred);
-                }
-                ElectionKind::Unclean => self.survey(now.mono, *at, SurveyScope::Responding),
-            }
-            self.dirty.insert(chunk_of(*at));
+            elections.elect(&mut cx, *at, request.kind);
         }
         self.waiters
             .push(Waiter::elections(call, request.kind, partitions));
@@ -119,8 +113,8 @@ impl Controller {
             return Ok(Outcome::Busy);
         }
         let partitions: Vec<PartitionId> = moves.iter().map(|(at, _)| *at).collect();
-        self.dirty.extend(partitions.iter().map(|at| chunk_of(*at)));
-        self.moves.extend(moves);
+
+        self.elections.reassign(moves);
         self.waiters.push(Waiter::moves(call, partitions));
         Ok(Outcome::Started)
     }

@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 
 use ringfence_engine::types::{PartitionId, TopicId};
 
-use super::election::RequestedElection;
-use super::{Controller, MS, chunk_of};
+use super::{Controller, MS};
 use crate::core::metadata::records::PartitionRecord;
 
 /// Checks per rebalance delay.
@@ -57,14 +56,11 @@ impl Controller {
     /// Requests the preferred elections that are due.
     pub(super) fn rebalance(&mut self, now: u64) {
         let pause = self.settings.rebalance_ms * MS;
-        if !self.has_taken_over || pause == 0 {
+        if !self.has_taken_over() || pause == 0 {
             return;
         }
         for at in self.preferred.due(now, pause) {
-            self.requested_elections
-                .entry(at)
-                .or_insert(RequestedElection::Preferred);
-            self.dirty.insert(chunk_of(at));
+            self.elections.prefer_first_replica(at);
         }
     }
 }

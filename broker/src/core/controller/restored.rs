@@ -2,7 +2,7 @@
 //!
 //! A broker whose stamp the [lineage](super::lineage) does not cover is refused until its copy is [merged](super::merge). The controller
 //! decides nothing meanwhile and resigns afterwards, so the next term starts from etcd as always. Records below a *floor* of leader epochs
-//! then lose their leader and ISR, and are elected by [comparison](super::comparison) once all their replicas have reported. Retention and
+//! then lose their leader and ISR, and are elected by [comparison](super::elections::comparison) once all their replicas have reported. Retention and
 //! compaction wait until every broker has been heard, because a missing one may know newer settings.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -274,7 +274,7 @@ impl Controller {
 
     /// Suspends decisions, and keeps the newest copy that brokers send.
     fn collect(&mut self, now: u64, request: &Heartbeat, has_copy: bool) {
-        self.has_taken_over = false;
+        self.takeover.revoke();
         let timeout = if has_copy { self.session_ns() } else { 0 };
         let restore = self.restore.phase.get_or_insert(Restore::Collecting {
             followed: request.followed,
@@ -296,7 +296,8 @@ impl Controller {
         if self.restore.has_lost_writes {
             return;
         }
-        (self.restore.has_lost_writes, self.has_taken_over) = (true, false);
+        self.restore.has_lost_writes = true;
+        self.takeover.revoke();
         self.restore.phase = Some(Restore::Writing(VecDeque::new()));
         self.writes.abandon();
         self.begin_recovery(self.epoch, 0);
@@ -438,7 +439,7 @@ impl Controller {
 
     /// Stops waiting for the brokers that have reported since the restore.
     pub(super) fn count_reconciled(&mut self, out: &mut Outbox) {
-        if self.restore.recovery.pending.is_empty() || !self.has_taken_over {
+        if self.restore.recovery.pending.is_empty() || !self.has_taken_over() {
             return;
         }
         let is_missing = |node: &u32| {
@@ -485,7 +486,7 @@ impl Controller {
 
     /// Removes the floor when every partition has a leader again, or a candidate.
     pub(super) fn try_complete_recovery(&mut self, out: &mut Outbox) {
-        if self.restore.floors.floor == 0 || !self.has_taken_over || !self.is_quiet() {
+        if self.restore.floors.floor == 0 || !self.has_taken_over() || !self.is_quiet() {
             return;
         }
         let is_below = self

@@ -50,7 +50,7 @@ pub(super) fn overruled(topic: &Topic) -> Option<ReplicaGoal> {
 impl Controller {
     pub(super) fn make_up_shortfalls(&mut self, now: u64, out: &mut Outbox) {
         let live = || self.brokers.live().map(|broker| broker.info.node.0).collect();
-        if !self.has_taken_over || !self.shortfalls.is_due(now, live) {
+        if !self.has_taken_over() || !self.shortfalls.is_due(now, live) {
             return;
         }
         let may_be_short = |topic: &&Topic| topic.config.goal.is_some() || is_internal_topic(&topic.name);
@@ -102,7 +102,7 @@ impl Controller {
             let at = PartitionId { topic: id, index };
             let is_changing = !record.adding.is_empty()
                 || !record.removing.is_empty()
-                || self.moves.contains_key(&at)
+                || self.elections.is_moving(at)
                 || self.writes.is_writing(chunk_of(at));
             if is_changing || record.leader.is_none() || record.replicas.len() >= factor {
                 continue;
@@ -117,8 +117,8 @@ impl Controller {
         if !moves.is_empty() {
             tracing::info!(topic = %topic.name, partitions = moves.len(), factor, "adding replicas to reach the default replication factor");
         }
-        self.dirty.extend(moves.iter().map(|(at, _)| chunk_of(*at)));
+
         moves.iter().for_each(|(at, _)| self.balancer.adopt(*at));
-        self.moves.extend(moves);
+        self.elections.reassign(moves);
     }
 }

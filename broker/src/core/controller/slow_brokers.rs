@@ -9,7 +9,7 @@ use ringfence_engine::types::PartitionId;
 
 use super::MS;
 use super::brokers::Brokers;
-use super::election::{elect_any, set_isr, without};
+use super::elections::rules::{elect_any, set_isr, without};
 use crate::canary::Mutant;
 use crate::core::drives::Drives;
 use crate::core::metadata::records::PartitionRecord;

@@ -1,201 +1,95 @@
-//! The start of a term: loading the records, and waiting until it is known which brokers are alive.
+//! How long a new controller waits for the brokers. It decides nothing until it knows which of them are alive.
+//!
+//! After a full outage it waits up to a session timeout for missing brokers; otherwise the first one back would lead
+//! everything. A dead host neither sends heartbeats nor refuses connections, so it costs a session timeout too: the broker
+//! may be alive, and would lose its partitions.
+//!
+//! A broker that is no leader, ISR member or eligible replica has none to lose, and gets only [`SHORT_SESSION_NS`].
+//! Otherwise one long-dead host would delay every controller failover. If it is merely late, it rejoins like any returning
+//! broker. It cannot lead anything that the records omit, because they are read after the previous term's last write.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
-use ringfence_engine::types::{Now, TopicId};
+use super::SHORT_SESSION_NS;
+use super::brokers::Brokers;
+use crate::protocol::native::NodeId;
 
-use super::balancer::{GOALS, Goals};
-use super::changes::Item;
-use super::deletion::Deletion;
-use super::displaced::Displaced;
-use super::kept_defaults::KEPT_DEFAULTS;
-use super::move_history::MoveHistory;
-use super::restored::RestoreState;
-use super::stored_chunk::StoredChunk;
-use super::writes::Write;
-use super::{ChunkId, Controller, Outbox, SHORT_SESSION_NS, StoredTopic};
-use crate::core::metadata::records::{
-    BROKERS, BrokerRecord, CHUNK, PARTITIONS, THROTTLE, TOMBSTONES, TOPICS, ThrottleRecord, Tombstone,
-    TopicRecord, decode, topic_id,
-};
-use crate::core::metadata::topic::Topic;
-use crate::core::metadata::{MetadataError, Version, Versioned};
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Readiness {
+    Waiting,
+    /// The brokers that have not been heard count as dead.
+    Ready,
+    /// Not even the local broker has reached this controller. Proceeding would leave every partition without a leader.
+    Isolated,
+}
 
-impl Controller {
-    pub(super) fn load(
-        &mut self,
-        records: Vec<(String, Versioned)>,
-        out: &mut Outbox,
-    ) -> Result<(), MetadataError> {
-        let mut chunks: BTreeMap<ChunkId, (Version, StoredChunk)> = BTreeMap::new();
-        let mut first = self.lineage.transaction();
-        self.restore = RestoreState::load(&records, &mut first)?;
-        let mut goals = Goals::default();
-        for (key, found) in &records {
-            let value = &found.value;
-            if let Some(node) = key.strip_prefix(BROKERS) {
-                let record: BrokerRecord = decode(key, value)?;
-                if let Ok(node) = node.parse() {
-                    self.defaults.set(node, &record.disk, decode(key, value)?);
-                    self.brokers
-                        .load(node, (record, decode(key, value)?), found.version);
-                }
-            } else if let Some(id) = key.strip_prefix(TOMBSTONES) {
-                let record: Tombstone = decode(key, value)?;
-                self.deletions.insert(topic_id(key, id)?, Deletion::of(record));
-            } else if let Some((id, chunk)) = key.strip_prefix(PARTITIONS).and_then(|at| at.split_once('/')) {
-                let record: StoredChunk = decode(key, value)?;
-                let at = (topic_id(key, id)?, chunk.parse().unwrap_or(u32::MAX));
-                chunks.insert(at, (found.version, record));
-            } else if key == GOALS {
-                goals = decode(key, value)?;
-            } else if key == THROTTLE {
-                self.throttle = decode::<ThrottleRecord>(key, value)?.bytes_per_second;
-            }
-        }
-        if let Some((key, found)) = records.iter().find(|(key, _)| key == KEPT_DEFAULTS) {
-            self.defaults.load(decode(key, &found.value)?);
-        }
-        self.balancer.load(goals);
-        self.balancer_throttle = self.balancer.throttle();
-        self.brokers.set_goals(self.balancer.goals());
-        self.registrar.set_drained(self.balancer.goals().drained.clone());
-        self.exempt_former_members();
-        for (key, found) in &records {
-            if let Some(name) = key.strip_prefix(TOPICS) {
-                self.load_topic(key, name, found, &mut chunks)?;
-            }
-        }
-        let partitions = self.topics.values().flat_map(|stored| &stored.topic.partitions);
-        self.restore.on_records_loaded(partitions.clone());
-        self.candidate_brokers = partitions.flat_map(super::comparison::candidates).collect();
-        self.changes.note(Item::Brokers);
-        let gone: Vec<TopicId> = self.deletions.keys().copied().collect();
-        gone.into_iter()
-            .for_each(|id| self.changes.note(Item::Deleted(id)));
-        // Chunks left by an interrupted topic creation or tombstone removal.
-        let orphans = chunks
-            .into_iter()
-            .filter(|((id, _), _)| !self.deletions.contains_key(id));
-        let then = Write::Lineage(orphans.map(|(at, _)| at).collect());
-        self.writes.commit(first, then, out);
-        Ok(())
+#[derive(Debug, Default)]
+pub(super) struct Takeover {
+    /// In monotonic nanoseconds.
+    began_at: u64,
+    is_complete: bool,
+    /// Its session is only [`SHORT_SESSION_NS`] long.
+    previous_controller: Option<NodeId>,
+    /// Brokers that were a leader, an ISR member or an eligible replica when the term began.
+    candidates: BTreeSet<NodeId>,
+    /// Some broker still runs its registered incarnation, so the whole cluster was not down.
+    has_survivor: bool,
+    /// Such a broker has unverified replicas: it may have lost records in a power cut.
+    has_unverified_survivor: bool,
+}
+
+impl Takeover {
+    pub(super) fn begin_at(&mut self, now: u64) {
+        self.began_at = now;
     }
 
-    fn load_topic(
-        &mut self,
-        key: &str,
-        name: &str,
-        found: &Versioned,
-        chunks: &mut BTreeMap<ChunkId, (Version, StoredChunk)>,
-    ) -> Result<(), MetadataError> {
-        let record: TopicRecord = decode(key, &found.value)?;
-        let id = topic_id(key, &record.id)?;
-        let (mut versions, mut partitions) = (Vec::new(), Vec::new());
-        let (mut moved, mut displaced) = (MoveHistory::default(), Displaced::default());
-        for chunk in 0..record.partitions.div_ceil(CHUNK) {
-            let (version, stored) = chunks.remove(&(id, chunk)).unwrap_or_default();
-            versions.push(version);
-            stored.load_into(&mut moved, &mut displaced);
-            partitions.extend(stored.into_records());
-        }
-        if partitions.len() != record.partitions as usize {
-            return Err(MetadataError::Damaged {
-                key: key.to_owned(),
-                reason: format!(
-                    "{} partitions expected, {} found",
-                    record.partitions,
-                    partitions.len()
-                ),
-            });
-        }
-        self.add_topic(StoredTopic {
-            topic: Topic {
-                id,
-                name: name.to_owned(),
-                settings: record.settings.over(self.defaults.agreed()),
-                config: record.settings,
-                partitions,
-            },
-            created_ms: record.created_ms,
-            version: found.version,
-            chunks: versions,
-            moved,
-            displaced,
-            busy: false,
-        });
-        Ok(())
+    pub(super) fn age_ns(&self, now: u64) -> u64 {
+        now.saturating_sub(self.began_at)
     }
 
-    /// Starts the takeover's timeouts now, so that the time spent loading records does not count against the brokers.
-    pub(crate) fn start_timeouts(&mut self, now: Now) {
-        (self.began_at, self.stepped_at) = (now.mono, now.mono);
-    }
-
-    /// Names the previous controller's broker. It is probably dead, so the takeover waits only briefly for it.
-    pub(crate) fn set_previous_controller(&mut self, node: u32) {
+    pub(super) fn set_previous_controller(&mut self, node: NodeId) {
         self.previous_controller = Some(node);
     }
 
-    /// Sets the store's revision at the start of this term. A broker that saw a later one before this term reveals a
-    /// restore.
-    pub(crate) fn set_start_revision(&mut self, revision: Version) {
-        self.restore.set_start_revision(revision);
-        self.latest_revision = revision;
+    pub(super) fn set_candidates(&mut self, nodes: impl Iterator<Item = NodeId>) {
+        self.candidates = nodes.collect();
     }
 
-    /// Whether the takeover is complete: every registered broker has sent a heartbeat or timed out.
-    #[must_use]
-    pub(crate) fn has_taken_over(&self) -> bool {
-        self.has_taken_over
+    /// A registered incarnation has sent its first heartbeat of this term.
+    pub(super) fn on_survivor(&mut self, is_unverified: bool) {
+        self.has_survivor = true;
+        self.has_unverified_survivor |= is_unverified;
     }
 
-    /// Completes the takeover once it is known which brokers are alive. After a full outage it waits up to a session
-    /// timeout for missing brokers; otherwise the first one back would lead everything.
-    ///
-    /// A dead host neither sends heartbeats nor refuses connections, so it costs a session timeout. The controller
-    /// waits because the broker may be alive and would lose its partitions. A broker that is no leader, ISR member or
-    /// eligible replica has none to lose, and gets only [`SHORT_SESSION_NS`]. Otherwise one long-dead host would delay
-    /// every controller failover. If it is merely late, it rejoins like any returning broker. It cannot lead anything
-    /// that the records omit, because they are read after the previous term's last write.
-    pub(super) fn try_complete_takeover(&mut self, now: u64, out: &mut Outbox) {
-        if self.has_taken_over || !self.lineage.is_stored() || self.is_term_over {
-            return;
-        }
+    pub(super) fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
+    pub(super) fn complete(&mut self) {
+        self.is_complete = true;
+    }
+
+    /// The records have turned out to be from a backup.
+    pub(super) fn revoke(&mut self) {
+        self.is_complete = false;
+    }
+
+    pub(super) fn review(&self, now: u64, session_ns: u64, brokers: &Brokers) -> Readiness {
         // After a cluster-wide power cut, the first broker back may have lost records that its disk had acknowledged.
         // It must not lead alone while brokers with longer logs are still starting.
         let has_survivor = self.has_survivor && !self.has_unverified_survivor;
-        let is_short_wait_over = now >= self.began_at + SHORT_SESSION_NS;
-        let could_lead = |node: u32| !has_survivor || self.candidate_brokers.contains(&node);
-        let all_heard = {
-            let mut unheard = self.brokers.unheard().map(|broker| broker.info.node.0);
-            unheard.all(|node| {
-                is_short_wait_over && (Some(node) == self.previous_controller || !could_lead(node))
-            })
+        let has_short_wait = |node| {
+            Some(node) == self.previous_controller || (has_survivor && !self.candidates.contains(&node))
         };
-        let late = now >= self.began_at + self.session_ns();
-        if !late && !(all_heard && (has_survivor || !self.brokers.has_dead_broker())) {
-            return;
-        }
-        // Not even the local broker has reached this controller. Proceeding would leave every partition without a
-        // leader.
-        if !self.brokers.has_any_heartbeat() {
-            if late {
-                self.resign_as_isolated(out);
-            }
-            return;
-        }
-        self.has_taken_over = true;
-        let unheard = self.brokers.unheard();
-        let unheard: Vec<_> = unheard
-            .map(|broker| (broker.info.node.0, broker.info.generation))
-            .collect();
-        unheard
-            .into_iter()
-            .for_each(|(node, generation)| self.mark_dead(node, generation));
-        for stored in self.topics.values() {
-            let chunks = 0..stored.chunks.len() as u32;
-            self.dirty.extend(chunks.map(|chunk| (stored.topic.id, chunk)));
+        let age = self.age_ns(now);
+        let knows_enough = brokers
+            .unheard()
+            .all(|it| age >= SHORT_SESSION_NS && has_short_wait(it.info.node))
+            && (has_survivor || !brokers.has_dead_broker());
+        match brokers.has_any_heartbeat() {
+            true if age >= session_ns || knows_enough => Readiness::Ready,
+            false if age >= session_ns => Readiness::Isolated,
+            _ => Readiness::Waiting,
         }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use ringfence_engine::types::{Now, PartitionId, TopicId};
 
 use super::admin::{Outcome, Result, nodes, numbers, refuse};
-use super::election::{PartitionInputs, next_record};
+use super::elections::unprompted_record;
 use super::jobs::{Finish, put_topic, steps_of};
 use super::move_history::MoveHistory;
 use super::placement::{Candidate, Placement};
@@ -269,7 +269,7 @@ impl Controller {
 
     /// Stores what follows from changed defaults, members and replicas.
     pub(super) fn follow_defaults(&mut self, out: &mut Outbox) {
-        if !self.has_taken_over || self.is_term_over || self.stepped_at < self.paused_until {
+        if !self.has_taken_over() || self.is_term_over || self.stepped_at < self.paused_until {
             return;
         }
         // Until every broker has reported after a restore, the defaults may be outdated.
@@ -325,13 +325,7 @@ impl Controller {
                 leader_epoch,
                 ..PartitionRecord::without_leader(replicas)
             };
-            let record = next_record(
-                &unled,
-                at,
-                &topic.settings,
-                &self.brokers,
-                &PartitionInputs::default(),
-            );
+            let record = unprompted_record(&unled, at, &topic.settings, &self.brokers);
             topic.partitions.push(record);
         }
     }
@@ -432,7 +426,8 @@ impl Controller {
         // The partition records must reflect the previous change first: lowering the minimum ISR clears the eligible
         // set, even if it is raised again.
         let mut chunks = (0..stored.chunks.len() as u32).map(|chunk| (id, chunk));
-        if stored.busy || chunks.any(|chunk| self.dirty.contains(&chunk) || self.writes.is_writing(chunk)) {
+        if stored.busy || chunks.any(|chunk| self.elections.is_dirty(chunk) || self.writes.is_writing(chunk))
+        {
             return false;
         }
         let (mut changed, mut transaction) = (stored.clone(), Transaction::default());

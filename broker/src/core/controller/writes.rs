@@ -9,26 +9,18 @@ use std::ops::Range;
 use ringfence_engine::types::{Now, PartitionId, TopicId};
 
 use super::changes::Item;
-use super::displaced::DisplacedReplica;
-use super::election::{PartitionInputs, has_lost_tail, has_unverified_candidate, next_record};
+use super::elections::Decision;
 use super::jobs::Job;
 use super::lineage::LastWrite;
-use super::move_history::MoveHistory;
-use super::partition_machine::PartitionStage;
-use super::replica_machine::ReplicaStage;
 use super::stored_chunk::StoredChunk;
-use super::survivors::sole_survivor;
-use super::{ChunkId, Controller, Effect, ElectionCause, MS, Outbox, chunk_of, quorum, respond};
+use super::{ChunkId, Controller, Effect, MS, Outbox, chunk_of, respond};
 use crate::core::metadata::records::{
     CHUNK, LAST_WRITE, PartitionRecord, broker_key, encode, partitions_key, tombstone_key,
 };
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::{Commit, MetadataError, Transaction, Version};
-use crate::core::replica::safety_stop::stays_unclean;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{ElectionKind, ElectionResult, NodeId, Refusal, Response};
-use crate::protocol::timeline;
-use crate::settings::Durability;
 
 /// Operations per transaction; etcd allows 128.
 const MAX_OPS: usize = 100;
@@ -43,27 +35,11 @@ const BURST_CHUNKS: usize = 10 * MAX_OPS;
 /// The delay before writes to a full store are retried.
 const PAUSE_NS: u64 = 1_000 * MS;
 
-/// New records of a chunk of partitions.
-#[derive(Debug)]
-pub(super) struct Change {
-    chunk: ChunkId,
-    /// The version that the new records were computed from.
-    version: Version,
-    records: Vec<PartitionRecord>,
-    moved: MoveHistory,
-    displaced: Vec<DisplacedReplica>,
-    /// The cause of each election in it.
-    elections: Vec<ElectionCause>,
-    decisions: Vec<(PartitionId, timeline::Change)>,
-    /// Replicas that brokers have deleted. They report that only once, so it must survive a rejected write.
-    dropped: Vec<(PartitionId, Vec<u32>)>,
-}
-
 /// What to do when a transaction is committed.
 #[derive(Debug)]
 pub(super) enum Write {
     /// Partitions have new records.
-    Chunks(Vec<Change>),
+    Chunks(Vec<Decision>),
     /// A broker is registered.
     Broker { node: u32, generation: u64 },
     /// One transaction of an admin operation.
@@ -331,19 +307,21 @@ impl Waiter {
 impl Controller {
     /// Recomputes the dirty chunks and writes those that changed.
     pub(super) fn write_records(&mut self, out: &mut Outbox) {
-        if !self.has_taken_over || self.is_term_over || self.stepped_at < self.paused_until {
+        if !self.has_taken_over() || self.is_term_over || self.stepped_at < self.paused_until {
             return;
         }
         let ready = self
-            .dirty
+            .elections
+            .dirty()
             .iter()
             .copied()
             .filter(|chunk| !self.writes.is_writing(*chunk));
         let mut batch = MetadataBatch::default();
-        let mut parts: Vec<Vec<Change>> = Vec::new();
+        let mut parts: Vec<Vec<Decision>> = Vec::new();
         for chunk in ready.take(CHUNKS_PER_STEP).collect::<Vec<_>>() {
-            self.dirty.remove(&chunk);
-            let Some(change) = self.recompute_chunk(chunk) else {
+            let awaits_copies = self.unreconciled() > 0;
+            let (elections, mut cx) = self.elections();
+            let Some(change) = elections.decide(&mut cx, chunk, awaits_copies) else {
                 continue;
             };
             let key = partitions_key(chunk.0, chunk.1);
@@ -372,135 +350,13 @@ impl Controller {
         );
     }
 
-    /// Computes the new records of a chunk; `None` if they are unchanged.
-    fn recompute_chunk(&mut self, (id, chunk): ChunkId) -> Option<Change> {
-        let confirmed = self.survivors.take_confirmed((id, chunk));
-        let stored = self.topics.get(&id)?;
-        let topic = &stored.topic;
-        let first = chunk * CHUNK;
-        let old = topic.partitions.get(first as usize..)?;
-        let old = &old[..old.len().min(CHUNK as usize)];
-        let mut change = Change {
-            chunk: (id, chunk),
-            version: stored.chunks[chunk as usize],
-            records: Vec::with_capacity(old.len()),
-            moved: stored.moved.of_chunk(chunk),
-            displaced: Vec::new(),
-            elections: Vec::new(),
-            decisions: Vec::new(),
-            dropped: Vec::new(),
-        };
-        for (index, record) in (first..).zip(old) {
-            let at = PartitionId { topic: id, index };
-            let isr_request = self.isr_requests.remove(&at);
-            if let Some(claim) = isr_request
-                .as_ref()
-                .filter(|it| it.is_unverified_claim(record, at, &self.brokers))
-            {
-                self.unreadable_leaders
-                    .on_claim(record, at, claim.from, &mut self.brokers);
-            }
-            let dropped = self.dropped.remove(&at).unwrap_or_default();
-            let target = self.moves.remove(&at);
-            if target.is_some() {
-                change.moved.note(index, self.term());
-            }
-            let verdict = self.verdicts.remove(&at);
-            let requested = self.requested_elections.remove(&at).or(self.quorums.deferred(at));
-            let inputs = PartitionInputs {
-                floor: self.restore.floor(),
-                isr_request: isr_request.as_ref(),
-                requested,
-                keeps_quorum: self.quorums.has_objection(self.stepped_at, at)
-                    || quorum::may_miss_objection(
-                        record,
-                        &self.brokers,
-                        self.stepped_at.saturating_sub(self.began_at),
-                    ),
-                unreadable: self.unreadable_leaders.get(at),
-                displaced: stored.displaced.of_partition(index),
-                dropped: &dropped,
-                awaited: Some(self.restore.awaited()),
-                target: target.as_deref(),
-                verdict: verdict.as_ref(),
-            };
-            let mut next = next_record(record, at, &topic.settings, &self.brokers, &inputs);
-            if let Some(node) = sole_survivor(record, &next, &inputs).filter(|node| !confirmed.contains(node))
-            {
-                self.survivors.postpone((id, chunk), node);
-                self.sessions.request_heartbeat(node);
-                next.clone_from(record);
-            }
-            self.quorums.track(self.stepped_at, at, (record, &next), &inputs);
-            self.unreadable_leaders.track(at, &next);
-            let lost_tail = has_lost_tail(&next, &topic.settings, self.restore.survey_floor());
-            let needs_comparison = has_unverified_candidate(&next, at, &self.brokers);
-            if next.leader.is_none() && (topic.settings.unclean || lost_tail || needs_comparison) {
-                // A replica with a more complete log may return before this deadline.
-                let due = match topic.settings.durability {
-                    _ if topic.settings.unclean => self.stepped_at + self.settings.session_ms * MS,
-                    // The deadline only triggers a warning, unless a comparison comes first.
-                    _ if needs_comparison => self.stepped_at + self.grace_ns(),
-                    Durability::Memory => self.stepped_at + self.settings.recovery_wait_ms * MS,
-                    // Synced records are never given up because a replica is missing.
-                    Durability::Sync => u64::MAX,
-                };
-                self.leaderless.entry(at).or_insert(due);
-            } else {
-                // The next loss of the leader starts a new wait.
-                self.leaderless.remove(&at);
-            }
-            if let Some(wrong) = illegal_transition(record, &next) {
-                tracing::error!(topic = %topic.name, index, wrong, ?record, ?next, "illegal partition state transition");
-                self.metrics.illegal_transitions += 1;
-                change.records.push(record.clone());
-                continue;
-            }
-            // The candidates of a record from a backup prove nothing.
-            if record.leader_epoch >= inputs.floor {
-                let displaced = stored
-                    .displaced
-                    .after(at, (record, &next), &topic.settings, &self.brokers);
-                change.displaced.extend(displaced);
-            }
-            change
-                .elections
-                .extend(ElectionCause::of(record, &next, at, &self.brokers));
-            if let Some(mut decision) = timeline::Change::between(record, &next, 0) {
-                decision.cause = Some(super::causes::explain(
-                    record,
-                    &next,
-                    at,
-                    &self.brokers,
-                    isr_request.as_ref(),
-                ));
-                change.decisions.push((at, decision));
-            }
-            if !dropped.is_empty() {
-                change.dropped.push((at, dropped));
-            }
-            // Set last, because the metrics and the timeline report only whether this election is unclean.
-            let unclean = next.unclean || stays_unclean(record, &topic.settings);
-            change.records.push(PartitionRecord { unclean, ..next });
-        }
-        // A late copy may have other replicas, so even a move to the present ones is a change.
-        let is_confirmed = self.unreconciled() > 0 && change.moved != stored.moved.of_chunk(chunk);
-        let is_changed = change.records != old || change.displaced != stored.displaced.of_chunk(chunk);
-        (is_changed || is_confirmed).then_some(change)
-    }
-
     /// Runs the actions whose chunks are committed.
     pub(super) fn finish_waiters(&mut self, out: &mut Outbox) {
-        if !self.has_taken_over || self.stepped_at < self.paused_until {
+        if !self.has_taken_over() || self.stepped_at < self.paused_until {
             return;
         }
         let waiters = std::mem::take(&mut self.waiters);
-        let busy = |chunk: &ChunkId| {
-            self.dirty.contains(chunk)
-                || self.writes.is_writing(*chunk)
-                || self.is_surveyed(*chunk)
-                || self.survivors.is_postponed(*chunk)
-        };
+        let busy = |chunk: &ChunkId| self.writes.is_writing(*chunk) || self.elections.is_pending(*chunk);
         // The record of a broker's previous incarnation may be in flight.
         let written = |waiter: &Waiter| {
             let mut open = self.writes.open.values();
@@ -508,7 +364,7 @@ impl Controller {
         };
         let is_deferred = |waiter: &Waiter| {
             matches!(waiter.then, WaiterAction::Elected { .. })
-                && (waiter.chunks.iter()).any(|chunk| self.quorums.is_deferring(self.stepped_at, *chunk))
+                && (waiter.chunks.iter()).any(|chunk| self.elections.is_deferring(self.stepped_at, *chunk))
         };
         // From the end: chunks are written in order, so the last one is busy longest.
         let (waiting, done) = waiters.into_iter().partition::<Vec<_>, _>(|waiter| {
@@ -623,12 +479,11 @@ impl Controller {
         match write {
             Write::Chunks(changes) => {
                 let chunks: BTreeSet<ChunkId> = changes.iter().map(|change| change.chunk).collect();
-                for (at, nodes) in changes.into_iter().flat_map(|change| change.dropped) {
-                    self.dropped.entry(at).or_default().extend(nodes);
-                }
+                changes
+                    .into_iter()
+                    .for_each(|change| self.elections.on_rejected(change));
                 chunks.iter().for_each(|chunk| self.writes.release(*chunk));
                 self.refuse_waiters(&chunks, error, out);
-                self.dirty.extend(chunks);
             }
             Write::TombstoneRemoved(id) => self.retry_tombstone_removal(id),
             Write::Broker { node, .. } => self.waiters.push(Waiter::admission(node, BTreeSet::new())),
@@ -657,9 +512,7 @@ impl Controller {
                 continue;
             };
             for at in &partitions {
-                self.moves.remove(at);
-                self.requested_elections.remove(at);
-                self.log_comparisons.remove(at);
+                self.elections.cancel(*at);
             }
             let refusal = Refusal::because(WireError::StorageError, error.to_string());
             respond(call, Response::Refused(refusal), out);
@@ -685,7 +538,7 @@ impl Controller {
     }
 
     /// Applies committed partition records.
-    fn apply_records(&mut self, change: Change, version: Version) {
+    fn apply_records(&mut self, change: Decision, version: Version) {
         let (id, chunk) = change.chunk;
         let Some(stored) = self.topics.get_mut(&id) else {
             return;
@@ -694,13 +547,13 @@ impl Controller {
         stored.moved.extend(change.moved);
         // The right directory may have arrived before the wrong one was admitted, and so before its entry existed.
         if !change.displaced.is_empty() && change.displaced != stored.displaced.of_chunk(chunk) {
-            self.dirty.insert(change.chunk);
+            self.elections.mark_dirty([change.chunk]);
         }
         stored.displaced.replace_chunk(chunk, change.displaced);
         // A record may only have inherited its mark, so the decision tells which elections are unclean.
-        let unclean = change.decisions.iter().filter(|(_, decision)| decision.unclean);
+        let unclean = change.timeline.iter().filter(|(_, decision)| decision.unclean);
         let unclean: Vec<PartitionId> = unclean.map(|(at, _)| *at).collect();
-        self.decisions.extend(change.decisions);
+        self.decisions.extend(change.timeline);
         for occasion in change.elections {
             self.metrics.elections[occasion as usize] += 1;
         }
@@ -753,23 +606,6 @@ impl Controller {
             self.writes.commit(last, Write::TombstoneRemoved(id), out);
         }
     }
-}
-
-/// Describes a transition that the state machines forbid, which would be a controller bug.
-fn illegal_transition(record: &PartitionRecord, next: &PartitionRecord) -> Option<String> {
-    if record == next {
-        return None;
-    }
-    let (from, to) = (PartitionStage::of(record), PartitionStage::of(next));
-    // A new partition stays `New` if its only broker dies before the first election; that record must still be written.
-    if from != to && !from.may_become(to) {
-        return Some(format!("from {from:?} to {to:?}"));
-    }
-    let copies = [&record.replicas, &record.dropping, &next.replicas, &next.dropping];
-    copies.into_iter().flatten().find_map(|node| {
-        let (from, to) = (ReplicaStage::of(record, *node), ReplicaStage::of(next, *node));
-        (!from.may_reach(to)).then(|| format!("node {node} from {from:?} to {to:?}"))
-    })
 }
 
 fn log_election(topic: &str, index: u32, record: &PartitionRecord, is_unclean: bool) {

@@ -4,7 +4,7 @@
 use ringfence_engine::types::LeaderEpoch;
 
 use super::NODES;
-use crate::core::controller::election::{elect, set_isr};
+use crate::core::controller::elections::rules::{elect, set_isr};
 use crate::core::metadata::records::PartitionRecord;
 
 /// The controller's state for the partition.

@@ -2,7 +2,7 @@
 //! partition, a controller, and every fault between them, in every order.
 //!
 //! The state contains the broker's own `replica::leader::Leader` and `replica::follower::Follower` and the engine's
-//! `EpochTable`, and the steps call `replica::leader::divergence` and `controller::election::{elect, set_isr}`. The
+//! `EpochTable`, and the steps call `replica::leader::divergence` and `controller::elections::rules::{elect, set_isr}`. The
 //! model reimplements the shard's glue between them and the store (`replica`), the disk (`log`), and the
 //! controller's compare-and-set (`controller`).
 //!

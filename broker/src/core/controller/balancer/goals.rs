@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
-use crate::core::controller::election::without;
+use crate::core::controller::elections::rules::without;
 use crate::protocol::native::balance::BalanceRequest;
 
 pub(in crate::core::controller) const GOALS: &str = "balancer";

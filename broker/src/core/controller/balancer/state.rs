@@ -7,7 +7,7 @@ use ringfence_engine::types::{PartitionId, TopicId};
 
 use crate::core::controller::StoredTopic;
 use crate::core::controller::brokers::{BrokerState, Brokers};
-use crate::core::controller::election::target_of;
+use crate::core::controller::elections::rules::target_of;
 use crate::core::drives::Drives;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::planner::{self, Availability, Healing, Layout, Outage, Scope};

@@ -101,7 +101,7 @@ fn a_deletion_knows_of_replicas_that_were_just_added() {
     rig.start(4, 4);
     rig.run(4);
     assert_eq!(left(&rig), (0, false));
-    assert!(rig.controller.moves.is_empty() && rig.controller.dirty.is_empty());
+    assert!(!rig.controller.elections.has_requests() && rig.controller.elections.dirty().is_empty());
 }
 
 #[test]

@@ -34,11 +34,13 @@ fn each_check_of_a_term_can_fail() {
             ("illegal", |it| it.metrics.illegal_transitions = 1),
             ("reconciled", |it| {
                 it.on_restored(&mut Vec::new());
-                it.has_taken_over = true;
+                it.takeover.complete();
             }),
-            ("no metadata", |it| it.has_taken_over = false),
+            ("no metadata", |it| it.takeover.revoke()),
             ("term is stored", |it| it.lineage = Lineage::default()),
-            ("marked dirty", |it| _ = it.moves.insert(partition(it), vec![1])),
+            ("marked dirty", |it| {
+                it.elections.add_unmarked_request(partition(it))
+            }),
             ("each name", |it| it.topics.clear()),
             ("by its name", |it| topic(it).topic.name.clear()),
             ("has a version", |it| topic(it).chunks.clear()),

@@ -380,7 +380,7 @@ fn a_failover_of_many_topics_is_decided_over_several_steps() {
     }
     rig.run(3);
     rig.kill(1);
-    assert_eq!(rig.controller.dirty.len(), 50);
+    assert_eq!(rig.controller.elections.dirty().len(), 50);
     assert!(rig.controller.writes.is_burst());
     rig.run(3);
     assert!(leads_nothing(&rig, 1));

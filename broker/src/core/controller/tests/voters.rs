@@ -3,7 +3,7 @@
 use ringfence_engine::types::{LeaderEpoch, PartitionId, TopicId};
 
 use super::rig::Rig;
-use crate::core::controller::comparison::candidates;
+use crate::core::controller::elections::comparison::candidates;
 use crate::core::features::incarnation_id;
 use crate::core::wire::{IsrChange, IsrRequest};
 

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use ringfence_engine::types::PartitionId;
 
-use super::brokers::Brokers;
-use super::election::IsrChangeRequest;
+use super::rules::IsrChangeRequest;
+use crate::core::controller::brokers::Brokers;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata::slowness::SlowPart;
 use crate::core::wire::IsrRequest;

@@ -5,9 +5,9 @@
 
 use ringfence_engine::types::PartitionId;
 
-use super::brokers::Brokers;
-use super::election::{elect, set_isr};
+use super::rules::{elect, set_isr};
 use crate::canary::Mutant;
+use crate::core::controller::brokers::Brokers;
 use crate::core::metadata::records::PartitionRecord;
 
 /// Moves leadership to an ISR member that can write. `withdrawing` is a replica that asks to leave the ISR, so that acknowledgements need

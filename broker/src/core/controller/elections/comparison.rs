@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 
-use super::brokers::Brokers;
 use crate::canary::Mutant;
+use crate::core::controller::brokers::Brokers;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::wire::{LogPosition, LogReport};
 
@@ -130,11 +130,11 @@ impl Reports {
     }
 }
 
-pub(super) fn candidates(record: &PartitionRecord) -> impl Iterator<Item = u32> {
+pub(in crate::core::controller) fn candidates(record: &PartitionRecord) -> impl Iterator<Item = u32> {
     record.isr.iter().copied().chain(record.eligible_nodes())
 }
 
-pub(super) fn is_candidate(record: &PartitionRecord, node: u32) -> bool {
+pub(in crate::core::controller) fn is_candidate(record: &PartitionRecord, node: u32) -> bool {
     record.isr.contains(&node) || record.eligible.contains(&node)
 }
 

@@ -7,9 +7,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::ChunkId;
-use super::election::PartitionInputs;
+use super::rules::PartitionInputs;
 use crate::canary::Mutant;
+use crate::core::controller::ChunkId;
 use crate::core::metadata::records::PartitionRecord;
 
 /// The replica that `next` leaves as the only candidate of a larger ISR, if that change can wait.

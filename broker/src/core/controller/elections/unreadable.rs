@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use ringfence_engine::types::PartitionId;
 
-use super::brokers::Brokers;
 use super::comparison::candidates;
+use crate::core::controller::brokers::Brokers;
 use crate::core::metadata::records::PartitionRecord;
 
 /// The deposed leaders of leaderless partitions. Losing this costs only time.

@@ -6,12 +6,13 @@
 
 use ringfence_engine::types::PartitionId;
 
-use super::brokers::Brokers;
 use super::comparison::{Verdict, candidates};
-use super::displaced::DisplacedReplica;
-use super::restored::reset_to_floor;
-use super::{quorum, slow_brokers};
+use super::quorum;
 use crate::canary::{self, Canary, Mutant};
+use crate::core::controller::brokers::Brokers;
+use crate::core::controller::displaced::DisplacedReplica;
+use crate::core::controller::restored::reset_to_floor;
+use crate::core::controller::slow_brokers;
 use crate::core::metadata::quorum::Quorum;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::replica::failed::is_replaceable;
@@ -379,7 +380,7 @@ fn remove_unavailable_replicas(
 }
 
 /// Elects one of the ISR members that are `able`. Returns whether there is any.
-pub(super) fn elect_any(
+pub(in crate::core::controller) fn elect_any(
     record: &mut PartitionRecord,
     at: PartitionId,
     able: impl Fn(u32) -> bool,
@@ -428,7 +429,7 @@ pub fn set_isr(record: &mut PartitionRecord, isr: Vec<u32>, min_isr: u32) {
     record.eligible.retain(|node| !isr.contains(node));
 }
 
-pub(super) fn without(all: &[u32], others: &[u32]) -> Vec<u32> {
+pub(in crate::core::controller) fn without(all: &[u32], others: &[u32]) -> Vec<u32> {
     all.iter()
         .copied()
         .filter(|node| !others.contains(node))
@@ -498,7 +499,7 @@ fn finish_reassignment(record: &mut PartitionRecord) -> bool {
 }
 
 /// The replicas that remain when the reassignment finishes.
-pub(super) fn target_of(record: &PartitionRecord) -> Vec<u32> {
+pub(in crate::core::controller) fn target_of(record: &PartitionRecord) -> Vec<u32> {
     let retained = record
         .replicas
         .iter()

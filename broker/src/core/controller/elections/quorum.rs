@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 
 use ringfence_engine::types::PartitionId;
 
-use super::brokers::Brokers;
 use super::comparison::candidates;
-use super::election::{PartitionInputs, RequestedElection, start_epoch};
-use super::{ChunkId, MS, chunk_of};
+use super::rules::{PartitionInputs, RequestedElection, start_epoch};
 use crate::canary::Mutant;
+use crate::core::controller::brokers::Brokers;
+use crate::core::controller::{ChunkId, MS, chunk_of};
 use crate::core::features::FeatureLevel;
 use crate::core::metadata::quorum::Quorum;
 use crate::core::metadata::records::{CHUNK, PartitionRecord};

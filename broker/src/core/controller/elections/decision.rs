@@ -1,0 +1,190 @@
+//! Computes the new records of a dirty chunk.
+
+use ringfence_engine::types::PartitionId;
+
+use super::rules::{PartitionInputs, next_record};
+use super::survivors::sole_survivor;
+use super::{Context, Elections, Requests, causes, quorum};
+use crate::core::controller::displaced::DisplacedReplica;
+use crate::core::controller::move_history::MoveHistory;
+use crate::core::controller::partition_machine::PartitionStage;
+use crate::core::controller::replica_machine::ReplicaStage;
+use crate::core::controller::{ChunkId, ElectionCause, StoredTopic, chunk_of};
+use crate::core::metadata::Version;
+use crate::core::metadata::records::{CHUNK, PartitionRecord};
+use crate::core::replica::safety_stop::stays_unclean;
+use crate::protocol::timeline;
+
+/// The new records of a chunk, which count once they are committed.
+#[derive(Debug, Default)]
+pub(in crate::core::controller) struct Decision {
+    pub(in crate::core::controller) chunk: ChunkId,
+    /// The version that they were computed from.
+    pub(in crate::core::controller) version: Version,
+    pub(in crate::core::controller) records: Vec<PartitionRecord>,
+    pub(in crate::core::controller) moved: MoveHistory,
+    pub(in crate::core::controller) displaced: Vec<DisplacedReplica>,
+    /// The cause of each election in it.
+    pub(in crate::core::controller) elections: Vec<ElectionCause>,
+    pub(in crate::core::controller) timeline: Vec<(PartitionId, timeline::Change)>,
+    /// Replicas that brokers have deleted. They report that only once, so it must survive a rejected write.
+    dropped: Vec<(PartitionId, Vec<u32>)>,
+}
+
+/// A partition as it is committed.
+#[derive(Clone, Copy)]
+struct Committed<'a> {
+    at: PartitionId,
+    record: &'a PartitionRecord,
+    stored: &'a StoredTopic,
+}
+
+impl Elections {
+    /// `None` if nothing changes. While `awaits_copies` after a restore, a late copy may have other replicas, so even a move
+    /// to the present ones is a change.
+    pub(in crate::core::controller) fn decide(
+        &mut self,
+        cx: &mut Context<'_>,
+        chunk: ChunkId,
+        awaits_copies: bool,
+    ) -> Option<Decision> {
+        self.dirty.remove(&chunk);
+        let confirmed = self.survivors.take_confirmed(chunk);
+        let (topic, number) = chunk;
+        let stored = cx.topics.get(&topic)?;
+        let old = stored
+            .topic
+            .partitions
+            .chunks(CHUNK as usize)
+            .nth(number as usize)?;
+        let mut decision = Decision {
+            chunk,
+            version: stored.chunks[number as usize],
+            records: Vec::with_capacity(old.len()),
+            moved: stored.moved.of_chunk(number),
+            ..Decision::default()
+        };
+        for (index, record) in (number * CHUNK..).zip(old) {
+            let at = PartitionId { topic, index };
+            let (partition, requests) = (
+                Committed { at, record, stored },
+                self.requests.remove(&at).unwrap_or_default(),
+            );
+            let next = self.next_record(cx, partition, &requests, &confirmed);
+            decision.add(cx, partition, requests, next);
+        }
+        let is_changed = decision.records != old
+            || decision.displaced != stored.displaced.of_chunk(number)
+            || (awaits_copies && decision.moved != stored.moved.of_chunk(number));
+        is_changed.then_some(decision)
+    }
+
+    /// The store has rejected the decision, and changed nothing.
+    pub(in crate::core::controller) fn on_rejected(&mut self, decision: Decision) {
+        self.dirty.insert(decision.chunk);
+        for (at, nodes) in decision.dropped {
+            self.request(at).dropped.extend(nodes);
+        }
+    }
+
+    /// `confirmed` are the brokers that may become sole survivors.
+    fn next_record(
+        &mut self,
+        cx: &mut Context<'_>,
+        Committed { at, record, stored }: Committed<'_>,
+        requests: &Requests,
+        confirmed: &[u32],
+    ) -> PartitionRecord {
+        let (isr_request, settings) = (requests.isr_change.as_ref(), &stored.topic.settings);
+        if let Some(claim) = isr_request.filter(|it| it.is_unverified_claim(record, at, cx.brokers)) {
+            self.unreadable_leaders
+                .on_claim(record, at, claim.from, cx.brokers);
+        }
+        let inputs = PartitionInputs {
+            floor: cx.restore.floor(),
+            isr_request,
+            requested: requests.election.or(self.quorums.deferred(at)),
+            keeps_quorum: self.quorums.has_objection(cx.now, at)
+                || quorum::may_miss_objection(record, cx.brokers, cx.term_age_ns),
+            unreadable: self.unreadable_leaders.get(at),
+            displaced: stored.displaced.of_partition(at.index),
+            dropped: &requests.dropped,
+            awaited: Some(cx.restore.awaited()),
+            target: requests.target.as_deref(),
+            verdict: requests.verdict.as_ref(),
+        };
+        let mut next = next_record(record, at, settings, cx.brokers, &inputs);
+        if let Some(node) = sole_survivor(record, &next, &inputs).filter(|node| !confirmed.contains(node)) {
+            self.survivors.postpone(chunk_of(at), node);
+            cx.sessions.request_heartbeat(node);
+            next.clone_from(record);
+        }
+        self.quorums.track(cx.now, at, (record, &next), &inputs);
+        self.unreadable_leaders.track(at, &next);
+        self.track_leaderless(cx, at, &next, settings);
+        next
+    }
+}
+
+impl Decision {
+    fn add(
+        &mut self,
+        cx: &mut Context<'_>,
+        Committed { at, record, stored }: Committed<'_>,
+        requests: Requests,
+        next: PartitionRecord,
+    ) {
+        let (topic, index) = (&stored.topic, at.index);
+        if requests.target.is_some() {
+            self.moved.note(index, cx.term);
+        }
+        if let Some(wrong) = illegal_transition(record, &next) {
+            tracing::error!(topic = %topic.name, index, wrong, ?record, ?next, "illegal partition state transition");
+            cx.metrics.illegal_transitions += 1;
+            return self.records.push(record.clone());
+        }
+        // The candidates of a record from a backup prove nothing.
+        if record.leader_epoch >= cx.restore.floor() {
+            self.displaced.extend(
+                stored
+                    .displaced
+                    .after(at, (record, &next), &topic.settings, cx.brokers),
+            );
+        }
+        self.elections
+            .extend(ElectionCause::of(record, &next, at, cx.brokers));
+        if let Some(mut change) = timeline::Change::between(record, &next, 0) {
+            change.cause = Some(causes::explain(
+                record,
+                &next,
+                at,
+                cx.brokers,
+                requests.isr_change.as_ref(),
+            ));
+            self.timeline.push((at, change));
+        }
+        if !requests.dropped.is_empty() {
+            self.dropped.push((at, requests.dropped));
+        }
+        // Set last, because the metrics and the timeline report only whether this election is unclean.
+        let unclean = next.unclean || stays_unclean(record, &topic.settings);
+        self.records.push(PartitionRecord { unclean, ..next });
+    }
+}
+
+/// Describes a transition that the state machines forbid, which would be a controller bug.
+fn illegal_transition(record: &PartitionRecord, next: &PartitionRecord) -> Option<String> {
+    if record == next {
+        return None;
+    }
+    let (from, to) = (PartitionStage::of(record), PartitionStage::of(next));
+    // A new partition stays `New` if its only broker dies before the first election; that record must still be written.
+    if from != to && !from.may_become(to) {
+        return Some(format!("from {from:?} to {to:?}"));
+    }
+    let copies = [&record.replicas, &record.dropping, &next.replicas, &next.dropping];
+    copies.into_iter().flatten().find_map(|node| {
+        let (from, to) = (ReplicaStage::of(record, *node), ReplicaStage::of(next, *node));
+        (!from.may_reach(to)).then(|| format!("node {node} from {from:?} to {to:?}"))
+    })
+}
