@@ -1,7 +1,6 @@
 //! Opens a native connection: TCP, TLS, Hello and SASL. Until it is handed on, it carries one request at a time.
 
 use std::io;
-use std::net::SocketAddr;
 
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::PartitionId;
@@ -12,7 +11,7 @@ use tokio_rustls::client::TlsStream;
 
 use super::credentials::server_name;
 use super::login::{LoginExchange, rejected};
-use super::{Bytes, ClientError, Credentials};
+use super::{Bytes, ClientError, Credentials, names};
 use crate::protocol::error::WireError;
 use crate::protocol::kafka;
 use crate::protocol::native::json::JsonRequest;
@@ -61,29 +60,13 @@ fn concat(pieces: &[BufSlice]) -> Vec<u8> {
 }
 
 async fn dial(address: &str) -> Result<TcpStream, ClientError> {
-    let resolve = |cause: String| ClientError::Resolve {
-        address: address.to_owned(),
-        cause,
-    };
-    // Names are resolved on another thread, so that a slow DNS server cannot delay heartbeats.
-    let targets: Vec<SocketAddr> = tokio::net::lookup_host(address)
+    let targets = names::resolve(address).await?;
+    TcpStream::connect(&targets[..])
         .await
-        .map_err(|error| resolve(error.to_string()))?
-        .collect();
-    let mut cause = None;
-    for target in targets {
-        match TcpStream::connect(target).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => cause = Some(error),
-        }
-    }
-    Err(match cause {
-        Some(error) => ClientError::Connect {
+        .map_err(|error| ClientError::Connect {
             address: address.to_owned(),
             cause: error.to_string(),
-        },
-        None => resolve("the name has no address".to_owned()),
-    })
+        })
 }
 
 /// Runs the client's TLS handshake. Without TLS, returns the plain socket as the inner `Err`.
@@ -117,6 +100,14 @@ pub(crate) async fn secure(
 }
 
 impl Channel {
+    /// Looks up the name that [`Channel::open`] needs, so that the caller's timeout does not have to cover DNS.
+    pub(super) async fn resolve(address: &str, credentials: &Credentials) -> Result<(), ClientError> {
+        match &credentials.local {
+            Some((own, _)) if own == address => Ok(()),
+            _ => names::resolve(address).await.map(drop),
+        }
+    }
+
     pub(super) async fn open(
         address: &str,
         hello: HelloRequest,

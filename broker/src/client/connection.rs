@@ -94,6 +94,7 @@ impl Connection {
             address: address.to_owned(),
             cause,
         };
+        Channel::resolve(address, credentials).await?;
         match tokio::time::timeout(
             config.connect_timeout,
             Self::establish(address, hello, config, credentials),

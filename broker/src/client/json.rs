@@ -25,6 +25,7 @@ pub(crate) async fn call<R: JsonRequest>(
     request: &R,
     timeout: Duration,
 ) -> Result<R::Response, ClientError> {
+    Channel::resolve(address, credentials).await?;
     let exchange = async {
         let (mut channel, hello) = Channel::open(
             address,

@@ -24,6 +24,7 @@ pub(crate) mod json;
 mod login;
 mod lookups;
 mod moves;
+pub(crate) mod names;
 mod partitioner;
 mod producer;
 pub(crate) mod scenarios;

@@ -5,7 +5,7 @@ mod forward;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::net::{TcpStream, ToSocketAddrs};
+use std::net::TcpStream;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 
 use super::controller_watch::ControllerWatch;
-use crate::client::ClientError;
+use crate::client::{ClientError, names};
 use crate::core::admin::{RequestOrigin, TopicChange};
 use crate::core::command::ShardEvent;
 use crate::core::member::HeartbeatId;
@@ -115,16 +115,25 @@ impl BrokerSession {
         }
     }
 
-    /// Updates the brokers' addresses.
+    /// Updates the brokers' addresses. New names are looked up now, so that no failover has to wait for DNS.
     pub(super) fn set_brokers(&mut self, brokers: &RegisteredBrokers) {
         let address = |broker: &BrokerInfo| HostPort {
             host: broker.host.clone(),
             port: broker.port,
         };
-        self.brokers = brokers
+        let addresses = BTreeMap::from_iter(brokers.iter().map(|it| (it.node.0, address(it).to_string())));
+        for (_, address) in addresses
             .iter()
-            .map(|broker| (broker.node.0, address(broker).to_string()))
-            .collect();
+            .filter(|(node, it)| self.brokers.get(node) != Some(it))
+        {
+            let address = address.clone();
+            tokio::task::spawn_local(async move {
+                if let Err(error) = names::resolve(&address).await {
+                    tracing::warn!(%error, "the name that a broker advertises has no address");
+                }
+            });
+        }
+        self.brokers = addresses;
     }
 
     pub(super) fn set_current_as_of(&self, time: u64) {
@@ -157,12 +166,11 @@ fn not_controller(message: &str) -> ClientError {
 }
 
 async fn connect(gateway: &Gateway, address: String, node: u32) -> Option<(Socket, TlsState)> {
-    let name = address.clone();
-    // Names are resolved there too.
+    let targets = names::resolve(&address).await.ok()?;
     let dial = move || {
-        name.to_socket_addrs()
-            .ok()?
-            .find_map(|target| TcpStream::connect_timeout(&target, DIAL_TIMEOUT).ok())
+        targets
+            .iter()
+            .find_map(|target| TcpStream::connect_timeout(target, DIAL_TIMEOUT).ok())
     };
     let stream = tokio::task::spawn_blocking(dial).await.ok()??;
     let secured = tokio::time::timeout(DIAL_TIMEOUT, gateway.secure_link(stream, &address, node))

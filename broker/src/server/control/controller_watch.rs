@@ -1,12 +1,13 @@
 //! Watches the controller key in etcd for the tasks of this thread, and probes whether a process has ended.
 
 use std::io;
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use crate::client::names;
 use crate::core::metadata::Version;
 use crate::server::store::etcd::{Controller, Etcd};
 use crate::settings::is_loopback;
@@ -88,14 +89,13 @@ fn parse_key(controller: Controller) -> Option<ActiveController> {
 
 /// Whether an address refuses connections, which shows that the process that listened there has ended.
 pub(super) async fn is_refused(address: String) -> bool {
+    let targets = names::resolve(&address).await.unwrap_or_default();
     let refused = move || {
         let refused = |target: SocketAddr| {
             TcpStream::connect_timeout(&target, PROBE_TIMEOUT)
                 .is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
         };
-        address
-            .to_socket_addrs()
-            .is_ok_and(|mut targets| targets.len() > 0 && targets.all(refused))
+        !targets.is_empty() && targets.into_iter().all(refused)
     };
     tokio::task::spawn_blocking(refused).await.unwrap_or(false)
 }

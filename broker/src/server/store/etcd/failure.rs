@@ -50,10 +50,14 @@ impl Failure {
     }
 
     pub(super) fn timeout(endpoint: &str, limit: Duration) -> Failure {
+        let awaited = match crate::client::names::is_resolving(endpoint) {
+            true => "the DNS lookup for etcd",
+            false => "etcd",
+        };
         Failure {
             kind: FailureKind::Unavailable,
             message: format!(
-                "etcd at {endpoint} did not respond within {} ms",
+                "{awaited} at {endpoint} did not respond within {} ms",
                 limit.as_millis()
             ),
         }

@@ -10,13 +10,14 @@ use std::time::Duration;
 
 use etcd_client::{Client, ConnectOptions, Error, GetOptions};
 use tokio::time::{Instant, timeout};
+use tonic::transport::Endpoint;
 
+use super::connector;
 use super::failure::{Failure, FailureKind, is_stale_token};
 use super::tls::{Dialer, Reloader};
 use crate::core::metadata::MetadataError;
 use crate::core::metadata::records::CONTROLLER;
 use crate::settings::etcd::EtcdConfig;
-use crate::settings::etcd::PROBE_INTERVAL;
 
 pub(super) struct Members {
     members: Vec<Member>,
@@ -30,6 +31,7 @@ pub(super) struct Members {
 struct Member {
     /// `HOST:PORT`.
     endpoint: String,
+    timeout: Duration,
     /// Connected on first use, because connecting may need a login and the member may be down.
     client: tokio::sync::Mutex<Option<Connected>>,
     /// The certificate reloader and this member's index.
@@ -67,6 +69,7 @@ impl Members {
         let member = |(number, endpoint): (usize, &String)| Member {
             tls: tls.clone().map(|reloader| (reloader, number)),
             endpoint: endpoint.clone(),
+            timeout: config.timeout,
             client: tokio::sync::Mutex::default(),
         };
         Ok(Members {
@@ -195,22 +198,19 @@ impl Member {
         if let Some(connected) = &*current {
             return Ok(Arc::clone(&connected.client));
         }
-        let options = Some(options.clone());
-        let client = Arc::new(match dialer.as_ref().zip(self.tls.as_ref()) {
-            Some((dialer, (_, number))) => Client::from_channel(dialer.channel(*number), options).await?,
-            None => Client::connect([&self.endpoint], options).await?,
-        });
+        let endpoint = match dialer.as_ref().zip(self.tls.as_ref()) {
+            Some((dialer, (_, number))) => dialer.endpoint(*number),
+            None => Endpoint::from_shared(format!("http://{}", self.endpoint))?,
+        };
+        let channel = connector::channel(endpoint, self.timeout);
+        let client = Arc::new(Client::from_channel(channel, Some(options.clone())).await?);
         Ok(Arc::clone(&current.insert(Connected { client, dialer }).client))
     }
 }
 
 fn options(config: &EtcdConfig) -> ConnectOptions {
-    let mut options = ConnectOptions::new()
-        .with_connect_timeout(config.timeout)
-        .with_keep_alive(PROBE_INTERVAL, config.timeout)
-        .with_keep_alive_while_idle(false)
-        // A member that has lost its quorum then fails calls at once and ends its watches.
-        .with_require_leader(true);
+    // A member that has lost its quorum then fails calls at once and ends its watches.
+    let mut options = ConnectOptions::new().with_require_leader(true);
     if let Some(user) = &config.user {
         options = options
             .with_user(&user.name, &user.password)

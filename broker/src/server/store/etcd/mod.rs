@@ -7,6 +7,7 @@
 //! requests, and stop at the first failure.
 
 mod compaction;
+mod connector;
 mod failure;
 mod leadership;
 mod listing;

@@ -1,12 +1,12 @@
 //! TLS connections to etcd, with the certificates that the files hold now.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use etcd_client::{Channel, Identity, TlsOptions};
+use etcd_client::{Identity, TlsOptions};
 use tonic::transport::Endpoint;
 
-use crate::settings::etcd::{EtcdConfig, EtcdTls, PROBE_INTERVAL};
+use crate::settings::etcd::{EtcdConfig, EtcdTls};
 use crate::tls::{Material, RELOAD_EVERY, TlsError};
 
 /// The endpoints for one version of the certificate files.
@@ -26,7 +26,6 @@ impl Dialer {
         let endpoint = |address: &String| {
             Endpoint::from_shared(format!("https://{address}"))
                 .and_then(|endpoint| endpoint.tls_config_with_verifier(options.clone(), truststore.clone()))
-                .map(|endpoint| with_timeouts(endpoint, config.timeout))
                 .map_err(|error| TlsError::Setting(format!("etcd at {address}: {error}")))
         };
         Ok(Dialer {
@@ -35,17 +34,9 @@ impl Dialer {
         })
     }
 
-    pub(super) fn channel(&self, member: usize) -> Channel {
-        Channel::Tonic(self.endpoints[member].connect_lazy())
+    pub(super) fn endpoint(&self, member: usize) -> Endpoint {
+        self.endpoints[member].clone()
     }
-}
-
-fn with_timeouts(endpoint: Endpoint, timeout: Duration) -> Endpoint {
-    endpoint
-        .connect_timeout(timeout)
-        .http2_keep_alive_interval(PROBE_INTERVAL)
-        .keep_alive_timeout(timeout)
-        .keep_alive_while_idle(false)
 }
 
 pub(super) struct Reloader {
