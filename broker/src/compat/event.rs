@@ -121,12 +121,12 @@ fn concerns_transactions(result: &work::WorkResult) -> bool {
 }
 
 /// Defines a frozen enum whose variants each equal one of an internal enum, and the conversions in both directions.
-/// Tuple fields need names for the patterns.
+/// Tuple fields need names for the patterns. A field after `;` exists only in the internal variant, and gets its default.
 macro_rules! mirror {
     ($(#[$doc:meta])* pub enum $name:ident = $module:ident::$internal:ident {$(
         $(#[$variant_doc:meta])* $variant:ident
         $(($($item:ident: $item_type:ty),*))?
-        $({$($(#[$field_doc:meta])* $field:ident: $field_type:ty),* $(,)?})?
+        $({$($(#[$field_doc:meta])* $field:ident: $field_type:ty),* $(,)? $(; $added:ident)?})?
         = $target:ident,
     )*}) => {
         $(#[$doc])*
@@ -139,14 +139,14 @@ macro_rules! mirror {
             fn into_internal(self) -> $module::$internal {
                 match self {$(
                     Self::$variant $(($($item),*))? $({$($field),*})? =>
-                        $module::$internal::$target $(($($item.convert()),*))? $({$($field: $field.convert()),*})?,
+                        $module::$internal::$target $(($($item.convert()),*))? $({$($field: $field.convert()),* $(, $added: Default::default())?})?,
                 )*}
             }
 
             /// Gives back a value that has no released form.
             fn from_internal(value: $module::$internal) -> Result<Self, $module::$internal> {
                 match value {
-                    $($module::$internal::$target $(($($item),*))? $({$($field),*})? =>
+                    $($module::$internal::$target $(($($item),*))? $({$($field),* $(, $added: _)?})? =>
                         Ok(Self::$variant $(($($item.convert()),*))? $({$($field: $field.convert()),*})?),)*
                     #[allow(unreachable_patterns, reason = "the internal enum may grow")]
                     other => Err(other),
@@ -394,7 +394,7 @@ mirror! {
     /// An event or request from a shard to the control thread.
     pub enum News = command::ShardEvent {
         /// A client request that the control thread serves.
-        Admin { call: u64, request: Box<Request<BufSlice>> } = AdminRequest,
+        Admin { call: u64, request: Box<Request<BufSlice>>; deadline } = AdminRequest,
         /// A command has completed, except for the partitions in `failed`.
         Ordered { token: u64, failed: Vec<(PartitionId, CommandError)> } = CommandDone,
         /// The shard needs a connection to `shard` of broker `node`, which leads partitions that it follows.

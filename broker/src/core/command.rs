@@ -79,6 +79,8 @@ pub(crate) enum ControlCommand {
 pub(crate) enum ShardEvent {
     /// A client request that the control thread serves.
     AdminRequest {
+        /// The monotonic time until which its client waits for a controller, if it has named one.
+        deadline: Option<u64>,
         call: u64,
         request: Box<Request<BufSlice>>,
     },

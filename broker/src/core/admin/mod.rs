@@ -630,7 +630,7 @@ impl<S: MetadataStore> AdminService<S> {
         commands: &mut Commands,
     ) {
         match event {
-            ShardEvent::AdminRequest { call, request } => {
+            ShardEvent::AdminRequest { call, request, .. } => {
                 self.on_request(
                     RequestOrigin { shard, call },
                     *request,

@@ -48,7 +48,14 @@ impl Bench {
 
     fn call(&mut self, request: Request<BufSlice>) -> Commands {
         let request = Box::new(request);
-        self.event(1, ShardEvent::AdminRequest { call: 9, request })
+        self.event(
+            1,
+            ShardEvent::AdminRequest {
+                call: 9,
+                request,
+                deadline: None,
+            },
+        )
     }
 
     /// Completes a command on both shards, and returns the commands that follow.
@@ -116,7 +123,11 @@ fn topics_of_one_partition_take_turns_on_the_shards() {
             settings: Vec::new(),
             validate_only: false,
         }));
-        let event = ShardEvent::AdminRequest { call: 9, request };
+        let event = ShardEvent::AdminRequest {
+            call: 9,
+            request,
+            deadline: None,
+        };
         bench
             .service
             .on_shard_event(ShardId(0), event, [number; 16], 7, &mut Commands::new());

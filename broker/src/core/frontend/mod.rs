@@ -909,7 +909,7 @@ impl Frontend {
 
     /// Every client operation passes through here.
     fn submit(&mut self, cx: &mut Context<'_>, mut operation: Operation, reply_to: ReplyTo) {
-        if let Operation::Admin(request) = &operation
+        if let Operation::Admin(request, _) = &operation
             && let Request::DeleteTopic(topic) = &**request
             && let Some(caller) = reply_to.conn().and_then(|conn| self.listener.caller(conn))
             && cx.metadata.named(&topic.name).is_some()
@@ -931,11 +931,11 @@ impl Frontend {
     fn admit(&self, operation: &mut Operation, reply_to: ReplyTo) -> Result<(), Refusal> {
         match operation {
             // On these errors clients look for another broker.
-            Operation::Admin(_) | Operation::AlterSettings(_) if self.is_stopping => {
+            Operation::Admin(..) | Operation::AlterSettings(_) if self.is_stopping => {
                 return Err(Refusal::of(WireError::NotController));
             }
             _ if self.is_stopping => return Err(Refusal::of(WireError::ShuttingDown)),
-            Operation::Admin(request) => internal_topics::admit(request)?,
+            Operation::Admin(request, _) => internal_topics::admit(request)?,
             Operation::Fetch(fetch) => {
                 self.limit_fetch(reply_to.conn(), &mut fetch.max_wait_ms, &mut fetch.max_bytes);
             }

@@ -73,7 +73,7 @@ pub(super) fn dispatch(
         Request::DeleteRecords(items) => Operation::DeleteRecords(items, 0),
         Request::DescribeProducers(items) => Operation::DescribeProducers(items),
         Request::InitProducer => Operation::InitProducer,
-        admin => Operation::Admin(Box::new(admin)),
+        admin => Operation::Admin(Box::new(admin), None),
     }))
 }
 

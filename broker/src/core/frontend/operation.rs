@@ -39,8 +39,9 @@ pub(crate) enum Operation {
         index: u32,
         partitions: u32,
     },
-    /// Served by the control thread, which may forward it to the controller in the native protocol.
-    Admin(Box<native::Request<BufSlice>>),
+    /// Served by the control thread, which may forward it to the controller in the native protocol. It tries that until
+    /// this monotonic deadline, if the client has named one.
+    Admin(Box<native::Request<BufSlice>>, Option<u64>),
     /// With its name and replication factor.
     CreateInternalTopic(&'static str, u16),
     Group(Box<GroupCall>),
@@ -54,7 +55,7 @@ pub(crate) enum Operation {
 
 impl From<native::Request<BufSlice>> for Operation {
     fn from(request: native::Request<BufSlice>) -> Operation {
-        Operation::Admin(Box::new(request))
+        Operation::Admin(Box::new(request), None)
     }
 }
 

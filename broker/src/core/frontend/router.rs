@@ -276,10 +276,11 @@ impl Router {
             Operation::TransactionalProducerId { index, partitions } => {
                 self.init_producer(cx, key, index, partitions);
             }
-            Operation::Admin(request) => self.call_control(key, request, cx.out),
+            Operation::Admin(request, deadline) => self.call_control(key, request, deadline, cx.out),
             Operation::CreateInternalTopic(name, factor) => self.call_control(
                 key,
                 Box::new(Request::CreateTopic(topic::creation(name, factor))),
+                None,
                 cx.out,
             ),
             Operation::AlterSettings(change) => {
@@ -291,6 +292,7 @@ impl Router {
             Operation::EnableShareGroups => self.call_control(
                 key,
                 Box::new(Request::AlterTopic(topic::enabling_share_groups())),
+                None,
                 cx.out,
             ),
             Operation::Share(call) => self.call_session(key, call),
@@ -696,9 +698,19 @@ impl Router {
         }
     }
 
-    fn call_control(&mut self, call: u64, request: Box<Request<BufSlice>>, out: &mut Outbox) {
+    fn call_control(
+        &mut self,
+        call: u64,
+        request: Box<Request<BufSlice>>,
+        deadline: Option<u64>,
+        out: &mut Outbox,
+    ) {
         if self.begin_admin_call(call) {
-            out.send_event(ShardEvent::AdminRequest { call, request });
+            out.send_event(ShardEvent::AdminRequest {
+                call,
+                request,
+                deadline,
+            });
         }
     }
 

@@ -2,6 +2,7 @@
 
 mod connector;
 mod forward;
+mod pool;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -88,6 +89,7 @@ pub(super) struct BrokerSession {
     /// The monotonic time as of which the broker has all metadata.
     current_as_of: watch::Sender<u64>,
     controller_watch: ControllerWatch,
+    pool: Rc<pool::Pool>,
     /// Addresses of the brokers.
     brokers: BTreeMap<u32, String>,
 }
@@ -100,6 +102,7 @@ impl BrokerSession {
             session_events: session_events.clone(),
             current_as_of: watch::Sender::default(),
             controller_watch: setup.controller_watch.clone(),
+            pool: Rc::new(pool::Pool::new(Arc::clone(&setup.gateway))),
             brokers: BTreeMap::new(),
         };
         tokio::task::spawn_local(Connector::new(setup, session_events).run());

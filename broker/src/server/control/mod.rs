@@ -482,7 +482,7 @@ impl Control {
         commands: &mut Commands,
     ) -> Result<(), ServeError> {
         match event {
-            ShardEvent::AdminRequest { call, request } if FaultService::takes(&request) => {
+            ShardEvent::AdminRequest { call, request, .. } if FaultService::takes(&request) => {
                 let effect = self.faults.on_request(RequestOrigin { shard, call }, *request);
                 self.on_fault_effect(effect);
             }
@@ -854,8 +854,12 @@ impl Control {
         };
         match member.on_shard_event(event) {
             Some(ShardEvent::Dial { node, shard }) => session.dial(from, node, shard),
-            Some(ShardEvent::AdminRequest { call, request }) => {
-                session.forward(RequestOrigin { shard: from, call }, *request);
+            Some(ShardEvent::AdminRequest {
+                call,
+                request,
+                deadline,
+            }) => {
+                session.forward(RequestOrigin { shard: from, call }, *request, deadline);
             }
             _ => {}
         }

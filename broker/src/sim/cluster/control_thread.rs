@@ -100,7 +100,7 @@ impl Cluster {
                 }
             }
             // Only share groups cause one. The controller's response is always lost.
-            ShardEvent::AdminRequest { call, request } => {
+            ShardEvent::AdminRequest { call, request, .. } => {
                 self.control
                     .administer(self.now_at(0), *request, Default::default());
                 let response = Box::new(Response::Refused(Refusal::of(WireError::RequestTimedOut)));

@@ -266,7 +266,7 @@ impl Handler<'_> {
             };
             admin_items.push(change.and_then(|change| {
                 match change {
-                    Some(Operation::Admin(request)) if validate_only => match &*request {
+                    Some(Operation::Admin(request, _)) if validate_only => match &*request {
                         Request::AlterTopic(change) => internal_topics::admit(&request)
                             .and_then(|()| self.check_topic_change(change).map_err(|error| error.refusal()))
                             .map(|()| None),

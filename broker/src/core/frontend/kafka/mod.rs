@@ -340,8 +340,13 @@ impl KafkaApis {
                     |(part, operation)| Output::Submit(operation, ReplyTo::Kafka { conn, request, part });
                 self.outputs.extend((0..).zip(operations).map(submit));
             }
-            Plan::Admin(operations, timeout_ms, finish) => {
+            Plan::Admin(mut operations, timeout_ms, finish) => {
                 let deadline = cx.now.after_ms(timeout_ms.min(self.max_timeout_ms));
+                for operation in &mut operations {
+                    if let Operation::Admin(_, own) = operation {
+                        *own = (timeout_ms < u64::MAX).then_some(deadline);
+                    }
+                }
                 let key = self.wait(origin, operations.len(), Some(deadline), finish);
                 if let Some(pending) = self.pending.get_mut(key) {
                     pending.queued = operations.into();

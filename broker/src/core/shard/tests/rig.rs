@@ -433,7 +433,7 @@ impl Rig {
         let mut count = 0;
         for (shard, event) in std::mem::take(&mut self.events) {
             match event {
-                ShardEvent::AdminRequest { call, request } if count < most => {
+                ShardEvent::AdminRequest { call, request, .. } if count < most => {
                     count += 1;
                     let response = Box::new(answer(&request));
                     let command = Message::Command(ControlCommand::AdminResponse { call, response });

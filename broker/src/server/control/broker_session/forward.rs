@@ -1,5 +1,6 @@
 //! Forwarding of admin requests to the controller.
 
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,22 +8,21 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::uring::now;
 use ringfence_engine::types::ShardId;
 
-use super::{BrokerSession, DIAL_TIMEOUT, SessionEvent, not_controller, timeout_error};
-use crate::client::client_hello;
-use crate::client::{Bytes, ClientConfig, ClientError, Connection};
+use super::pool::Pool;
+use super::{BrokerSession, SessionEvent, not_controller};
+use crate::client::{Bytes, ClientError};
 use crate::core::admin::{RequestOrigin, TopicChange};
 use crate::core::message::{JsonResult, Message};
 use crate::protocol::error::WireError;
 use crate::protocol::native::balance::BalanceRequest;
 use crate::protocol::native::json::JsonRequest;
 use crate::protocol::native::{Refusal, Request, Response};
-use crate::server::control::controller_watch::{ControllerIdentity, ControllerWatch};
+use crate::server::control::controller_watch::ControllerWatch;
 use crate::server::control::port::unconfirmed;
 use crate::server::tls::Gateway;
 
-/// The timeout of a forwarded admin request, since the controller's host may fail silently.
-const FORWARD_TIMEOUT: Duration = Duration::from_secs(60);
-/// Shorter, because these requests may be repeated.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Short, because these requests may be repeated.
 const BALANCE_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long a response waits for the metadata update with its change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -79,31 +79,21 @@ impl BrokerSession {
         });
     }
 
-    /// Forwards an admin request to the controller. Each uses its own connection: responses are ordered, and a slow one
-    /// must delay neither other requests nor heartbeats.
-    pub(in crate::server::control) fn forward(&self, origin: RequestOrigin, request: Request<BufSlice>) {
-        let mut controller_watch = self.controller_watch.clone();
+    /// Forwards an admin request to the controller.
+    pub(in crate::server::control) fn forward(
+        &self,
+        origin: RequestOrigin,
+        request: Request<BufSlice>,
+        deadline: Option<u64>,
+    ) {
+        let (controller_watch, pool) = (self.controller_watch.clone(), Rc::clone(&self.pool));
         let mut current_as_of = self.current_as_of.subscribe();
-        let gateway = Arc::clone(&self.gateway);
         let session_events = self.session_events.clone();
         tokio::task::spawn_local(async move {
-            let active = controller_watch.borrow().clone();
             let change = TopicChange::of(&request);
-            let response = match (active, to_client_request(request)) {
-                (Some(active), Some(request)) => {
-                    // A frozen controller never responds, and its successor does not know the request.
-                    let replaced = controller_watch.wait_for(|now| now.as_ref() != Some(&active));
-                    tokio::select! {
-                        biased;
-                        response = send_to_controller(&gateway, &active.identity, &request) => response,
-                        _ = replaced => Err(replaced_error()),
-                    }
-                }
-                (_, _) => Err(not_controller("there is no controller at the moment; retry")),
-            };
-            let response = Box::new(
-                response.map_or_else(|error| Response::Refused(refusal(error)), from_client_response),
-            );
+            let request = to_client_request(request).expect("only requests for the controller are forwarded");
+            let response = send_until(&pool, controller_watch, &request, deadline).await;
+            let response = Box::new(response.map_or_else(Response::Refused, from_client_response));
             let is_transient = change.as_ref().map(TopicChange::is_transient);
             let _ = session_events.send(SessionEvent::AdminResponse {
                 origin,
@@ -122,26 +112,43 @@ impl BrokerSession {
     }
 }
 
-async fn send_to_controller(
-    gateway: &Gateway,
-    ControllerIdentity { node, address, .. }: &ControllerIdentity,
+/// Repeats the request through a change of controller, as Kafka does: librdkafka would not. Without a `deadline`, that is left to the client.
+async fn send_until(
+    pool: &Pool,
+    mut controller_watch: ControllerWatch,
+    request: &Request<Bytes>,
+    deadline: Option<u64>,
+) -> Result<Response<Bytes>, Refusal> {
+    loop {
+        let result = send_once(pool, &mut controller_watch, request)
+            .await
+            .map_err(refusal);
+        let left = deadline.map(|at| Duration::from_nanos(at.saturating_sub(now().mono)));
+        match (result, left) {
+            (Err(refusal), Some(left)) if refusal.error == Some(WireError::NotController) => {
+                if left < 2 * RETRY_DELAY {
+                    return Err(Refusal::because(WireError::RequestTimedOut, refusal.message));
+                }
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+            (result, _) => return result,
+        }
+    }
+}
+
+async fn send_once(
+    pool: &Pool,
+    controller_watch: &mut ControllerWatch,
     request: &Request<Bytes>,
 ) -> Result<Response<Bytes>, ClientError> {
-    let config = ClientConfig {
-        connect_timeout: DIAL_TIMEOUT,
-        ..ClientConfig::new(address)
-    };
-    let connection = Connection::open_with(
-        address,
-        client_hello(None, &config.software),
-        &config,
-        &gateway.credentials(Some(*node)),
-    )
-    .await?;
-    let response = tokio::time::timeout(FORWARD_TIMEOUT, connection.request(request));
-    response
-        .await
-        .unwrap_or_else(|_| Err(timeout_error(address, FORWARD_TIMEOUT)))
+    let active = controller_watch.borrow().clone();
+    let active = active.ok_or_else(|| not_controller("there is no controller at the moment; retry"))?;
+    tokio::select! {
+        biased;
+        response = pool.send(&active, request) => response,
+        // A frozen controller never responds, and its successor does not know the request.
+        _ = controller_watch.wait_for(|now| now.as_ref() != Some(&active)) => Err(replaced_error()),
+    }
 }
 
 /// Whether an admin request must be forwarded to the controller.
