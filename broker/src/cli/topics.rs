@@ -267,6 +267,7 @@ impl Describe {
                 topic,
                 found,
                 standings,
+                live: look.as_ref().map(|it| it.live.clone()).unwrap_or_default(),
                 sources,
             });
         }
@@ -318,6 +319,7 @@ struct Described {
     found: Vec<(Named, Inspected)>,
     /// The state of its partitions, by index.
     standings: BTreeMap<u32, PartitionStatus>,
+    live: std::collections::BTreeSet<crate::protocol::native::NodeId>,
     sources: Vec<SettingDescribed>,
 }
 
@@ -434,7 +436,7 @@ fn print_topic(described: &Described) -> Result<(), CliError> {
             joined(&partition.replicas),
             joined(&partition.isr),
             match standings.get(&partition.index) {
-                Some(standing) => state(standing).to_string(),
+                Some(standing) => state(standing, &described.live).to_string(),
                 None => partition.error.map_or("ok", WireError::name).to_owned(),
             },
         ]);

@@ -20,6 +20,8 @@ pub struct ClusterView {
     /// The newest metadata. A partition's offsets come from its leader, if that responded. The shards are those of all
     /// brokers that responded.
     pub info: ClusterInfo,
+    /// The brokers in session.
+    pub(crate) live: BTreeSet<NodeId>,
     /// Brokers that count as live but did not respond.
     pub silent: BTreeSet<NodeId>,
     /// Brokers that responded, but have no session with a controller.
@@ -54,6 +56,7 @@ impl ClusterView {
         let others = others.flat_map(|(_, response)| &response.shards);
         info.shards.extend(others.cloned());
         let listed = info.brokers.iter().map(|broker| broker.node);
+        let live = listed.clone().collect();
         let silent = listed.filter(|node| !responses.contains_key(node)).collect();
         let detached = responses.iter().filter(|(_, info)| info.controller.is_none());
         let without_controller = detached.map(|(node, _)| *node).collect();
@@ -86,6 +89,7 @@ impl ClusterView {
         super::broker_state::name_failed_drives(&mut info);
         Some(ClusterView {
             info,
+            live,
             silent,
             without_controller,
             replicas,

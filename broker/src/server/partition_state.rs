@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use crate::core::metadata::records::awaited_replicas;
 use crate::core::text::joined;
 use crate::protocol::native::{NodeId, PartitionStatus};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum State {
-    /// There is no leader. The listed replicas have all acknowledged records, and one will lead when it returns.
+    /// There is no leader. One is elected when the listed replicas have returned.
     Offline {
         wait_for: Vec<NodeId>,
         /// Why one of them cannot lead although its broker runs; may be empty.
@@ -48,19 +49,20 @@ impl State {
 }
 
 /// Like [`state`], but also reports a leader that is among the `silent` brokers.
-pub(crate) fn observed_state(standing: &PartitionStatus, silent: &BTreeSet<NodeId>) -> State {
+pub(crate) fn observed_state(
+    standing: &PartitionStatus,
+    live: &BTreeSet<NodeId>,
+    silent: &BTreeSet<NodeId>,
+) -> State {
     let leader = standing.leader.filter(|leader| silent.contains(leader));
-    leader.map_or_else(|| state(standing), State::LeaderUnresponsive)
+    leader.map_or_else(|| state(standing, live), State::LeaderUnresponsive)
 }
 
 /// The state according to the partition's metadata and its leader's report.
-pub(crate) fn state(standing: &PartitionStatus) -> State {
+pub(crate) fn state(standing: &PartitionStatus, live: &BTreeSet<NodeId>) -> State {
     if standing.leader.is_none() {
-        let mut wait_for = [standing.isr.as_slice(), &standing.eligible].concat();
-        wait_for.sort_unstable();
-        wait_for.dedup();
         return State::Offline {
-            wait_for,
+            wait_for: awaited(standing, live),
             cause: standing.fenced.clone(),
         };
     }
@@ -77,6 +79,18 @@ pub(crate) fn state(standing: &PartitionStatus) -> State {
         true => State::Healthy,
         false => State::Moving { to, from },
     }
+}
+
+fn awaited(standing: &PartitionStatus, live: &BTreeSet<NodeId>) -> Vec<NodeId> {
+    let candidates = [standing.isr.as_slice(), &standing.eligible].concat();
+    let missing = awaited_replicas(&candidates, &standing.replicas, |node| live.contains(&node));
+    // A candidate may have failed although its broker runs.
+    let is_for_missing = !candidates.is_empty() && !missing.is_empty() && standing.fenced.is_empty();
+    Vec::from_iter(BTreeSet::from_iter(if is_for_missing {
+        missing
+    } else {
+        candidates
+    }))
 }
 
 /// Replicas outside the ISR, except those that a reassignment is adding.
@@ -161,10 +175,27 @@ mod tests {
     #[test]
     fn an_unresponsive_leader_is_reported() {
         let whole = standing(Some(1), &[1, 2], &[1, 2]);
-        let reported =
-            |silent: &[u32]| observed_state(&whole, &nodes(silent).into_iter().collect()).to_string();
+        let reported = |silent: &[u32]| {
+            observed_state(&whole, &BTreeSet::new(), &nodes(silent).into_iter().collect()).to_string()
+        };
         assert_eq!(reported(&[2]), "ok");
         assert_eq!(reported(&[1]), "its leader, 1, does not respond");
+    }
+
+    #[test]
+    fn a_partition_waits_for_the_brokers_that_are_missing() {
+        for (eligible, live, awaited) in [
+            (&[2][..], &[1, 2][..], "3"),
+            (&[2], &[1], "2"),
+            (&[2, 3], &[2], "3"),
+        ] {
+            let offline = PartitionStatus {
+                eligible: nodes(eligible),
+                ..standing(None, &[1, 2, 3], &[])
+            };
+            let shown = state(&offline, &nodes(live).into_iter().collect()).to_string();
+            assert_eq!(shown, format!("offline, waits for {awaited}"));
+        }
     }
 
     #[test]
@@ -196,6 +227,7 @@ mod tests {
             (&unclean, "unclean election, records may be lost"),
             (&whole, "ok"),
         ];
+        let state = |standing| state(standing, &BTreeSet::new());
         for (standing, text) in reported {
             assert_eq!(state(standing).to_string(), text);
         }

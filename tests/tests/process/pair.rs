@@ -18,8 +18,12 @@ pub(super) struct Pair {
 
 impl Pair {
     pub(super) fn start(test: &str) -> Option<Pair> {
+        Pair::with_grace(test, "30000")
+    }
+
+    pub(super) fn with_grace(test: &str, grace_ms: &'static str) -> Option<Pair> {
         let cluster = Members::start(test, 3, |setup| {
-            patient(setup).config("unclean.recovery.wait.ms", "200")
+            patient(setup).config("unclean.recovery.wait.ms", grace_ms)
         })?;
         let at = partition(
             cluster.create_copied("t", 1, 2, &[("min.insync.replicas", "1")]),

@@ -258,16 +258,32 @@ fn kill_last(pair: &mut Pair, last: u32) {
     pair.wait_isr(&[]);
 }
 
-fn assert_waits_for_the_operator(pair: &Pair) {
-    let brokers = &pair.cluster.brokers;
-    wait_until("a warning, and advice from `ringfence cluster`", || {
-        let shown = brokers[pair.third as usize - 1].shown(&["cluster"]);
-        shown.contains("ringfence elect --type unclean")
-            && brokers.iter().any(|broker| broker.output().contains("waits for"))
-    });
-    // Five grace periods.
+fn assert_waits_for(pair: &Pair, missing: u32) {
+    wait_until(
+        "`ringfence cluster` names the missing broker and the way out",
+        || {
+            let shown = pair.cluster.brokers[pair.third as usize - 1].shown(&["cluster"]);
+            shown.contains("ringfence elect --type unclean")
+                && shown.contains(&format!("waits for {missing}"))
+        },
+    );
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(pair.cluster.leader(pair.at), None);
+}
+
+#[test]
+fn the_last_isr_member_leads_again_after_a_crash() {
+    let Some(mut pair) = Pair::with_grace("last_isr_member", "200") else {
+        return;
+    };
+    let (last, missing) = (pair.leader, pair.follower);
+    pair.cluster.node(missing).kill();
+    kill_last(&mut pair, last);
+    pair.cluster.restart(last);
+    pair.cluster.produce(pair.third, "t", 10..20);
+    pair.cluster.restart(missing);
+    pair.assert_twenty_lines();
+    assert!(pair.cluster.record(pair.at).is_some_and(|record| !record.unclean));
 }
 
 #[test]
@@ -290,7 +306,7 @@ fn a_forked_snapshot_of_the_only_candidate_waits_for_the_intact_replica() {
 
     backup.restore(pair.cluster.node(stale));
     pair.cluster.restart(stale);
-    assert_waits_for_the_operator(&pair);
+    assert_waits_for(&pair, intact);
     pair.cluster.restart(intact);
     pair.assert_twenty_lines();
     assert!(pair.cluster.record(pair.at).is_some_and(|record| !record.unclean));

@@ -167,7 +167,13 @@ fn partitions(look: &ClusterView) -> String {
     let mut rows: Vec<(State, String, &PartitionStatus)> = info
         .partitions
         .iter()
-        .map(|standing| (observed_state(standing, &look.silent), name(standing), standing))
+        .map(|standing| {
+            (
+                observed_state(standing, &look.live, &look.silent),
+                name(standing),
+                standing,
+            )
+        })
         .collect();
     rows.sort_by(|(state, name, standing), (other, others_name, others)| {
         let by_state = state.rank().cmp(&other.rank());

@@ -105,14 +105,15 @@ fn obstacle(view: &ClusterView, broker: Option<NodeId>) -> Option<String> {
         Some(node) => broker_obstacle(view, node).or_else(|| {
             partition_obstacle(view, |it| it.leader.is_some() && out_of_sync(it).contains(&node))
         }),
-        None => partition_obstacle(view, |it| !matches!(state(it), State::Healthy | State::Unclean)).or_else(
-            || {
-                view.info
-                    .brokers
-                    .iter()
-                    .find_map(|it| broker_obstacle(view, it.node))
-            },
-        ),
+        None => partition_obstacle(view, |it| {
+            !matches!(state(it, &view.live), State::Healthy | State::Unclean)
+        })
+        .or_else(|| {
+            view.info
+                .brokers
+                .iter()
+                .find_map(|it| broker_obstacle(view, it.node))
+        }),
     }
 }
 
@@ -153,6 +154,6 @@ fn partition_obstacle(view: &ClusterView, is_awaited: impl Fn(&PartitionStatus) 
         "{} partition(s), such as {topic}-{} ({})",
         awaited.count() + 1,
         first.partition.index,
-        state(first)
+        state(first, &view.live)
     ))
 }

@@ -237,6 +237,21 @@ pub struct PartitionRecord {
     pub dropping: Vec<u32>,
 }
 
+/// The replicas that a leaderless partition waits for: its missing candidates. If all of those run and none leads, their logs have to be
+/// compared with those of the other replicas.
+pub(crate) fn awaited_replicas<N: Copy>(
+    candidates: &[N],
+    replicas: &[N],
+    is_running: impl Fn(N) -> bool,
+) -> Vec<N> {
+    let needed = if candidates.iter().all(|node| is_running(*node)) {
+        replicas
+    } else {
+        candidates
+    };
+    needed.iter().copied().filter(|node| !is_running(*node)).collect()
+}
+
 impl PartitionRecord {
     /// The number of replicas that it has both before and after its reassignment.
     pub(crate) fn settled_replica_count(&self) -> u16 {

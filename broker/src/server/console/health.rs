@@ -170,7 +170,7 @@ fn of_clocks(snapshot: &Snapshot) -> impl Iterator<Item = Problem> {
 fn of_partitions(snapshot: &Snapshot, access: &Access) -> Vec<Problem> {
     let states = snapshot.partitions().map(|(topic, standing)| {
         (
-            observed_state(standing, &snapshot.look.silent),
+            observed_state(standing, &snapshot.look.live, &snapshot.look.silent),
             topic,
             standing.partition.index,
         )

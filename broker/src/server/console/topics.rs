@@ -48,8 +48,13 @@ pub(super) fn list(snapshot: &Snapshot, access: &Access, query: &Query) -> Resul
             .max(standing.replicas.len().saturating_sub(standing.adding.len()));
         topic.records += offsets.map_or(0, |(end, start)| end.0.saturating_sub(start.0));
         topic.bytes += bytes(snapshot, standing);
-        topic.unhealthy +=
-            u32::from(Severity::of(&observed_state(standing, &snapshot.look.silent)) != Severity::Ok);
+        topic.unhealthy += u32::from(
+            Severity::of(&observed_state(
+                standing,
+                &snapshot.look.live,
+                &snapshot.look.silent,
+            )) != Severity::Ok,
+        );
     }
     let mut topics: Vec<_> = topics
         .into_values()
@@ -67,7 +72,12 @@ pub(super) async fn get(
 ) -> Result<Value, ApiError> {
     let standings = snapshot.partitions().filter(|(topic, _)| *topic == name);
     let mut partitions: Vec<_> = standings
-        .map(|(_, standing)| (observed_state(standing, &snapshot.look.silent), standing))
+        .map(|(_, standing)| {
+            (
+                observed_state(standing, &snapshot.look.live, &snapshot.look.silent),
+                standing,
+            )
+        })
         .collect();
     partitions.sort_by_key(|(state, standing)| (state.rank(), standing.partition.index));
     let stable = snapshot.stable_offsets(name).await;

@@ -72,7 +72,8 @@ impl Cluster {
         self.put_back(last, snapshot.expect("it was running"));
         self.start(last);
         self.clients.resume();
-        self.run_for(6 * SECOND)?;
+        // The others return within the grace period.
+        self.run_for(2 * SECOND)?;
         others.iter().for_each(|node| self.start(*node));
         self.run_for(3 * SECOND)
     }

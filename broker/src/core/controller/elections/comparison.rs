@@ -12,7 +12,7 @@ use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 
 use crate::canary::Mutant;
 use crate::core::controller::brokers::Brokers;
-use crate::core::metadata::records::PartitionRecord;
+use crate::core::metadata::records::{PartitionRecord, awaited_replicas};
 use crate::core::wire::{LogPosition, LogReport};
 
 impl LogReport {
@@ -138,23 +138,29 @@ pub(in crate::core::controller) fn is_candidate(record: &PartitionRecord, node: 
     record.isr.contains(&node) || record.eligible.contains(&node)
 }
 
+pub(super) fn awaited(record: &PartitionRecord, at: PartitionId, brokers: &Brokers) -> Vec<u32> {
+    awaited_replicas(&Vec::from_iter(candidates(record)), &record.replicas, |node| {
+        brokers.may_serve(node, at)
+    })
+}
+
 /// The monotonic time from which enough replicas are available for a comparison; missing ones get `grace_ns` to return.
 ///
 /// `None` while a stale candidate could go unnoticed: it is the only one available of several, or the only one at all and another replica
-/// is missing.
+/// is missing. A topic with a `min_isr` of 1 has chosen to rely on one copy, so its only candidate just waits for the grace period.
 pub(super) fn due_at(
     record: &PartitionRecord,
     at: PartitionId,
     brokers: &Brokers,
+    min_isr: u32,
     grace_ns: u64,
 ) -> Option<u64> {
     let available = || candidates(record).filter(|node| brokers.may_lead(*node, at));
-    let mut replicas = record.replicas.iter().copied();
     let complete = match (available().count(), candidates(record).count()) {
-        (1, 1) if replicas.all(|node| brokers.may_serve(node, at)) => true,
-        (1, 1) if Mutant::LoneCandidateLeads.is_on() => false,
+        (1, 1) if awaited(record, at, brokers).is_empty() || Mutant::LoneCandidateLeads.is_on() => true,
+        (1, 1) if min_isr <= 1 => false,
         (0 | 1, _) => return None,
-        (count, all) => count == all && !replicas.any(|node| brokers.is_arriving(node)),
+        (count, all) => count == all && !record.replicas.iter().any(|node| brokers.is_arriving(*node)),
     };
     let since = available()
         .filter_map(|node| brokers.first_heartbeat_at(node))

@@ -73,10 +73,7 @@ impl Context<'_> {
         let Some((stored, record)) = self.topics.get(&at.topic).zip(self.record(at)) else {
             return;
         };
-        let replicas = record.replicas.iter();
-        let missing: Vec<_> = replicas
-            .filter(|node| !self.brokers.may_serve(**node, at))
-            .collect();
+        let missing = comparison::awaited(record, at, self.brokers);
         tracing::warn!(
             topic = stored.topic.name,
             index = at.index,
@@ -212,7 +209,10 @@ impl Elections {
         }
         cx.record(at)
             .filter(|record| has_unverified_candidate(record, at, cx.brokers))
-            .and_then(|record| comparison::due_at(record, at, cx.brokers, cx.grace_ns()))
+            .and_then(|record| {
+                let min_isr = cx.topics[&at.topic].topic.settings.min_insync_replicas;
+                comparison::due_at(record, at, cx.brokers, min_isr, cx.grace_ns())
+            })
             .is_some_and(|due| due <= cx.now)
     }
 

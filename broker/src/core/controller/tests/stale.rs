@@ -182,13 +182,14 @@ fn the_last_isr_member_yields_to_a_replica_with_more() {
 }
 
 #[test]
-fn the_last_isr_member_is_not_elected_unchecked() {
-    let (mut rig, id) = killed_in_turn(1);
-    recover(&mut rig, 1, 10);
-    recover(&mut rig, 2, 10);
-    assert_eq!(leader_after(&mut rig, id, 10 * GRACE), None);
-    rig.response(elect(ElectionKind::Unclean));
-    assert_eq!(leader_after(&mut rig, id, 1), Some((1, true)));
+fn the_last_isr_member_is_compared_with_the_running_replicas_after_the_grace_period() {
+    for (end, leader) in [(10, 1), (20, 2)] {
+        let (mut rig, id) = killed_in_turn(1);
+        recover(&mut rig, 1, 10);
+        recover(&mut rig, 2, end);
+        assert_eq!(leader_after(&mut rig, id, GRACE / 2), None);
+        assert_eq!(leader_after(&mut rig, id, GRACE), Some((leader, false)));
+    }
 }
 
 #[test]
