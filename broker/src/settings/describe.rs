@@ -276,10 +276,7 @@ impl<'a> Describer<'a> {
                     .chain(fallback.and_then(|it| Candidate::inherited(name, it)))
                     .chain(self.candidates(&BrokerEntry::inherited_by(name)))
                     .collect(),
-                doc: Some(
-                    TopicKey::find(name)
-                        .map_or("Stored for Kafka's tools; it has no effect here.", |key| key.doc),
-                ),
+                doc: Some(TopicKey::find(name).map_or("No effect.", |key| key.doc)),
             }
         });
         described.collect()
