@@ -349,6 +349,16 @@ pub enum Mutant {
     ControllersBrokerHasFullSession,
     /// A broker applies changed defaults to its topics before the controller has said where they are overruled.
     TopicsPrecedeProfile,
+    /// A link is compared with the fastest other link, not with its own usual round trip.
+    DistanceIsSlowness,
+    /// Eviction leaves an ISR in a single rack.
+    EvictionIgnoresRacks,
+    /// Eviction goes on although the slowness follows the leadership.
+    EvictionChasesLoad,
+    /// A broker that fills its link by catching up is evicted.
+    CatchingUpIsSlowness,
+    /// A broker is in sync and leads before the others can connect to it.
+    DialingOutProvesReach,
 }
 
 #[cfg(feature = "canary")]

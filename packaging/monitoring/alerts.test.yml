@@ -217,6 +217,18 @@ tests:
         exp_samples:
           - { labels: '{alertname="RingfenceBrokerSlow", job="a", node="3", part="disk"}', value: 1 }
 
+  - name: one cluster is overloaded, which only its controller reports
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_cluster_overloaded{job="a", instance="1"}', values: 1x10 }
+      - { series: 'ringfence_cluster_overloaded{job="a", instance="2"}', values: 0x10 }
+      - { series: 'ringfence_cluster_overloaded{job="b", instance="3"}', values: 0x10 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="RingfenceClusterOverloaded", job="a"}', value: 1 }
+
   - name: one shard syncs slowly, one quickly, and one is idle
     interval: 1m
     input_series:

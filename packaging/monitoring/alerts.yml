@@ -86,6 +86,15 @@ groups:
           summary: 'Broker {{ $labels.node }} of {{ $labels.job }} has a slow {{ $labels.part }}, and its partitions have one copy less in sync'
           runbook_url: docs/reference/alerts.md#ringfencebrokerslow
 
+      - alert: RingfenceClusterOverloaded
+        expr: max by (job) (ringfence_cluster_overloaded) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.job }} is overloaded, so its slow brokers are not evicted'
+          runbook_url: docs/reference/alerts.md#ringfenceclusteroverloaded
+
       # The gauge covers 10 minutes, and every replica reports it.
       - alert: RingfenceIsrFlapping
         expr: max by (job, topic, partition) (ringfence_partition_isr_changes) > 3

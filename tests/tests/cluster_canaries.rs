@@ -1086,3 +1086,20 @@ fn breaking_a_rule_of_the_session_is_caught() {
         );
     }
 }
+
+#[test]
+fn harm_to_a_healthy_cluster_is_noticed() {
+    for (mutant, symptom) in [
+        (Mutant::DistanceIsSlowness, "one distant broker"),
+        (Mutant::EvictionIgnoresRacks, "a zone has dropped out"),
+        (Mutant::EvictionChasesLoad, "a hot partition"),
+        (Mutant::CatchingUpIsSlowness, "a catch-up"),
+        (Mutant::DialingOutProvesReach, "late names"),
+    ] {
+        assert_mode_catches(
+            Canary::Mutant(mutant),
+            RECORDS.with_scenario(Some(Scenario::OrdinaryDay)),
+            symptom,
+        );
+    }
+}

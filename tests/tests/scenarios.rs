@@ -78,6 +78,17 @@ fn a_stale_last_replica_does_not_lead() {
     told(Scenario::StaleStart, 10);
 }
 
+/// One seed for each row of the table.
+#[test]
+fn a_healthy_cluster_is_left_alone() {
+    told(Scenario::OrdinaryDay, 14);
+}
+
+#[test]
+fn a_sick_broker_is_evicted_across_zones() {
+    told(Scenario::SickInZones, 4);
+}
+
 #[test]
 fn a_member_keeps_the_rules_of_its_session() {
     told(Scenario::DeposedController, 2);

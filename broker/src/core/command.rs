@@ -43,12 +43,15 @@ pub(crate) enum ControlCommand {
     Throttle(u64),
     /// The controller's verdict has changed.
     SlowBroker(Option<crate::core::metadata::slowness::SlowBroker>),
+    Unreached(crate::core::metadata::unreached::UnreachedBrokers),
     /// The replicas on these drives are offline.
     FailedDrives(crate::core::metadata::drives::FailedDrives),
     /// The broker's controller session lasts until this monotonic time, in nanoseconds. After that, the controller may
     /// elect other leaders. The first such command precedes listening, and tells the shard that it is part of a
     /// cluster.
-    InSession { until: u64 },
+    InSession {
+        until: u64,
+    },
     /// The response to [`ShardEvent::Dial`]; `socket` is `None` if the connection failed.
     Dialed {
         node: u32,
@@ -65,7 +68,9 @@ pub(crate) enum ControlCommand {
         response: Box<Response<BufSlice>>,
     },
     /// Report the status of the shard and its partitions, with [`ShardEvent::Report`].
-    Report { token: u64 },
+    Report {
+        token: u64,
+    },
     /// Controlled shutdown has begun: replicate only what is required. Otherwise a replica that has left the ISR would
     /// stay caught up, and its new leader would propose adding it back just as the broker stops. Acknowledgements would
     /// then wait for that replica until the controller responds.

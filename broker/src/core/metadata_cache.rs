@@ -11,6 +11,7 @@ use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata::slowness::SlowBroker;
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::topic_memory::TopicShape;
+use crate::core::metadata::unreached::UnreachedBrokers;
 use crate::core::scenario::ArmedScenarios;
 use crate::core::security::SecurityState;
 use crate::core::space::DiskSpace;
@@ -95,6 +96,7 @@ pub(crate) struct MetadataCache {
     brokers: BTreeMap<u32, BrokerInfo>,
     brokers_changed_at: u64,
     slow_broker: Option<SlowBroker>,
+    unreached: UnreachedBrokers,
     failed_drives: FailedDrives,
     fenced_brokers: FencedBrokers,
     controller: NodeId,
@@ -122,6 +124,7 @@ impl MetadataCache {
             brokers: BTreeMap::new(),
             brokers_changed_at: 0,
             slow_broker: None,
+            unreached: UnreachedBrokers::default(),
             failed_drives: FailedDrives::default(),
             fenced_brokers: FencedBrokers::default(),
             is_clustered: false,
@@ -317,6 +320,14 @@ impl MetadataCache {
 
     pub(crate) fn set_slow_broker(&mut self, slow: Option<SlowBroker>) {
         self.slow_broker = slow;
+    }
+
+    pub(crate) fn unreached(&self) -> &UnreachedBrokers {
+        &self.unreached
+    }
+
+    pub(crate) fn set_unreached(&mut self, brokers: UnreachedBrokers) {
+        self.unreached = brokers;
     }
 
     /// When a broker last joined or left, this one included; `None` on a single node.

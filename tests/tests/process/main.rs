@@ -32,6 +32,7 @@ mod live_settings;
 mod log_start;
 mod monitoring;
 mod mounts;
+mod networks;
 mod pair;
 mod probes;
 mod scenarios;

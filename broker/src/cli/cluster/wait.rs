@@ -9,9 +9,10 @@ use super::{REQUEST_TIMEOUT, names};
 use crate::cli::Remote;
 use crate::cli::output::{self, CliError, line};
 use crate::client::{Client, ClientError, ClusterView};
+use crate::core::metadata::unreached::UnreachedBrokers;
 use crate::protocol::native::{NodeId, PartitionStatus};
 use crate::server::http::Blocker;
-use crate::server::partition_state::{State, out_of_sync, state};
+use crate::server::partition_state::{State, is_moving, out_of_sync, state};
 use crate::settings::units;
 
 const POLL: Duration = Duration::from_millis(250);
@@ -100,13 +101,17 @@ fn obstacle(view: &ClusterView, broker: Option<NodeId>) -> Option<String> {
     if view.info.controller.is_none() {
         return Some("there is no controller".to_owned());
     }
+    let keeps_up = |node| has_gauge(view, node, "evicted_keeps_up");
     match broker {
         // The rule of `/readyz/in-sync`.
         Some(node) => broker_obstacle(view, node).or_else(|| {
             partition_obstacle(view, |it| it.leader.is_some() && out_of_sync(it).contains(&node))
+                .filter(|_| !keeps_up(node))
         }),
-        None => partition_obstacle(view, |it| {
-            !matches!(state(it, &view.live), State::Healthy | State::Unclean)
+        None => partition_obstacle(view, |it| match state(it, &view.live) {
+            State::Healthy | State::Unclean => false,
+            State::UnderReplicated { without } => is_moving(it) || !without.into_iter().all(keeps_up),
+            _ => true,
         })
         .or_else(|| {
             view.info
@@ -128,6 +133,9 @@ fn broker_obstacle(view: &ClusterView, node: NodeId) -> Option<String> {
     if view.without_controller.contains(&node) {
         return Some(format!("broker {node} has no session with the controller"));
     }
+    if has_gauge(view, node, "unreached") {
+        return Some(format!("broker {node}: {}", UnreachedBrokers::ADVICE));
+    }
     let shards = || view.info.shards.iter().filter(|shard| shard.node == node);
     if let Some(shard) = shards().find(|shard| !shard.fenced.is_empty()) {
         return Some(format!(
@@ -141,6 +149,17 @@ fn broker_obstacle(view: &ClusterView, node: NodeId) -> Option<String> {
             .any(|it| it.name == name)
     });
     blockers.lines().next().map(str::to_owned)
+}
+
+/// Whether all shards of a broker have raised this gauge.
+fn has_gauge(view: &ClusterView, node: NodeId, name: &str) -> bool {
+    let figures = view
+        .info
+        .shards
+        .iter()
+        .filter(|it| it.node == node)
+        .flat_map(|it| &it.figures);
+    figures.filter(|it| it.name == name).map(|it| it.value).min() > Some(0)
 }
 
 fn partition_obstacle(view: &ClusterView, is_awaited: impl Fn(&PartitionStatus) -> bool) -> Option<String> {

@@ -355,6 +355,7 @@ impl<S: MetadataStore> AdminService<S> {
             self.catalog.follow(self.followed)?;
         }
         let (was_slow, had_failed) = (records.slow_broker(), records.failed_drives().clone());
+        let were_unreached = records.unreached().clone();
         let Some(update) = records.apply(page, self.catalog.defaults()) else {
             return Ok(());
         };
@@ -365,6 +366,15 @@ impl<S: MetadataStore> AdminService<S> {
             let reason =
                 "the controller's release does not support several log.dirs; upgrade all brokers first";
             return Err(MetadataError::Storage(reason.to_owned()));
+        }
+        if *records.unreached() != were_unreached {
+            let command = |shard| {
+                (
+                    ShardId(shard),
+                    ControlCommand::Unreached(records.unreached().clone()),
+                )
+            };
+            commands.extend((0..self.node.shards).map(command));
         }
         if failed_drives != had_failed {
             let command = |shard| {

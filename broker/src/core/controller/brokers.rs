@@ -9,6 +9,7 @@ use ringfence_engine::types::{LeaderEpoch, PartitionId};
 
 use super::balancer::Goals;
 use super::displaced::Directory;
+use super::newcomers::Newcomers;
 use crate::canary::Mutant;
 use crate::core::drives::Drives;
 use crate::core::features::FeatureLevel;
@@ -17,6 +18,7 @@ use crate::core::metadata::drives::{DriveIds, FailedDrives};
 use crate::core::metadata::records::BrokerRecord;
 use crate::core::metadata::rollback::HeartbeatCounts;
 use crate::core::metadata::slowness::SlowBroker;
+use crate::core::metadata::unreached::Incarnation;
 use crate::core::planner::Availability;
 use crate::core::wire::{Heartbeat, ShardHealth};
 use crate::protocol::error::WireError;
@@ -187,6 +189,7 @@ pub(super) struct Brokers {
     drained: BTreeSet<u32>,
     decommissioning: BTreeSet<u32>,
     slow: Option<SlowBroker>,
+    newcomers: Newcomers,
 }
 
 impl Brokers {
@@ -647,9 +650,33 @@ impl Brokers {
         self.slow = slow;
     }
 
+    pub(super) fn newcomers(&self) -> &Newcomers {
+        &self.newcomers
+    }
+
+    pub(super) fn on_reach(&mut self, now: u64, request: &mut Heartbeat) {
+        let sender = Incarnation {
+            node: request.broker.node.0,
+            id: request.incarnation(),
+        };
+        self.newcomers.on_heartbeat(now, sender, request.reach.take());
+    }
+
+    /// See [`Newcomers::review`].
+    pub(super) fn review_newcomers(&mut self, now: u64) -> BTreeSet<u32> {
+        let is_alive = |node| self.all.get(&node).is_some_and(Broker::is_alive);
+        let is_witness = |node| is_alive(node) && self.slow.is_none_or(|it| it.node != node);
+        self.newcomers.review(now, is_alive, is_witness)
+    }
+
+    pub(super) fn is_unreached(&self, node: u32) -> bool {
+        self.newcomers.unreached().contains(node)
+    }
+
     /// Whether a candidate would be a sound leader.
     pub(super) fn may_take_over(&self, node: u32, at: PartitionId) -> bool {
         self.may_lead(node, at)
+            && !self.is_unreached(node)
             && !(self.is_slow(node, at) || self.is_exhausted(node, at) || self.is_unverified(node, at))
     }
 

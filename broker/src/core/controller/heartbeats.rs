@@ -237,6 +237,7 @@ impl Controller {
                 true => self.brokers.failed_drives(),
                 false => Default::default(),
             },
+            unreached: self.brokers.newcomers().unreached_for(node),
             prevailing: self.defaults.prevailing_over(node),
             ..MetadataPage::default()
         }

@@ -78,6 +78,7 @@ impl Controller {
         for dropped in &request.dropped {
             self.on_dropped(node, dropped);
         }
+        self.brokers.on_reach(now, &mut request);
         let latencies = take(&mut request.latencies);
         self.slow_brokers
             .on_report(now, node, latencies, !self.has_taken_over());
@@ -136,6 +137,16 @@ impl Controller {
             .then_some("transactions")
     }
 
+    /// Waits for the takeover, by which all witnesses have reported.
+    pub(super) fn review_newcomers(&mut self, now: u64) {
+        if self.has_taken_over() {
+            for node in self.brokers.review_newcomers(now) {
+                self.changes.note(Item::Brokers);
+                self.mark_broker_dirty(node);
+            }
+        }
+    }
+
     /// Acts on a changed verdict. A broker that ends or restarts starts over.
     pub(super) fn review_slow_brokers(&mut self, now: u64) {
         if !self.has_taken_over() {
@@ -153,6 +164,7 @@ impl Controller {
         }
         if let Some(before) = before {
             tracing::info!(node = before.node, "the broker no longer counts as slow");
+            self.mark_broker_dirty(before.node);
         }
         self.brokers.set_slow(slow);
         self.changes.note(Item::Brokers);

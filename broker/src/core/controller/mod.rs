@@ -33,6 +33,8 @@ mod merge;
 mod metrics;
 mod min_isr;
 mod move_history;
+mod newcomers;
+mod overload;
 mod partition_admin;
 pub(crate) mod partition_machine;
 mod placement;
@@ -446,6 +448,16 @@ impl Controller {
         self.notice().unreconciled
     }
 
+    #[cfg(feature = "sim")]
+    pub(crate) fn slow_broker(&self) -> Option<u32> {
+        self.brokers.slow().map(|it| it.node)
+    }
+
+    /// Whether eviction has backed off, because load made brokers look slow.
+    pub(crate) fn is_overloaded(&self) -> bool {
+        self.slow_brokers.is_overloaded()
+    }
+
     /// Brokers in session.
     pub fn live(&self) -> impl Iterator<Item = &BrokerInfo> {
         self.brokers.live().map(|broker| &broker.info)
@@ -523,6 +535,7 @@ impl Controller {
             return;
         }
         self.review_slow_brokers(now.mono);
+        self.review_newcomers(now.mono);
         self.rebalance(now.mono);
         self.make_up_shortfalls(now.mono, out);
         self.drive_balancer(now.mono, out);

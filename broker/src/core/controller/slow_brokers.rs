@@ -10,6 +10,7 @@ use ringfence_engine::types::PartitionId;
 use super::MS;
 use super::brokers::Brokers;
 use super::elections::rules::{elect_any, set_isr, without};
+use super::overload::Overload;
 use crate::canary::Mutant;
 use crate::core::drives::Drives;
 use crate::core::metadata::records::PartitionRecord;
@@ -28,6 +29,8 @@ const MAX_DOUBLINGS: u32 = 5;
 const RELAPSE_WINDOW_NS: u64 = 600_000 * MS;
 /// The other brokers that it takes to blame one.
 const WITNESSES: usize = 2;
+/// How long the peers remember the late pings of a fault scenario.
+const LOSS_MEMORY_NS: u64 = 30_000 * MS;
 
 #[derive(Debug, Clone, Copy)]
 struct Offense {
@@ -43,11 +46,14 @@ pub(super) struct SlowBrokers {
     suspects: Vec<(SlowBroker, u64)>,
     offenses: BTreeMap<u32, Offense>,
     verdict: Option<SlowBroker>,
+    /// By [`SlowPart`].
+    overloads: [Overload; 2],
+    ignores_losses_until: u64,
 }
 
 impl SlowBrokers {
     /// `is_takeover` means that the previous controller's verdict still stands.
-    pub(super) fn on_report(&mut self, now: u64, node: u32, latencies: Latencies, is_takeover: bool) {
+    pub(super) fn on_report(&mut self, now: u64, node: u32, mut latencies: Latencies, is_takeover: bool) {
         if let Some(slow) = latencies
             .verdict
             .filter(|_| is_takeover && self.verdict.is_none())
@@ -57,7 +63,11 @@ impl SlowBrokers {
         if latencies.is_cleared {
             self.verdict.take_if(|it| it.node == node);
             self.offenses.remove(&node);
+            (self.overloads, self.ignores_losses_until) = (Default::default(), now + LOSS_MEMORY_NS);
             self.suspects.retain(|(it, _)| it.node != node);
+        }
+        if now < self.ignores_losses_until {
+            latencies.lossy_peers.clear();
         }
         self.reports.insert(node, (now, latencies));
     }
@@ -65,6 +75,9 @@ impl SlowBrokers {
     /// Returns the verdict. `may_be_slow` selects the brokers that it can apply to.
     pub(super) fn review(&mut self, now: u64, may_be_slow: impl Fn(u32) -> bool) -> Option<SlowBroker> {
         self.reports.retain(|_, (at, _)| now < *at + REPORT_LIFETIME_NS);
+        if let Some(ended) = self.verdict.take_if(|it| !may_be_slow(it.node)) {
+            self.overloads[ended.part as usize].forget_last();
+        }
         let outliers = Vec::from_iter(self.outliers().filter(|it| may_be_slow(it.node)));
         self.suspects = Vec::from_iter(
             outliers
@@ -72,11 +85,7 @@ impl SlowBrokers {
                 .map(|it| (*it, self.suspected_since(*it).unwrap_or(now))),
         );
         let is_suspect = self.review_probation(now);
-        let confirmed = self
-            .suspects
-            .iter()
-            .filter(|(_, since)| now >= since + CONFIRMATION_NS);
-        let confirmed = Vec::from_iter(confirmed.map(|(it, _)| *it));
+        let confirmed = self.confirm(now);
         if let Some(verdict) = &mut self.verdict {
             let own = confirmed.iter().filter(|it| it.node == verdict.node);
             verdict.drives = own.map(|it| it.drives).fold(verdict.drives, Drives::union);
@@ -86,12 +95,47 @@ impl SlowBrokers {
         self.verdict = self.verdict.filter(|it| {
             let offense = self.offenses[&it.node];
             let until = offense.last_slow_at + (PROBATION_NS << offense.relapses.min(doublings));
-            may_be_slow(it.node) && (now < until || is_suspect)
+            let shields_disk = it.part == SlowPart::Link
+                && confirmed
+                    .iter()
+                    .any(|other| other.part == SlowPart::Disk && other.node != it.node);
+            let is_void = shields_disk || self.overloads[it.part as usize].is_active();
+            (now < until || is_suspect) && !is_void
         });
-        if let Some(slow) = confirmed.first().filter(|_| self.verdict.is_none()) {
+        let disk = confirmed.iter().find(|it| it.part == SlowPart::Disk);
+        let worst = confirmed
+            .iter()
+            .find(|it| disk.is_none_or(|disk| disk.node == it.node));
+        if let Some(slow) = worst.filter(|_| self.verdict.is_none()) {
             self.convict(now, *slow);
         }
         self.verdict
+    }
+
+    pub(super) fn is_overloaded(&self) -> bool {
+        self.overloads.iter().any(Overload::is_active)
+    }
+
+    /// The lasting outliers that load does not explain.
+    fn confirm(&mut self, now: u64) -> Vec<SlowBroker> {
+        let lasting = self
+            .suspects
+            .iter()
+            .filter(|(_, since)| now >= since + CONFIRMATION_NS);
+        let (mut lasting, evicted) = (
+            Vec::from_iter(lasting.map(|(it, _)| *it)),
+            self.verdict.map(|it| it.node),
+        );
+        for part in SlowPart::ALL {
+            let slow = lasting
+                .iter()
+                .copied()
+                .filter(|it| it.part == part)
+                .min_by_key(|it| Some(it.node) != evicted);
+            self.overloads[part as usize].review(now, slow, evicted);
+        }
+        lasting.retain(|it| !self.overloads[it.part as usize].is_active());
+        lasting
     }
 
     /// Restarts the probation if its broker is still slow. Returns whether that is an outlier at all.
@@ -132,18 +176,18 @@ impl SlowBrokers {
                 relapses,
             },
         );
+        self.overloads[slow.part as usize].on_eviction(now, slow.node);
         self.verdict = Some(slow);
     }
 
     fn outliers(&self) -> impl Iterator<Item = SlowBroker> {
-        let mut blamed: BTreeMap<u32, usize> = BTreeMap::new();
-        for node in self.reports.values().flat_map(|(_, it)| &it.slow_peers) {
-            *blamed.entry(*node).or_default() += 1;
-        }
-        let links = blamed
-            .into_iter()
-            .filter(|(_, witnesses)| *witnesses >= WITNESSES);
-        let links = links.map(|(node, _)| node).chain(self.end_of_slow_link());
+        // Brokers that blame each other share a cause, such as the link between their zones.
+        let blamed = self.blamed_without(&[]);
+        let links = self.blamed_without(&blamed).into_iter().chain(
+            self.end_of_slow_link()
+                .filter(|_| blamed.iter().all(|it| !self.is_excused(*it))),
+        );
+        let links = links.filter(|node| !self.is_excused(*node));
         let links = links.map(|node| (node, SlowPart::Link, Drives::ALL));
         let disk = self
             .slow_disk()
@@ -151,6 +195,24 @@ impl SlowBrokers {
         links
             .chain(disk)
             .map(|(node, part, drives)| SlowBroker { node, part, drives })
+    }
+
+    /// The brokers whose links enough witnesses blame, not counting these.
+    fn blamed_without(&self, ignored: &[u32]) -> Vec<u32> {
+        let mut blamed: BTreeMap<u32, usize> = BTreeMap::new();
+        let reports = self.reports.iter().filter(|(node, _)| !ignored.contains(node));
+        for node in reports.flat_map(|(_, (_, it))| it.slow_peers.union(&it.lossy_peers)) {
+            *blamed.entry(*node).or_default() += 1;
+        }
+        blamed.retain(|_, witnesses| *witnesses >= WITNESSES);
+        blamed.into_keys().collect()
+    }
+
+    /// Whether a broker fills its link by catching up. One that has fallen behind since its eviction has no such excuse.
+    fn is_excused(&self, node: u32) -> bool {
+        self.verdict.is_none_or(|it| it.node != node)
+            && self.reports.get(&node).is_some_and(|(_, it)| it.is_catching_up)
+            && !Mutant::CatchingUpIsSlowness.is_on()
     }
 
     /// One of the only two brokers that blame each other. Without either, no commit crosses their link.
@@ -181,9 +243,12 @@ impl SlowBrokers {
     }
 }
 
-/// Moves leadership off the slow broker.
+/// Moves leadership off a broker that is slow, or that the others do not reach.
 pub(super) fn demote(record: &mut PartitionRecord, at: PartitionId, brokers: &Brokers, min_isr: u32) {
-    if record.leader.is_some_and(|leader| brokers.is_slow(leader, at)) {
+    if record
+        .leader
+        .is_some_and(|leader| brokers.is_slow(leader, at) || brokers.newcomers().is_overdue(leader))
+    {
         let _ = elect_any(record, at, |node| brokers.may_relieve(node, at), min_isr)
             || elect_any(record, at, |node| brokers.may_take_over(node, at), min_isr);
     }
@@ -194,7 +259,7 @@ pub(super) fn evict(record: &mut PartitionRecord, at: PartitionId, brokers: &Bro
     if let Some(slow) = brokers.slow().filter(|it| it.drives.holds(at))
         && record.isr.contains(&slow.node)
         && record.leader.is_some()
-        && slow.is_kept_out(record, min_isr)
+        && slow.is_kept_out(record, min_isr, |node| brokers.get(node).map(|it| &it.info.rack))
     {
         set_isr(record, without(&record.isr, &[slow.node]), min_isr);
     }
@@ -299,6 +364,36 @@ mod tests {
             }
             assert_eq!(verdict, expected, "{slow_ms} ms after every {healthy_ms}");
         }
+    }
+
+    /// All others blame the link of `blamed`.
+    fn blame(blamed: u32, disks_ms: [u64; 3]) -> impl Fn(u32) -> Latencies {
+        move |node| Latencies {
+            slow_peers: (node != blamed).then_some(blamed).into_iter().collect(),
+            disk: Some(disks_ms[node as usize - 1] * MS),
+            ..Latencies::default()
+        }
+    }
+
+    #[test]
+    fn neither_a_slow_link_nor_full_links_shield_a_slow_disk() {
+        for next in [1, 2] {
+            let mut rig = Rig::default();
+            assert_eq!(rig.run(1_000, blame(1, [1; 3])), Some((1, SlowPart::Link)));
+            assert_eq!(rig.run(1_000, blame(next, [1; 3])).is_none(), next == 2);
+            assert_eq!(rig.slow.is_overloaded(), next == 2);
+            assert_eq!(rig.run(1_000, blame(next, [1, 1, 50])), Some((3, SlowPart::Disk)));
+        }
+    }
+
+    #[test]
+    fn rotating_blame_suspends_eviction_until_it_has_stopped() {
+        let mut rig = Rig::default();
+        assert_eq!(rig.disks(20_000, [50, 1, 1]), Some(1));
+        assert_eq!(rig.disks(20_000, [1, 50, 1]), Some(2));
+        assert_eq!(rig.disks(20_000, [1, 1, 50]), None);
+        rig.disks(601_000, [1; 3]);
+        assert_eq!(rig.disks(1_000, [1, 1, 50]), Some(3));
     }
 
     #[test]

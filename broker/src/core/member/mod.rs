@@ -4,6 +4,7 @@
 //! wait. A broker with something to report sends the next one at once. Messages may be lost or reordered: the next
 //! response has the latest records, and a leader repeats an ISR request that has no result.
 
+mod contacts;
 mod publisher;
 mod reports;
 mod session;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 
 use ringfence_engine::types::ShardId;
 
+use self::contacts::Contacts;
 pub(crate) use self::publisher::{Published, Publisher, SharedMirror};
 use self::reports::Reports;
 use self::session::Session;
@@ -22,6 +24,7 @@ use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::metadata::drives::DriveIds;
 use crate::core::metadata::rollback::{RollbackDetector, RolledBack};
 use crate::core::metadata::slowness::Latencies;
+use crate::core::metadata::unreached::Incarnation;
 use crate::core::metadata::{MetadataError, MetadataStore};
 use crate::core::stats::ShardStats;
 use crate::core::wire::{Heartbeat, IsrChange, Profile, ShardHealth, Update};
@@ -66,6 +69,8 @@ pub(crate) struct Member {
     reports: Reports,
     /// `None` only in the simulator.
     rollback: Option<RollbackDetector>,
+    /// Likewise.
+    contacts: Option<Contacts>,
     profile: Profile,
     /// No update has said yet where the defaults in `profile` are overruled.
     awaits_topics: bool,
@@ -85,6 +90,7 @@ impl Member {
     ) -> Member {
         let mut member = Member {
             rollback: Some(RollbackDetector::new(&identity.incarnations)),
+            contacts: Some(Contacts::default()),
             identity,
             stats,
             session: Session::new(timing, admin.followed()),
@@ -132,6 +138,17 @@ impl Member {
     /// The controller has refused a heartbeat to get the broker's copy of the metadata.
     pub(crate) fn on_copy_wanted(&mut self) {
         self.is_copy_wanted = true;
+    }
+
+    /// The brokers that the driver must keep dialing, until it can call [`Member::on_peer_reached`].
+    pub(crate) fn peers_to_reach(&self) -> Vec<Incarnation> {
+        self.contacts.iter().flat_map(Contacts::missing).collect()
+    }
+
+    pub(crate) fn on_peer_reached(&mut self, peer: Incarnation) {
+        if self.contacts.as_mut().is_some_and(|it| it.on_connected(peer)) {
+            self.reports.hurry();
+        }
     }
 
     /// Takes an event that is meant for the controller, and gives back any other.
@@ -221,6 +238,7 @@ impl Member {
             stamp: Some(admin.copy().head.stamp),
             copy: std::mem::take(&mut self.is_copy_wanted).then(|| Box::new(admin.copy().clone())),
             registry: Some(publisher.mirror().borrow().report()),
+            reach: self.contacts.as_ref().map(Contacts::report),
         };
         (id, heartbeat)
     }
@@ -276,6 +294,9 @@ impl Member {
             .filter(|it| Profile::of(it) != self.profile);
         update.metadata.is_last &= changed.is_none();
         self.awaits_topics &= !update.metadata.is_last;
+        if let Some(contacts) = self.contacts.as_mut().filter(|_| update.metadata.is_last) {
+            contacts.on_update(self.identity.broker.node, &update.metadata.unreached);
+        }
         let mut commands = Commands::new();
         admin.on_metadata_update(controller, update, &mut commands)?;
         if let Some(settings) = changed {
@@ -308,6 +329,11 @@ impl Member {
     /// Hides a rollback from the controller, as an earlier release does.
     pub(crate) fn stop_counting_heartbeats(&mut self) {
         self.rollback = None;
+    }
+
+    /// Neither dials new brokers nor waits to be dialed, like an earlier release.
+    pub(crate) fn stop_reaching_peers(&mut self) {
+        self.contacts = None;
     }
 
     /// The monotonic time until which the shards may act as leaders on their own.

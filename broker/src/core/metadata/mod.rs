@@ -26,6 +26,7 @@ mod stored_topic;
 pub(crate) mod topic;
 pub(crate) mod topic_memory;
 pub(crate) mod topic_state;
+pub(crate) mod unreached;
 pub(crate) mod validation;
 pub(crate) mod view;
 

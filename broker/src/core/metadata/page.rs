@@ -9,6 +9,7 @@ use super::records::PartitionRecord;
 use super::slowness::SlowBroker;
 use super::stamp::Notice;
 use super::topic::Topic;
+use crate::core::metadata::unreached::UnreachedBrokers;
 use crate::protocol::native::{ControllerEpoch, Setting, TopicGone};
 use crate::settings::goal::ReplicaGoal;
 use crate::settings::{Inherited, TopicConfig, TopicSettings};
@@ -32,6 +33,7 @@ pub(crate) struct MetadataPage {
     pub(crate) deleted: Vec<TopicGone>,
     pub(crate) notice: Option<Notice>,
     pub(crate) slow: Option<SlowBroker>,
+    pub(crate) unreached: UnreachedBrokers,
     pub(crate) failed_drives: FailedDrives,
     pub(crate) prevailing: PrevailingDefaults,
 }

@@ -1,6 +1,6 @@
 //! What brokers and the controller share about slow brokers: the measurements, the verdict, and its effect on an ISR.
 //!
-//! Both figures are *minima* over a short window. Queues therefore do not show in them, so that load blames nobody.
+//! Both figures are *minima* over a short window. Only a queue that never empties shows in them.
 
 use std::collections::BTreeSet;
 
@@ -13,6 +13,8 @@ use crate::core::drives::Drives;
 /// A latency is an outlier if it exceeds its reference by this much, and by this factor.
 const MARGIN_NS: u64 = 5_000_000;
 const FACTOR: u64 = 4;
+/// One operation that takes this long is evidence by itself.
+pub(crate) const STALL_NS: u64 = 300_000_000;
 
 pub(crate) fn is_outlier(nanos: u64, reference: u64) -> bool {
     nanos > reference.saturating_add(MARGIN_NS) && nanos > reference.saturating_mul(FACTOR)
@@ -85,11 +87,26 @@ impl SlowBroker {
         })
     }
 
-    /// Whether this broker's replica stays out of the ISR. A move could not finish without its target.
-    pub(crate) fn is_kept_out(self, record: &PartitionRecord, min_isr: u32) -> bool {
-        let others = record.isr.iter().filter(|node| **node != self.node).count();
+    /// Whether this broker's replica stays out of the ISR. A move could not finish without its target, and commits in a single rack
+    /// would not survive its loss.
+    pub(crate) fn is_kept_out<R: PartialEq>(
+        self,
+        record: &PartitionRecord,
+        min_isr: u32,
+        rack: impl Fn(u32) -> R,
+    ) -> bool {
+        let others = || record.isr.iter().copied().filter(|node| *node != self.node);
         let is_target = record.is_moving() && !record.removing.contains(&self.node);
-        others >= least_copies(min_isr) && record.leader != Some(self.node) && !is_target
+        let only_rack = others()
+            .next()
+            .map(&rack)
+            .filter(|first| others().all(|node| rack(node) == *first));
+        let adds_rack =
+            only_rack.is_some_and(|it| it != rack(self.node)) && !Mutant::EvictionIgnoresRacks.is_on();
+        others().count() >= least_copies(min_isr)
+            && record.leader != Some(self.node)
+            && !is_target
+            && !adds_rack
     }
 
     /// For people: what is slow, and the next step.
@@ -115,8 +132,12 @@ pub(crate) struct Latencies {
     pub(crate) disk: Option<u64>,
     /// The drives that are about that slow.
     pub(crate) slowest: Drives,
-    /// The brokers that respond much later than its other peers.
+    /// The brokers that respond much later than usual, unlike its other peers.
     pub(crate) slow_peers: BTreeSet<u32>,
+    /// The brokers whose links lose packets.
+    pub(crate) lossy_peers: BTreeSet<u32>,
+    /// It copies a backlog, which may fill its link.
+    pub(crate) is_catching_up: bool,
     /// The verdict that it knows, so that this outlasts the controller.
     pub(crate) verdict: Option<SlowBroker>,
     /// A fault scenario has just been cleared, so its past does not count.
@@ -143,6 +164,8 @@ impl Latencies {
             },
             |mut all, shard| {
                 all.slow_peers.extend(shard.slow_peers);
+                all.lossy_peers.extend(shard.lossy_peers);
+                all.is_catching_up |= shard.is_catching_up;
                 all.is_cleared |= shard.is_cleared;
                 (all.disk, all.verdict) = (all.disk.max(shard.disk), all.verdict.or(shard.verdict));
                 all
@@ -180,10 +203,16 @@ mod tests {
             removing: removing.to_vec(),
             ..PartitionRecord::single(1, LeaderEpoch(1))
         };
-        assert!(SLOW.is_kept_out(&record(&[1, 2, 3], &[], &[]), 1));
-        assert!(SLOW.is_kept_out(&record(&[1, 2, 3], &[4], &[3]), 2));
-        assert!(!SLOW.is_kept_out(&record(&[1, 2, 3], &[], &[]), 3));
-        assert!(!SLOW.is_kept_out(&record(&[1, 3], &[], &[]), 1));
-        assert!(!SLOW.is_kept_out(&record(&[1, 2, 3], &[4], &[2]), 2));
+        assert!(SLOW.is_kept_out(&record(&[1, 2, 3], &[], &[]), 1, |_| ()));
+        assert!(SLOW.is_kept_out(&record(&[1, 2, 3], &[4], &[3]), 2, |_| ()));
+        assert!(!SLOW.is_kept_out(&record(&[1, 2, 3], &[], &[]), 3, |_| ()));
+        assert!(!SLOW.is_kept_out(&record(&[1, 3], &[], &[]), 1, |_| ()));
+        assert!(!SLOW.is_kept_out(&record(&[1, 2, 3], &[4], &[2]), 2, |_| ()));
+        for (racks, is_out) in [(b"aab", false), (b"abb", true), (b"abc", true)] {
+            assert_eq!(
+                SLOW.is_kept_out(&record(&[1, 2, 3], &[], &[]), 2, |node| racks[node as usize - 1]),
+                is_out
+            );
+        }
     }
 }

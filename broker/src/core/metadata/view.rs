@@ -15,6 +15,7 @@ use crate::core::metadata::prevailing::PrevailingDefaults;
 use crate::core::metadata::slowness::SlowBroker;
 use crate::core::metadata::stamp::{Notice, Stamp};
 use crate::core::metadata::topic::Topic;
+use crate::core::metadata::unreached::UnreachedBrokers;
 use crate::protocol::native::{BrokerInfo, ControllerEpoch, PartitionsDropped, TopicGone};
 use crate::settings::TopicSettings;
 
@@ -44,6 +45,7 @@ pub struct Records {
     revision: u64,
     prevailing: PrevailingDefaults,
     slow: Option<SlowBroker>,
+    unreached: UnreachedBrokers,
     failed_drives: FailedDrives,
 }
 
@@ -109,6 +111,7 @@ impl Records {
         if page.is_last {
             (self.prevailing, self.slow, self.failed_drives) =
                 (page.prevailing, page.slow, page.failed_drives);
+            self.unreached = page.unreached;
             (self.notice, self.revision) = (page.notice.unwrap_or_default(), page.store_revision);
         }
         if page.begins_full_update {
@@ -163,6 +166,10 @@ impl Records {
 
     pub(crate) fn slow_broker(&self) -> Option<SlowBroker> {
         self.slow
+    }
+
+    pub(crate) fn unreached(&self) -> &UnreachedBrokers {
+        &self.unreached
     }
 
     /// The stamp of the last complete update.

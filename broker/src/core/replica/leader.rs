@@ -84,8 +84,8 @@ pub struct Leader {
     isr_removals: BTreeMap<u32, Vec<u64>>,
     /// For lag metrics: each removed follower's counted end at its removal, and when it was last caught up.
     at_removal: BTreeMap<u32, (Offset, u64)>,
-    /// A [slow](crate::core::metadata::slowness) follower that may not join the ISR.
-    pub(crate) kept_out: Option<u32>,
+    /// [Slow](crate::core::metadata::slowness) and [unreached](crate::core::metadata::unreached) followers, which may not join the ISR.
+    pub(crate) kept_out: Vec<u32>,
     quorum: quorum::QuorumState,
     confirmations: confirmation::Confirmations,
     handover: handover::Handover,
@@ -115,7 +115,7 @@ impl Leader {
             scrub_since_ms: None,
             isr_removals: BTreeMap::new(),
             at_removal: BTreeMap::new(),
-            kept_out: None,
+            kept_out: Vec::new(),
             quorum: quorum::QuorumState::default(),
             confirmations: confirmation::Confirmations::default(),
             handover: handover::Handover::default(),

@@ -82,6 +82,12 @@ impl Shard {
             ControlCommand::Throttle(granted) => self.throttle(granted),
             ControlCommand::FailedDrives(drives) => self.metadata.set_failed_drives(drives),
             ControlCommand::SlowBroker(slow) => self.metadata.set_slow_broker(slow),
+            ControlCommand::Unreached(brokers) => {
+                self.stats
+                    .unreached
+                    .set(brokers.contains(self.metadata.node().node.0).into());
+                self.metadata.set_unreached(brokers);
+            }
             ControlCommand::InSession { until } => {
                 self.session_expires_at = Some(until);
                 // 0 precedes the first session, when there are no settings that could be outdated.

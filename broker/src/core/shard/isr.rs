@@ -6,7 +6,8 @@ use super::partition::{Partition, Role};
 use super::{LinkId, RunState, Shard};
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
-use crate::core::metadata::slowness::{Latencies, SlowBroker};
+use crate::core::metadata::records::PartitionRecord;
+use crate::core::metadata::slowness::Latencies;
 use crate::core::metadata_cache::MetadataCache;
 use crate::core::replica::leader::Leader;
 use crate::core::wire::IsrRequest;
@@ -86,17 +87,29 @@ impl Shard {
         let is_on = self.metadata.settings().evicts_slow_brokers && self.run_state == RunState::Running;
         let (journal, files) = (self.store.commit_stats(), self.store.stats());
         let written = journal.bytes + files.extent_bytes + files.written_back_bytes;
-        let disk = probe.disk(now.mono, written, self.store.oldest_journal_write());
+        let (me, oldest_write) = (self.metadata.node().node.0, self.store.oldest_journal_write());
+        let disk = probe.disk(now.mono, written, oldest_write);
+        let is_evicted = self.metadata.slow_broker().is_some_and(|it| it.node == me);
+        self.stats
+            .evicted_keeps_up
+            .set(probe.keeps_up(now.mono, is_evicted, oldest_write).into());
         self.stats.set_latencies(Latencies {
             disk: disk.filter(|_| is_on),
-            slow_peers: probe.slow_peers(now.mono),
+            slow_peers: probe.pings.slow_peers(now.mono),
+            lossy_peers: probe.pings.lossy_peers(),
+            is_catching_up: probe.backlog.is_catching_up(),
             verdict: self.metadata.slow_broker(),
             is_cleared: probe.is_cleared(now.mono),
             ..Latencies::default()
         });
         let brokers = self.metadata.brokers();
-        let live = Vec::from_iter(brokers.keys().copied().filter(|_| is_on));
-        let peers = probe.ping(now.mono, self.metadata.node().node.0, &live);
+        let live = Vec::from_iter(
+            brokers
+                .values()
+                .map(|it| (it.node.0, it.generation))
+                .filter(|_| is_on),
+        );
+        let peers = probe.pings.begin_round(now.mono, me, &live);
         let link = |node: u32| LinkId::for_ping(self.id, node, brokers[&node].shards);
         self.links.ping(&Vec::from_iter(peers.into_iter().map(link)));
     }
@@ -121,14 +134,7 @@ impl Shard {
             self.follower_sessions.wake(slot);
         }
         let has_advanced = leader.want_quorum(topic.config.wants_quorum(&self.topic_defaults));
-        let is_kept_out = |slow: &SlowBroker| {
-            slow.drives.holds(id) && slow.is_kept_out(record, topic.settings.min_insync_replicas)
-        };
-        leader.kept_out = self
-            .metadata
-            .slow_broker()
-            .filter(is_kept_out)
-            .map(|slow| slow.node);
+        leader.kept_out = kept_out(&self.metadata, id, record, topic.settings.min_insync_replicas);
         leader.record_idle_sessions(|follower_id| self.follower_sessions.heard_at(follower_id));
         leader.review_confirmations(now.mono, record, |node| patience(&self.metadata, node, id, lag));
         // Judge liveness by the session, because the throttle can delay a single partition for a long time.
@@ -163,6 +169,19 @@ impl Shard {
             self.complete_parked(now, &id, true, out);
         }
     }
+}
+
+/// The brokers that may not join a partition's ISR, even if they have caught up.
+fn kept_out(metadata: &MetadataCache, at: PartitionId, record: &PartitionRecord, min_isr: u32) -> Vec<u32> {
+    let rack = |node| metadata.brokers().get(&node).map(|it| it.rack.as_str());
+    let slow = metadata
+        .slow_broker()
+        .filter(|it| it.drives.holds(at) && it.is_kept_out(record, min_isr, rack));
+    metadata
+        .unreached()
+        .kept_out(record, min_isr)
+        .chain(slow.map(|it| it.node))
+        .collect()
 }
 
 /// How long a leader waits for a candidate to confirm its log. Writes may be waiting too.

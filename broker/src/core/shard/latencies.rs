@@ -1,25 +1,24 @@
 //! Measures a shard's disk and the round trips to its peers, for the controller's verdict on [slow brokers](crate::core::metadata::slowness).
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
-use crate::core::metadata::slowness::is_outlier;
+use super::backlog::Backlog;
+use super::pings::Pings;
+use crate::core::metadata::slowness::{STALL_NS, is_outlier};
 
 const MS: u64 = 1_000_000;
 /// Between two measurements.
 const INTERVAL_NS: u64 = 200 * MS;
-/// One operation that takes this long is evidence by itself.
-const STALL_NS: u64 = 300 * MS;
-/// Otherwise it takes this many in a row.
+/// Unless one stalls, it takes this many slow writes in a row.
 const WRITES: u64 = 4;
-const ROUND_TRIPS: usize = 3;
 /// Writes are forgotten after this long.
 const WRITE_LIFETIME_NS: u64 = 5_000 * MS;
 /// Long enough for a heartbeat, and for the peers to measure again.
 const CLEARED_NS: u64 = 600 * MS;
 /// What a byte may take on a healthy drive (200 MB/s), so that a broker that catches up is not slow.
 const NS_PER_BYTE: u64 = 5;
-/// A shard pings this many brokers on each side of its own, in the order of their ids.
-const NEIGHBORS: usize = 2;
+/// An evicted broker keeps up once it has gone this long without a backlog, or an operation that hangs for half as long.
+const KEEPING_UP_NS: u64 = 5_000 * MS;
 
 /// The journal writes of one interval.
 #[derive(Debug, Clone, Copy)]
@@ -35,21 +34,6 @@ impl Writes {
     };
 }
 
-#[derive(Debug, Default)]
-struct Peer {
-    /// When the ping without a response was first due.
-    pinged_at: Option<u64>,
-    round_trips: VecDeque<u64>,
-}
-
-impl Peer {
-    fn latency(&self, now: u64) -> Option<u64> {
-        let waited = self.pinged_at.map(|at| now.saturating_sub(at));
-        let fastest = self.round_trips.iter().min().copied();
-        (waited.filter(|it| *it >= STALL_NS)).max(fastest.filter(|_| self.round_trips.len() == ROUND_TRIPS))
-    }
-}
-
 #[derive(Debug)]
 pub(super) struct LatencyProbe {
     due_at: u64,
@@ -58,7 +42,9 @@ pub(super) struct LatencyProbe {
     recent: VecDeque<(u64, Writes)>,
     /// The shard's total at the end of the last interval.
     written_bytes: u64,
-    peers: BTreeMap<u32, Peer>,
+    pub(super) pings: Pings,
+    pub(super) backlog: Backlog,
+    keeps_up_since: u64,
     cleared_until: u64,
 }
 
@@ -69,7 +55,9 @@ impl LatencyProbe {
             current: Writes::NONE,
             recent: VecDeque::new(),
             written_bytes: 0,
-            peers: BTreeMap::new(),
+            pings: Pings::default(),
+            backlog: Backlog::default(),
+            keeps_up_since: 0,
             cleared_until: 0,
         }
     }
@@ -91,21 +79,13 @@ impl LatencyProbe {
         self.current.fastest = self.current.fastest.min(nanos);
     }
 
-    pub(super) fn on_pong(&mut self, now: u64, node: u32) {
-        if let Some(peer) = self.peers.get_mut(&node)
-            && let Some(at) = peer.pinged_at.take()
-        {
-            peer.round_trips.push_front(now.saturating_sub(at));
-            peer.round_trips.truncate(ROUND_TRIPS);
-        }
-    }
-
     /// Returns whether a new interval begins.
     pub(super) fn begin_interval(&mut self, now: u64) -> bool {
         // The caller's timer has jitter.
         let is_due = now + INTERVAL_NS / 4 >= self.due_at;
         if is_due {
             self.due_at = now + INTERVAL_NS;
+            self.backlog.expire(now);
         }
         is_due
     }
@@ -139,31 +119,16 @@ impl LatencyProbe {
         Some(all.fastest).filter(|fastest| !is_outlier(*fastest, 0))
     }
 
-    /// The peers that are outliers beside the fastest one.
-    pub(super) fn slow_peers(&self, now: u64) -> BTreeSet<u32> {
-        let latencies = || (self.peers.iter()).filter_map(|(node, peer)| Some((*node, peer.latency(now)?)));
-        let fastest = latencies().map(|(_, nanos)| nanos).min().unwrap_or(0);
-        let slow = latencies().filter(|(_, nanos)| is_outlier(*nanos, fastest));
-        slow.map(|(node, _)| node).collect()
-    }
-
-    /// Begins a round of pings among the `live` brokers, and returns whom to ping. Fewer than three cannot tell which is slow.
-    pub(super) fn ping(&mut self, now: u64, me: u32, live: &[u32]) -> Vec<u32> {
-        let own = live
-            .iter()
-            .position(|node| *node == me)
-            .filter(|_| live.len() > 2);
-        let is_near = |at: usize| {
-            own.is_some_and(|own| {
-                (1..=NEIGHBORS).contains(&at.abs_diff(own).min(live.len() - at.abs_diff(own)))
-            })
-        };
-        let near = Vec::from_iter((0..live.len()).filter(|at| is_near(*at)).map(|at| live[at]));
-        self.peers.retain(|node, _| near.contains(node));
-        for node in &near {
-            self.peers.entry(*node).or_default().pinged_at.get_or_insert(now);
+    /// Whether the broker is evicted, but could rejoin its ISRs as soon as they need it.
+    pub(super) fn keeps_up(&mut self, now: u64, is_evicted: bool, oldest_write: Option<u64>) -> bool {
+        let hangs = oldest_write
+            .into_iter()
+            .chain(self.pings.oldest())
+            .any(|at| now > at + KEEPING_UP_NS / 2);
+        if !is_evicted || hangs || !self.backlog.keeps_pace() {
+            self.keeps_up_since = now;
         }
-        near
+        now >= self.keeps_up_since + KEEPING_UP_NS
     }
 }
 
@@ -200,32 +165,5 @@ mod tests {
     #[test]
     fn large_writes_may_take_longer() {
         assert_eq!(disk(&[&[20; 4]], 4_000_000), Some(0));
-    }
-
-    /// `None` is a peer that does not respond.
-    fn slow_peers(round_trips_ms: [Option<u64>; 2]) -> Vec<u32> {
-        let mut probe = LatencyProbe::new();
-        for now in (0..4).map(|round| round * INTERVAL_NS) {
-            for (node, ms) in probe.ping(now, 1, &[1, 2, 3]).into_iter().zip(round_trips_ms) {
-                ms.inspect(|ms| probe.on_pong(now + ms * MS, node));
-            }
-        }
-        Vec::from_iter(probe.slow_peers(4 * INTERVAL_NS))
-    }
-
-    #[test]
-    fn a_peer_is_slow_only_beside_a_fast_one() {
-        assert_eq!(slow_peers([Some(1), Some(20)]), [3]);
-        assert_eq!(slow_peers([None, Some(20)]), [2]);
-        for alike in [[Some(20), Some(50)], [None, None], [Some(0), Some(4)]] {
-            assert!(slow_peers(alike).is_empty(), "{alike:?}");
-        }
-    }
-
-    #[test]
-    fn each_broker_of_a_large_cluster_has_four_peers() {
-        let live = Vec::from_iter(1..=9);
-        assert_eq!(LatencyProbe::new().ping(0, 1, &live), [2, 3, 8, 9]);
-        assert!(LatencyProbe::new().ping(0, 1, &live[..2]).is_empty());
     }
 }

@@ -8,6 +8,7 @@
 //! Invariants: only [`Produces::release`] releases parked produces, based on the leader's offsets. Every task ends
 //! in exactly one `WorkDone`, and every call in exactly one response (none for acks=0).
 
+mod backlog;
 mod commands;
 mod coordinator;
 mod delete_records;
@@ -26,6 +27,7 @@ mod messages;
 mod offsets;
 mod partition;
 mod partitions;
+mod pings;
 mod produce;
 mod repair;
 mod replica_fetcher;

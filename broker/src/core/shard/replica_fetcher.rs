@@ -384,7 +384,7 @@ impl Shard {
             return false;
         };
         if is_pong {
-            self.latency_probe.on_pong(now.mono, node);
+            self.latency_probe.pings.on_pong(now.mono, node);
         }
         for part in &parts {
             if lane == LinkId::REPAIR_LANE {

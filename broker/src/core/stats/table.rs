@@ -95,6 +95,8 @@ define_metrics! {
     Gauge pub partitions_under_min_isr "Partitions led here whose ISR is below min.insync.replicas: acks=all is refused.";
     Counter pub catch_up_bytes "Bytes of record batches read for replicas outside the ISR.";
     Gauge pub(crate) moves_stalled "New replicas of partitions led here, while their backlog has reached no new low for 30 s.";
+    Gauge pub(crate) unreached "1 from the broker's start until the other brokers have connected to it.";
+    Gauge pub(crate) evicted_keeps_up "1 while the broker counts as slow, but its replicas keep up with their leaders.";
     Counter pub replicas_stopped "Replicas that stopped following instead of truncating committed records.";
     Counter pub(crate) diverged_records_saved "Records that the leader lacked, saved to files before their truncation.";
     Counter pub(crate) logins_expired "Connections closed because their login was not renewed in time.";

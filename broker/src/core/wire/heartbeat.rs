@@ -8,6 +8,7 @@ use crate::core::metadata::drives::DriveIds;
 use crate::core::metadata::rollback::HeartbeatCounts;
 use crate::core::metadata::slowness::Latencies;
 use crate::core::metadata::stamp::Stamp;
+use crate::core::metadata::unreached::Incarnation;
 use crate::core::security::registry::wire::Report;
 use crate::protocol::native::{
     BrokerInfo, ControllerEpoch, DiskId, FailedReplica, InSync, NodeId, PartitionsDropped,
@@ -48,6 +49,17 @@ pub(crate) struct Heartbeat {
     /// Only when the controller has [asked](MetadataCopy::WANTED) for it.
     pub(crate) copy: Option<Box<MetadataCopy>>,
     pub(crate) registry: Option<Report>,
+    pub(crate) reach: Option<Reach>,
+}
+
+/// What a broker knows about [unreached brokers](crate::core::metadata::unreached).
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
+pub(crate) struct Reach {
+    /// A controller has found that the others reach this incarnation.
+    pub(crate) is_reached: bool,
+    /// The unreached brokers that it has connected to.
+    pub(crate) connected: std::collections::BTreeSet<Incarnation>,
 }
 
 impl Heartbeat {

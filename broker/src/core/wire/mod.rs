@@ -2,6 +2,7 @@
 //!
 //! Protocol version 1 has no fields for much of their content, and only [`v1`] knows where it travels instead.
 
+mod extension;
 mod heartbeat;
 mod profile;
 #[cfg(test)]
@@ -9,6 +10,6 @@ mod tests;
 mod update;
 pub(crate) mod v1;
 
-pub(crate) use heartbeat::{Heartbeat, IsrChange, IsrRequest, LogPosition, LogReport, ShardHealth};
+pub(crate) use heartbeat::{Heartbeat, IsrChange, IsrRequest, LogPosition, LogReport, Reach, ShardHealth};
 pub(crate) use profile::Profile;
 pub(crate) use update::{LogRequest, Update};

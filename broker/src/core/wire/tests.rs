@@ -114,6 +114,8 @@ fn a_heartbeat_keeps_its_reserved_values() {
         disk: Some(256),
         slowest: Drives::from_bits(4, 2),
         slow_peers: [7].into(),
+        lossy_peers: [].into(),
+        is_catching_up: false,
         verdict: verdict(),
         is_cleared: true,
     };

@@ -7,6 +7,7 @@ use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId, TopicId
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::extension::{HeartbeatExtension, UpdateExtension};
 use super::{Heartbeat, IsrChange, IsrRequest, LogReport, LogRequest, Profile, ShardHealth, Update};
 use crate::core::drives::{DriveId, Drives};
 use crate::core::metadata::copy::MetadataCopy;
@@ -16,7 +17,6 @@ use crate::core::metadata::quorum::Quorum;
 use crate::core::metadata::records::{PartitionRecord, decode, encode};
 use crate::core::metadata::slowness::{Latencies, SlowBroker, SlowPart};
 use crate::core::metadata::stamp::{Notice, Stamp};
-use crate::core::security::registry::wire::Page;
 use crate::protocol::native::{
     BrokerInfo, InSync, IsrProposal, MAX_STRING, NodeId, PartitionState, PartitionsDropped, ReplicaEnd,
     SessionRequest, SessionResponse, Setting, TopicGone, TopicState,
@@ -43,6 +43,8 @@ const FENCED_IN: Tag = *b"fencedin";
 const PROFILE: TopicId = TopicId(*b"broker-defaults.");
 const PREVAILING: TopicId = TopicId(*b"others-defaults.");
 const REGISTRY: TopicId = TopicId(*b"rf-registry.v1..");
+/// The last reserved id: every further value is a field of the [extension](super::extension).
+const EXTENSION: TopicId = TopicId(*b"rf-extension....");
 
 /// Reserved topic settings, and prefixes of them.
 const GOAL: &str = "replica.goal";
@@ -89,9 +91,11 @@ fn end_entry((topic, index): (TopicId, u32)) -> ReplicaEnd {
 
 impl From<Heartbeat> for SessionRequest {
     fn from(heartbeat: Heartbeat) -> SessionRequest {
+        let extension = HeartbeatExtension::of(&heartbeat);
         let (ends, mut dropped) = (encode_ends(&heartbeat), heartbeat.dropped);
         dropped.extend(heartbeat.copy.and_then(|copy| pack_copy(&copy)));
         dropped.extend(heartbeat.registry.map(|report| pack_json(REGISTRY, &report)));
+        dropped.extend(extension.map(|it| pack_json(EXTENSION, &it)));
         let ShardHealth { failed, exhausted } = heartbeat.shards;
         let exhausted = exhausted.into_iter().map(|shard| ShardId(shard.0 | EXHAUSTED));
         let wanted = heartbeat.isr_changes.into_iter().map(|change| IsrProposal {
@@ -154,13 +158,19 @@ impl From<SessionRequest> for Heartbeat {
             stamp: None,
             copy: None,
             registry: None,
+            reach: None,
         };
         decode_ends(request.ends, &mut heartbeat);
         for entry in request.dropped {
             match split(entry.topic) {
                 (COPY, len) => heartbeat.copy = unpack_copy(&entry, len),
                 _ if entry.topic == REGISTRY => {
-                    heartbeat.registry = serde_json::from_slice(&unpack(&entry)).ok()
+                    heartbeat.registry = serde_json::from_slice(&unpack(&entry)).ok();
+                }
+                _ if entry.topic == EXTENSION => {
+                    let extension: HeartbeatExtension =
+                        serde_json::from_slice(&unpack(&entry)).unwrap_or_default();
+                    extension.add_to(&mut heartbeat);
                 }
                 _ => heartbeat.dropped.push(entry),
             }
@@ -398,6 +408,7 @@ fn unpack_copy(entry: &PartitionsDropped, len: u64) -> Option<Box<MetadataCopy>>
 impl From<Update> for SessionResponse {
     fn from(update: Update) -> SessionResponse {
         let (gone, page) = (encode_gone(&update), update.metadata);
+        let extension = UpdateExtension::of(&page);
         let ranks = Vec::from_iter(
             page.prevailing
                 .ranks
@@ -406,7 +417,14 @@ impl From<Update> for SessionResponse {
         );
         let mut topics = Vec::from_iter((!ranks.is_empty()).then(|| reserved_topic(PREVAILING, ranks)));
         topics.extend(page.topics.into_iter().map(TopicState::from));
-        topics.extend(update.registry.iter().flatten().map(encode_registry));
+        topics.extend(
+            update
+                .registry
+                .iter()
+                .flatten()
+                .map(|it| json_topic(REGISTRY, it)),
+        );
+        topics.extend(extension.map(|it| json_topic(EXTENSION, &it)));
         SessionResponse {
             controller_epoch: page.controller_epoch,
             store: page.store_revision,
@@ -442,12 +460,12 @@ impl From<SessionResponse> for Update {
             match topic.id {
                 PREVAILING => {
                     update.metadata.prevailing.ranks =
-                        take_json(&mut topic.settings, "").into_iter().collect()
+                        take_json(&mut topic.settings, "").into_iter().collect();
                 }
-                REGISTRY => {
-                    let text = String::from_iter(topic.settings.into_iter().map(|piece| piece.value));
-                    update.registry = Some(serde_json::from_str(&text));
-                }
+                REGISTRY => update.registry = Some(json_of(topic)),
+                EXTENSION => json_of::<UpdateExtension>(topic)
+                    .unwrap_or_default()
+                    .add_to(&mut update.metadata),
                 _ => update.metadata.topics.push(topic.into()),
             }
         }
@@ -557,8 +575,8 @@ fn reserved_topic(id: TopicId, settings: Vec<Setting>) -> TopicState {
 }
 
 /// JSON, split over the values of settings.
-fn encode_registry(page: &Page) -> TopicState {
-    let text = serde_json::to_string(page).expect("numbers and text");
+fn json_topic(id: TopicId, value: &impl Serialize) -> TopicState {
+    let text = serde_json::to_string(value).expect("numbers and text");
     let (mut rest, mut settings) = (text.as_str(), Vec::new());
     while let Some((piece, next)) = (1..=rest.len().min(MAX_STRING))
         .rev()
@@ -570,7 +588,13 @@ fn encode_registry(page: &Page) -> TopicState {
         });
         rest = next;
     }
-    reserved_topic(REGISTRY, settings)
+    reserved_topic(id, settings)
+}
+
+fn json_of<T: DeserializeOwned>(topic: TopicState) -> serde_json::Result<T> {
+    serde_json::from_str(&String::from_iter(
+        topic.settings.into_iter().map(|piece| piece.value),
+    ))
 }
 
 fn json_setting(key: String, value: &impl Serialize) -> Setting {

@@ -2,6 +2,7 @@
 
 mod connector;
 mod forward;
+mod greeter;
 mod pool;
 
 use std::cell::Cell;
@@ -18,14 +19,15 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 
 use super::controller_watch::ControllerWatch;
-use crate::client::{ClientError, names};
+use crate::client::{ClientConfig, ClientError, names};
 use crate::core::admin::{RequestOrigin, TopicChange};
 use crate::core::command::ShardEvent;
 use crate::core::member::HeartbeatId;
 use crate::core::metadata::fenced::RegisteredBrokers;
+use crate::core::metadata::unreached::Incarnation;
 use crate::core::wire::Update;
 use crate::protocol::error::WireError;
-use crate::protocol::native::{BrokerInfo, ClusterId, Response};
+use crate::protocol::native::{BrokerInfo, ClusterId, HelloRequest, Response, Role};
 use crate::server::store::etcd::Etcd;
 use crate::server::tls::{Gateway, TlsState};
 use crate::settings::HostPort;
@@ -43,6 +45,7 @@ pub(super) enum SessionEvent {
     EtcdConnected(Result<Etcd, String>),
     Connected(HeartbeatSender),
     Response(HeartbeatId, Box<Update>),
+    Reached(Incarnation),
     ForShard(ShardId, crate::core::message::Message),
     /// The connection to the controller has ended.
     Disconnected {
@@ -82,6 +85,19 @@ pub(super) struct SessionSetup {
     pub(super) last_response_at: Rc<Cell<Instant>>,
 }
 
+impl SessionSetup {
+    fn hello(&self) -> HelloRequest {
+        HelloRequest {
+            role: Role::Broker,
+            cluster: self.cluster,
+            node: Some(self.broker.node),
+            generation: self.broker.generation,
+            shard: None,
+            software: ClientConfig::new("").software,
+        }
+    }
+}
+
 /// The control loop's handle to the session.
 pub(super) struct BrokerSession {
     gateway: Arc<Gateway>,
@@ -90,6 +106,7 @@ pub(super) struct BrokerSession {
     current_as_of: watch::Sender<u64>,
     controller_watch: ControllerWatch,
     pool: Rc<pool::Pool>,
+    greeter: greeter::Greeter,
     /// Addresses of the brokers.
     brokers: BTreeMap<u32, String>,
 }
@@ -103,6 +120,7 @@ impl BrokerSession {
             current_as_of: watch::Sender::default(),
             controller_watch: setup.controller_watch.clone(),
             pool: Rc::new(pool::Pool::new(Arc::clone(&setup.gateway))),
+            greeter: greeter::Greeter::new(&setup, session_events.clone()),
             brokers: BTreeMap::new(),
         };
         tokio::task::spawn_local(Connector::new(setup, session_events).run());
@@ -137,6 +155,13 @@ impl BrokerSession {
             });
         }
         self.brokers = addresses;
+    }
+
+    /// Dials these brokers, and no others, until each has come as [`SessionEvent::Reached`].
+    pub(super) fn reach(&mut self, peers: Vec<Incarnation>) {
+        let with_address = |peer: Incarnation| Some((peer, self.brokers.get(&peer.node)?.clone()));
+        self.greeter
+            .set_targets(peers.into_iter().filter_map(with_address).collect());
     }
 
     pub(super) fn set_current_as_of(&self, time: u64) {

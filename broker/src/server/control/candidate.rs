@@ -69,6 +69,8 @@ pub(super) struct ControllerCandidate {
     pub(super) yielded_at: Rc<Cell<Option<Instant>>>,
     /// When this broker last had a response from a controller, or began to look for one.
     pub(super) last_response_at: Rc<Cell<Instant>>,
+    /// Of any shard.
+    pub(super) stats: Arc<crate::core::stats::ShardStats>,
 }
 
 impl ControllerCandidate {
@@ -147,11 +149,13 @@ impl ControllerCandidate {
     }
 
     /// Whether to let other nodes campaign first. A host that reaches only etcd could otherwise win the election and
-    /// decide alone.
+    /// decide alone, and so could one whose name still leads to its old address.
     fn yields(&self) -> bool {
         let while_ago = Duration::from_millis(self.settings.session_ms) * ISOLATION_SESSIONS;
         let is_recent = |at: Instant| at.elapsed() < while_ago;
-        !is_recent(self.last_response_at.get()) || self.yielded_at.get().is_some_and(is_recent)
+        !is_recent(self.last_response_at.get())
+            || self.yielded_at.get().is_some_and(is_recent)
+            || self.stats.unreached.get() > 0
     }
 
     /// Deletes the controller key if a previous incarnation of this node holds it. That process has ended, since this
@@ -475,6 +479,7 @@ impl Term {
                     if metrics_at.is_none_or(|at: Instant| at.elapsed() >= METRICS_INTERVAL) {
                         self.metrics.publish(Some(self.controller.metrics()));
                         self.metrics.unreconciled.set(self.controller.unreconciled().into());
+                        self.metrics.overloaded.set(self.controller.is_overloaded().into());
                         self.live.replace(self.controller.live().map(|broker| broker.node.0).collect());
                         metrics_at = Some(Instant::now());
                     }

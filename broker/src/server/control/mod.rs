@@ -723,6 +723,7 @@ impl Control {
             metrics: Arc::clone(&self.health.controller),
             has_unacked_decisions: Rc::clone(&self.has_unacked_decisions),
             yielded_at: Rc::default(),
+            stats: Arc::clone(&self.health.shard_stats()[0]),
             last_response_at: Rc::clone(&last_response_at),
         };
         tokio::task::spawn_local(candidate.run());
@@ -828,6 +829,7 @@ impl Control {
             &mut self.admin_service,
             &mut self.publisher,
         )?;
+        session.reach(member.peers_to_reach());
         self.on_published(published);
         self.send(commands);
         if let Ok(topics) = self.admin_service.topics() {
@@ -877,6 +879,7 @@ impl Control {
                 self.joined().member.on_connected(heartbeats.controller());
                 self.joined().heartbeats = Some(heartbeats);
             }
+            SessionEvent::Reached(peer) => self.joined().member.on_peer_reached(peer),
             SessionEvent::Response(id, update) => self.on_heartbeat_response(id, *update)?,
             SessionEvent::Disconnected { is_copy_wanted } => {
                 self.joined().heartbeats = None;

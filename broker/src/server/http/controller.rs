@@ -28,6 +28,7 @@ pub(crate) struct ControllerStatus {
     pub(crate) take_over_ms: MetricCell,
     /// Brokers that the controller has not heard from since the metadata was restored.
     pub(crate) unreconciled: MetricCell,
+    pub(crate) overloaded: MetricCell,
     shards: Vec<Arc<ShardStats>>,
 }
 
@@ -62,6 +63,7 @@ impl ControllerStatus {
             self.queue.set(0);
             self.take_over_ms.set(0);
             self.unreconciled.set(0);
+            self.overloaded.set(0);
         }
         // A panicking reader cannot leave the metrics inconsistent.
         *self.metrics.lock().unwrap_or_else(PoisonError::into_inner) = metrics;
@@ -77,7 +79,7 @@ impl ControllerCollector {
     fn rows(
         &self,
         metrics: Option<controller::ControllerMetrics>,
-    ) -> [(&'static str, &'static str, Kind, u64); 10] {
+    ) -> [(&'static str, &'static str, Kind, u64); 11] {
         let active = u64::from(metrics.is_some());
         let counts = metrics.unwrap_or_default();
         [
@@ -128,6 +130,12 @@ impl ControllerCollector {
                 "Brokers not heard since etcd was restored; retention and compaction wait for them",
                 Kind::Gauge,
                 self.0.unreconciled.get(),
+            ),
+            (
+                "cluster_overloaded",
+                "1 while slow brokers are not evicted, because the slowness comes from load",
+                Kind::Gauge,
+                self.0.overloaded.get(),
             ),
             (
                 "deletions_pending",

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata::topic::Topic;
+use crate::core::metadata::unreached::UnreachedBrokers;
+use crate::core::stats::ShardStats;
 
 /// This broker's id and its latest metadata. A single node never sets them: it is always in sync.
 #[derive(Debug, Default)]
@@ -16,7 +18,14 @@ impl IsrMembership {
     }
 
     /// A line while replicas have to catch up; else empty. It names no topic, because probes need no login.
-    pub(super) fn lagging(&self) -> String {
+    pub(super) fn lagging(&self, shards: &[Arc<ShardStats>]) -> String {
+        if shards.iter().any(|it| it.unreached.get() > 0) {
+            return format!("{}\n", UnreachedBrokers::ADVICE);
+        }
+        // It rejoins as soon as the next broker stops, and would otherwise hold up a rollout for as long as it is slow.
+        if shards.iter().all(|it| it.evicted_keeps_up.get() > 0) {
+            return String::new();
+        }
         let (node, topics) = &*self.0.borrow();
         let records = topics.iter().flat_map(|topic| &topic.partitions);
         match records.filter(|record| must_rejoin(record, *node)).count() {

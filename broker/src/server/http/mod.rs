@@ -193,7 +193,10 @@ impl Health {
     /// Whether a rolling restart may go on. Without a controller the ISRs here may be stale, and the next broker could
     /// not hand over its partitions.
     fn in_sync(&self) -> (u16, String) {
-        match (self.readiness(), self.isr.lagging() + &self.metadata.warnings()) {
+        match (
+            self.readiness(),
+            self.isr.lagging(&self.stats) + &self.metadata.warnings(),
+        ) {
             ((200, _), lines) if !lines.is_empty() => (503, lines),
             (readiness, _) => readiness,
         }

@@ -242,6 +242,10 @@ impl Control {
         self.send_request(now, request, fresh);
     }
 
+    pub(super) fn slow_broker(&self) -> Option<u32> {
+        self.controller.as_ref()?.slow_broker()
+    }
+
     pub(super) fn configure_balancer(&mut self, config: BalanceConfig) {
         self.balance_config = config;
         if let Some(controller) = &mut self.controller {

@@ -52,12 +52,15 @@ impl Cluster {
         );
         let host = self.hosts.get_mut(&node).expect("it was started");
         let process = host.process.as_mut().expect("it is running");
-        host.session = Some(BrokerSession::join(
+        let session = host.session.insert(BrokerSession::join(
             identity,
             process.shared_stats(),
             &mut process.admin,
             &host.settings,
         ));
+        if !self.plan.reaches_peers() {
+            session.member.stop_reaching_peers();
+        }
         let damaged = ShardEvent::ReplicasFailed(process.failed_in_recovery.clone());
         self.on_shard_event(node, ShardId(0), damaged);
     }
@@ -82,15 +85,17 @@ impl Cluster {
     pub(super) fn on_shard_event(&mut self, node: u32, from: ShardId, event: ShardEvent) {
         match event {
             ShardEvent::Dial { node: peer, shard } => {
-                let is_reachable =
-                    self.is_up(peer) && self.network.reaches(node, peer) && self.network.reaches(peer, node);
-                let socket = is_reachable.then(|| self.dial(node, peer));
+                let lookup = self
+                    .network
+                    .lookup(self.now, node, peer)
+                    .filter(|_| self.is_up(peer));
+                let socket = lookup.map(|_| self.dial(node, peer));
                 let command = ControlCommand::Dialed {
                     node: peer,
                     shard,
                     socket,
                 };
-                let delay = self.rng.between(100_000, 3 * MS);
+                let delay = self.rng.between(100_000, 3 * MS) + lookup.unwrap_or(0);
                 self.post(delay, node, Delivery::command(from, command));
             }
             ShardEvent::AlterIsr { .. } | ShardEvent::LogEnds(_) => {
@@ -130,6 +135,7 @@ impl Cluster {
 
     /// Sends a heartbeat if one is due.
     pub(super) fn send_heartbeat(&mut self, node: u32) {
+        self.reach_peers(node);
         let (now, clock) = (self.now, self.now_at(node).mono);
         let (connection, controller) = (self.control.connection(), self.control.host());
         let heartbeat = self.joined(node).and_then(|(session, admin)| {
@@ -144,6 +150,21 @@ impl Cluster {
         {
             let (delay, heartbeat) = (self.rng.between(50_000, 10 * MS), Box::new(heartbeat));
             self.schedule(delay, SimEvent::Session { from, heartbeat });
+        }
+    }
+
+    fn reach_peers(&mut self, node: u32) {
+        for peer in self
+            .joined(node)
+            .map(|(it, _)| it.member.peers_to_reach())
+            .unwrap_or_default()
+        {
+            if self.is_up(peer.node)
+                && self.network.lookup(self.now, node, peer.node).is_some()
+                && let Some((session, _)) = self.joined(node)
+            {
+                session.member.on_peer_reached(peer);
+            }
         }
     }
 

@@ -11,6 +11,7 @@ mod balancing;
 mod broker_session;
 mod clients;
 mod compaction;
+mod conditions;
 mod control;
 mod control_thread;
 mod controller_host;
@@ -43,6 +44,7 @@ mod sickness;
 mod stale;
 mod store;
 mod succession;
+mod topology;
 mod two_restored;
 mod unmounted;
 
@@ -272,7 +274,8 @@ impl Cluster {
             _ if plan.is_scripted() => 3,
             _ => count,
         };
-        let nodes: Vec<u32> = (1..=count).collect();
+        let condition = conditions::Condition::of(&plan);
+        let nodes: Vec<u32> = (1..=condition.map_or(count, |it| it.zones.len() as u32)).collect();
         let (mut wanted, environment) = (settings::topic(&mut rng, plan), Environment::new(plan));
         environment.adapt(&mut wanted);
         let partitions: Vec<PartitionId> = (0..wanted.partitions)
@@ -311,7 +314,7 @@ impl Cluster {
             variety,
             environment,
             hosts,
-            network: Network::new(rng.fork()),
+            network: Network::new(rng.fork(), condition.map(|it| it.topology())),
             control: Control::new(),
             store_operator: StoreOperator::new(plan),
             administrator: Administrator::new(plan),

@@ -11,6 +11,7 @@ use ringfence_engine::io::rng::Rng;
 use ringfence_engine::io::{ConnId, NetEvent, NetOp, Socket};
 use ringfence_engine::types::ShardId;
 
+use super::topology::Topology;
 use super::{Cluster, MS};
 use crate::sim::Violation;
 
@@ -62,6 +63,8 @@ pub(super) struct Network {
     slow: BTreeMap<(u32, u32), u64>,
     /// By node: nothing arrives before this time.
     held_until: BTreeMap<u32, u64>,
+    /// Replaces the random delays.
+    pub(super) topology: Option<Topology>,
     /// Counts the packets delivered between nodes.
     pub(super) between_nodes: u64,
 }
@@ -70,8 +73,9 @@ pub(super) struct Network {
 pub(super) type Arrival = (u64, Option<Vec<u8>>);
 
 impl Network {
-    pub(super) fn new(rng: Rng) -> Network {
+    pub(super) fn new(rng: Rng, topology: Option<Topology>) -> Network {
         Network {
+            topology,
             rng,
             wires: BTreeMap::new(),
             next: 0,
@@ -87,6 +91,12 @@ impl Network {
 
     pub(super) fn reaches(&self, from: u32, to: u32) -> bool {
         !self.failed_links.contains(&(from, to))
+    }
+
+    /// How long the lookup for a new connection takes; `None` if the connection fails.
+    pub(super) fn lookup(&mut self, now: u64, from: u32, to: u32) -> Option<u64> {
+        let port = self.topology.as_mut().map(|it| *it.port(to)).unwrap_or_default();
+        (now >= port.named_at && self.reaches(from, to) && self.reaches(to, from)).then_some(port.lookup_ns)
     }
 
     pub(super) fn fail_link(&mut self, from: u32, to: u32) {
@@ -194,6 +204,15 @@ impl Network {
         };
         let direction = (wire.ends[from].node, wire.ends[1 - from].node);
         let is_down = self.failed_links.contains(&direction);
+        let bytes = if let Packet::Bytes(data) = &packet {
+            data.len()
+        } else {
+            0
+        };
+        let delay = self
+            .topology
+            .as_mut()
+            .map_or(delay, |it| it.delay(now, direction, bytes, &mut self.rng));
         let delay = delay + self.slow.get(&direction).copied().unwrap_or(0);
         let End { packets, owner, .. } = &mut wire.ends[1 - from];
         let last = packets.back().map_or(0, |(at, _)| *at);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::conditions::Condition;
 use super::{Compaction, Scenario, Transactions};
 
 /// What to simulate.
@@ -140,6 +141,12 @@ impl Plan {
         self.has_hosted_controller || self.scenario == Some(Scenario::DeposedController)
     }
 
+    /// Otherwise the brokers join their ISRs without being reached, like those of earlier releases.
+    pub(super) fn reaches_peers(&self) -> bool {
+        self.has_hosted_controller
+            || matches!(self.scenario, Some(Scenario::OrdinaryDay | Scenario::SickInZones))
+    }
+
     fn is_random(&self) -> bool {
         !self.is_scripted() && self.transactions.is_none_or(|it| it == Transactions::Random)
     }
@@ -154,6 +161,7 @@ impl Plan {
 
     pub(super) fn evicts_slow_brokers(&self) -> bool {
         self.has_sick_brokers
+            || Condition::of(self).is_some_and(|it| it.evicts)
             || matches!(
                 self.scenario,
                 Some(Scenario::SlowBroker | Scenario::IsolatedLeader | Scenario::Drives)
@@ -192,6 +200,9 @@ impl Plan {
 
     /// One, two or three racks, where they matter.
     pub(super) fn rack(&self, node: u32) -> String {
+        if let Some(condition) = Condition::of(self) {
+            return format!("zone-{}", condition.zone(node));
+        }
         match self.balances() {
             true => format!("rack-{}", u64::from(node) % (1 + self.seed / 12 % 3)),
             false => String::new(),

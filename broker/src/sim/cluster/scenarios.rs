@@ -125,6 +125,10 @@ pub enum Scenario {
     DeposedController,
     /// One broker's default retention is lowered at run time. The others overrule it, so it must never apply.
     OverruledDefault,
+    /// A healthy cluster is distant, busy or restarted, as the seed decides. Whatever acts by itself must leave it alone.
+    OrdinaryDay,
+    /// A broker of a cluster in several zones is slow or loses packets. It is evicted, but no ISR is left in one zone.
+    SickInZones,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -158,6 +162,7 @@ impl Cluster {
             Scenario::UndetectedRestore => super::partial_restore::run(self, false),
             Scenario::DeposedController => super::controller_host::depose(self),
             Scenario::OverruledDefault => super::administrator::scenarios::overrule_default(self),
+            Scenario::OrdinaryDay | Scenario::SickInZones => super::conditions::run(self),
             Scenario::Unmounted => super::unmounted::run(self),
             Scenario::TwoRestored => super::two_restored::run(self),
             Scenario::ResumedSnapshot => super::resumed_snapshot::run(self),

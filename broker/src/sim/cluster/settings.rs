@@ -113,6 +113,10 @@ impl Variety {
         if self.plan.compaction == Some(super::Compaction::UncleanCopy) {
             flags.insert("leader.replication.throttled.rate", "100000");
         }
+        if super::conditions::Condition::of(&self.plan).is_some() {
+            flags.remove("replica.lag.time.max.ms");
+            flags.remove("leader.replication.throttled.rate");
+        }
         let flags = flags
             .into_iter()
             .map(|(key, value)| (key.to_owned(), value.to_owned()));
@@ -139,7 +143,7 @@ impl Variety {
 pub(super) fn topic(rng: &mut Rng, plan: Plan) -> CreateTopic {
     let min_isr = *rng.pick(&["1", "2", "2"]);
     let copies = match (plan.seed % 7, min_isr) {
-        _ if plan.is_scripted() => 3,
+        _ if plan.is_scripted() => super::conditions::Condition::of(&plan).map_or(3, |it| it.copies() as u16),
         (0, "1") => 1,
         (0 | 3, _) => 2,
         _ => 3,

@@ -103,7 +103,7 @@ pub(super) fn act(cluster: &mut Cluster) {
     }
 }
 
-fn slow_disk(cluster: &mut Cluster, node: u32, delay: u64, writes: u64) {
+pub(super) fn slow_disk(cluster: &mut Cluster, node: u32, delay: u64, writes: u64) {
     cluster.count("slow disk");
     cluster.inject_journal_fault(
         node,
@@ -116,7 +116,7 @@ fn peers(cluster: &Cluster, node: u32) -> impl Iterator<Item = u32> + use<> {
 }
 
 /// Until the links are healed.
-fn slow_network(cluster: &mut Cluster, node: u32, delay: u64) {
+pub(super) fn slow_network(cluster: &mut Cluster, node: u32, delay: u64) {
     cluster.count("slow network");
     peers(cluster, node).for_each(|other| cluster.network.slow(node, other, delay));
 }

@@ -80,6 +80,8 @@ fn trouble(node: u32, after: &PartitionRecord, at: PartitionId, brokers: &Broker
         "had a failed replica or a stalled disk"
     } else if brokers.is_exhausted(node, at) {
         "could not write for lack of space or another resource"
+    } else if brokers.newcomers().is_overdue(node) {
+        "was not reached by the other brokers"
     } else {
         match brokers.slow().filter(|slow| slow.covers(node, at))?.part {
             SlowPart::Disk => "had a slow disk",

@@ -58,9 +58,10 @@ pub(super) fn review_election(
 
 /// Whether a leader can bring its ISR up to date. If its link is slow, two others can do without that.
 fn can_end(record: &PartitionRecord, leader: u32, at: PartitionId, brokers: &Brokers) -> bool {
-    let is_cut_off = brokers
+    let has_slow_link = brokers
         .slow()
-        .is_some_and(|it| it.node == leader && it.part == SlowPart::Link)
+        .is_some_and(|it| it.node == leader && it.part == SlowPart::Link);
+    let is_cut_off = (has_slow_link || brokers.newcomers().is_overdue(leader))
         && verified(record, at, brokers)
             .filter(|node| *node != leader)
             .count()
@@ -209,7 +210,9 @@ impl Quorums {
     ) -> Option<Vec<u32>> {
         let all = Vec::from_iter(self.trusted(record, at, brokers));
         let mut sound = all.clone();
-        sound.retain(|node| self.deposed.get(&at) != Some(node) && !brokers.is_slow(*node, at));
+        sound.retain(|node| {
+            self.deposed.get(&at) != Some(node) && !brokers.is_slow(*node, at) && !brokers.is_unreached(*node)
+        });
         [sound, all].into_iter().find(|nodes| nodes.len() >= 2)
     }
 }

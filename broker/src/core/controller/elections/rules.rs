@@ -88,13 +88,21 @@ impl IsrChangeRequest {
             && !Mutant::UnverifiedFollowerTakesOver.is_on()
     }
 
-    /// The requested ISR without the new members that may not join. A new member must be alive in the named generation
-    /// and not shutting down.
-    fn granted(&self, record: &PartitionRecord, brokers: &Brokers, at: PartitionId) -> Option<Vec<u32>> {
+    /// The requested ISR without the new members that may not join. A new member must be alive in the named generation,
+    /// reached by the others, and not shutting down.
+    fn granted(
+        &self,
+        record: &PartitionRecord,
+        brokers: &Brokers,
+        at: PartitionId,
+        min_isr: u32,
+    ) -> Option<Vec<u32>> {
+        let kept_out = Vec::from_iter(brokers.newcomers().unreached().kept_out(record, min_isr));
         let may_be = |InSync { node, generation }: &InSync| {
             record.isr.contains(&node.0)
                 || (record.replicas.contains(&node.0)
                     && brokers.is_online_in_generation(node.0, *generation, at)
+                    && !kept_out.contains(&node.0)
                     && !brokers.is_shutting_down(node.0))
         };
         Some(
@@ -179,7 +187,7 @@ pub(super) fn next_record(
     if matches!(of_leader, Some(IsrRequest::EndQuorum(_))) && !inputs.keeps_quorum {
         next.eligible.clear();
     }
-    if let Some(isr) = isr_request.and_then(|it| it.granted(record, brokers, at)) {
+    if let Some(isr) = isr_request.and_then(|it| it.granted(record, brokers, at, min_isr)) {
         set_isr(&mut next, isr, min_isr);
     }
     let claim = inputs
@@ -272,7 +280,7 @@ fn apply_verdict(record: &mut PartitionRecord, verdict: &Verdict, min_isr: u32) 
     }
 }
 
-/// Replaces a leader that could stay, but should not: it `yields`, or its broker is drained, exhausted or slow.
+/// Replaces a leader that could stay, but should not: it `yields`, or its broker is drained, exhausted, slow or unreached.
 /// `withdrawing` is a follower that asks to leave the ISR.
 fn relieve_leader(
     record: &mut PartitionRecord,
@@ -549,7 +557,20 @@ fn choose_leader(
                 |node: u32| !unverified.contains(&node) && (live(node) || (!ready && arriving(node)));
             // A leader in controlled shutdown stays until an ISR member can take over.
             if retained.is_none() || record.isr.iter().any(|node| is_electable(*node)) {
-                elect(record, is_electable, min_isr);
+                // A new partition begins with its preferred leader, even while the cluster is starting.
+                let is_reached = |node: u32| live(node) && is_electable(node) && !brokers.is_unreached(node);
+                let has_choice = record.leader.is_some() && record.isr.iter().any(|node| is_reached(*node));
+                elect(
+                    record,
+                    |node| {
+                        if has_choice {
+                            is_reached(node)
+                        } else {
+                            is_electable(node)
+                        }
+                    },
+                    min_isr,
+                );
             }
         }
     }

@@ -39,7 +39,7 @@ fn each_check_of_a_term_can_fail() {
             ("no metadata", |it| it.takeover.revoke()),
             ("term is stored", |it| it.lineage = Lineage::default()),
             ("marked dirty", |it| {
-                it.elections.add_unmarked_request(partition(it))
+                it.elections.add_unmarked_request(partition(it));
             }),
             ("each name", |it| it.topics.clear()),
             ("by its name", |it| topic(it).topic.name.clear()),

@@ -347,6 +347,7 @@ impl Rig {
     pub(super) fn send_heartbeat(&mut self, node: u32) {
         let fake = self.brokers.get_mut(&node).unwrap();
         let mut request = Heartbeat {
+            reach: None,
             broker: BrokerInfo {
                 node: NodeId(node),
                 generation: fake.generation,

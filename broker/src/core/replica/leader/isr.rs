@@ -147,7 +147,11 @@ impl Leader {
     /// Whether a follower may join the ISR. It must have reached the high watermark, the epoch start and the log start,
     /// and be past any backoff.
     fn may_join(&self, now: u64, node: u32) -> bool {
-        let Some(progress) = self.followers.get(&node).filter(|_| self.kept_out != Some(node)) else {
+        let Some(progress) = self
+            .followers
+            .get(&node)
+            .filter(|_| !self.kept_out.contains(&node))
+        else {
             return false;
         };
         let steady = progress

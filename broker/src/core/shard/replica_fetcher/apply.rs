@@ -89,6 +89,11 @@ impl Shard {
             return;
         };
         let (id, epoch) = (part.partition, follower.epoch());
+        if let Some(committed) = part.high_watermark.filter(|_| !follower.is_in_sync()) {
+            self.latency_probe
+                .backlog
+                .on_fetched(now.mono, id, view.log_end, committed);
+        }
         let own_end = match part
             .diverging_epoch
             .map(|epoch| (epoch, self.store.end_offset_for(id, epoch)))

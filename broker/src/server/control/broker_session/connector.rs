@@ -13,7 +13,7 @@ use crate::core::metadata::copy::MetadataCopy;
 use crate::core::wire::Heartbeat;
 use crate::protocol::error::WireError;
 use crate::protocol::native::cause::RefusalCause;
-use crate::protocol::native::{HelloRequest, NodeId, Request, Response, Role};
+use crate::protocol::native::{NodeId, Request, Response};
 use crate::server::control::controller_watch::{ActiveController, ControllerWatch, is_refused};
 
 /// The session is reconnected after this long without a response.
@@ -174,15 +174,7 @@ impl Connector {
             connect_timeout: DIAL_TIMEOUT,
             ..ClientConfig::new(address)
         };
-        let hello = HelloRequest {
-            role: Role::Broker,
-            cluster: self.setup.cluster,
-            node: Some(self.setup.broker.node),
-            generation: self.setup.broker.generation,
-            shard: None,
-            software: config.software.clone(),
-        };
-        let gateway = &self.setup.gateway;
+        let (hello, gateway) = (self.setup.hello(), &self.setup.gateway);
         Connection::open_with(address, hello, &config, &gateway.credentials(Some(node)))
             .await
             .inspect_err(|error| {
@@ -231,7 +223,7 @@ impl Connector {
             };
             match *response {
                 Ok(Response::Session(response)) => {
-                    self.notify(SessionEvent::Response(id, Box::new(response.into())))
+                    self.notify(SessionEvent::Response(id, Box::new(response.into())));
                 }
                 Ok(other) => return connection.unexpected(&other),
                 Err(error) => return error,

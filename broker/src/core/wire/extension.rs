@@ -1,0 +1,75 @@
+//! The values that protocol version 1 has no place for, as one JSON object in each direction.
+//!
+//! A new value gets a named field here. Readers skip the fields that they do not know, and give missing ones their default.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Heartbeat, Reach};
+use crate::core::metadata::page::MetadataPage;
+use crate::core::metadata::unreached::UnreachedBrokers;
+
+/// Controllers before 0.4.0 ignore it.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct HeartbeatExtension {
+    reach: Option<Reach>,
+    lossy_peers: BTreeSet<u32>,
+    is_catching_up: bool,
+}
+
+impl HeartbeatExtension {
+    pub(super) fn of(Heartbeat { reach, latencies, .. }: &Heartbeat) -> Option<HeartbeatExtension> {
+        let extension = HeartbeatExtension {
+            reach: reach.clone(),
+            lossy_peers: latencies.lossy_peers.clone(),
+            is_catching_up: latencies.is_catching_up,
+        };
+        (extension != HeartbeatExtension::default()).then_some(extension)
+    }
+
+    pub(super) fn add_to(self, heartbeat: &mut Heartbeat) {
+        heartbeat.reach = self.reach;
+        heartbeat.latencies.lossy_peers = self.lossy_peers;
+        heartbeat.latencies.is_catching_up = self.is_catching_up;
+    }
+}
+
+/// Only for a broker whose heartbeats have an extension. An earlier release would take it for a topic.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct UpdateExtension {
+    unreached: UnreachedBrokers,
+}
+
+impl UpdateExtension {
+    pub(super) fn of(page: &MetadataPage) -> Option<UpdateExtension> {
+        (!page.unreached.is_empty()).then(|| UpdateExtension {
+            unreached: page.unreached.clone(),
+        })
+    }
+
+    pub(super) fn add_to(self, page: &mut MetadataPage) {
+        page.unreached = self.unreached;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_fields_keep_their_names_and_unknown_ones_are_skipped() {
+        let known = r#""reach":{"is_reached":true,"connected":[{"node":2,"id":9}]},"lossy_peers":[3],"is_catching_up":true"#;
+        let heartbeat: HeartbeatExtension =
+            serde_json::from_str(&format!(r#"{{{known},"later":1}}"#)).unwrap();
+        assert_eq!(serde_json::to_string(&heartbeat).unwrap(), format!("{{{known}}}"));
+        let update: UpdateExtension = serde_json::from_str(r#"{"later":1,"unreached":{"2":9}}"#).unwrap();
+        assert!(update.unreached.contains(2));
+        assert_eq!(
+            serde_json::from_str::<HeartbeatExtension>("{}").unwrap(),
+            HeartbeatExtension::default()
+        );
+    }
+}
