@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ringfence_harness::kafka::Client;
 use ringfence_harness::members::Members;
-use ringfence_harness::process::wait_until;
+use ringfence_harness::process::{http_get, wait_until};
 
 use super::log_start::patient;
 use super::pair::controller;
@@ -31,7 +31,7 @@ fn a_broker_is_in_sync_only_once_its_peer_reaches_it() {
     wait_until("the controller warns", || {
         cluster.node(3 - node).output().contains("have not reached it")
     });
-    let (status, reason) = setup.page("/readyz/in-sync").unwrap();
+    let (status, reason) = http_get(setup.admin, "/readyz/in-sync").unwrap();
     assert!(status == 503 && reason.contains("DNS"), "{status} {reason}");
     assert_eq!(cluster.record(at).unwrap().isr, [3 - node]);
 
@@ -40,7 +40,7 @@ fn a_broker_is_in_sync_only_once_its_peer_reaches_it() {
     cluster.node(node).setup = setup.clone();
     cluster.restart(node);
     wait_until("it is in sync", || {
-        setup.page("/readyz/in-sync").is_ok_and(|it| it.0 == 200)
+        http_get(setup.admin, "/readyz/in-sync").is_ok_and(|it| it.0 == 200)
     });
 }
 

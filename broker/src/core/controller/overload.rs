@@ -61,8 +61,10 @@ impl Overload {
         let Some(slow) = slow else { return };
         self.last_slow_at = now;
         if evicted == Some(slow.node) {
-            if let Some(last) = self.evictions[0].as_mut().filter(|it| it.node == slow.node) {
-                last.last_slow_at = now;
+            match self.evictions[0].as_mut().filter(|it| it.node == slow.node) {
+                Some(last) => last.last_slow_at = now,
+                // It was evicted for its other part.
+                None => self.on_eviction(now, slow.node),
             }
         } else if !self.is_active && self.is_load(now, slow) && !Mutant::EvictionChasesLoad.is_on() {
             tracing::warn!(

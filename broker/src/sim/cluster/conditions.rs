@@ -131,7 +131,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
 }
 
 fn observe(cluster: &mut Cluster, condition: Condition) -> Result<(), Violation> {
-    cluster.healed = true;
+    (cluster.healed, cluster.restarts_nodes) = (true, false);
     cluster.control.configure_balancer(BalanceConfig {
         is_continuous: true,
         interval_ms: 1_000,

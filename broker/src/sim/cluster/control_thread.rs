@@ -261,7 +261,7 @@ impl Cluster {
             .is_some_and(Process::is_stopped)
         {
             self.crash(node, Crash::Power);
-            if self.healed || self.rng.odds(1, 2) {
+            if self.restarts_nodes && (self.healed || self.rng.odds(1, 2)) {
                 self.start(node);
             }
         }

@@ -216,6 +216,8 @@ struct Cluster {
     judge: Judge,
     summary: Summary,
     healed: bool,
+    /// Whether a node that has stopped cleanly may start again by itself.
+    restarts_nodes: bool,
     /// The node whose disk suffers bit rot.
     rotting: Option<u32>,
 }
@@ -336,6 +338,7 @@ impl Cluster {
             judge: Judge::new(plan.scenario.is_some(), compaction::Keyed::new(plan)),
             summary: Summary::default(),
             healed: false,
+            restarts_nodes: true,
             rotting: plan
                 .has_rot()
                 .then(|| nodes[(plan.seed / 3) as usize % nodes.len()]),

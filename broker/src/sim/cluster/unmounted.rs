@@ -10,6 +10,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     super::two_restored::await_next_commit(cluster, leader)?;
     let nodes = cluster.nodes();
     if cluster.rng.odds(1, 2) {
+        cluster.restarts_nodes = false;
         nodes.iter().for_each(|node| cluster.begin_shutdown(*node));
         cluster.expect("all brokers have stopped", |cluster| {
             !nodes.iter().any(|node| cluster.is_up(*node))
