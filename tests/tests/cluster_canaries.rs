@@ -1060,9 +1060,9 @@ fn bugs_of_share_groups_are_caught() {
 
 #[test]
 fn a_failed_write_that_costs_the_last_candidate_is_caught() {
-    let plan = Plan::new(6_684_134, 40).with_sick_brokers();
+    let plan = RECORDS.with_scenario(Some(Scenario::EarlyWriteFailure));
     let canary = Canary::Mutant(Mutant::EarlyWriteFailureIsLoss);
-    run(plan.with_canary(Some(canary))).expect_err("the partition stays without a leader");
+    assert_mode_catches(canary, plan, "the last candidate");
 }
 
 #[test]

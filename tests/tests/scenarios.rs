@@ -337,7 +337,7 @@ fn transactions_stay_whole_in_each_scenario() {
 
 #[test]
 fn a_write_that_fails_before_registration_leaves_the_last_candidate_eligible() {
-    run(Plan::new(6_684_134, 40).with_sick_brokers()).expect("no violation");
+    told(Scenario::EarlyWriteFailure, 4);
 }
 
 /// A replica restarts with a stale transaction table, which it cannot rebuild before its partition is opened.

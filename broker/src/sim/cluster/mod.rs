@@ -17,6 +17,7 @@ mod control_thread;
 mod controller_host;
 mod damaged_winner;
 mod drives;
+mod early_failure;
 mod environment;
 mod faults;
 mod groups;

@@ -129,6 +129,8 @@ pub enum Scenario {
     OrdinaryDay,
     /// A broker of a cluster in several zones is slow or loses packets. It is evicted, but no ISR is left in one zone.
     SickInZones,
+    /// The last ISR member restarts, and a segment write fails before it registers. It must stay eligible.
+    EarlyWriteFailure,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -163,6 +165,7 @@ impl Cluster {
             Scenario::DeposedController => super::controller_host::depose(self),
             Scenario::OverruledDefault => super::administrator::scenarios::overrule_default(self),
             Scenario::OrdinaryDay | Scenario::SickInZones => super::conditions::run(self),
+            Scenario::EarlyWriteFailure => super::early_failure::run(self),
             Scenario::Unmounted => super::unmounted::run(self),
             Scenario::TwoRestored => super::two_restored::run(self),
             Scenario::ResumedSnapshot => super::resumed_snapshot::run(self),
@@ -616,6 +619,7 @@ impl Scenario {
             Scenario::StaleFork
             | Scenario::StaleStart
             | Scenario::UnnoticedDeath
+            | Scenario::EarlyWriteFailure
             | Scenario::FinishedMove
             | Scenario::RedirectedMove
             | Scenario::LateDrain
