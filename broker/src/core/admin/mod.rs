@@ -133,6 +133,10 @@ pub(crate) struct AdminService<S> {
 /// Control commands for the shards, in order.
 pub(crate) type Commands = Vec<(ShardId, ControlCommand)>;
 
+pub(crate) fn to_all(shards: u16, command: impl Fn() -> ControlCommand) -> Commands {
+    (0..shards).map(|shard| (ShardId(shard), command())).collect()
+}
+
 impl<S: MetadataStore> AdminService<S> {
     pub(crate) fn new(
         catalog: Catalog<S>,
@@ -306,6 +310,14 @@ impl<S: MetadataStore> AdminService<S> {
         self.is_verified
     }
 
+    /// Whether this broker is in all the ISRs that it has to rejoin.
+    pub(crate) fn is_in_sync(&self) -> bool {
+        let topics = self.records.iter().flat_map(|records| records.topics());
+        !topics
+            .flat_map(|topic| &topic.partitions)
+            .any(|it| it.must_rejoin(self.node.node.0))
+    }
+
     /// Records that every shard has stopped.
     pub(crate) fn shut_down(&mut self, logs: StoppedLogs) {
         if self.records.is_some()
@@ -367,23 +379,16 @@ impl<S: MetadataStore> AdminService<S> {
                 "the controller's release does not support several log.dirs; upgrade all brokers first";
             return Err(MetadataError::Storage(reason.to_owned()));
         }
+        let shards = self.node.shards;
         if *records.unreached() != were_unreached {
-            let command = |shard| {
-                (
-                    ShardId(shard),
-                    ControlCommand::Unreached(records.unreached().clone()),
-                )
-            };
-            commands.extend((0..self.node.shards).map(command));
+            commands.extend(to_all(shards, || {
+                ControlCommand::Unreached(records.unreached().clone())
+            }));
         }
         if failed_drives != had_failed {
-            let command = |shard| {
-                (
-                    ShardId(shard),
-                    ControlCommand::FailedDrives(failed_drives.clone()),
-                )
-            };
-            commands.extend((0..self.node.shards).map(command));
+            commands.extend(to_all(shards, || {
+                ControlCommand::FailedDrives(failed_drives.clone())
+            }));
         }
         // A broker whose disk is full must still hand over its partitions.
         if let Err(error) = self.copy.save(self.catalog.store_mut(), records, &update) {
@@ -410,27 +415,16 @@ impl<S: MetadataStore> AdminService<S> {
             gone = update.gone.len(),
             "metadata update from the controller"
         );
-        commands.extend(self.shards().map(|shard| {
-            (
-                shard,
-                ControlCommand::Brokers {
-                    brokers: brokers.clone(),
-                    controller,
-                },
-            )
+        commands.extend(to_all(shards, || ControlCommand::Brokers {
+            brokers: brokers.clone(),
+            controller,
         }));
         self.controller = Some(controller);
         if slow != was_slow {
-            commands.extend(
-                self.shards()
-                    .map(|shard| (shard, ControlCommand::SlowBroker(slow))),
-            );
+            commands.extend(to_all(shards, || ControlCommand::SlowBroker(slow)));
         }
         if let Some(granted) = update.throttle {
-            commands.extend(
-                self.shards()
-                    .map(|shard| (shard, ControlCommand::Throttle(granted))),
-            );
+            commands.extend(to_all(shards, || ControlCommand::Throttle(granted)));
         }
         let me = self.node.node.0;
         let resyncs = self.suspects.begin_resyncs(me, &update.topics);

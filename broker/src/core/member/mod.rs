@@ -19,7 +19,7 @@ use self::reports::Reports;
 use self::session::Session;
 pub(crate) use self::session::{HeartbeatId, Timing};
 use crate::canary::Mutant;
-use crate::core::admin::{AdminService, Commands};
+use crate::core::admin::{AdminService, Commands, to_all};
 use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::metadata::drives::DriveIds;
 use crate::core::metadata::rollback::{RollbackDetector, RolledBack};
@@ -30,6 +30,9 @@ use crate::core::stats::ShardStats;
 use crate::core::wire::{Heartbeat, IsrChange, Profile, ShardHealth, Update};
 use crate::protocol::native::{BrokerInfo, ControllerEpoch, DiskId, NodeId};
 use crate::settings::live::LiveSettings;
+
+/// After this long, only the shards can tell that a broker is still catching up. One with a failed drive never rejoins all its ISRs.
+const MAX_REJOIN_NS: u64 = 60_000_000_000;
 
 /// One incarnation of a broker. [`Heartbeat`] explains the fields.
 #[derive(Debug)]
@@ -75,6 +78,8 @@ pub(crate) struct Member {
     /// No update has said yet where the defaults in `profile` are overruled.
     awaits_topics: bool,
     is_copy_wanted: bool,
+    /// Until this monotonic time it reports that it is catching up after its start; `None` before the first heartbeat.
+    rejoins_until: Option<u64>,
     /// The monotonic deadline of a controlled shutdown.
     leaves_at: Option<u64>,
 }
@@ -98,6 +103,7 @@ impl Member {
             profile: Profile::default(),
             awaits_topics: true,
             is_copy_wanted: false,
+            rejoins_until: None,
             leaves_at: None,
         };
         member.configure(settings, admin);
@@ -208,7 +214,7 @@ impl Member {
         let id = self.session.on_send(now);
         let (identity, reports) = (&self.identity, self.reports.take(id));
         let ((controller_epoch, known), followed) = (self.session.known(), self.session.followed());
-        let heartbeat = Heartbeat {
+        let mut heartbeat = Heartbeat {
             broker: identity.broker.clone(),
             disk: identity.disk,
             drives: identity.drives.clone(),
@@ -240,6 +246,7 @@ impl Member {
             registry: Some(publisher.mirror().borrow().report()),
             reach: self.contacts.as_ref().map(Contacts::report),
         };
+        heartbeat.latencies.is_catching_up |= now < *self.rejoins_until.get_or_insert(now + MAX_REJOIN_NS);
         (id, heartbeat)
     }
 
@@ -299,6 +306,9 @@ impl Member {
         }
         let mut commands = Commands::new();
         admin.on_metadata_update(controller, update, &mut commands)?;
+        if self.rejoins_until != Some(0) && !self.awaits_topics && admin.is_in_sync() {
+            self.rejoins_until = Some(0);
+        }
         if let Some(settings) = changed {
             self.configure(settings, admin);
         }
@@ -340,8 +350,4 @@ impl Member {
     pub(crate) fn deadline(&self) -> u64 {
         self.session.deadline()
     }
-}
-
-fn to_all(shards: u16, command: impl Fn() -> ControlCommand) -> Commands {
-    (0..shards).map(|shard| (ShardId(shard), command())).collect()
 }

@@ -253,6 +253,17 @@ pub(crate) fn awaited_replicas<N: Copy>(
 }
 
 impl PartitionRecord {
+    /// Whether the replica has to return to the ISR before its broker is in sync.
+    ///
+    /// A partition without a leader may need a broker that is started only once this one is ready. A replica that a move
+    /// adds was never in the ISR, so no write depends on it.
+    pub(crate) fn must_rejoin(&self, node: u32) -> bool {
+        self.leader.is_some()
+            && self.replicas.contains(&node)
+            && !self.isr.contains(&node)
+            && !self.adding.contains(&node)
+    }
+
     /// The number of replicas that it has both before and after its reassignment.
     pub(crate) fn settled_replica_count(&self) -> u16 {
         ((self.replicas.len() - self.adding.len()) as u16).min(self.target_replica_count())

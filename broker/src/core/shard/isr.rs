@@ -103,12 +103,7 @@ impl Shard {
             ..Latencies::default()
         });
         let brokers = self.metadata.brokers();
-        let live = Vec::from_iter(
-            brokers
-                .values()
-                .map(|it| (it.node.0, it.generation))
-                .filter(|_| is_on),
-        );
+        let live = Vec::from_iter(brokers.values().filter(|_| is_on));
         let peers = probe.pings.begin_round(now.mono, me, &live);
         let link = |node: u32| LinkId::for_ping(self.id, node, brokers[&node].shards);
         self.links.ping(&Vec::from_iter(peers.into_iter().map(link)));

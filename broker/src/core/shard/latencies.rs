@@ -69,6 +69,11 @@ impl LatencyProbe {
         self.recent.clear();
     }
 
+    /// Ends the interval early.
+    pub(super) fn hurry(&mut self) {
+        self.due_at = 0;
+    }
+
     pub(super) fn is_cleared(&self, now: u64) -> bool {
         now < self.cleared_until
     }

@@ -4,11 +4,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::canary::Mutant;
 use crate::core::metadata::slowness::{STALL_NS, is_outlier};
+use crate::protocol::native::BrokerInfo;
 
 /// Unless one stalls, it takes this many slow round trips in a row.
 const ROUND_TRIPS: usize = 3;
 /// A shard pings this many brokers on each side of its own, in the order of their ids.
 const NEIGHBORS: usize = 2;
+/// A longer round trip is never taken for distance, even on a link that has always had it.
+const MAX_USUAL_NS: u64 = 120_000_000;
 /// Linux sends a lost packet again after 200 ms at the earliest.
 const RETRANSMISSION_NS: u64 = 200_000_000;
 /// A link is lossy with this many losses among its last 128 pings.
@@ -20,7 +23,8 @@ struct Peer {
     /// When the ping without a response was first due.
     pinged_at: Option<u64>,
     round_trips: VecDeque<u64>,
-    /// The fastest round trip to this generation. The first also covers DNS and the handshakes.
+    rack: String,
+    /// The fastest round trip since it is in this rack. It outlasts a restart, which does not mend a link.
     usual: Option<u64>,
     /// A bit for each of the last pings, set if it took as long as a retransmission.
     late: u128,
@@ -29,7 +33,8 @@ struct Peer {
 impl Peer {
     /// How much longer than usual it takes to respond.
     fn delay(&self, now: u64) -> Option<u64> {
-        let usual = self.usual?;
+        // The first ping also waits for DNS and the handshakes.
+        let usual = self.usual.filter(|_| !self.round_trips.is_empty())?;
         let waited = self
             .pinged_at
             .map(|at| now.saturating_sub(at + usual))
@@ -52,11 +57,11 @@ impl Peer {
 pub(super) struct Pings(BTreeMap<u32, Peer>);
 
 impl Pings {
-    /// Returns whom to ping among the `live` brokers, each of which comes with its generation. Fewer than three cannot tell which is slow.
-    pub(super) fn begin_round(&mut self, now: u64, me: u32, live: &[(u32, u64)]) -> Vec<u32> {
+    /// Returns whom to ping among the `live` brokers. Fewer than three cannot tell which is slow.
+    pub(super) fn begin_round(&mut self, now: u64, me: u32, live: &[&BrokerInfo]) -> Vec<u32> {
         let own = live
             .iter()
-            .position(|(node, _)| *node == me)
+            .position(|it| it.node.0 == me)
             .filter(|_| live.len() > 2);
         let is_near = |at: usize| {
             own.is_some_and(|own| {
@@ -64,26 +69,27 @@ impl Pings {
             })
         };
         let near = Vec::from_iter((0..live.len()).filter(|at| is_near(*at)).map(|at| live[at]));
-        // The usual round trip outlasts a pause in the pings, during which the link may have become slow.
-        for (_, peer) in self
-            .0
-            .iter_mut()
-            .filter(|(node, it)| !near.contains(&(**node, it.generation)))
-        {
-            *peer = Peer {
-                generation: peer.generation,
-                usual: peer.usual,
-                ..Peer::default()
-            };
-        }
-        for &(node, generation) in &near {
-            let peer = self.0.entry(node).or_default();
-            if std::mem::replace(&mut peer.generation, generation) != generation {
-                peer.usual = None;
+        for (node, peer) in &mut self.0 {
+            if !near
+                .iter()
+                .any(|it| (it.node.0, it.generation) == (*node, peer.generation))
+            {
+                (peer.pinged_at, peer.late) = (None, 0);
+                peer.round_trips.clear();
             }
+        }
+        for broker in &near {
+            let peer = self.0.entry(broker.node.0).or_default();
+            if peer.rack != broker.rack {
+                *peer = Peer {
+                    rack: broker.rack.clone(),
+                    ..Peer::default()
+                };
+            }
+            peer.generation = broker.generation;
             peer.pinged_at.get_or_insert(now);
         }
-        near.into_iter().map(|(node, _)| node).collect()
+        near.into_iter().map(|it| it.node.0).collect()
     }
 
     pub(super) fn on_pong(&mut self, now: u64, node: u32) {
@@ -94,7 +100,7 @@ impl Pings {
             let usual = if Mutant::DistanceIsSlowness.is_on() {
                 0
             } else {
-                peer.usual.map_or(nanos, |it| it.min(nanos))
+                nanos.min(peer.usual.unwrap_or(MAX_USUAL_NS))
             };
             (peer.usual, peer.late) = (
                 Some(usual),
@@ -137,19 +143,28 @@ impl Pings {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::metadata_cache::{NodeInfo, broker_info};
+    use crate::protocol::native::NodeId;
 
     const MS: u64 = 1_000_000;
     const INTERVAL_NS: u64 = 250 * MS;
+
+    /// Broker 1 begins a round among this many.
+    fn begin(pings: &mut Pings, now: u64, brokers: u32) -> Vec<u32> {
+        let live = Vec::from_iter((1..=brokers).map(|node| {
+            broker_info(&NodeInfo {
+                node: NodeId(node),
+                ..NodeInfo::default()
+            })
+        }));
+        pings.begin_round(now, 1, &Vec::from_iter(&live))
+    }
 
     /// Each round has the milliseconds to brokers 2 and 3. `None` is a peer that does not respond.
     fn after(rounds: &[[Option<u64>; 2]]) -> Pings {
         let mut pings = Pings::default();
         for (now, round) in (0..).map(|round| round * INTERVAL_NS).zip(rounds) {
-            for (node, ms) in pings
-                .begin_round(now, 1, &[(1, 1), (2, 1), (3, 1)])
-                .into_iter()
-                .zip(round)
-            {
+            for (node, ms) in begin(&mut pings, now, 3).into_iter().zip(round) {
                 ms.inspect(|ms| pings.on_pong(now + ms * MS, node));
             }
         }
@@ -174,6 +189,7 @@ mod tests {
         assert!(slow_peers([0, 30], [Some(0), Some(45)]).is_empty());
         assert_eq!(slow_peers([0, 30], [Some(0), Some(80)]), [3]);
         assert_eq!(slow_peers([0, 30], [Some(20), Some(30)]), [2]);
+        assert_eq!(slow_peers([0, 245], [Some(0), Some(245)]), [3]);
     }
 
     #[test]
@@ -186,8 +202,7 @@ mod tests {
 
     #[test]
     fn each_broker_of_a_large_cluster_has_four_peers() {
-        let live = Vec::from_iter((1..=9).map(|node| (node, 1)));
-        assert_eq!(Pings::default().begin_round(0, 1, &live), [2, 3, 8, 9]);
-        assert!(Pings::default().begin_round(0, 1, &live[..2]).is_empty());
+        assert_eq!(begin(&mut Pings::default(), 0, 9), [2, 3, 8, 9]);
+        assert!(begin(&mut Pings::default(), 0, 2).is_empty());
     }
 }

@@ -126,6 +126,11 @@ impl Shard {
             return;
         }
         self.metadata.set_brokers(now, brokers);
+        if self.metadata.settings().evicts_slow_brokers {
+            // The usual round trips must be known before a test injects its first fault.
+            self.latency_probe.hurry();
+            self.isr_check_at = self.isr_check_at.min(now.mono);
+        }
         for state in self.partitions.values_mut() {
             let slot = state.slot();
             let Some(leader) = state.leader_mut() else {

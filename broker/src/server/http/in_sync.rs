@@ -3,7 +3,6 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::unreached::UnreachedBrokers;
 use crate::core::stats::ShardStats;
@@ -28,18 +27,9 @@ impl IsrMembership {
         }
         let (node, topics) = &*self.0.borrow();
         let records = topics.iter().flat_map(|topic| &topic.partitions);
-        match records.filter(|record| must_rejoin(record, *node)).count() {
+        match records.filter(|record| record.must_rejoin(*node)).count() {
             0 => String::new(),
             count => format!("outside the ISR of {count} partition(s); `ringfence cluster` lists them\n"),
         }
     }
-}
-
-/// A partition without a leader may need a broker that is started only once this one is ready. A replica that a move
-/// adds was never in the ISR, so no write depends on it.
-fn must_rejoin(record: &PartitionRecord, node: u32) -> bool {
-    record.leader.is_some()
-        && record.replicas.contains(&node)
-        && !record.isr.contains(&node)
-        && !record.adding.contains(&node)
 }

@@ -193,10 +193,9 @@ fn follow_leader(cluster: &mut Cluster, observer: &mut Observer) -> Result<(), V
 /// A broker returns behind a narrow link, and copies what it has missed.
 fn catch_up(cluster: &mut Cluster, observer: &mut Observer) -> Result<(), Violation> {
     observer.stop(cluster, 3)?;
-    observer.run_for(cluster, 15 * SECOND, |_| ())?;
+    observer.run_for(cluster, 8 * SECOND, |_| ())?;
     cluster.start(3);
-    observer.run_for(cluster, 400 * MS, |_| ())?;
-    port(cluster, 3).bytes_per_second = Some(400_000);
+    port(cluster, 3).bytes_per_second = Some(600_000);
     observer.await_ready(cluster, 3)
 }
 

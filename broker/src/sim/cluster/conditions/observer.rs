@@ -7,7 +7,7 @@ use ringfence_engine::types::PartitionId;
 use super::Condition;
 use crate::core::metadata::records::PartitionRecord;
 use crate::sim::Violation;
-use crate::sim::cluster::sickness::scenarios::ensure;
+use crate::sim::cluster::sickness::scenarios::{ensure, records};
 use crate::sim::cluster::{Cluster, MS, SECOND};
 
 const STEP_NS: u64 = 5 * MS;
@@ -26,14 +26,6 @@ pub(super) struct Observer {
     actions: Vec<String>,
     /// By partition: the end of its acknowledged records, and since when.
     progress: Vec<(u64, u64)>,
-}
-
-fn records(cluster: &Cluster) -> Vec<PartitionRecord> {
-    cluster
-        .topics()
-        .into_iter()
-        .flat_map(|topic| topic.partitions)
-        .collect()
 }
 
 impl Observer {
@@ -141,7 +133,7 @@ impl Observer {
         Ok(())
     }
 
-    /// An eviction is one action, with the elections and ISR changes that follow from it. Any other change of a partition is one too.
+    /// An eviction is one action, with the elections and ISR changes that follow from it. So is any other move, election or ISR shrink.
     fn count_actions(&mut self, cluster: &Cluster) {
         let evicted = cluster.control.slow_broker();
         if std::mem::replace(&mut self.evicted, evicted) != evicted {
@@ -157,7 +149,8 @@ impl Observer {
             .zip(&self.records)
         {
             if before.replicas != after.replicas
-                || (is_calm && (before.leader, &before.isr) != (after.leader, &after.isr))
+                || (is_calm
+                    && (before.leader != after.leader || before.isr.iter().any(|it| !after.isr.contains(it))))
             {
                 self.actions.push(format!("changes {before:?} to {after:?}"));
             }

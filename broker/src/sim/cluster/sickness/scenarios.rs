@@ -28,7 +28,7 @@ fn first_partition(cluster: &Cluster) -> PartitionId {
     }
 }
 
-fn records(cluster: &Cluster) -> Vec<PartitionRecord> {
+pub(in crate::sim::cluster) fn records(cluster: &Cluster) -> Vec<PartitionRecord> {
     cluster
         .topics()
         .into_iter()
