@@ -362,7 +362,10 @@ impl Shard {
                 .feed(&mut data, MAX_RESPONSE_BYTES, |_| true)
             {
                 assembler::Step::More | assembler::Step::Announced { .. } => return,
-                assembler::Step::Started { .. } => true,
+                assembler::Step::Started { len } => {
+                    self.links.get(no).on_response_started(now, len);
+                    true
+                }
                 assembler::Step::Whole(frame) => self.on_link_frame(now, no, frame, out),
                 assembler::Step::Blocked | assembler::Step::Garbage(_) => false,
             };
@@ -383,6 +386,7 @@ impl Shard {
     /// Handles a response. Returns whether to keep the connection.
     fn on_link_frame(&mut self, now: Now, no: LinkNo, bytes: BufSlice, out: &mut Outbox) -> bool {
         let LinkId { node, lane, .. } = self.links.get(no).id;
+        self.links.get(no).on_response_ended(now);
         let token = self.links.get(no).awaited_token();
         let is_pong = lane == LinkId::PING_LANE && self.links.get(no).is_open();
         let Some(parts) = self.links.get(no).on_frame(bytes) else {

@@ -26,6 +26,8 @@ pub(super) const MAX_IN_FLIGHT: usize = 3;
 /// The maximum wait of a fetch, and how much longer a response may take before the connection counts as dead.
 pub(super) const WAIT_MS: u64 = 500;
 const REQUEST_TIMEOUT_MS: u64 = 5_000;
+/// A response that has begun gets the time that it needs at this rate. Hundreds of links may share a network while a broker catches up.
+const MIN_BYTES_PER_MS: u64 = 200;
 /// Backoff before reconnecting to a node.
 const RECONNECT_BACKOFF_MS: u64 = 100;
 /// Upper bounds of a request's bytes: without its partitions, and for each of them.
@@ -65,6 +67,8 @@ pub(super) struct Link {
     pub(super) assembler: Assembler,
     correlation: u64,
     in_flight: VecDeque<InFlightRequest>,
+    /// No request times out before this, because they all wait behind a long response.
+    transfer_until: u64,
     /// Maximum partitions per request. The leader's `socket.request.max.bytes` may be smaller than this node's.
     pub(super) max_partitions: usize,
     /// Partitions that are ready to be fetched, and those with a synced offset to acknowledge.
@@ -86,6 +90,7 @@ impl Link {
             assembler: Assembler::trusting(Protocol::Native),
             correlation: 0,
             in_flight: VecDeque::new(),
+            transfer_until: 0,
             max_partitions: 1,
             ready: VecDeque::new(),
             unacked: VecDeque::new(),
@@ -103,7 +108,10 @@ impl Link {
             LinkState::Down(at) => {
                 (!self.ready.is_empty() || !self.repair_reads.is_empty() || self.wants_ping).then_some(at)
             }
-            _ => self.in_flight.front().map(|request| request.deadline),
+            _ => self
+                .in_flight
+                .front()
+                .map(|request| request.deadline.max(self.transfer_until)),
         }
     }
 
@@ -127,6 +135,17 @@ impl Link {
             _ => {}
         }
         None
+    }
+
+    pub(super) fn on_response_started(&mut self, now: Now, bytes: usize) {
+        self.transfer_until = now.after_ms(WAIT_MS + REQUEST_TIMEOUT_MS + bytes as u64 / MIN_BYTES_PER_MS);
+    }
+
+    #[inline]
+    pub(super) fn on_response_ended(&mut self, now: Now) {
+        self.transfer_until = self
+            .transfer_until
+            .min(now.after_ms(WAIT_MS + REQUEST_TIMEOUT_MS));
     }
 
     pub(super) fn is_dialing(&self) -> bool {
@@ -175,6 +194,7 @@ impl Link {
     pub(super) fn on_closed(&mut self, now: Now) -> Vec<PartitionId> {
         self.state = LinkState::Down(now.after_ms(RECONNECT_BACKOFF_MS));
         self.assembler = Assembler::trusting(Protocol::Native);
+        self.transfer_until = 0;
         self.in_flight
             .drain(..)
             .filter_map(|request| request.copy)
@@ -303,5 +323,27 @@ impl Link {
         };
         self.in_flight.pop_front();
         Some(partitions)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringfence_engine::types::ShardId;
+
+    use super::*;
+
+    #[test]
+    fn a_long_response_on_a_narrow_link_does_not_time_out() {
+        let at = |ms: u64| Now {
+            mono: ms * 1_000_000,
+            wall_ms: 0,
+        };
+        let mut link = Link::new(LinkId::for_ping(ShardId(0), 2, 1));
+        link.state = LinkState::Adopting;
+        link.call(&Request::ClusterInfo, at(5_500).mono, None);
+        link.on_response_started(at(100), 8 << 20);
+        assert!(link.next_wake() > Some(at(40_000).mono));
+        link.on_response_ended(at(20_000));
+        assert_eq!(link.next_wake(), Some(at(25_500).mono));
     }
 }
