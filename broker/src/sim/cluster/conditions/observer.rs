@@ -21,7 +21,7 @@ pub(super) struct Observer {
     evicted: Option<u32>,
     /// The broker that the timeline has stopped, until it is ready again.
     restarting: Option<u32>,
-    /// When either was last the case.
+    /// When either was last the case, or a replica had yet to rejoin.
     disturbed_at: u64,
     actions: Vec<String>,
     /// By partition: the end of its acknowledged records, and since when.
@@ -140,7 +140,8 @@ impl Observer {
             self.actions
                 .extend(evicted.map(|node| format!("evicts node {node}")));
         }
-        if evicted.or(self.restarting).is_some() {
+        let is_short = self.records.iter().any(|it| it.isr.len() < it.replicas.len());
+        if evicted.or(self.restarting).is_some() || is_short {
             self.disturbed_at = cluster.now;
         }
         let is_calm = cluster.now > self.disturbed_at + AFTERMATH_NS;
