@@ -1,6 +1,6 @@
 //! Serves requests about users, ACLs, quotas and stored settings.
 //!
-//! A request is planned on this broker's [`Mirror`], and its edits are proposed to the controller. Where no controller
+//! A request is planned on this broker's mirror of the registry, and its edits are proposed to the controller. Where no controller
 //! takes proposals, the broker uses the store [directly](direct).
 
 pub(super) mod direct;
