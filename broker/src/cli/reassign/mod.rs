@@ -124,7 +124,7 @@ impl Reassign {
         let mut limits = Vec::from_iter(status.brokers.iter().map(|it| Broker::of_status(it, 1)));
         match self.brokers.is_empty() {
             true => leave_out_unavailable(&mut brokers, &status),
-            // Naming a broker does not mend its drives.
+            // Naming a broker does not repair its drives.
             false => limits.retain(|it| matches!(it.availability, Availability::Impaired(_))),
         }
         let (mut names, mut partitions, mut current) = (Vec::new(), Vec::new(), Vec::new());

@@ -24,7 +24,7 @@ struct Peer {
     pinged_at: Option<u64>,
     round_trips: VecDeque<u64>,
     rack: String,
-    /// The fastest round trip since it is in this rack. It outlasts a restart, which does not mend a link.
+    /// The fastest round trip since it is in this rack. It outlasts a restart, which does not repair a link.
     usual: Option<u64>,
     /// A bit for each of the last pings, set if it took as long as a retransmission.
     late: u128,
