@@ -56,6 +56,21 @@ fn a_watch_leaves_a_frozen_member() {
     });
 }
 
+#[test]
+fn a_connection_that_was_silently_lost_fails_one_call() {
+    let Some(etcd) = Etcd::start("a_connection_that_was_silently_lost_fails_one_call") else {
+        return;
+    };
+    let relay = ringfence_harness::relay::Relay::to(etcd.address);
+    let store = Blocking::connect(&EtcdConfig::new(vec![relay.address.to_string()])).unwrap();
+    assert!(store.list("").is_ok());
+    // Later bytes of that connection queue behind the delayed ones.
+    relay.delay(Duration::from_secs(60));
+    assert!(store.list("").is_err());
+    relay.delay(Duration::ZERO);
+    assert!(store.list("").is_ok());
+}
+
 /// Fills etcd with concurrent commits and compares each result with what it holds; how many were reported as refused.
 async fn overfill(etcd: &Etcd) -> u64 {
     let store = Store::connect(&etcd.config()).await.expect("etcd serves");

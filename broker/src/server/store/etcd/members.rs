@@ -40,6 +40,7 @@ struct Member {
 
 struct Connected {
     client: Arc<Client>,
+    since: Instant,
     /// The certificates that it connects with.
     dialer: Option<Arc<Dialer>>,
 }
@@ -138,10 +139,13 @@ impl Members {
         F: Future<Output = Result<T, Error>>,
     {
         let Selection { member, .. } = *self.selection();
-        let target = &self.members[member];
+        let (target, began) = (&self.members[member], Instant::now());
         let result = match timeout(limit, target.call(&self.options, call)).await {
             Ok(result) => result.map_err(|error| Failure::new(&target.endpoint, &error)),
-            Err(_) => Err(Failure::timeout(&target.endpoint, limit)),
+            Err(_) => {
+                target.disconnect(began);
+                Err(Failure::timeout(&target.endpoint, limit))
+            }
         };
         let failed = result
             .as_ref()
@@ -170,6 +174,13 @@ impl Members {
 }
 
 impl Member {
+    /// Gives up a connection from before `began`. A load balancer may have lost it without a reset, which pings take 9 s to notice.
+    fn disconnect(&self, began: Instant) {
+        if let Ok(mut current) = self.client.try_lock() {
+            current.take_if(|it| it.since < began);
+        }
+    }
+
     async fn call<T, F>(&self, options: &ConnectOptions, call: impl Fn(Client) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
@@ -204,7 +215,15 @@ impl Member {
         };
         let channel = connector::channel(endpoint, self.timeout);
         let client = Arc::new(Client::from_channel(channel, Some(options.clone())).await?);
-        Ok(Arc::clone(&current.insert(Connected { client, dialer }).client))
+        Ok(Arc::clone(
+            &current
+                .insert(Connected {
+                    client,
+                    since: Instant::now(),
+                    dialer,
+                })
+                .client,
+        ))
     }
 }
 
