@@ -81,12 +81,12 @@ fn a_stale_last_replica_does_not_lead() {
 /// One seed for each row of the table.
 #[test]
 fn a_healthy_cluster_is_left_alone() {
-    told(Scenario::OrdinaryDay, 14);
+    told(Scenario::OrdinaryDay, 17);
 }
 
 #[test]
 fn a_sick_broker_is_evicted_across_zones() {
-    told(Scenario::SickInZones, 4);
+    told(Scenario::SickInZones, 5);
 }
 
 #[test]

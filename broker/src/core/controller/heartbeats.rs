@@ -232,7 +232,11 @@ impl Controller {
             slow: self
                 .brokers
                 .slow()
-                .filter(|_| self.brokers.has_level(node, FeatureLevel::SLOW_BROKERS)),
+                .filter(|_| self.brokers.has_level(node, FeatureLevel::SLOW_BROKERS))
+                .map(|mut it| {
+                    it.keeps_rack &= self.brokers.newcomers().reads_extension(node);
+                    it
+                }),
             failed_drives: match self.brokers.has_level(node, FeatureLevel::DRIVES) {
                 true => self.brokers.failed_drives(),
                 false => Default::default(),

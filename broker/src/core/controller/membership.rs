@@ -162,7 +162,7 @@ impl Controller {
         if slow == before {
             return;
         }
-        if let Some(before) = before {
+        if let Some(before) = before.filter(|before| slow.is_none_or(|it| it.node != before.node)) {
             tracing::info!(node = before.node, "the broker no longer counts as slow");
             self.mark_broker_dirty(before.node);
         }

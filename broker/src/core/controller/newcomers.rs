@@ -107,6 +107,11 @@ impl Newcomers {
         &self.unreached
     }
 
+    /// False for a broker of an earlier release.
+    pub(super) fn reads_extension(&self, node: u32) -> bool {
+        self.reporters.contains_key(&node)
+    }
+
     /// Empty for a broker of an earlier release.
     pub(super) fn unreached_for(&self, node: u32) -> UnreachedBrokers {
         self.reporters

@@ -20,7 +20,9 @@ use crate::core::metadata::slowness::{Latencies, SlowBroker, SlowPart, is_outlie
 const REPORT_LIFETIME_NS: u64 = 1_000 * MS;
 /// How long a broker must stay an outlier. By then the others have reported a stall that they share with it.
 const CONFIRMATION_NS: u64 = 700 * MS;
-/// How long it must then be healthy. This doubles with each relapse.
+/// Load has followed the leaderships to other brokers within this time.
+const RELIEF_NS: u64 = 1_200 * MS;
+/// How long a slow broker must be healthy. This doubles with each relapse.
 const PROBATION_NS: u64 = 10_000 * MS;
 /// A suspicion restarts the probation only if it is confirmed, or begins this soon after the last. Healthy brokers have hiccups too.
 const FLICKER_NS: u64 = 1_000 * MS;
@@ -46,6 +48,8 @@ pub(super) struct SlowBrokers {
     suspects: Vec<(SlowBroker, u64)>,
     offenses: BTreeMap<u32, Offense>,
     verdict: Option<SlowBroker>,
+    /// Since when the slow broker's link has been worse than a full one.
+    sick_since: Option<u64>,
     /// By [`SlowPart`].
     overloads: [Overload; 2],
     ignores_losses_until: u64,
@@ -109,7 +113,23 @@ impl SlowBrokers {
         if let Some(slow) = worst.filter(|_| self.verdict.is_none()) {
             self.convict(now, *slow);
         }
+        self.review_rack(now, &confirmed);
         self.verdict
+    }
+
+    /// Gives up the slow broker's rack once load is ruled out.
+    fn review_rack(&mut self, now: u64, confirmed: &[SlowBroker]) {
+        let Some(verdict) = &mut self.verdict else { return };
+        let node = verdict.node;
+        let is_slow = |part| confirmed.iter().any(|it| (it.node, it.part) == (node, part));
+        let is_sick = is_slow(SlowPart::Link)
+            && self
+                .reports
+                .values()
+                .all(|(_, it)| !it.congested_peers.contains(&node));
+        self.sick_since = is_sick.then(|| self.sick_since.unwrap_or(now));
+        verdict.keeps_rack &=
+            !is_slow(SlowPart::Disk) && self.sick_since.is_none_or(|since| now < since + RELIEF_NS);
     }
 
     pub(super) fn is_overloaded(&self) -> bool {
@@ -177,7 +197,11 @@ impl SlowBrokers {
             },
         );
         self.overloads[slow.part as usize].on_eviction(now, slow.node);
-        self.verdict = Some(slow);
+        self.verdict = Some(SlowBroker {
+            keeps_rack: slow.part == SlowPart::Link,
+            ..slow
+        });
+        self.sick_since = None;
     }
 
     fn outliers(&self) -> impl Iterator<Item = SlowBroker> {
@@ -192,9 +216,12 @@ impl SlowBrokers {
         let disk = self
             .slow_disk()
             .map(|node| (node, SlowPart::Disk, self.reports[&node].1.slowest));
-        links
-            .chain(disk)
-            .map(|(node, part, drives)| SlowBroker { node, part, drives })
+        links.chain(disk).map(|(node, part, drives)| SlowBroker {
+            node,
+            part,
+            drives,
+            keeps_rack: false,
+        })
     }
 
     /// The brokers whose links enough witnesses blame, not counting these.
@@ -399,6 +426,7 @@ mod tests {
     #[test]
     fn a_new_controller_keeps_the_verdict() {
         let verdict = Some(SlowBroker {
+            keeps_rack: false,
             node: 2,
             part: SlowPart::Disk,
             drives: Drives::ALL,

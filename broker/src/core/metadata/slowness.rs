@@ -45,6 +45,8 @@ pub(crate) struct SlowBroker {
     pub(crate) part: SlowPart,
     /// Only the replicas on these drives give way.
     pub(crate) drives: Drives,
+    /// Load may explain it, so it stays in each ISR that has no other replica in its rack.
+    pub(crate) keeps_rack: bool,
 }
 
 impl SlowBroker {
@@ -84,6 +86,7 @@ impl SlowBroker {
             node: node.parse().ok()?,
             drives: Drives::from_bits(((value >> 32) as u16).saturating_add(1), value as u32),
             part: SlowPart::ALL.into_iter().find(|it| it.name() == part)?,
+            keeps_rack: false,
         })
     }
 
@@ -97,12 +100,10 @@ impl SlowBroker {
     ) -> bool {
         let others = || record.isr.iter().copied().filter(|node| *node != self.node);
         let is_target = record.is_moving() && !record.removing.contains(&self.node);
-        let only_rack = others()
-            .next()
-            .map(&rack)
-            .filter(|first| others().all(|node| rack(node) == *first));
+        let is_last_of_rack = others().all(|node| rack(node) != rack(self.node));
+        let leaves_one_rack = others().zip(others().skip(1)).all(|(a, b)| rack(a) == rack(b));
         let adds_rack =
-            only_rack.is_some_and(|it| it != rack(self.node)) && !Mutant::EvictionIgnoresRacks.is_on();
+            is_last_of_rack && (self.keeps_rack || leaves_one_rack) && !Mutant::EvictionIgnoresRacks.is_on();
         others().count() >= least_copies(min_isr)
             && record.leader != Some(self.node)
             && !is_target
@@ -134,6 +135,8 @@ pub(crate) struct Latencies {
     pub(crate) slowest: Drives,
     /// The brokers that respond much later than usual, unlike its other peers.
     pub(crate) slow_peers: BTreeSet<u32>,
+    /// Those of them whose delay the queue of a full link can explain.
+    pub(crate) congested_peers: BTreeSet<u32>,
     /// The brokers whose links lose packets.
     pub(crate) lossy_peers: BTreeSet<u32>,
     /// It copies a backlog, which may fill its link.
@@ -164,6 +167,7 @@ impl Latencies {
             },
             |mut all, shard| {
                 all.slow_peers.extend(shard.slow_peers);
+                all.congested_peers.extend(shard.congested_peers);
                 all.lossy_peers.extend(shard.lossy_peers);
                 all.is_catching_up |= shard.is_catching_up;
                 all.is_cleared |= shard.is_cleared;
@@ -181,6 +185,7 @@ mod tests {
     use super::*;
 
     const SLOW: SlowBroker = SlowBroker {
+        keeps_rack: false,
         node: 3,
         part: SlowPart::Link,
         drives: Drives::ALL,

@@ -96,6 +96,7 @@ impl Shard {
         self.stats.set_latencies(Latencies {
             disk: disk.filter(|_| is_on),
             slow_peers: probe.pings.slow_peers(now.mono),
+            congested_peers: probe.pings.congested_peers(now.mono),
             lossy_peers: probe.pings.lossy_peers(),
             is_catching_up: probe.backlog.is_catching_up(),
             verdict: self.metadata.slow_broker(),

@@ -12,6 +12,8 @@ const ROUND_TRIPS: usize = 3;
 const NEIGHBORS: usize = 2;
 /// A longer round trip is never taken for distance, even on a link that has always had it.
 const MAX_USUAL_NS: u64 = 120_000_000;
+/// The queue of a full link adds no more than this, and neither does a distant zone.
+const MAX_QUEUE_NS: u64 = 45_000_000;
 /// Linux sends a lost packet again after 200 ms at the earliest.
 const RETRANSMISSION_NS: u64 = 200_000_000;
 /// A link is lossy with this many losses among its last 128 pings.
@@ -127,6 +129,12 @@ impl Pings {
         let slow =
             delays().filter(|(node, nanos)| is_outlier(*nanos, least) && Some(*nanos) > self.0[node].usual);
         slow.map(|(node, _)| node).collect()
+    }
+
+    pub(super) fn congested_peers(&self, now: u64) -> BTreeSet<u32> {
+        let mut peers = self.slow_peers(now);
+        peers.retain(|node| self.0[node].delay(now) <= Some(MAX_QUEUE_NS));
+        peers
     }
 
     /// The peers whose links lose far more packets than the best one.

@@ -17,6 +17,7 @@ pub(super) struct HeartbeatExtension {
     reach: Option<Reach>,
     lossy_peers: BTreeSet<u32>,
     is_catching_up: bool,
+    congested_peers: BTreeSet<u32>,
 }
 
 impl HeartbeatExtension {
@@ -24,6 +25,7 @@ impl HeartbeatExtension {
         let extension = HeartbeatExtension {
             reach: reach.clone(),
             lossy_peers: latencies.lossy_peers.clone(),
+            congested_peers: latencies.congested_peers.clone(),
             is_catching_up: latencies.is_catching_up,
         };
         (extension != HeartbeatExtension::default()).then_some(extension)
@@ -32,6 +34,7 @@ impl HeartbeatExtension {
     pub(super) fn add_to(self, heartbeat: &mut Heartbeat) {
         heartbeat.reach = self.reach;
         heartbeat.latencies.lossy_peers = self.lossy_peers;
+        heartbeat.latencies.congested_peers = self.congested_peers;
         heartbeat.latencies.is_catching_up = self.is_catching_up;
     }
 }
@@ -41,17 +44,23 @@ impl HeartbeatExtension {
 #[serde(default)]
 pub(super) struct UpdateExtension {
     unreached: UnreachedBrokers,
+    slow_broker_keeps_rack: bool,
 }
 
 impl UpdateExtension {
     pub(super) fn of(page: &MetadataPage) -> Option<UpdateExtension> {
-        (!page.unreached.is_empty()).then(|| UpdateExtension {
+        let slow_broker_keeps_rack = page.slow.is_some_and(|it| it.keeps_rack);
+        (!page.unreached.is_empty() || slow_broker_keeps_rack).then(|| UpdateExtension {
+            slow_broker_keeps_rack,
             unreached: page.unreached.clone(),
         })
     }
 
     pub(super) fn add_to(self, page: &mut MetadataPage) {
         page.unreached = self.unreached;
+        if let Some(slow) = &mut page.slow {
+            slow.keeps_rack = self.slow_broker_keeps_rack;
+        }
     }
 }
 
@@ -61,7 +70,7 @@ mod tests {
 
     #[test]
     fn the_fields_keep_their_names_and_unknown_ones_are_skipped() {
-        let known = r#""reach":{"is_reached":true,"connected":[{"node":2,"id":9}]},"lossy_peers":[3],"is_catching_up":true"#;
+        let known = r#""reach":{"is_reached":true,"connected":[{"node":2,"id":9}]},"lossy_peers":[3],"is_catching_up":true,"congested_peers":[4]"#;
         let heartbeat: HeartbeatExtension =
             serde_json::from_str(&format!(r#"{{{known},"later":1}}"#)).unwrap();
         assert_eq!(serde_json::to_string(&heartbeat).unwrap(), format!("{{{known}}}"));

@@ -22,6 +22,7 @@ const VERDICT: &[u8; 16] = b"slownode\x80\0\0\0\0\0\0\x03";
 
 fn verdict() -> Option<SlowBroker> {
     Some(SlowBroker {
+        keeps_rack: false,
         node: 3,
         part: SlowPart::Link,
         drives: Drives::from_bits(32, 1 << 31),
@@ -115,6 +116,7 @@ fn a_heartbeat_keeps_its_reserved_values() {
         slowest: Drives::from_bits(4, 2),
         slow_peers: [7].into(),
         lossy_peers: [].into(),
+        congested_peers: [].into(),
         is_catching_up: false,
         verdict: verdict(),
         is_cleared: true,

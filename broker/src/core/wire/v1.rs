@@ -279,6 +279,7 @@ fn encode_verdict(slow: SlowBroker) -> (TopicId, u32) {
 
 fn decode_verdict(number: u64, value: u32) -> SlowBroker {
     SlowBroker {
+        keeps_rack: false,
         node: number as u32,
         drives: Drives::from_bits((value >> 8) as u16, (number >> 32) as u32),
         // A later release may add a part.
@@ -456,6 +457,7 @@ impl From<SessionResponse> for Update {
             log_requests: decode_log_requests(&response.asked),
             ..Update::default()
         };
+        let mut extension = UpdateExtension::default();
         for mut topic in response.topics {
             match topic.id {
                 PREVAILING => {
@@ -463,13 +465,12 @@ impl From<SessionResponse> for Update {
                         take_json(&mut topic.settings, "").into_iter().collect();
                 }
                 REGISTRY => update.registry = Some(json_of(topic)),
-                EXTENSION => json_of::<UpdateExtension>(topic)
-                    .unwrap_or_default()
-                    .add_to(&mut update.metadata),
+                EXTENSION => extension = json_of(topic).unwrap_or_default(),
                 _ => update.metadata.topics.push(topic.into()),
             }
         }
         decode_gone(response.gone, &mut update);
+        extension.add_to(&mut update.metadata);
         update
     }
 }

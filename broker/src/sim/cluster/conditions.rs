@@ -47,7 +47,7 @@ const fn row(
     }
 }
 
-const ORDINARY: [Condition; 14] = [
+const ORDINARY: [Condition; 17] = [
     row("two zones", "aabb", 8, 0, pass_time),
     row("one distant broker", "aab", 30, 0, pass_time),
     row("three zones", "aabbc", 30, 0, pass_time),
@@ -71,9 +71,12 @@ const ORDINARY: [Condition; 14] = [
         )
     },
     row("late names of two brokers", "ab", 2, 0, restart_with_late_names),
+    row("a saturated link in three zones", "abc", 2, 1, saturate_link),
+    row("connection storms in three zones", "abc", 2, 2, storm),
+    row("twelve brokers", "abcabcabcabc", 30, 0, pass_time),
 ];
 
-const SICK: [Condition; 4] = [
+const SICK: [Condition; 5] = [
     row("a slow disk", "abc", 30, 1, |cluster, observer| {
         slow_disk(cluster, 3, 50 * MS, u64::MAX);
         expect_eviction(cluster, observer)
@@ -100,6 +103,10 @@ const SICK: [Condition; 4] = [
             )
         },
     ),
+    row("a slow link in three zones", "abc", 2, 1, |cluster, observer| {
+        slow_network(cluster, 3, 50 * MS);
+        expect_eviction(cluster, observer)
+    }),
 ];
 
 impl Condition {

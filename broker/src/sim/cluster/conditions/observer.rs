@@ -8,7 +8,7 @@ use super::Condition;
 use crate::core::metadata::records::PartitionRecord;
 use crate::sim::Violation;
 use crate::sim::cluster::sickness::scenarios::{ensure, records};
-use crate::sim::cluster::{Cluster, MS, SECOND};
+use crate::sim::cluster::{Cluster, MS, SECOND, Scenario};
 
 const STEP_NS: u64 = 5 * MS;
 const MAX_STALL_NS: u64 = 5 * SECOND;
@@ -17,6 +17,7 @@ const AFTERMATH_NS: u64 = 7 * SECOND;
 
 pub(super) struct Observer {
     condition: Condition,
+    is_healthy: bool,
     records: Vec<PartitionRecord>,
     evicted: Option<u32>,
     /// The broker that the timeline has stopped, until it is ready again.
@@ -34,6 +35,7 @@ impl Observer {
         let progress = vec![(0, cluster.now); records.len()];
         Observer {
             condition,
+            is_healthy: cluster.plan.scenario == Some(Scenario::OrdinaryDay),
             records,
             evicted: None,
             restarting: None,
@@ -161,8 +163,12 @@ impl Observer {
     fn check_zones(&self, record: &PartitionRecord) -> Result<(), Violation> {
         let zones =
             |nodes: &[u32]| BTreeSet::from_iter(nodes.iter().map(|node| self.condition.zone(*node))).len();
-        // An eviction may take one of three zones along.
-        let needed = zones(&record.replicas).min(if self.actions.is_empty() { usize::MAX } else { 2 });
+        // A sick broker may take one of three zones along.
+        let needed = zones(&record.replicas).min(if self.is_healthy || self.actions.is_empty() {
+            usize::MAX
+        } else {
+            2
+        });
         ensure(
             zones(&record.isr) >= needed || self.restarting.is_some(),
             format_args!("a zone has dropped out of {record:?}"),
