@@ -163,6 +163,8 @@ pub enum Mutant {
     IndexEndsAtDamage,
     /// Retention deletes in every round of maintenance, however long its interval is.
     RetentionIgnoresInterval,
+    /// New partitions accept more bytes without segment space than a snapshot can carry.
+    FirstWritesOutgrowSnapshot,
 }
 
 #[cfg(any(test, feature = "canary"))]

@@ -63,7 +63,8 @@ pub mod truncate {
 /// Validation of batches from clients, before [`crate::store::Store::append_validated`].
 pub mod validation {
     pub use crate::store::validation::{
-        Checked, InvalidRecord, Outcome, Rejected, Rejection, Rules, Validated, Validator, Violation,
+        Checked, Inspection, InvalidRecord, Outcome, Rejected, Rejection, Rules, Validated, Validator,
+        Violation,
     };
 }
 

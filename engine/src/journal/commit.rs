@@ -13,6 +13,7 @@ use std::collections::VecDeque;
 use crate::canary::Canary;
 use crate::config::StoreConfig;
 use crate::io::buf::BufSlice;
+use crate::io::scheduler::DeviceQueue;
 use crate::io::{DiskOp, FileId, OpId};
 use crate::journal::{Body, Directory, FRAME_HEADER_BYTES, FileHeader, FrameStamp, Group, Limits, Record};
 use crate::limits::MAX_FRAMES_IN_FLIGHT;
@@ -23,6 +24,8 @@ use crate::types::{Lsn, Now, Offset, Pos};
 const EAGER_FRAMES: usize = 2;
 /// A group of this size is worth another frame in flight.
 const WORTH_BYTES: usize = 128 << 10;
+/// A shutdown waits this long for its `Mark`, in case other records follow.
+const STOPPING_MARK_NS: u64 = 2_000_000;
 /// Journal files that only control records and copies may use.
 const RESERVED_FILES: u64 = 2;
 
@@ -155,6 +158,10 @@ pub struct Commit {
     /// One for each record in flight, then one for each record of the group.
     effects: VecDeque<Effect>,
     group_since: u64,
+    device: DeviceQueue,
+    /// When the device's budget allows the next small frame, once that has been reserved.
+    slot: Option<u64>,
+    delayed_frames: u64,
     flight: VecDeque<InFlight>,
     durable: Lsn,
     /// The highest `durable_lsn` that an issued frame records.
@@ -204,6 +211,9 @@ impl Commit {
             group: Group::default(),
             effects: VecDeque::new(),
             group_since: 0,
+            device: DeviceQueue::default(),
+            slot: None,
+            delayed_frames: 0,
             flight: VecDeque::new(),
             durable: resume.next_lsn,
             recorded_durable: resume.next_lsn,
@@ -223,6 +233,18 @@ impl Commit {
         };
         commit.unused = commit.count_unused();
         commit
+    }
+
+    pub(crate) fn share(&mut self, device: DeviceQueue) {
+        self.device = device;
+    }
+
+    pub(crate) fn begin_stop(&mut self) {
+        self.cfg.mark_ns = self.cfg.mark_ns.min(STOPPING_MARK_NS);
+    }
+
+    pub(crate) fn delayed_frames(&self) -> u64 {
+        self.delayed_frames
     }
 
     fn count_unused(&self) -> u64 {
@@ -399,12 +421,12 @@ impl Commit {
 
     /// Issues the frames that are due. `new_op` supplies the ids of the writes.
     pub fn issue(&mut self, now: Now, new_op: &mut dyn FnMut() -> OpId, ops: &mut Vec<(OpId, DiskOp)>) {
-        while !self.failed && self.wants_frame(now) {
+        while !self.failed && self.wants_frame(now) && self.is_within_budget(now) {
             if !self.issue_frame(now, new_op, ops) {
                 return;
             }
         }
-        if self.mark_due(now) {
+        if self.mark_due(now) && self.is_within_budget(now) {
             self.group.push(Record::Mark, None);
             self.effects.push_back(Effect::None);
             if self.issue_frame(now, new_op, ops) {
@@ -436,6 +458,15 @@ impl Commit {
         worth || (lingered && self.flight.len() < EAGER_FRAMES)
     }
 
+    fn is_within_budget(&mut self, now: Now) -> bool {
+        let reserve = || {
+            let slot = self.device.write_budget().reserve(now.mono);
+            self.delayed_frames += u64::from(slot > now.mono);
+            slot
+        };
+        self.group.room() >= WORTH_BYTES || *self.slot.get_or_insert_with(reserve) <= now.mono
+    }
+
     fn mark_due(&self, now: Now) -> bool {
         let due = || self.needs_mark() && now.mono >= self.last_change.saturating_add(self.cfg.mark_ns);
         !self.failed && self.is_idle() && (self.probe_requested || due())
@@ -453,9 +484,13 @@ impl Commit {
             return None;
         }
         if !self.group.is_empty() && self.flight.len() < EAGER_FRAMES {
-            return Some(self.group_since.saturating_add(self.cfg.linger_ns));
+            return Some(self.group_since.saturating_add(self.cfg.linger_ns)).max(self.slot);
         }
-        (self.is_idle() && self.needs_mark()).then(|| self.last_change.saturating_add(self.cfg.mark_ns))
+        (self.is_idle() && self.needs_mark()).then(|| {
+            self.last_change
+                .saturating_add(self.cfg.mark_ns)
+                .max(self.slot.unwrap_or(0))
+        })
     }
 
     /// Issues the first records of the group as one frame; `false` when no file is free for it.
@@ -476,6 +511,8 @@ impl Commit {
             self.stalled = true;
             return false;
         }
+        // A group that has grown large leaves its slot to the next, or the reservations would run ahead without bound.
+        self.slot.take_if(|slot| *slot <= now.mono);
         self.group_since = now.mono;
         let pos = self.grain as u64 + self.used_in_current();
         let stamp = FrameStamp {

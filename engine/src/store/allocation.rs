@@ -1,5 +1,5 @@
 //! Creates a partition's directory and segment files, and allocates their space, before any bytes are accepted for
-//! them.
+//! them. Only [first writes](super::first_writes) come earlier.
 //!
 //! Level-triggered: [`need`] inspects a segment and names the next missing step, and every completion
 //! calls it again. A full disk therefore rejects new appends and never strands acknowledged bytes

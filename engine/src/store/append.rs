@@ -323,10 +323,12 @@ impl Store {
         let log = target(&mut self.logs, no);
         let active = log.active();
         if active.allocated < active.end().plus(len as u64) || !matches!(active.file, FileState::Open(_)) {
-            return match now.mono < log.place_retry_at {
-                true => Err(AppendError::of_allocation(log.place_error)),
-                false => Ok(Verdict::Wait(Obstacle::Allocation)),
-            };
+            if now.mono < log.place_retry_at {
+                return Err(AppendError::of_allocation(log.place_error));
+            }
+            if !self.admits_first_write(no, len) {
+                return Ok(Verdict::Wait(Obstacle::Allocation));
+            }
         }
         if self.is_oversized(len) && !self.files().has_durable_name(no, out) {
             return Ok(Verdict::Wait(Obstacle::Allocation));

@@ -15,7 +15,7 @@ use crate::canary::{Canary, Mutant};
 use crate::config::StoreConfig;
 use crate::error::FenceReason;
 use crate::io::buf::{AppendBuf, BufSlice};
-use crate::io::scheduler::{IoClass, IoScheduler};
+use crate::io::scheduler::{IoClass, IoScheduler, Preparing};
 use crate::io::{DiskError, DiskOp, Done, FileId};
 use crate::journal::commit::Commit;
 use crate::limits::BLOCK;
@@ -91,6 +91,7 @@ pub struct Checkpointer {
     /// Bytes of extents below the running checkpoint and below the newer snapshot.
     carried: u64,
     newer_carried: u64,
+    preparing: Option<Preparing>,
     phase: Phase,
     body: Vec<u8>,
     /// Sections that are appended to `body` once all entries are captured.
@@ -149,6 +150,7 @@ impl Checkpointer {
             older_lsn: Lsn(0),
             carried: 0,
             newer_carried: 0,
+            preparing: None,
             phase: Phase::Idle,
             body: Vec::new(),
             append_times: Vec::new(),
@@ -182,6 +184,13 @@ impl Checkpointer {
             self.phase
         );
         self.phase = phase;
+        self.preparing
+            .take_if(|_| !matches!(phase, Phase::Capturing { .. } | Phase::Draining));
+    }
+
+    /// The size of a snapshot that needs no new space.
+    pub(super) fn preallocated_bytes(&self) -> u64 {
+        self.allocated.into_iter().min().unwrap_or(0)
     }
 
     /// Index of the file for the next snapshot: the least recently written one.
@@ -253,6 +262,7 @@ impl Checkpointer {
         match self.phase {
             Phase::Capturing { .. } => Some(0),
             Phase::Idle if self.wanted => Some(self.failed_until),
+            Phase::Idle => self.due_at.map(|at| at.max(self.failed_until)),
             _ => None,
         }
     }
@@ -555,7 +565,13 @@ impl Store {
         }
         let is_due = self.checkpoint.phase == Phase::Idle && self.checkpoint_due(now);
         match self.checkpoint.phase {
-            Phase::Idle if is_due => self.checkpoint.begin(&self.commit),
+            Phase::Idle if is_due => {
+                self.checkpoint.begin(&self.commit);
+                self.checkpoint.preparing = Some(self.io.device().rounds().prepare());
+            }
+            Phase::Syncing if self.commit.data_room() < self.commit.data_capacity() / 8 => {
+                self.io.device().rounds().hurry(now.mono)
+            }
             Phase::Idle | Phase::Syncing | Phase::Flushing | Phase::Closing => {}
             Phase::Capturing { next } => {
                 self.checkpoint.capture(
@@ -587,7 +603,8 @@ impl Store {
     fn checkpoint_due(&mut self, now: Now) -> bool {
         let is_new = self.commit.volume() > self.checkpoint.began_at;
         let due_at = self.checkpoint.due_at;
-        let due_at = is_new.then(|| due_at.unwrap_or(now.mono + MAX_INTERVAL_NS));
+        let rounds = self.io.device().rounds();
+        let due_at = is_new.then(|| due_at.unwrap_or_else(|| rounds.deadline(now.mono, MAX_INTERVAL_NS)));
         self.checkpoint.due_at = due_at;
         let checkpoint = &self.checkpoint;
         // A checkpoint during shutdown would record the empty segments that the shutdown rolls to.
@@ -604,11 +621,12 @@ impl Store {
             self.commit.next_lsn() > checkpoint.newer_lsn || checkpoint.newer_lsn > checkpoint.older_lsn;
         // Many logs may each hold too little to trigger write-back; only a checkpoint forces it.
         let crowded = !self.has_dirty_room();
-        checkpoint.wanted
-            || crowded
-            || due_at.is_some_and(|at| at <= now.mono)
-            || since >= self.cfg.checkpoint_bytes.max(weight).min(max_interval)
-            || (full && helps)
+        let interval = self.cfg.checkpoint_bytes.max(weight).min(max_interval);
+        if crowded || due_at.is_some_and(|at| at <= now.mono) || since >= interval || (full && helps) {
+            rounds.open(now.mono);
+            return true;
+        }
+        checkpoint.wanted || (since >= interval / 8 && rounds.is_open(now.mono))
     }
 
     /// Handles the completion of a checkpoint operation.

@@ -115,7 +115,13 @@ impl Store {
             is_behind: self.write_back.dirty() > self.cfg.burst_bytes / 4 || self.waiting_bytes > 0,
         };
         match self.write_policy.route(now.mono, batch) {
-            route if route != Route::Journal && self.files().has_durable_name(no, out) => route,
+            route
+                if route != Route::Journal
+                    && self.log(no).is_some_and(|log| log.active().allocated.0 > 0)
+                    && self.files().has_durable_name(no, out) =>
+            {
+                route
+            }
             _ => Route::Journal,
         }
     }

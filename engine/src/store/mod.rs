@@ -11,6 +11,7 @@ mod damage;
 mod deletion;
 pub(crate) mod extent;
 mod files;
+mod first_writes;
 pub(crate) mod index_loading;
 pub(crate) mod listing;
 mod log_start;
@@ -165,6 +166,7 @@ pub struct Store {
     pub(crate) io: IoScheduler,
     pub(crate) write_back: WriteBack,
     allocator: Allocator,
+    first_writes: first_writes::FirstWrites,
     watermarks: WatermarkWriter,
     write_policy: WritePolicy,
     runs: RunQueue,
@@ -215,6 +217,7 @@ impl Store {
             write_policy: WritePolicy::new(&cfg),
             write_back: WriteBack::new(&cfg),
             allocator: Allocator::default(),
+            first_writes: first_writes::FirstWrites::default(),
             watermarks: WatermarkWriter::default(),
             cfg,
             logs: Vec::new(),
@@ -302,9 +305,23 @@ impl Store {
         }
     }
 
-    /// Schedules background I/O together with the other stores that have a clone of `device`.
+    /// Schedules background I/O, checkpoints and small journal writes together with the other stores that have a clone of `device`.
     pub fn share_device(&mut self, device: DeviceQueue) {
+        self.commit.share(device.clone());
         self.io.share(device);
+    }
+
+    /// The journal writes that had to wait for the [device's budget](DeviceQueue::set_small_writes_per_second).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn delayed_journal_writes(&self) -> u64 {
+        self.commit.delayed_frames()
+    }
+
+    /// While the disk has ample space, a partition's first batches need not wait for its files. The owner may be wrong about that.
+    #[doc(hidden)]
+    pub fn set_ample_space(&mut self, is_ample: bool) {
+        self.first_writes.set_enabled(is_ample);
     }
 
     /// Returns the preferred transfer size for a replica that is catching up, or `None` if no appends compete for the
@@ -746,6 +763,9 @@ impl Store {
                 .iter()
                 .for_each(|(id, op)| self.io.note_journal_write(*id, op));
         }
+        if !self.first_writes.is_idle() {
+            self.allocate_first_writes(now, out);
+        }
         // A checkpoint determines what must be written back, so it runs before write-back.
         self.pump_checkpoint(now, out);
         self.pump_stop(now, out);
@@ -845,6 +865,7 @@ impl Store {
     pub fn begin_stop(&mut self) {
         if self.stop == ShutdownPhase::No {
             self.stop = ShutdownPhase::Draining;
+            self.commit.begin_stop();
         }
     }
 

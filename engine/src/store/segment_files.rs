@@ -10,6 +10,7 @@ use crate::limits::BLOCK;
 use crate::partition::log::{DirState, Listing, LogState};
 use crate::partition::segment::{FileState, SegmentState};
 use crate::store::allocation::{self, Need, lost_with_file};
+use crate::store::first_writes::Spare;
 use crate::store::shutdown::ShutdownPhase;
 use crate::store::small_files::SmallKind;
 use crate::store::writeback::{Piece, Step, URGENT_SHARE, Usage};
@@ -21,6 +22,32 @@ impl Store {
     pub(crate) fn advance_active_allocation(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         if let Some(base) = self.log(no).map(|log| log.active().base) {
             self.advance_allocation(now, no, base, out);
+        }
+    }
+
+    /// Whether a batch of `len` bytes can be accepted before its log has a file.
+    #[cold]
+    pub(super) fn admits_first_write(&mut self, no: LogNo, len: usize) -> bool {
+        let spare = Spare {
+            snapshot_bytes: self
+                .checkpoint
+                .preallocated_bytes()
+                .saturating_sub(self.stats.snapshot_bytes)
+                / 2,
+            descriptors: self.cfg.open_files.saturating_sub(self.ops.files.in_use()),
+        };
+        !self.is_oversized(len)
+            && self.shortage().is_none()
+            && !self.is_out_of_space()
+            && self.logs[no.0 as usize]
+                .as_deref()
+                .is_some_and(|log| self.first_writes.admit(no, log, len as u64, &spare))
+    }
+
+    #[cold]
+    pub(super) fn allocate_first_writes(&mut self, now: Now, out: &mut Outbox) {
+        for no in self.first_writes.due(now, &self.logs) {
+            self.advance_open_segments(now, no, out);
         }
     }
 

@@ -10,6 +10,7 @@ mod damage;
 mod diverged;
 mod extents;
 mod faults;
+mod first_writes;
 mod following;
 mod giving_up;
 mod handles;
@@ -30,6 +31,7 @@ mod stalls;
 mod timestamps;
 mod truncation;
 mod watermarks;
+mod write_budget;
 
 use super::*;
 use crate::formats::batch::{self, BatchBuilder, NewRecord};

@@ -4,6 +4,7 @@
 //! they were submitted; partitions take turns.
 
 mod checked;
+mod inspection;
 mod invalid_records;
 #[cfg(test)]
 mod tests;
@@ -23,6 +24,7 @@ use crate::limits::MAX_BATCH_BYTES;
 use crate::partition::requests::AppendRequest;
 use crate::types::PartitionId;
 pub use checked::Checked;
+pub use inspection::Inspection;
 use invalid_records::InvalidRecords;
 pub use invalid_records::{InvalidRecord, Violation};
 
@@ -212,7 +214,22 @@ impl Validator {
         request: &'a AppendRequest,
         rules: &Rules,
     ) -> Poll<Result<Checked<'a>, Rejected>> {
-        let found = Findings::of(&request.batch, rules)?;
+        self.check_inspected(request, rules, None)
+    }
+
+    /// Like [`Validator::check`], but does not repeat the work of an inspection of the same batch.
+    #[doc(hidden)]
+    #[inline]
+    pub fn check_inspected<'a>(
+        &mut self,
+        request: &'a AppendRequest,
+        rules: &Rules,
+        inspection: Option<&Inspection>,
+    ) -> Poll<Result<Checked<'a>, Rejected>> {
+        let found = match inspection.and_then(|it| it.findings(&request.batch, rules)) {
+            Some(found) => found,
+            None => Findings::of(&request.batch, rules)?,
+        };
         if !found.are_final(rules) || self.queued.contains_key(&request.partition) {
             self.enqueue(request, rules, found)?;
             return Poll::Pending;

@@ -3,6 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use super::rounds::CheckpointRounds;
+use super::write_budget::WriteBudget;
+
 /// The queue of one device. Clones share it; give one to each store whose segments are on the device.
 #[derive(Debug, Clone)]
 pub struct DeviceQueue(Arc<Shared>);
@@ -14,6 +17,8 @@ struct Shared {
     taken: AtomicU64,
     released: AtomicU64,
     contended_until: AtomicU64,
+    write_budget: WriteBudget,
+    rounds: CheckpointRounds,
 }
 
 /// A position in the queue, released on drop. Tickets are admitted in the order in which they were taken, so no shard
@@ -39,6 +44,21 @@ impl DeviceQueue {
             limit: limit.clamp(8 << 10, 1 << 40),
             ..Shared::default()
         }))
+    }
+
+    /// Limits the journal writes of under 128 KiB, over all stores. Beyond it, records wait for more. 0 is unlimited.
+    pub fn set_small_writes_per_second(&self, writes: u64) {
+        self.0.write_budget.set(writes);
+    }
+
+    #[inline]
+    pub(crate) fn write_budget(&self) -> &WriteBudget {
+        &self.0.write_budget
+    }
+
+    #[inline]
+    pub(crate) fn rounds(&self) -> &CheckpointRounds {
+        &self.0.rounds
     }
 
     pub(super) fn limit(&self) -> u64 {

@@ -8,8 +8,10 @@ mod device;
 mod duty;
 mod job;
 mod pacer;
+mod rounds;
 #[cfg(test)]
 mod tests;
+mod write_budget;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -19,6 +21,7 @@ use device::Ticket;
 use duty::DutyCycle;
 use job::Job;
 use pacer::Pacer;
+pub(crate) use rounds::Preparing;
 
 use crate::io::{Completion, DiskOp, Done, OpId};
 use crate::limits::BLOCK;
@@ -175,7 +178,13 @@ impl IoScheduler {
     }
 
     pub(crate) fn share(&mut self, device: DeviceQueue) {
+        device.rounds().add_member();
         self.device = device;
+    }
+
+    #[inline]
+    pub(crate) fn device(&self) -> &DeviceQueue {
+        &self.device
     }
 
     /// Begins a turn. The caller derives `write_back_weight` from the write-back backlog.

@@ -19,12 +19,20 @@ pub fn now() -> Now {
     }
 }
 
+/// The nanoseconds of CPU time that the calling thread has used.
+#[doc(hidden)]
+#[must_use]
+pub fn thread_cpu_ns() -> u64 {
+    let time = read(libc::CLOCK_THREAD_CPUTIME_ID);
+    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
+}
+
 fn read(clock: libc::clockid_t) -> libc::timespec {
     let mut time = libc::timespec {
         tv_sec: 0,
         tv_nsec: 0,
     };
-    // SAFETY: the structure lives across the call. Both clocks exist on every Linux, so it cannot fail.
+    // SAFETY: the structure lives across the call. These clocks exist on every Linux, so it cannot fail.
     unsafe { libc::clock_gettime(clock, &raw mut time) };
     time
 }

@@ -18,6 +18,7 @@ use super::{RingConfig, RingError};
 const ENTER_GETEVENTS: u32 = 1 << 0;
 const ENTER_EXT_ARG: u32 = 1 << 3;
 const ENTER_REGISTERED_RING: u32 = 1 << 4;
+const ENTER_NO_IOWAIT: u32 = 1 << 7;
 const REGISTER_RING_FDS: u32 = 20;
 const UNREGISTER_RING_FDS: u32 = 21;
 
@@ -47,6 +48,8 @@ pub(super) struct KernelRing {
     backlog: VecDeque<squeue::Entry>,
     /// Index of the registered ring descriptor of this thread.
     registered: Option<u32>,
+    /// Whether the disk has operations in flight. Otherwise a wait must not count as iowait.
+    pub(super) awaits_disk: bool,
 }
 
 impl KernelRing {
@@ -65,6 +68,7 @@ impl KernelRing {
             KernelRing {
                 ring,
                 backlog: VecDeque::new(),
+                awaits_disk: false,
                 registered,
             },
             features,
@@ -144,7 +148,10 @@ impl KernelRing {
             Some(index) => (index as RawFd, ENTER_REGISTERED_RING),
             None => (self.ring.as_raw_fd(), 0),
         };
-        let flags = ENTER_GETEVENTS | ENTER_EXT_ARG | registered;
+        let mut flags = ENTER_GETEVENTS | ENTER_EXT_ARG | registered;
+        if !self.awaits_disk && self.ring.params().is_feature_no_iowait() {
+            flags |= ENTER_NO_IOWAIT;
+        }
         // SAFETY: the descriptor is this ring's; `arg` and the timespec it points to live across the call; the contract
         // of `push` covers the memory that the submitted entries point to.
         let count = unsafe {

@@ -38,7 +38,7 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-pub use clock::now;
+pub use clock::{now, thread_cpu_ns};
 pub(super) use helper::eventfd;
 pub use inject::{CLASS_ROWS, FiredCounts, Injector};
 pub use ring::{RingFeatures, RingStats};
@@ -315,6 +315,12 @@ impl Reactor {
         self.net.listen(&mut self.ring, addr)
     }
 
+    /// Uses up a listener's index, so that later ones have the same index as on the reactors that listen there.
+    #[doc(hidden)]
+    pub fn skip_listener(&mut self) {
+        self.net.skip_listener();
+    }
+
     /// Stops accepting connections. Existing ones stay open.
     pub fn stop_listening(&mut self) {
         self.net.stop_listening(&mut self.ring);
@@ -420,6 +426,7 @@ impl Reactor {
         {
             wait = Some(Duration::ZERO);
         }
+        self.ring.set_awaits_disk(self.disk.pending() > 0);
         self.ring.enter(wait)?;
         if let Some(mailbox) = &self.mailbox {
             mail |= mailbox.bell.end_wait();

@@ -231,7 +231,8 @@ impl Conn {
 }
 
 struct Listener {
-    fd: OwnedFd,
+    /// `None` if it was skipped.
+    fd: Option<OwnedFd>,
     armed: bool,
     open: bool,
     /// When to accept again after a failure.
@@ -358,7 +359,7 @@ impl NetDriver {
         let fd = socket::listen(addr)?;
         let bound = socket::local_addr(&fd)?;
         self.listeners.push(Listener {
-            fd,
+            fd: Some(fd),
             armed: false,
             open: true,
             retry_at: None,
@@ -367,13 +368,22 @@ impl NetDriver {
         Ok((index, bound))
     }
 
+    pub(super) fn skip_listener(&mut self) {
+        self.listeners.push(Listener {
+            fd: None,
+            armed: false,
+            open: false,
+            retry_at: None,
+        });
+    }
+
     /// Stops accepting on all listeners. Existing connections stay open.
     pub(super) fn stop_listening(&mut self, ring: &mut Ring) {
         for (index, listener) in self.listeners.iter_mut().enumerate() {
             listener.retry_at = None;
             if std::mem::replace(&mut listener.open, false) {
                 // Without this the kernel completes more connections and leaves them waiting.
-                socket::shut_down(&listener.fd);
+                listener.fd.iter().for_each(socket::shut_down);
                 if listener.armed {
                     ring.cancel(accept_tag(index as u16));
                 }
@@ -401,8 +411,9 @@ impl NetDriver {
 
     fn arm_accept(&mut self, ring: &mut Ring, index: u16) {
         let listener = &mut self.listeners[usize::from(index)];
+        let Some(fd) = &listener.fd else { return };
         listener.armed = true;
-        let entry = Request::Ready(listener.fd.as_raw_fd(), ReadyCall::Accept);
+        let entry = Request::Ready(fd.as_raw_fd(), ReadyCall::Accept);
         // SAFETY: the request points to nothing; the kernel holds the socket itself.
         unsafe { ring.push(accept_tag(index), entry) };
     }

@@ -228,6 +228,12 @@ impl Ring {
         unsafe { self.push(Tag::single(Kind::Ignored), Request::Cancel(Some(tag))) };
     }
 
+    pub(super) fn set_awaits_disk(&mut self, awaits_disk: bool) {
+        if let Backend::Kernel(ring) = &mut self.backend {
+            ring.awaits_disk = awaits_disk;
+        }
+    }
+
     /// Submits what is queued and waits for a completion: not at all with `Some(0)`, forever with `None`.
     pub(super) fn enter(&mut self, wait: Option<Duration>) -> Result<(), RingError> {
         match &mut self.backend {

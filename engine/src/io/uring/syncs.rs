@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
 
 use rustix::fs::{AtFlags, Mode, OFlags, fstat, openat, statat};
 use rustix::io::Errno;
@@ -13,7 +14,12 @@ use rustix::io::Errno;
 use super::directory;
 use super::disk::io_error;
 use crate::io::file_systems::{Device, FileSystems, parent};
+use crate::io::scheduler::DeviceQueue;
 use crate::io::{DiskError, Done};
+
+/// A sync looks this often, and at most this many times, whether further checkpoints are about to need one.
+const GATHER_STEP: Duration = Duration::from_millis(5);
+const MAX_GATHER_STEPS: u32 = 600;
 
 /// A descriptor on a file system, and the path through which that was first reached.
 #[derive(Debug)]
@@ -38,6 +44,9 @@ pub struct SharedSyncs {
     /// Serializes syncs. Otherwise one could succeed before a concurrent failure is recorded.
     sync_lock: Mutex<()>,
     failed: AtomicBool,
+    /// The syncs that have begun. Changes only under `sync_lock`.
+    begun: AtomicU64,
+    device: OnceLock<DeviceQueue>,
     /// Never held during a system call, because shard threads take this lock.
     in_use: Mutex<FileSystems<Arc<Handle>>>,
 }
@@ -46,6 +55,38 @@ impl SharedSyncs {
     /// Records that a sync failed. Call it also for files that are synced without a ring on the same devices.
     pub fn fail(&self) {
         self.failed.store(true, Ordering::SeqCst);
+    }
+
+    /// Makes a sync wait for the checkpoints that the stores of `device` are preparing.
+    #[doc(hidden)]
+    pub fn gather_checkpoints_of(&self, device: &DeviceQueue) {
+        self.device.get_or_init(|| device.clone());
+    }
+
+    /// How often the file systems have been synced.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn count(&self) -> u64 {
+        self.begun.load(Ordering::SeqCst)
+    }
+
+    fn gather(&self) {
+        let Some(rounds) = self
+            .device
+            .get()
+            .map(DeviceQueue::rounds)
+            .filter(|it| it.is_shared())
+        else {
+            return;
+        };
+        for _ in 0..MAX_GATHER_STEPS {
+            let is_complete = !rounds.is_gathering(super::now().mono);
+            // Even then, because the last request is still on its way to its helper thread.
+            std::thread::sleep(GATHER_STEP);
+            if is_complete {
+                return;
+            }
+        }
     }
 
     fn in_use(&self) -> MutexGuard<'_, FileSystems<Arc<Handle>>> {
@@ -83,10 +124,16 @@ impl SharedSyncs {
         Ok(())
     }
 
-    /// Syncs all file systems in use, including those of `directories`.
+    /// Syncs all file systems in use, including those of `directories`. A sync serves all callers that came before it began.
     pub(super) fn run(&self, root: &OwnedFd, directories: &BTreeSet<String>) -> Result<Done, DiskError> {
-        let _guard = self.sync_lock.lock().unwrap_or_else(PoisonError::into_inner);
         self.add_directories(root, directories)?;
+        let earlier = self.count();
+        let _guard = self.sync_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.count() > earlier {
+            return self.check();
+        }
+        self.gather();
+        self.begun.fetch_add(1, Ordering::SeqCst);
         let in_use = self.in_use().clone();
         for handle in in_use.to_sync() {
             rustix::fs::syncfs(&handle.file).map_err(|errno| self.failed_at(&handle.path, errno.into()))?;

@@ -501,3 +501,46 @@ fn a_rejection_names_its_records() {
         assert_eq!(many.invalid_records.len(), 10_000);
     }
 }
+
+#[test]
+fn an_inspection_spares_the_decompression_and_changes_no_verdict() {
+    let narrow = Rules {
+        timestamps: 0..=6,
+        ..Rules::default()
+    };
+    let compacted = Rules {
+        is_compacted: true,
+        ..Rules::default()
+    };
+    let recompressing = Rules {
+        codec: Some(GZIP),
+        ..Rules::default()
+    };
+    for codec in CODECS {
+        let batch = build(codec, &[5, 9, 7], 20);
+        let request = request(1, 0, &batch);
+        let inspection = Inspection::of(&request.batch, true);
+        for (rules, is_at_once) in [
+            (&Rules::default(), true),
+            (&compacted, true),
+            (&narrow, codec == 0),
+            (&recompressing, codec == GZIP),
+        ] {
+            let mut validator = Validator::new(usize::MAX);
+            let checked = validator.check_inspected(&request, rules, inspection.as_ref());
+            assert_eq!(checked.is_ready(), is_at_once, "{codec} {rules:?}");
+            let verdict = match checked {
+                Poll::Ready(result) => result.map(|it| it.header).map_err(|it| it.reason),
+                Poll::Pending => (0..100)
+                    .find_map(|_| validator.run().pop())
+                    .unwrap()
+                    .result
+                    .map(|it| it.header),
+            };
+            assert_eq!(verdict, validate(&batch, rules));
+        }
+        let cut = seal(batch[..batch.len() - 9].to_vec());
+        assert!(Inspection::of(&BufSlice::copy_of(&cut), true).is_none());
+    }
+    assert!(Inspection::of(&BufSlice::copy_of(&build(ZSTD, &[1], 8 << 20)), true).is_none());
+}
