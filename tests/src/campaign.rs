@@ -89,6 +89,7 @@ pub struct Campaign {
     epoch: LeaderEpoch,
     tally: Tally,
     has_transactions: bool,
+    is_on_large_host: bool,
     /// Transactions committed to topics that are deleted.
     retired_commits: u64,
 }
@@ -147,6 +148,7 @@ impl Campaign {
             epoch: LeaderEpoch(0),
             tally: Tally::default(),
             has_transactions: false,
+            is_on_large_host: false,
             retired_commits: 0,
         }
     }
@@ -200,8 +202,27 @@ impl Campaign {
             .config("log.extent.bytes", least);
     }
 
+    /// Runs 16 shards, of which all and a quarter own partitions in turn.
+    #[must_use]
+    pub fn on_large_host(mut self) -> Campaign {
+        self.is_on_large_host = true;
+        self
+    }
+
     /// One start in six has another number of shards than the one before.
     fn choose_shards(&mut self) {
+        if self.is_on_large_host {
+            self.shards = if self.shards == 16 { 4 } else { 16 };
+            self.setup = self
+                .setup
+                .clone()
+                .cores("")
+                .config("shard.pretend.cores", "16")
+                .config("shard.owners.per.drive", &self.shards.to_string());
+            self.tally.resharded += 1;
+            return;
+        }
+
         let cores = thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
         if cores < 2 || !self.rng.odds(1, 6) {
             return;

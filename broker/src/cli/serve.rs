@@ -61,6 +61,9 @@ pub(super) struct Serve {
     /// Bytes of memory per shard for records not yet in segments and for recent ones [default: 1 GiB, a quarter more in bursts; less on a small machine]
     #[arg(long, value_name = "BYTES")]
     memory_bytes: Option<String>,
+    /// For tests and benchmarks: act as if the host had this many cores
+    #[arg(long, value_name = "N")]
+    pretend_cores: Option<String>,
     /// io_uring, or portable for hosts that forbid it, such as containers [default: io_uring]
     #[arg(long, value_name = "DRIVER")]
     io_driver: Option<String>,
@@ -192,6 +195,7 @@ impl Serve {
             ("advertised.listeners", advertised),
             ("metadata.store", self.metadata),
             ("io.driver", self.io_driver),
+            ("shard.pretend.cores", self.pretend_cores),
             ("log.journal.bytes", self.journal_bytes),
             ("log.memory.bytes", self.memory_bytes),
         ];

@@ -12,12 +12,14 @@ use super::cluster::{REQUEST_TIMEOUT, redraw};
 use super::groups::printable;
 use super::output::{self, CliError, Table, or_dash};
 use crate::client::Client;
-use crate::protocol::native::traffic::{MAX_ROWS, Row, Sort, Source, Traffic, TrafficRequest, Usage};
+use crate::protocol::native::traffic::{
+    MAX_ROWS, Row, ShardActivity, Sort, Source, Traffic, TrafficRequest, Usage,
+};
 
 const REFRESH: Duration = Duration::from_secs(2);
 const MAX_NAME_CHARS: usize = 60;
 
-/// Show the busiest topics, clients, users and connections
+/// Show the busiest topics, clients, users, connections and shards
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence top
@@ -51,6 +53,7 @@ enum Kind {
     Client,
     User,
     Connection,
+    Shard,
 }
 
 impl Top {
@@ -87,6 +90,7 @@ impl Top {
             .traffic(&client.brokers().await?, &request, REQUEST_TIMEOUT)
             .await?;
         traffic.truncate(limit);
+        traffic.shards.truncate(limit);
         Ok((traffic, missing))
     }
 
@@ -105,6 +109,7 @@ impl Top {
                     [&it.client_id, &it.user].map(name)
                 }),
                 Kind::User => table(["USER"], &traffic.users, |it| [name(&it.user)]),
+                Kind::Shard => shards(&traffic.shards),
                 Kind::Connection => table(
                     ["CONNECTION", "BROKER", "CLIENT ID"],
                     &traffic.connections,
@@ -114,6 +119,32 @@ impl Top {
         }
         text
     }
+}
+
+fn shards(shards: &[ShardActivity]) -> String {
+    let mut table = Table::new(&["SHARD", "BROKER", "BUSY", "HOPS", "BUSIEST PARTITIONS"]);
+    for it in shards {
+        let partitions = it.busiest_partitions.iter().map(|it| {
+            format!(
+                "{}-{} {}/s",
+                printable(&it.topic),
+                it.partition,
+                HumanBytes(it.bytes_per_second)
+            )
+        });
+        let partitions = match it.owns_partitions {
+            true => or_dash(partitions.reduce(|all, next| format!("{all}, {next}"))),
+            false => "serves connections only".to_owned(),
+        };
+        table.row(vec![
+            it.shard.to_string(),
+            it.broker.to_string(),
+            format!("{}%", it.busy_percent),
+            format!("{}%", it.hop_percent),
+            partitions,
+        ]);
+    }
+    table.text()
 }
 
 fn name(text: &Option<String>) -> String {

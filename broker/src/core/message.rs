@@ -11,6 +11,7 @@ use crate::core::call::{CallRef, Seq};
 use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::coordinator::Ticket;
 use crate::core::group::{GroupCall, GroupResult};
+use crate::core::security::Access;
 use crate::core::security::admin::AdminRequest;
 use crate::core::security::broker_settings::SettingsChange;
 use crate::core::security::sasl::PasswordCheck;
@@ -21,6 +22,7 @@ use crate::core::work::{Work, WorkDone};
 use crate::protocol::kafka::RequestHeader;
 use crate::protocol::native::balance::{BalanceRequest, BalanceStatus};
 use crate::protocol::native::scenario::{ScenarioReport, ScenarioRequest};
+use crate::protocol::native::traffic::{Traffic, TrafficRequest};
 use crate::protocol::native::{HelloRequest, Refusal};
 use crate::settings::live::LiveSettings;
 
@@ -76,6 +78,8 @@ pub(crate) enum Message {
     Settings(Arc<LiveSettings>),
     /// Shard to control thread, with the number of its call.
     JsonCall(u64, Box<JsonCall>),
+    /// To the next connection shard, which adds its report. The last one sends `JsonDone`.
+    Traffic(Box<TrafficSurvey>),
     /// The response to `JsonCall`.
     JsonDone(u64, Box<JsonResult>),
 }
@@ -91,6 +95,16 @@ pub(crate) enum JsonCall {
 pub(crate) enum JsonResult {
     Balance(Result<BalanceStatus, Refusal>),
     Scenario(Result<ScenarioReport, Refusal>),
+    Traffic(Traffic),
+}
+
+/// Clients see only the owners, so each of those also reports for its share of the connection shards.
+#[derive(Debug)]
+pub(crate) struct TrafficSurvey {
+    pub(crate) call: CallRef,
+    pub(crate) request: TrafficRequest,
+    pub(crate) access: Access,
+    pub(crate) reports: Vec<Traffic>,
 }
 
 /// A connection that is moving to the shard named in its Hello request.

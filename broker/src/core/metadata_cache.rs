@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ringfence_engine::types::{Now, PartitionId, TopicId};
+use ringfence_engine::types::{Now, PartitionId, ShardId, TopicId};
 
 use crate::core::metadata::drives::FailedDrives;
 use crate::core::metadata::fenced::FencedBrokers;
@@ -37,7 +37,7 @@ pub struct NodeInfo {
     pub host: String,
     /// The advertised native port.
     pub port: u16,
-    /// Shards of the node.
+    /// The node's shards that own partitions. Any with higher numbers only serve connections.
     pub shards: u16,
     /// The advertised Kafka address, if the node has a Kafka listener.
     pub kafka: Option<HostPort>,
@@ -54,6 +54,11 @@ pub struct NodeInfo {
 }
 
 impl NodeInfo {
+    #[inline]
+    pub(crate) fn is_owner(&self, shard: ShardId) -> bool {
+        shard.0 < self.shards
+    }
+
     /// Whether the node has started without the partition's drive, and so cannot even serve reads.
     pub(crate) fn lacks_drive_of(&self, at: PartitionId) -> bool {
         self.space.is_offline(at.shard(self.space.drive_count()))
@@ -80,6 +85,8 @@ pub(crate) fn broker_info(node: &NodeInfo) -> BrokerInfo {
 #[derive(Debug)]
 pub(crate) struct MetadataCache {
     node: NodeInfo,
+    /// With the connection shards.
+    shard_count: u16,
     live: Arc<LiveSettings>,
     scenarios: Option<Arc<ArmedScenarios>>,
     /// Names of the shard's listeners, by index.
@@ -111,6 +118,7 @@ impl MetadataCache {
     pub(crate) fn new(node: NodeInfo) -> MetadataCache {
         MetadataCache {
             controller: node.node,
+            shard_count: node.shards,
             scenarios: None,
             live: Arc::new(LiveSettings::of_given(node.node.0, &node.settings)),
             listener_names: shard_listener_names(&node.settings),
@@ -214,7 +222,7 @@ impl MetadataCache {
     /// The bytes that all shards together have for requests and unsent responses.
     pub(crate) fn request_memory(&self) -> usize {
         let per_shard = self.live.config().limits.max_shard_bytes;
-        per_shard.saturating_mul(usize::from(self.node.shards))
+        per_shard.saturating_mul(usize::from(self.shard_count))
     }
 
     pub(crate) fn set_live_settings(&mut self, live: Arc<LiveSettings>) {
@@ -316,6 +324,14 @@ impl MetadataCache {
     pub(crate) fn is_drained(&self, node: u32) -> bool {
         self.security()
             .is_some_and(|state| state.is_drained(NodeId(node)))
+    }
+
+    pub(crate) fn set_shard_count(&mut self, count: u16) {
+        self.shard_count = count;
+    }
+
+    pub(crate) fn shard_count(&self) -> u16 {
+        self.shard_count
     }
 
     pub(crate) fn set_slow_broker(&mut self, slow: Option<SlowBroker>) {

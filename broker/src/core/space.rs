@@ -101,6 +101,14 @@ impl DiskSpace {
         Some((number, self.drives.get(usize::from(number))?))
     }
 
+    /// Whether the last sample found plenty of space for a shard's segments.
+    pub(crate) fn is_ample(&self, shard: ShardId) -> bool {
+        let usage = self
+            .drive_of(shard)
+            .map_or(&self.segments, |(_, drive)| &drive.usage);
+        usage.get().is_some_and(|(_, free)| free >= 4 * AMPLE_BYTES)
+    }
+
     pub(crate) fn is_offline(&self, shard: ShardId) -> bool {
         self.drive_of(shard)
             .is_some_and(|(_, drive)| drive.outage.get().is_some())

@@ -44,9 +44,10 @@ pub(crate) enum WorkKind {
         acks: Acks,
         batches: Vec<(u32, ProduceBatch<BufSlice>)>,
     },
-    /// Append batches that only this writer may append.
+    /// Append batches that only this writer may append, or that a connection shard has inspected.
     ProduceAs {
         writer: Writer,
+        inspections: Inspections,
         acks: Acks,
         batches: Vec<(u32, ProduceBatch<BufSlice>)>,
     },
@@ -85,6 +86,9 @@ pub(crate) enum WorkKind {
     /// Describe the producers of partitions.
     Producers(Vec<(u32, PartitionId)>),
 }
+
+/// One for each batch, or none at all.
+pub(crate) type Inspections = Box<[Option<ringfence_engine::validation::Inspection>]>;
 
 /// Who appends a batch.
 #[derive(Debug, Clone)]

@@ -31,6 +31,10 @@ pub(crate) struct BrokerSettings {
     pub(crate) metadata_dir: Option<PathBuf>,
     pub(crate) journal_dir: Option<PathBuf>,
     pub(crate) io_queue_bytes: u64,
+    pub(crate) journal_writes_per_second: u64,
+    pub(crate) owners_per_drive: Option<u16>,
+    pub(crate) pretended_cores: Option<u16>,
+    pub(crate) poll_us: u64,
     pub(crate) io_driver: ringfence_engine::io::uring::Driver,
     pub(crate) retention_check_ms: u64,
     /// Over all shards; `None` lets the engine choose.

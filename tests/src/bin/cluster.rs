@@ -116,7 +116,8 @@ fn main() -> ExitCode {
                 .with_compaction(args.compaction)
                 .with_share_group(args.shares)
                 .with_sick_brokers()
-                .with_hosted_controller();
+                .with_hosted_controller()
+                .with_large_hosts();
             let result = catch_unwind(AssertUnwindSafe(|| {
                 run(plan).map_err(|violation| violation.to_string())
             }));

@@ -576,6 +576,15 @@ impl Runner {
                     disk = node.crash(self.crash_kind(), self.rng.bits());
                 }
                 Ok(mut node) => {
+                    // Like `is_spread`, this takes no random number.
+                    if self.plan.seed % 64 >= 32 && self.plan.script.is_none() {
+                        let device = ringfence_engine::scheduler::DeviceQueue::default();
+                        device.set_small_writes_per_second(2_000);
+                        node.call_all(|store, _, _| {
+                            store.share_device(device.clone());
+                            store.set_ample_space(true);
+                        });
+                    }
                     if self.plan.is_spread() {
                         node.call_all(|store, _, _| store.check_files());
                     }

@@ -30,6 +30,7 @@ mod layout;
 mod leaderless;
 mod live_settings;
 mod log_start;
+mod many_cores;
 mod monitoring;
 mod mounts;
 mod networks;

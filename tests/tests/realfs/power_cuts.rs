@@ -70,6 +70,21 @@ fn power_cuts_of_large_sectors_lose_nothing_acknowledged() {
     }
 }
 
+#[test]
+fn power_cuts_of_16_shards_lose_nothing_acknowledged() {
+    for kind in [FileSystem::Ext4, FileSystem::Xfs] {
+        if !can_have(kind, "power_cuts_of_16_shards_lose_nothing_acknowledged") {
+            continue;
+        }
+        let dir = scratch();
+        let volume = Volume::new(kind, dir.path(), 2048);
+        let mut campaign = Campaign::power_cuts(volume, dir.path(), 5).on_large_host();
+        campaign.crash();
+        let tally = campaign.crash();
+        assert!(tally.acknowledged > 200 && tally.resharded >= 2, "{tally:?}");
+    }
+}
+
 /// The test of the test: what is acknowledged from memory is gone after a power cut, and that is seen.
 #[test]
 fn acknowledgements_from_memory_are_caught() {

@@ -141,6 +141,7 @@ impl Doctor {
             settings.io_driver,
         ));
         findings.push(resources(machine));
+        findings.push(write_budget(settings.journal_writes_per_second));
         findings.extend(
             others
                 .iter()
@@ -241,6 +242,15 @@ fn resources(machine: Machine) -> Finding {
         default_shards(machine)
     );
     finding("resources", Verdict::Ok, found)
+}
+
+fn write_budget(per_second: u64) -> Finding {
+    let terabytes = (per_second * 4096 * 86_400) as f64 / 1e12;
+    let found = format!(
+        "up to {per_second} small journal writes per second and drive, whose padding adds up to {terabytes:.1} TB a day; on a cloud volume, set \
+         log.journal.writes.per.second to half of its IOPS"
+    );
+    finding("write budget", Verdict::Ok, found)
 }
 
 fn free_space(dir: &Path) -> Option<Finding> {

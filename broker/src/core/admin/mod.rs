@@ -119,6 +119,8 @@ pub(crate) struct AdminService<S> {
     producer_ids: Option<ProducerIds>,
     relay: Relay,
     node: NodeInfo,
+    /// The owners and the connection shards.
+    shard_count: u16,
     epoch: LeaderEpoch,
     default_partitions: u32,
     factors: Factors,
@@ -157,6 +159,7 @@ impl<S: MetadataStore> AdminService<S> {
             is_verified: false,
             producer_ids: None,
             relay: Relay::default(),
+            shard_count: node.shards,
             shard_load: None,
             factors: Factors::new(&BrokerSettings::of(&node.settings)),
             // Already for the first heartbeat.
@@ -173,20 +176,24 @@ impl<S: MetadataStore> AdminService<S> {
         }
     }
 
+    pub(crate) fn with_shard_count(self, shard_count: u16) -> Self {
+        AdminService { shard_count, ..self }
+    }
+
     /// The node's own metadata store.
     pub(crate) fn store_mut(&mut self) -> &mut S {
         self.catalog.store_mut()
     }
 
     fn shards(&self) -> impl Iterator<Item = ShardId> + use<S> {
-        (0..self.node.shards).map(ShardId)
+        (0..self.shard_count).map(ShardId)
     }
 
     /// Opens a job that every shard takes part in.
     fn open(&mut self, job: Job) -> u64 {
         self.next_token += 1;
         let open = PendingJob {
-            left: usize::from(self.node.shards),
+            left: usize::from(self.shard_count),
             failed: Vec::new(),
             job,
         };
@@ -379,7 +386,7 @@ impl<S: MetadataStore> AdminService<S> {
                 "the controller's release does not support several log.dirs; upgrade all brokers first";
             return Err(MetadataError::Storage(reason.to_owned()));
         }
-        let shards = self.node.shards;
+        let shards = self.shard_count;
         if *records.unreached() != were_unreached {
             commands.extend(to_all(shards, || {
                 ControlCommand::Unreached(records.unreached().clone())

@@ -1,15 +1,16 @@
-//! Requests of the JSON APIs that wait for the control thread.
+//! Requests of the JSON APIs that wait for another thread.
 
 use ringfence_engine::io::buf::BufSlice;
 
 use super::operation::NativeCall;
-use crate::core::message::{JsonCall, JsonResult, Message};
+use crate::core::message::{JsonCall, JsonResult};
 use crate::core::table::Table;
 use crate::protocol::acl::AclOperation;
 use crate::protocol::error::WireError;
 use crate::protocol::native::balance::BalanceRequest;
 use crate::protocol::native::json::JsonRequest;
 use crate::protocol::native::scenario::ScenarioRequest;
+use crate::protocol::native::traffic::TrafficRequest;
 use crate::protocol::native::{Frame, Refusal};
 
 /// Each takes a connection to another broker.
@@ -37,9 +38,9 @@ pub(super) fn right(request: &JsonCall) -> AclOperation {
 pub(super) struct JsonCalls(Table<NativeCall>);
 
 impl JsonCalls {
-    pub(super) fn begin(&mut self, call: NativeCall, request: JsonCall) -> Result<Message, Refusal> {
+    pub(super) fn begin(&mut self, call: NativeCall) -> Result<u64, Refusal> {
         match self.0.len() < MAX_CALLS {
-            true => Ok(Message::JsonCall(self.0.insert(call), Box::new(request))),
+            true => Ok(self.0.insert(call)),
             false => Err(Refusal::of(WireError::Overloaded)),
         }
     }
@@ -47,6 +48,7 @@ impl JsonCalls {
     pub(super) fn finish(&mut self, key: u64, result: JsonResult) -> Option<(NativeCall, Vec<BufSlice>)> {
         let call = self.0.remove(key)?;
         let frame = match result {
+            JsonResult::Traffic(report) => TrafficRequest::encode_result(call.correlation, Ok(report)),
             JsonResult::Balance(result) => BalanceRequest::encode_result(call.correlation, result),
             JsonResult::Scenario(result) => ScenarioRequest::encode_result(call.correlation, result),
         };

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use ringfence_engine::io::ConnId;
 use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::types::ShardId;
 use ringfence_engine::types::TopicId;
 
 use super::Context;
@@ -19,7 +20,7 @@ use crate::core::stats::meter::Count;
 use crate::core::traffic::{Account, Accounting, Stopwatch};
 use crate::protocol::kafka::{self, RequestHeader};
 use crate::protocol::native::Api;
-use crate::protocol::native::traffic::{Traffic, TrafficRequest};
+use crate::protocol::native::traffic::{ShardActivity, Traffic, TrafficRequest};
 
 #[derive(Debug)]
 pub(crate) struct Metering {
@@ -286,15 +287,28 @@ impl Metering {
         );
     }
 
+    pub(super) fn activity(&self, cx: &Context<'_>, shard: ShardId, access: &Access) -> ShardActivity {
+        let (node, mut busiest_partitions) = (cx.metadata.node(), self.stats.busiest_partitions());
+        busiest_partitions.retain(|it| access.sees(&it.topic));
+        ShardActivity {
+            broker: node.node.0,
+            shard: shard.0,
+            owns_partitions: node.is_owner(shard),
+            busy_percent: self.stats.shard_busy_percent.get(),
+            hop_percent: self.stats.shard_hop_percent.get(),
+            busiest_partitions,
+        }
+    }
+
     /// Leaves out other brokers, and the connection that asks.
     pub(super) fn report(
         &mut self,
         cx: &Context<'_>,
         listener: &Listener,
-        conn: ConnId,
+        asker: Option<ConnId>,
         request: (&TrafficRequest, &Access),
     ) -> Traffic {
-        let own = listener.peer(conn);
+        let own = asker.and_then(|conn| listener.peer(conn));
         let clients = listener.peers().filter(|(peer, state)| {
             Some(*peer) != own
                 && state.replica.is_none()

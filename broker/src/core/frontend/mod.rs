@@ -39,7 +39,9 @@ use crate::core::coordinator::{LogOperation, LogResult, Term};
 use crate::core::event::Outbox;
 use crate::core::group::GroupResult;
 use crate::core::listener::{ConnectionQuota, Incoming, Removed};
-use crate::core::message::{Handover, JsonCall, JsonResult, Message, PasswordCall, SecurityEvent};
+use crate::core::message::{
+    Handover, JsonCall, JsonResult, Message, PasswordCall, SecurityEvent, TrafficSurvey,
+};
 use crate::core::metadata_cache::{MetadataCache, NodeInfo};
 use crate::core::replica::leader::FollowerIdentity as Replica;
 use crate::core::security::{Access, Authorizer, LogBudget};
@@ -55,7 +57,7 @@ use crate::protocol::kafka::RequestError;
 use crate::protocol::kafka::wire::DecodeError;
 use crate::protocol::native::json::JsonRequest;
 use crate::protocol::native::scenario::Kind;
-use crate::protocol::native::traffic::TrafficRequest;
+use crate::protocol::native::traffic::{MAX_ROWS, Traffic, TrafficRequest};
 use crate::protocol::native::{
     Ack, Acks, Api, FetchRequest, FetchedPartition, Frame, Refusal, Request, Response,
 };
@@ -748,19 +750,55 @@ impl Frontend {
     }
 
     fn on_traffic_request(&mut self, cx: &mut Context<'_>, call: NativeCall, tail: &[u8]) {
-        let report = self
+        let survey = self
             .cluster_access(cx, call.conn, AclOperation::Describe)
             .and_then(|access| {
-                Ok(self.metering.report(
-                    cx,
-                    &self.listener,
-                    call.conn,
-                    (&TrafficRequest::decode(tail)?, &access),
-                ))
+                Ok(TrafficSurvey {
+                    request: TrafficRequest::decode(tail)?,
+                    call: CallRef {
+                        home: self.connections.shard(),
+                        call: self.json_calls.begin(call)?,
+                    },
+                    access,
+                    reports: Vec::new(),
+                })
             });
-        let frame = TrafficRequest::encode_result(call.correlation, report);
-        self.listener
-            .answer(cx.now, call.conn, call.seq, frame, &mut cx.out.net);
+        match survey {
+            Ok(survey) => self.report_traffic(cx, Box::new(survey), Some(call.conn)),
+            Err(refusal) => {
+                let frame = TrafficRequest::encode_result(call.correlation, Err(refusal));
+                self.listener
+                    .answer(cx.now, call.conn, call.seq, frame, &mut cx.out.net);
+            }
+        }
+    }
+
+    /// `asker` is the survey's connection, on the shard that has it.
+    pub(crate) fn report_traffic(
+        &mut self,
+        cx: &mut Context<'_>,
+        mut survey: Box<TrafficSurvey>,
+        asker: Option<ConnId>,
+    ) {
+        let shard = self.connections.shard();
+        let mut report = self
+            .metering
+            .report(cx, &self.listener, asker, (&survey.request, &survey.access));
+        report
+            .shards
+            .push(self.metering.activity(cx, shard, &survey.access));
+        survey.reports.push(report);
+        let next = shard.0 + cx.metadata.node().shards;
+        if next < cx.metadata.shard_count() {
+            return cx.out.send(ShardId(next), Message::Traffic(survey));
+        }
+        let mut report = Traffic::merge(survey.reports, survey.request.sort);
+        report.truncate(survey.request.limit.min(MAX_ROWS));
+        let (CallRef { home, call }, result) = (survey.call, JsonResult::Traffic(report));
+        match home == shard {
+            true => self.json_done(cx, call, result),
+            false => cx.out.send(home, Message::JsonDone(call, Box::new(result))),
+        }
     }
 
     fn on_json_request(
@@ -771,7 +809,7 @@ impl Frontend {
     ) {
         let message = request.and_then(|request| {
             self.cluster_access(cx, call.conn, json_calls::right(&request))?;
-            self.json_calls.begin(call, request)
+            Ok(Message::JsonCall(self.json_calls.begin(call)?, Box::new(request)))
         });
         match message {
             Ok(message) => cx.out.send_to_control(message),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use ringfence_engine::io::ConnId;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{PartitionId, ShardId};
+use ringfence_engine::validation::Inspection;
 use smallvec::SmallVec;
 
 use super::by_shard::ByShard;
@@ -27,7 +28,7 @@ use crate::core::share::{ShareCall, ShareMessage, ShareResult};
 use crate::core::stats::ShardStats;
 use crate::core::table::Table;
 use crate::core::transaction::TransactionResult;
-use crate::core::work::{Work, WorkDone, WorkKind, WorkResult, Writer};
+use crate::core::work::{Inspections, Work, WorkDone, WorkKind, WorkResult, Writer};
 use crate::protocol::error::WireError;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::native::{
@@ -54,6 +55,9 @@ const MAX_PRODUCER_CALLS: usize = 1024;
 const MAX_FORWARDED: usize = 4096;
 /// Bytes that an item without records counts for when it is forwarded.
 const ITEM_BYTES: usize = 64;
+/// The compressed bytes for one owner that a connection shard expands in one step, and what a batch counts for at least.
+const MAX_INSPECTED_BYTES: usize = 1 << 20;
+const MIN_INSPECTED_BYTES: usize = 4 << 10;
 /// The timeout of a DeleteRecords request that names none.
 const DEFAULT_TIMEOUT_MS: u32 = 30_000;
 
@@ -144,6 +148,17 @@ items_without_records!(
     RecordDeletion,
     RepairCommand
 );
+
+/// Spares the owner the checksums, the decompression and the walk over the records. Nothing waits here, so the order holds.
+#[inline(never)]
+fn inspect(batches: &[(u32, ProduceBatch<BufSlice>)], may_decompress: bool) -> Inspections {
+    let mut bytes = 0;
+    let inspect = |(_, batch): &(u32, ProduceBatch<BufSlice>)| {
+        bytes += batch.records.len().max(MIN_INSPECTED_BYTES);
+        Inspection::of(&batch.records, may_decompress && bytes <= MAX_INSPECTED_BYTES)
+    };
+    batches.iter().map(inspect).collect()
+}
 
 /// How the items of an operation become work.
 struct Scatter<F> {
@@ -317,9 +332,16 @@ impl Router {
         } = request;
         let is_untimed = acks == Acks::None || (acks == Acks::Leader && timeout_ms == 0);
         let deadline = self.deadline(cx, if is_untimed { u32::MAX } else { timeout_ms });
+        let (is_owner, metadata) = (self.id.0 < self.shards, cx.metadata);
         let scatter = Scatter::new(WorkResult::Produce, |batches| match writer.clone() {
-            Writer::Client => WorkKind::Produce { acks, batches },
+            Writer::Client if is_owner => WorkKind::Produce { acks, batches },
             writer => WorkKind::ProduceAs {
+                // An owner has no time to spare for another.
+                inspections: if is_owner {
+                    Inspections::default()
+                } else {
+                    inspect(&batches, metadata.settings().validates_compressed)
+                },
                 writer,
                 acks,
                 batches,

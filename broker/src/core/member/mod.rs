@@ -233,7 +233,10 @@ impl Member {
             logs: reports.logs,
             profile: self.profile.clone(),
             latencies: Latencies::of_broker(
-                self.stats.iter().map(|it| it.latencies()),
+                self.stats
+                    .iter()
+                    .take(self.identity.broker.shards.into())
+                    .map(|it| it.latencies()),
                 identity.drives.count(),
             ),
             counts: self
@@ -262,11 +265,7 @@ impl Member {
         }
         self.reports.confirm(id);
         let progress = self.session.on_response(id, &update);
-        let extend = |until| {
-            to_all(self.identity.broker.shards, || ControlCommand::InSession {
-                until,
-            })
-        };
+        let extend = |until| to_all(self.stats.len() as u16, || ControlCommand::InSession { until });
         Ok(Accepted {
             commands: progress.deadline.map(extend).unwrap_or_default(),
             update: progress.is_news.then_some(update),
@@ -320,7 +319,7 @@ impl Member {
         debug_assert!(!self.is_leaving());
         self.leaves_at = Some(deadline);
         self.reports.hurry();
-        to_all(self.identity.broker.shards, || ControlCommand::ControlledShutdown)
+        to_all(self.stats.len() as u16, || ControlCommand::ControlledShutdown)
     }
 
     pub(crate) fn is_leaving(&self) -> bool {

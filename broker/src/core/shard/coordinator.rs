@@ -288,7 +288,7 @@ impl Shard {
             Acks::All
         };
         let task = ProduceTask::new(ticket, now.after_ms(MARKER_TIMEOUT_MS), Writer::Marker, acks);
-        self.begin_produce(now, task, vec![(0, batch)], out);
+        self.begin_produce(now, task, vec![(0, batch)], Box::default(), out);
     }
 }
 

@@ -50,6 +50,9 @@ impl Shard {
                 self.frontend.set_limits(&self.limits);
                 self.metadata.set_live_settings(settings);
             }
+            Message::Traffic(survey) => self.with_frontend(now, out, |frontend, cx| {
+                frontend.report_traffic(cx, survey, None);
+            }),
             Message::JsonDone(call, result) => self.with_frontend(now, out, |frontend, cx| {
                 frontend.json_done(cx, call, *result);
             }),

@@ -9,6 +9,7 @@
 //! in exactly one `WorkDone`, and every call in exactly one response (none for acks=0).
 
 mod backlog;
+mod busiest;
 mod commands;
 mod coordinator;
 mod delete_records;
@@ -149,6 +150,7 @@ pub(crate) struct Shard {
     metrics_at: u64,
     sync_latency: RecentLatency,
     recent_stages: RecentStages,
+    busiest: busiest::BusiestPartitions,
     events: Vec<StoreEvent>,
     stats: Arc<ShardStats>,
 }
@@ -190,7 +192,10 @@ impl Shard {
         if let Some(bytes) = settings.cleaner_memory(node.shards) {
             store.set_cleaner_memory(bytes);
         }
-        stats.shard_fenced.set(store.fenced().is_some().into());
+        stats.connection_shards.set((!node.is_owner(id)).into());
+        stats
+            .shard_fenced
+            .set((node.is_owner(id) && store.fenced().is_some()).into());
         let follower_sessions =
             FollowerSessions::new(follower_session::share_of(limits.catch_up_rate, node.shards));
         // Back-pressure keeps requests below this; only batches that outlive their request can reach it.
@@ -246,9 +251,21 @@ impl Shard {
             metrics_at: 0,
             sync_latency: RecentLatency::default(),
             recent_stages: RecentStages::default(),
+            busiest: busiest::BusiestPartitions::default(),
             events: Vec::new(),
             stats,
         }
+    }
+
+    /// The owners and the connection shards.
+    pub(crate) fn set_shard_count(&mut self, count: u16) {
+        self.metadata.set_shard_count(count);
+    }
+
+    /// Otherwise it only serves connections, and its store is a stand-in.
+    #[inline]
+    fn is_owner(&self) -> bool {
+        self.metadata.node().is_owner(self.id)
     }
 
     /// Counts connections together with the other shards.
@@ -274,7 +291,7 @@ impl Shard {
             Some(self.publish_at),
             self.follower_sessions.next_wake(),
             self.links.next_wake(),
-            (!self.metadata.brokers().is_empty()).then_some(self.isr_check_at),
+            (!self.metadata.brokers().is_empty() && self.is_owner()).then_some(self.isr_check_at),
         ]
         .into_iter()
         .flatten()
@@ -496,7 +513,7 @@ impl Shard {
             self.abort_at = u64::MAX;
             self.frontend.close_all(true, out);
         }
-        if !self.metadata.brokers().is_empty() && self.isr_check_at <= now.mono {
+        if !self.metadata.brokers().is_empty() && self.is_owner() && self.isr_check_at <= now.mono {
             // After a failover every ISR is changing. At a fixed rate the checks would crowd out all other work.
             let many = 1 + self.unstable_isrs.len() as u64 / PARTITIONS_PER_INTERVAL;
             self.isr_check_at = now.mono.saturating_add(many * ISR_CHECK_INTERVAL_NS);

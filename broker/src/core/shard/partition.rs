@@ -3,7 +3,7 @@
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 
 use ringfence_engine::store::LogHandle;
 use ringfence_engine::types::{LeaderEpoch, PartitionId};
@@ -69,6 +69,8 @@ pub(super) struct Partition {
     pub(super) parked: Parked,
     /// The followers to which this leader has sent consumers. Fetches only read the partitions.
     serving_followers: RefCell<Vec<u32>>,
+    /// Bytes produced and fetched since they were last taken.
+    traffic: Cell<u64>,
 }
 
 impl Partition {
@@ -92,11 +94,21 @@ impl Partition {
             backoff_ms: MIN_BACKOFF_MS,
             parked: Parked::default(),
             serving_followers: RefCell::default(),
+            traffic: Cell::new(0),
         }
     }
 
     pub(super) fn id(&self) -> PartitionId {
         self.id
+    }
+
+    #[inline]
+    pub(super) fn add_traffic(&self, bytes: usize) {
+        self.traffic.set(self.traffic.get() + bytes as u64);
+    }
+
+    pub(super) fn take_traffic(&self) -> u64 {
+        self.traffic.take()
     }
 
     pub(super) fn slot(&self) -> Slot {

@@ -40,6 +40,10 @@ impl Shard {
     }
 
     pub(super) fn publish_disk_health(&self, now: Now) {
+        if !self.is_owner() {
+            return;
+        }
+
         self.stats.publish_stalls(&self.store, now.mono);
         if let Some((_, drive)) = self.metadata.node().space.drive_of(self.id) {
             let has_failed = self.store.fenced().is_some() || self.store.stalled().is_some();
@@ -48,6 +52,15 @@ impl Shard {
     }
 
     pub(super) fn publish(&mut self, now: Now) {
+        if !self.is_owner() {
+            return self.recent_stages.update(now.mono, &self.stats.produce_stages);
+        }
+        if let Some(partitions) = self.busiest.measure(now, &self.partitions, &self.metadata) {
+            self.stats.set_busiest_partitions(partitions);
+        }
+        self.stats
+            .journal_writes_delayed
+            .set(self.store.delayed_journal_writes());
         let gauges = self.store.gauges();
         self.publish_partitions(now);
         let step_ms = self.store.wall_time(now).step_ms().unsigned_abs();
@@ -114,6 +127,7 @@ impl Shard {
             .shortage()
             .map(|shortage| space.explain(self.id, shortage));
         let problem = match (self.store.fenced(), self.store.stalled()) {
+            _ if !self.is_owner() => String::new(),
             (Some(reason), _) => shortage.map_or(reason.to_string(), |cause| format!("{reason} ({cause})")),
             (None, Some(wait)) => {
                 let seconds = wait.lasted(now.mono) / 1_000_000_000;
@@ -132,7 +146,12 @@ impl Shard {
     }
 
     fn drive_figures(&self) -> impl Iterator<Item = (String, u64)> {
-        let drive = self.metadata.node().space.drive_of(self.id);
+        let drive = self
+            .metadata
+            .node()
+            .space
+            .drive_of(self.id)
+            .filter(|_| self.is_owner());
         let free = drive.and_then(|(_, drive)| drive.usage.get());
         let free = free.map(|(_, bytes)| ("drive_free_bytes".to_owned(), bytes));
         drive

@@ -16,7 +16,7 @@ use crate::core::in_doubt::InDoubt;
 use crate::core::message::Message;
 use crate::core::stats::stages::ProduceTimes;
 use crate::core::transaction::TransactionResponse;
-use crate::core::work::{Work, WorkDone, WorkKind, WorkResult, Writer};
+use crate::core::work::{Inspections, Work, WorkDone, WorkKind, WorkResult, Writer};
 use crate::protocol::native::{Acks, Isolation};
 
 /// The part of a request that runs on the shard that owns its partitions.
@@ -34,14 +34,21 @@ impl Shard {
         match kind {
             WorkKind::Produce { acks, batches } => {
                 let task = ProduceTask::new(call, deadline, Writer::Client, acks);
-                self.begin_produce(now, task, batches, out);
+                self.begin_produce(now, task, batches, Inspections::default(), out);
             }
             WorkKind::ProduceAs {
                 writer,
+                inspections,
                 acks,
                 batches,
             } => {
-                self.begin_produce(now, ProduceTask::new(call, deadline, writer, acks), batches, out);
+                self.begin_produce(
+                    now,
+                    ProduceTask::new(call, deadline, writer, acks),
+                    batches,
+                    inspections,
+                    out,
+                );
             }
             WorkKind::FetchAs {
                 reader,
@@ -92,8 +99,15 @@ impl Shard {
         }
     }
 
-    pub(super) fn begin_produce(&mut self, now: Now, task: ProduceTask, batches: Batches, out: &mut Outbox) {
-        let mut intake = self.produces.begin(task, batches);
+    pub(super) fn begin_produce(
+        &mut self,
+        now: Now,
+        task: ProduceTask,
+        batches: Batches,
+        inspections: Inspections,
+        out: &mut Outbox,
+    ) {
+        let mut intake = self.produces.begin(task, batches, inspections);
         while let Some(gated) = self.with_produces(now, out, |it, cx, partitions| {
             it.start(cx, partitions, &mut intake)
         }) {

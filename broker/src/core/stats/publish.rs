@@ -10,8 +10,23 @@ use crate::core::budget::Budgets;
 use crate::core::metadata::slowness::Latencies;
 use crate::protocol::error::WireError;
 use crate::protocol::native::Api;
+use crate::protocol::native::traffic::PartitionLoad;
 
 impl ShardStats {
+    pub(crate) fn set_busiest_partitions(&self, partitions: Vec<PartitionLoad>) {
+        *self
+            .busiest_partitions
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = partitions;
+    }
+
+    pub(crate) fn busiest_partitions(&self) -> Vec<PartitionLoad> {
+        self.busiest_partitions
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
     pub(crate) fn publish_budgets(&self, budgets: &Budgets) {
         for (gauge, budget) in [
             (&self.transaction_memory_bytes, &budgets.transactions),

@@ -30,6 +30,7 @@ macro_rules! define_metrics {
             pub(crate) events: EventLog,
             /// The topics that clients have used through this shard, with their names.
             pub(crate) topics: Mutex<BTreeMap<TopicId, (String, Arc<Meter>)>>,
+            pub(super) busiest_partitions: Mutex<Vec<crate::protocol::native::traffic::PartitionLoad>>,
             pub(super) shortage: Mutex<Option<Shortage>>,
             pub(super) latencies: Mutex<crate::core::metadata::slowness::Latencies>,
         }
@@ -116,6 +117,11 @@ define_metrics! {
     Counter pub forwarded "Parts of requests forwarded to another shard.";
     Counter pub(crate) routed_requests "Requests for partitions or groups. Each round of a fetch session counts.";
     Counter pub(crate) hopped_requests "Requests for partitions or groups that needed a shard other than their connection's.";
+    Gauge pub(crate) shard_busy_percent by shard "The share of the last second that the shard's thread spent working on a CPU.";
+    Gauge pub(crate) shard_hop_percent by shard "The share of the last second's requests on the shard's connections that needed another shard.";
+    Gauge pub(crate) connection_shards "Shards that serve connections, but own no partitions.";
+    Counter pub(crate) journal_writes_delayed "Small journal writes that waited for log.journal.writes.per.second.";
+    Counter pub(crate) file_system_syncs "Calls of syncfs, summed over the drives. One serves a round of checkpoints.";
     Counter pub produced_batches "Record batches appended.";
     Counter pub produced_bytes "Bytes of record batches appended.";
     Counter pub produced_duplicates "Batches recognised as retries.";

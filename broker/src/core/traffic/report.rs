@@ -80,6 +80,7 @@ impl Accounting {
             )
         });
         Traffic {
+            shards: Vec::new(),
             topics: busiest(request, topics, |name| Source {
                 topic: Some(name.clone()),
                 ..Source::default()

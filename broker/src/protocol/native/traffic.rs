@@ -1,4 +1,4 @@
-//! Traffic: who causes the load of the shard that has the connection.
+//! Traffic: who causes the load of the shard that has the connection, and of its share of the connection shards.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -108,6 +108,25 @@ pub(crate) struct Row {
     pub(crate) usage: Usage,
 }
 
+/// The bytes that a leader takes in and sends out.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct PartitionLoad {
+    pub(crate) topic: String,
+    pub(crate) partition: u32,
+    pub(crate) bytes_per_second: u64,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ShardActivity {
+    pub(crate) broker: u32,
+    pub(crate) shard: u16,
+    pub(crate) owns_partitions: bool,
+    pub(crate) busy_percent: u64,
+    pub(crate) hop_percent: u64,
+    pub(crate) busiest_partitions: Vec<PartitionLoad>,
+}
+
 /// The file system of a broker's segments, or the sum of its working drives.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Disk {
@@ -126,6 +145,8 @@ pub(crate) struct Traffic {
     pub(crate) open_connections: usize,
     /// By broker.
     pub(crate) disks: BTreeMap<u32, Disk>,
+    /// The busiest first.
+    pub(crate) shards: Vec<ShardActivity>,
 }
 
 impl Traffic {
@@ -148,7 +169,10 @@ impl Traffic {
             }
             all.open_connections += report.open_connections;
             all.disks.extend(report.disks);
+            all.shards.extend(report.shards);
         }
+        all.shards
+            .sort_by_key(|it| (Reverse(it.busy_percent), it.broker, it.shard));
         for (sums, rows) in sums.into_iter().zip(all.tables()) {
             rows.extend(sums.into_iter().map(|(source, usage)| Row { source, usage }));
             rows.sort_by_key(|row| sort.key(&row.usage));

@@ -121,6 +121,9 @@ fn shard(snapshot: &Snapshot, shard: &ShardStatus) -> Value {
     json!({
         "shard": shard.shard.0,
         "refuses_writes": Some(&shard.fenced).filter(|why| !why.is_empty()),
+        "owns_partitions": metric(shard, "connection_shards") != Some(1),
+        "busy_percent": metric(shard, "shard_busy_percent"),
+        "hop_percent": metric(shard, "shard_hop_percent"),
         "drive": metric(shard, "drive"),
         "drive_free_bytes": metric(shard, "drive_free_bytes"),
         "partitions": metric(shard, "partitions"),

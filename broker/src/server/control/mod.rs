@@ -108,7 +108,7 @@ pub(crate) struct Setup {
     pub(crate) endpoint: Endpoint<Post>,
     pub(crate) stats: Vec<Arc<ShardStats>>,
     /// Each shard's listen addresses: the native one, then Kafka's.
-    pub(crate) listeners: Vec<Vec<SocketAddr>>,
+    pub(crate) listeners: Vec<Vec<Option<SocketAddr>>>,
     pub(crate) advertised: ListenersRecord,
     pub(crate) gateway: Arc<Gateway>,
     /// Already bound.
@@ -222,7 +222,7 @@ struct Control {
     joined: Option<Joined>,
     session_events: (UnboundedSender<SessionEvent>, UnboundedReceiver<SessionEvent>),
     node: NodeInfo,
-    listeners: Vec<Vec<SocketAddr>>,
+    listeners: Vec<Vec<Option<SocketAddr>>>,
     admin: SocketAddr,
     endpoint: Endpoint<Post>,
     outgoing: Outgoing,
@@ -294,7 +294,7 @@ impl Control {
             setup.catalog.mark_unverified()?;
             membership.rebooted = true;
         }
-        let shards = setup.node.shards;
+        let shards = setup.stats.len() as u16;
         let mirror = match setup.membership {
             Some(_) => Mirror::load(setup.catalog.store_mut(), &setup.advertised)?,
             None => Mirror::of_single_node(&setup.advertised),
@@ -311,7 +311,8 @@ impl Control {
                 setup.node.clone(),
                 setup.epoch,
                 setup.settings.current().config().num_partitions,
-            ),
+            )
+            .with_shard_count(shards),
             settings: setup.settings,
             own_broker,
             etcd: None,
@@ -390,6 +391,11 @@ impl Control {
         }
     }
 
+    /// The owners and the connection shards.
+    fn shard_count(&self) -> u16 {
+        self.listeners.len() as u16
+    }
+
     /// Whether the node's own metadata store has failed.
     fn publish_store_health(&mut self) -> bool {
         let failure = self.admin_service.store_mut().failure();
@@ -445,9 +451,9 @@ impl Control {
         }
         self.send(commands);
         if self.phase == Phase::Opening && self.admin_service.is_serving() {
-            self.phase = Phase::Listening(self.listeners.iter().map(Vec::len).sum());
+            self.phase = Phase::Listening(self.listeners.iter().flatten().flatten().count());
             if self.membership.is_some() {
-                self.send(Member::first_commands(self.node.shards));
+                self.send(Member::first_commands(self.shard_count()));
             }
             for (shard, addresses) in self.listeners.iter().enumerate() {
                 for address in addresses {
@@ -543,7 +549,7 @@ impl Control {
             // A shard that has ended would never drop its receipt.
             Task::Barrier(_) if self.phase == Phase::Stopping => {}
             Task::Barrier(receipt) => {
-                for shard in 0..usize::from(self.node.shards) {
+                for shard in 0..usize::from(self.shard_count()) {
                     self.send_in_order(shard, Post::Barrier(receipt.clone()));
                 }
             }
@@ -558,7 +564,7 @@ impl Control {
     fn on_published(&mut self, published: Published) {
         if let Some(state) = published.security {
             self.guard.update(&state);
-            for shard in (0..self.node.shards).map(ShardId) {
+            for shard in (0..self.shard_count()).map(ShardId) {
                 self.send_message(shard, SecurityEvent::State(Arc::clone(&state)).into());
             }
         }
@@ -584,7 +590,7 @@ impl Control {
 
     fn apply_settings(&mut self) {
         let (live, mut commands) = (self.settings.current(), Commands::new());
-        for shard in (0..self.node.shards).map(ShardId) {
+        for shard in (0..self.shard_count()).map(ShardId) {
             self.send_message(shard, Message::Settings(Arc::clone(&live)));
         }
         self.gateway.configure(&live);
@@ -634,7 +640,7 @@ impl Control {
     fn on_fault_effect(&mut self, effect: FaultEffect) {
         match effect {
             FaultEffect::ControlCommand { token, order } => {
-                for shard in 0..usize::from(self.node.shards) {
+                for shard in 0..usize::from(self.shard_count()) {
                     let command = order.clone();
                     self.outgoing
                         .send(&mut self.endpoint, shard, Post::Fault { token, command });
@@ -941,8 +947,12 @@ impl Control {
             tracing::warn!(%error, "cannot notify systemd of readiness");
         }
         let (node, shards) = (self.node.node, self.node.shards);
-        let (native, admin) = (self.listeners[0][0], self.admin);
-        let kafka = self.listeners[0].get(1);
+        let addresses = Vec::from_iter(self.listeners[0].iter().flatten());
+        let (native, kafka, admin) = (addresses[0], addresses.get(1), self.admin);
+        let others = match self.shard_count() - shards {
+            0 => String::new(),
+            count => format!(" and {count} for connections"),
+        };
         let kafka = kafka.map_or_else(|| "off".to_owned(), ToString::to_string);
         tracing::info!(%node, shards, %native, kafka, %admin, "ready");
         let tls = self
@@ -951,7 +961,7 @@ impl Control {
             .server(crate::settings::listeners::ADMIN);
         let scheme = if tls.is_some() { "https" } else { "http" };
         println!(
-            "ringfence node {node} is ready: native {native}, kafka {kafka}, admin {scheme}://{admin}, {shards} shard(s)"
+            "ringfence node {node} is ready: native {native}, kafka {kafka}, admin {scheme}://{admin}, {shards} shard(s){others}"
         );
     }
 
@@ -984,7 +994,7 @@ impl Control {
             return;
         }
         self.health.not_ready("stopping");
-        for shard in 0..self.node.shards {
+        for shard in 0..self.shard_count() {
             self.outgoing
                 .send(&mut self.endpoint, shard.into(), Post::StopListening);
             self.send_message(ShardId(shard), Message::Command(ControlCommand::Stop));

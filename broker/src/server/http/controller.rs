@@ -42,11 +42,13 @@ impl ControllerStatus {
 
     /// Adds each controller decision to the event history of the shard that owns its partition.
     pub(crate) fn record(&self, time_ms: i64, decisions: Vec<(PartitionId, Change)>) {
+        let owners = self
+            .shards
+            .iter()
+            .filter(|it| it.connection_shards.get() == 0)
+            .count() as u16;
         for (partition, change) in decisions {
-            if let Some(stats) = self
-                .shards
-                .get(usize::from(partition.shard(self.shards.len() as u16).0))
-            {
+            if let Some(stats) = self.shards.get(usize::from(partition.shard(owners).0)) {
                 stats.events.decided(partition, Change { time_ms, ..change });
             }
         }

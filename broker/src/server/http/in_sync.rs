@@ -22,7 +22,10 @@ impl IsrMembership {
             return format!("{}\n", UnreachedBrokers::ADVICE);
         }
         // It rejoins as soon as the next broker stops, and would otherwise hold up a rollout for as long as it is slow.
-        if shards.iter().all(|it| it.evicted_keeps_up.get() > 0) {
+        if shards
+            .iter()
+            .all(|it| it.evicted_keeps_up.get() > 0 || it.connection_shards.get() > 0)
+        {
             return String::new();
         }
         let (node, topics) = &*self.0.borrow();

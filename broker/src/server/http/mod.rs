@@ -119,7 +119,9 @@ impl Health {
 
     /// The shards whose disk is stalled or unreadable.
     pub(crate) fn stalled_shards(&self) -> impl Iterator<Item = ShardId> {
-        let shards = (0u16..).zip(&self.stats);
+        let shards = (0u16..)
+            .zip(&self.stats)
+            .filter(|(_, stats)| stats.connection_shards.get() == 0);
         let stalled = shards.filter(|(shard, stats)| {
             stats.stalled_since.get() > 0 || self.space.is_unreadable(ShardId(*shard))
         });

@@ -70,6 +70,23 @@ impl ShardMetrics {
         Ok(())
     }
 
+    fn busiest_partitions(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let help = "Bytes produced and fetched per second, by shard, topic and partition; the 3 highest of each shard";
+        let mut family =
+            encoder.encode_descriptor("shard_partition_bytes_per_second", help, None, MetricType::Gauge)?;
+        for (shard, stats) in self.0.iter().enumerate() {
+            for it in stats.busiest_partitions() {
+                let labels = [
+                    ("shard", shard.to_string()),
+                    ("topic", it.topic),
+                    ("partition", it.partition.to_string()),
+                ];
+                encode_value(Kind::Gauge, it.bytes_per_second, family.encode_family(&labels)?)?;
+            }
+        }
+        Ok(())
+    }
+
     fn slow_broker(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let help = "1 for the broker that the controller takes for slow, by its slow part: disk or link";
         let mut family = encoder.encode_descriptor("broker_slow", help, None, MetricType::Gauge)?;
@@ -108,6 +125,7 @@ impl Collector for ShardMetrics {
         }
         self.followers(&mut encoder)?;
         self.slow_broker(&mut encoder)?;
+        self.busiest_partitions(&mut encoder)?;
         let apis = Api::ALL.iter().map(|api| api.name());
         self.by_label(
             &mut encoder,

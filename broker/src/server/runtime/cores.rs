@@ -1,79 +1,201 @@
-//! Chooses the number of shards and their cores.
+//! Chooses the number of shards, how many of them own partitions, and their cores.
 
 use super::ServeError;
 use crate::server::sizing::{Machine, default_shards};
-use crate::settings::Cores;
+use crate::settings::{Config, Cores};
 
-/// For each shard, the cores that it may run on.
-pub(super) fn pick_cores(
-    wanted: &Cores,
-    machine: Machine,
-    drives: usize,
-) -> Result<Vec<Vec<usize>>, ServeError> {
-    let allowed = affinity::get_thread_affinity().map_err(|error| ServeError::Cores(error.to_string()))?;
-    let fitting = (usize::from(default_shards(machine)) / drives).max(1) * drives;
-    let picked = match wanted {
-        Cores::All if drives > allowed.len() => {
-            return Err(ServeError::Cores(format!(
-                "{drives} drives need a core each, and {} are usable; stripe the drives with RAID 0",
-                allowed.len()
-            )));
-        }
-        // Not pinned: all containers of a host would pick the same cores.
-        Cores::All if fitting < allowed.len() => return Ok(vec![allowed; fitting]),
-        Cores::All => allowed,
-        Cores::Count(count) if usize::from(*count) <= allowed.len() => {
-            allowed[..usize::from(*count)].to_vec()
-        }
-        Cores::Count(count) => {
-            let message = format!("{count} asked for, {} usable by this process", allowed.len());
-            return Err(ServeError::Cores(message));
-        }
-        Cores::List(list) => {
-            let list: Vec<usize> = list.iter().map(|core| usize::from(*core)).collect();
-            if let Some(core) = list.iter().find(|core| !allowed.contains(core)) {
-                let message = format!("core {core} is not usable by this process, which may use {allowed:?}");
-                return Err(ServeError::Cores(message));
-            }
-            list
-        }
-    };
-    if !picked.len().is_multiple_of(drives) {
-        return Err(ServeError::Cores(format!(
-            "{} shard(s) cannot be divided among {drives} drives; set --cores to a multiple of {drives}",
-            picked.len()
-        )));
-    }
-    Ok(picked.into_iter().map(|core| vec![core]).collect())
+/// A request with keys costs a journal write and two wake-ups per owner, and this many outrun a drive.
+const OWNERS_PER_DRIVE: u64 = 4;
+
+/// A CPU that the process may use.
+#[derive(Debug, Clone, Copy)]
+struct Cpu {
+    id: usize,
+    /// A second hardware thread of a physical core.
+    is_sibling: bool,
 }
 
-/// Reorders the shards' cores so that as many as possible are near their drives, by `is_near(shard, core)`.
-pub(super) fn prefer_near(
-    mut free: Vec<Vec<usize>>,
-    is_near: impl Fn(usize, usize) -> bool,
-) -> Vec<Vec<usize>> {
-    let near = Vec::from_iter((0..free.len()).map(|shard| {
-        let at = free
-            .iter()
-            .position(|cores| cores.iter().all(|core| is_near(shard, *core)))?;
-        Some(free.remove(at))
-    }));
-    near.into_iter()
-        .map(|cores| cores.unwrap_or_else(|| free.remove(0)))
-        .collect()
+impl Cpu {
+    fn detect(id: usize) -> Cpu {
+        let threads = std::fs::read_to_string(format!(
+            "/sys/devices/system/cpu/cpu{id}/topology/thread_siblings_list"
+        ))
+        .unwrap_or_default();
+        let first = threads
+            .trim()
+            .split([',', '-'])
+            .next()
+            .and_then(|it| it.parse::<usize>().ok());
+        Cpu {
+            id,
+            is_sibling: first.is_some_and(|first| first != id),
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct CorePlan {
+    shards: u16,
+    drives: u16,
+    /// Those that the shards may run on.
+    cpus: Vec<Cpu>,
+    is_pinned: bool,
+}
+
+impl CorePlan {
+    pub(super) fn of(config: &Config, machine: Machine, drives: u16) -> Result<CorePlan, ServeError> {
+        let allowed =
+            affinity::get_thread_affinity().map_err(|error| ServeError::Cores(error.to_string()))?;
+        CorePlan::among(
+            allowed.into_iter().map(Cpu::detect).collect(),
+            config,
+            machine,
+            drives,
+        )
+        .map_err(ServeError::Cores)
+    }
+
+    fn among(mut cpus: Vec<Cpu>, config: &Config, machine: Machine, drives: u16) -> Result<CorePlan, String> {
+        let pretended = config.settings().pretended_cores;
+        let usable = pretended.unwrap_or(cpus.len() as u16);
+        // Under a CPU quota, all containers of a host would pin their shards to the same cores.
+        let may_pin = pretended.is_none() && machine.cpus >= cpus.len();
+        let (shards, is_pinned) = match &config.cores {
+            Cores::All if drives > usable => {
+                return Err(format!(
+                    "{drives} drives need a core each, and {usable} are usable; stripe the drives with RAID 0"
+                ));
+            }
+            Cores::All => {
+                let shards = default_shards(Machine {
+                    cpus: pretended.map_or(machine.cpus, usize::from),
+                    ..machine
+                })
+                .clamp(drives, usable);
+                (shards, may_pin && shards == usable)
+            }
+            Cores::Count(count) if *count > usable => {
+                return Err(format!(
+                    "{count} asked for, {usable} usable by this process; for a test, add --pretend-cores {count}"
+                ));
+            }
+            Cores::Count(count) => (*count, may_pin),
+            Cores::List(list) => {
+                cpus = listed(&cpus, list)?;
+                (cpus.len() as u16, pretended.is_none())
+            }
+        };
+        if config.cores != Cores::All && !shards.is_multiple_of(drives) {
+            return Err(format!(
+                "{shards} shard(s) cannot be divided among {drives} drives; set --cores to a multiple of {drives}"
+            ));
+        }
+        Ok(CorePlan {
+            shards,
+            drives,
+            cpus,
+            is_pinned,
+        })
+    }
+
+    pub(super) fn shards(&self) -> u16 {
+        self.shards
+    }
+
+    /// How many of the shards own partitions. A data directory keeps its `existing` ones while the host has the cores.
+    pub(super) fn owners(&self, config: &Config, stripe_width: u64, existing: Option<u16>) -> u16 {
+        let per_drive = match (&config.cores, config.settings().owners_per_drive) {
+            (Cores::All, Some(count)) => count,
+            (Cores::All, None) => u16::try_from(OWNERS_PER_DRIVE * stripe_width)
+                .unwrap_or(u16::MAX)
+                .max(existing.unwrap_or(0) / self.drives),
+            _ => u16::MAX,
+        };
+        per_drive.min(self.shards / self.drives) * self.drives
+    }
+
+    /// For each shard, the CPUs that it may run on. The owners choose first: a physical core, if possible one that `is_near(shard, cpu)`.
+    pub(super) fn assign(mut self, is_near: impl Fn(usize, usize) -> bool) -> Vec<Vec<usize>> {
+        let choose = |shard| {
+            let rank = |at: &usize| (self.cpus[*at].is_sibling, !is_near(shard, self.cpus[*at].id));
+            match (0..self.cpus.len()).filter(|_| self.is_pinned).min_by_key(rank) {
+                Some(best) => vec![self.cpus.remove(best).id],
+                None => self.cpus.iter().map(|it| it.id).collect(),
+            }
+        };
+        (0..self.shards.into()).map(choose).collect()
+    }
+}
+
+fn listed(allowed: &[Cpu], list: &[u16]) -> Result<Vec<Cpu>, String> {
+    let ids = Vec::from_iter(allowed.iter().map(|it| it.id));
+    let find = |core: &u16| {
+        let found = allowed.iter().find(|it| it.id == usize::from(*core));
+        found
+            .copied()
+            .ok_or_else(|| format!("core {core} is not usable by this process, which may use {ids:?}"))
+    };
+    list.iter().map(find).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::settings::Layer;
+
+    /// On 16 CPUs, of which the odd ones are siblings.
+    fn plan(setting: (&str, &str), quota: usize, drives: u16) -> (CorePlan, Config) {
+        let flags = [("log.dirs", "data"), setting].map(|(key, value)| (key.into(), value.into()));
+        let config = Config::from_layers(&[Layer::flags(flags.into())]).unwrap();
+        let cpus = (0..16)
+            .map(|id| Cpu {
+                id,
+                is_sibling: id % 2 == 1,
+            })
+            .collect();
+        (
+            CorePlan::among(
+                cpus,
+                &config,
+                Machine {
+                    cpus: quota,
+                    memory: 1 << 40,
+                },
+                drives,
+            )
+            .unwrap(),
+            config,
+        )
+    }
 
     #[test]
-    fn shards_get_the_cores_of_their_drives_numa_node() {
-        let cores = || (0..4).map(|core| vec![core]).collect();
+    fn owners_follow_the_drives_and_the_existing_journals() {
+        const DEFAULTS: (&str, &str) = ("node.id", "1");
+        for (setting, drives, width, existing, expected) in [
+            (DEFAULTS, 1, 1, None, (16, 4)),
+            (DEFAULTS, 3, 1, None, (16, 12)),
+            (DEFAULTS, 5, 1, None, (16, 15)),
+            (DEFAULTS, 1, 2, None, (16, 8)),
+            (DEFAULTS, 1, 1, Some(1), (16, 4)),
+            (DEFAULTS, 2, 1, Some(12), (16, 12)),
+            (DEFAULTS, 1, 1, Some(64), (16, 16)),
+            (("shard.owners.per.drive", "2"), 1, 1, Some(16), (16, 2)),
+            (("shard.cores", "12"), 1, 1, None, (12, 12)),
+            (("shard.pretend.cores", "64"), 1, 1, None, (64, 4)),
+        ] {
+            let (plan, config) = plan(setting, 16, drives);
+            assert_eq!((plan.shards(), plan.owners(&config, width, existing)), expected);
+        }
+    }
+
+    #[test]
+    fn shards_get_physical_cores_of_their_drives_numa_node() {
+        let four = |quota| plan(("shard.cores", "4"), quota, 2).0;
         assert_eq!(
-            prefer_near(cores(), |shard, core| shard % 2 == core / 2).concat(),
-            [0, 2, 1, 3]
+            four(16).assign(|shard, cpu| shard % 2 == cpu / 8).concat(),
+            [0, 8, 2, 10]
         );
-        assert_eq!(prefer_near(cores(), |_, _| false).concat(), [0, 1, 2, 3]);
+        assert_eq!(four(16).assign(|_, _| false).concat(), [0, 2, 4, 6]);
+        assert_eq!(four(4).assign(|_, _| false), vec![Vec::from_iter(0..16); 4]);
     }
 }

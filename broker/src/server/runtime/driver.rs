@@ -1,5 +1,6 @@
 //! A shard's thread: recovers its store, then drives the core with its ring and mailbox.
 
+use super::activity::Activity;
 use super::disk_scenarios::DiskScenarios;
 use super::mailbox::{Outgoing, Post};
 use super::net_scenarios::NetScenarios;
@@ -15,6 +16,7 @@ use crate::core::message::{Message, Peer};
 use crate::core::metadata::shutdown::LastShutdown;
 use crate::core::metadata_cache::NodeInfo;
 use crate::core::shard::Shard;
+use crate::core::space::DiskSpace;
 use crate::core::stats::ShardStats;
 use crate::server::control::faults::{FaultCommand, execute_fault_command, numbered};
 use crate::server::tls::{Gateway, Input, TlsLayer};
@@ -26,13 +28,19 @@ use ringfence_engine::recovery::{RecoveryReport, offline_store};
 use ringfence_engine::store::Store;
 use ringfence_engine::types::ShardId;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::mpsc::Sender;
 use std::thread;
 
 /// Nanoseconds before a send to a full mailbox is retried.
 const MAILBOX_RETRY_NS: u64 = 1_000_000;
 
+/// How often a stopped shard looks whether the others have stopped too.
+const STOP_POLL_NS: u64 = 5_000_000;
+
 pub(super) struct ShardSetup {
+    /// The shards that have not stopped.
+    pub(super) running: Arc<AtomicU16>,
     pub(super) connections: ConnectionQuota,
     pub(super) drive: DriveSetup,
     pub(super) gateway: Arc<Gateway>,
@@ -95,9 +103,12 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
     let drive = id.0 % setup.node.space.drive_count();
     let logs_changed = setup.last_shutdown.has_changed(&store, id, setup.node.shards);
     store.check_files();
-    store.share_device(setup.drive.queue);
-    let shards = usize::from(setup.node.shards);
+    store.share_device(setup.drive.queue.clone());
+    let shards = setup.endpoint.endpoints() - 1;
     let mut driver = Driver {
+        activity: Activity::default(),
+        drive: setup.drive,
+        space: Arc::clone(&setup.node.space),
         tls: TlsLayer::new(
             setup.gateway,
             &setup.node.settings,
@@ -125,6 +136,7 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
         out: Outbox::default(),
     };
     driver.shard.share_connection_quota(setup.connections);
+    driver.shard.set_shard_count(shards as u16);
     driver.publish_faults();
     let failed = driver.shard.failed_replicas();
     if !failed.is_empty() {
@@ -136,13 +148,16 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
     {
         return Ok(());
     }
-    let result = driver.run();
+    let result = driver.run(&setup.running);
     driver.send_ended();
     result.map_err(|error| Fatal::Ring(format!("shard {id}: {error}")).into())
 }
 
 /// Connects a shard's state machine to its ring and mailbox.
 struct Driver {
+    activity: Activity,
+    drive: DriveSetup,
+    space: Arc<DiskSpace>,
     tls: TlsLayer,
     shard: Shard,
     id: ShardId,
@@ -173,50 +188,77 @@ fn deliver_input(shard: &mut Shard, input: Input<'_>, out: &mut Outbox) {
 }
 
 impl Driver {
-    fn run(&mut self) -> Result<(), RingError> {
+    fn run(&mut self, running: &AtomicU16) -> Result<(), RingError> {
         while !self.shard.is_stopped() {
-            let mut has_messages = false;
-            let (shard, out) = (&mut self.shard, &mut self.out);
-            let mut wake = if self.tls.is_busy() {
-                Some(0)
-            } else {
-                shard.next_wake()
-            };
-            if self.outgoing.is_waiting() {
-                let retry = now().mono.saturating_add(MAILBOX_RETRY_NS);
-                wake = Some(wake.map_or(retry, |wake| wake.min(retry)));
-            }
-            self.net_scenarios.pause(now);
-            let wake = self.net_scenarios.wake(wake, now);
-            self.reactor.turn(wake, &mut |event| match event {
-                IoEvent::Disk(completion) => shard.step(now(), Event::Disk(completion), out),
-                IoEvent::Net(event) => self
-                    .tls
-                    .on_event(event, &mut |input| deliver_input(shard, input, out)),
-                IoEvent::Mail => has_messages = true,
-            })?;
-            if has_messages {
-                self.tls.poll(&mut |input| deliver_input(shard, input, out));
-                self.read_mailbox();
-            }
-            let now = now();
-            if self.shard.next_wake().is_some_and(|due| due <= now.mono) {
-                self.shard.step(now, Event::Tick, &mut self.out);
-            }
-            if let Some(injector) = self.reactor.injector() {
-                self.scenarios.turn(&mut self.shard, injector, &mut self.out);
-            }
-            self.shard.turn_end(now, &mut self.out);
-            self.net_scenarios.filter(now, &self.shard, &mut self.out.net);
-            self.flush();
-            self.stats.publish_ring(&self.reactor.stats());
-            if let Some(injector) = self.reactor.injector()
-                && injector.total() != self.faults_published
-            {
-                self.publish_faults();
-            }
+            self.turn(self.shard.next_wake())?;
+        }
+        // The others may still wait for this shard's part of a request.
+        running.fetch_sub(1, Ordering::SeqCst);
+        while running.load(Ordering::SeqCst) > 0 {
+            self.turn(Some(now().mono + STOP_POLL_NS))?;
         }
         Ok(())
+    }
+
+    fn turn(&mut self, due: Option<u64>) -> Result<(), RingError> {
+        let completions = self.reactor.stats().completions;
+        let mut has_messages = false;
+        let (shard, out) = (&mut self.shard, &mut self.out);
+        let mut wake = if self.tls.is_busy() || self.activity.is_polling() {
+            Some(0)
+        } else {
+            due
+        };
+        if self.outgoing.is_waiting() {
+            let retry = now().mono.saturating_add(MAILBOX_RETRY_NS);
+            wake = Some(wake.map_or(retry, |wake| wake.min(retry)));
+        }
+        self.net_scenarios.pause(now);
+        let wake = self.net_scenarios.wake(wake, now);
+        self.reactor.turn(wake, &mut |event| match event {
+            IoEvent::Disk(completion) => shard.step(now(), Event::Disk(completion), out),
+            IoEvent::Net(event) => self
+                .tls
+                .on_event(event, &mut |input| deliver_input(shard, input, out)),
+            IoEvent::Mail => has_messages = true,
+        })?;
+        if has_messages {
+            self.tls.poll(&mut |input| deliver_input(shard, input, out));
+            self.read_mailbox();
+        }
+        let now = now();
+        if self.shard.next_wake().is_some_and(|due| due <= now.mono) {
+            self.shard.step(now, Event::Tick, &mut self.out);
+        }
+        if let Some(injector) = self.reactor.injector() {
+            self.scenarios.turn(&mut self.shard, injector, &mut self.out);
+        }
+        self.shard.turn_end(now, &mut self.out);
+        self.net_scenarios.filter(now, &self.shard, &mut self.out.net);
+        self.flush();
+        self.stats.publish_ring(&self.reactor.stats());
+        if let Some(injector) = self.reactor.injector()
+            && injector.total() != self.faults_published
+        {
+            self.publish_faults();
+        }
+        if self.activity.on_turn(
+            now.mono,
+            has_messages || self.reactor.stats().completions > completions,
+            &self.stats,
+        ) {
+            self.review_drive();
+        }
+        Ok(())
+    }
+
+    fn review_drive(&mut self) {
+        // An injected fault of a new partition's files must fail the write that meets it.
+        let is_ample = self.space.is_ample(self.id) && self.reactor.injector().is_none();
+        self.shard.store_mut().set_ample_space(is_ample);
+        if self.id.0 < self.space.drive_count() {
+            self.stats.file_system_syncs.set(self.drive.ring.syncs.count());
+        }
     }
 
     /// Publishes the fault injection metrics.
@@ -253,7 +295,8 @@ impl Driver {
                     self.tls.attach(state);
                     self.deliver(from, *message);
                 }
-                Post::Listen(address) => {
+                Post::Listen(None) => self.reactor.skip_listener(),
+                Post::Listen(Some(address)) => {
                     let result = self.reactor.listen(address).map(drop);
                     let post = Post::Listening { address, result };
                     self.outgoing.send(&mut self.endpoint, self.control, post);
@@ -288,6 +331,11 @@ impl Driver {
     }
 
     fn deliver(&mut self, from: Peer, message: Message) {
+        if let Message::Settings(live) = &message {
+            self.drive.configure(live);
+            self.activity.set_poll_us(live.values().poll_us);
+        }
+
         self.shard
             .step(now(), Event::Message { from, message }, &mut self.out);
     }

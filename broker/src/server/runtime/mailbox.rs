@@ -27,8 +27,8 @@ pub(crate) enum Post {
     Message(Message),
     /// To a shard: a message that carries a socket, and the TLS state of that socket.
     WithTls(Box<Message>, TlsState),
-    /// To a shard: listen on this address.
-    Listen(SocketAddr),
+    /// To a shard: the address of the next listener, if it serves that.
+    Listen(Option<SocketAddr>),
     /// To control: the result of `Listen`.
     Listening {
         address: SocketAddr,

@@ -5,6 +5,7 @@
 //! failure before that aborts startup with a message. A later failure of a shard ends the whole process with a distinct
 //! exit status, so a broker is never half alive.
 
+mod activity;
 mod cores;
 mod disk_scenarios;
 mod driver;
@@ -14,7 +15,7 @@ mod ports;
 mod self_restart;
 mod storage;
 
-use cores::{pick_cores, prefer_near};
+use cores::CorePlan;
 use driver::{ShardSetup, run_shard};
 use ports::{Binder, Ports, advertised};
 use self_restart::SelfRestart;
@@ -24,6 +25,7 @@ use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU16;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use storage::{DriveSetup, Storage};
@@ -70,6 +72,9 @@ use crate::settings::{Config, MetadataChoice, is_loopback};
 
 /// Nice value of the control thread: it gets nine times a shard's CPU share when they compete for a core.
 const CONTROL_NICE: i32 = -10;
+
+/// With a shorter one, `Mark` frames double the writes of a lightly loaded journal.
+const MARK_DELAY_NS: u64 = 100_000_000;
 
 /// File descriptors needed besides connections: segments, indexes, journals, rings.
 const OTHER_DESCRIPTORS: u64 = 4096;
@@ -193,18 +198,21 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
         machine.cpus = 1;
     }
     let drives = config.settings().data_dirs.len().max(1) as u16;
-    let cores = pick_cores(&config.cores, machine, drives.into())?;
-    gateway.avoid_cores(&cores.concat());
-    let shards = cores.len() as u16;
+    let plan = CorePlan::of(config, machine, drives)?;
+    let shards = plan.shards();
     let storage = Storage::open(config, &replacements, |home| match is_disposable {
         true => Ok(()),
         false => check_host(home, config, shards),
     })?;
-    let (data, cores) = (
-        storage.home(),
-        prefer_near(cores, |shard, core| storage.is_near(shard, core)),
+    let (data, journal_disk) = (storage.home(), storage.journal_disk()?);
+    let owners = plan.owners(
+        config,
+        journal_disk.stripe_width(),
+        journal_disk.existing_owners(),
     );
-    let sizes = choose_sizes(config, machine, shards, &storage.journal_disk()?)?;
+    let cores = plan.assign(storage.nearness());
+    gateway.avoid_cores(&cores.concat());
+    let sizes = choose_sizes(config, machine, owners, &journal_disk)?;
     let config = &Config {
         memory_bytes: sizes.memory,
         journal_bytes: Some(sizes.journal),
@@ -212,12 +220,12 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
         ..config.clone()
     };
     let store = store_config(config, ShardId(0));
-    let buffers = store.buffer_bytes() * u64::from(shards);
+    let buffers = store.buffer_bytes() * u64::from(owners);
     let budgets = Budgets::new(state_limits(config, machine, shards, buffers));
     tracing::info!(requests_per_shard = config.limits.max_shard_bytes, state = ?budgets.limits(), "memory budgets");
     let admin = restart.admin_listener(config.admin)?;
     let mut binder = restart.binder();
-    let ports = Ports::claim(config, shards, &mut binder)?;
+    let ports = Ports::claim(config, owners, &mut binder)?;
     let advertised = ports.record(config.node_id)?;
     let probes = (recovers || !data.has_identity()).then(|| EarlyProbes::start(&admin, config, &gateway));
     let (mut catalog, boot, disk) = open_metadata(data, config, recovers, restart.power_cuts())?;
@@ -237,7 +245,7 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
         resize_journal: sizes.resize_journal || drives > 1,
         ..store.clone()
     };
-    let drive_setups = storage.open_journals(config, &template, shards, &ring)?;
+    let drive_setups = storage.open_journals(config, &template, owners, &ring)?;
     let max_batch = opened_batch_limit(config, &drive_setups);
     warn_of_small_journals(config, max_batch);
     catalog.set_max_batch_bytes(max_batch);
@@ -246,7 +254,7 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
     }
     let node = NodeInfo {
         space: storage.space(),
-        ..node_info(config, ports.native(), ports.first_kafka(), shards, &boot)
+        ..node_info(config, ports.native(), ports.first_kafka(), owners, &boot)
     };
     let mut endpoints =
         mesh(usize::from(shards) + 1, mailbox::capacity(shards)).map_err(|source| ServeError::Io {
@@ -267,12 +275,14 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
         epoch: boot.epoch,
         settings: SettingsService::new(
             LiveSettings::new(config.clone(), StoredSettings::default(), max_batch)
-                .on_host(host_defaults(config, shards, &store, &budgets)),
+                .on_host(host_defaults(config, owners, &store, &budgets)),
             host,
         ),
         endpoint: endpoints.pop().expect("the mesh has one corner more than shards"),
         stats: stats.clone(),
-        listeners: (0..shards).map(|shard| ports.of_shard(shard)).collect(),
+        listeners: (0..shards)
+            .map(|shard| ports.of_shard(shard, shard < owners))
+            .collect(),
         advertised,
         gateway: Arc::clone(&gateway),
         admin,
@@ -288,20 +298,25 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
         control::run(control)
     })?;
     limit_memory(usize::try_from(buffers).unwrap_or(usize::MAX));
+    let running = Arc::new(AtomicU16::new(shards));
     let connections = ConnectionQuota::new(config.limits.max_connections);
     for (((cores, endpoint), stats), shard) in cores.into_iter().zip(endpoints).zip(stats).zip(0..) {
         let id = ShardId(shard);
         let setup = ShardSetup {
             connections: connections.clone(),
             budgets: budgets.clone(),
-            drive: drive_setups[usize::from(shard % drives)].clone(),
+            drive: match shard < owners {
+                true => drive_setups[usize::from(shard % drives)].clone(),
+                false => DriveSetup::none(&ring),
+            },
+            running: Arc::clone(&running),
             gateway: Arc::clone(&gateway),
             id,
             cores,
             io_driver: config.settings().io_driver,
             store: StoreConfig {
-                scrub_bytes_per_second: config.scrub_bytes_per_second.div_ceil((shards / drives).into()),
-                open_files: open_files(descriptors, shards),
+                scrub_bytes_per_second: config.scrub_bytes_per_second.div_ceil((owners / drives).into()),
+                open_files: open_files(descriptors, owners),
                 ..store_config(config, ShardId(shard / drives))
             },
             last_shutdown: Arc::clone(&last_shutdown),
@@ -435,7 +450,7 @@ fn check_findings(findings: Vec<Finding>) -> Result<(), ServeError> {
 /// Makes a start's choice of shards and sizes for these existing drives, with its errors and warnings, and changes nothing.
 /// Returns the number of shards.
 pub(crate) fn check_sizes(config: &Config, machine: Machine, dirs: &[PathBuf]) -> Result<u16, ServeError> {
-    let shards = pick_cores(&config.cores, machine, dirs.len())?.len() as u16;
+    let plan = CorePlan::of(config, machine, dirs.len() as u16)?;
     let disks = dirs
         .iter()
         .map(|dir| JournalDisk::of(dir, &Journals::find(dir).unwrap_or_default()));
@@ -443,11 +458,12 @@ pub(crate) fn check_sizes(config: &Config, machine: Machine, dirs: &[PathBuf]) -
         if let Some(dir) = config.settings().journal_dir {
             disk = disk.moved_to(dir, &dirs[0]);
         }
-        let bytes = choose_sizes(config, machine, shards, &disk)?.journal;
+        let owners = plan.owners(config, disk.stripe_width(), disk.existing_owners());
+        let bytes = choose_sizes(config, machine, owners, &disk)?.journal;
         let layout = JournalLayout::of(bytes, config.topic_defaults.max_message_bytes);
         warn_of_small_journals(config, largest_batch(layout.file_bytes));
     }
-    Ok(shards)
+    Ok(plan.shards())
 }
 
 /// The largest batch that every journal takes. One that was not replaced, as on a full disk, has its earlier layout.
@@ -652,6 +668,7 @@ fn topic_limits(config: &Config) -> TopicLimits {
 
 fn store_config(config: &Config, shard: ShardId) -> StoreConfig {
     let mut store = StoreConfig::new(config.node_id, shard);
+    store.mark_ns = MARK_DELAY_NS;
     store.linger_ns = config.linger_us.saturating_mul(1000);
     store.stall_ns = config.stall_limit_ms.saturating_mul(1_000_000);
     store.delete_delay_ms = config.delete_delay_ms;

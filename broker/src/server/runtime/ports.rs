@@ -65,12 +65,13 @@ impl Ports {
         self.kafka.first().map(|(listener, _)| listener.address)
     }
 
-    /// The addresses of one shard: the native one, then Kafka's.
-    pub(super) fn of_shard(&self, shard: u16) -> Vec<SocketAddr> {
+    /// The addresses of one shard: the native one, then Kafka's. A connection shard leaves out those whose clients choose an owner.
+    pub(super) fn of_shard(&self, shard: u16, is_owner: bool) -> Vec<Option<SocketAddr>> {
         let own = |(listener, ports): &(KafkaListener, Vec<u16>)| {
-            with_port(listener.address, ports[usize::from(shard) % ports.len()])
+            (is_owner || !listener.is_shard_aware)
+                .then(|| with_port(listener.address, ports[usize::from(shard) % ports.len()]))
         };
-        std::iter::once(self.native)
+        std::iter::once(is_owner.then_some(self.native))
             .chain(self.kafka.iter().map(own))
             .collect()
     }

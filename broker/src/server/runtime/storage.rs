@@ -26,6 +26,7 @@ use crate::server::datadir::{DataDir, DataDirError};
 use crate::server::sizing::JournalDisk;
 use crate::server::sizing::device::BlockDevice;
 use crate::settings::Config;
+use crate::settings::live::LiveSettings;
 
 /// A locked directory of journals and segments.
 struct OpenDrive {
@@ -41,8 +42,31 @@ struct OpenDrive {
 pub(super) struct DriveSetup {
     pub(super) ring: RingConfig,
     pub(super) queue: DeviceQueue,
+    pub(super) stripe_width: u64,
     /// `None` if the drive is offline.
     pub(super) set: Option<JournalSet>,
+}
+
+impl DriveSetup {
+    /// For a connection shard, whose ring only needs some directory.
+    pub(super) fn none(home: &RingConfig) -> DriveSetup {
+        DriveSetup {
+            ring: home.clone(),
+            queue: DeviceQueue::default(),
+            stripe_width: 1,
+            set: None,
+        }
+    }
+
+    pub(super) fn configure(&self, live: &LiveSettings) {
+        let members = if live.config().given.contains_key("log.journal.writes.per.second") {
+            1
+        } else {
+            self.stripe_width
+        };
+        self.queue
+            .set_small_writes_per_second(live.values().journal_writes_per_second * members);
+    }
 }
 
 pub(super) struct Storage {
@@ -171,14 +195,17 @@ impl Storage {
         })
     }
 
-    /// Whether a core is on the NUMA node of a shard's drive, if there are several.
-    pub(super) fn is_near(&self, shard: usize, core: usize) -> bool {
-        let drive = self.drives[shard % self.drives.len()]
-            .as_ref()
-            .filter(|_| self.drives.len() > 1);
-        drive
-            .and_then(|it| BlockDevice::of(it.data.path()))
-            .is_some_and(|device| device.is_near(core))
+    /// Tells whether a core is on the NUMA node of a shard's drive.
+    pub(super) fn nearness(&self) -> impl Fn(usize, usize) -> bool {
+        let nodes_of =
+            |drive: &Option<OpenDrive>| Some(BlockDevice::of(drive.as_ref()?.data.path())?.numa_nodes());
+        let nodes = Vec::from_iter(self.drives.iter().map(nodes_of));
+        move |shard, core| {
+            nodes[shard % nodes.len()]
+                .iter()
+                .flatten()
+                .any(|node| Path::new(&format!("/sys/devices/system/cpu/cpu{core}/node{node}")).exists())
+        }
     }
 
     /// The next start may find a full disk, or no mount.
@@ -230,7 +257,10 @@ impl Storage {
                 devices.len() - 1
             });
             let (_, ring, queue) = devices[at].clone();
+            ring.syncs.gather_checkpoints_of(&queue);
             Ok(DriveSetup {
+                stripe_width: BlockDevice::of(&layout::home_of(path, ringfence_engine::names::JOURNAL))
+                    .map_or(1, |it| it.stripe_width()),
                 ring: RingConfig {
                     data_dir: path.to_owned(),
                     ..ring

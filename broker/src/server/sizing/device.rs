@@ -1,5 +1,6 @@
 //! What sysfs says about the block device below a directory.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -30,8 +31,9 @@ impl BlockDevice {
     }
 
     fn members(&self) -> impl Iterator<Item = BlockDevice> {
-        let entries = fs::read_dir(self.0.join("slaves"))
+        let entries = ["slaves", "multipath"]
             .into_iter()
+            .flat_map(|name| fs::read_dir(self.0.join(name)))
             .flatten()
             .flatten();
         entries.filter_map(|entry| BlockDevice::at(&entry.path()))
@@ -46,20 +48,52 @@ impl BlockDevice {
         }
     }
 
-    pub(crate) fn is_near(&self, core: usize) -> bool {
-        let node = self
-            .0
-            .ancestors()
-            .find_map(|dir| fs::read_to_string(dir.join("numa_node")).ok());
-        node.is_some_and(|node| {
-            Path::new(&format!("/sys/devices/system/cpu/cpu{core}/node{}", node.trim())).exists()
-        })
+    /// Its own, or those of the devices behind it.
+    pub(crate) fn numa_nodes(&self) -> BTreeSet<u32> {
+        let read = |dir: &Path| {
+            fs::read_to_string(dir.join("numa_node"))
+                .ok()?
+                .trim()
+                .parse::<u32>()
+                .ok()
+        };
+        if let Some(own) = self.0.ancestors().find_map(read) {
+            return [own].into();
+        }
+        // On older kernels, a multipath namespace names no paths, but lies beside links to its controllers.
+        let subsystem = self.0.parent().filter(|dir| dir.join("subsysnqn").exists());
+        let controllers = subsystem.into_iter().flat_map(fs::read_dir).flatten().flatten();
+        controllers
+            .filter_map(|it| read(&it.path()))
+            .chain(self.members().flat_map(|it| it.numa_nodes()))
+            .collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_numa_node_is_found_behind_volumes_arrays_and_multipath() {
+        let sys = tempfile::tempdir().unwrap();
+        for file in [
+            "dm-0/slaves/md0/slaves/nvme0n1/multipath/nvme0c0n1/numa_node",
+            "subsys/nvme1/numa_node",
+            "subsys/nvme1n1/size",
+            "subsys/subsysnqn",
+        ] {
+            let path = sys.path().join(file);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, "1\n").unwrap();
+        }
+        for device in ["dm-0", "subsys/nvme1n1"] {
+            assert_eq!(
+                BlockDevice::at(&sys.path().join(device)).unwrap().numa_nodes(),
+                [1].into()
+            );
+        }
+    }
 
     #[test]
     fn only_a_raid_0_widens_the_stripe() {

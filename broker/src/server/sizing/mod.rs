@@ -95,6 +95,14 @@ impl JournalDisk {
         }
     }
 
+    pub(crate) fn existing_owners(&self) -> Option<u16> {
+        self.existing.map(|(shards, _)| shards)
+    }
+
+    pub(crate) fn stripe_width(&self) -> u64 {
+        device::BlockDevice::of(&self.path).map_or(1, |it| it.stripe_width())
+    }
+
     /// The maximum size of a default journal. Even on a dedicated disk, journals need room for a second generation.
     fn share(&self, shards: u16) -> u64 {
         let parts = if self.holds_segments { 4 } else { 2 };

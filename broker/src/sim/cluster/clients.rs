@@ -228,7 +228,7 @@ impl Cluster {
         if !self.is_up(node) {
             return None;
         }
-        let conn = self.incoming_conn(node);
+        let conn = self.incoming_conn(node, speaks_kafka);
         let wire = self.network.dial((node, conn));
         let codec: Box<dyn Codec> = if speaks_kafka {
             self.accept(node, conn, KAFKA_LISTENER);

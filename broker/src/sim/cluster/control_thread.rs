@@ -212,7 +212,7 @@ impl Cluster {
     }
 
     fn send_published(&mut self, node: u32, published: &Published) {
-        for shard in self.shards(node) {
+        for shard in self.all_shards(node) {
             let security = published
                 .security
                 .clone()
@@ -246,7 +246,7 @@ impl Cluster {
         {
             self.command_now(
                 node,
-                self.shards(node)
+                self.all_shards(node)
                     .map(|shard| (shard, ControlCommand::Stop))
                     .collect(),
             );

@@ -280,7 +280,7 @@ impl GroupRun<'_> {
             *highest = (epoch >= *highest).then_some(epoch)?;
         }
         let node = self.misrouted(partition).or_else(|| self.leader(partition))?;
-        let conn = self.cluster.incoming_conn(node);
+        let conn = self.cluster.incoming_conn(node, true);
         let wire = self.cluster.network.dial((node, conn));
         self.cluster.accept(node, conn, KAFKA_LISTENER);
         Some(wire)

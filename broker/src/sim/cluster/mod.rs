@@ -404,6 +404,11 @@ impl Cluster {
             stall_ns: 0,
             scrub_bytes_per_second: if self.rotting.is_some() { 16 << 20 } else { 0 },
             scrub_interval_ms: 400,
+            mark_ns: if self.plan.has_large_hosts() {
+                100 * MS
+            } else {
+                2 * MS
+            },
             retention_check_ms: if self.plan.compaction.is_some() || self.plan.transactions.is_some() {
                 100
             } else {
@@ -436,6 +441,13 @@ impl Cluster {
                 .iter_mut()
                 .for_each(|store| store.set_cleaner_memory(groups::SMALL_CLEANER_BYTES));
         }
+        if self.plan.has_large_hosts() {
+            process::share_drives(&mut stores, self.plan.drives(), self.plan.seed);
+        }
+        stores.extend(
+            (0..host.settings.connection_shards)
+                .map(|_| ringfence_engine::recovery::offline_store(config.clone())),
+        );
         let info = NodeInfo {
             cluster: ClusterId([3; 16]),
             node: NodeId(node),
@@ -522,6 +534,12 @@ impl Cluster {
 
     fn shards(&self, node: u32) -> impl ExactSizeIterator<Item = ShardId> + use<> {
         (0..self.hosts[&node].settings.shards).map(ShardId)
+    }
+
+    /// The owners and the connection shards.
+    fn all_shards(&self, node: u32) -> impl ExactSizeIterator<Item = ShardId> + use<> {
+        let settings = &self.hosts[&node].settings;
+        (0..settings.shards + settings.connection_shards).map(ShardId)
     }
 
     // The controller.
@@ -710,15 +728,19 @@ impl Cluster {
 
     /// Opens a connection from a node's shard to another node.
     fn dial(&mut self, from: u32, to: u32) -> Socket {
-        let conn = self.incoming_conn(to);
+        let conn = self.incoming_conn(to, false);
         let socket = self.network.connect(from, (to, conn));
         self.accept(to, conn, 0);
         socket
     }
 
     /// Allocates the id of a new connection to a running node, on a random shard as the kernel would.
-    fn incoming_conn(&mut self, node: u32) -> ConnId {
-        let shards = self.shards(node).len();
+    fn incoming_conn(&mut self, node: u32, speaks_kafka: bool) -> ConnId {
+        let shards = if speaks_kafka {
+            self.all_shards(node).len()
+        } else {
+            self.shards(node).len()
+        };
         let shard = ShardId(self.variety.rng().index(shards) as u16);
         self.process(node)
             .expect("the caller knows that it is up")
@@ -727,7 +749,7 @@ impl Cluster {
 
     /// Sends native requests on a new connection. Nobody reads the responses.
     fn send_requests(&mut self, node: u32, requests: impl IntoIterator<Item = Request<BufSlice>>) {
-        let conn = self.incoming_conn(node);
+        let conn = self.incoming_conn(node, false);
         let wire = self.network.dial((node, conn));
         self.accept(node, conn, 0);
         let requests = std::iter::once(Request::Hello(client_hello(None, "tests"))).chain(requests);

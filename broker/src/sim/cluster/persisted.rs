@@ -87,7 +87,8 @@ impl PersistedState {
                 boot.rebooted = true;
             }
         }
-        let admin = AdminService::new(catalog, node.clone(), boot.epoch, 1);
+        let admin =
+            AdminService::new(catalog, node.clone(), boot.epoch, 1).with_shard_count(stores.len() as u16);
         (boot, admin)
     }
 }

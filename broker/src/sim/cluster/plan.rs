@@ -34,6 +34,7 @@ pub struct Plan {
     has_sick_brokers: bool,
     pub(super) has_quorum: bool,
     has_hosted_controller: bool,
+    has_large_hosts: bool,
     pub(super) has_share_group: bool,
 }
 
@@ -57,6 +58,7 @@ impl Plan {
             has_sick_brokers: false,
             has_quorum: false,
             has_hosted_controller: false,
+            has_large_hosts: false,
             has_share_group: false,
         }
     }
@@ -135,6 +137,20 @@ impl Plan {
     pub fn with_hosted_controller(mut self) -> Plan {
         self.has_hosted_controller = self.is_random() && self.seed % 13 >= 6;
         self
+    }
+
+    /// Lets the seed decide whether random faults meet connection shards, a shared write budget and ample space (12 of 17).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_large_hosts(mut self) -> Plan {
+        self.has_large_hosts = (self.is_random() || self.scenario == Some(Scenario::Drives))
+            && !self.plain
+            && self.seed % 17 >= 5;
+        self
+    }
+
+    pub(super) fn has_large_hosts(&self) -> bool {
+        self.has_large_hosts || self.scenario == Some(Scenario::ManyShards)
     }
 
     pub(super) fn hosts_controller(&self) -> bool {

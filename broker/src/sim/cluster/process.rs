@@ -7,6 +7,7 @@ use ringfence_engine::config::StoreConfig;
 use ringfence_engine::io::sim::SimDisk;
 use ringfence_engine::io::{Completion, ConnId, Disk};
 use ringfence_engine::recovery::{RecoverError, open_drive_set, open_set};
+use ringfence_engine::scheduler::DeviceQueue;
 use ringfence_engine::store::{PartitionView, Store};
 use ringfence_engine::types::{Now, PartitionId, ShardId};
 
@@ -45,6 +46,17 @@ pub(super) fn recover(
     (drive..shards).step_by(drives.into()).map(store).collect()
 }
 
+/// As the server does. The space counts as ample even while a disk is full.
+pub(super) fn share_drives(stores: &mut [Store], drives: u16, seed: u64) {
+    let queues = Vec::from_iter((0..drives).map(|_| DeviceQueue::default()));
+    let budget = [200, 5_000][seed as usize / 17 % 2] * stores.len() as u64;
+    for (store, queue) in stores.iter_mut().zip(queues.iter().cycle()) {
+        queue.set_small_writes_per_second(budget);
+        store.share_device(queue.clone());
+        store.set_ample_space(true);
+    }
+}
+
 /// Returns the shard that owns a connection from [`Process::next_conn`].
 pub(super) fn shard_of(conn: ConnId) -> ShardId {
     ShardId((conn.generation - 1) as u16)
@@ -79,6 +91,7 @@ pub(super) struct Process {
     pub(super) admin: Admin,
     pub(super) failed_in_recovery: Vec<PartitionId>,
     cores: Vec<Core>,
+    owners: u16,
     connections: u32,
 }
 
@@ -118,6 +131,7 @@ impl Process {
             admin,
             failed_in_recovery,
             cores: cores.collect(),
+            owners: info.shards,
             connections: 0,
         }
     }
@@ -237,7 +251,7 @@ impl Process {
     }
 
     pub(super) fn roll_and_checkpoint(&mut self, at: PartitionId) {
-        let core = self.core(at.shard(self.cores.len() as u16));
+        let core = self.core(at.shard(self.owners));
         let store = core.shard.store_mut();
         store.begin_segment(at, &mut core.out.disk);
         store.request_checkpoint();
@@ -245,9 +259,7 @@ impl Process {
 
     /// The store of the shard that owns a partition.
     pub(super) fn store(&self, at: PartitionId) -> &Store {
-        self.cores[usize::from(at.shard(self.cores.len() as u16).0)]
-            .shard
-            .store()
+        self.cores[usize::from(at.shard(self.owners).0)].shard.store()
     }
 
     pub(super) fn set_first_producer_epoch(&mut self, epoch: i16) {
@@ -267,8 +279,9 @@ impl Process {
         &self.cores[usize::from(shard.0)].shard
     }
 
+    /// Of the owners.
     pub(super) fn stats(&self) -> impl Iterator<Item = &ShardStats> {
-        self.cores.iter().map(|core| &*core.stats)
+        self.cores[..self.owners.into()].iter().map(|core| &*core.stats)
     }
 
     pub(super) fn shared_stats(&self) -> Vec<Arc<ShardStats>> {
@@ -277,6 +290,6 @@ impl Process {
 
     /// A metric, summed over the shards.
     pub(super) fn total(&self, metric: impl Fn(&ShardStats) -> u64) -> u64 {
-        self.stats().map(metric).sum()
+        self.cores.iter().map(|core| metric(&core.stats)).sum()
     }
 }

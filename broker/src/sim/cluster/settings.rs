@@ -32,7 +32,9 @@ const UNUSUAL: &[&[(&str, &str)]] = &[
 
 #[derive(Clone)]
 pub(super) struct NodeSettings {
+    /// Those that own partitions.
     pub(super) shards: u16,
+    pub(super) connection_shards: u16,
     pub(super) config: Config,
     pub(super) journal_file_bytes: u64,
 }
@@ -123,6 +125,11 @@ impl Variety {
         let config = Config::from_layers(&[Layer::flags(flags.collect())]).expect("good settings");
         NodeSettings {
             shards: shards * self.plan.drives(),
+            connection_shards: if self.plan.has_large_hosts() {
+                *self.rng.pick(&[0, 1, 3])
+            } else {
+                0
+            },
             journal_file_bytes: journal_blocks * 4096,
             config,
         }

@@ -98,6 +98,11 @@ impl FetchPart {
             self.error = Some(WireError::NotLeaderOrFollower);
             self.records.clear();
         }
+        if let Some(state) = state {
+            self.records
+                .iter()
+                .for_each(|piece| state.add_traffic(piece.len()));
+        }
         let view = state.and_then(|state| view_of(store, state));
         FetchedPartition {
             partition: self.partition,

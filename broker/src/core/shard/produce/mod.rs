@@ -37,7 +37,7 @@ use crate::core::replica::unknown_producers::UnknownProducers;
 use crate::core::stats::ShardStats;
 use crate::core::table::Table;
 use crate::core::transaction::{Applicant, Participation};
-use crate::core::work::{ProduceResult, Writer};
+use crate::core::work::{Inspections, ProduceResult, Writer};
 use crate::protocol::error::WireError;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::native::{Acks, ProduceBatch};
@@ -99,6 +99,7 @@ pub(super) type Gated = Box<(Participation, Applicant<GatedWrite>)>;
 /// The batches of a request that have not been started.
 pub(super) struct Intake {
     batches: std::vec::IntoIter<(u32, ProduceBatch<BufSlice>)>,
+    inspections: Inspections,
     part: PartRef,
     writer: Writer,
     acks: Acks,
@@ -182,8 +183,9 @@ impl Produces {
 
     /// Registers a request. [`Self::start`] then takes its batches.
     #[inline]
-    pub(super) fn begin(&mut self, task: ProduceTask, batches: Batches) -> Intake {
+    pub(super) fn begin(&mut self, task: ProduceTask, batches: Batches, inspections: Inspections) -> Intake {
         Intake {
+            inspections,
             writer: task.writer.clone(),
             acks: task.acks,
             part: self.purgatory.insert(task, &batches),
@@ -282,7 +284,11 @@ impl Produces {
         let (_, rules) = intake
             .rules
             .get_or_insert_with(|| (at.topic, self.rules(cx, at.topic, &intake.writer)));
-        match self.validator.check(request, rules) {
+        let inspection = intake.inspections.iter().nth_back(intake.batches.len());
+        match self
+            .validator
+            .check_inspected(request, rules, inspection.and_then(Option::as_ref))
+        {
             Poll::Ready(Ok(ref checked)) => self.pass_gate(cx, state, append, request.token, checked),
             Poll::Ready(Err(it)) => Err(refusal::invalid(cx, at, &it.reason, it.invalid_records)),
             Poll::Pending => Ok(Progress::Waits),
@@ -405,6 +411,7 @@ impl Produces {
         } else {
             cx.stats.produced_batches.add(1);
             cx.stats.produced_bytes.add(append.bytes as u64);
+            state.add_traffic(append.bytes);
         }
         let acks = self
             .purgatory

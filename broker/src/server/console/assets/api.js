@@ -9,7 +9,7 @@
  * @typedef {{severity: Severity, title: string, detail: string, partitions: PartitionId[]}} Problem
  * @typedef {{shard: number, refuses_writes: string | null, partitions: number, leading: number, connections: number,
  *   produced_bytes_per_s: Maybe, fetched_bytes_per_s: Maybe, written_bytes_per_s: Maybe,
- *   drive: Maybe, drive_free_bytes: Maybe,
+ *   drive: Maybe, drive_free_bytes: Maybe, owns_partitions: boolean, busy_percent: Maybe, hop_percent: Maybe,
  *   sync_mean_us: Maybe, sync_p99_us: Maybe, produce_stages: {stage: string, mean_us: number, p99_us: number}[]}} Shard
  * @typedef {{id: number, state: 'up' | 'unresponsive' | 'down', controller: boolean, address: string | null,
  *   kafka_address: string | null, rack: string | null, shards: Shard[], mode: 'drained' | 'decommissioning' | null,

@@ -62,7 +62,8 @@ function produceStages(brokers) {
 }
 
 /** @param {Shard} shard */
-function shardName({ shard, drive, drive_free_bytes: free }) {
+function shardName({ shard, drive, drive_free_bytes: free, owns_partitions: isOwner }) {
+  if (!isOwner) return `${shard} (connections only)`;
   if (drive === null) return shard;
   return `${shard} on drive ${drive}${free === null ? '' : ` (${bytes(free)} free)`}`;
 }
@@ -87,6 +88,8 @@ function describe(broker) {
       ['Written', (shard) => rate(shard.written_bytes_per_s), 'number'],
       ['Sync mean', (shard) => latency(shard.sync_mean_us), 'number'],
       ['Sync p99', (shard) => latency(shard.sync_p99_us), 'number'],
+      ['Busy %', (shard) => count(shard.busy_percent), 'number'],
+      ['Hops %', (shard) => count(shard.hop_percent), 'number'],
     ]));
 }
 
