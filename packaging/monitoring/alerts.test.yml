@@ -358,3 +358,27 @@ tests:
         eval_time: 16m
         exp_samples:
           - { labels: '{alertname="RingfenceCompactionBlocked", job="a", instance="1"}', value: 1 }
+
+  - name: one shard is hot, or all are busy
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_shard_busy_percent{job="a", instance="1", shard="0"}', values: 95x20 }
+      - { series: 'ringfence_shard_busy_percent{job="a", instance="1", shard="1"}', values: 10x20 }
+      - { series: 'ringfence_shard_busy_percent{job="a", instance="2", shard="0"}', values: 95x20 }
+      - { series: 'ringfence_shard_busy_percent{job="a", instance="2", shard="1"}', values: 90x20 }
+      - { series: 'ringfence_shard_partition_bytes_per_second{job="a", instance="1", shard="0", topic="t", partition="4"}', values: 9x20 }
+      - { series: 'ringfence_shard_partition_bytes_per_second{job="a", instance="1", shard="0", topic="t", partition="2"}', values: 1x20 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 5m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 16m
+        exp_samples:
+          - { labels: '{alertname="RingfenceShardHot", job="a", instance="1", shard="0"}', value: 1 }
+    alert_rule_test:
+      - alertname: RingfenceShardHot
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: { job: a, instance: '1', shard: '0', severity: warning }
+            exp_annotations:
+              summary: 'Shard 0 of 1 is nearly saturated. Its busiest partitions: t-4 t-2'
+              runbook_url: docs/reference/alerts.md#ringfenceshardhot

@@ -238,3 +238,18 @@ groups:
         annotations:
           summary: '{{ $value }} compacted partitions on {{ $labels.instance }} are not being cleaned'
           runbook_url: docs/reference/alerts.md#ringfencecompactionblocked
+
+      - alert: RingfenceShardHot
+        expr: >-
+          avg_over_time(ringfence_shard_busy_percent[5m]) > 85
+          and avg_over_time(ringfence_shard_busy_percent[5m])
+          > ignoring (shard) group_left 1.5 * avg without (shard) (avg_over_time(ringfence_shard_busy_percent[5m]))
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            Shard {{ $labels.shard }} of {{ $labels.instance }} is nearly saturated. Its busiest partitions:
+            {{- range printf "sort_desc(ringfence_shard_partition_bytes_per_second{job=%q, instance=%q, shard=%q})" $labels.job $labels.instance $labels.shard | query }}
+            {{ .Labels.topic }}-{{ .Labels.partition }}{{ else }} none{{ end }}
+          runbook_url: docs/reference/alerts.md#ringfenceshardhot
