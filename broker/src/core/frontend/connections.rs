@@ -229,6 +229,7 @@ impl Connections {
                     TrafficRequest::API,
                     crate::protocol::native::scenario::ScenarioRequest::API,
                     crate::protocol::native::share::API,
+                    crate::core::wire::replication::BATCHED_READS,
                 ],
             ]
             .concat(),

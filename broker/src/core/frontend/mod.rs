@@ -986,7 +986,7 @@ impl Frontend {
                     );
                 }
             }
-            Operation::RepairFetch(part) => part.max_bytes = self.limit_bytes(None, part.max_bytes),
+            Operation::RepairFetch(_, bytes) => *bytes = self.limit_bytes(None, *bytes),
             _ => {}
         }
         Ok(())

@@ -13,17 +13,18 @@ use crate::core::metadata::topic::Topic;
 use crate::core::metadata::topic_state::partition_infos;
 use crate::core::metadata_cache::{MetadataCache, broker_info};
 use crate::core::replica::leader::FollowerIdentity as Replica;
+use crate::core::wire::replication::MAX_BATCHED_READS;
 use crate::core::work::Writer;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
-    Ack, FLAG_RESPONSE, FetchPartition, FetchRequest, Frame, FrameError, Isolation, MetadataRequest,
-    MetadataResponse, READS_SPARSE_BATCHES, Refusal, Request, Response, Scope, Setting, TopicInfo,
+    Ack, FLAG_RESPONSE, FetchRequest, Frame, FrameError, Isolation, MetadataRequest, MetadataResponse,
+    READS_SPARSE_BATCHES, Refusal, Request, Response, Scope, Setting, TopicInfo,
 };
 use crate::settings::ValueSource;
 
 const NOT_A_BROKER: &str = "the replica id does not match this connection's Hello";
 const JOINING: &str = "this broker is still joining its cluster; retry, or use another broker";
-const NOT_FOR_REPAIR: &str = "a repair fetch must come from a broker and name one partition";
+const NOT_FOR_REPAIR: &str = "a repair fetch must come from a broker and name 1 to 256 partitions";
 const TOO_MANY: &str = "the response would exceed queued.max.request.bytes; name fewer topics at once";
 
 pub(super) enum Dispatch {
@@ -77,19 +78,14 @@ pub(super) fn dispatch(
     }))
 }
 
-fn fetch(peer: Option<Replica>, mut request: FetchRequest) -> Result<Dispatch, Refusal> {
+fn fetch(peer: Option<Replica>, request: FetchRequest) -> Result<Dispatch, Refusal> {
     if request.replica.map(|node| node.0) != peer.map(|peer| peer.node) {
         return Err(invalid(NOT_A_BROKER));
     }
     match (request.isolation, peer) {
-        (Isolation::Repair, Some(_)) if request.partitions.len() == 1 => {
-            let part = request.partitions.remove(0);
-            let max_bytes = part.max_bytes.min(request.max_bytes);
-            Ok(Dispatch::Submit(Operation::RepairFetch(FetchPartition {
-                max_bytes,
-                ..part
-            })))
-        }
+        (Isolation::Repair, Some(_)) if (1..=MAX_BATCHED_READS).contains(&request.partitions.len()) => Ok(
+            Dispatch::Submit(Operation::RepairFetch(request.partitions, request.max_bytes)),
+        ),
         (Isolation::Repair, _) => Err(invalid(NOT_FOR_REPAIR)),
         // A ping.
         (_, Some(_)) if request.max_bytes == 0 && request.partitions.is_empty() => Ok(Dispatch::Respond(

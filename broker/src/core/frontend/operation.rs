@@ -25,7 +25,8 @@ pub(crate) enum Operation {
     Produce(Produce),
     Fetch(Fetch),
     /// A replica's fetch of records to repair its damaged copy.
-    RepairFetch(FetchPartition),
+    /// With the bytes that they share.
+    RepairFetch(Vec<FetchPartition>, u32),
     EpochEnd(Vec<EpochLookup>),
     ListOffsets(Isolation, Vec<OffsetLookup>),
     Inspect(Inspect),

@@ -141,13 +141,7 @@ macro_rules! items_without_records {
     };
 }
 
-items_without_records!(
-    EpochLookup,
-    FetchPartition,
-    OffsetLookup,
-    RecordDeletion,
-    RepairCommand
-);
+items_without_records!(EpochLookup, OffsetLookup, RecordDeletion, RepairCommand);
 
 /// Spares the owner the checksums, the decompression and the walk over the records. Nothing waits here, so the order holds.
 #[inline(never)]
@@ -251,10 +245,7 @@ impl Router {
         match operation {
             Operation::Produce(request) => self.produce(cx, key, request),
             Operation::Fetch(request) => self.fetch(cx, key, reply_to, request),
-            Operation::RepairFetch(part) => {
-                let work = |mut parts: Vec<(u32, FetchPartition)>| WorkKind::RepairRead(0, parts.remove(0).1);
-                self.scatter(cx, key, vec![(0, part)], Scatter::new(WorkResult::Fetch, work));
-            }
+            Operation::RepairFetch(parts, bytes) => self.read_for_replica(key, parts, bytes, cx.out),
             Operation::EpochEnd(items) => self.scatter(
                 cx,
                 key,
@@ -373,6 +364,24 @@ impl Router {
         );
     }
 
+    /// Takes no forwarding quota, because a repair must not wait for producers.
+    fn read_for_replica(&mut self, key: u64, parts: Vec<FetchPartition>, bytes: u32, out: &mut Outbox) {
+        let share = bytes.div_ceil(parts.len() as u32);
+        for (index, mut part) in numbered(parts) {
+            part.max_bytes = part.max_bytes.min(share);
+            self.send(
+                key,
+                (part.partition.shard(self.shards), None),
+                u64::MAX,
+                WorkKind::RepairRead(index, part),
+                out,
+            );
+        }
+        if let Some(call) = self.calls.get_mut(key) {
+            call.state = CallState::Gather(WorkResult::Fetch(Vec::new()));
+        }
+    }
+
     fn inspect(&mut self, cx: &mut Context<'_>, key: u64, request: Inspect) {
         let Inspect {
             inspection,
@@ -425,9 +434,8 @@ impl Router {
             return;
         };
         refuse_protected(cx, reply_to, &mut items, &mut scatter.results);
-        // No client would retry acks=0, and a repair must not wait for producers.
-        let has_quota = !matches!(reply_to, ReplyTo::Unacknowledged { .. })
-            && !matches!(scatter.results, WorkResult::Fetch(_));
+        // No client would retry acks=0.
+        let has_quota = !matches!(reply_to, ReplyTo::Unacknowledged { .. });
         let shards = self.shards;
         let owner = |(_, item): &(u32, T)| item.partition().shard(shards);
         match items.first().map(owner) {

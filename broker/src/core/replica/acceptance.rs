@@ -6,23 +6,9 @@
 //!
 //! A follower accepts an epoch by copying its first batch, or by writing its own `EpochStart` once both logs end at the
 //! same offset. It then sends that epoch as its last fetched epoch. Followers of earlier releases do not
-//! [announce](ANNOUNCEMENT) support, and count without accepting.
+//! announce support, and count without accepting.
 
-use ringfence_engine::types::{Offset, PartitionId, TopicId};
-
-use super::log_start::REPORT_EPOCH;
-use crate::protocol::native::Ack;
-
-/// Sent at the start of a fetch session by a follower that accepts epochs. Older leaders ignore it as an unknown
-/// partition.
-pub(crate) const ANNOUNCEMENT: Ack = Ack {
-    partition: PartitionId {
-        topic: TopicId(*b"accepts-epochs.."),
-        index: 0,
-    },
-    epoch: REPORT_EPOCH,
-    durable_end: Offset(0),
-};
+use ringfence_engine::types::Offset;
 
 /// Whether a follower has accepted the leader's epoch, according to its fetch. Ordered from strongest to weakest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

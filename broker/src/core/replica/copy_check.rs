@@ -20,7 +20,6 @@ use crate::protocol::native::FetchedPartition;
 use round::Round;
 pub(crate) use round::{Findings, Kept, Probe, Scope};
 
-const PROBE_TIMEOUT_MS: u64 = 5_000;
 /// The pause between rounds: while an operator waits, while I/O errors may be an outage, and once they have lasted.
 const AWAITED_PAUSE_MS: u64 = 100;
 const OUTAGE_PAUSE_MS: u64 = 2_000;
@@ -38,7 +37,6 @@ struct FailingRead {
 struct InFlight {
     token: u64,
     probe: Probe,
-    deadline: u64,
 }
 
 #[derive(Debug, Default)]
@@ -170,21 +168,17 @@ impl CopyChecks {
         (check.round, check.began_at, check.ended_at) = (Some(Round::new(scope)), now.mono, None);
     }
 
-    pub(crate) fn poll(&mut self, now: Now, id: PartitionId) -> Step {
+    pub(crate) fn poll(&mut self, now: Now, id: PartitionId, has_timed_out: bool) -> Step {
         let Some(check) = self.checks.get_mut(&id) else {
             return Step::Wait;
         };
         match (check.in_flight, check.round.as_ref().map(Round::probe)) {
             (_, None) => Step::Wait,
-            (Some(sent), _) if sent.deadline > now.mono => Step::Wait,
+            (Some(_), _) if !has_timed_out => Step::Wait,
             (None, Some(Some(probe))) => {
                 self.last_token += 1;
-                let (token, deadline) = (self.last_token, now.after_ms(PROBE_TIMEOUT_MS));
-                check.in_flight = Some(InFlight {
-                    token,
-                    probe,
-                    deadline,
-                });
+                let token = self.last_token;
+                check.in_flight = Some(InFlight { token, probe });
                 Step::Send { token, probe }
             }
             (Some(_), _) | (None, Some(None)) => {

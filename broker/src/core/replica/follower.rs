@@ -17,6 +17,7 @@ use ringfence_engine::types::{LeaderEpoch, Offset};
 use super::safety_stop;
 use crate::canary::{self, Canary, Mutant};
 use crate::core::metadata::records::PartitionRecord;
+use crate::core::wire::replication::{Divergence, FetchOutcome};
 use crate::protocol::error::WireError;
 use crate::protocol::native::FetchedPartition;
 use crate::settings::TopicSettings;
@@ -231,10 +232,10 @@ impl Follower {
     /// Stops because `response` asks for the truncation of records in `own` that may be committed.
     pub(crate) fn stop<B>(&mut self, response: &FetchedPartition<B>, own: &PartitionView) {
         // Of a fork in an earlier epoch, either side may be the one that was written after the rollback.
-        let is_in_doubt = response.diverging_epoch == Some(self.epoch)
-            && own.epoch != self.epoch
-            && response.diverging_end >= Some(self.high_watermark);
-        self.is_forked = is_in_doubt || response.high_watermark > response.diverging_end;
+        let divergence = FetchOutcome::of(response).divergence();
+        let is_in_doubt = own.epoch != self.epoch
+            && divergence.is_some_and(|it| it.epoch == self.epoch && it.end >= self.high_watermark);
+        self.is_forked = is_in_doubt || response.high_watermark > divergence.map(|it| it.end);
         self.enter(Stage::Stopped);
     }
 
@@ -344,7 +345,7 @@ impl Follower {
         if response.epoch != Some(self.epoch) && !canary::has(Canary::UnfencedFetch) {
             return Step::Again;
         }
-        let (Some(epoch), Some(end)) = (response.diverging_epoch, response.diverging_end) else {
+        let FetchOutcome::Diverged(Divergence { epoch, end }) = FetchOutcome::of(response) else {
             return Step::Take;
         };
         let own_end = end_of(epoch).map_or(own.log_start, |(_, end)| end);

@@ -3,20 +3,16 @@
 //! Followers learn the leader's log start from fetch responses, and report their own once it is durable. The leader
 //! needs the reports to acknowledge DeleteRecords, and to keep a replica that still has deleted records out of the ISR.
 //!
-//! Protocol version 1 has no field for the report. It travels as a `FetchAck` entry with the epoch [`REPORT_EPOCH`], which older leaders
-//! ignore like any epoch but their own. A follower announces that it reports with an empty `FetchAck`. An older follower is taken to have
+//! A follower announces that it reports. An older follower is taken to have
 //! applied a response when it fetches again.
 
 use std::collections::BTreeMap;
 
 use ringfence_engine::batch::BatchHeader;
 use ringfence_engine::io::ConnId;
-use ringfence_engine::types::{LeaderEpoch, Offset};
+use ringfence_engine::types::Offset;
 
 use super::leader::FollowerIdentity;
-
-/// Marks a `FetchAck` entry whose offset is the follower's log start.
-pub(crate) const REPORT_EPOCH: LeaderEpoch = LeaderEpoch(i32::MAX as u32);
 
 /// Whether a follower whose log start falls inside this batch restarts its log at the base offset. A filler batch is
 /// clipped instead, because below the leader's log start it also covers records that were deleted rather than

@@ -4,7 +4,6 @@ pub(crate) mod acceptance;
 pub(crate) mod copy_check;
 pub(crate) mod failed;
 pub(crate) mod follower;
-pub(crate) mod horizon;
 pub(crate) mod leader;
 pub(crate) mod log_start;
 pub(crate) mod moves;

@@ -23,8 +23,8 @@ use crate::core::replica::safety_stop::{Evidence, LastCommitted};
 use crate::protocol::error::WireError;
 use crate::protocol::native::FetchedPartition;
 
-/// Timeout of a read from the leader, and the backoff after one has failed.
-const REQUEST_TIMEOUT_MS: u64 = 5_000;
+/// The pauses after a read has shown that the leader lacks records, and after one has failed.
+const LACKING_PAUSE_MS: u64 = 5_000;
 const BACKOFF_MS: u64 = 500;
 
 /// What the shard must do for a deferred deletion.
@@ -49,7 +49,7 @@ pub(crate) enum ResyncStep {
 struct Verification {
     leader: u32,
     next: Offset,
-    /// Monotonic time of the next read.
+    /// Monotonic time of the next read; never while one is awaited.
     due: u64,
     has_failed: bool,
     is_scrubbed: bool,
@@ -92,6 +92,13 @@ impl ResyncGuard {
         }
     }
 
+    pub(crate) fn on_timeout(&mut self, id: PartitionId) {
+        let verification = self.deferred.get_mut(&id).and_then(|it| it.verification.as_mut());
+        if let Some(verification) = verification.filter(|it| it.due == u64::MAX) {
+            verification.due = 0;
+        }
+    }
+
     pub(crate) fn partitions(&self) -> Vec<PartitionId> {
         self.deferred.keys().copied().collect()
     }
@@ -131,7 +138,7 @@ impl ResyncGuard {
             match evidence {
                 Evidence::Matches => (verification.has_last_committed, verification.due) = (true, 0),
                 Evidence::Inconclusive => verification.due = now.after_ms(BACKOFF_MS),
-                Evidence::Lacks => verification.due = now.after_ms(REQUEST_TIMEOUT_MS),
+                Evidence::Lacks => verification.due = now.after_ms(LACKING_PAUSE_MS),
             }
             return Some(evidence);
         }
@@ -192,7 +199,7 @@ impl Deferred {
         if verification.due > now.mono {
             return ResyncStep::Wait;
         }
-        verification.due = now.after_ms(REQUEST_TIMEOUT_MS);
+        verification.due = u64::MAX;
         ResyncStep::Read {
             leader,
             offset: unconfirmed.map_or(verification.next, |last| last.offset),

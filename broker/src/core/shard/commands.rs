@@ -77,7 +77,7 @@ impl Shard {
             ControlCommand::Brokers { brokers, controller } => {
                 self.metadata.set_controller(controller);
                 self.metadata.set_fenced_brokers(now, brokers.fenced);
-                self.on_brokers(now, brokers.live);
+                self.on_brokers(now, brokers.live, out);
             }
             ControlCommand::Throttle(granted) => self.throttle(granted),
             ControlCommand::FailedDrives(drives) => self.metadata.set_failed_drives(drives),
@@ -100,7 +100,7 @@ impl Shard {
                 self.peers.on_dialed(now, (node, shard), socket, out);
             }
             ControlCommand::Dialed { node, shard, socket } => {
-                self.links.on_dialed(now, node, shard, socket, out);
+                self.fetcher.on_dialed(now, node, shard, socket, out);
             }
             ControlCommand::ProducerIds(ids) => self.frontend.grant_producer_ids(Some(ids), out),
             ControlCommand::NoProducerIds => self.frontend.grant_producer_ids(None, out),

@@ -82,12 +82,14 @@ impl Shard {
                 });
             }
             (EpochLookupWaiter::Diverged { from, response }, Ok(())) => {
-                self.on_fetched(now, &id, from, &response, out);
+                self.with_fetcher(now, out, |it, cx| it.on_fetched(cx, &id, from, &response));
             }
-            (EpochLookupWaiter::NextFetch, Ok(())) => self.queue_fetch(&id),
+            (EpochLookupWaiter::NextFetch, Ok(())) => {
+                self.with_fetcher(now, out, |it, cx| it.queue_fetch(cx, &id))
+            }
             // Retry later: the damage may be repaired by then.
             (EpochLookupWaiter::Diverged { .. } | EpochLookupWaiter::NextFetch, Err(_)) => {
-                self.fetch_later(now, id);
+                self.with_fetcher(now, out, |it, cx| it.fetch_later(cx, id));
             }
             (
                 EpochLookupWaiter::Client {

@@ -287,27 +287,35 @@ impl Shard {
                 offset,
                 horizon,
             }) => {
-                return self.on_repair_read(now, (call, index), (partition, offset, horizon), result, out);
+                return self.with_repairs(now, out, |it, cx| {
+                    it.on_repair_read(cx, (call, index), (partition, offset, horizon), result)
+                });
             }
             Some(StoreCall::SaveDiverged) => {
-                return self.with_diverged_tails(now, out, |tails, cx| tails.on_read(cx, partition, result));
+                return self.with_fetcher(now, out, |it, cx| {
+                    it.with_diverged_tails(cx, |tails, cx| tails.on_read(cx, partition, result))
+                });
             }
             Some(StoreCall::ForkCheck) => {
-                return self
-                    .on_fork_check_read(now, partition, out, |check| check.on_own_read(now, token, result));
+                return self.with_fetcher(now, out, |it, cx| it.on_own_read(cx, token, partition, result));
             }
-            Some(StoreCall::OwnCopy) => return self.on_own_copy(now, partition, result, out),
+            Some(StoreCall::OwnCopy) => {
+                return self.with_repairs(now, out, |it, cx| it.on_own_copy(cx, partition, result));
+            }
             Some(StoreCall::Read { task, part }) => (task, part),
             Some(StoreCall::FollowerRead(read)) => {
                 return self.on_follower_read(now, token, read, result, out);
             }
-            Some(StoreCall::LossRead(place)) => return self.on_loss_read(now, place, result, out),
+            Some(StoreCall::LossRead(place)) => {
+                return self.with_repairs(now, out, |it, cx| it.on_loss_read(cx, place, result));
+            }
             _ => return,
         };
-        let may_be_repaired = matches!(result, Err(ReadError::Damaged { .. })) && self.may_repair(partition);
+        let may_be_repaired = matches!(result, Err(ReadError::Damaged { .. }))
+            && self.with_repairs(now, out, |it, cx| it.may_repair(cx, partition));
         if may_be_repaired {
             // A consumer is waiting, so start the repair now.
-            self.repair_from_replicas(now, out);
+            self.with_repairs(now, out, |it, cx| it.repair_from_replicas(cx));
         }
         let result = result.map_err(|error| match error {
             // A retriable error, because the range may be repaired soon.

@@ -21,16 +21,15 @@ use ringfence_engine::error::ReadError;
 use ringfence_engine::store::{ReadBytes, Store};
 use ringfence_engine::types::{Now, PartitionId};
 
+use super::fetcher::FETCHES_PER_LAG;
 use super::partitions::Partitions;
-use super::replica_fetcher::FETCHES_PER_LAG;
 use super::{RunState, Shard, StoreCall};
 use crate::core::event::Outbox;
 use crate::core::metadata_cache::MetadataCache;
-use crate::core::replica::acceptance::ANNOUNCEMENT;
 use crate::core::replica::leader::FollowerIdentity;
-use crate::core::replica::log_start::REPORT_EPOCH;
 use crate::core::stats::ShardStats;
 use crate::core::table::Table;
+use crate::core::wire::replication::{Capability, FollowerAck};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{Ack, FetchPartition};
 
@@ -113,9 +112,8 @@ impl Shard {
         acks: Vec<Ack>,
         out: &mut Outbox,
     ) {
-        if acks.is_empty() || acks == [ANNOUNCEMENT] {
-            self.follower_sessions
-                .on_announcement(follower_id, !acks.is_empty());
+        if let Some(capability) = Capability::of(&acks) {
+            return self.follower_sessions.on_announcement(follower_id, capability);
         }
         for ack in acks {
             let Some(state) = self.partitions.get_mut(&ack.partition) else {
@@ -128,12 +126,17 @@ impl Shard {
             if leader.awaits_confirmation() {
                 self.follower_sessions.wake(slot);
             }
-            if ack.epoch == REPORT_EPOCH {
-                leader.log_starts.reported(follower_id, ack.durable_end);
-                self.follower_sessions.wake(slot);
-                self.wake_deletions(now, ack.partition, out);
-            } else if leader.acked(now.mono, follower_id, ack.epoch, ack.durable_end) {
-                self.complete_parked(now, slot, true, out);
+            match FollowerAck::of(&ack) {
+                FollowerAck::LogStart(start) => {
+                    leader.log_starts.reported(follower_id, start);
+                    self.follower_sessions.wake(slot);
+                    self.wake_deletions(now, ack.partition, out);
+                }
+                FollowerAck::Synced { epoch, end } => {
+                    if leader.acked(now.mono, follower_id, epoch, end) {
+                        self.complete_parked(now, slot, true, out);
+                    }
+                }
             }
         }
     }

@@ -2,8 +2,9 @@
 
 use ringfence_engine::types::{Now, PartitionId};
 
+use super::link_id::LinkId;
 use super::partition::{Partition, Role};
-use super::{LinkId, RunState, Shard};
+use super::{RunState, Shard};
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
 use crate::core::metadata::records::PartitionRecord;
@@ -41,9 +42,8 @@ impl Shard {
         if !self.unstable_isrs.is_empty() {
             self.review_throttle();
         }
-        self.resume_repairs(now, out);
-        self.repair_from_replicas(now, out);
-        self.review_resyncs(now, out);
+        self.peer_reads.forget_expired(now);
+        self.with_repairs(now, out, super::Repairs::review);
         self.send_claims(out);
     }
 
@@ -107,7 +107,7 @@ impl Shard {
         let live = Vec::from_iter(brokers.values().filter(|_| is_on));
         let peers = probe.pings.begin_round(now.mono, me, &live);
         let link = |node: u32| LinkId::for_ping(self.id, node, brokers[&node].shards);
-        self.links.ping(&Vec::from_iter(peers.into_iter().map(link)));
+        self.fetcher.ping(&Vec::from_iter(peers.into_iter().map(link)));
     }
 
     pub(super) fn check_isr(&mut self, now: Now, id: PartitionId, out: &mut Outbox) {
@@ -148,7 +148,7 @@ impl Shard {
         let is_isolated = self.metadata.settings().evicts_slow_brokers
             && leader.is_isolated(now.mono, record, is_up, |it| self.follower_sessions.heard_at(it));
         let blocks_isr = (record.isr.len() as u32) < topic.settings.min_insync_replicas
-            && self.replica_repairs.wants_successor(&self.store, id, record);
+            && self.repairs.wants_successor(&self.store, id, record);
         if let Some(event) = next_request(
             now,
             lag,

@@ -14,25 +14,25 @@ mod commands;
 mod coordinator;
 mod delete_records;
 mod deletion;
-mod diverged_tails;
 mod epochs;
 mod fetch;
+mod fetcher;
 mod follower_session;
 #[cfg(feature = "sim")]
 mod invariants;
 mod isr;
 mod lag;
 mod latencies;
+mod link_id;
 mod log_ends;
 mod messages;
 mod offsets;
 mod partition;
 mod partitions;
+mod peer_reads;
 mod pings;
 mod produce;
 mod repair;
-mod replica_fetcher;
-mod replica_repair;
 mod roles;
 mod session;
 mod shares;
@@ -49,7 +49,7 @@ mod watches;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use ringfence_engine::io::{ConnId, NetEvent, NetOp};
+use ringfence_engine::io::{ConnId, NetEvent};
 use ringfence_engine::store::{Store, StoreEvent};
 use ringfence_engine::types::{LeaderEpoch, Now, PartitionId, ShardId};
 use ringfence_engine::validation::Validator;
@@ -61,9 +61,7 @@ use crate::core::group::GroupCoordinator;
 use crate::core::listener::ConnectionQuota;
 use crate::core::metadata_cache::{MetadataCache, NodeInfo};
 use crate::core::peers::{PeerResult, Peers};
-use crate::core::replica::copy_check::CopyChecks;
 use crate::core::replica::moves::MoveProgress;
-use crate::core::replica::resync::ResyncGuard;
 use crate::core::share::{ShareIoResult, Shares};
 use crate::core::stats::stages::RecentStages;
 use crate::core::stats::{RecentLatency, ShardStats};
@@ -72,13 +70,13 @@ use crate::core::transaction::TransactionCoordinator;
 use crate::protocol::timeline::Report;
 use crate::settings::{BrokerSettings, Limits, TopicOptions};
 use commands::PendingCommands;
-use diverged_tails::DivergedTails;
 use fetch::Fetches;
+use fetcher::Fetcher;
 use follower_session::{FollowerSessions, PendingRequest};
 use partitions::{Partitions, Slot};
+use peer_reads::PeerReads;
 use produce::{ProducerMemory, Produces};
-use replica_fetcher::{LinkId, Links};
-use replica_repair::ReplicaRepairs;
+use repair::Repairs;
 use shutdown::RunState;
 use store_events::StoreCall;
 use tasks::Task;
@@ -124,13 +122,10 @@ pub(crate) struct Shard {
     /// See [`crate::core::command::ControlCommand::ControlledShutdown`].
     in_controlled_shutdown: bool,
     follower_sessions: FollowerSessions,
-    links: Links,
+    fetcher: Fetcher,
     latency_probe: latencies::LatencyProbe,
-    replica_repairs: ReplicaRepairs,
-    copy_checks: CopyChecks,
-    waiting_repairs: Vec<repair::WaitingRepair>,
-    resync_guard: ResyncGuard,
-    diverged_tails: DivergedTails,
+    repairs: Repairs,
+    peer_reads: PeerReads,
     move_progress: MoveProgress,
     /// When the next ISR check is due.
     isr_check_at: u64,
@@ -223,7 +218,7 @@ impl Shard {
             session_expires_at: None,
             in_controlled_shutdown: false,
             metadata: MetadataCache::new(node),
-            links: Links::new(limits.replica_fetchers),
+            fetcher: Fetcher::new(limits.replica_fetchers),
             latency_probe: latencies::LatencyProbe::new(),
             limits,
             store,
@@ -233,11 +228,8 @@ impl Shard {
             store_calls: Table::default(),
             deadlines: BTreeSet::new(),
             follower_sessions,
-            replica_repairs: ReplicaRepairs::default(),
-            copy_checks: CopyChecks::default(),
-            waiting_repairs: Vec::new(),
-            resync_guard: ResyncGuard::default(),
-            diverged_tails: DivergedTails::default(),
+            repairs: Repairs::default(),
+            peer_reads: PeerReads::default(),
             move_progress: MoveProgress::default(),
             isr_check_at: 0,
             full_isr_check_at: 0,
@@ -290,7 +282,7 @@ impl Shard {
             self.produces.next_wake(),
             Some(self.publish_at),
             self.follower_sessions.next_wake(),
-            self.links.next_wake(),
+            self.fetcher.next_wake(),
             (!self.metadata.brokers().is_empty() && self.is_owner()).then_some(self.isr_check_at),
         ]
         .into_iter()
@@ -314,7 +306,7 @@ impl Shard {
 
     /// Whether a connection leads to another broker.
     pub(crate) fn is_peer(&self, conn: ConnId) -> bool {
-        self.links.has(conn) || self.peers.has(conn) || self.frontend.is_from_broker(conn)
+        self.fetcher.has(conn) || self.peers.has(conn) || self.frontend.is_from_broker(conn)
     }
 
     pub(crate) fn store_mut(&mut self) -> &mut Store {
@@ -347,7 +339,7 @@ impl Shard {
         self.store.turn_end(now, &mut out.disk);
         self.pump(now, out);
         self.pump_follower_sessions(now, out);
-        self.pump_links(now, out);
+        self.with_fetcher(now, out, Fetcher::turn_end);
         self.peers
             .turn_end(now, |node| self.metadata.brokers().contains_key(&node), out);
         self.pump(now, out);
@@ -468,26 +460,80 @@ impl Shard {
         if self.peers.owns(&event) {
             return self.peers.on_net(now, self.metadata.node(), &event, out);
         }
-        if let NetEvent::Adopted { conn, tag } = event
-            && let Some(link_id) = LinkId::of_tag(tag)
-        {
-            return self
-                .links
-                .on_adopted(now, conn, link_id, self.metadata.node(), out);
+        if !self.fetcher.owns(&event) {
+            return self.with_frontend(now, out, |frontend, cx| frontend.on_net(cx, event));
         }
-        match event {
-            NetEvent::Received { conn, data: [] } if self.links.has(conn) => {
-                out.net.push(NetOp::Close { conn, abort: true });
+        self.with_fetcher(now, out, |it, cx| it.on_net(cx, event));
+        while let Some(event) = self.fetcher.next_event() {
+            self.with_repairs(now, out, |it, cx| it.on_read_event(cx, event));
+        }
+    }
+
+    #[inline]
+    fn with_fetcher<T>(
+        &mut self,
+        now: Now,
+        out: &mut Outbox,
+        call: impl FnOnce(&mut Fetcher, &mut fetcher::Context<'_>) -> T,
+    ) -> T {
+        let mut cx = fetcher::Context {
+            now,
+            in_controlled_shutdown: self.in_controlled_shutdown,
+            store: &mut self.store,
+            store_calls: &mut self.store_calls,
+            partitions: &mut self.partitions,
+            reads: &mut self.peer_reads,
+            fetches: &mut self.fetches,
+            watches: &mut self.watches,
+            latency_probe: &mut self.latency_probe,
+            metadata: &self.metadata,
+            limits: &self.limits,
+            stats: &self.stats,
+            out,
+        };
+        call(&mut self.fetcher, &mut cx)
+    }
+
+    /// Calls [`Repairs`], then acts on its outputs.
+    #[cold]
+    fn with_repairs<T>(
+        &mut self,
+        now: Now,
+        out: &mut Outbox,
+        call: impl FnOnce(&mut Repairs, &mut repair::Context<'_>) -> T,
+    ) -> T {
+        let mut cx = repair::Context {
+            now,
+            store: &mut self.store,
+            store_calls: &mut self.store_calls,
+            partitions: &mut self.partitions,
+            reads: &mut self.peer_reads,
+            metadata: &self.metadata,
+            stats: &self.stats,
+            out,
+        };
+        let result = call(&mut self.repairs, &mut cx);
+        self.serve_repairs(now, out);
+        result
+    }
+
+    fn serve_repairs(&mut self, now: Now, out: &mut Outbox) {
+        while let Some(output) = self.repairs.next_output() {
+            match output {
+                repair::Output::Finished(call, result) => self.finish(now, call, result, out),
+                repair::Output::Delete(id, commands) => {
+                    self.record_resync(now, id);
+                    for command in commands {
+                        self.begin_drop(now, command, id, out);
+                    }
+                }
+                repair::Output::Keep(id, commands) => {
+                    for command in commands {
+                        self.commands.finish_effect(command, id, Ok(()));
+                        self.commands.report_if_done(command, out);
+                    }
+                }
             }
-            NetEvent::Received { conn, data } if self.links.has(conn) => {
-                self.on_link_bytes(now, conn, data, out);
-            }
-            NetEvent::Filled { conn, buf } if self.links.has(conn) => {
-                self.on_link_filled(now, conn, buf, out);
-            }
-            NetEvent::Sent { conn, .. } if self.links.has(conn) => {}
-            NetEvent::Closed { conn } if self.links.has(conn) => self.on_link_closed(now, conn),
-            event => self.with_frontend(now, out, |frontend, cx| frontend.on_net(cx, event)),
         }
     }
 

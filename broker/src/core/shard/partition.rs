@@ -8,9 +8,9 @@ use std::cell::{Cell, RefCell};
 use ringfence_engine::store::LogHandle;
 use ringfence_engine::types::{LeaderEpoch, PartitionId};
 
+use super::fetcher::Attachment;
 use super::partitions::Slot;
 use super::produce::Parked;
-use super::replica_fetcher::Attachment;
 use crate::canary::Mutant;
 use crate::core::replica::follower::Follower;
 use crate::core::replica::leader::Leader;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use ringfence_engine::error::{CommandError, FenceReason};
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
 
+use super::fetcher::Fetcher;
 use super::partition::{Partition, Role};
 use super::{Shard, StoreCall};
 use crate::core::command::ShardEvent;
@@ -70,7 +71,7 @@ impl Shard {
             });
             // Update the metadata first, so that requests rejected by the role change learn the new leader.
             self.metadata.put_topic(Arc::clone(&topic));
-            self.resync_guard.on_metadata(topic.id);
+            self.repairs.on_metadata(topic.id);
             // An empty log must not stand in for the one on the drive.
             if crate::core::drives::is_offline(&self.store) {
                 continue;
@@ -92,7 +93,7 @@ impl Shard {
             }
         }
         self.adopt_topic_defaults();
-        self.review_resyncs(now, out);
+        self.with_repairs(now, out, |it, cx| it.review_resyncs(cx));
         // One line per update: a lost broker changes thousands of partitions at once.
         let shrunk = self.stats.isr_shrinks.get() - before.0;
         let expanded = self.stats.isr_expands.get() - before.1;
@@ -179,11 +180,11 @@ impl Shard {
                     follower.update(me, record);
                     if self.in_controlled_shutdown && !record.isr.contains(&me) {
                         // Controlled shutdown: stop fetching once out of the ISR, and ignore responses still in flight.
-                        self.remove_from_fetchers(id);
-                        self.refetch(&id);
+                        self.with_fetcher(now, out, |it, cx| it.detach(cx, id));
+                        self.with_fetcher(now, out, |it, cx| it.refetch(cx, &id));
                     }
                 }
-                self.queue_fetch(&id);
+                self.with_fetcher(now, out, |it, cx| it.queue_fetch(cx, &id));
                 return;
             }
             Some(_) => {}
@@ -201,7 +202,7 @@ impl Shard {
             self.make_follower(now, id, record, out);
             return;
         }
-        self.remove_from_fetchers(id);
+        self.with_fetcher(now, out, |it, cx| it.detach(cx, id));
         if let Some(state) = self.partitions.get_mut(&id) {
             state.begin_become_leader(epoch);
         }
@@ -211,6 +212,50 @@ impl Shard {
         });
         self.commands.add_effect(token);
         self.store.begin_epoch(now, call, id, epoch, &mut out.disk);
+    }
+
+    /// Applies a change to the live brokers or their shard counts.
+    pub(super) fn on_brokers(
+        &mut self,
+        now: Now,
+        brokers: Vec<crate::protocol::native::BrokerInfo>,
+        out: &mut Outbox,
+    ) {
+        let brokers = brokers
+            .into_iter()
+            .map(|broker| (broker.node.0, broker))
+            .collect();
+        if brokers == *self.metadata.brokers() {
+            return;
+        }
+        self.metadata.set_brokers(now, brokers);
+        if self.metadata.settings().evicts_slow_brokers {
+            // The usual round trips must be known before a test injects its first fault.
+            self.latency_probe.hurry();
+            self.isr_check_at = self.isr_check_at.min(now.mono);
+        }
+        for state in self.partitions.values_mut() {
+            let slot = state.slot();
+            let Some(leader) = state.leader_mut() else {
+                continue;
+            };
+            for (node, broker) in self.metadata.brokers() {
+                if leader.forget_replaced_disk(*node, broker.generation) {
+                    // The follower must fetch again to report its position.
+                    self.follower_sessions.wake(slot);
+                }
+            }
+        }
+        self.with_fetcher(now, out, Fetcher::on_brokers);
+    }
+
+    fn make_follower(&mut self, now: Now, id: PartitionId, record: &PartitionRecord, out: &mut Outbox) {
+        if let Some(slot) = self.with_fetcher(now, out, |it, cx| it.follow(cx, id, record)) {
+            // Parked producers and consumers must find the new leader.
+            self.fail_parked(now, id, InDoubt::Deposed, out);
+            self.wake(slot);
+            self.with_fetcher(now, out, |it, cx| it.queue_fetch(cx, slot));
+        }
     }
 
     /// Stops serving a displaced replica, and keeps its records. It is a stray from the next start on.

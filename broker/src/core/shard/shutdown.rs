@@ -36,6 +36,7 @@ impl Shard {
     pub(super) fn proceed_to_stop(&mut self, now: Now, out: &mut Outbox) {
         if self.run_state == RunState::Draining
             && self.tasks.len() == 0
+            && self.repairs.is_idle()
             && self.fetches.is_empty()
             && self.produces.is_idle()
             && self.frontend.is_idle()

@@ -73,7 +73,9 @@ impl Shard {
                         produces.on_appended(cx, partitions, (append, partition), result);
                     });
                 }
-                Some(StoreCall::FollowerAppend) => self.on_follower_append(now, partition, &result, out),
+                Some(StoreCall::FollowerAppend) => {
+                    self.with_fetcher(now, out, |it, cx| it.on_follower_append(cx, partition, &result))
+                }
                 _ => {}
             },
             StoreEvent::Read {
@@ -133,7 +135,7 @@ impl Shard {
         };
         let slot = state.slot();
         let Some(leader) = state.leader_mut() else {
-            return self.links.queue_ack(&self.metadata, state);
+            return self.fetcher.on_durable(&self.metadata, state);
         };
         let from = leader.durable_end();
         let moved = leader.durable(end);
@@ -154,18 +156,22 @@ impl Shard {
             Some(StoreCall::Epoch { command, epoch }) => {
                 self.complete_become_leader(now, command, epoch, id, result, out);
             }
-            Some(StoreCall::Drop(deletion)) => self.on_dropped(deletion, id, result, out),
-            Some(StoreCall::Repair { task, part }) => self.on_repaired(now, task, part, result, out),
+            Some(StoreCall::Drop(deletion)) => self.on_dropped(now, deletion, id, result, out),
+            Some(StoreCall::Repair { task, part }) => {
+                self.with_repairs(now, out, |it, cx| it.on_repaired(cx, task, part, result))
+            }
             Some(StoreCall::AdoptStart) if result.is_ok() => self.report_log_ends(now, &[id], out),
-            Some(StoreCall::Restore) => self.on_restored(now, id, &result, out),
+            Some(StoreCall::Restore) => self.with_repairs(now, out, |it, cx| it.on_restored(cx, id, &result)),
             Some(StoreCall::DeleteRecords { task, part }) => {
                 self.on_records_deleted(now, (task, part), result, out);
             }
             Some(StoreCall::SaveDiverged) => {
-                self.with_diverged_tails(now, out, |tails, cx| tails.on_written(cx, id, &result));
+                self.with_fetcher(now, out, |it, cx| {
+                    it.with_diverged_tails(cx, |tails, cx| tails.on_written(cx, id, &result))
+                });
             }
             Some(StoreCall::LogChange) => {
-                self.on_log_changed(now, id, &result, out);
+                self.with_fetcher(now, out, |it, cx| it.on_log_changed(cx, id, &result));
                 self.retry_epochs(now, out);
             }
             _ => {}

@@ -8,7 +8,6 @@ use super::fetch::FetchTask;
 use super::offsets::LookupTask;
 use super::partitions::{Key, Partitions, Slot};
 use super::produce::{self, Batches, Change, Finished, ProduceTask, Produces};
-use super::repair::RepairTask;
 use super::session::Authority;
 use crate::core::call::CallRef;
 use crate::core::event::Outbox;
@@ -23,7 +22,7 @@ use crate::protocol::native::{Acks, Isolation};
 #[derive(Debug)]
 pub(super) enum Task {
     Lookup(LookupTask),
-    Repair(RepairTask),
+
     DeleteRecords(DeleteRecordsTask),
 }
 
@@ -70,7 +69,9 @@ impl Shard {
                 let task = FetchTask::new(call, deadline, min_bytes, max_bytes);
                 self.begin_fetch(now, task, parts, out);
             }
-            WorkKind::RepairRead(index, part) => self.serve_repair_read(now, call, (index, &part), out),
+            WorkKind::RepairRead(index, part) => {
+                self.with_repairs(now, out, |it, cx| it.serve_repair_read(cx, call, (index, &part)))
+            }
             WorkKind::EpochEnd(lookups) => {
                 self.look_up_epoch_ends(now, call, lookups, Vec::new(), out);
             }
@@ -81,8 +82,12 @@ impl Shard {
                 inspection,
                 since_ms,
                 parts,
-            } => self.inspect_partitions(now, call, inspection, since_ms, parts, out),
-            WorkKind::Repair(commands) => self.begin_repair(now, call, commands, out),
+            } => self.with_repairs(now, out, |it, cx| {
+                it.inspect_partitions(cx, call, inspection, since_ms, parts)
+            }),
+            WorkKind::Repair(commands) => {
+                self.with_repairs(now, out, |it, cx| it.begin_repair(cx, call, commands))
+            }
             WorkKind::DeleteRecords(deletions) => {
                 self.begin_delete_records(now, call, deadline, deletions, out);
             }
@@ -94,8 +99,7 @@ impl Shard {
         match self.tasks.get_mut(key) {
             Some(Task::DeleteRecords(_)) => self.finish_delete_records(now, key, out),
             Some(Task::Lookup(_)) => self.resume_lookups(now, key, out),
-            // It waits only for the disk, which always completes.
-            Some(Task::Repair(_)) | None => {}
+            None => {}
         }
     }
 
@@ -193,7 +197,7 @@ impl Shard {
                 metadata: &self.metadata,
                 followers: &self.follower_sessions,
             },
-            repairs: &self.replica_repairs,
+            repairs: &self.repairs,
             transactions: &self.transactions,
             stats: &self.stats,
         };
@@ -209,7 +213,7 @@ impl Shard {
             match change {
                 Change::LogGrew => self.follower_sessions.wake(slot),
                 Change::WatermarkMoved => self.publish_watermark(slot),
-                Change::AppendEnded => self.fetch_when_idle(now, slot),
+                Change::AppendEnded => self.with_fetcher(now, out, |it, cx| it.fetch_when_idle(cx, slot)),
             }
         }
         while let Some(Finished { task, results, times }) = self.produces.next_finished() {

@@ -1,11 +1,14 @@
 //! Records leadership changes, truncations and resyncs for the partition's timeline.
 
+use ringfence_engine::store::Store;
 use ringfence_engine::types::{Now, Offset, PartitionId};
 
 use super::Shard;
 use super::partition::Partition;
+use super::partitions::Partitions;
 use crate::core::metadata::topic::Topic;
 use crate::core::replica::safety_stop::inherits_unclean;
+use crate::core::stats::ShardStats;
 use crate::core::stats::TruncationKind;
 use crate::protocol::timeline::{Change, Truncation, TruncationCause};
 
@@ -26,26 +29,6 @@ impl Shard {
         }
     }
 
-    /// Adds to the timeline that a replica is about to truncate to `to`.
-    pub(super) fn record_truncation(&self, now: Now, id: PartitionId, to: Offset, cause: TruncationCause) {
-        let Some(view) = self.store.view(id) else { return };
-        let truncation = Truncation {
-            time_ms: now.wall_ms,
-            from: view.log_end.0,
-            to: to.0,
-            bytes: self.store.bytes_between(id, to, view.log_end),
-            epoch: self.store.epoch_at(id, to).unwrap_or_default().0,
-            high_watermark: view.high_watermark.0,
-            leader_epoch: self
-                .partitions
-                .get(&id)
-                .map_or(view.epoch, Partition::assigned_epoch)
-                .0,
-            cause,
-        };
-        self.stats.events.truncated(id, truncation);
-    }
-
     /// Counts and logs the deletion of a failed replica.
     pub(super) fn record_resync(&self, now: Now, id: PartitionId) {
         let Some(view) = self.store.view(id) else { return };
@@ -57,6 +40,37 @@ impl Shard {
         );
         self.stats.cut(TruncationKind::Suspect, bytes);
         let reason = fenced.to_string();
-        self.record_truncation(now, id, view.log_start, TruncationCause::Failed { reason });
+        record_truncation(
+            now,
+            (&self.store, &self.partitions, &self.stats),
+            id,
+            view.log_start,
+            TruncationCause::Failed { reason },
+        );
     }
+}
+
+/// Adds to the timeline that a replica is about to truncate to `to`.
+pub(super) fn record_truncation(
+    now: Now,
+    (store, partitions, stats): (&Store, &Partitions, &ShardStats),
+    id: PartitionId,
+    to: Offset,
+    cause: TruncationCause,
+) {
+    let Some(view) = store.view(id) else { return };
+    let truncation = Truncation {
+        time_ms: now.wall_ms,
+        from: view.log_end.0,
+        to: to.0,
+        bytes: store.bytes_between(id, to, view.log_end),
+        epoch: store.epoch_at(id, to).unwrap_or_default().0,
+        high_watermark: view.high_watermark.0,
+        leader_epoch: partitions
+            .get(&id)
+            .map_or(view.epoch, Partition::assigned_epoch)
+            .0,
+        cause,
+    };
+    stats.events.truncated(id, truncation);
 }

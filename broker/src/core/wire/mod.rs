@@ -1,10 +1,11 @@
-//! The messages between a broker and the controller. They hold no state.
+//! The messages between a broker and the controller, and between replicas. They hold no state.
 //!
-//! Protocol version 1 has no fields for much of their content, and only [`v1`] knows where it travels instead.
+//! Protocol version 1 has no fields for much of their content, and only [`v1`] and [`replication`] know where it travels instead.
 
 mod extension;
 mod heartbeat;
 mod profile;
+pub(crate) mod replication;
 #[cfg(test)]
 mod tests;
 mod update;

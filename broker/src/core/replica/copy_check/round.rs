@@ -13,6 +13,7 @@ use ringfence_engine::types::Offset;
 
 use crate::canary::Mutant;
 use crate::core::replica::read_failures::OUTAGE_MS;
+use crate::core::wire::replication::SourceLog;
 use crate::protocol::error::WireError;
 use crate::protocol::native::FetchedPartition;
 
@@ -209,8 +210,7 @@ impl Round {
         is_unreadable: bool,
     ) {
         debug_assert_eq!(Some(probe), self.probe());
-        // With a horizon, the field has another meaning.
-        if let Some(end) = part.log_end.filter(|_| part.diverging_end.is_none()) {
+        if let Some(end) = SourceLog::of(part).end {
             self.log_ends.insert(probe.node, end);
             self.candidates.insert(end.0);
         }

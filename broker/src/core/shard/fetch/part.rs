@@ -12,6 +12,7 @@ use crate::core::pieces::headers;
 use crate::core::replica::leader::divergence;
 use crate::core::shard::partition::Partition;
 use crate::core::shard::partitions::{Partitions, Slot};
+use crate::core::wire::replication::{Divergence, FetchOutcome};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{FetchPartition, FetchedPartition};
 
@@ -24,8 +25,7 @@ pub(in crate::core::shard) struct FetchPart {
     pub(crate) next: Offset,
     pub(crate) max_bytes: usize,
     pub(crate) error: Option<WireError>,
-    diverging_epoch: Option<LeaderEpoch>,
-    diverging_end: Option<Offset>,
+    pub(crate) outcome: FetchOutcome,
     pub(crate) records: Vec<BufSlice>,
     /// For a follower: the log's horizon when `records` were read.
     pub(crate) horizon: Horizon,
@@ -40,8 +40,7 @@ impl FetchPart {
             next: requested.offset,
             max_bytes: requested.max_bytes as usize,
             error: None,
-            diverging_epoch: None,
-            diverging_end: None,
+            outcome: FetchOutcome::Plain,
             records: Vec::new(),
             horizon: Horizon::default(),
         }
@@ -70,15 +69,10 @@ impl FetchPart {
             Ok((slot, Some(view))) => match compare(store, &view, requested)? {
                 None if (view.log_start..=view.log_end).contains(&part.next) => part.slot = Some(slot),
                 None => part.error = Some(WireError::OffsetOutOfRange),
-                diverging => (part.diverging_epoch, part.diverging_end) = diverging.unzip(),
+                Some((epoch, end)) => part.outcome = FetchOutcome::Diverged(Divergence { epoch, end }),
             },
         }
         Ok(part)
-    }
-
-    /// Tells a probing follower that records may have been committed without it.
-    pub(crate) fn mark_no_candidate(&mut self) {
-        self.diverging_end = Some(self.next);
     }
 
     #[inline]
@@ -104,17 +98,19 @@ impl FetchPart {
                 .for_each(|piece| state.add_traffic(piece.len()));
         }
         let view = state.and_then(|state| view_of(store, state));
-        FetchedPartition {
+        let mut response = FetchedPartition {
             partition: self.partition,
             error: self.error,
             epoch: leader.map(|leader| leader.epoch()),
             high_watermark: leader.map(|leader| leader.high_watermark()),
             log_start: view.map(|view| view.log_start),
             log_end: view.map(|view| view.log_end),
-            diverging_epoch: self.diverging_epoch,
-            diverging_end: self.diverging_end,
+            diverging_epoch: None,
+            diverging_end: None,
             records: std::mem::take(&mut self.records),
-        }
+        };
+        self.outcome.add_to(&mut response);
+        response
     }
 
     /// Adds the batches of a read.

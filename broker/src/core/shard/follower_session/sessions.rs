@@ -18,7 +18,6 @@ use super::{Context, PendingRequest};
 use crate::canary::{self, Canary};
 use crate::core::metadata_cache::MetadataCache;
 use crate::core::replica::acceptance::Acceptance;
-use crate::core::replica::horizon;
 use crate::core::replica::leader::{FollowerIdentity, Leader};
 use crate::core::replica::log_start::is_copied_whole;
 use crate::core::replica::moves::is_optional_copy;
@@ -28,7 +27,7 @@ use crate::core::shard::epochs::EpochLookupWaiter;
 use crate::core::shard::fetch::{FetchPart, expected_bytes};
 use crate::core::shard::partition::Partition;
 use crate::core::shard::partitions::{Slot, not_hosted};
-use crate::core::shard::replica_fetcher::PROBE_OFFSET;
+use crate::core::wire::replication::{Capability, FetchOutcome, FetchPosition};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{FetchPartition, FetchedPartition};
 
@@ -170,10 +169,10 @@ impl FollowerSessions {
         })
     }
 
-    pub(super) fn on_announcement(&mut self, follower_id: FollowerIdentity, accepts_epochs: bool) {
+    pub(super) fn on_announcement(&mut self, follower_id: FollowerIdentity, capability: Capability) {
         let at = self.open(follower_id);
         self.sessions[at].reports_starts = true;
-        self.sessions[at].accepts_epochs |= accepts_epochs;
+        self.sessions[at].accepts_epochs |= capability == Capability::AcceptsEpochs;
     }
 
     pub(super) fn on_request(&mut self, now: Now, follower_id: FollowerIdentity, pending: PendingRequest) {
@@ -220,13 +219,14 @@ impl FollowerSessions {
             }
         };
         let is_valid = part.slot.is_some();
+        let is_probe = FetchPosition::of(requested) == FetchPosition::Probe;
         match is_valid {
             true => self.parked.park((id, slot), part, &mut self.queues),
-            false => refuse(cx.metadata, state, session, part),
+            false => refuse(cx.metadata, state, session, part, is_probe),
         }
         let leader = state.leader_mut()?;
         let was_waiting = leader.awaits_confirmation();
-        if requested.offset == PROBE_OFFSET {
+        if is_probe {
             leader.on_probe(cx.now.mono);
         }
         let has_advanced = record_fetch(cx.now, leader, session, requested, is_valid);
@@ -479,13 +479,19 @@ fn is_throttled(cx: &Context<'_>, leader: &Leader, id: PartitionId, node: u32) -
 
 /// Queues the response to a fetch that is invalid or has diverged.
 #[cold]
-fn refuse(metadata: &MetadataCache, state: &Partition, session: &mut Session, mut part: FetchPart) {
-    if part.next == PROBE_OFFSET {
+fn refuse(
+    metadata: &MetadataCache,
+    state: &Partition,
+    session: &mut Session,
+    mut part: FetchPart,
+    is_probe: bool,
+) {
+    if is_probe {
         let node = session.follower_id.node;
         let is_awaited = state.leader().is_some_and(|leader| leader.waits_for(node));
         let record = metadata.partition(part.partition);
         if !is_awaited && !record.is_some_and(|record| record.eligible.contains(&node)) {
-            part.mark_no_candidate();
+            part.outcome = FetchOutcome::NoCandidate;
         }
     }
     session.refused.push(part);
@@ -607,7 +613,7 @@ fn ship(
         // A follower accepts an empty epoch when the log ends match.
         fetched.log_end = None;
     }
-    horizon::put_for_follower(&mut fetched, part.horizon);
+    FetchOutcome::of_records(part.horizon).add_to(&mut fetched);
     fetched
 }
 

@@ -25,7 +25,7 @@ use ringfence_engine::validation::{Checked, Outcome, Rules, Validated, Validator
 
 use super::partition::Partition;
 use super::partitions::{Partitions, Slot, not_hosted};
-use super::replica_repair::ReplicaRepairs;
+use super::repair::Repairs;
 use super::session::Authority;
 use super::store_events::StoreCall;
 use super::transactions::{GatedWrite, ShardTransactions};
@@ -78,7 +78,7 @@ pub(super) struct Context<'a> {
     pub(super) calls: &'a mut Table<StoreCall>,
     pub(super) metadata: &'a MetadataCache,
     pub(super) authority: Authority<'a>,
-    pub(super) repairs: &'a ReplicaRepairs,
+    pub(super) repairs: &'a Repairs,
     pub(super) transactions: &'a ShardTransactions,
     pub(super) stats: &'a ShardStats,
 }

@@ -15,9 +15,9 @@ use ringfence_engine::scheduler::IoClass;
 use ringfence_engine::store::{Outbox, ReadBytes, ReadRequest, Store};
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
-use super::StoreCall;
 use crate::canary::Mutant;
 use crate::core::replica::read_failures::{Failure, ReadFailures};
+use crate::core::shard::StoreCall;
 use crate::core::stats::ShardStats;
 use crate::core::table::Table;
 
@@ -26,7 +26,7 @@ const FILE_BYTES: usize = 1 << 20;
 const MAX_IN_FLIGHT: usize = 16;
 
 /// What a save borrows from its shard.
-pub(super) struct Context<'a> {
+pub(in crate::core::shard) struct Context<'a> {
     pub(super) now: Now,
     pub(super) store: &'a mut Store,
     pub(super) store_calls: &'a mut Table<StoreCall>,
@@ -96,7 +96,7 @@ impl Save {
 
 /// The latest save of each partition.
 #[derive(Debug, Default)]
-pub(super) struct DivergedTails {
+pub(in crate::core::shard) struct DivergedTails {
     in_flight: BTreeMap<PartitionId, Save>,
     /// Complete, or to be continued.
     idle: BTreeMap<PartitionId, Save>,
@@ -139,7 +139,7 @@ impl DivergedTails {
         false
     }
 
-    pub(super) fn on_read(
+    pub(in crate::core::shard) fn on_read(
         &mut self,
         cx: &mut Context<'_>,
         id: PartitionId,
@@ -182,7 +182,7 @@ impl DivergedTails {
         }
     }
 
-    pub(super) fn on_written(
+    pub(in crate::core::shard) fn on_written(
         &mut self,
         cx: &mut Context<'_>,
         id: PartitionId,

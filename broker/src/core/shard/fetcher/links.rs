@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use ringfence_engine::io::{ConnId, NetOp, Socket};
-use ringfence_engine::types::{Now, PartitionId, ShardId};
+use ringfence_engine::types::{Now, ShardId};
 
 use super::LinkId;
 use super::link::Link;
@@ -13,7 +13,7 @@ use crate::core::metadata_cache::{MetadataCache, NodeInfo};
 use crate::core::replica::follower::Stage;
 use crate::core::shard::partition::Partition;
 use crate::core::shard::partitions::{Partitions, Slot};
-use crate::core::shard::replica_repair::Piece;
+use crate::core::shard::peer_reads::{PeerReads, Purpose};
 use crate::core::table::Map;
 use crate::protocol::native::Ack;
 
@@ -115,8 +115,8 @@ impl Links {
     }
 
     /// Removes the partition's fetch and acknowledgement from its link.
-    pub(super) fn detach(&mut self, state: &mut Partition) {
-        self.reset_probing(state);
+    pub(super) fn detach(&mut self, state: &mut Partition, reads: &mut PeerReads) {
+        self.reset_probing(state, reads);
         let attachment = std::mem::take(&mut state.attachment);
         let Some(no) = attachment.link else { return };
         let link = self.get(no);
@@ -196,19 +196,24 @@ impl Links {
     }
 
     /// Handles the end of a link's connection. Returns whether the partition was registered on it.
-    pub(super) fn on_disconnected(&mut self, no: LinkNo, state: &mut Partition) -> bool {
+    pub(super) fn on_disconnected(
+        &mut self,
+        no: LinkNo,
+        state: &mut Partition,
+        reads: &mut PeerReads,
+    ) -> bool {
         if state.attachment.link == Some(no) {
-            self.reset_probing(state);
+            self.reset_probing(state, reads);
         }
         self.unregister(no, state)
     }
 
-    pub(super) fn reset_probing(&mut self, state: &mut Partition) {
+    pub(super) fn reset_probing(&mut self, state: &mut Partition, reads: &mut PeerReads) {
         if let Some(follower) = state.follower_mut() {
             follower.forget_leader_high_watermark();
         }
         if std::mem::take(&mut state.attachment.probing).is_comparing() {
-            self.cancel_reads(LinkId::VERIFICATION_LANE, state.id());
+            reads.cancel(Purpose::ForkCheck, state.id());
         }
     }
 
@@ -226,29 +231,12 @@ impl Links {
         self.in_backoff.pop_first()
     }
 
-    pub(in crate::core::shard) fn queue_repair_read(
-        &mut self,
-        link_id: LinkId,
-        id: PartitionId,
-        piece: Piece,
-    ) {
-        let no = self.open(link_id);
-        self.get(no).repair_reads.insert(id, piece);
+    pub(super) fn open_for_reads(&mut self, reads: &PeerReads) {
+        reads.queued_links().for_each(|id| _ = self.open(id));
     }
 
-    /// Cancels a partition's queued repair reads.
-    pub(in crate::core::shard) fn cancel_repair_reads(&mut self, id: PartitionId) {
-        self.cancel_reads(LinkId::REPAIR_LANE, id);
-    }
-
-    pub(in crate::core::shard) fn cancel_copy_check(&mut self, id: PartitionId) {
-        self.cancel_reads(LinkId::COPY_CHECK_LANE, id);
-    }
-
-    fn cancel_reads(&mut self, lane: u16, id: PartitionId) {
-        for link in self.links.iter_mut().filter(|link| link.id.lane == lane) {
-            link.repair_reads.remove(&id);
-        }
+    pub(super) fn resting(&self) -> usize {
+        self.in_backoff.len()
     }
 
     /// Handles the result of the control thread's connection attempt.

@@ -1,21 +1,21 @@
 //! One connection to a leader's shard: its state, its requests in flight, and the partitions that wait for it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::{ConnId, NetOp, Socket};
-use ringfence_engine::types::{Now, PartitionId};
+use ringfence_engine::types::Now;
 
-use super::LinkId;
+use super::{FETCH_BYTES, LinkId};
 use crate::canary::Mutant;
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
 use crate::core::frontend::SOFTWARE;
 use crate::core::listener::assembler::Assembler;
 use crate::core::metadata_cache::NodeInfo;
-use crate::core::replica::acceptance::ANNOUNCEMENT;
 use crate::core::shard::partitions::Slot;
-use crate::core::shard::replica_repair::Piece;
+use crate::core::shard::peer_reads::{PeerRead, PeerReads};
+use crate::core::wire::replication::{BATCHED_READS, Capability, MAX_BATCHED_READS};
 use crate::protocol::Protocol;
 use crate::protocol::native::{
     self, Ack, Api, FetchAck, FetchRequest, Frame, HelloRequest, NodeId, Request, Response,
@@ -26,6 +26,8 @@ pub(super) const MAX_IN_FLIGHT: usize = 3;
 /// The maximum wait of a fetch, and how much longer a response may take before the connection counts as dead.
 pub(super) const WAIT_MS: u64 = 500;
 const REQUEST_TIMEOUT_MS: u64 = 5_000;
+/// Each further read of a request may need the disk too.
+const FURTHER_READ_MS: u64 = 100;
 /// A response that has begun gets the time that it needs at this rate. Hundreds of links may share a network while a broker catches up.
 const MIN_BYTES_PER_MS: u64 = 200;
 /// Backoff before reconnecting to a node.
@@ -54,10 +56,16 @@ enum LinkState {
 struct InFlightRequest {
     correlation: u64,
     deadline: u64,
-    /// For a repair read: the damaged partition.
-    copy: Option<PartitionId>,
-    /// For the read of a fork check or a copy check: its token.
-    token: Option<u64>,
+    call: Call,
+}
+
+/// What a request was for.
+#[derive(Debug)]
+pub(super) enum Call {
+    Hello,
+    Ping,
+    Fetch,
+    Reads(Vec<PeerRead>),
 }
 
 #[derive(Debug)]
@@ -77,8 +85,9 @@ pub(super) struct Link {
     /// The number of partitions that use this link, and of those that are registered at the leader.
     pub(super) attached: usize,
     pub(super) registered: usize,
-    /// Repair reads that are not yet sent.
-    pub(super) repair_reads: BTreeMap<PartitionId, Piece>,
+    pub(super) has_queued_reads: bool,
+    /// Brokers before 0.4.0 take one per request.
+    max_reads: usize,
     wants_ping: bool,
 }
 
@@ -96,7 +105,8 @@ impl Link {
             unacked: VecDeque::new(),
             attached: 0,
             registered: 0,
-            repair_reads: BTreeMap::new(),
+            has_queued_reads: false,
+            max_reads: 1,
             wants_ping: false,
         }
     }
@@ -106,7 +116,7 @@ impl Link {
     pub(super) fn next_wake(&self) -> Option<u64> {
         match self.state {
             LinkState::Down(at) => {
-                (!self.ready.is_empty() || !self.repair_reads.is_empty() || self.wants_ping).then_some(at)
+                (!self.ready.is_empty() || self.has_queued_reads || self.wants_ping).then_some(at)
             }
             _ => self
                 .in_flight
@@ -178,26 +188,28 @@ impl Link {
             shard: Some(self.id.shard),
             software: SOFTWARE.to_owned(),
         });
-        // Two FetchAcks announce capabilities: an empty one that this follower reports its log start offsets, and
-        // `ANNOUNCEMENT` that it persists the leader's epoch.
-        let mut bufs = vec![self.call(&hello, now.after_ms(REQUEST_TIMEOUT_MS), None)];
+        let mut bufs = vec![self.call(&hello, now.after_ms(REQUEST_TIMEOUT_MS), Call::Hello)];
         if self.id.lane != LinkId::PING_LANE {
-            bufs.push(self.ack_frame(me, Vec::new()));
+            bufs.push(self.ack_frame(me, Capability::ReportsLogStarts.encode()));
             bufs.extend(
-                (!Mutant::FollowersSkipEmptyEpochs.is_on()).then(|| self.ack_frame(me, vec![ANNOUNCEMENT])),
+                (!Mutant::FollowersSkipEmptyEpochs.is_on())
+                    .then(|| self.ack_frame(me, Capability::AcceptsEpochs.encode())),
             );
         }
         out.net.push(NetOp::Send { conn, bufs });
     }
 
-    /// Returns the partitions whose repair reads were in flight.
-    pub(super) fn on_closed(&mut self, now: Now) -> Vec<PartitionId> {
+    /// Returns the reads that were in flight.
+    pub(super) fn on_closed(&mut self, now: Now) -> Vec<PeerRead> {
         self.state = LinkState::Down(now.after_ms(RECONNECT_BACKOFF_MS));
         self.assembler = Assembler::trusting(Protocol::Native);
         self.transfer_until = 0;
         self.in_flight
             .drain(..)
-            .filter_map(|request| request.copy)
+            .flat_map(|request| match request.call {
+                Call::Reads(reads) => reads,
+                _ => Vec::new(),
+            })
             .collect()
     }
 
@@ -213,20 +225,12 @@ impl Link {
     }
 
     /// Encodes a request that gets a response.
-    fn call(
-        &mut self,
-        request: &Request<BufSlice>,
-        deadline: u64,
-        read: Option<(PartitionId, Piece)>,
-    ) -> BufSlice {
+    fn call(&mut self, request: &Request<BufSlice>, deadline: u64, call: Call) -> BufSlice {
         let frame = self.encode(request);
         self.in_flight.push_back(InFlightRequest {
             correlation: self.correlation,
             deadline,
-            copy: read
-                .filter(|_| self.id.lane == LinkId::REPAIR_LANE)
-                .map(|(id, _)| id),
-            token: read.and_then(|(_, piece)| piece.token()),
+            call,
         });
         frame
     }
@@ -235,11 +239,11 @@ impl Link {
         self.call(
             &Request::Fetch(request),
             now.after_ms(WAIT_MS + REQUEST_TIMEOUT_MS),
-            None,
+            Call::Fetch,
         )
     }
 
-    pub(super) fn is_open(&self) -> bool {
+    fn is_open(&self) -> bool {
         matches!(self.state, LinkState::Open(_))
     }
 
@@ -261,7 +265,11 @@ impl Link {
                 generation: me.generation,
                 partitions: Vec::new(),
             };
-            self.fetch_frame(now, request)
+            self.call(
+                &Request::Fetch(request),
+                now.after_ms(WAIT_MS + REQUEST_TIMEOUT_MS),
+                Call::Ping,
+            )
         })
     }
 
@@ -273,27 +281,41 @@ impl Link {
         }))
     }
 
-    /// The next repair read, if one may be sent.
-    #[inline]
-    pub(super) fn repair_frame(&mut self, now: Now, me: &NodeInfo) -> Option<BufSlice> {
-        if self.repair_reads.is_empty() || self.in_flight.len() >= MAX_IN_FLIGHT {
-            return None;
-        }
-        let (id, piece) = self.repair_reads.pop_first()?;
-        Some(self.call(
-            &piece.request(id, me),
-            now.after_ms(REQUEST_TIMEOUT_MS),
-            Some((id, piece)),
-        ))
+    /// The next request for queued reads, if one may be sent. A few get one each, so that none waits for another's disk.
+    pub(super) fn reads_frame(&mut self, now: Now, me: &NodeInfo, queue: &mut PeerReads) -> Option<BufSlice> {
+        let most = match queue.queued(self.id) {
+            0 => return None,
+            _ if self.in_flight.len() >= MAX_IN_FLIGHT => return None,
+            1..=MAX_IN_FLIGHT => 1,
+            _ => self.max_reads,
+        };
+        let reads = queue.take(self.id, most);
+        let largest = reads.iter().map(|it| it.max_bytes).max()?;
+        let request = Request::Fetch(FetchRequest {
+            max_wait_ms: 0,
+            min_bytes: 0,
+            max_bytes: largest.saturating_mul(reads.len() as u32).min(FETCH_BYTES),
+            isolation: native::Isolation::Repair,
+            replica: Some(me.node),
+            generation: me.generation,
+            partitions: reads
+                .iter()
+                .map(|it| it.kind.encode(it.partition, it.offset, it.max_bytes))
+                .collect(),
+        });
+        let timeout_ms = REQUEST_TIMEOUT_MS + (reads.len() as u64 - 1) * FURTHER_READ_MS;
+        Some(self.call(&request, now.after_ms(timeout_ms), Call::Reads(reads)))
     }
 
-    /// The token of the check that the next response is for.
-    pub(super) fn awaited_token(&self) -> Option<u64> {
-        self.in_flight.front()?.token
+    pub(super) fn carries_copy_checks(&self) -> bool {
+        self.id.lane == LinkId::COPY_CHECK_LANE
     }
 
     /// Decodes the response to the oldest request in flight and returns its partitions. `None` closes the connection.
-    pub(super) fn on_frame(&mut self, bytes: BufSlice) -> Option<Vec<native::FetchedPartition<BufSlice>>> {
+    pub(super) fn on_frame(
+        &mut self,
+        bytes: BufSlice,
+    ) -> Option<(Call, Vec<native::FetchedPartition<BufSlice>>)> {
         let frame = Frame::open(bytes, MAX_RESPONSE_BYTES).ok()?;
         self.in_flight
             .front()
@@ -313,6 +335,10 @@ impl Link {
                 self.state = LinkState::Open(conn);
                 self.max_partitions =
                     ((hello.max_frame as usize).saturating_sub(REQUEST_BYTES) / PART_BYTES).max(1);
+                self.max_reads = match hello.apis.contains(&BATCHED_READS) {
+                    true => MAX_BATCHED_READS.min(self.max_partitions),
+                    false => 1,
+                };
                 Vec::new()
             }
             // The request stays in the queue, and is retried when the connection closes.
@@ -321,8 +347,7 @@ impl Link {
                 return None;
             }
         };
-        self.in_flight.pop_front();
-        Some(partitions)
+        Some((self.in_flight.pop_front()?.call, partitions))
     }
 }
 

@@ -12,21 +12,22 @@ use ringfence_engine::damage::{Cause, Damage};
 use ringfence_engine::error::{CommandError, FenceReason, ReadError};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::{ReadBytes, ReadRequest, Store};
-use ringfence_engine::types::{Now, Offset, PartitionId};
+use ringfence_engine::types::{Offset, PartitionId};
 
-use super::replica_fetcher::LinkId;
-use super::replica_repair::Piece;
-use super::{Shard, StoreCall, Task};
+use super::{Context, Output, Repairs};
 use crate::canary::Mutant;
 use crate::core::call::CallRef;
 use crate::core::command::ShardEvent;
-use crate::core::event::Outbox;
 use crate::core::metadata_cache::MetadataCache;
 use crate::core::replica::copy_check::{Findings, Kept, Probe, Scope, Step};
+use crate::core::shard::StoreCall;
+use crate::core::shard::peer_reads::{PeerRead, Purpose};
+use crate::core::wire::replication::ReplicaRead;
 use crate::core::work::WorkResult;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
-    FetchedPartition, Inspected, Inspection, Loss, LossReport, Neighbour, RepairCommand, RepairKind, Repaired,
+    FetchedPartition, Inspected, Inspection, Loss, LossReport, Neighbour, NodeId, RepairCommand, RepairKind,
+    Repaired,
 };
 
 /// Maximum damaged ranges reported per partition.
@@ -98,7 +99,7 @@ enum Side {
 
 /// Identifies a read at a loss.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct LossRead {
+pub(in crate::core::shard) struct LossRead {
     task: u64,
     part: u32,
     loss: u32,
@@ -118,45 +119,51 @@ impl Loss {
     }
 }
 
-impl Shard {
-    pub(super) fn inspect_partitions(
+impl Repairs {
+    pub(in crate::core::shard) fn inspect_partitions(
         &mut self,
-        now: Now,
+        cx: &mut Context<'_>,
         call: CallRef,
         inspection: Inspection,
         since_ms: i64,
         parts: Vec<(u32, PartitionId)>,
-        out: &mut Outbox,
     ) {
         let since_ms = if since_ms < 0 {
-            self.store.wall_time(now).steady()
+            cx.store.wall_time(cx.now).steady()
         } else {
             since_ms
         };
-        let mut budget = RepeatBudget::new(&self.metadata);
+        let mut budget = RepeatBudget::new(cx.metadata);
         let responses = parts
             .into_iter()
             .map(|(index, partition)| {
                 let response = budget
                     .admit(partition, Inspected::heap_bytes, || {
-                        self.inspect(partition, inspection, since_ms)
+                        self.inspect(cx, partition, inspection, since_ms)
                     })
                     .unwrap_or_else(|| Inspected::failed(partition, WireError::InvalidRequest));
                 (index, response)
             })
             .collect();
-        self.finish(now, call, WorkResult::Inspect(responses), out);
+        self.outputs
+            .push_back(Output::Finished(call, WorkResult::Inspect(responses)));
     }
 
-    fn inspect(&mut self, partition: PartitionId, inspection: Inspection, since_ms: i64) -> Inspected {
+    fn inspect(
+        &mut self,
+        cx: &mut Context<'_>,
+        partition: PartitionId,
+        inspection: Inspection,
+        since_ms: i64,
+    ) -> Inspected {
         let view = match inspection {
-            Inspection::Tell => self.store.scrub_view(partition, since_ms),
-            Inspection::Scrub => self.store.scrub(partition, since_ms),
+            Inspection::Tell => cx.store.scrub_view(partition, since_ms),
+            Inspection::Scrub => cx.store.scrub(partition, since_ms),
         };
         let Some(view) = view else {
             return Inspected::failed(partition, WireError::UnknownTopicOrPartition);
         };
-        let losses = self.store.losses(partition);
+        let losses = cx.store.losses(partition);
         Inspected {
             partition,
             error: None,
@@ -164,18 +171,17 @@ impl Shard {
             scrubbed: view.done,
             bytes: view.bytes,
             total: view.total,
-            unnamed_bytes: self.store.unnamed_loss(partition),
+            unnamed_bytes: cx.store.unnamed_loss(partition),
             ranges: losses.len() as u32,
             losses: losses.iter().take(MAX_REPORTED_RANGES).map(Loss::of).collect(),
         }
     }
 
-    pub(super) fn begin_repair(
+    pub(in crate::core::shard) fn begin_repair(
         &mut self,
-        now: Now,
+        cx: &mut Context<'_>,
         call: CallRef,
         orders: Vec<(u32, RepairCommand)>,
-        out: &mut Outbox,
     ) {
         let skips = orders
             .iter()
@@ -186,101 +192,89 @@ impl Shard {
             call,
             partitions,
             orders,
-            until: now.after_ms(FOLLOWER_WAIT_MS),
+            until: cx.now.after_ms(FOLLOWER_WAIT_MS),
         });
-        self.resume_repairs(now, out);
+        self.resume_repairs(cx);
     }
 
     /// Advances the copy checks, and continues the requests whose wait is over.
-    pub(super) fn resume_repairs(&mut self, now: Now, out: &mut Outbox) {
+    pub(super) fn resume_repairs(&mut self, cx: &mut Context<'_>) {
         let all = std::mem::take(&mut self.waiting_repairs);
         let is_awaited = |id| all.iter().any(|waiting| waiting.partitions.contains(&id));
         for id in self.copy_checks.active(is_awaited) {
-            self.check_copies(now, id, is_awaited(id));
+            self.check_copies(cx, id, is_awaited(id));
         }
         for waiting in all {
-            let is_settled = |id: &PartitionId| self.copies(*id).is_some_and(Findings::is_settled);
-            match waiting.until <= now.mono || waiting.partitions.iter().all(is_settled) {
-                true => self.prepare_repair(now, waiting, out),
+            let is_settled = |id: &PartitionId| self.copies(cx, *id).is_some_and(Findings::is_settled);
+            match waiting.until <= cx.now.mono || waiting.partitions.iter().all(is_settled) {
+                true => self.prepare_repair(cx, waiting),
                 false => self.waiting_repairs.push(waiting),
             }
         }
         if !self.waiting_repairs.is_empty() {
-            self.repair_from_replicas(now, out);
+            self.repair_from_replicas(cx);
         }
     }
 
     pub(super) fn on_copy_check(
         &mut self,
-        now: Now,
+        cx: &mut Context<'_>,
         token: u64,
         part: &FetchedPartition<BufSlice>,
-        out: &mut Outbox,
     ) {
-        self.copy_checks.on_response(now, token, part);
+        self.copy_checks.on_response(cx.now, token, part);
         match self.waiting_repairs.is_empty() {
-            true => self.check_copies(now, part.partition, false),
-            false => self.resume_repairs(now, out),
+            true => self.check_copies(cx, part.partition, false),
+            false => self.resume_repairs(cx),
         }
     }
 
-    fn check_copies(&mut self, now: Now, id: PartitionId, is_awaited: bool) {
-        if self.copy_checks.is_due(now, id, is_awaited) {
+    fn check_copies(&mut self, cx: &mut Context<'_>, id: PartitionId, is_awaited: bool) {
+        if self.copy_checks.is_due(cx.now, id, is_awaited) {
             let scope = Scope {
-                followers: self.followers_to_ask(id),
-                damaged: unresolved(&self.store, id).map(|loss| loss.offsets).collect(),
-                stalls: self.replica_repairs.stalls(id),
+                followers: cx.followers_to_ask(id),
+                damaged: unresolved(cx.store, id).map(|loss| loss.offsets).collect(),
+                stalls: self.restores.stalls(id),
             };
-            self.copy_checks.begin_round(now, id, scope, is_awaited);
+            self.copy_checks.begin_round(cx.now, id, scope, is_awaited);
         }
-        match self.copy_checks.poll(now, id) {
+        match self
+            .copy_checks
+            .poll(cx.now, id, cx.reads.has_timed_out(cx.now, Purpose::CopyCheck, id))
+        {
             Step::Wait => {}
             Step::Send { token, probe } => {
-                if let Some(broker) = self.metadata.brokers().get(&probe.node) {
-                    let link_id = LinkId::for_copy_check(id, probe.node, broker.shards.max(1));
-                    self.links
-                        .queue_repair_read(link_id, id, Piece::for_copy_check(probe.offset, token));
-                }
+                let read = PeerRead {
+                    node: NodeId(probe.node),
+                    partition: id,
+                    kind: ReplicaRead::CopyCheck,
+                    offset: probe.offset,
+                    max_bytes: 1,
+                    token: Some(token),
+                };
+                cx.reads.begin(cx.now, cx.metadata, read);
             }
             Step::Ended => {
-                self.links.cancel_copy_check(id);
-                if is_awaited && !self.copies(id).is_some_and(Findings::is_settled) {
-                    self.replica_repairs
-                        .expedite(id, unresolved(&self.store, id).count());
+                cx.reads.cancel(Purpose::CopyCheck, id);
+                if is_awaited && !self.copies(cx, id).is_some_and(Findings::is_settled) {
+                    self.restores.expedite(id, unresolved(cx.store, id).count());
                 }
             }
         }
     }
 
-    /// The other live replicas. A follower asks nobody, because it refuses to give up.
-    fn followers_to_ask(&self, id: PartitionId) -> Vec<u32> {
-        let follows = self
-            .partitions
-            .get(&id)
-            .is_some_and(|state| state.follower().is_some());
-        match follows || Mutant::GivesUpUnasked.is_on() {
-            true => Vec::new(),
-            false => self.sources(id),
-        }
+    fn copies(&self, cx: &Context<'_>, id: PartitionId) -> Option<&Findings> {
+        self.copy_checks.findings(id, &cx.followers_to_ask(id))
     }
 
-    fn copies(&self, id: PartitionId) -> Option<&Findings> {
-        self.copy_checks.findings(id, &self.followers_to_ask(id))
-    }
-
-    fn prepare_repair(
-        &mut self,
-        now: Now,
-        WaitingRepair { call, orders, .. }: WaitingRepair,
-        out: &mut Outbox,
-    ) {
-        let mut budget = RepeatBudget::new(&self.metadata);
+    fn prepare_repair(&mut self, cx: &mut Context<'_>, WaitingRepair { call, orders, .. }: WaitingRepair) {
+        let mut budget = RepeatBudget::new(cx.metadata);
         let parts = orders
             .into_iter()
             .map(|(index, command)| {
                 let response = budget
                     .admit(command.partition, Repaired::heap_bytes, || {
-                        self.to_be_repaired(&command)
+                        self.to_be_repaired(cx, &command)
                     })
                     .unwrap_or_else(|| Repaired {
                         message: REPEATED.to_owned(),
@@ -289,27 +283,27 @@ impl Shard {
                 (index, command, response)
             })
             .collect();
-        let key = self.tasks.insert(Task::Repair(RepairTask {
+        let key = self.tasks.insert(RepairTask {
             call,
             left: 0,
             carried_out: false,
             parts,
-        }));
-        for (position, partition, offset) in self.loss_reads(key) {
-            let token = self.store_calls.insert(StoreCall::LossRead(position));
-            self.store
-                .read(now, one_batch(token, partition, offset), &mut out.disk);
+        });
+        for (position, partition, offset) in self.loss_reads(cx, key) {
+            let token = cx.store_calls.insert(StoreCall::LossRead(position));
+            cx.store
+                .read(cx.now, one_batch(token, partition, offset), &mut cx.out.disk);
         }
-        self.advance_repair(now, key, out);
+        self.advance_repair(cx, key);
     }
 
     /// Returns the records that the repair would give up, or the reason for rejecting it.
-    fn to_be_repaired(&self, command: &RepairCommand) -> Repaired {
+    fn to_be_repaired(&self, cx: &Context<'_>, command: &RepairCommand) -> Repaired {
         let partition = command.partition;
-        let Some(view) = self.store.view(partition) else {
+        let Some(view) = cx.store.view(partition) else {
             return Repaired::failed(partition, WireError::UnknownTopicOrPartition);
         };
-        let follower = self.partitions.get(&partition).and_then(|state| state.follower());
+        let follower = cx.partitions.get(&partition).and_then(|state| state.follower());
         if let Some(follower) = follower.filter(|_| !matches!(command.kind, RepairKind::LogEnd)) {
             let leader = follower
                 .leader()
@@ -321,7 +315,7 @@ impl Shard {
                 ..Repaired::failed(partition, WireError::NotLeaderOrFollower)
             };
         }
-        let offsets = whole_range(&self.store, command, self.copies(partition));
+        let offsets = whole_range(cx.store, command, self.copies(cx, partition));
         let within = |d: &Damage| offsets.start <= d.offsets.start && d.offsets.end <= offsets.end;
         let requested = |d: Damage| {
             part_of(
@@ -329,10 +323,10 @@ impl Shard {
                 d.offsets.start.max(command.first.0)..d.offsets.end.min(command.next.0),
             )
         };
-        let damaged = unresolved(&self.store, partition);
+        let damaged = unresolved(cx.store, partition);
         let (refused, losses): (Option<CommandError>, Vec<Damage>) = match command.kind {
             RepairKind::Range => (
-                self.store.check_give_up(partition, &offsets).err(),
+                cx.store.check_give_up(partition, &offsets).err(),
                 damaged.filter(within).map(requested).collect(),
             ),
             RepairKind::Damaged => {
@@ -351,7 +345,7 @@ impl Shard {
         let mut losses = if refused.is_some() { Vec::new() } else { losses };
         let (error, message) = match refused {
             Some(error) => (Some(WireError::from(&error)), error.to_string()),
-            None => self.spare_copies(partition, &mut losses),
+            None => self.spare_copies(cx, partition, &mut losses),
         };
         Repaired {
             partition,
@@ -359,7 +353,7 @@ impl Shard {
             message,
             done: false,
             log_end: view.log_end,
-            unnamed_bytes: self.store.unnamed_loss(partition),
+            unnamed_bytes: cx.store.unnamed_loss(partition),
             losses: losses
                 .iter()
                 .map(|damage| LossReport {
@@ -372,10 +366,15 @@ impl Shard {
     }
 
     /// Removes the offsets from `losses` that a live follower has, or may have. Returns the response's error and message.
-    fn spare_copies(&self, id: PartitionId, losses: &mut Vec<Damage>) -> (Option<WireError>, String) {
+    fn spare_copies(
+        &self,
+        cx: &Context<'_>,
+        id: PartitionId,
+        losses: &mut Vec<Damage>,
+    ) -> (Option<WireError>, String) {
         let unasked = Findings::default();
-        let copies = self.copies(id).unwrap_or(&unasked);
-        let Some(&node) = self.followers_to_ask(id).first().or(copies.followers().first()) else {
+        let copies = self.copies(cx, id).unwrap_or(&unasked);
+        let Some(&node) = cx.followers_to_ask(id).first().or(copies.followers().first()) else {
             return (None, String::new());
         };
         let Some(offset) = losses
@@ -404,13 +403,13 @@ impl Shard {
     }
 
     /// Builds the reads at and around a task's losses.
-    fn loss_reads(&mut self, key: u64) -> Vec<(LossRead, PartitionId, Offset)> {
-        let Some(Task::Repair(task)) = self.tasks.get_mut(key) else {
+    fn loss_reads(&mut self, cx: &mut Context<'_>, key: u64) -> Vec<(LossRead, PartitionId, Offset)> {
+        let Some(task) = self.tasks.get_mut(key) else {
             return Vec::new();
         };
         let mut reads = Vec::new();
         for (part, (_, command, response)) in (0u32..).zip(&task.parts) {
-            let Some(view) = self.store.view(command.partition) else {
+            let Some(view) = cx.store.view(command.partition) else {
                 continue;
             };
             for (loss, report) in (0u32..).zip(&response.losses).take(MAX_REPORTED_RANGES) {
@@ -443,14 +442,13 @@ impl Shard {
         reads
     }
 
-    pub(super) fn on_loss_read(
+    pub(in crate::core::shard) fn on_loss_read(
         &mut self,
-        now: Now,
+        cx: &mut Context<'_>,
         position: LossRead,
         result: Result<ReadBytes, ReadError>,
-        out: &mut Outbox,
     ) {
-        let Some(Task::Repair(task)) = self.tasks.get_mut(position.task) else {
+        let Some(task) = self.tasks.get_mut(position.task) else {
             return;
         };
         task.left -= 1;
@@ -462,16 +460,19 @@ impl Shard {
                 side: Side::Within(offset),
                 ..position
             };
-            let token = self.store_calls.insert(StoreCall::LossRead(position));
-            self.store
-                .read(now, one_batch(token, command.partition, offset), &mut out.disk);
+            let token = cx.store_calls.insert(StoreCall::LossRead(position));
+            cx.store.read(
+                cx.now,
+                one_batch(token, command.partition, offset),
+                &mut cx.out.disk,
+            );
         }
-        self.advance_repair(now, position.task, out);
+        self.advance_repair(cx, position.task);
     }
 
     /// Advances a task that has nothing pending: first executes the confirmed repairs, then responds.
-    fn advance_repair(&mut self, now: Now, key: u64, out: &mut Outbox) {
-        let Some(Task::Repair(task)) = self.tasks.get_mut(key) else {
+    fn advance_repair(&mut self, cx: &mut Context<'_>, key: u64) {
+        let Some(task) = self.tasks.get_mut(key) else {
             return;
         };
         if task.left > 0 {
@@ -487,54 +488,53 @@ impl Shard {
                 .collect();
             task.left = confirmed.iter().map(|(_, _, _, ranges)| ranges.len()).sum();
             if task.left > 0 {
-                self.execute_repair(now, key, confirmed, out);
+                self.execute_repair(cx, key, confirmed);
                 return;
             }
         }
-        let Some(Task::Repair(task)) = self.tasks.remove(key) else {
+        let Some(task) = self.tasks.remove(key) else {
             return;
         };
         let mut responses = Vec::with_capacity(task.parts.len());
         for (index, command, mut response) in task.parts {
             response.done = command.confirmed && response.error.is_none();
             if response.done {
-                self.log_repair(&response);
+                self.log_repair(cx, &response);
             }
             responses.push((index, response));
         }
-        self.finish(now, task.call, WorkResult::Repair(responses), out);
+        self.outputs
+            .push_back(Output::Finished(task.call, WorkResult::Repair(responses)));
     }
 
     fn execute_repair(
         &mut self,
-        now: Now,
+        cx: &mut Context<'_>,
         task: u64,
         confirmed: Vec<(u32, RepairKind, PartitionId, Vec<Range<u64>>)>,
-        out: &mut Outbox,
     ) {
         for (part, kind, partition, ranges) in confirmed {
             for range in ranges {
-                let token = self.store_calls.insert(StoreCall::Repair { task, part });
+                let token = cx.store_calls.insert(StoreCall::Repair { task, part });
                 match kind {
-                    RepairKind::LogEnd => self.store.accept_loss(now, token, partition, &mut out.disk),
+                    RepairKind::LogEnd => cx.store.accept_loss(cx.now, token, partition, &mut cx.out.disk),
                     RepairKind::Range | RepairKind::Damaged => {
-                        self.store
-                            .give_up_part(now, token, partition, range, &mut out.disk);
+                        cx.store
+                            .give_up_part(cx.now, token, partition, range, &mut cx.out.disk);
                     }
                 }
             }
         }
     }
 
-    pub(super) fn on_repaired(
+    pub(in crate::core::shard) fn on_repaired(
         &mut self,
-        now: Now,
+        cx: &mut Context<'_>,
         key: u64,
         part: u32,
         result: Result<(), CommandError>,
-        out: &mut Outbox,
     ) {
-        let Some(Task::Repair(task)) = self.tasks.get_mut(key) else {
+        let Some(task) = self.tasks.get_mut(key) else {
             return;
         };
         task.left -= 1;
@@ -545,17 +545,17 @@ impl Shard {
             }
             (Some((_, command, _)), Ok(())) if command.kind == RepairKind::LogEnd => {
                 let event = ShardEvent::ReplicaRepaired(command.partition);
-                out.send_event(event);
+                cx.out.send_event(event);
             }
-            (Some((_, command, _)), Ok(())) => self.replica_repairs.on_given_up(command.partition),
+            (Some((_, command, _)), Ok(())) => self.restores.on_given_up(command.partition),
             (None, _) => {}
         }
-        self.advance_repair(now, key, out);
+        self.advance_repair(cx, key);
     }
 
     /// Logs the records that were given up.
-    fn log_repair(&self, response: &Repaired) {
-        let topic = self.metadata.topic(response.partition.topic);
+    fn log_repair(&self, cx: &Context<'_>, response: &Repaired) {
+        let topic = cx.metadata.topic(response.partition.topic);
         let topic = topic.map_or("", |topic| topic.name.as_str());
         let partition = response.partition.index;
         for report in &response.losses {

@@ -7,14 +7,15 @@ use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
 use super::fork_check::{Fork, ForkCheck, Next, OwnLog, PIECE_BYTES, Resolution, Uncompared};
 use super::link::MAX_IN_FLIGHT;
-use super::{LinkId, Links};
+use crate::core::shard::peer_reads::{PeerRead, PeerReads, Purpose};
+use crate::core::wire::replication::ReplicaRead;
+
 use crate::canary::Mutant;
 use crate::core::metadata_cache::MetadataCache;
 use crate::core::replica::follower::Follower;
 use crate::core::shard::StoreCall;
-use crate::core::shard::replica_repair::Piece;
 use crate::core::table::Table;
-use crate::protocol::native::FetchedPartition;
+use crate::protocol::native::{FetchedPartition, NodeId};
 
 /// What a check borrows from its shard.
 pub(super) struct Context<'a> {
@@ -23,7 +24,9 @@ pub(super) struct Context<'a> {
     pub(super) follower: &'a Follower,
     pub(super) led_epoch: Option<LeaderEpoch>,
     pub(super) metadata: &'a MetadataCache,
-    pub(super) links: &'a mut Links,
+    pub(super) reads: &'a mut PeerReads,
+    /// The shard's local reads for checks.
+    pub(super) own_reads: &'a mut usize,
     pub(super) store: &'a mut Store,
     pub(super) store_calls: &'a mut Table<StoreCall>,
     pub(super) out: &'a mut Outbox,
@@ -83,6 +86,10 @@ impl Probing {
 
     pub(super) fn has_passed(&self) -> bool {
         self.has_passed
+    }
+
+    pub(super) fn reads_own_log(&self) -> bool {
+        self.check.as_ref().is_some_and(|it| it.reads_own_log())
     }
 
     pub(super) fn is_comparing(&self) -> bool {
@@ -153,7 +160,10 @@ impl Probing {
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Option<Next> {
         let (id, leader) = (cx.id, cx.follower.leader()?);
-        let next = self.check.as_mut()?.poll(cx.now, cx.store_calls.next_key());
+        let next = self.check.as_mut()?.poll(
+            cx.store_calls.next_key(),
+            cx.reads.has_timed_out(cx.now, Purpose::ForkCheck, id),
+        );
         match next {
             Next::ReadOwn(offset) => {
                 let request = ReadRequest {
@@ -163,13 +173,21 @@ impl Probing {
                     limit: cx.store.view(id).map_or(offset, |view| view.log_end),
                     max_bytes: PIECE_BYTES,
                 };
+                *cx.own_reads += 1;
                 cx.store.read_as(cx.now, IoClass::Read, request, cx.out);
             }
             Next::ReadLeader { token, from, bytes } => {
-                let shards = cx.metadata.brokers().get(&leader)?.shards.max(1);
-                let piece = Piece::for_fork_check(from, bytes, cx.follower.epoch(), token);
-                cx.links
-                    .queue_repair_read(LinkId::for_verification(id, leader, shards), id, piece);
+                let read = PeerRead {
+                    node: NodeId(leader),
+                    partition: id,
+                    kind: ReplicaRead::ForkCheck {
+                        epoch: cx.follower.epoch(),
+                    },
+                    offset: from,
+                    max_bytes: bytes,
+                    token: Some(token),
+                };
+                cx.reads.begin(cx.now, cx.metadata, read);
             }
             Next::Passed => (self.has_passed, self.check) = (true, None),
             Next::Wait | Next::Forked(_) | Next::Unreadable(_) => {}

@@ -4,7 +4,7 @@ use ringfence_engine::types::{PartitionId, ShardId};
 
 /// Identifies a link: a shard of another node, and one of the connections (lanes) to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(in crate::core::shard) struct LinkId {
+pub(super) struct LinkId {
     pub(super) node: u32,
     pub(super) shard: ShardId,
     pub(super) lane: u16,
@@ -12,15 +12,15 @@ pub(in crate::core::shard) struct LinkId {
 
 impl LinkId {
     /// The lanes for repair reads, and for the reads that precede a resync or a first fetch. Lanes for replication have lower numbers.
-    pub(super) const REPAIR_LANE: u16 = 0x7fff;
-    pub(super) const VERIFICATION_LANE: u16 = 0x7ffe;
+    const REPAIR_LANE: u16 = 0x7fff;
+    const VERIFICATION_LANE: u16 = 0x7ffe;
     /// Pings wait behind no records.
     pub(super) const PING_LANE: u16 = 0x7ffd;
     /// A copy check waits behind no repair.
     pub(super) const COPY_CHECK_LANE: u16 = 0x7ffc;
 
     /// The link on which the shard `own` pings `node`, which has `shards` shards.
-    pub(in crate::core::shard) fn for_ping(own: ShardId, node: u32, shards: u16) -> LinkId {
+    pub(super) fn for_ping(own: ShardId, node: u32, shards: u16) -> LinkId {
         LinkId {
             node,
             shard: ShardId(own.0 % shards.max(1)),
@@ -29,14 +29,14 @@ impl LinkId {
     }
 
     /// The link on which a replica reads its leader's log, for a [resync](crate::core::replica::resync) or a fork check.
-    pub(in crate::core::shard) fn for_verification(id: PartitionId, node: u32, shards: u16) -> LinkId {
+    pub(super) fn for_verification(id: PartitionId, node: u32, shards: u16) -> LinkId {
         LinkId {
             lane: LinkId::VERIFICATION_LANE,
             ..LinkId::for_repair(id, node, shards)
         }
     }
 
-    pub(in crate::core::shard) fn for_copy_check(id: PartitionId, node: u32, shards: u16) -> LinkId {
+    pub(super) fn for_copy_check(id: PartitionId, node: u32, shards: u16) -> LinkId {
         LinkId {
             lane: LinkId::COPY_CHECK_LANE,
             ..LinkId::for_repair(id, node, shards)
@@ -44,7 +44,7 @@ impl LinkId {
     }
 
     /// The link for a partition's repair reads from `node`, which has `shards` shards.
-    pub(in crate::core::shard) fn for_repair(id: PartitionId, node: u32, shards: u16) -> LinkId {
+    pub(super) fn for_repair(id: PartitionId, node: u32, shards: u16) -> LinkId {
         LinkId {
             node,
             shard: id.shard(shards),
@@ -72,7 +72,7 @@ impl LinkId {
     }
 
     /// Decodes a tag of `NetOp::Adopt`. Returns `None` if the tag is not a link's.
-    pub(in crate::core::shard) fn of_tag(tag: u64) -> Option<LinkId> {
+    pub(super) fn of_tag(tag: u64) -> Option<LinkId> {
         (tag & LinkId::MARK != 0).then_some(LinkId {
             node: (tag >> 16) as u32,
             shard: ShardId(tag as u16),

@@ -20,15 +20,13 @@ use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 use crate::canary::Mutant;
 use crate::core::pieces::headers;
 use crate::core::replica::read_failures::{Failure, ReadFailures};
+use crate::core::wire::replication::{Divergence, FetchOutcome};
 use crate::protocol::error::WireError;
 use crate::protocol::native::FetchedPartition;
 
-pub(in crate::core::shard) const PROBE_OFFSET: Offset = Offset(i64::MAX as u64);
 /// The limits of one step of a comparison.
 pub(super) const PIECE_BYTES: usize = 256 << 10;
 const PIECE_BATCHES: usize = 128;
-/// A read from the leader is repeated after this long, because it has failed or its connection may have closed.
-const RETRY_MS: u64 = 250;
 
 /// The follower's log when a check begins.
 #[derive(Debug, Clone, Copy)]
@@ -76,13 +74,17 @@ impl Fork {
         probe: &FetchedPartition<BufSlice>,
     ) -> FetchedPartition<BufSlice> {
         let proven = self.leader_prevails.then(|| self.offset.plus(1));
-        FetchedPartition {
+        let mut response = FetchedPartition {
             error: None,
             high_watermark: probe.high_watermark.max(proven),
-            diverging_epoch: Some(epoch),
-            diverging_end: Some(self.offset),
             ..probe.clone()
-        }
+        };
+        FetchOutcome::Diverged(Divergence {
+            epoch,
+            end: self.offset,
+        })
+        .add_to(&mut response);
+        response
     }
 }
 
@@ -162,7 +164,7 @@ enum Piece {
     Leader {
         token: u64,
         own: Vec<BatchHeader>,
-        send_at: u64,
+        is_sent: bool,
     },
 }
 
@@ -219,20 +221,20 @@ impl ForkCheck {
 
     /// Only the leader knows its candidates in time. A leader before 0.3.0 does not say, but its offsets may show it.
     pub(super) fn on_probed<B>(&mut self, probe: &FetchedPartition<B>) {
-        self.is_candidate =
-            probe.diverging_end.is_none() && probe.high_watermark <= Some(self.own.view.log_end);
+        self.is_candidate = FetchOutcome::of(probe) == FetchOutcome::Plain
+            && probe.high_watermark <= Some(self.own.view.log_end);
     }
 
-    /// `token` is the one that a local read would get.
-    pub(super) fn poll(&mut self, now: Now, token: u64) -> Next {
+    /// `token` is the one that a local read would get. A read of the leader that has timed out is repeated.
+    pub(super) fn poll(&mut self, token: u64, has_timed_out: bool) -> Next {
         match &mut self.piece {
             Piece::Due if self.unchecked.is_empty() => self.verdict(),
             Piece::Due => {
                 self.piece = Piece::Own { token };
                 Next::ReadOwn(self.unchecked.start)
             }
-            Piece::Leader { token, own, send_at } if *send_at <= now.mono => {
-                *send_at = now.after_ms(RETRY_MS);
+            Piece::Leader { token, own, is_sent } if !*is_sent || has_timed_out => {
+                *is_sent = true;
                 Next::ReadLeader {
                     token: *token,
                     from: self.unchecked.start,
@@ -241,6 +243,10 @@ impl ForkCheck {
             }
             Piece::Own { .. } | Piece::Leader { .. } => Next::Wait,
         }
+    }
+
+    pub(super) fn reads_own_log(&self) -> bool {
+        matches!(self.piece, Piece::Own { .. })
     }
 
     /// A fork may begin in the unreadable offsets before it, unless they are committed.
@@ -281,7 +287,7 @@ impl ForkCheck {
                 self.piece = Piece::Leader {
                     token,
                     own: headers(&read.batches).take(PIECE_BATCHES).collect(),
-                    send_at: 0,
+                    is_sent: false,
                 };
             }
             // A repair replaces these with the leader's records.

@@ -8,24 +8,23 @@ use ringfence_engine::epochs::EpochOf;
 use ringfence_engine::error::{AppendError, CommandError};
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::{AppendRequest, Appended, LogHandle, Store, Unread};
-use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
+use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 use ringfence_engine::validation::Checked;
 
-use super::STORE_ERROR_BACKOFF_MS;
+use super::diverged_tails::{self, DivergedTails, Tail};
 use super::probe::Probed;
+use super::{Context, Fetcher, STORE_ERROR_BACKOFF_MS};
 use crate::canary::Mutant;
 use crate::core::command::ShardEvent;
-use crate::core::event::Outbox;
 use crate::core::message::{Message, Peer};
 use crate::core::replica::follower::{Follower, Stage, Step};
-use crate::core::replica::horizon;
 use crate::core::replica::log_start::is_copied_whole;
-use crate::core::shard::diverged_tails::{self, DivergedTails, Tail};
+use crate::core::shard::StoreCall;
 use crate::core::shard::epochs::EpochLookupWaiter;
 use crate::core::shard::partitions::{Key, Slot};
-use crate::core::shard::{Shard, StoreCall};
 use crate::core::stats::TruncationKind;
 use crate::core::wire::IsrRequest;
+use crate::core::wire::replication::FetchOutcome;
 use crate::protocol::error::WireError;
 use crate::protocol::native::FetchedPartition;
 use crate::protocol::timeline::TruncationCause;
@@ -69,41 +68,39 @@ struct Fetched<'a> {
     first: Option<BatchHeader>,
 }
 
-impl Shard {
+impl Fetcher {
     pub(in crate::core::shard) fn on_fetched(
         &mut self,
-        now: Now,
+        cx: &mut Context<'_>,
         key: impl Key,
         from: u32,
         part: &FetchedPartition<BufSlice>,
-        out: &mut Outbox,
     ) {
-        let Some(state) = self.partitions.get(key) else {
+        let Some(state) = cx.partitions.get(key) else {
             return;
         };
         let (Some(log), Some(follower)) = (state.log(), state.follower()) else {
             return;
         };
         let is_awaited = follower.leader() == Some(from) && matches!(follower.stage(), Stage::Asking(_));
-        let Some(view) = self.store.view_at(log).filter(|_| is_awaited) else {
+        let Some(view) = cx.store.view_at(log).filter(|_| is_awaited) else {
             return;
         };
         let (id, epoch) = (part.partition, follower.epoch());
         if let Some(committed) = part.high_watermark.filter(|_| !follower.is_in_sync()) {
-            self.latency_probe
+            cx.latency_probe
                 .backlog
-                .on_fetched(now.mono, id, view.log_end, committed);
+                .on_fetched(cx.now.mono, id, view.log_end, committed);
         }
-        let own_end = match part
-            .diverging_epoch
-            .map(|epoch| (epoch, self.store.end_offset_for(id, epoch)))
-        {
+        let outcome = FetchOutcome::of(part);
+        let common_epoch = outcome.divergence().map(|it| it.epoch);
+        let own_end = match common_epoch.map(|epoch| (epoch, cx.store.end_offset_for(id, epoch))) {
             None => None,
             Some((_, Ok(end))) => end,
             Some((epoch, Err(Unread))) => {
                 let response = Box::new(part.clone());
                 let waiter = EpochLookupWaiter::Diverged { from, response };
-                self.read_epochs(now, id, EpochOf::End(epoch), waiter, out);
+                cx.read_epochs(id, EpochOf::End(epoch), waiter);
                 return;
             }
         };
@@ -120,163 +117,140 @@ impl Shard {
         if step == Step::Take && oldest.is_some_and(|epoch| epoch < view.epoch) {
             step = Step::Cut(view.log_end);
         }
-        let to_save = part
-            .diverging_epoch
-            .and_then(|common| follower.offsets_to_save(step, common, &view));
+        let to_save = common_epoch.and_then(|common| follower.offsets_to_save(step, common, &view));
         if part.error == Some(WireError::OffsetOutOfRange)
-            && let Some(Some(probed)) =
-                self.with_probing(now, id, out, |probing, cx| probing.on_probed(cx, part))
+            && let Some(Some(probed)) = self.with_probing(cx, id, |probing, cx| probing.on_probed(cx, part))
         {
             return match probed {
-                Probed::Passed => self.apply_step(now, from, Step::Again, &fetched, out),
-                Probed::Comparing => self.apply_step(now, from, Step::Rest, &fetched, out),
-                Probed::Forked(fork) => self.on_fetched(now, &id, from, &fork.as_response(epoch, part), out),
-                Probed::LeaderUnreadable => self.claim_unreadable(from, fetched.slot),
+                Probed::Passed => self.apply_step(cx, from, Step::Again, &fetched),
+                Probed::Comparing => self.apply_step(cx, from, Step::Rest, &fetched),
+                Probed::Forked(fork) => self.on_fetched(cx, &id, from, &fork.as_response(epoch, part)),
+                Probed::LeaderUnreadable => self.claim_unreadable(cx, from, fetched.slot),
             };
         }
-        step = self.review_stop(step, part);
+        step = self.review_stop(cx, step, part);
         if let Some(offsets) = to_save
             && step != Step::Stop
-            && !self.with_diverged_tails(now, out, |tails, cx| {
+            && !self.with_diverged_tails(cx, |tails, cx| {
                 tails.ensure_saved(cx, id, Tail { epoch, offsets })
             })
         {
             step = Step::Rest;
         }
         if step == Step::Take && !part.records.is_empty() {
-            let source = horizon::of_leader(part);
-            if let Some(reason) = resync_reason(&self.store, log, epoch, source) {
-                return self.resync(now, id, reason, out);
+            let source = outcome.horizon();
+            if let Some(reason) = resync_reason(cx.store, log, epoch, source) {
+                return self.resync(cx, id, reason);
             }
-            if self.store.inherit_horizon(now, id, epoch, source).is_err() {
+            if cx.store.inherit_horizon(cx.now, id, epoch, source).is_err() {
                 step = Step::Rest;
             }
         }
-        self.apply_step(now, from, step, &fetched, out);
+        self.apply_step(cx, from, step, &fetched);
     }
 
-    fn claim_unreadable(&mut self, leader: u32, slot: Slot) {
-        if let Some(state) = self.partitions.get_mut(slot) {
+    fn claim_unreadable(&mut self, cx: &mut Context<'_>, leader: u32, slot: Slot) {
+        if let Some(state) = cx.partitions.get_mut(slot) {
             tracing::warn!(partition = %state.id(), leader, "the leader cannot read its newest records; asking to replace it");
             state.follower_mut().into_iter().for_each(Follower::claim);
-            self.stats.replicas_stopped.add(1);
+            cx.stats.replicas_stopped.add(1);
         }
     }
 
     pub(in crate::core::shard) fn with_diverged_tails<T>(
         &mut self,
-        now: Now,
-        out: &mut Outbox,
+        cx: &mut Context<'_>,
         call: impl FnOnce(&mut DivergedTails, &mut diverged_tails::Context<'_>) -> T,
     ) -> T {
         let mut cx = diverged_tails::Context {
-            now,
-            store: &mut self.store,
-            store_calls: &mut self.store_calls,
-            stats: &self.stats,
-            out: &mut out.disk,
+            now: cx.now,
+            store: cx.store,
+            store_calls: cx.store_calls,
+            stats: cx.stats,
+            out: &mut cx.out.disk,
         };
         call(&mut self.diverged_tails, &mut cx)
     }
 
-    /// The last committed offset of a replica that has stopped, in any epoch or run, and that waits for an operator.
-    fn stopped_at(&self, id: PartitionId) -> Option<Offset> {
-        let follower = self.partitions.get(&id)?.follower()?;
-        let waits = self.store.has_stopped(id) && !follower.is_in_sync() && !follower.is_eligible();
-        follower.last_protected(&self.store.view(id)?).filter(|_| waits)
-    }
-
     /// Ends or renews an earlier stop. A leader that has deleted the offsets cannot show that it ever had the records.
-    fn review_stop(&mut self, step: Step, part: &FetchedPartition<BufSlice>) -> Step {
+    fn review_stop(&mut self, cx: &mut Context<'_>, step: Step, part: &FetchedPartition<BufSlice>) -> Step {
         let id = part.partition;
-        if !self.store.has_stopped(id) || matches!(step, Step::Again | Step::Rest) {
+        if !cx.store.has_stopped(id) || matches!(step, Step::Again | Step::Rest) {
             return step;
         }
-        if self
-            .stopped_at(id)
-            .is_some_and(|last| part.log_start > Some(last))
+        if cx.stopped_at(id).is_some_and(|last| part.log_start > Some(last))
             && !Mutant::StopEndsAtLogStart.is_on()
         {
             return Step::Stop;
         }
         if step == Step::Take {
-            self.store.set_stopped(id, false);
+            cx.store.set_stopped(id, false);
         }
         step
-    }
-
-    /// Passes a follower's high watermark to the store, and wakes the consumers that read from it.
-    #[inline]
-    fn publish_follower_watermark(&mut self, key: impl Key) {
-        if let Some(state) = self.partitions.get(key)
-            && let (Some(follower), Some(log)) = (state.follower(), state.log())
-        {
-            self.store
-                .journal_high_watermark_at(log, follower.high_watermark());
-            self.watches.touch(state.id());
-            self.fetches.wake(state.slot());
-        }
     }
 
     /// Takes the high watermark from a response whose fetch was already ended by a late error for an older epoch. The
     /// leader does not send that value again. It is safe to use, because a successful fetch in this epoch shows that
     /// the whole local log matches.
-    pub(super) fn on_late_response(&mut self, from: u32, part: &FetchedPartition<BufSlice>) {
+    pub(super) fn on_late_response(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: u32,
+        part: &FetchedPartition<BufSlice>,
+    ) {
         let id = part.partition;
-        let follower = self
-            .partitions
-            .get_mut(&id)
-            .and_then(|state| state.follower_mut());
-        if let (Some(follower), Some(view)) = (follower, self.store.view(id))
-            && let (None, None, Some(leader_high_watermark)) =
-                (part.error, part.diverging_epoch, part.high_watermark)
+        let follower = cx.partitions.get_mut(&id).and_then(|state| state.follower_mut());
+        if let (Some(follower), Some(view)) = (follower, cx.store.view(id))
+            && let (None, None, Some(leader_high_watermark)) = (
+                part.error,
+                FetchOutcome::of(part).divergence(),
+                part.high_watermark,
+            )
             && (follower.leader(), part.epoch) == (Some(from), Some(follower.epoch()))
             && matches!(follower.stage(), Stage::Ready | Stage::Resting(_))
         {
             follower.on_leader_high_watermark(leader_high_watermark, view.log_end);
-            self.publish_follower_watermark(&id);
+            cx.publish_follower_watermark(&id);
         }
     }
 
     /// Clears the log once no clean election can choose this replica.
-    pub(super) fn resync(&mut self, now: Now, id: PartitionId, reason: MustResync, out: &mut Outbox) {
-        let follower = self.partitions.get(&id).and_then(|state| state.follower());
-        let (Some(follower), Some(view)) = (follower, self.store.view(id)) else {
+    pub(super) fn resync(&mut self, cx: &mut Context<'_>, id: PartitionId, reason: MustResync) {
+        let follower = cx.partitions.get(&id).and_then(|state| state.follower());
+        let (Some(follower), Some(view)) = (follower, cx.store.view(id)) else {
             return;
         };
-        let must_keep = !follower.may_truncate_further() || self.stopped_at(id).is_some();
+        let must_keep = !follower.may_truncate_further() || cx.stopped_at(id).is_some();
         if must_keep || !matches!(follower.stage(), Stage::Ready | Stage::Asking(_)) {
-            out.messages.extend(leave_eligible_request(id, follower));
-            self.fetch_later(now, id);
+            cx.out.messages.extend(leave_eligible_request(id, follower));
+            self.fetch_later(cx, id);
             return;
         }
-        let bytes = self.store.bytes_between(id, view.log_start, view.log_end);
+        let bytes = cx.store.bytes_between(id, view.log_start, view.log_end);
         tracing::info!(partition = %id, from = view.log_end.0, to = view.log_start.0, bytes, cause = TruncationKind::BegunAnew.name(), "{reason}; truncating fully and resyncing");
-        self.stats.cut(TruncationKind::BegunAnew, bytes);
-        self.record_truncation(
-            now,
+        cx.stats.cut(TruncationKind::BegunAnew, bytes);
+        cx.record_truncation(
             id,
             view.log_start,
             TruncationCause::Compacted {
                 reason: reason.to_string(),
             },
         );
-        if let Some(state) = self.partitions.get_mut(&id) {
+        if let Some(state) = cx.partitions.get_mut(&id) {
             state.last_report.invalidate();
             state
                 .follower_mut()
                 .into_iter()
                 .for_each(|follower| follower.clear(view.log_start));
         }
-        let token = self.begin_log_change(id);
-        self.store.clear(now, token, id, &mut out.disk);
+        let token = cx.begin_log_change(id);
+        cx.store.clear(cx.now, token, id, &mut cx.out.disk);
     }
 
     /// Carries out the `step` that [`Follower::next_step`] chose for a response.
-    fn apply_step(&mut self, now: Now, from: u32, step: Step, fetched: &Fetched<'_>, out: &mut Outbox) {
+    fn apply_step(&mut self, cx: &mut Context<'_>, from: u32, step: Step, fetched: &Fetched<'_>) {
         let (part, slot, id) = (fetched.part, fetched.slot, fetched.part.partition);
-        let (Some(view), Some(state)) = (self.store.view_at(fetched.log), self.partitions.get_mut(slot))
-        else {
+        let (Some(view), Some(state)) = (cx.store.view_at(fetched.log), cx.partitions.get_mut(slot)) else {
             return;
         };
         if step != Step::Take {
@@ -292,18 +266,18 @@ impl Shard {
                 // Acknowledgements wait for in-sync replicas only.
                 let is_awaited = follower.is_in_sync();
                 state.on_successful_fetch();
-                self.publish_follower_watermark(slot);
-                self.append_fetched(now, fetched, is_awaited, out);
+                cx.publish_follower_watermark(slot);
+                self.append_fetched(cx, fetched, is_awaited);
             }
-            Step::Cut(offset) => self.truncate_diverged(now, from, offset, fetched, out),
-            Step::StartAt(offset) => self.restart_log(now, from, offset, fetched, out),
+            Step::Cut(offset) => self.truncate_diverged(cx, from, offset, fetched),
+            Step::StartAt(offset) => self.restart_log(cx, from, offset, fetched),
             Step::Again => {
                 follower.enter(Stage::Ready);
-                self.queue_fetch(slot);
+                self.queue_fetch(cx, slot);
             }
             Step::Rest => {
                 let pause = state.next_backoff_ms();
-                self.links.back_off(state, now.after_ms(pause));
+                self.links.back_off(state, cx.now.after_ms(pause));
             }
             Step::Stop => {
                 tracing::error!(
@@ -311,43 +285,37 @@ impl Shard {
                     "the leader lacks records that may be committed; refusing to truncate, replication stopped. Unless a replica that has them \
                      is elected now, see 'A replica has stopped' in docs/troubleshooting.md"
                 );
-                self.stats.replicas_stopped.add(1);
+                cx.stats.replicas_stopped.add(1);
                 follower.stop(part, &view);
-                self.store.set_stopped(id, true);
+                cx.store.set_stopped(id, true);
             }
         }
     }
 
     /// Truncates the log to `offset`, where it diverges from that of leader `from`.
-    fn truncate_diverged(
-        &mut self,
-        now: Now,
-        from: u32,
-        offset: Offset,
-        fetched: &Fetched<'_>,
-        out: &mut Outbox,
-    ) {
+    fn truncate_diverged(&mut self, cx: &mut Context<'_>, from: u32, offset: Offset, fetched: &Fetched<'_>) {
         let (part, id) = (fetched.part, fetched.part.partition);
-        let (Some(view), Some(state)) = (
-            self.store.view_at(fetched.log),
-            self.partitions.get_mut(fetched.slot),
-        ) else {
+        let (Some(view), Some(state)) = (cx.store.view_at(fetched.log), cx.partitions.get_mut(fetched.slot))
+        else {
             return;
         };
         let Some(follower) = state.follower_mut() else {
             return;
         };
-        let (epoch, common) = (follower.epoch().0, part.diverging_epoch.map(|epoch| epoch.0));
+        let (epoch, common) = (
+            follower.epoch().0,
+            FetchOutcome::of(part).divergence().map(|it| it.epoch.0),
+        );
         follower.begin_truncation(offset);
         let may_go_deeper = follower.may_truncate_further();
         let withdrawal = leave_eligible_request(id, follower);
         if follower.is_overruled() && offset < view.high_watermark {
-            self.links.reset_probing(state);
+            self.links.reset_probing(state, cx.reads);
         }
         let is_unreadable = std::mem::take(&mut state.truncation_unreadable);
         let goes_deeper = is_unreadable && may_go_deeper;
-        out.messages.extend(withdrawal.filter(|_| is_unreadable));
-        let bytes = self.store.bytes_between(id, offset, view.log_end);
+        cx.out.messages.extend(withdrawal.filter(|_| is_unreadable));
+        let bytes = cx.store.bytes_between(id, offset, view.log_end);
         let cause = match offset < view.log_end {
             true => TruncationKind::Diverged,
             false => TruncationKind::EmptyEpoch,
@@ -356,31 +324,31 @@ impl Shard {
             partition = %id, from = view.log_end.0, to = offset.0, bytes, own_epoch = view.epoch.0, common_epoch = common,
             epoch, leader = from, cause = cause.name(), "log diverges from the leader; truncating"
         );
-        self.stats.cut(cause, bytes);
-        self.record_truncation(now, id, offset, TruncationCause::Diverged);
-        let token = self.begin_log_change(id);
+        cx.stats.cut(cause, bytes);
+        cx.record_truncation(id, offset, TruncationCause::Diverged);
+        let token = cx.begin_log_change(id);
         if goes_deeper {
             tracing::warn!(partition = %id, to = offset.0, "truncation point is unreadable; truncating to an earlier offset");
-            self.store
-                .truncate_to_readable(now, token, id, offset, &mut out.disk);
+            cx.store
+                .truncate_to_readable(cx.now, token, id, offset, &mut cx.out.disk);
         } else {
-            self.store.truncate(now, token, id, offset, &mut out.disk);
+            cx.store.truncate(cx.now, token, id, offset, &mut cx.out.disk);
         }
     }
 
     /// Empties a log that has nothing in common with that of leader `from`. It continues at `offset`.
-    fn restart_log(&mut self, now: Now, from: u32, offset: Offset, fetched: &Fetched<'_>, out: &mut Outbox) {
+    fn restart_log(&mut self, cx: &mut Context<'_>, from: u32, offset: Offset, fetched: &Fetched<'_>) {
         let (part, id) = (fetched.part, fetched.part.partition);
-        let follower = self
+        let follower = cx
             .partitions
             .get_mut(fetched.slot)
             .and_then(|state| state.follower_mut());
-        let (Some(view), Some(follower)) = (self.store.view_at(fetched.log), follower) else {
+        let (Some(view), Some(follower)) = (cx.store.view_at(fetched.log), follower) else {
             return;
         };
         let (epoch, bytes) = (
             follower.epoch().0,
-            self.store.bytes_between(id, view.log_start, view.log_end),
+            cx.store.bytes_between(id, view.log_start, view.log_end),
         );
         tracing::info!(
             partition = %id, from = view.log_end.0, to = offset.0, bytes, own_epoch = view.epoch.0, epoch, leader = from,
@@ -388,56 +356,48 @@ impl Shard {
             "no overlap with the leader's log; truncating fully and resyncing"
         );
         follower.begin_truncation(offset);
-        self.stats.cut(TruncationKind::BegunAnew, bytes);
-        let cause = match part.diverging_epoch {
+        cx.stats.cut(TruncationKind::BegunAnew, bytes);
+        let cause = match FetchOutcome::of(part).divergence() {
             Some(_) => TruncationCause::DivergedBelowStart,
             None => TruncationCause::BehindLogStart {
                 leader_start: offset.0,
             },
         };
-        self.record_truncation(now, id, view.log_start, cause);
-        let token = self.begin_log_change(id);
-        self.store.start_at(now, token, id, offset, &mut out.disk);
-    }
-
-    /// Counts a pending truncation, log start change or epoch start, and returns the token for its store command.
-    fn begin_log_change(&mut self, id: PartitionId) -> u64 {
-        if let Some(state) = self.partitions.get_mut(&id) {
-            state.pending += 1;
-        }
-        self.store_calls.insert(StoreCall::LogChange)
+        cx.record_truncation(id, view.log_start, cause);
+        let token = cx.begin_log_change(id);
+        cx.store.start_at(cx.now, token, id, offset, &mut cx.out.disk);
     }
 
     /// Moves the log start as a response demands; returns the offset at which its batches continue the log.
-    fn follow_log_start(&mut self, now: Now, fetched: &Fetched<'_>, out: &mut Outbox) -> Option<Offset> {
+    fn follow_log_start(&mut self, cx: &mut Context<'_>, fetched: &Fetched<'_>) -> Option<Offset> {
         let (part, id) = (fetched.part, fetched.part.partition);
-        let view = self.store.view_at(fetched.log)?;
+        let view = cx.store.view_at(fetched.log)?;
         let first = fetched.first.as_ref().filter(|header| is_copied_whole(header));
         let base = first.map_or(view.log_end, |header| header.base_offset);
         // The leader's log starts inside a batch. Batches are copied whole, so the empty log restarts at its base (as in KAFKA-6975); the next
         // response raises the start again.
         if base < view.log_start && view.log_start == view.log_end && !Mutant::StartInsideBatchIgnored.is_on()
         {
-            self.partitions.get_mut(&id)?.follower_mut()?.on_truncated(base);
-            let token = self.begin_log_change(id);
-            self.store.start_at(now, token, id, base, &mut out.disk);
+            cx.partitions.get_mut(&id)?.follower_mut()?.on_truncated(base);
+            let token = cx.begin_log_change(id);
+            cx.store.start_at(cx.now, token, id, base, &mut cx.out.disk);
             return Some(base);
         }
         if let Some(start) = part.log_start
-            && start > self.store.durable_log_start_at(fetched.log)?
+            && start > cx.store.durable_log_start_at(fetched.log)?
             && start <= view.high_watermark
         {
-            let token = self.begin_log_change(id);
-            self.store.set_log_start(now, token, id, start, &mut out.disk);
+            let token = cx.begin_log_change(id);
+            cx.store.set_log_start(cx.now, token, id, start, &mut cx.out.disk);
         }
         Some(view.log_end)
     }
 
     /// Journals the leader's epoch when no batch will carry it, because both logs end at the same offset. See
     /// [`crate::core::replica::acceptance`].
-    fn accept_epoch(&mut self, now: Now, fetched: &Fetched<'_>, out: &mut Outbox) {
+    fn accept_epoch(&mut self, cx: &mut Context<'_>, fetched: &Fetched<'_>) {
         let (part, id) = (fetched.part, fetched.part.partition);
-        let (Some(epoch), Some(view)) = (part.epoch, self.store.view_at(fetched.log)) else {
+        let (Some(epoch), Some(view)) = (part.epoch, cx.store.view_at(fetched.log)) else {
             return;
         };
         let is_matched = part.records.is_empty() && part.log_end == Some(view.log_end);
@@ -446,17 +406,17 @@ impl Shard {
             && view.log_end > Offset(0)
             && !Mutant::FollowersSkipEmptyEpochs.is_on()
         {
-            let token = self.begin_log_change(id);
-            self.store.begin_epoch(now, token, id, epoch, &mut out.disk);
+            let token = cx.begin_log_change(id);
+            cx.store.begin_epoch(cx.now, token, id, epoch, &mut cx.out.disk);
         }
     }
 
     /// Appends a response's batches. The log start moves first, so that no unverified records remain below the
     /// leader's.
-    fn append_fetched(&mut self, now: Now, fetched: &Fetched<'_>, is_awaited: bool, out: &mut Outbox) {
+    fn append_fetched(&mut self, cx: &mut Context<'_>, fetched: &Fetched<'_>, is_awaited: bool) {
         let Fetched { part, slot, log, .. } = *fetched;
-        let next = self.follow_log_start(now, fetched, out);
-        self.accept_epoch(now, fetched, out);
+        let next = self.follow_log_start(cx, fetched);
+        self.accept_epoch(cx, fetched);
         let mut taken = part.records.is_empty();
         for piece in &part.records {
             let mut at = 0;
@@ -471,7 +431,7 @@ impl Shard {
                 });
                 if let Some(batch) = batch {
                     taken = true;
-                    let token = self.store_calls.next_key();
+                    let token = cx.store_calls.next_key();
                     let request = AppendRequest {
                         token,
                         partition: part.partition,
@@ -480,36 +440,30 @@ impl Shard {
                         begins_anywhere: false,
                         is_awaited,
                     };
-                    self.append_copy(now, (slot, log), &request, out);
+                    self.append_copy(cx, (slot, log), &request);
                 }
                 at = end;
             }
         }
         // No batch continued the log. Back off, or the leader would resend the same batch in a tight loop.
-        if !taken && let Some(state) = self.partitions.get_mut(slot) {
+        if !taken && let Some(state) = cx.partitions.get_mut(slot) {
             state.failed = true;
         }
-        self.fetch_when_idle(now, slot);
+        self.fetch_when_idle(cx, slot);
     }
 
     /// The request's token must be the next key of the store calls.
     #[inline]
-    fn append_copy(
-        &mut self,
-        now: Now,
-        (slot, log): (Slot, LogHandle),
-        request: &AppendRequest,
-        out: &mut Outbox,
-    ) {
+    fn append_copy(&mut self, cx: &mut Context<'_>, (slot, log): (Slot, LogHandle), request: &AppendRequest) {
         let result = match &Checked::from_leader(request) {
-            Ok(batch) => self.store.append_at(now, log, batch, &mut out.disk),
+            Ok(batch) => cx.store.append_at(cx.now, log, batch, &mut cx.out.disk),
             Err(error) => Poll::Ready(Err(AppendError::from(*error))),
         };
         if let Poll::Ready(result) = &result {
-            self.on_copied(slot, result, out);
-        } else if let Some(state) = self.partitions.get_mut(slot) {
+            self.on_copied(cx, slot, result);
+        } else if let Some(state) = cx.partitions.get_mut(slot) {
             state.pending += 1;
-            let token = self.store_calls.insert(StoreCall::FollowerAppend);
+            let token = cx.store_calls.insert(StoreCall::FollowerAppend);
             debug_assert_eq!(token, request.token);
         }
     }
@@ -517,21 +471,20 @@ impl Shard {
     /// Handles the result of a replicated batch that had to wait in the store.
     pub(in crate::core::shard) fn on_follower_append(
         &mut self,
-        now: Now,
+        cx: &mut Context<'_>,
         id: PartitionId,
         result: &Result<Appended, AppendError>,
-        out: &mut Outbox,
     ) {
-        if let Some(state) = self.partitions.get_mut(&id) {
+        if let Some(state) = cx.partitions.get_mut(&id) {
             state.pending -= 1;
             let slot = state.slot();
-            self.on_copied(slot, result, out);
-            self.fetch_when_idle(now, slot);
+            self.on_copied(cx, slot, result);
+            self.fetch_when_idle(cx, slot);
         }
     }
 
-    fn on_copied(&mut self, slot: Slot, result: &Result<Appended, AppendError>, out: &mut Outbox) {
-        let Some(state) = self.partitions.get_mut(slot) else {
+    fn on_copied(&mut self, cx: &mut Context<'_>, slot: Slot, result: &Result<Appended, AppendError>) {
+        let Some(state) = cx.partitions.get_mut(slot) else {
             return;
         };
         let id = state.id();
@@ -541,14 +494,15 @@ impl Shard {
                     let before = follower.high_watermark();
                     follower.on_appended(appended.end);
                     if follower.high_watermark() > before {
-                        self.publish_follower_watermark(slot);
+                        cx.publish_follower_watermark(slot);
                     }
                 }
             }
             Err(error) => {
                 if matches!(error, AppendError::NoSpace | AppendError::Place(_)) && !state.failed {
                     let in_sync = state.follower().filter(|follower| follower.is_in_sync());
-                    out.messages
+                    cx.out
+                        .messages
                         .extend(in_sync.map(|follower| leave_isr_request(id, follower)));
                 }
                 // Log only the first failure: the batches after it fail because of the gap.
@@ -563,35 +517,35 @@ impl Shard {
     /// Handles the result of a truncation, a log start change or an accepted epoch.
     pub(in crate::core::shard) fn on_log_changed(
         &mut self,
-        now: Now,
+        cx: &mut Context<'_>,
         id: PartitionId,
         result: &Result<(), CommandError>,
-        out: &mut Outbox,
     ) {
-        let Some(state) = self.partitions.get_mut(&id) else {
+        let Some(state) = cx.partitions.get_mut(&id) else {
             return;
         };
         state.pending -= 1;
         if *result == Err(CommandError::NoSpace) {
             let in_sync = state.follower().filter(|follower| follower.is_in_sync());
-            out.messages
+            cx.out
+                .messages
                 .extend(in_sync.map(|follower| leave_isr_request(id, follower)));
         }
         state.failed |= result.is_err();
         state.truncation_unreadable = matches!(result, Err(CommandError::Unreadable(_)));
         // Lower the high watermark only if it is beyond the log end. After a log start change, batches may still be
         // pending, and the leader does not resend the high watermark that came with them.
-        if let (Some(follower), Some(view)) = (state.follower_mut(), self.store.view(id))
+        if let (Some(follower), Some(view)) = (state.follower_mut(), cx.store.view(id))
             && view.log_end < follower.high_watermark()
         {
             follower.on_truncated(view.log_end);
         }
-        self.fetch_when_idle(now, &id);
+        self.fetch_when_idle(cx, &id);
     }
 
     /// Fetches again once the store has completed all operations on the partition, with a backoff if one failed.
-    pub(in crate::core::shard) fn fetch_when_idle(&mut self, now: Now, key: impl Key + Copy) {
-        let Some(state) = self.partitions.get_mut(key).filter(|state| state.pending == 0) else {
+    pub(in crate::core::shard) fn fetch_when_idle(&mut self, cx: &mut Context<'_>, key: impl Key + Copy) {
+        let Some(state) = cx.partitions.get_mut(key).filter(|state| state.pending == 0) else {
             return;
         };
         let failed = std::mem::take(&mut state.failed);
@@ -600,10 +554,11 @@ impl Shard {
             return;
         };
         if failed {
-            self.links.back_off(state, now.after_ms(STORE_ERROR_BACKOFF_MS));
+            self.links
+                .back_off(state, cx.now.after_ms(STORE_ERROR_BACKOFF_MS));
         } else {
             follower.enter(Stage::Ready);
-            self.queue_fetch(key);
+            self.queue_fetch(cx, key);
         }
     }
 }

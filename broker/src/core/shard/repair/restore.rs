@@ -1,4 +1,4 @@
-//! Repairs damaged ranges from other replicas, and serves their repair reads.
+//! Repairs damaged ranges from other replicas.
 //!
 //! The store records each damaged range, whether the scrub, a read or recovery found it. The shard then requests those
 //! offsets from one replica at a time: the leader, then the ISR, then the rest. A replica with the same damage returns
@@ -16,8 +16,6 @@
 //! A segment file with unreadable sectors is rewritten. Its readable parts come from the local log, so two replicas
 //! whose disks fail at different offsets can repair each other.
 
-mod copies;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -29,33 +27,27 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::restore::RepairableRange;
 use ringfence_engine::scheduler::IoClass;
 use ringfence_engine::store::{ReadBytes, ReadRequest, Store};
-use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
+use ringfence_engine::types::{Now, Offset, PartitionId};
 
-use super::partition::Partition;
-use super::replica_fetcher::LinkId;
-use super::{Shard, StoreCall};
+use super::copies::Copies;
+use super::{Context, PIECE, Repairs};
 use crate::canary::Mutant;
-use crate::core::call::CallRef;
-use crate::core::event::Outbox;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata_cache::MetadataCache;
-use crate::core::metadata_cache::NodeInfo;
 use crate::core::replica::follower::Follower;
-use crate::core::replica::horizon;
-use crate::core::replica::leader::Leader;
-use crate::core::work::{FetchResult, WorkResult};
+use crate::core::shard::StoreCall;
+use crate::core::shard::partition::Partition;
+use crate::core::shard::peer_reads::{PeerRead, Purpose};
+use crate::core::wire::replication::{ReplicaRead, SourceLog};
 use crate::protocol::error::WireError;
-use crate::protocol::native::{FetchPartition, FetchRequest, FetchedPartition, Isolation, Request};
-use copies::Copies;
+use crate::protocol::native::{FetchedPartition, NodeId};
 
 /// Maximum partitions under repair at once.
-const MAX_CONCURRENT_REPAIRS: usize = 4;
-/// Maximum bytes per repair read. A larger range is fetched in pieces.
-const PIECE: u64 = 1 << 20;
+const MAX_CONCURRENT_REPAIRS: usize = 16;
+
 /// The largest damaged range at the log start that is buffered in memory.
 const MAX_GATHERED_BYTES: u64 = 128 << 20;
-/// Timeout of a repair read, after which the next replica is tried.
-const REQUEST_TIMEOUT_MS: u64 = 5_000;
+
 /// Backoff after every replica has failed. It doubles up to [`MAX_BACKOFF_DOUBLINGS`] times.
 const BACKOFF_MS: u64 = 1_000;
 const MAX_BACKOFF_DOUBLINGS: u32 = 6;
@@ -66,8 +58,8 @@ const MAX_BACKOFF_DOUBLINGS: u32 = 6;
 enum RepairState {
     /// Reading from the local log.
     Reading,
-    /// Waiting for a response from `node`, until this monotonic time.
-    Fetching { node: u32, until: u64 },
+    /// Waiting for a response from `node`.
+    Fetching { node: u32 },
     /// The store is writing the copy.
     Writing,
     /// The next attempt starts at this monotonic time.
@@ -123,11 +115,11 @@ impl Attempt {
 
 /// The repairs in progress.
 #[derive(Debug, Default)]
-pub(super) struct ReplicaRepairs {
+pub(super) struct Restores {
     attempts: BTreeMap<PartitionId, Attempt>,
 }
 
-impl ReplicaRepairs {
+impl Restores {
     /// Whether a repair may bring back batches of a producer that the producer table lacks. A damaged copy counts,
     /// because the damage may be partial or pass.
     pub(super) fn may_restore_batches_of(
@@ -209,8 +201,7 @@ impl ReplicaRepairs {
     }
 
     fn note_log_end(&mut self, store: &Store, node: u32, part: &FetchedPartition<BufSlice>) {
-        // With a horizon, the field has another meaning.
-        let end = part.log_end.filter(|_| part.diverging_end.is_none());
+        let end = SourceLog::of(part).end;
         // A replica that has missed the commit supplies its copy only later.
         let is_held_back = |end: Offset| {
             part.error == Some(WireError::OffsetOutOfRange)
@@ -241,96 +232,24 @@ impl ReplicaRepairs {
     }
 }
 
-/// A piece of a damaged range to request on a link.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Piece {
-    first: Offset,
-    bytes: u32,
-    /// The source must scrub its log first. The value is the epoch of the failed replica that waits for that.
-    scrub_for: Option<LeaderEpoch>,
-    /// The source must be cleaned up to here, because the tombstones below are purged in this log.
-    clean_to: Option<Offset>,
-    /// The leader epoch of a fork check.
-    fork_check: Option<LeaderEpoch>,
-    /// Matches the response to a fork check or a copy check.
-    token: Option<u64>,
-}
-
-impl Piece {
-    /// A read that checks the leader's log before a failed replica is deleted.
-    pub(super) fn for_verification(first: Offset, scrub_for: Option<LeaderEpoch>) -> Piece {
-        Piece {
-            first,
-            bytes: PIECE as u32,
-            scrub_for,
-            clean_to: None,
-            fork_check: None,
-            token: None,
-        }
-    }
-
-    /// A read of the log of `epoch`'s leader, including its uncommitted records.
-    pub(super) fn for_fork_check(first: Offset, bytes: u32, epoch: LeaderEpoch, token: u64) -> Piece {
-        Piece {
-            bytes,
-            fork_check: Some(epoch),
-            token: Some(token),
-            ..Piece::for_verification(first, None)
-        }
-    }
-
-    /// A read of one batch, which shows whether a follower has it.
-    pub(super) fn for_copy_check(first: Offset, token: u64) -> Piece {
-        Piece {
-            bytes: 1,
-            token: Some(token),
-            ..Piece::for_verification(first, None)
-        }
-    }
-
-    pub(super) fn token(self) -> Option<u64> {
-        self.token
-    }
-
-    /// Builds the fetch request for the piece.
-    pub(super) fn request(self, partition: PartitionId, me: &NodeInfo) -> Request<BufSlice> {
-        Request::Fetch(FetchRequest {
-            max_wait_ms: 0,
-            min_bytes: 0,
-            max_bytes: self.bytes,
-            isolation: Isolation::Repair,
-            replica: Some(me.node),
-            generation: me.generation,
-            partitions: vec![FetchPartition {
-                partition,
-                epoch: self.fork_check,
-                offset: self.first,
-                max_bytes: self.bytes,
-                last_fetched_epoch: self.scrub_for,
-                durable_end: self.clean_to,
-            }],
-        })
-    }
-}
-
-impl Shard {
+impl Repairs {
     /// Expires timed-out repair reads and starts the attempts that are due. Called periodically.
-    pub(super) fn repair_from_replicas(&mut self, now: Now, out: &mut Outbox) {
-        let damaged: BTreeSet<PartitionId> = self.store.repairable_partitions().into_iter().collect();
+    pub(in crate::core::shard) fn repair_from_replicas(&mut self, cx: &mut Context<'_>) {
+        let damaged: BTreeSet<PartitionId> = cx.store.repairable_partitions().into_iter().collect();
         let in_store =
             |attempt: &Attempt| matches!(attempt.stage, RepairState::Reading | RepairState::Writing);
-        self.replica_repairs
+        self.restores
             .attempts
             .retain(|id, attempt| damaged.contains(id) || in_store(attempt));
         let late = |(id, attempt): (&PartitionId, &Attempt)| match attempt.stage {
-            RepairState::Fetching { until, .. } if until <= now.mono => Some(*id),
+            RepairState::Fetching { .. } if cx.reads.has_timed_out(cx.now, Purpose::Repair, *id) => Some(*id),
             _ => None,
         };
-        let late: Vec<PartitionId> = self.replica_repairs.attempts.iter().filter_map(late).collect();
-        late.into_iter().for_each(|id| self.on_repair_failed(now, id));
+        let late: Vec<PartitionId> = self.restores.attempts.iter().filter_map(late).collect();
+        late.into_iter().for_each(|id| self.on_repair_failed(cx, id));
         let in_backoff = |attempt: &Attempt| matches!(attempt.stage, RepairState::Backoff(_));
         let mut under_way = self
-            .replica_repairs
+            .restores
             .attempts
             .values()
             .filter(|own| !in_backoff(own))
@@ -339,69 +258,41 @@ impl Shard {
             if under_way >= MAX_CONCURRENT_REPAIRS {
                 return;
             }
-            let stage = self
-                .replica_repairs
-                .attempts
-                .get(&id)
-                .map(|attempt| attempt.stage);
-            if stage.is_none_or(|stage| stage.is_due(now)) {
-                under_way += usize::from(self.request_repair_read(now, id, out));
+            let stage = self.restores.attempts.get(&id).map(|attempt| attempt.stage);
+            if stage.is_none_or(|stage| stage.is_due(cx.now)) {
+                under_way += usize::from(self.request_repair_read(cx, id));
             }
         }
     }
 
     /// The next damaged range to repair in a partition.
-    fn next_damage(&self, id: PartitionId) -> Option<RepairableRange> {
+    fn next_damage(&self, cx: &Context<'_>, id: PartitionId) -> Option<RepairableRange> {
         let nth = self
-            .replica_repairs
+            .restores
             .attempts
             .get(&id)
             .map_or(0, |attempt| attempt.damage_index);
         // Other replicas need not have uncommitted records.
-        self.store.repairable_range(id, nth, self.repair_limit(id)?)
-    }
-
-    /// The end of what this replica repairs and supplies: its high watermark, or all that a leader may have to keep.
-    fn repair_limit(&self, id: PartitionId) -> Option<Offset> {
-        let state = self.partitions.get(&id)?;
-        let leading = state.leader().map(|leader| leader.possibly_committed_end());
-        leading.or(state.follower().map(|follower| follower.high_watermark()))
+        cx.store.repairable_range(id, nth, cx.repair_limit(id)?)
     }
 
     /// Whether the partition's damage may still be repaired: some live replica has not confirmed that it lacks the
     /// range, and the other replicas' logs do not all end before it.
-    pub(super) fn may_repair(&self, id: PartitionId) -> bool {
-        let attempt = self.replica_repairs.attempts.get(&id);
+    pub(in crate::core::shard) fn may_repair(&self, cx: &Context<'_>, id: PartitionId) -> bool {
+        let attempt = self.restores.attempts.get(&id);
         let denied = |node: &u32| attempt.is_some_and(|attempt| attempt.denied.contains(node));
-        !self.sources(id).iter().all(denied)
-            && self.store.repairable_range(id, 0, Offset(u64::MAX)).is_some()
-            && self
-                .replica_repairs
-                .may_restore_batches(&self.store, &self.metadata, id)
-    }
-
-    /// The other live replicas, in the order in which they are tried.
-    pub(super) fn sources(&self, id: PartitionId) -> Vec<u32> {
-        let topic = self.metadata.topic(id.topic);
-        let Some(record) = topic.and_then(|topic| topic.partitions.get(id.index as usize)) else {
-            return Vec::new();
-        };
-        let me = self.metadata.node().node.0;
-        let others = record.replicas.iter().copied();
-        let mut others: Vec<u32> = others
-            .filter(|node| *node != me && self.metadata.brokers().contains_key(node))
-            .collect();
-        others.sort_by_key(|node| (record.leader != Some(*node), !record.isr.contains(node)));
-        others
+        !cx.sources(id).iter().all(denied)
+            && cx.store.repairable_range(id, 0, Offset(u64::MAX)).is_some()
+            && self.restores.may_restore_batches(cx.store, cx.metadata, id)
     }
 
     /// Requests the next piece of a damaged range. Returns false if there is no such range or no other live replica.
-    fn request_repair_read(&mut self, now: Now, id: PartitionId, out: &mut Outbox) -> bool {
-        let sources = self.sources(id);
-        let Some(damage) = self.next_damage(id).filter(|_| !sources.is_empty()) else {
+    fn request_repair_read(&mut self, cx: &mut Context<'_>, id: PartitionId) -> bool {
+        let sources = cx.sources(id);
+        let Some(damage) = self.next_damage(cx, id).filter(|_| !sources.is_empty()) else {
             return false;
         };
-        let attempt = self.replica_repairs.attempts.entry(id).or_insert(Attempt {
+        let attempt = self.restores.attempts.entry(id).or_insert(Attempt {
             stage: RepairState::Backoff(0),
             damage_index: 0,
             failed: 0,
@@ -418,47 +309,46 @@ impl Shard {
             attempt.gathered = None;
         }
         attempt.first = Offset(damage.offsets.start);
-        let piece = Piece {
-            first: attempt.gathered.as_ref().map_or(attempt.first, |(_, next)| *next),
-            bytes: damage.bytes.unwrap_or(PIECE).min(PIECE) as u32,
-            scrub_for: None,
-            clean_to: Some(self.store.horizon(id).purged).filter(|purged| *purged > attempt.first),
-            fork_check: None,
-            token: None,
-        };
+        let offset = attempt.gathered.as_ref().map_or(attempt.first, |(_, next)| *next);
+        let max_bytes = damage.bytes.unwrap_or(PIECE).min(PIECE) as u32;
         if damage.ask_yourself && !attempt.tried_local {
             attempt.stage = RepairState::Reading;
             let request = ReadRequest {
-                token: self.store_calls.insert(StoreCall::OwnCopy),
+                token: cx.store_calls.insert(StoreCall::OwnCopy),
                 partition: id,
-                offset: piece.first,
+                offset,
                 limit: Offset(damage.offsets.end),
-                max_bytes: piece.bytes as usize,
+                max_bytes: max_bytes as usize,
             };
-            self.store.read_as(now, IoClass::CatchUp, request, &mut out.disk);
+            cx.store
+                .read_as(cx.now, IoClass::CatchUp, request, &mut cx.out.disk);
             return true;
         }
         let node = sources[attempt.failed % sources.len()];
-        let until = now.after_ms(REQUEST_TIMEOUT_MS);
-        attempt.stage = RepairState::Fetching { node, until };
-        if let Some(broker) = self.metadata.brokers().get(&node) {
-            let link_id = LinkId::for_repair(id, node, broker.shards.max(1));
-            self.links.queue_repair_read(link_id, id, piece);
-        }
+        attempt.stage = RepairState::Fetching { node };
+        let clean_to = Some(cx.store.horizon(id).purged).filter(|purged| *purged > attempt.first);
+        let read = PeerRead {
+            node: NodeId(node),
+            partition: id,
+            kind: ReplicaRead::Repair { clean_to },
+            offset,
+            max_bytes,
+            token: None,
+        };
+        cx.reads.begin(cx.now, cx.metadata, read);
         true
     }
 
     /// Handles the local read of a segment file that is being rewritten.
-    pub(super) fn on_own_copy(
+    pub(in crate::core::shard) fn on_own_copy(
         &mut self,
-        now: Now,
+        cx: &mut Context<'_>,
         id: PartitionId,
         result: Result<ReadBytes, ReadError>,
-        out: &mut Outbox,
     ) {
-        let damage = self.next_damage(id);
+        let damage = self.next_damage(cx, id);
         let reading = |attempt: &&mut Attempt| attempt.stage == RepairState::Reading;
-        let Some(attempt) = self.replica_repairs.attempts.get_mut(&id).filter(reading) else {
+        let Some(attempt) = self.restores.attempts.get_mut(&id).filter(reading) else {
             return;
         };
         let damage = damage.filter(|damage| damage.offsets.start == attempt.first.0);
@@ -469,56 +359,57 @@ impl Shard {
         attempt.stage = RepairState::Backoff(0);
         attempt.tried_local = true;
         match copy.filter(|copy| !copy.is_empty()) {
-            Some(copy) => self.put_copy(now, id, (&copy, Horizon::default()), out),
-            None => self.repair_from_replicas(now, out),
+            Some(copy) => self.put_copy(cx, id, (&copy, Horizon::default())),
+            None => self.repair_from_replicas(cx),
         }
     }
 
     /// Passes a piece to the store, or buffers it. Damage at the log start may begin below it, and the store can place
     /// a copy of such a range only as a whole.
-    fn put_or_gather(&mut self, now: Now, id: PartitionId, piece: &[u8], out: &mut Outbox) {
-        let start = self.store.view(id).map_or(0, |view| view.log_start.0);
-        let at_start = self.next_damage(id).filter(|damage| {
+    fn put_or_gather(&mut self, cx: &mut Context<'_>, id: PartitionId, piece: &[u8]) {
+        let start = cx.store.view(id).map_or(0, |view| view.log_start.0);
+        let at_start = self.next_damage(cx, id).filter(|damage| {
             let fits = damage.bytes.is_some_and(|bytes| bytes <= MAX_GATHERED_BYTES);
             start > 0 && damage.offsets.start == start && fits && !damage.ask_yourself
         });
-        let (Some(damage), Some(attempt)) = (at_start, self.replica_repairs.attempts.get_mut(&id)) else {
-            return self.put_copy(now, id, (piece, Horizon::default()), out);
+        let (Some(damage), Some(attempt)) = (at_start, self.restores.attempts.get_mut(&id)) else {
+            return self.put_copy(cx, id, (piece, Horizon::default()));
         };
         attempt.stage = RepairState::Backoff(0);
         match attempt.gather(piece, Offset(damage.offsets.end)) {
-            Some(whole) => self.put_copy(now, id, (&whole, Horizon::default()), out),
-            None => self.repair_from_replicas(now, out),
+            Some(whole) => self.put_copy(cx, id, (&whole, Horizon::default())),
+            None => self.repair_from_replicas(cx),
         }
     }
 
-    fn put_copy(&mut self, now: Now, id: PartitionId, (copy, source): (&[u8], Horizon), out: &mut Outbox) {
-        if let Some(attempt) = self.replica_repairs.attempts.get_mut(&id) {
+    fn put_copy(&mut self, cx: &mut Context<'_>, id: PartitionId, (copy, source): (&[u8], Horizon)) {
+        if let Some(attempt) = self.restores.attempts.get_mut(&id) {
             attempt.stage = RepairState::Writing;
             attempt.gathered = None;
         }
-        let token = self.store_calls.insert(StoreCall::Restore);
-        self.store
-            .restore_from(now, token, id, (&BufSlice::copy_of(copy), source), &mut out.disk);
+        let token = cx.store_calls.insert(StoreCall::Restore);
+        cx.store.restore_from(
+            cx.now,
+            token,
+            id,
+            (&BufSlice::copy_of(copy), source),
+            &mut cx.out.disk,
+        );
     }
 
     /// Fails a repair read whose connection to `node` has closed, unless the attempt has moved on to another replica.
-    pub(super) fn on_repair_link_closed(&mut self, now: Now, node: u32, id: PartitionId) {
-        let stage = self
-            .replica_repairs
-            .attempts
-            .get(&id)
-            .map(|attempt| attempt.stage);
+    pub(super) fn on_repair_link_closed(&mut self, cx: &mut Context<'_>, node: u32, id: PartitionId) {
+        let stage = self.restores.attempts.get(&id).map(|attempt| attempt.stage);
         if matches!(stage, Some(RepairState::Fetching { node: asked, .. }) if asked == node) {
-            self.on_repair_failed(now, id);
+            self.on_repair_failed(cx, id);
         }
     }
 
     /// Moves on to the next replica, with a backoff after each full round.
-    pub(super) fn on_repair_failed(&mut self, now: Now, id: PartitionId) {
-        self.links.cancel_repair_reads(id);
-        let sources = self.sources(id).len().max(1);
-        if let Some(attempt) = self.replica_repairs.attempts.get_mut(&id) {
+    pub(super) fn on_repair_failed(&mut self, cx: &mut Context<'_>, id: PartitionId) {
+        cx.reads.cancel(Purpose::Repair, id);
+        let sources = cx.sources(id).len().max(1);
+        if let Some(attempt) = self.restores.attempts.get_mut(&id) {
             attempt.failed += 1;
             let rounds = (attempt.failed / sources) as u32;
             let is_round = attempt.failed.is_multiple_of(sources);
@@ -536,50 +427,44 @@ impl Shard {
                 true => BACKOFF_MS << rounds.saturating_sub(1).min(MAX_BACKOFF_DOUBLINGS),
                 false => 0,
             };
-            attempt.stage = RepairState::Backoff(now.after_ms(backoff_ms));
+            attempt.stage = RepairState::Backoff(cx.now.after_ms(backoff_ms));
         }
     }
 
     /// Handles the response to a repair read.
-    pub(super) fn on_copy(
-        &mut self,
-        now: Now,
-        from: u32,
-        part: &FetchedPartition<BufSlice>,
-        out: &mut Outbox,
-    ) {
-        self.replica_repairs.note_log_end(&self.store, from, part);
+    pub(super) fn on_copy(&mut self, cx: &mut Context<'_>, from: u32, part: &FetchedPartition<BufSlice>) {
+        self.restores.note_log_end(cx.store, from, part);
         self.copy_checks.on_repair_response(from, part);
         let id = part.partition;
-        let damage = self.next_damage(id);
+        let damage = self.next_damage(cx, id);
         let is_source =
             |own: &&Attempt| matches!(own.stage, RepairState::Fetching { node, .. } if node == from);
-        let Some(attempt) = self.replica_repairs.attempts.get(&id).filter(is_source) else {
+        let Some(attempt) = self.restores.attempts.get(&id).filter(is_source) else {
             return;
         };
         let damage = damage.filter(|damage| damage.offsets.start == attempt.first.0);
         let leads = |state: &Partition| state.follower().and_then(Follower::leader) == Some(from);
-        let follows = self.partitions.get(&id).is_some_and(leads);
+        let follows = cx.partitions.get(&id).is_some_and(leads);
         if let Some(damage) = damage.as_ref().filter(|_| follows)
             && let Some(offsets) = given_up_part(&part.records, damage)
-            && self.store.check_give_up_part(id, &offsets).is_ok()
+            && cx.store.check_give_up_part(id, &offsets).is_ok()
         {
-            self.give_up_too(now, id, offsets, out);
+            self.give_up_too(cx, id, offsets);
             return;
         }
         let is_unavailable = attempt.unavailable.contains(&attempt.first);
-        let source = horizon::of_repair_source(part);
+        let source = SourceLog::of(part).horizon;
         if let Some(piece) = part
             .records
             .first()
-            .filter(|_| self.store.needs_splice(id, attempt.first, source))
+            .filter(|_| cx.store.needs_splice(id, attempt.first, source))
         {
             let batches = batch::batches(piece).map_while(Result::ok);
             let wanted =
                 batches.take_while(|(header, _)| !header.is_given_up() || (follows && is_unavailable));
             return match wanted.map(|(header, _)| header.size).sum() {
-                0 => self.has_no_copy(now, from, part, out),
-                len => self.put_copy(now, id, (&piece[..len], source), out),
+                0 => self.has_no_copy(cx, from, part),
+                len => self.put_copy(cx, id, (&piece[..len], source)),
             };
         }
 
@@ -589,16 +474,16 @@ impl Shard {
             usable(&part.records, &damage, or_given_up)
         });
         match copy.filter(|copy| part.error.is_none() && !copy.is_empty()) {
-            Some(copy) => self.put_or_gather(now, id, &copy, out),
-            None => self.has_no_copy(now, from, part, out),
+            Some(copy) => self.put_or_gather(cx, id, &copy),
+            None => self.has_no_copy(cx, from, part),
         }
     }
 
-    fn has_no_copy(&mut self, now: Now, from: u32, part: &FetchedPartition<BufSlice>, out: &mut Outbox) {
+    fn has_no_copy(&mut self, cx: &mut Context<'_>, from: u32, part: &FetchedPartition<BufSlice>) {
         let id = part.partition;
         tracing::debug!(partition = %id, from, error = ?part.error, "a replica has no copy of damaged offsets");
-        let was_repairable = self.may_repair(id);
-        if let Some(attempt) = self.replica_repairs.attempts.get_mut(&id) {
+        let was_repairable = self.may_repair(cx, id);
+        if let Some(attempt) = self.restores.attempts.get_mut(&id) {
             let is_denial = part.error.is_none_or(|error| error == WireError::DamagedRange);
             if is_denial {
                 attempt.denied.insert(from);
@@ -607,11 +492,11 @@ impl Shard {
                 attempt.copies.note_lacking(from, attempt.first);
             }
         }
-        self.on_repair_failed(now, id);
-        if self.may_repair(id) {
+        self.on_repair_failed(cx, id);
+        if self.may_repair(cx, id) {
             return;
         }
-        self.keep_partial_file(now, id, out);
+        self.keep_partial_file(cx, id);
         if was_repairable {
             tracing::error!(
                 partition = %id,
@@ -622,198 +507,55 @@ impl Shard {
     }
 
     /// Puts the part of a missing file to use that other replicas could supply.
-    fn keep_partial_file(&mut self, now: Now, id: PartitionId, out: &mut Outbox) {
-        let attempt = self.replica_repairs.attempts.get_mut(&id);
-        let Some(attempt) = attempt.filter(|_| self.store.has_partial_file(id)) else {
+    fn keep_partial_file(&mut self, cx: &mut Context<'_>, id: PartitionId) {
+        let attempt = self.restores.attempts.get_mut(&id);
+        let Some(attempt) = attempt.filter(|_| cx.store.has_partial_file(id)) else {
             return;
         };
         attempt.stage = RepairState::Writing;
-        let token = self.store_calls.insert(StoreCall::Restore);
-        self.store.finish_partial_file(now, token, id, &mut out.disk);
+        let token = cx.store_calls.insert(StoreCall::Restore);
+        cx.store.finish_partial_file(cx.now, token, id, &mut cx.out.disk);
     }
 
-    fn give_up_too(&mut self, now: Now, id: PartitionId, offsets: Range<u64>, out: &mut Outbox) {
+    fn give_up_too(&mut self, cx: &mut Context<'_>, id: PartitionId, offsets: Range<u64>) {
         let (first, next) = (offsets.start, offsets.end);
         tracing::warn!(partition = %id, first, next, "skipping damaged offsets that the leader has given up");
-        if let Some(attempt) = self.replica_repairs.attempts.get_mut(&id) {
+        if let Some(attempt) = self.restores.attempts.get_mut(&id) {
             attempt.stage = RepairState::Writing;
         }
-        let token = self.store_calls.insert(StoreCall::Restore);
-        self.store.give_up_part(now, token, id, offsets, &mut out.disk);
+        let token = cx.store_calls.insert(StoreCall::Restore);
+        cx.store
+            .give_up_part(cx.now, token, id, offsets, &mut cx.out.disk);
     }
 
     /// Handles the result of writing a copy.
-    pub(super) fn on_restored(
+    pub(in crate::core::shard) fn on_restored(
         &mut self,
-        now: Now,
+        cx: &mut Context<'_>,
         id: PartitionId,
         result: &Result<(), CommandError>,
-        out: &mut Outbox,
     ) {
         match result {
             Ok(()) => {
-                if let Some(attempt) = self.replica_repairs.attempts.get_mut(&id) {
+                if let Some(attempt) = self.restores.attempts.get_mut(&id) {
                     attempt.stage = RepairState::Backoff(0);
                     attempt.failed = 0;
                     attempt.denied.clear();
                     attempt.tried_local = false;
                 }
-                self.repair_from_replicas(now, out);
+                self.repair_from_replicas(cx);
             }
             Err(CommandError::Busy) => {
-                if let Some(attempt) = self.replica_repairs.attempts.get_mut(&id) {
-                    attempt.stage = RepairState::Backoff(now.after_ms(BACKOFF_MS / 10));
+                if let Some(attempt) = self.restores.attempts.get_mut(&id) {
+                    attempt.stage = RepairState::Backoff(cx.now.after_ms(BACKOFF_MS / 10));
                     attempt.tried_local = false;
                 }
             }
             Err(error) => {
                 tracing::warn!(partition = %id, %error, "cannot repair damaged offsets with another replica's copy");
-                self.on_repair_failed(now, id);
+                self.on_repair_failed(cx, id);
             }
         }
-    }
-
-    /// Serves a repair read of committed records. Any replica may do so, whatever its role.
-    pub(super) fn serve_repair_read(
-        &mut self,
-        now: Now,
-        call: CallRef,
-        (index, request): (u32, &FetchPartition),
-        out: &mut Outbox,
-    ) {
-        let partition = request.partition;
-        if let Some(end) = request.durable_end {
-            self.store.request_cleaning(partition, end);
-        }
-        let own = self.store.horizon(partition);
-        if own.clean.max(request.offset) < own.purged {
-            // The requester refuses these batches until a pass has proved the log clean.
-            self.store.request_cleaning(partition, own.purged);
-        }
-        let end = match request.epoch {
-            // A fork check, which stores nothing of what it reads.
-            Some(_) => self
-                .leading(partition, request.epoch)
-                .ok()
-                .and_then(Partition::leader)
-                .map(Leader::accepted_end),
-            None => self.repair_limit(partition),
-        };
-        let limit = match (end, self.store.view(partition)) {
-            (None, _) | (_, None) => Err(WireError::NotLeaderOrFollower),
-            _ if request.last_fetched_epoch.is_some() && !self.scrub_for_resync(now, partition) => {
-                Err(WireError::Overloaded)
-            }
-            (Some(limit), Some(view)) if (view.log_start..limit).contains(&request.offset) => Ok(limit),
-            _ => Err(WireError::OffsetOutOfRange),
-        };
-        match limit {
-            Ok(limit) => {
-                let token = self.store_calls.insert(StoreCall::RepairRead {
-                    call,
-                    index,
-                    offset: request.offset,
-                    horizon: own,
-                });
-                let read = ReadRequest {
-                    token,
-                    partition,
-                    offset: request.offset,
-                    limit,
-                    max_bytes: request.max_bytes as usize,
-                };
-                self.store.read_as(now, IoClass::CatchUp, read, &mut out.disk);
-            }
-            Err(error) => self.respond_to_repair_read(now, call, index, partition, Err((error, None)), out),
-        }
-    }
-
-    /// Scrubs a partition whose other copy is about to be deleted. Returns whether the scrub is complete.
-    fn scrub_for_resync(&mut self, now: Now, id: PartitionId) -> bool {
-        let Some(leader) = self.partitions.get_mut(&id).and_then(Partition::leader_mut) else {
-            return false;
-        };
-        let now_ms = self.store.wall_time(now).steady();
-        let since_ms = *leader.scrub_since_ms.get_or_insert(now_ms);
-        let is_done = self.store.scrub(id, since_ms).is_some_and(|scrub| scrub.done);
-        leader.scrub_since_ms.take_if(|_| is_done).is_some()
-    }
-
-    pub(super) fn on_repair_read(
-        &mut self,
-        now: Now,
-        (call, index): (CallRef, u32),
-        (partition, offset, before): (PartitionId, Offset, Horizon),
-        result: Result<ReadBytes, ReadError>,
-        out: &mut Outbox,
-    ) {
-        let horizon = horizon::spanning(before, self.store.horizon(partition));
-        let result = result.map(|read| (read, horizon)).map_err(|error| {
-            (
-                WireError::from(&error),
-                damage_end(&self.store, partition, offset, &error),
-            )
-        });
-        self.respond_to_repair_read(now, call, index, partition, result, out);
-    }
-
-    fn respond_to_repair_read(
-        &mut self,
-        now: Now,
-        call: CallRef,
-        index: u32,
-        partition: PartitionId,
-        result: Result<(ReadBytes, Horizon), (WireError, Option<Offset>)>,
-        out: &mut Outbox,
-    ) {
-        let response = match result {
-            Err((error @ WireError::OffsetOutOfRange, _)) => FetchedPartition {
-                epoch: self.leading(partition, None).ok().map(Partition::assigned_epoch),
-                high_watermark: self.repair_limit(partition),
-                log_start: self.store.view(partition).map(|view| view.log_start),
-                log_end: self.store.view(partition).map(|view| view.log_end),
-                ..FetchedPartition::failed(partition, error)
-            },
-            Err((error, damage_end)) => FetchedPartition {
-                // The offsets after this replica's damage must not be given up with it.
-                log_start: damage_end,
-                ..FetchedPartition::failed(partition, error)
-            },
-            Ok((read, source)) => {
-                let view = self.store.view(partition);
-                let mut part = FetchedPartition {
-                    partition,
-                    error: None,
-                    epoch: None,
-                    high_watermark: self.repair_limit(partition),
-                    log_start: view.map(|view| view.log_start),
-                    log_end: view.map(|view| view.log_end),
-                    diverging_epoch: None,
-                    diverging_end: None,
-                    records: read.batches,
-                };
-                horizon::put_for_repair(&mut part, source);
-                part
-            }
-        };
-        let mut response = FetchResult::from(response);
-        response.extra.is_for_repair = true;
-        self.finish(now, call, WorkResult::Fetch(vec![(index, response)]), out);
-    }
-}
-
-/// The end of the offsets whose reads fail like that of `offset`. After an I/O error it is known once the scrub has been there.
-fn damage_end(store: &Store, id: PartitionId, offset: Offset, error: &ReadError) -> Option<Offset> {
-    match error {
-        ReadError::Damaged { to, .. } => Some(*to),
-        ReadError::Disk(_) => {
-            let loss = store
-                .losses(id)
-                .into_iter()
-                .find(|loss| loss.offsets.contains(&offset.0));
-            loss.map(|loss| Offset(loss.offsets.end))
-        }
-        _ => None,
     }
 }
 
