@@ -78,11 +78,16 @@ impl Case {
     }
 
     fn with_journal(bytes: &str) -> Case {
+        Case::with(|setup| {
+            setup
+                .config("log.journal.bytes", bytes)
+                .config("log.memory.bytes", "134217728")
+        })
+    }
+
+    fn with(configure: impl FnOnce(Setup) -> Setup) -> Case {
         let dir = scratch();
-        let setup = Setup::new(dir.path())
-            .config("log.journal.bytes", bytes)
-            .config("log.memory.bytes", "134217728");
-        let broker = setup.start();
+        let broker = configure(Setup::new(dir.path())).start();
         Case {
             run: None,
             broker,
@@ -103,7 +108,10 @@ impl Case {
         let address = self.broker.setup.native.to_string();
         let (history, marks) = (self.file("history"), self.file("marks"));
         let mut args = vec!["torture", "--bootstrap", &address, "--topic", TOPIC, "--json"];
-        args.extend(["--partitions", "3", "--producers", "2", "--seed", "7"]);
+        args.extend(["--producers", "2", "--seed", "7"]);
+        if !more.contains(&"--partitions") {
+            args.extend(["--partitions", "3"]);
+        }
         if !more.contains(&"--quiet") {
             args.extend(["--quiet", "0.1"]);
         }
@@ -147,6 +155,25 @@ fn number(report: &Value, name: &str) -> u64 {
     report[name]
         .as_u64()
         .unwrap_or_else(|| panic!("{name} in {report}"))
+}
+
+#[test]
+fn sixteen_shards_keep_what_they_acknowledged_through_a_kill() {
+    let mut case = Case::with(|setup| setup.small().cores("16"));
+    let meeting = case.meeting("final");
+    case.torture(&[
+        "--partitions",
+        "32",
+        "--records",
+        "1000",
+        "--final-command",
+        &meeting.command(),
+    ]);
+    meeting.wait();
+    case.broker.kill_and_restart();
+    meeting.done();
+    let (code, report) = case.end();
+    assert_eq!((code, number(&report, "acknowledged")), (0, 1000), "{report}");
 }
 
 #[test]

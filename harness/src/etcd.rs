@@ -46,6 +46,15 @@ impl Etcd {
         Etcd::with(test, "http", &[UNSYNCED])
     }
 
+    /// The same with its data in `folder`, for programs that run outside a build directory.
+    ///
+    /// # Panics
+    /// When it does not start in time.
+    #[must_use]
+    pub fn start_in(folder: TempDir, test: &str) -> Option<Etcd> {
+        Etcd::in_folder(folder, own_address(), test, "http", &[UNSYNCED])
+    }
+
     /// The same with its write-ahead log on a disk that can be slow; a line says so when there can be none here.
     ///
     /// # Panics
@@ -103,6 +112,12 @@ impl Etcd {
         Some(members)
     }
 
+    /// Whether there is one in `PATH`.
+    #[must_use]
+    pub fn is_installed() -> bool {
+        Command::new("etcd").arg("--version").output().is_ok()
+    }
+
     fn in_folder(folder: TempDir, ip: IpAddr, test: &str, scheme: &str, args: &[&str]) -> Option<Etcd> {
         Etcd::launch(folder, (ip, next_port()), test, scheme, args).inspect(Etcd::wait_ready)
     }
@@ -115,7 +130,7 @@ impl Etcd {
         scheme: &str,
         args: &[&str],
     ) -> Option<Etcd> {
-        if Command::new("etcd").arg("--version").output().is_err() {
+        if !Etcd::is_installed() {
             skip(test, "there is no etcd in PATH");
             return None;
         }

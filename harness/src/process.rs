@@ -23,6 +23,8 @@ use crate::security::Identity;
 /// How long a broker may take to start or stop before the test fails.
 pub const PATIENCE: Duration = Duration::from_secs(300);
 
+const PRETEND_CORES: &str = "--pretend-cores";
+
 /// How to start a broker.
 #[derive(Debug, Clone)]
 pub struct Setup {
@@ -192,11 +194,28 @@ impl Setup {
         self
     }
 
-    /// Another number of shards.
+    /// Another number of shards. If the host has fewer cores, the broker pretends to have that many.
     #[must_use]
     pub fn cores(mut self, cores: &str) -> Setup {
         self.cores = cores.into();
         self
+    }
+
+    /// Gives the broker the defaults of a host with so many cores. With `cores("")` it also chooses its shards.
+    #[must_use]
+    pub fn pretend_cores(self, count: u16) -> Setup {
+        self.args(&[PRETEND_CORES, &count.to_string()])
+    }
+
+    /// Whether `cores` is a count above the cores that the broker inherits, and none are pretended yet.
+    fn lacks_cores(&self) -> io::Result<bool> {
+        let pretends = self.setting("shard.pretend.cores").is_some()
+            || self
+                .args
+                .iter()
+                .any(|arg| arg.starts_with(PRETEND_CORES) || arg.contains("shard.pretend.cores="));
+        let allowed = allowed_cores()?;
+        Ok(!pretends && self.cores.parse().is_ok_and(|count: u32| count > allowed))
     }
 
     /// Runs the program below `wrapper`, which must end in exec.
@@ -225,6 +244,9 @@ impl Setup {
         command.args(self.listener_args());
         if !self.cores.is_empty() {
             command.arg("--cores").arg(&self.cores);
+        }
+        if self.lacks_cores()? {
+            command.args([PRETEND_CORES, &self.cores]);
         }
         command.arg("--config").arg(&config).args(&self.args);
         command
@@ -483,6 +505,20 @@ pub fn cli(program: &Path, args: &[&str], input: &[u8]) -> CliOutput {
         stdout: output.stdout,
         stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
     }
+}
+
+/// The size of this thread's affinity mask. Unlike `available_parallelism`, it ignores a CPU quota.
+fn allowed_cores() -> io::Result<u32> {
+    let status = fs::read_to_string("/proc/thread-self/status")?;
+    let mask = status
+        .lines()
+        .find_map(|line| line.strip_prefix("Cpus_allowed:"))
+        .ok_or(io::ErrorKind::NotFound)?;
+    Ok(mask
+        .chars()
+        .filter_map(|digit| digit.to_digit(16))
+        .map(u32::count_ones)
+        .sum())
 }
 
 pub(crate) fn memory(pid: u32, key: &str) -> io::Result<u64> {
