@@ -10,6 +10,8 @@ mod handshakes;
 pub(crate) mod host;
 mod java;
 mod kafka;
+mod many_cores;
+mod production;
 mod render;
 mod results;
 mod runner;
@@ -20,6 +22,7 @@ mod soak;
 mod targets;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod transactions;
 mod usage;
 mod workload;
@@ -33,7 +36,7 @@ use clap::{Args, ValueEnum, value_parser};
 
 use crate::flags;
 use crate::host::Host;
-use crate::subject::Outcome;
+use crate::subject::{MAX_PRETENDED_CORES, Outcome, program};
 use results::{Results, System};
 use runner::Runner;
 use workload::Workload;
@@ -54,7 +57,8 @@ pub struct CompareArgs {
     /// Replication factors; each gets clusters of as many brokers.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 3], value_parser = value_parser!(i16).range(1..=9))]
     replicas: Vec<i16>,
-    /// Runs per workload and system.
+    /// Runs per workload and system; 1 with --production.
+    #[arg(default_value_if("production", ArgPredicate::IsPresent, "1"))]
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u16).range(1..))]
     rounds: u16,
     /// How often a run is repeated if the hypervisor stole over 1 % of a core during it; 1 with --compaction.
@@ -67,14 +71,19 @@ pub struct CompareArgs {
     /// Laps of the journal, at 1 GiB per shard, that are written before the measurement.
     #[arg(long, default_value_t = 2.0, value_parser = flags::seconds)]
     laps: f64,
-    /// Length of a measurement; with --compaction, of the undisturbed producer, and 2 by default.
+    /// Length of a measurement; with --compaction, of the undisturbed producer, and 2 by default. 4 with
+    /// --many-cores, and 30 with --production.
+    #[arg(default_value_if("many_cores", ArgPredicate::IsPresent, "4"))]
+    #[arg(default_value_if("production", ArgPredicate::IsPresent, "30"))]
     #[arg(default_value_if("compaction", ArgPredicate::IsPresent, "2"))]
     #[arg(long, default_value_t = 10.0, value_parser = flags::positive_seconds)]
     seconds: f64,
     /// Length of keyed-steady for Ringfence and its floor, which must span many checkpoints; default: six times --seconds.
     #[arg(long, value_parser = flags::positive_seconds)]
     steady_seconds: Option<f64>,
-    /// Time under load per Kafka broker before the first measurement; Ringfence gets a fifth. 60 with --transactions.
+    /// Time under load per Kafka broker before the first measurement; Ringfence gets a fifth. 60 with --transactions,
+    /// and 30 with --production.
+    #[arg(default_value_if("production", ArgPredicate::IsPresent, "30"))]
     #[arg(default_value_if("transactions", ArgPredicate::IsPresent, "60"))]
     #[arg(long, default_value_t = 20.0, value_parser = flags::positive_seconds)]
     jvm_warm_up: f64,
@@ -128,6 +137,21 @@ pub struct CompareArgs {
     /// Length of the row saturation of --sick-broker, not counting the intervals with the setting off.
     #[arg(long, value_name = "MINUTES", default_value_t = 10.0, value_parser = flags::positive_minutes)]
     saturation_minutes: f64,
+    /// Saturate three replicas instead, also with consumers, TLS and a Java producer, and write production.json;
+    /// default: all rows.
+    #[arg(long, value_enum, value_name = "ROW", num_args = 0.., value_delimiter = ',')]
+    #[arg(conflicts_with_all = ["render", "security", "compaction", "soak", "transactions", "share_groups", "sick_broker"])]
+    #[arg(conflicts_with_all = ["only", "replicas", "repeats"])]
+    production: Option<Vec<production::Row>>,
+    /// Count what a request costs with so many pretended cores instead, and write many-cores.json; default: 1,8,16,64.
+    #[arg(long, value_name = "N", num_args = 0.., value_delimiter = ',', value_parser = value_parser!(u16).range(1..=i64::from(MAX_PRETENDED_CORES)))]
+    #[arg(conflicts_with_all = ["render", "security", "compaction", "soak", "transactions", "share_groups", "sick_broker"])]
+    #[arg(conflicts_with_all = ["production", "only", "replicas", "repeats", "rounds", "laps", "systems", "before"])]
+    #[arg(conflicts_with_all = ["ringfence_cores", "memory_bytes"])]
+    many_cores: Option<Vec<u16>>,
+    /// How --many-cores counts instructions; default: the first that works here.
+    #[arg(long, value_enum, value_name = "COUNTER", requires = "many_cores")]
+    instructions: Option<many_cores::Counter>,
     #[command(flatten)]
     compaction: compaction::CompactionArgs,
 }
@@ -142,6 +166,14 @@ impl CompareArgs {
             _ => {}
         }
         Ok(systems)
+    }
+
+    fn program(&self) -> Outcome<PathBuf> {
+        let path = self.ringfence.clone().map_or_else(program, Ok)?;
+        match path.is_file() {
+            true => Ok(path),
+            false => Err(format!("{} is not a file; check --ringfence or --before", path.display()).into()),
+        }
     }
 
     fn steady_seconds(&self) -> f64 {
@@ -177,6 +209,12 @@ pub fn run(args: &CompareArgs) -> Outcome<()> {
     }
     if let Some(rows) = &args.sick_broker {
         return sickness::run(args, rows);
+    }
+    if let Some(rows) = &args.production {
+        return production::run(args, rows);
+    }
+    if let Some(cores) = &args.many_cores {
+        return many_cores::run(args, cores);
     }
     if let Some(minutes) = args.soak {
         return soak::run(args, minutes);

@@ -28,7 +28,7 @@ use crate::host::{Host, cpus};
 use crate::kafka_load::admin::temporary_name;
 use crate::kafka_load::endpoint::Endpoint;
 use crate::kafka_load::measurement::{Distribution, Measurement, Period, Produced};
-use crate::subject::{Outcome, Subject};
+use crate::subject::{MAX_PRETENDED_CORES, Outcome, Subject};
 use crate::threads::{GeneratorUsage, Pinned};
 use generator::{Load, Sent};
 use options::ScaleArgs;
@@ -165,17 +165,24 @@ fn started(
     topic_config: &[(&str, &str)],
 ) -> Outcome<(Figure, Measurement)> {
     let cores = scale.broker_cores();
-    if cores.end > cpus() {
+    let is_pretended = cores.end > cpus();
+    if is_pretended && (cores.start > 0 || cores.end > MAX_PRETENDED_CORES.into()) {
         return Err(format!("this host has {} cores; lower --shards or --broker-core", cpus()).into());
     }
-    let cores = format!("{}-{}", cores.start, cores.end - 1);
+    let cores = match is_pretended {
+        true => cores.end.to_string(),
+        false => format!("{}-{}", cores.start, cores.end - 1),
+    };
     let device = Device::open(&args.data_dir, 512 << 20)?.stream(512 << 10, 8, 2 << 30)?;
     let subject = Subject::start_on(&args.data_dir, &pairs(&args.config)?, &cores)?;
     let targets = subject.topic("load", args.partitions, topic_config)?;
     let load = load(args, subject.broker.setup.native, targets);
     let (mut figure, measurement) = measure(args, scale, &load, Some(subject.broker.pid()))?;
     figure.value /= device.mb_per_s;
-    figure.notes.push(format!("broker on cores {cores}"));
+    figure.notes.push(match is_pretended {
+        true => format!("broker on {cores} pretended cores, so times and rates are not those of such a host"),
+        false => format!("broker on cores {cores}"),
+    });
     figure.reference = format!("device stream {:.0} MB/s (512 KiB, 8 in flight)", device.mb_per_s);
     figure.notes.push(format!(
         "largest resident memory of the broker {} MiB",

@@ -17,6 +17,9 @@ use crate::load::generator::{self, Load, Sent};
 /// Result of a benchmark's step; its error is printed and ends the run.
 pub type Outcome<T> = Result<T, Box<dyn Error>>;
 
+/// A larger number is probably a mistake, and each shard takes memory.
+pub(crate) const MAX_PRETENDED_CORES: u16 = 256;
+
 static BROKER_CORE: AtomicUsize = AtomicUsize::new(0);
 
 /// Core of the broker's only shard. Where the device interrupts one core only, its best place is that core.

@@ -8,17 +8,18 @@ use ringfence_harness::certificates::Authority;
 use ringfence_harness::etcd::Etcd;
 use ringfence_harness::native::Native;
 use ringfence_harness::process::{Broker, Setup};
-use ringfence_harness::security::{ADMIN, Identity};
 use tempfile::TempDir;
 
 use super::kafka::Kafka;
+use super::tls::Tls;
 use super::{CompareArgs, files, transactions, usage};
 use crate::kafka_load::admin::{Admin, Topic, retry, temporary_name};
-use crate::kafka_load::endpoint::Endpoint;
-use crate::subject::{Outcome, program};
+use crate::subject::Outcome;
 
 pub(super) struct Cluster {
     pub(super) admin: Admin,
+    /// With [`Tls::SecondListener`].
+    pub(super) tls_admin: Option<Admin>,
     pub(super) size: i16,
     /// Per broker; only Ringfence has one.
     pub(super) memory_limit: Option<u64>,
@@ -41,28 +42,25 @@ impl Cluster {
         size: i16,
         ca: Option<&Authority>,
     ) -> Outcome<Cluster> {
+        Cluster::start_with(args, is_kafka, size, ca.map_or(Tls::Off, Tls::Everywhere))
+    }
+
+    pub(super) fn start_with(
+        args: &CompareArgs,
+        is_kafka: bool,
+        size: i16,
+        tls: Tls<'_>,
+    ) -> Outcome<Cluster> {
         let dir = tempfile::Builder::new()
             .prefix("ringfence-bench-")
             .tempdir_in(&args.data_dir)?;
-        let program = args.ringfence.clone().map_or_else(program, Ok)?;
-        if !program.is_file() {
-            return Err(format!(
-                "{} is not a file; check --ringfence or --before",
-                program.display()
-            )
-            .into());
-        }
+        let program = args.program()?;
         let setups = Vec::from_iter(
             (1..=size).map(|node| Setup::of(program.clone(), &dir.path().join(node.to_string()))),
         );
-        let identity = match ca {
-            Some(ca) if is_kafka => Identity::anonymous(ca),
-            Some(ca) => Identity::user(ca, ADMIN),
-            None => Identity::default(),
-        };
-        let admin = Admin(Endpoint::new(setups[0].kafka, identity.credentials()));
         let mut cluster = Cluster {
-            admin,
+            admin: tls.admin(&setups[0], is_kafka),
+            tls_admin: tls.second_admin(&setups[0]),
             size,
             memory_limit: None,
             shards: 0,
@@ -73,8 +71,8 @@ impl Cluster {
             dir,
         };
         match is_kafka {
-            true => cluster.start_kafka(args, &setups, ca)?,
-            false => cluster.start_ringfence(args, &setups, ca)?,
+            true => cluster.start_kafka(args, &setups, tls)?,
+            false => cluster.start_ringfence(args, &setups, tls)?,
         }
         wait_for("all brokers to register", || {
             Ok(cluster.admin.metadata(&[])?.brokers.len() == setups.len())
@@ -82,7 +80,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    fn start_kafka(&mut self, args: &CompareArgs, setups: &[Setup], ca: Option<&Authority>) -> Outcome<()> {
+    fn start_kafka(&mut self, args: &CompareArgs, setups: &[Setup], tls: Tls<'_>) -> Outcome<()> {
         let mut settings = args.compaction.settings(true);
         if args.transactions.is_some() || args.share_groups {
             settings.extend(transactions::kafka_settings(self.size));
@@ -93,19 +91,14 @@ impl Cluster {
                 node,
                 setup,
                 setups[0].control,
-                ca,
+                tls,
                 &settings,
             )?);
         }
         self.kafka.iter_mut().try_for_each(Kafka::wait_ready)
     }
 
-    fn start_ringfence(
-        &mut self,
-        args: &CompareArgs,
-        setups: &[Setup],
-        ca: Option<&Authority>,
-    ) -> Outcome<()> {
+    fn start_ringfence(&mut self, args: &CompareArgs, setups: &[Setup], tls: Tls<'_>) -> Outcome<()> {
         if self.size > 1 {
             self.etcd =
                 Some(Etcd::start("compare").ok_or("a cluster needs etcd in PATH; use scripts/compare")?);
@@ -139,11 +132,7 @@ impl Cluster {
             let setup = settings
                 .iter()
                 .fold(setup, |setup, (key, value)| setup.config(key, value));
-            let setup = match ca {
-                Some(ca) => setup.secure(ca),
-                None => setup,
-            };
-            self.ringfence.push(setup.spawn()?);
+            self.ringfence.push(tls.configure_ringfence(setup).spawn()?);
         }
         self.ringfence.iter_mut().for_each(Broker::wait_ready);
         let first = &self.ringfence[0].setup;

@@ -6,9 +6,9 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use ringfence_harness::certificates::Authority;
 use ringfence_harness::process::Setup;
 
+use super::tls::Tls;
 use crate::kafka_load::admin::retry;
 use crate::kafka_load::measurement::{Distribution, Produced};
 use crate::subject::Outcome;
@@ -36,7 +36,7 @@ impl Kafka {
         node: i32,
         setup: &Setup,
         controller: SocketAddr,
-        ca: Option<&Authority>,
+        tls: Tls<'_>,
         settings: &[(&str, String)],
     ) -> Outcome<Kafka> {
         fs::create_dir_all(&setup.data)?;
@@ -45,14 +45,12 @@ impl Kafka {
         fs::write(&logging, LOGGING)?;
         let extra = String::from_iter(settings.iter().map(|(key, value)| format!("{key}={value}\n")));
         let (address, data) = (setup.kafka, setup.data.display());
-        let (protocol, tls) = ca.map_or(("PLAINTEXT", String::new()), |ca| {
-            ("SSL", tls_settings(setup, ca))
-        });
+        let (listeners, tls) = (tls.kafka_listeners(setup), tls.kafka_settings(setup));
         let roles = match setup.control == controller {
-            true => format!(
-                "process.roles=broker,controller\nlisteners={protocol}://{address},CONTROLLER://{controller}"
-            ),
-            false => format!("process.roles=broker\nlisteners={protocol}://{address}"),
+            true => {
+                format!("process.roles=broker,controller\nlisteners={listeners},CONTROLLER://{controller}")
+            }
+            false => format!("process.roles=broker\nlisteners={listeners}"),
         };
         fs::write(
             &config,
@@ -103,15 +101,6 @@ impl Drop for Kafka {
 fn format_storage(lib: &Path, config: &Path) -> Outcome<()> {
     let arguments = "kafka.tools.StorageTool format -t cmluZ2ZlbmNlLXRlc3RzIQ -c";
     output(java(lib, TOOL_JVM).args(arguments.split(' ')).arg(config)).map(drop)
-}
-
-fn tls_settings(setup: &Setup, ca: &Authority) -> String {
-    format!(
-        "inter.broker.listener.name=SSL\nssl.keystore.type=PEM\nssl.keystore.location={}\n\
-         ssl.truststore.type=PEM\nssl.truststore.location={}\n",
-        ca.keystore(&setup.subject()).display(),
-        ca.truststore().display()
-    )
 }
 
 pub(super) fn version(lib: &Path) -> Outcome<String> {

@@ -13,6 +13,9 @@ use crate::kafka_load::sweep::knee;
 use crate::latency::median;
 use crate::subject::Outcome;
 
+/// More compilation than this understates Kafka.
+pub(super) const MAX_JIT_CORES: f64 = 0.2;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum System {
@@ -170,7 +173,7 @@ impl Row {
     pub(super) fn title(&self) -> String {
         let compiling = System::DEFAULT
             .into_iter()
-            .any(|system| self.median(system, Metric::Jit) > Some(0.2));
+            .any(|system| self.median(system, Metric::Jit) > Some(MAX_JIT_CORES));
         self.workload.title() + if compiling { " †" } else { "" }
     }
 

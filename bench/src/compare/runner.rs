@@ -22,7 +22,7 @@ const PERF_TEST_RECORDS_PER_SECOND: f64 = 40_000.0;
 /// Topics are slow to create, so rounds share them while this much disk is free per second of a run.
 const RESERVE_BYTES: u64 = 3 << 30;
 /// The default per shard.
-const JOURNAL_BYTES: f64 = (1u64 << 30) as f64;
+pub(super) const JOURNAL_BYTES: f64 = (1u64 << 30) as f64;
 /// More steal time than this decides a p99.
 pub(super) const MAX_STOLEN_CORES: f64 = 0.01;
 

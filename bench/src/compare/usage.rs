@@ -1,7 +1,8 @@
 //! CPU, memory and device traffic of broker processes, from `/proc`.
 
+use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
@@ -20,6 +21,9 @@ pub(super) struct Usage {
     /// Cores that the hypervisor gave to somebody else while this machine wanted them.
     #[serde(default)]
     pub(super) stolen_cores: f64,
+    /// Cores of the machine that had nothing to run, whether or not I/O was pending.
+    #[serde(default)]
+    pub(super) idle_cores: f64,
     /// All writes to the block device, the file system's own included.
     #[serde(default)]
     block_write_mb_per_s: Option<f64>,
@@ -80,7 +84,8 @@ pub(super) fn during<T>(pids: &[u32], work: impl FnOnce() -> T) -> io::Result<(T
         device_write_mb_per_s,
         jit_cores,
         stolen_cores,
-    ] = [0, 1, 2, 3, 4].map(|i| (after[i] - before[i]).max(0.0) / seconds);
+        idle_cores,
+    ] = [0, 1, 2, 3, 4, 5].map(|i| (after[i] - before[i]).max(0.0) / seconds);
     let peak_rss_bytes = pids.iter().try_fold(0, |peak, pid| {
         field(*pid, "status", "VmHWM:").map(|kib| (kib << 10).max(peak))
     })?;
@@ -93,6 +98,7 @@ pub(super) fn during<T>(pids: &[u32], work: impl FnOnce() -> T) -> io::Result<(T
             device_read_mb_per_s,
             device_write_mb_per_s,
             stolen_cores,
+            idle_cores,
             block_write_mb_per_s: None,
         },
     ))
@@ -100,6 +106,33 @@ pub(super) fn during<T>(pids: &[u32], work: impl FnOnce() -> T) -> io::Result<(T
 
 pub(super) fn rss_bytes(pid: u32) -> io::Result<u64> {
     Ok(field(pid, "status", "VmRSS:")? << 10)
+}
+
+pub(super) fn written_bytes(pid: u32) -> io::Result<u64> {
+    field(pid, "io", "write_bytes:")
+}
+
+/// Voluntary context switches by thread, so that one that exits does not lower the sum.
+pub(super) struct WakeUps(BTreeMap<PathBuf, u64>);
+
+impl WakeUps {
+    pub(super) fn since(&self, earlier: &WakeUps) -> u64 {
+        self.0
+            .iter()
+            .map(|(thread, count)| count.saturating_sub(*earlier.0.get(thread).unwrap_or(&0)))
+            .sum()
+    }
+}
+
+/// Leaves out the threads that only wait for the disk, whose share depends on the file system.
+pub(super) fn wake_ups(pid: u32) -> io::Result<WakeUps> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task"))?.filter_map(|thread| {
+        let path = thread.ok()?.path();
+        let status = fs::read_to_string(path.join("status")).ok()?;
+        let is_disk = status.starts_with("Name:\tiou-") || status.starts_with("Name:\tdisk-");
+        (!is_disk).then_some((path, value_of(&status, "voluntary_ctxt_switches:")?))
+    });
+    Ok(WakeUps(threads.collect()))
 }
 
 /// Waits up to ten seconds for write-back, compilation and garbage collection to end.
@@ -114,13 +147,14 @@ pub(super) fn wait_until_idle(pids: &[u32]) -> io::Result<()> {
     Ok(())
 }
 
-/// CPU seconds, MB read, MB written, JIT seconds, and the machine's steal time.
-fn counters(pids: &[u32]) -> io::Result<[f64; 5]> {
-    let mut sums = [0.0, 0.0, 0.0, 0.0, stolen_seconds()?];
+/// CPU seconds, MB read, MB written, JIT seconds, and the machine's steal and idle time.
+fn counters(pids: &[u32]) -> io::Result<[f64; 6]> {
+    let (stolen, idle) = stolen_and_idle_seconds()?;
+    let mut sums = [0.0, 0.0, 0.0, 0.0, stolen, idle];
     for &pid in pids {
         sums[0] += cpu_time(pid)?.as_secs_f64();
         sums[1] += field(pid, "io", "read_bytes:")? as f64 / 1e6;
-        sums[2] += field(pid, "io", "write_bytes:")? as f64 / 1e6;
+        sums[2] += written_bytes(pid)? as f64 / 1e6;
         sums[3] += fs::read_dir(format!("/proc/{pid}/task"))?
             .filter_map(|thread| jit_seconds(&thread.ok()?.path()))
             .sum::<f64>();
@@ -128,13 +162,16 @@ fn counters(pids: &[u32]) -> io::Result<[f64; 5]> {
     Ok(sums)
 }
 
-fn stolen_seconds() -> io::Result<f64> {
+fn stolen_and_idle_seconds() -> io::Result<(f64, f64)> {
     let stat = fs::read_to_string("/proc/stat")?;
     let ticks = stat
         .split_whitespace()
-        .nth(8)
-        .and_then(|ticks| ticks.parse::<f64>().ok());
-    Ok(ticks.ok_or_else(|| io::Error::other("/proc/stat has no steal time"))? / 100.0)
+        .skip(1)
+        .map_while(|ticks| ticks.parse::<f64>().ok());
+    match Vec::from_iter(ticks)[..] {
+        [_, _, _, idle, iowait, _, _, stolen, ..] => Ok((stolen / 100.0, (idle + iowait) / 100.0)),
+        _ => Err(io::Error::other("/proc/stat has no steal time")),
+    }
 }
 
 /// The CPU time of a thread, if it is one of HotSpot's compilers.
@@ -146,10 +183,12 @@ fn jit_seconds(thread: &Path) -> Option<f64> {
         .sum()
 }
 
+fn value_of(text: &str, key: &str) -> Option<u64> {
+    text.lines()
+        .find_map(|line| line.strip_prefix(key)?.split_whitespace().next()?.parse().ok())
+}
+
 fn field(pid: u32, file: &str, key: &str) -> io::Result<u64> {
     let text = fs::read_to_string(format!("/proc/{pid}/{file}"))?;
-    let value = text
-        .lines()
-        .find_map(|line| line.strip_prefix(key)?.split_whitespace().next()?.parse().ok());
-    value.ok_or_else(|| io::Error::other(format!("broker process {pid} has exited")))
+    value_of(&text, key).ok_or_else(|| io::Error::other(format!("broker process {pid} has exited")))
 }

@@ -4,6 +4,7 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
 use super::results::Metric;
+use crate::kafka_load::Compression;
 use crate::kafka_load::plan::Producers;
 
 /// In the order of measurement. The doc comments are the titles in the report.
@@ -18,6 +19,8 @@ pub(super) enum Workload {
     KeyedIdempotent,
     /// Keyed, saturated, with consumers
     KeyedConsumers,
+    /// Keyed 1 KB records, idempotent, lz4
+    KeyedLz4,
     /// Keyed at 50 MB/s
     KeyedSteady,
     /// Keyed at 50 MB/s, idempotent
@@ -32,6 +35,8 @@ pub(super) enum Workload {
     Deep,
     /// 16 KB batches, 16 partitions
     Batches,
+    /// 16 KB batches, with consumers
+    BatchesConsumers,
     /// 16 KB batches at 100 MB/s
     Steady,
     /// 16 KB batches at 40 % of saturation
@@ -69,6 +74,7 @@ impl Workload {
         selected.retain(|workload| match workload {
             Self::BesideCatchUp => replicas > 1,
             Self::Sweep | Self::BesideDeletion => replicas == 1 || !only.is_empty(),
+            Self::KeyedLz4 | Self::BatchesConsumers => !only.is_empty(),
             _ => true,
         });
         selected.extend(selected.clone().into_iter().flat_map(Self::baselines));
@@ -103,7 +109,9 @@ impl Workload {
     fn width(self) -> usize {
         match self {
             Self::Keyed | Self::KeyedIdempotent | Self::KeyedConsumers => 100,
-            Self::KeyedSteady | Self::KeyedSteadyIdempotent | Self::KeyedSteadyConsumers => 25,
+            Self::KeyedSteady | Self::KeyedSteadyIdempotent | Self::KeyedSteadyConsumers | Self::KeyedLz4 => {
+                25
+            }
             _ => 1,
         }
     }
@@ -134,7 +142,10 @@ impl Workload {
     /// Consumers that follow the producers.
     pub(super) fn consumers(self) -> usize {
         match self {
-            Self::OpenMessaging | Self::KeyedConsumers | Self::KeyedSteadyConsumers => 4,
+            Self::OpenMessaging
+            | Self::KeyedConsumers
+            | Self::KeyedSteadyConsumers
+            | Self::BatchesConsumers => 4,
             _ => 0,
         }
     }
@@ -155,6 +166,7 @@ impl Workload {
             Self::KeyedSteady | Self::KeyedSteadyIdempotent | Self::KeyedSteadyConsumers => {
                 (4, 5, 1000, 1000, Some(50_000.0))
             }
+            Self::KeyedLz4 => (4, 5, 1000, 8300, None),
             Self::Large => (4, 4, 1000, 1_000_000, None),
             Self::Medium => (8, 5, 1000, 128 << 10, None),
             Self::Deep => (32, 5, 1000, 16 << 10, None),
@@ -171,7 +183,14 @@ impl Workload {
             rate,
             width: self.width(),
             keyed: self.is_keyed(),
-            idempotent: matches!(self, Self::KeyedIdempotent | Self::KeyedSteadyIdempotent),
+            idempotent: matches!(
+                self,
+                Self::KeyedIdempotent | Self::KeyedSteadyIdempotent | Self::KeyedLz4
+            ),
+            compression: match self {
+                Self::KeyedLz4 => Compression::Lz4,
+                _ => Compression::None,
+            },
             ..Producers::default()
         }
     }
@@ -183,8 +202,12 @@ impl Workload {
             Self::Large | Self::Medium | Self::Deep | Self::Batches | Self::Partitions | Self::PerfTest => {
                 &[Metric::Written, Metric::P99]
             }
-            Self::Keyed | Self::KeyedIdempotent => &[Metric::Written, Metric::Records, Metric::P99],
-            Self::KeyedConsumers => &[Metric::Written, Metric::P99, Metric::EndToEndP99],
+            Self::Keyed | Self::KeyedIdempotent | Self::KeyedLz4 => {
+                &[Metric::Written, Metric::Records, Metric::P99]
+            }
+            Self::KeyedConsumers | Self::BatchesConsumers => {
+                &[Metric::Written, Metric::P99, Metric::EndToEndP99]
+            }
             Self::KeyedSteady | Self::KeyedSteadyIdempotent | Self::Steady | Self::Moderate => {
                 &[Metric::P99, Metric::P50, Metric::Written]
             }

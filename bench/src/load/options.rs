@@ -20,7 +20,8 @@ pub(crate) struct ScaleArgs {
     /// of a broker that is started here.
     #[arg(long, value_parser = value_parser!(u16).range(1..=4096))]
     threads: Option<u16>,
-    /// Shards of the broker that is started, on the cores from --broker-core on; default: 1.
+    /// Shards of the broker that is started, on the cores from --broker-core on; default: 1. If the host has
+    /// fewer cores, up to 256 are pretended.
     #[arg(long, value_parser = value_parser!(u16).range(1..), conflicts_with_all = ["bootstrap", "kafka"])]
     shards: Option<u16>,
     /// Connect, then start at this Unix time in seconds, so that several hosts load at once; see `merge`.

@@ -37,6 +37,28 @@ fn an_earlier_build_and_the_floors_are_measured() {
 }
 
 #[test]
+fn requests_are_counted_on_pretended_cores() {
+    let dir = scratch();
+    let output = compare(dir.path(), "--many-cores 8 --seconds 0.5 --instructions none");
+    assert_eq!(output.code, 0, "{}", output.stderr);
+    assert!(String::from_utf8_lossy(&output.stdout).contains("Instructions: not counted"));
+    let json = fs::read(dir.path().join("many-cores.json")).expect("a report");
+    let row = &serde_json::from_slice::<Value>(&json).expect("JSON")["rows"][0];
+    assert!(
+        row["pretended_cores"] == 8 && row["instructions"].is_null(),
+        "{row}"
+    );
+    for (count, least) in [
+        ("owners", 1.0),
+        ("journal_writes", 0.0),
+        ("device_bytes", 6400.0),
+        ("wake_ups", 0.0),
+    ] {
+        assert!(row[count].as_f64() > Some(least), "{row}");
+    }
+}
+
+#[test]
 fn a_soak_is_plotted() {
     let dir = scratch();
     let output = compare(dir.path(), &format!("{QUICK} --soak 1s"));

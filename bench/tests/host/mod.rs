@@ -7,7 +7,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use ringfence_harness::certificates::Authority;
-use ringfence_harness::process::{Setup, free_address, program, scratch, wait_until};
+use ringfence_harness::etcd::Etcd;
+use ringfence_harness::process::{Setup, free_address, program, scratch, skip, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -78,6 +79,26 @@ fn a_host_and_a_running_cluster_share_one_page() {
     assert_eq!(bench(&render).code, 0);
     assert!(written(again.path()).1.contains("[2] Ringfence, 1 core"));
     refused(&render, "already holds results");
+}
+
+#[test]
+fn three_local_replicas_are_measured_with_and_without_tls() {
+    if !Etcd::is_installed() {
+        return skip("host_replicas", "there is no etcd in PATH");
+    }
+    let [data, out] = [(); 2].map(|()| scratch());
+    let output = bench(&format!(
+        "{} --production --cores 1 --only batches-consumers --seconds 0.5 --memory-bytes 128MiB --max-bytes 16MiB",
+        local(data.path(), out.path())
+    ));
+    assert_eq!(output.code, 0, "{}", output.stderr);
+    let system = &written(out.path()).0["systems"][2];
+    assert_eq!(system["title"], "Ringfence, 3 replicas × 1 core, TLS");
+    assert!(
+        system["runs"]["batches-consumers"][0]["end_to_end"]["count"].as_u64() > Some(0),
+        "{system}"
+    );
+    assert_eq!(entries(data.path()), 0);
 }
 
 #[test]

@@ -1,62 +1,130 @@
-//! A Ringfence broker on some of the host's cores and drives.
+//! Ringfence brokers on some of the host's cores and drives.
 
 use std::ffi::OsStr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
-use ringfence_broker::client::Credentials;
+use ringfence_harness::etcd::Etcd;
 use ringfence_harness::process::{Broker, PATIENCE, Setup, http_get};
 use tempfile::TempDir;
 
 use super::error::HostError;
 use super::layout::Layout;
 use super::space::Workspace;
-use crate::compare::cluster::wait_until_removed;
+use crate::compare::cluster::{wait_for, wait_until_removed};
+use crate::compare::tls::Tls;
 use crate::compare::{files, usage};
 use crate::interrupt;
 use crate::kafka_load::admin::{Admin, Topic};
-use crate::kafka_load::endpoint::Endpoint;
 use crate::subject::Outcome;
 
-pub(super) struct LocalBroker {
+pub(super) struct LocalCluster {
     pub(super) admin: Admin,
-    pub(super) process: Broker,
-    /// Last, so that they outlive the process.
-    dirs: Vec<TempDir>,
+    pub(super) tls_admin: Option<Admin>,
+    brokers: Vec<LocalBroker>,
+    _etcd: Option<Etcd>,
 }
 
-impl LocalBroker {
+impl LocalCluster {
     pub(super) fn start(
         program: &Path,
         layout: &Layout,
         workspaces: &[Workspace],
         memory_bytes: Option<u64>,
+        tls: Tls<'_>,
+    ) -> Outcome<LocalCluster> {
+        let etcd = match layout.brokers.len() {
+            1 => None,
+            _ => Some(
+                Etcd::start_in(tempfile::tempdir_in(&workspaces[0].dir)?, "host").ok_or(HostError::NoEtcd)?,
+            ),
+        };
+        let mut brokers = Vec::new();
+        for (node, cores) in (1..).zip(&layout.brokers) {
+            let configure = |mut setup: Setup| {
+                if let Some(bytes) = memory_bytes {
+                    setup = setup.config("log.memory.bytes", &bytes.to_string());
+                }
+                if let Some(etcd) = &etcd {
+                    setup = setup.config("node.id", &node.to_string())
+.text("metadata.store", format!("etcd://{}", etcd.address))
+// A saturated host must not move leaders.
+.config("broker.session.timeout.ms", "60000");
+                }
+                tls.configure_ringfence(setup)
+            };
+            brokers.push(LocalBroker::spawn(
+                program,
+                cores,
+                &workspaces[..layout.drives],
+                configure,
+            )?);
+        }
+        brokers.iter().try_for_each(LocalBroker::wait_ready)?;
+        let first = &brokers[0].process.setup;
+        let (admin, tls_admin) = (tls.admin(first, false), tls.second_admin(first));
+        wait_for("all brokers to register", || {
+            Ok(admin.metadata(&[])?.brokers.len() == brokers.len())
+        })?;
+        Ok(LocalCluster {
+            admin,
+            tls_admin,
+            brokers,
+            _etcd: etcd,
+        })
+    }
+
+    pub(super) fn pids(&self) -> Vec<u32> {
+        self.brokers.iter().map(|broker| broker.process.pid()).collect()
+    }
+
+    pub(super) fn last_output(&self) -> String {
+        Vec::from_iter(self.brokers.iter().map(LocalBroker::last_output)).join("\n")
+    }
+
+    /// Frees the topic's space, and finishes the work that would slow the next run.
+    pub(super) fn remove(&self, topic: &Topic) -> io::Result<()> {
+        self.admin.delete(&topic.name)?;
+        for dir in self.brokers.iter().flat_map(|broker| &broker.dirs) {
+            wait_until_removed(dir.path(), topic)?;
+            files::sync(dir.path())?;
+        }
+        usage::wait_until_idle(&self.pids())
+    }
+}
+
+struct LocalBroker {
+    process: Broker,
+    /// Last, so that they outlive the process.
+    dirs: Vec<TempDir>,
+}
+
+impl LocalBroker {
+    fn spawn(
+        program: &Path,
+        cores: &[usize],
+        workspaces: &[Workspace],
+        configure: impl FnOnce(Setup) -> Setup,
     ) -> Outcome<LocalBroker> {
-        let dirs = workspaces[..layout.drives]
+        let dirs = workspaces
             .iter()
             .map(|workspace| tempfile::tempdir_in(&workspace.dir));
         let dirs = dirs.collect::<io::Result<Vec<_>>>()?;
         let data = Vec::from_iter(dirs.iter().map(|dir| dir.path().join("data").into_os_string()));
         data.iter().try_for_each(fs::create_dir)?;
         // A lone number would be a count.
-        let cores = Vec::from_iter(layout.broker.iter().map(|core| format!("{core}-{core}")));
+        let cores = Vec::from_iter(cores.iter().map(|core| format!("{core}-{core}")));
         let mut setup = Setup::of(program.to_owned(), dirs[0].path())
             // RINGFENCE_* variables could name the journal or the etcd of the host's real broker.
             .wrapper(&["env", "-i"])
             .cores(&cores.join(","))
             .config("file.delete.delay.ms", "100");
-        if let Some(bytes) = memory_bytes {
-            setup = setup.config("log.memory.bytes", &bytes.to_string());
-        }
         setup.data = data.join(OsStr::new(",")).into();
-        let broker = LocalBroker {
-            admin: Admin(Endpoint::new(setup.kafka, Credentials::default())),
-            process: setup.spawn().map_err(HostError::Spawn)?,
+        Ok(LocalBroker {
+            process: configure(setup).spawn().map_err(HostError::Spawn)?,
             dirs,
-        };
-        broker.wait_ready()?;
-        Ok(broker)
+        })
     }
 
     /// The harness's own wait panics, and cannot be interrupted.
@@ -78,19 +146,9 @@ impl LocalBroker {
     }
 
     /// The log goes with the directory, so errors quote its end.
-    pub(super) fn last_output(&self) -> String {
+    fn last_output(&self) -> String {
         let output = self.process.output();
         let lines = Vec::from_iter(output.lines());
         lines[lines.len().saturating_sub(3)..].join("\n")
-    }
-
-    /// Frees the topic's space, and finishes the work that would slow the next run.
-    pub(super) fn remove(&self, topic: &Topic) -> io::Result<()> {
-        self.admin.delete(&topic.name)?;
-        for dir in &self.dirs {
-            wait_until_removed(dir.path(), topic)?;
-            files::sync(dir.path())?;
-        }
-        usage::wait_until_idle(&[self.process.pid()])
     }
 }

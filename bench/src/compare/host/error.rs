@@ -24,6 +24,8 @@ pub(super) enum HostError {
     Program(PathBuf, io::Error),
     #[error("cannot start the broker: {0}; check that setpriv, of util-linux, is installed")]
     Spawn(io::Error),
+    #[error("several local brokers need etcd in PATH; install it, or pass --brokers 1")]
+    NoEtcd,
     #[error("the broker did not start: {0}")]
     Start(String),
     #[error("cluster {0:?}: {1}")]

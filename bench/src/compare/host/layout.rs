@@ -7,7 +7,8 @@ use super::error::HostError;
 
 #[derive(Debug)]
 pub(super) struct Layout {
-    pub(super) broker: Vec<usize>,
+    /// The cores of each broker. They overlap if the host has too few.
+    pub(super) brokers: Vec<Vec<usize>>,
     pub(super) generator: Vec<usize>,
     /// How many of the directories the broker uses, from the first.
     pub(super) drives: usize,
@@ -15,37 +16,62 @@ pub(super) struct Layout {
 
 impl Layout {
     /// In rising order of cores.
-    pub(super) fn all(wanted: &[u16], cores: &[usize], drives: usize) -> Result<Vec<Layout>, HostError> {
+    pub(super) fn all(
+        wanted: &[u16],
+        cores: &[usize],
+        drives: usize,
+        brokers: usize,
+    ) -> Result<Vec<Layout>, HostError> {
         let counts = match wanted {
-            [] => default_counts(cores.len(), drives),
+            [] => default_counts((cores.len() / brokers).max(1), drives),
             _ => wanted.iter().copied().map(usize::from).collect(),
         };
         counts
             .into_iter()
-            .map(|count| Layout::new(count, cores, drives))
+            .map(|count| Layout::new(count, cores, drives, brokers))
             .collect()
     }
 
-    fn new(count: usize, cores: &[usize], drives: usize) -> Result<Layout, HostError> {
-        let (broker, rest) = cores
-            .split_at_checked(count)
-            .ok_or(HostError::Cores(count, cores.len()))?;
+    fn new(count: usize, cores: &[usize], drives: usize, brokers: usize) -> Result<Layout, HostError> {
+        if count > cores.len() {
+            return Err(HostError::Cores(count, cores.len()));
+        }
+        let taken = Vec::from_iter(cores.iter().copied().cycle().take(count * brokers));
+        let rest = cores.get(taken.len()..).unwrap_or_default();
         // Fewer cores than this could not saturate the broker.
-        let generator = if 2 * rest.len() >= count { rest } else { cores };
+        let generator = if 2 * rest.len() >= taken.len() {
+            rest
+        } else {
+            cores
+        };
         Ok(Layout {
-            broker: broker.to_vec(),
+            brokers: taken.chunks(count).map(<[usize]>::to_vec).collect(),
             generator: generator.to_vec(),
             drives: if count.is_multiple_of(drives) { drives } else { 1 },
         })
     }
 
+    /// Per broker.
+    pub(super) fn cores(&self) -> usize {
+        self.brokers[0].len()
+    }
+
+    /// Memory per shard if there are several brokers, since each would take up to half of the host's.
+    pub(super) fn shared_memory_bytes(&self, host_bytes: u64) -> Option<u64> {
+        let shards = (self.brokers.len() * self.cores()) as u64;
+        (self.brokers.len() > 1).then(|| ((host_bytes >> 20) / 2 / shards).min(1024) << 20)
+    }
+
     pub(super) fn shares_cores(&self) -> bool {
-        self.generator.iter().any(|core| self.broker.contains(core))
+        self.brokers
+            .iter()
+            .flatten()
+            .any(|core| self.generator.contains(core))
     }
 
     pub(super) fn shards_on(&self, drive: usize) -> usize {
         if drive < self.drives {
-            self.broker.len() / self.drives
+            self.brokers.len() * self.cores() / self.drives
         } else {
             0
         }
@@ -67,11 +93,18 @@ mod tests {
 
     /// The cores and drives of each broker, and the cores of its generator.
     fn shapes(cores: usize, drives: usize) -> Vec<(usize, usize, usize)> {
-        let layouts = Layout::all(&[], &Vec::from_iter(0..cores), drives).unwrap();
+        let layouts = Layout::all(&[], &Vec::from_iter(0..cores), drives, 1).unwrap();
         layouts
             .iter()
-            .map(|layout| (layout.broker.len(), layout.drives, layout.generator.len()))
+            .map(|layout| (layout.cores(), layout.drives, layout.generator.len()))
             .collect()
+    }
+
+    #[test]
+    fn brokers_share_cores_only_if_they_must() {
+        let brokers = |cores| Layout::new(2, &Vec::from_iter(0..cores), 1, 3).unwrap().brokers;
+        assert_eq!(brokers(8), [[0, 1], [2, 3], [4, 5]]);
+        assert_eq!(brokers(4), [[0, 1], [2, 3], [0, 1]]);
     }
 
     #[test]

@@ -11,7 +11,8 @@ use crate::flags;
 const EXAMPLES: &str = "Examples:
   ringfence-bench host --data-dir /mnt/nvme0,/mnt/nvme1
   ringfence-bench host --data-dir /mnt/nvme0 --cluster Kafka=localhost:9092 --topic-config flush.messages=1
-  ringfence-bench host --cluster Ringfence=a1:9092 --cluster Redpanda=b1:9092 --replicas 3";
+  ringfence-bench host --cluster Ringfence=a1:9092 --cluster Redpanda=b1:9092 --replicas 3
+  ringfence-bench host --data-dir /mnt/nvme0 --production --cores 4";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -24,12 +25,24 @@ pub(crate) struct HostArgs {
     #[arg(long, value_name = "N", value_delimiter = ',', requires = "data_dir")]
     #[arg(value_parser = value_parser!(u16).range(1..))]
     pub(super) cores: Vec<u16>,
+    /// The rows of `compare --production`: defaults of --only batches,batches-consumers,keyed-lz4 --seconds 30
+    /// --replicas 3 --brokers 3 --tls.
+    #[arg(long, conflicts_with = "render")]
+    production: bool,
+    /// Local brokers, each with --cores and a replica of every partition. More than one need etcd in PATH.
+    #[arg(long, default_value_t = 1, requires = "data_dir", value_parser = value_parser!(u8).range(1..=9))]
+    #[arg(default_value_if("production", "true", "3"))]
+    pub(super) brokers: u8,
+    /// Measure the local brokers again with TLS to their clients. For a --cluster, use --command-config.
+    #[arg(long, requires = "data_dir", default_value_if("production", "true", "true"))]
+    pub(super) tls: bool,
     /// Workloads, as in `compare`.
+    #[arg(default_value_if("production", "true", "batches,batches-consumers,keyed-lz4"))]
     #[arg(long, value_name = "WORKLOAD", value_delimiter = ',', value_parser = portable_workload())]
     #[arg(default_value = "small,keyed,keyed-steady-consumers,medium,deep,light")]
     pub(super) only: Vec<Workload>,
     /// Length of a run, after half as long to warm up; default: what makes a round take about five minutes.
-    #[arg(long, value_parser = run_seconds)]
+    #[arg(long, value_parser = run_seconds, default_value_if("production", "true", "30"))]
     pub(super) seconds: Option<f64>,
     /// Runs per workload and system.
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u16).range(1..))]
@@ -53,6 +66,7 @@ pub(crate) struct HostArgs {
     pub(super) cluster: Vec<String>,
     /// Replication factor on those clusters.
     #[arg(long, default_value_t = 1, requires = "cluster", value_parser = value_parser!(i16).range(1..))]
+    #[arg(default_value_if("production", "true", "3"))]
     pub(super) replicas: i16,
     /// Topic setting on those clusters, such as flush.messages=1; may be repeated.
     #[arg(long, value_name = "KEY=VALUE", requires = "cluster")]

@@ -271,9 +271,14 @@ fn system(kind: &Kind) -> String {
             version,
             shares_cores,
             memory_bytes,
+            brokers,
             ..
         } => format!(
-            "{version}, one broker that syncs before it acknowledges, with {} memory per shard; the generator {}",
+            "{version}, {}, with {} memory per shard; the generator {}",
+            match brokers {
+                1 => "one broker that syncs before it acknowledges".to_owned(),
+                _ => format!("{brokers} brokers on the same drives that sync before they acknowledge"),
+            },
             memory_bytes.map_or("the default".into(), |bytes| format!("{} MiB of", bytes >> 20)),
             if *shares_cores {
                 "shares its cores"

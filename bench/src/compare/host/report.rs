@@ -47,6 +47,10 @@ pub(super) enum Kind {
         drives: usize,
         shares_cores: bool,
         memory_bytes: Option<u64>,
+        #[serde(default = "one")]
+        brokers: usize,
+        #[serde(default)]
+        tls: bool,
     },
     Cluster {
         name: String,
@@ -57,13 +61,30 @@ pub(super) enum Kind {
     },
 }
 
+fn one() -> usize {
+    1
+}
+
 impl Kind {
     pub(super) fn title(&self) -> String {
         match self {
             Kind::Floor { .. } => "Floor".into(),
-            Kind::Ringfence { cores: 1, .. } => "Ringfence, 1 core".into(),
-            Kind::Ringfence { cores, drives: 1, .. } => format!("Ringfence, {cores} cores"),
-            Kind::Ringfence { cores, drives, .. } => format!("Ringfence, {cores} cores, {drives} drives"),
+            Kind::Ringfence {
+                cores,
+                drives,
+                brokers,
+                tls,
+                ..
+            } => {
+                let parts = [
+                    Some("Ringfence, ".to_owned()),
+                    (*brokers > 1).then(|| format!("{brokers} replicas × ")),
+                    Some(format!("{cores} core{}", if *cores > 1 { "s" } else { "" })),
+                    (*drives > 1).then(|| format!(", {drives} drives")),
+                    tls.then(|| ", TLS".to_owned()),
+                ];
+                parts.into_iter().flatten().collect()
+            }
             Kind::Cluster { name, .. } => name.clone(),
         }
     }

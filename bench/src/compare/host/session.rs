@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ringfence_harness::certificates::Authority;
+use ringfence_harness::etcd::Etcd;
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-use super::broker::LocalBroker;
+use super::broker::LocalCluster;
 use super::error::HostError;
 use super::hardware::{self, Drive, Hardware};
 use super::layout::Layout;
@@ -17,6 +19,7 @@ use super::space::{Workspace, run_limit};
 use super::trial::Trial;
 use super::{HostArgs, devices};
 use crate::compare::results::Run;
+use crate::compare::tls::Tls;
 use crate::compare::workload::Workload;
 use crate::interrupt;
 use crate::load::pairs;
@@ -31,19 +34,22 @@ struct Local {
     program: PathBuf,
     workspaces: Vec<Workspace>,
     layouts: Vec<Layout>,
-    /// Per run and drive.
+    /// Per run and drive, before replication.
     max_bytes: u64,
 }
 
 impl Local {
     fn prepare(args: &HostArgs, layouts: Vec<Layout>) -> Outcome<Local> {
         let program = args.ringfence.clone().map_or_else(program, Ok)?;
+        if args.brokers > 1 && !Etcd::is_installed() {
+            return Err(HostError::NoEtcd.into());
+        }
         let workspaces = Workspace::create_all(&args.data_dir)?;
         Ok(Local {
             program: program
                 .canonicalize()
                 .map_err(|error| HostError::Program(program, error))?,
-            max_bytes: run_limit(args, &workspaces, &layouts)?,
+            max_bytes: run_limit(args, &workspaces, &layouts)? / u64::from(args.brokers),
             workspaces,
             layouts,
         })
@@ -65,12 +71,15 @@ pub(super) struct Session<'a> {
 impl<'a> Session<'a> {
     pub(super) fn prepare(args: &'a HostArgs) -> Outcome<Session<'a>> {
         let (cores, drives) = (usable_cores()?, args.data_dir.len());
-        let layouts = Layout::all(&args.cores, &cores, drives.max(1))?;
-        let largest = layouts.last().map_or(1, |layout| layout.broker.len());
+        let layouts = Layout::all(&args.cores, &cores, drives.max(1), args.brokers.into())?;
+        let largest = layouts.last().map_or(1, Layout::cores);
         let scale = args.scale.unwrap_or(largest.div_ceil(CORES_PER_SCALE) as u16);
         let local = (drives > 0).then(|| Local::prepare(args, layouts)).transpose()?;
         let workloads = Workload::select(&args.only, 1);
-        let systems = args.cluster.len() + local.as_ref().map_or(0, |local| 1 + local.layouts.len());
+        let systems = args.cluster.len()
+            + local
+                .as_ref()
+                .map_or(0, |local| 1 + local.layouts.len() * (1 + usize::from(args.tls)));
         let runs = systems * workloads.len();
         let length = Duration::from_secs_f64(args.seconds.unwrap_or_else(|| default_seconds(drives + runs)));
         Ok(Session {
@@ -120,29 +129,49 @@ impl<'a> Session<'a> {
             directory: parent.display().to_string(),
         };
         // The server takes one core.
-        let threads = self.cores - 1;
+        let (threads, replicas) = (self.cores - 1, self.args.brokers);
         self.attempt(&kind.title(), out, |session| {
-            session.measure(kind, threads, local.max_bytes, |trial| trial.on_floor(dir.path()))
+            session.measure(kind, threads, local.max_bytes, |trial| {
+                trial.on_floor(dir.path(), replicas)
+            })
         })
     }
 
     fn measure_broker(&mut self, local: &Local, layout: &Layout, out: &Path) -> Outcome<()> {
-        let memory_bytes = self.args.memory_bytes;
-        let kind = Kind::Ringfence {
-            version: hardware::version(&local.program)?,
-            cores: layout.broker.len(),
+        let memory_bytes = self
+            .args
+            .memory_bytes
+            .or_else(|| layout.shared_memory_bytes(self.report.hosts[0].memory_bytes?));
+        let version = hardware::version(&local.program)?;
+        let kind = |tls| Kind::Ringfence {
+            version: version.clone(),
+            brokers: layout.brokers.len(),
+            tls,
+            cores: layout.cores(),
             drives: layout.drives,
             shares_cores: layout.shares_cores(),
             memory_bytes,
         };
-        self.attempt(&kind.title(), out, |session| {
-            eprintln!("starting {}", kind.title());
-            let broker = LocalBroker::start(&local.program, layout, &local.workspaces, memory_bytes)?;
+        let ca = self.args.tls.then(|| Authority::new("bench"));
+        let (title, tls) = (
+            kind(false).title(),
+            ca.as_ref().map_or(Tls::Off, Tls::SecondListener),
+        );
+        self.attempt(&title, out, |session| {
+            eprintln!("starting {title}");
+            let cluster = LocalCluster::start(&local.program, layout, &local.workspaces, memory_bytes, tls)?;
             let _pinned = Pinned::to(&layout.generator)?;
             let max_bytes = local.max_bytes * layout.drives as u64;
-            session.measure(kind, layout.generator.len(), max_bytes, |trial| {
-                trial.on_broker(&broker)
-            })
+            let mut measure = |admin, tls| {
+                session.measure(kind(tls), layout.generator.len(), max_bytes, |trial| {
+                    trial.on_local(&cluster, admin)
+                })
+            };
+            measure(&cluster.admin, false)?;
+            cluster
+                .tls_admin
+                .as_ref()
+                .map_or(Ok(()), |admin| measure(admin, true))
         })
     }
 

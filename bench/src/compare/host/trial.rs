@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use super::broker::LocalBroker;
+use super::broker::LocalCluster;
 use crate::compare::disturbance::fill;
 use crate::compare::results::Run;
 use crate::compare::workload::Workload;
@@ -24,8 +24,8 @@ pub(super) struct Trial {
 
 impl Trial {
     /// The floor buffers nothing, so it needs no warm-up.
-    pub(super) fn on_floor(&self, dir: &Path) -> Outcome<Run> {
-        let load = sink::run(&self.plan(None), dir, 1)?;
+    pub(super) fn on_floor(&self, dir: &Path, replicas: u8) -> Outcome<Run> {
+        let load = sink::run(&self.plan(None), dir, replicas.into())?;
         files::sync(dir)?;
         Ok(Run {
             load,
@@ -33,16 +33,17 @@ impl Trial {
         })
     }
 
-    pub(super) fn on_broker(&self, broker: &LocalBroker) -> Outcome<Run> {
+    /// `admin` selects the listener.
+    pub(super) fn on_local(&self, cluster: &LocalCluster, admin: &Admin) -> Outcome<Run> {
         let attempt = || {
-            let topic = broker
-                .admin
-                .create(&temporary_name(), self.partitions(), 1, &[])?;
-            let run = self.load(&topic, &[broker.process.pid()])?;
-            broker.remove(&topic).map(|()| run)
+            let pids = cluster.pids();
+            let topic = admin.create(&temporary_name(), self.partitions(), pids.len() as i16, &[])?;
+            let run = self.load(&topic, &pids)?;
+            cluster.remove(&topic).map(|()| run)
         };
-        attempt()
-            .map_err(|error| format!("{error}; the broker's log ends with:\n{}", broker.last_output()).into())
+        attempt().map_err(|error| {
+            format!("{error}; the broker's log ends with:\n{}", cluster.last_output()).into()
+        })
     }
 
     pub(super) fn on_cluster(&self, admin: &Admin, replicas: i16, configs: &[(&str, &str)]) -> Outcome<Run> {
