@@ -19,6 +19,8 @@ const B: u64 = BLOCK as u64;
 const MAX_STEP: u64 = 16 << 20;
 /// Smallest allocation step.
 const MIN_STEP: u64 = 64 << 10;
+/// With ample space, the steps of a segment that is younger than this grow twice as fast. Each delays the journal's flushes.
+const YOUNG_MS: i64 = 5_000;
 /// Backoff after a failed allocation.
 const RETRY_MS: u64 = 100;
 
@@ -111,14 +113,29 @@ pub(super) fn need(log: &Log, base: Offset, may_open: bool, is_probe: bool) -> N
 
 /// Allocates the next step of a busy segment before it is needed.
 #[inline]
-pub(super) fn allocate_ahead(now: Now, no: LogNo, log: &mut Log, ops: &mut Ops, out: &mut Outbox) {
+pub(super) fn allocate_ahead(
+    now: Now,
+    no: LogNo,
+    log: &mut Log,
+    has_ample_space: bool,
+    ops: &mut Ops,
+    out: &mut Outbox,
+) {
     let active = log.active();
     let left = active.allocated.0.saturating_sub(active.end().0);
     let margin = staggered(log.place_step / 2, log.place_step / 4, no.0);
-    if left >= margin || active.allocating.is_some() || log.state != LogState::Open {
+    // A step may exceed all the space so far, and must then not follow at once.
+    if left >= margin
+        || (has_ample_space && left > active.end().0)
+        || active.allocating.is_some()
+        || log.state != LogState::Open
+    {
         return;
     }
     let (base, from) = (active.base, active.allocated);
+    if has_ample_space && from.0 > 0 && now.wall_ms - active.first_append_ms < YOUNG_MS {
+        log.place_step = log.place_step.max(3 * from.0).min(MAX_STEP);
+    }
     let to = step_to(from, from.plus(log.place_step), log.settings.segment_bytes);
     if from.0 < log.settings.segment_bytes
         && from < to

@@ -380,7 +380,7 @@ impl Store {
         let (batch, memory) = log.push_batch(&header, &head, bytes, self.write_back.has_memory_to_spare());
         log.record_append(&header, bytes, time.stamp());
         log.is_catching_up = !request.is_awaited;
-        allocate_ahead(now, no, log, &mut self.ops, out);
+        allocate_ahead(now, no, log, self.first_writes.is_enabled(), &mut self.ops, out);
 
         let dirty = bytes.len() as u64;
         self.write_back.add(Usage { dirty, memory });

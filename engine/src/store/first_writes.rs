@@ -33,6 +33,11 @@ impl FirstWrites {
     }
 
     #[inline]
+    pub(super) fn is_enabled(&self) -> bool {
+        self.is_enabled
+    }
+
+    #[inline]
     pub(super) fn is_idle(&self) -> bool {
         self.bytes == 0
     }

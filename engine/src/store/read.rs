@@ -358,6 +358,9 @@ impl Store {
         if let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(segment)) {
             segment.readers = segment.readers.saturating_sub(1);
         }
+        if let Ok(Done::Read(bytes)) = &result {
+            self.write_back.on_cache_miss(bytes.len());
+        }
         let log = self.logs[no.0 as usize].as_deref();
         let step = self.reads.disk_read_done(id, log, result, &mut self.stats);
         self.drive_read(now, no, id, step, out);

@@ -26,6 +26,10 @@ const CALM_SHARE: f64 = 1.0 / 32.0;
 pub(super) const URGENT_SHARE: f64 = 4.0;
 /// Fraction of the dirty limit that a burst may use before write-back takes more of the device.
 const CALM_DIRTY: f64 = 2.0 / 3.0;
+/// The written bytes that a new shard caches. That grows by one in this many written bytes, and by this multiple of what readers miss.
+const FIRST_CACHE_BYTES: u64 = 32 << 20;
+const WRITTEN_PER_CACHED: u64 = 64;
+const CACHED_PER_MISSED: u64 = 8;
 /// Write-backs of one segment in flight at once.
 const PER_SEGMENT: usize = 4;
 
@@ -86,6 +90,8 @@ pub(crate) struct WriteBack {
     dirty: u64,
     is_full: bool,
     cache: TailCache,
+    /// The first touch of memory stalls the whole process in a virtual machine, so the cache grows slowly until readers need it.
+    cache_allowance: u64,
 }
 
 impl WriteBack {
@@ -94,6 +100,7 @@ impl WriteBack {
             due_bytes: cfg.write_back_bytes,
             dirty_limit: cfg.dirty_bytes.max(1),
             memory_budget: cfg.memory_bytes,
+            cache_allowance: FIRST_CACHE_BYTES,
             ..WriteBack::default()
         }
     }
@@ -234,6 +241,7 @@ impl WriteBack {
         if is_counted {
             self.remove(Usage::dirty(written.0 - before.0));
         }
+        self.cache_allowance += (written.0 - before.0) / WRITTEN_PER_CACHED;
         match is_cold {
             true => self.cache.evict(segment, written),
             false => self.cache.keep(no, segment),
@@ -272,10 +280,15 @@ impl WriteBack {
         self.memory() < self.memory_bound() / 8 * 9
     }
 
+    pub(super) fn on_cache_miss(&mut self, bytes: usize) {
+        self.cache_allowance += bytes as u64 * CACHED_PER_MISSED;
+    }
+
     /// Evicts written bytes while the memory limit is exceeded.
     #[inline]
     pub(super) fn evict(&mut self, logs: &mut [Option<Box<Log>>]) {
-        self.cache.shrink_to(self.memory_bound(), logs);
+        self.cache
+            .shrink_to(self.memory_bound().min(self.dirty + self.cache_allowance), logs);
     }
 }
 
