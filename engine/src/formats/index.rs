@@ -164,6 +164,10 @@ pub struct SegmentIndex {
 }
 
 impl SegmentIndex {
+    pub(crate) fn memory(&self) -> u64 {
+        (self.entries.capacity() * size_of::<Entry>()) as u64
+    }
+
     /// The index of a segment without a closed interval.
     #[must_use]
     pub fn new(key: SegmentKey) -> SegmentIndex {

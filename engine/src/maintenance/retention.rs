@@ -173,7 +173,10 @@ impl<'a> RetainedLog<'a> {
         // If a timestamp is missing, or lies in the future because of a client's clock, the time of the last append
         // decides. If that is unknown too, the segment expires with the next one, which is newer.
         let mut newest = -1;
-        for segment in log.segments.iter().filter(|s| s.base >= base) {
+        for segment in log
+            .segments
+            .range(log.segments.partition_point(|s| s.base < base)..)
+        {
             let stated = segment.max_timestamp().ok_or(NeedsIndex(segment.base))?;
             if log.has_known_age(segment, time) {
                 return Ok(time.has_outlived(newest.max(stated), keep));

@@ -7,7 +7,7 @@ use crate::limits::BLOCK;
 use crate::partition::damage::{Cause, Damage, damage_at};
 use crate::partition::log::Log;
 use crate::partition::salvage::{Evidence, Progress, Salvage};
-use crate::partition::segment::{FileState, IndexState, SegmentState};
+use crate::partition::segment::{FileState, IndexState, SegmentState, TimeSummary};
 use crate::types::{Now, Offset, Pos};
 
 const B: u64 = BLOCK as u64;
@@ -17,6 +17,8 @@ const STEP: u64 = 1 << 20;
 const STEP_AFTER_DAMAGE: u64 = 64 << 10;
 /// Linux's default timeout of a disk command. I/O errors that last longer are examined block by block.
 const OUTAGE_MS: i64 = 30_000;
+/// A smaller index file is loaded as cheaply as its seal.
+const MIN_SUMMARIZED_FILE: u64 = 4 * B;
 /// Upper bound on the size of an index file.
 const MAX_INDEX_FILE: u64 = 16 << 20;
 
@@ -28,6 +30,10 @@ enum Step {
     },
     Read {
         file: FileId,
+    },
+    ReadSeal {
+        file: FileId,
+        len: u64,
     },
     /// The segment's file is being opened.
     Segment,
@@ -47,6 +53,8 @@ enum Step {
 pub struct Load {
     builder: IndexBuilder,
     step: Step,
+    /// The seal is enough for the reader that began it.
+    wants_summary: bool,
     /// The preferred and the minimum size of the next read, in bytes.
     window: u64,
     needed: u64,
@@ -91,6 +99,8 @@ pub(crate) enum Next {
     /// [`IndexLoader::on_damage_noted`] follows.
     Damaged(Damage),
     Loaded,
+    /// The segment has a summary, and the index file must be closed.
+    Summarized(FileId),
     /// This range of the segment could not be read.
     Failed(Damage, DiskError),
     /// The segment's file could not be opened. The next reader starts a new load.
@@ -108,7 +118,12 @@ pub(crate) struct IndexLoader<'a> {
 
 impl IndexLoader<'_> {
     /// Returns the first operation of a load, unless the index is loaded or being loaded.
-    pub(crate) fn begin(log: &mut Log, base: Offset, file: impl FnOnce() -> FileId) -> Option<DiskOp> {
+    pub(crate) fn begin(
+        log: &mut Log,
+        base: Offset,
+        wants_summary: bool,
+        file: impl FnOnce() -> FileId,
+    ) -> Option<DiskOp> {
         let key = SegmentKey {
             partition: log.id,
             base,
@@ -118,6 +133,10 @@ impl IndexLoader<'_> {
             .filter(|it| matches!(it.index, IndexState::Unloaded))?;
         let (kept, file) = (segment.index_kept.take(), file());
         segment.index = IndexState::Loading(Box::new(Load {
+            wants_summary: wants_summary
+                && kept.is_none()
+                && segment.summary.is_none()
+                && segment.state() == SegmentState::Sealed,
             from_file: kept.is_some(),
             builder: kept.map_or_else(|| IndexBuilder::new(key), IndexBuilder::resume),
             step: Step::Open { file },
@@ -161,7 +180,7 @@ impl IndexLoader<'_> {
         let next = step(&mut loader);
         match next {
             Next::Loaded => loader.finish(),
-            Next::Failed(..) | Next::Abandoned => {}
+            Next::Failed(..) | Next::Abandoned | Next::Summarized(_) => {}
             _ => loader.log.segments[at].index = IndexState::Loading(loader.load),
         }
         Some(next)
@@ -172,6 +191,7 @@ impl IndexLoader<'_> {
         let (base, walked) = (segment.base, self.load.walked);
         segment.index = IndexState::Ready(self.load.builder);
         segment.index_distrusted = false;
+        segment.summary = None;
         segment.index_salvages = false;
         segment.index_hint = None;
         let since_ms = self
@@ -194,10 +214,18 @@ impl IndexLoader<'_> {
         let segment = &self.log.segments[self.at];
         match (self.load.step, result) {
             (Step::Open { file }, Ok(Done::Opened { len })) if len > 0 && !segment.index_distrusted => {
-                self.load.step = Step::Read { file };
-                let len = len.min(MAX_INDEX_FILE) as usize;
-                Next::Read(DiskOp::Read { file, pos: 0, len })
+                if !self.load.wants_summary || len < MIN_SUMMARIZED_FILE {
+                    return self.read_index_file(file, len);
+                }
+                self.load.step = Step::ReadSeal { file, len };
+                Next::Read(DiskOp::Read {
+                    file,
+                    pos: (len / B - 1) * B,
+                    len: BLOCK,
+                })
             }
+            (Step::ReadSeal { file, len }, Ok(Done::Read(block))) => self.on_seal(file, len, &block),
+            (Step::ReadSeal { file, len }, _) => self.read_index_file(file, len),
             (Step::Open { file }, result) => Next::Release {
                 file,
                 is_open: result.is_ok(),
@@ -222,6 +250,28 @@ impl IndexLoader<'_> {
             }
             (Step::Segment | Step::Walk { .. }, _) => Next::Wait,
         }
+    }
+
+    fn read_index_file(&mut self, file: FileId, len: u64) -> Next {
+        self.load.step = Step::Read { file };
+        Next::Read(DiskOp::Read {
+            file,
+            pos: 0,
+            len: len.min(MAX_INDEX_FILE) as usize,
+        })
+    }
+
+    fn on_seal(&mut self, file: FileId, len: u64, block: &[u8]) -> Next {
+        let segment = &mut self.log.segments[self.at];
+        let seal = index::decode_seal(self.load.builder.key(), (len / B - 1) as usize, block);
+        let Some(seal) = seal.filter(|it| (it.end, it.next) == (segment.end(), segment.next)) else {
+            return self.read_index_file(file, len);
+        };
+        segment.summary = Some(TimeSummary {
+            max_timestamp: seal.max_timestamp,
+            is_untimed: None,
+        });
+        Next::Summarized(file)
     }
 
     /// Damage from the scan position to the segment's end.

@@ -502,7 +502,11 @@ impl Log {
     /// Whether a segment has had its last append but is not yet on disk with its exact length.
     #[must_use]
     pub fn is_sealing(&self) -> bool {
-        self.segments.iter().any(|s| s.state() == SegmentState::Sealing)
+        self.segments
+            .iter()
+            .rev()
+            .take_while(|s| s.state() != SegmentState::Sealed)
+            .any(|s| s.state() == SegmentState::Sealing)
     }
 
     /// Whether a file operation is in flight that must complete before the files are renamed for deletion.

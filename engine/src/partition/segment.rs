@@ -421,6 +421,8 @@ pub struct Segment {
     pub last_append_ms: i64,
     /// The index, as far as it is known.
     pub index: IndexState,
+    /// Stands in for a sealed segment's index while that is not in memory.
+    pub(crate) summary: Option<TimeSummary>,
     /// Full index blocks in the index file.
     pub index_blocks: usize,
     /// The index file ends with its seal.
@@ -437,6 +439,13 @@ pub struct Segment {
     pub readers: u32,
     /// The file is being truncated to its exact length.
     pub cutting: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct TimeSummary {
+    pub(crate) max_timestamp: i64,
+    /// `None` if it was read from the seal, which does not say.
+    pub(crate) is_untimed: Option<bool>,
 }
 
 /// The load state of a segment's index.
@@ -480,6 +489,7 @@ impl Segment {
             first_append_ms: 0,
             last_append_ms: 0,
             index,
+            summary: None,
             index_blocks: 0,
             index_sealed: false,
             index_distrusted: false,
@@ -574,6 +584,7 @@ impl Segment {
     /// Truncates the index. Unless it then ends exactly at `pos`, the rest is scanned on demand. The index file is
     /// rewritten.
     fn truncate_index(&mut self, partition: PartitionId, pos: Pos, next: Offset) {
+        self.summary = None;
         self.index_sealed = false;
         self.index_blocks = 0;
         let kept = self.index_kept.take();
@@ -616,10 +627,30 @@ impl Segment {
         }
     }
 
-    /// Largest timestamp, when the index is loaded.
+    pub(crate) fn index_memory(&self) -> u64 {
+        match &self.index {
+            IndexState::Ready(builder) => builder.index().memory(),
+            IndexState::Unloaded | IndexState::Loading(_) => 0,
+        }
+    }
+
+    pub(crate) fn evict_index(&mut self) {
+        let IndexState::Ready(builder) = &self.index else {
+            return;
+        };
+        let summary = TimeSummary {
+            max_timestamp: builder.max_timestamp(),
+            is_untimed: Some(self.is_untimed()),
+        };
+        self.summary = (self.state == SegmentState::Sealed).then_some(summary);
+        (self.index, self.index_sealed, self.index_blocks) = (IndexState::Unloaded, false, 0);
+    }
+
+    /// Largest timestamp, when the index is loaded or was evicted.
     #[must_use]
     pub fn max_timestamp(&self) -> Option<i64> {
-        crate::partition::index_load::newest_time(&self.index)
+        let evicted = self.summary.filter(|it| it.is_untimed.is_some());
+        crate::partition::index_load::newest_time(&self.index).or(evicted.map(|it| it.max_timestamp))
     }
 
     /// Whether some records have lost or unset timestamps, so that the largest timestamp is unreliable.
@@ -627,7 +658,9 @@ impl Segment {
     pub fn is_untimed(&self) -> bool {
         match &self.index {
             IndexState::Ready(builder) => builder.is_untimed() || builder.next_offset() < self.next,
-            IndexState::Unloaded | IndexState::Loading(_) => false,
+            IndexState::Unloaded | IndexState::Loading(_) => {
+                self.summary.is_some_and(|it| it.is_untimed == Some(true))
+            }
         }
     }
 

@@ -22,7 +22,7 @@ use crate::journal::{Body, Record};
 use crate::limits::{BLOCK, MAX_BATCH_BYTES};
 use crate::partition::log::{Log, LogState};
 use crate::partition::requests::{AppendRequest, Appended};
-use crate::partition::segment::FileState;
+use crate::partition::segment::{FileState, SegmentState};
 use crate::store::allocation::allocate_ahead;
 use crate::store::validation::{Checked, Validated};
 use crate::store::writeback::Usage;
@@ -31,6 +31,8 @@ use crate::types::{LeaderEpoch, LogNo, Now, PartitionId};
 
 /// Limit on the bytes of waiting appends; beyond it, appends fail as busy.
 const MAX_WAITING_BYTES: u64 = 64 << 20;
+/// Every append and write-back of a log visits its unsealed segments, so rolls must not outrun sealing.
+const MAX_SEALING: usize = 64;
 
 impl Store {
     /// Appends one batch as the leader. `Appended` follows immediately, or once space is available.
@@ -309,9 +311,16 @@ impl Store {
             }
         }
         let rolls = log.rolls_before(time, header, len as u64);
+        let awaits_seals = rolls
+            && log
+                .segments
+                .iter()
+                .nth_back(MAX_SEALING)
+                .is_some_and(|it| it.state() == SegmentState::Sealing);
         let is_its_turn = request.is_awaited
             || (self.io.admits_catch_up() && (!self.io.is_pacing() || self.runs.is_idle()));
-        if !is_its_turn || !self.has_room(len as u64) || self.is_extent_backlog_full(no, len) {
+        if !is_its_turn || awaits_seals || !self.has_room(len as u64) || self.is_extent_backlog_full(no, len)
+        {
             return match self.is_out_of_space() {
                 true => Err(AppendError::NoSpace),
                 false => Ok(Verdict::Wait(Obstacle::Room)),

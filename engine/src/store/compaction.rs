@@ -164,6 +164,7 @@ impl Store {
             let replaced = log.replace_segments(segment);
             self.scrub.restart_in(no, &offsets);
             self.files().write_seal(no, offsets.start, out);
+            self.indexes.measure(&self.logs, (no, offsets.start));
             for old in replaced {
                 self.write_back.remove(Usage::memory(old.tail.memory()));
                 self.open_files.note_closed(no, old.base);

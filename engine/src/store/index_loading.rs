@@ -1,11 +1,16 @@
-//! Issues the I/O of [index loads](crate::partition::index_load).
+//! Issues the I/O of [index loads](crate::partition::index_load), and what their [cache](super::index_cache) asks for.
 
 use crate::io::DiskError;
 use crate::io::scheduler::IoClass;
 use crate::partition::index_load::{IndexLoader, Next, gap_after};
 use crate::partition::segment::SegmentState;
+use crate::store::index_cache::Need;
+use crate::store::small_files::SmallKind;
 use crate::store::{Outbox, Pending, Store};
 use crate::types::{LogNo, Now, Offset};
+
+/// The entries of the cache that are examined at once.
+const SWEEP: usize = 64;
 
 impl Store {
     /// Passes an event to the segment's index load, if it has one, and serves the load until it waits or ends.
@@ -43,6 +48,10 @@ impl Store {
                     }
                     return self.resume_reads(now, no, base, Some(error), out);
                 }
+                Next::Summarized(file) => {
+                    self.files().close_file(file, out);
+                    return self.resume_reads(now, no, base, None, out);
+                }
                 Next::Loaded => break,
             };
         }
@@ -50,10 +59,51 @@ impl Store {
         if segment.is_some_and(|segment| segment.state() == SegmentState::Sealed) {
             self.files().write_seal(no, base, out);
         }
+        self.indexes.measure(&self.logs, (no, base));
         if let Some(gap) = self.log(no).and_then(|log| gap_after(log, base)) {
             self.note_damage(now, no, gap);
         }
         self.resume_reads(now, no, base, None, out);
+    }
+
+    #[cold]
+    pub(super) fn pump_indexes(&mut self, now: Now, out: &mut Outbox) {
+        while let Some((no, base)) = self.indexes.next_load(&self.logs) {
+            self.resume_reads(now, no, base, None, out);
+        }
+        for _ in 0..SWEEP {
+            if self.indexes.is_over_budget() {
+                self.sweep_index(out);
+            }
+        }
+    }
+
+    /// Lets the cache notice deleted segments.
+    pub(super) fn sweep_indexes(&mut self, out: &mut Outbox) {
+        (0..SWEEP).for_each(|_| self.sweep_index(out));
+    }
+
+    fn sweep_index(&mut self, out: &mut Outbox) {
+        let is_pinned = |(no, segment)| {
+            self.reads.is_searching_epochs(no) || self.small.is_writing(no, SmallKind::Index { segment })
+        };
+        match self.indexes.sweep(&mut self.logs, is_pinned) {
+            Some(Need::Seal((no, base))) => self.files().write_seal(no, base, out),
+            Some(Need::Roll(no)) => {
+                _ = self
+                    .log(no)
+                    .map(|log| log.id)
+                    .and_then(|id| self.begin_segment(id, out))
+            }
+            None => {}
+        }
+    }
+
+    /// The memory of the indexes that count against their budget.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn index_bytes(&self) -> u64 {
+        self.indexes.bytes()
     }
 
     fn with_loader(

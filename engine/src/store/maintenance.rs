@@ -171,7 +171,10 @@ impl Store {
             }
             self.apply_retention(now, no, step, out);
             self.maintain_transactions(now, no, out);
+            self.close_idle_file(time, no, out);
         }
+        self.sweep_indexes(out);
+        self.reads.expire_shared();
         if self.retention.may_delete(now) {
             self.with_cleaner(now, out, |cleaner, cx| {
                 logs.clone().for_each(|no| cleaner.examine(now, no, cx));

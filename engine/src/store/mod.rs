@@ -12,7 +12,8 @@ mod deletion;
 pub(crate) mod extent;
 mod files;
 mod first_writes;
-pub(crate) mod index_loading;
+pub(crate) mod index_cache;
+mod index_loading;
 pub(crate) mod listing;
 mod log_start;
 mod maintenance;
@@ -166,6 +167,7 @@ pub struct Store {
     pub(crate) io: IoScheduler,
     pub(crate) write_back: WriteBack,
     allocator: Allocator,
+    indexes: index_cache::IndexCache,
     first_writes: first_writes::FirstWrites,
     watermarks: WatermarkWriter,
     write_policy: WritePolicy,
@@ -217,6 +219,7 @@ impl Store {
             write_policy: WritePolicy::new(&cfg),
             write_back: WriteBack::new(&cfg),
             allocator: Allocator::default(),
+            indexes: index_cache::IndexCache::new(cfg.memory_bytes),
             first_writes: first_writes::FirstWrites::default(),
             watermarks: WatermarkWriter::default(),
             cfg,
@@ -744,6 +747,10 @@ impl Store {
     pub fn turn_end(&mut self, now: Now, out: &mut Outbox) {
         self.io.advance(now.mono, self.write_back_share());
         self.pump_reads(now, out);
+        if self.indexes.has_work() {
+            self.pump_indexes(now, out);
+        }
+
         self.refuse_for_space(now, out);
         self.drain_admission(now, out);
         self.watch_for_stalls(now, out);

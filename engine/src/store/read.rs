@@ -9,6 +9,7 @@ mod jobs;
 pub(crate) mod open_files;
 mod plan;
 mod search;
+mod shared;
 mod times;
 
 use std::ops::Range;
@@ -83,6 +84,8 @@ enum Blocked {
         from: Pos,
         to: Pos,
     },
+    /// Another job's disk read.
+    Shared,
     Search,
     /// The cleaner is replacing the segment.
     Swap,
@@ -306,7 +309,7 @@ impl Store {
                     self.note_damage(now, no, damage);
                 }
                 Step::Idle => return,
-                Step::Start(blocked) => return self.start_prerequisite(no, blocked, out),
+                Step::Start(blocked) => return self.start_prerequisite(no, id, blocked, out),
                 Step::Read(class, segment, op) => {
                     let pending = Pending::Read {
                         read: id,
@@ -328,10 +331,15 @@ impl Store {
     }
 
     /// Starts the operation that a blocked job waits for.
-    fn start_prerequisite(&mut self, no: LogNo, blocked: Blocked, out: &mut Outbox) {
+    fn start_prerequisite(&mut self, no: LogNo, id: u64, blocked: Blocked, out: &mut Outbox) {
         match blocked {
             Blocked::Listing => self.files().list_segments(no, out),
-            Blocked::Index(base) => self.files().load_index(no, base, out),
+            Blocked::Index(base) => {
+                let wants_summary = self.reads.is_by_time(id);
+                if self.indexes.admit(&self.logs, (no, base)) {
+                    self.files().load_index_or_summary(no, base, wants_summary, out);
+                }
+            }
             Blocked::File(base) => {
                 let closed = self
                     .log(no)
@@ -341,7 +349,7 @@ impl Store {
                     self.files().open_segment(no, base, false, out);
                 }
             }
-            Blocked::Nothing | Blocked::Disk { .. } | Blocked::Search | Blocked::Swap => {}
+            Blocked::Nothing | Blocked::Disk { .. } | Blocked::Shared | Blocked::Search | Blocked::Swap => {}
         }
     }
 
@@ -362,8 +370,13 @@ impl Store {
             self.write_back.on_cache_miss(bytes.len());
         }
         let log = self.logs[no.0 as usize].as_deref();
-        let step = self.reads.disk_read_done(id, log, result, &mut self.stats);
+        let (step, waiters) = self.reads.disk_read_done(id, log, result, &mut self.stats);
         self.drive_read(now, no, id, step, out);
+        for id in waiters {
+            if self.reads.awaits_shared_read(id) {
+                self.drive_read(now, no, id, Step::Advance, out);
+            }
+        }
     }
 
     /// Does one turn's slice of the searches, and starts read-ahead. That waits for the end of the turn, so that a read's

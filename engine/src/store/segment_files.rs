@@ -1,13 +1,14 @@
 //! Takes a segment's file from creation to seal: issues the steps that allocation and write-back ask for, and resumes
 //! the work that waited for them.
 
+use crate::clock::WallTime;
 use crate::error::{AppendError, FenceReason};
 use crate::formats::meta::PartitionMeta;
 use crate::formats::producers::encode_file;
 use crate::io::scheduler::{IoClass, Pace};
 use crate::io::{DiskError, DiskOp, Done, FileClass, FileId};
 use crate::limits::BLOCK;
-use crate::partition::log::{DirState, Listing, LogState};
+use crate::partition::log::{DirState, Listing, Log, LogState};
 use crate::partition::segment::{FileState, SegmentState};
 use crate::store::allocation::{self, Need, lost_with_file};
 use crate::store::first_writes::Spare;
@@ -16,6 +17,12 @@ use crate::store::small_files::SmallKind;
 use crate::store::writeback::{Piece, Step, URGENT_SHARE, Usage};
 use crate::store::{Outbox, Pending, Store};
 use crate::types::{LogNo, Now, Offset, PartitionId, Pos};
+
+/// Each keeps its descriptor until a checkpoint.
+const MAX_UNSYNCED_SEALED: usize = 1024;
+/// A partition without appends closes its file after this long, or sooner once most descriptors are in use.
+const IDLE_MS: u64 = 60_000;
+const CROWDED_IDLE_MS: u64 = 5_000;
 
 impl Store {
     /// Issues the next missing step for the active segment and its waiting appends.
@@ -365,6 +372,31 @@ impl Store {
         self.refuse_waiting(no, &AppendError::of_allocation(error), out);
     }
 
+    /// The next append or disk read opens it again. A checkpoint's `syncfs` covers closed files too.
+    pub(super) fn close_idle_file(&mut self, time: WallTime, no: LogNo, out: &mut Outbox) {
+        let is_crowded = self.ops.files.in_use() >= self.cfg.open_files / 4 * 3;
+        let is_idle = |log: &Log| {
+            matches!(log.active().file, FileState::Open(_))
+                && time.age(log.active().last_append_ms) >= if is_crowded { CROWDED_IDLE_MS } else { IDLE_MS }
+                && log.state == LogState::Open
+                && log.fenced.is_none()
+                && log.waiting.is_empty()
+                && log.held.is_empty()
+                && !(log.is_busy_on_disk() || log.has_losses() || self.reads.is_reading(no))
+        };
+        let Some(log) = self.logs[no.0 as usize].as_deref_mut().filter(|log| is_idle(log)) else {
+            return;
+        };
+        // Write-back must never lack a descriptor.
+        if log.is_written()
+            && let Some(file) = log.active_mut().take_file()
+        {
+            self.files().close_file(file, out);
+        } else if is_crowded {
+            self.request_checkpoint();
+        }
+    }
+
     /// Retries the failed allocations of logs that have accepted bytes.
     pub(crate) fn retry_allocations(&mut self, now: Now, out: &mut Outbox) {
         for no in self.allocator.take_retries(now, &self.logs) {
@@ -524,6 +556,7 @@ impl Store {
     fn segment_written(&mut self, no: LogNo, base: Offset, out: &mut Outbox) {
         self.files().write_epochs(no, out);
         self.files().write_index_blocks(no, base, out);
+        self.indexes.measure(&self.logs, (no, base));
         self.files().truncate_file(no, base, out);
         self.checkpoint.unpin(no, &mut self.logs);
     }
@@ -547,6 +580,10 @@ impl Store {
         segment.set_state(SegmentState::Sealed);
         self.files().write_seal(no, base, out);
         self.checkpoint.sealed.push((no, base));
+        self.indexes.measure(&self.logs, (no, base));
+        if self.checkpoint.sealed.len() >= MAX_UNSYNCED_SEALED {
+            self.request_checkpoint();
+        }
         // The next segment may have waited for this one to seal.
         self.queue_write_back(no);
         self.checkpoint.unpin(no, &mut self.logs);

@@ -202,14 +202,15 @@ pub(super) fn next_action(log: Option<&Log>, scan: &Scan) -> Action {
         Listing::Pending => return Action::Wait,
         _ => {}
     }
-    let Some(segment) = log.segments.iter().find(|s| s.base >= scan.segment) else {
+    let at = log.segments.partition_point(|s| s.base < scan.segment);
+    let Some(segment) = log.segments.get(at) else {
         return Action::Leave;
     };
     if segment.base != scan.segment {
         return Action::Enter(segment.base);
     }
     action_in_segment(log, segment, scan).unwrap_or_else(|| {
-        let behind = log.segments.iter().find(|s| s.base > scan.segment);
+        let behind = log.segments.get(at + 1);
         behind.map_or(Action::Leave, |s| Action::Enter(s.base))
     })
 }

@@ -19,11 +19,21 @@ use crate::types::{LogNo, Offset};
 impl LogFiles<'_> {
     /// Starts loading the index of a segment, unless it is loaded or being loaded.
     pub(crate) fn load_index(&mut self, no: LogNo, base: Offset, out: &mut Outbox) {
+        self.load_index_or_summary(no, base, false, out);
+    }
+
+    pub(crate) fn load_index_or_summary(
+        &mut self,
+        no: LogNo,
+        base: Offset,
+        wants_summary: bool,
+        out: &mut Outbox,
+    ) {
         if let Some(log) = self
             .logs
             .get_mut(no.0 as usize)
             .and_then(|log| log.as_deref_mut())
-            && let Some(open) = IndexLoader::begin(log, base, || self.ops.files.take())
+            && let Some(open) = IndexLoader::begin(log, base, wants_summary, || self.ops.files.take())
         {
             out.ops
                 .push((self.ops.id(Pending::IndexLoad { log: no, base }), open));
@@ -47,6 +57,8 @@ impl LogFiles<'_> {
     pub(crate) fn invalidate_index(&mut self, no: LogNo, base: Offset) {
         self.drop_index(no, base);
         if let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base)) {
+            // The file of an evicted index is outdated too.
+            segment.index_distrusted |= segment.summary.take().is_some();
             segment.index_sealed = false;
         }
     }

@@ -13,6 +13,7 @@ use super::plan::{
     refuse, truncation_point,
 };
 use super::search::{Hit, Search};
+use super::shared::SharedReads;
 use super::times::{Target, next_for_time};
 use super::{B, Blocked, JobKind, JobResult, Next, ReadSize};
 use crate::error::ReadError;
@@ -140,6 +141,7 @@ pub(crate) struct Reads {
     by_log: HashMap<LogNo, SmallVec<[u64; 2]>>,
     searches: Scheduler<Search>,
     ahead: ReadAhead,
+    shared: SharedReads,
     /// The memory that read-ahead may hold.
     ahead_bytes: usize,
     /// The last requests of sequential readers, for which read-ahead starts at the end of the turn.
@@ -155,6 +157,7 @@ impl Reads {
             by_log: HashMap::default(),
             searches: Scheduler::default(),
             ahead: ReadAhead::default(),
+            shared: SharedReads::default(),
             ahead_bytes: (memory_bytes / 24) as usize,
             due_ahead: BTreeMap::new(),
         }
@@ -168,6 +171,21 @@ impl Reads {
     /// Whether this log has a read job, including one that locates a truncation.
     pub(crate) fn is_reading(&self, no: LogNo) -> bool {
         self.by_log.contains_key(&no)
+    }
+
+    /// Such a search needs several indexes at once.
+    pub(crate) fn is_searching_epochs(&self, no: LogNo) -> bool {
+        self.by_log
+            .get(&no)
+            .into_iter()
+            .flatten()
+            .any(|id| matches!(self.jobs[id].kind, JobKind::Epochs { .. }))
+    }
+
+    pub(super) fn is_by_time(&self, id: u64) -> bool {
+        self.jobs
+            .get(&id)
+            .is_some_and(|it| matches!(it.kind, JobKind::Time { .. }))
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -277,7 +295,11 @@ impl Reads {
             return Step::Idle;
         };
         if let JobKind::Bytes(request) = &job.kind
-            && let Some(bytes) = self.ahead.get(job.log, request.offset)
+            && let Some(bytes) = self.ahead.get(job.log, request.offset).or_else(|| {
+                self.shared
+                    .get((job.log, segment, from))
+                    .filter(|it| it.len() as u64 >= to.0 - from.0)
+            })
         {
             let result = disk_bytes(log, request, bytes);
             return self.finish_and_read_ahead(id, result);
@@ -290,12 +312,47 @@ impl Reads {
         };
         let pos = from.floor(B).0;
         let len = (to.ceil(B).min(in_segment.tail.start().ceil(B)).0 - pos) as usize;
+        if matches!(job.kind, JobKind::Bytes(_) | JobKind::Ahead(_))
+            && self.shared.join((job.log, segment, from), len, id, job.class)
+        {
+            return job.wait(Blocked::Shared);
+        }
         job.blocked = Blocked::Disk { segment, from, to };
         in_segment.readers += 1;
         Step::Read(job.class, segment, DiskOp::Read { file, pos, len })
     }
 
+    /// Returns the job's next step, and the jobs that have waited for its read.
     pub(super) fn disk_read_done(
+        &mut self,
+        id: u64,
+        log: Option<&Log>,
+        result: Result<Done, DiskError>,
+        stats: &mut StoreStats,
+    ) -> (Step, Vec<u64>) {
+        let Some(&Job {
+            log: no,
+            blocked: Blocked::Disk { segment, from, .. },
+            ..
+        }) = self.jobs.get(&id)
+        else {
+            return (Step::Idle, Vec::new());
+        };
+        (
+            self.take_disk_read(id, log, result, stats),
+            self.shared.end((no, segment, from), id),
+        )
+    }
+
+    pub(super) fn awaits_shared_read(&self, id: u64) -> bool {
+        self.jobs.get(&id).is_some_and(|it| it.blocked == Blocked::Shared)
+    }
+
+    pub(crate) fn expire_shared(&mut self) {
+        self.shared.expire();
+    }
+
+    fn take_disk_read(
         &mut self,
         id: u64,
         log: Option<&Log>,
@@ -352,6 +409,8 @@ impl Reads {
             }
         };
         let bytes = bytes.slice(0..good);
+        self.shared
+            .on_verified((job.log, segment, from), &bytes, self.ahead_bytes);
         let result = match &mut job.kind {
             JobKind::Bytes(request)
             | JobKind::Ahead(request)
@@ -409,6 +468,7 @@ impl Reads {
     /// Discards a log's read-ahead because its records changed.
     pub(super) fn forget_read_ahead(&mut self, no: LogNo) {
         self.ahead.forget(no);
+        self.shared.forget(no);
     }
 
     /// Searches uncompressed batches immediately and queues the rest.

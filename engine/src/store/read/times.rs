@@ -62,6 +62,11 @@ impl Target {
 fn max_below(log: &Log, first: usize, limit: Offset, in_last_interval: Option<i64>) -> Result<i64, Next> {
     let mut max = in_last_interval.unwrap_or(-1);
     for segment in log.segments.range(first..).take_while(|s| s.base < limit) {
+        if let Some(summary) = segment.summary.filter(|_| segment.next <= limit) {
+            max = max.max(summary.max_timestamp);
+            continue;
+        }
+
         let IndexState::Ready(builder) = &segment.index else {
             return Err(Next::Wait(Blocked::Index(segment.base)));
         };
@@ -117,6 +122,12 @@ fn look_for_time(log: &Log, from: Offset, timestamp: i64, limit: Offset) -> Next
     for segment in log.segments.iter().filter(|s| s.next > from) {
         if let Some(refusal) = refuse_given_up(log, segment.base.max(from)) {
             return refusal;
+        }
+        // A damaged range may have held the record.
+        if segment.summary.is_some_and(|it| it.max_timestamp < timestamp)
+            && log.damage_in(segment.base, segment.next).is_none()
+        {
+            continue;
         }
         let IndexState::Ready(builder) = &segment.index else {
             return Next::Wait(Blocked::Index(segment.base));
