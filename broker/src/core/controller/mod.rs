@@ -525,6 +525,8 @@ impl Controller {
         if self.restore.is_reconciling() {
             return self.reconcile(now.mono, out);
         }
+        let (elections, cx) = self.elections();
+        elections.review_isr_changes(&cx);
         self.adopt_registry();
         for (call, request, fresh) in std::mem::take(&mut self.delayed) {
             self.on_admin_request(now, call, request, fresh, out);

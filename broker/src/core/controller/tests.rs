@@ -3,6 +3,7 @@
 mod cluster_admin;
 mod deletion;
 mod exhausted;
+mod expansions;
 mod features;
 mod inherited;
 mod invariants;

@@ -49,6 +49,7 @@ impl Elections {
         awaits_copies: bool,
     ) -> Option<Decision> {
         self.dirty.remove(&chunk);
+        self.expansions.on_decided(chunk);
         let confirmed = self.survivors.take_confirmed(chunk);
         let (topic, number) = chunk;
         let stored = cx.topics.get(&topic)?;

@@ -22,7 +22,7 @@ impl Elections {
         ensure(
             self.requests
                 .keys()
-                .all(|at| !exists(*at) || self.is_dirty(chunk_of(*at))),
+                .all(|at| !exists(*at) || self.is_dirty(chunk_of(*at)) || self.expansions.has(chunk_of(*at))),
             "a partition with a pending input is marked dirty",
         )
     }

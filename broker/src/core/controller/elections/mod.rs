@@ -7,6 +7,7 @@ mod causes;
 pub(super) mod comparison;
 mod decision;
 mod exhaustion;
+mod expansions;
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
 mod quorum;
@@ -91,13 +92,14 @@ pub(super) struct Elections {
     log_comparisons: BTreeMap<PartitionId, LogComparison>,
     /// Leaderless partitions that may need a log comparison, and when the wait for missing replicas ends.
     leaderless: BTreeMap<PartitionId, u64>,
+    expansions: expansions::Expansions,
     survivors: survivors::Survivors,
     quorums: quorum::Quorums,
     unreadable_leaders: unreadable::UnreadableLeaders,
 }
 
 impl Elections {
-    /// The only way to add a request, so that none is left in a clean chunk.
+    /// The only way to add a request other than an ISR change, so that none is left in a clean chunk.
     fn request(&mut self, at: PartitionId) -> &mut Requests {
         self.dirty.insert(chunk_of(at));
         self.requests.entry(at).or_default()
@@ -136,9 +138,19 @@ impl Elections {
             let at = change.partition;
             match change.request {
                 IsrRequest::KeepQuorum => self.quorums.on_objection(now, at),
-                _ => self.request(at).isr_change = Some(IsrChangeRequest { from, change }),
+                _ => {
+                    self.expansions.on_change(now, at);
+                    self.requests.entry(at).or_default().isr_change = Some(IsrChangeRequest { from, change });
+                }
             }
         }
+    }
+
+    /// Marks the chunks as dirty whose ISR changes cannot wait for others.
+    pub(super) fn review_isr_changes(&mut self, cx: &Context<'_>) {
+        self.dirty.extend(self.expansions.take_due(cx, |at| {
+            Some(&self.requests.get(&at)?.isr_change.as_ref()?.change)
+        }));
     }
 
     pub(super) fn discard_isr_changes(&mut self, from: NodeId) {

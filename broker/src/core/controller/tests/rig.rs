@@ -440,7 +440,7 @@ impl Rig {
         self.run(2);
     }
 
-    fn want(&mut self, topic: TopicId, index: u32, isr: &[(u32, u64)]) {
+    pub(super) fn want(&mut self, topic: TopicId, index: u32, isr: &[(u32, u64)]) {
         let member = |&(node, generation): &(u32, u64)| crate::protocol::native::InSync {
             node: NodeId(node),
             generation,
