@@ -270,8 +270,12 @@ impl Tail {
 
     /// Frees everything, and returns the bytes of memory freed. No append may follow.
     pub(crate) fn release(&mut self) -> u64 {
-        self.chunks.clear();
+        self.chunks = VecDeque::new();
         std::mem::take(&mut self.memory)
+    }
+
+    pub(crate) fn is_allocated(&self) -> bool {
+        self.chunks.capacity() > 0
     }
 
     /// Replaces a large last chunk, of which only bytes from `pos` on are still needed, by a small one.

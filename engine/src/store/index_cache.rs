@@ -73,6 +73,11 @@ impl IndexCache {
         }
     }
 
+    #[cfg(test)]
+    pub(super) fn set_budget(&mut self, budget: u64) {
+        self.budget = budget;
+    }
+
     pub(super) fn bytes(&self) -> u64 {
         self.total.bytes
     }

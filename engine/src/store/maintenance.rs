@@ -172,6 +172,7 @@ impl Store {
             self.apply_retention(now, no, step, out);
             self.maintain_transactions(now, no, out);
             self.close_idle_file(time, no, out);
+            self.release_sealed_tails(time, no);
         }
         self.sweep_indexes(out);
         self.reads.expire_shared();

@@ -397,6 +397,27 @@ impl Store {
         }
     }
 
+    /// The cache never evicts a partial last block, which would add up over many segments.
+    pub(super) fn release_sealed_tails(&mut self, time: WallTime, no: LogNo) {
+        let Some(log) = self.logs[no.0 as usize]
+            .as_deref_mut()
+            .filter(|log| log.state == LogState::Open && !log.has_losses() && !self.reads.is_reading(no))
+        else {
+            return;
+        };
+        let committed = log.high_watermark;
+        let sealed = log
+            .segments
+            .iter_mut()
+            .rev()
+            .filter(|it| it.state() == SegmentState::Sealed);
+        for segment in sealed.take_while(|it| it.tail.is_allocated()) {
+            if segment.next <= committed && time.age(segment.last_append_ms) >= IDLE_MS {
+                self.write_back.remove(Usage::memory(segment.tail.release()));
+            }
+        }
+    }
+
     /// Retries the failed allocations of logs that have accepted bytes.
     pub(crate) fn retry_allocations(&mut self, now: Now, out: &mut Outbox) {
         for no in self.allocator.take_retries(now, &self.logs) {

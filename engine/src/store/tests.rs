@@ -25,6 +25,7 @@ mod producer_limit;
 mod progress;
 mod reading;
 mod restoring;
+mod scale;
 mod scrub;
 mod shortages;
 mod stalls;

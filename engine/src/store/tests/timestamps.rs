@@ -17,7 +17,7 @@ fn compressed(codec: u16, times: &[i64], value_bytes: usize) -> Vec<u8> {
     batch::compress(&builder.finish().unwrap(), codec).unwrap()
 }
 
-fn found(rig: &mut Rig) -> Option<(u64, i64)> {
+pub(super) fn found(rig: &mut Rig) -> Option<(u64, i64)> {
     let hit = rig.wait(|event| match event {
         StoreEvent::TimeFound { result, .. } => Some(result.clone().unwrap()),
         _ => None,
