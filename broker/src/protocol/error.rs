@@ -104,7 +104,7 @@ wire_errors! {
     UnknownTopicId 100 UNKNOWN_TOPIC_ID retry "no topic has this id (deleted, or not known yet); refresh the metadata";
     InconsistentClusterId 104 INCONSISTENT_CLUSTER_ID final "the broker belongs to another cluster; check --bootstrap";
     DiskFull 1000 DISK_FULL retry "the broker's disk is full; free space or lower retention, produce resumes by itself";
-    Overloaded 1001 OVERLOADED retry "the shard is over its memory or journal budget; retry";
+    Overloaded 1001 OVERLOADED retry "the shard is at its limit of open files (ulimit -n), memory or journal space; retry, and see /readyz if it lasts";
     DamagedRange 1002 DAMAGED_RANGE final "these offsets are damaged on this replica and are not served; `ringfence cluster` shows them, `ringfence repair` skips them";
     ShuttingDown 1003 SHUTTING_DOWN retry "the broker is stopping; reconnect";
     HelloRequired 1004 HELLO_REQUIRED final "the first request of a connection must be Hello";

@@ -15,12 +15,14 @@ mod login;
 mod metering;
 pub(crate) mod native;
 mod native_access;
+mod native_requests;
 mod native_scenarios;
 mod operation;
 mod parked;
 mod router;
 mod sessions;
 mod share_io;
+mod submission;
 #[cfg(test)]
 mod tests;
 
@@ -39,9 +41,7 @@ use crate::core::coordinator::{LogOperation, LogResult, Term};
 use crate::core::event::Outbox;
 use crate::core::group::GroupResult;
 use crate::core::listener::{ConnectionQuota, Incoming, Removed};
-use crate::core::message::{
-    Handover, JsonCall, JsonResult, Message, PasswordCall, SecurityEvent, TrafficSurvey,
-};
+use crate::core::message::{Handover, Message, PasswordCall, SecurityEvent};
 use crate::core::metadata_cache::{MetadataCache, NodeInfo};
 use crate::core::replica::leader::FollowerIdentity as Replica;
 use crate::core::security::{Access, Authorizer, LogBudget};
@@ -51,17 +51,12 @@ use crate::core::table::Table;
 use crate::core::transaction::{TransactionCall, TransactionResult};
 use crate::core::work::{Work, WorkDone};
 use crate::protocol::Protocol;
-use crate::protocol::acl::AclOperation;
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::RequestError;
 use crate::protocol::kafka::wire::DecodeError;
-use crate::protocol::native::json::JsonRequest;
 use crate::protocol::native::scenario::Kind;
-use crate::protocol::native::traffic::{MAX_ROWS, Traffic, TrafficRequest};
-use crate::protocol::native::{
-    Ack, Acks, Api, FetchRequest, FetchedPartition, Frame, Refusal, Request, Response,
-};
-use crate::protocol::native::{FLAG_RESPONSE, Role, envelope, report, share, transaction};
+use crate::protocol::native::{Ack, Api, FetchRequest, FetchedPartition, Frame, Response};
+use crate::protocol::native::{FLAG_RESPONSE, envelope, report};
 use crate::protocol::timeline::Report;
 use crate::settings::Limits;
 pub(crate) use connections::SOFTWARE;
@@ -70,9 +65,8 @@ use dense::DenseFetches;
 use json_calls::JsonCalls;
 use kafka::KafkaApis;
 use metering::Metering;
-use native::Dispatch;
-use native_access::{DENIED, Screen};
-use native_scenarios::{Interception, NativeScenarios};
+use native_access::Screen;
+use native_scenarios::NativeScenarios;
 use operation::{NativeCall, Operation, OperationResult, ReplyTo};
 use router::Router;
 use sessions::Session;
@@ -81,7 +75,6 @@ use std::collections::BTreeMap;
 /// The index of the Kafka listener in a shard's reactor. The native listener comes first.
 pub const KAFKA_LISTENER: u16 = 1;
 pub(crate) const NATIVE_LISTENER: u16 = 0;
-const DOWN: &str = "a fault scenario has taken this broker down; `ringfence fault clear` brings it back";
 
 pub(crate) struct Context<'a> {
     pub(crate) now: Now,
@@ -191,7 +184,7 @@ impl Frontend {
 
     /// Whether no request is in progress.
     pub(crate) fn is_idle(&self) -> bool {
-        self.router.is_idle() && self.follower_fetches.len() == 0 && self.dense.is_idle()
+        self.router.is_idle() && self.follower_fetches.len() == 0 && !self.has_work_for_next_turn()
     }
 
     pub(crate) fn has_connections(&self) -> bool {
@@ -208,11 +201,18 @@ impl Frontend {
             .next_deadline()
             .into_iter()
             .chain(self.kafka.next_deadline())
-            .chain((!self.dense.is_idle()).then_some(0))
+            .chain(self.has_work_for_next_turn().then_some(0))
             .min()
     }
 
+    fn has_work_for_next_turn(&self) -> bool {
+        !self.dense.is_idle()
+            || self.router.has_deferred()
+            || (self.kafka.has_deferred() && !self.listener.is_full_of_responses())
+    }
+
     pub(crate) fn tick(&mut self, cx: &mut Context<'_>) {
+        self.router.send_deferred(cx.out);
         self.listener.tick(cx.now, &mut cx.out.net);
         self.kafka.tick(cx, &mut self.listener);
         for (call, response) in self.dense.turn() {
@@ -229,6 +229,10 @@ impl Frontend {
     pub(crate) fn begin_stop(&mut self, out: &mut Outbox) {
         self.is_stopping = true;
         self.listener.stop_accepting();
+        // The owners are stopping too.
+        while self.router.has_deferred() {
+            self.router.send_deferred(out);
+        }
         self.end_waits(None, out);
         self.router.abandon_share_calls();
     }
@@ -674,417 +678,5 @@ impl Frontend {
         }
         self.stats.kafka_requests.add(1);
         Ok(())
-    }
-
-    fn on_native_frame(
-        &mut self,
-        cx: &mut Context<'_>,
-        call: NativeCall,
-        frame: &Frame<BufSlice>,
-        greeted: bool,
-    ) {
-        if self
-            .listener
-            .state(call.conn)
-            .is_some_and(|state| state.session.has_expired(cx.now))
-        {
-            return self.close_expired(cx, call.conn, call.seq);
-        }
-        if greeted && let Some(request) = json_calls::decode(frame) {
-            return self.on_json_request(cx, call, request);
-        }
-        if greeted && cx.metadata.scenarios().is_some_and(|it| it.is_down) {
-            self.respond(
-                cx,
-                call,
-                Response::Refused(Refusal::because(WireError::ShuttingDown, DOWN)),
-            );
-            return self.listener.close(call.conn, false, &mut cx.out.net);
-        }
-        if greeted && report::is_report(&frame.header) {
-            return match self.reported_partition(cx, call.conn, &frame.tail()) {
-                Ok(partition) => self.actions.push_back(Action::Report(call, partition)),
-                Err(refusal) => self.respond(cx, call, Response::Refused(refusal)),
-            };
-        }
-        if greeted && (transaction::is_transaction(&frame.header) || share::is_share_state(&frame.header)) {
-            return self.on_peer_call(cx, call, frame);
-        }
-        if greeted && TrafficRequest::is_in(&frame.header) {
-            return self.on_traffic_request(cx, call, &frame.tail());
-        }
-
-        let request = native::open_request(frame).inspect(|request| self.stats.request(request.api()));
-        let taken = request.and_then(|request| match (request, greeted) {
-            (Request::Hello(hello), false)
-                if hello.role == Role::Broker
-                    && hello.node.is_some_and(|node| {
-                        !self
-                            .connections
-                            .may_act_as_broker(&self.listener, call.conn, node.0)
-                    }) =>
-            {
-                Err(Refusal::because(DENIED, crate::core::security::UNPROVEN_BROKER))
-            }
-            (Request::Hello(hello), false) => self.connections.hello(cx, &mut self.listener, call, hello),
-            (_, false) => Err(Refusal::of(WireError::HelloRequired)),
-            (_, true) if self.is_stopping => Err(Refusal::of(WireError::ShuttingDown)),
-            (request, true) => self.on_native_request(cx, call, request),
-        });
-        if let Err(refusal) = taken {
-            self.respond(cx, call, Response::Refused(refusal));
-            if !greeted {
-                self.listener.close(call.conn, false, &mut cx.out.net);
-            }
-        }
-    }
-
-    fn cluster_access(&self, cx: &Context<'_>, conn: ConnId, right: AclOperation) -> Result<Access, Refusal> {
-        let access = self
-            .access(cx.now, conn)
-            .ok_or_else(|| Refusal::because(DENIED, login::LOGIN_REQUIRED))?;
-        if !access.caller().is_broker {
-            native_access::require_cluster(&access, right)?;
-        }
-        Ok(access)
-    }
-
-    fn on_traffic_request(&mut self, cx: &mut Context<'_>, call: NativeCall, tail: &[u8]) {
-        let survey = self
-            .cluster_access(cx, call.conn, AclOperation::Describe)
-            .and_then(|access| {
-                Ok(TrafficSurvey {
-                    request: TrafficRequest::decode(tail)?,
-                    call: CallRef {
-                        home: self.connections.shard(),
-                        call: self.json_calls.begin(call)?,
-                    },
-                    access,
-                    reports: Vec::new(),
-                })
-            });
-        match survey {
-            Ok(survey) => self.report_traffic(cx, Box::new(survey), Some(call.conn)),
-            Err(refusal) => {
-                let frame = TrafficRequest::encode_result(call.correlation, Err(refusal));
-                self.listener
-                    .answer(cx.now, call.conn, call.seq, frame, &mut cx.out.net);
-            }
-        }
-    }
-
-    /// `asker` is the survey's connection, on the shard that has it.
-    pub(crate) fn report_traffic(
-        &mut self,
-        cx: &mut Context<'_>,
-        mut survey: Box<TrafficSurvey>,
-        asker: Option<ConnId>,
-    ) {
-        let shard = self.connections.shard();
-        let mut report = self
-            .metering
-            .report(cx, &self.listener, asker, (&survey.request, &survey.access));
-        report
-            .shards
-            .push(self.metering.activity(cx, shard, &survey.access));
-        survey.reports.push(report);
-        let next = shard.0 + cx.metadata.node().shards;
-        if next < cx.metadata.shard_count() {
-            return cx.out.send(ShardId(next), Message::Traffic(survey));
-        }
-        let mut report = Traffic::merge(survey.reports, survey.request.sort);
-        report.truncate(survey.request.limit.min(MAX_ROWS));
-        let (CallRef { home, call }, result) = (survey.call, JsonResult::Traffic(report));
-        match home == shard {
-            true => self.json_done(cx, call, result),
-            false => cx.out.send(home, Message::JsonDone(call, Box::new(result))),
-        }
-    }
-
-    fn on_json_request(
-        &mut self,
-        cx: &mut Context<'_>,
-        call: NativeCall,
-        request: Result<JsonCall, Refusal>,
-    ) {
-        let message = request.and_then(|request| {
-            self.cluster_access(cx, call.conn, json_calls::right(&request))?;
-            Ok(Message::JsonCall(self.json_calls.begin(call)?, Box::new(request)))
-        });
-        match message {
-            Ok(message) => cx.out.send_to_control(message),
-            Err(refusal) => self.respond(cx, call, Response::Refused(refusal)),
-        }
-    }
-
-    pub(crate) fn json_done(&mut self, cx: &mut Context<'_>, key: u64, result: JsonResult) {
-        if let Some((call, frame)) = self.json_calls.finish(key, result) {
-            self.listener
-                .answer(cx.now, call.conn, call.seq, frame, &mut cx.out.net);
-        }
-    }
-
-    fn on_peer_call(&mut self, cx: &mut Context<'_>, call: NativeCall, frame: &Frame<BufSlice>) {
-        let request = match share::is_share_state(&frame.header) {
-            true => transaction::decode(&frame.tail()).map(|it| {
-                (
-                    share_io::operation(cx.metadata, ShareIo::State(it)),
-                    ReplyTo::SharePeer(call),
-                )
-            }),
-            false => transaction::decode(&frame.tail())
-                .and_then(TransactionCall::from_wire)
-                .map(|it| (Operation::Transaction(Box::new(it)), ReplyTo::Peer(call))),
-        };
-        let refusal = match (self.listener.replica(call.conn), request) {
-            (Some(_), Some((operation, reply_to))) => return self.submit(cx, operation, reply_to),
-            (Some(_), None) => Refusal::of(WireError::InvalidRequest),
-            (None, _) => Refusal::because(DENIED, crate::core::security::UNPROVEN_BROKER),
-        };
-        self.respond(cx, call, Response::Refused(refusal));
-    }
-
-    /// The partition of a valid and authorized PartitionReport request.
-    fn reported_partition(
-        &self,
-        cx: &Context<'_>,
-        conn: ConnId,
-        tail: &[u8],
-    ) -> Result<PartitionId, Refusal> {
-        let access = self
-            .access(cx.now, conn)
-            .ok_or_else(|| Refusal::because(DENIED, login::LOGIN_REQUIRED))?;
-        let invalid = |message| Refusal::because(WireError::InvalidRequest, message);
-        let partition = report::requested_partition(tail)
-            .ok_or_else(|| invalid("expected a topic id and a partition"))?;
-        let topic = cx
-            .metadata
-            .topic(partition.topic)
-            .ok_or_else(|| Refusal::of(WireError::UnknownTopicId))?;
-        if !access.caller().is_broker {
-            native_access::require_topic(&access, AclOperation::Describe, &topic.name)?;
-        }
-        match partition.shard(cx.metadata.node().shards) == self.connections.shard() {
-            true => Ok(partition),
-            false => Err(invalid(
-                "another shard owns this partition; name that shard in Hello",
-            )),
-        }
-    }
-
-    fn on_native_request(
-        &mut self,
-        cx: &mut Context<'_>,
-        call: NativeCall,
-        mut request: Request<BufSlice>,
-    ) -> Result<(), Refusal> {
-        let NativeCall { conn, seq, .. } = call;
-        let access = self
-            .access(cx.now, conn)
-            .ok_or_else(|| Refusal::because(DENIED, login::LOGIN_REQUIRED))?;
-        native::limit_items(cx.metadata, &mut request)?;
-        if access.is_enforced() && !access.caller().is_broker {
-            self.screens
-                .insert((conn, seq), Screen::request(access, cx.metadata, &mut request)?);
-        }
-        let dispatch = native::dispatch(cx.metadata, self.listener.replica(conn), request)?;
-        if let (Some(scenarios), Dispatch::Submit(operation)) = (cx.metadata.scenarios(), &dispatch)
-            && let Some(interception) = self.scenarios.intercept(scenarios, call, operation)
-        {
-            if let Interception::Refuse(refusal) = interception {
-                return Err(refusal);
-            }
-            self.screens.remove(&(conn, seq));
-            self.listener.close(conn, false, &mut cx.out.net);
-            return Ok(());
-        }
-        match dispatch {
-            Dispatch::Respond(response) => self.respond(cx, call, response),
-            Dispatch::Submit(Operation::Produce(request)) if request.acks == Acks::None => {
-                let refused = self
-                    .screens
-                    .remove(&(conn, seq))
-                    .and_then(|screen| screen.first_error());
-                self.submit(
-                    cx,
-                    Operation::Produce(request),
-                    ReplyTo::Unacknowledged { conn, seq, refused },
-                );
-            }
-            Dispatch::Submit(operation) => self.submit(cx, operation, ReplyTo::Native(call)),
-            Dispatch::FollowerFetch(peer, mut request) => {
-                self.limit_fetch(Some(conn), &mut request.max_wait_ms, &mut request.max_bytes);
-                let call = self.follower_fetches.insert(call);
-                self.actions
-                    .push_back(Action::FollowerFetch { peer, call, request });
-            }
-            Dispatch::FollowerAck(peer, acks) => {
-                self.listener.skip(cx.now, conn, seq, &mut cx.out.net);
-                self.actions.push_back(Action::FollowerAck(peer, acks));
-            }
-        }
-        Ok(())
-    }
-
-    /// Limits one fetch to a quarter of the free memory, which other requests share.
-    fn limit_bytes(&self, conn: Option<ConnId>, wanted: u32) -> u32 {
-        let room = (self.listener.free_bytes_for(conn) / 4).max(1);
-        (wanted as usize).min(self.limits.max_fetch_bytes).min(room) as u32
-    }
-
-    fn limit_fetch(&self, conn: Option<ConnId>, wait_ms: &mut u32, max_bytes: &mut u32) {
-        let is_draining = conn.is_some_and(|conn| self.listener.is_draining(conn));
-        let max_wait_ms = if is_draining {
-            0
-        } else {
-            self.limits.max_fetch_wait_ms
-        };
-        *wait_ms = u64::from(*wait_ms).min(max_wait_ms) as u32;
-        *max_bytes = self
-            .limit_bytes(conn, *max_bytes)
-            .min(self.metering.fetch_limit(&self.listener, conn));
-    }
-
-    /// Every client operation passes through here.
-    fn submit(&mut self, cx: &mut Context<'_>, mut operation: Operation, reply_to: ReplyTo) {
-        if let Operation::Admin(request, _) = &operation
-            && let Request::DeleteTopic(topic) = &**request
-            && let Some(caller) = reply_to.conn().and_then(|conn| self.listener.caller(conn))
-            && cx.metadata.named(&topic.name).is_some()
-        {
-            tracing::info!(principal = ?caller.principal, address = %caller.address, topic = topic.name, "topic deletion requested");
-        }
-        match self.admit(&mut operation, reply_to) {
-            Ok(()) => {
-                if let (Operation::Fetch(request), ReplyTo::Native(call)) = (&operation, reply_to) {
-                    self.dense.expect(call, request);
-                }
-                self.metering.on_operation(cx, &operation);
-                self.router.submit(cx, operation, reply_to);
-            }
-            Err(refusal) => self.complete(cx, reply_to, OperationResult::Refused(refusal)),
-        }
-    }
-
-    fn admit(&self, operation: &mut Operation, reply_to: ReplyTo) -> Result<(), Refusal> {
-        match operation {
-            // On these errors clients look for another broker.
-            Operation::Admin(..) | Operation::AlterSettings(_) if self.is_stopping => {
-                return Err(Refusal::of(WireError::NotController));
-            }
-            _ if self.is_stopping => return Err(Refusal::of(WireError::ShuttingDown)),
-            Operation::Admin(request, _) => internal_topics::admit(request)?,
-            Operation::Fetch(fetch) => {
-                self.limit_fetch(reply_to.conn(), &mut fetch.max_wait_ms, &mut fetch.max_bytes);
-            }
-            Operation::Share(call) => {
-                if let Some(fetch) = &mut call.fetch {
-                    self.limit_fetch(
-                        reply_to.conn(),
-                        &mut fetch.max_wait_ms,
-                        &mut fetch.allowance.bytes,
-                    );
-                }
-            }
-            Operation::RepairFetch(_, bytes) => *bytes = self.limit_bytes(None, *bytes),
-            _ => {}
-        }
-        Ok(())
-    }
-
-    fn complete(&mut self, cx: &mut Context<'_>, reply_to: ReplyTo, result: OperationResult) {
-        if reply_to.conn().is_some() {
-            self.metering.on_result(cx, &result);
-        }
-
-        match reply_to {
-            ReplyTo::Native(call) => {
-                let response = native::response::from_result(cx.metadata, result);
-                if let Some(response) = self.dense.pass(&mut self.listener, call, response) {
-                    self.respond(cx, call, response);
-                }
-            }
-            ReplyTo::Kafka { conn, request, part } => {
-                let result = match self.listener.is_full_of_responses() {
-                    // Its response may describe every topic. Clients retry it after a disconnect.
-                    true if self.kafka.cancel_metadata(request) => {
-                        return self.listener.close(conn, true, &mut cx.out.net);
-                    }
-                    true => result.without_large_response(),
-                    false => result,
-                };
-                match &result {
-                    OperationResult::Group(result) => {
-                        self.stats.group_errors.add(result.is_err().into());
-                    }
-                    other => self.count_errors(other.errors()),
-                }
-                self.kafka.complete(cx, request, part, result);
-            }
-            ReplyTo::KafkaDraft { request, .. } => {
-                self.count_errors(result.errors());
-                if let Some(output) = self.kafka.complete_draft(cx, request, result) {
-                    self.on_kafka_output(cx, output);
-                }
-            }
-            ReplyTo::Unacknowledged { conn, seq, refused } => {
-                self.listener.skip(cx.now, conn, seq, &mut cx.out.net);
-                if let Some(error) = result.errors().first().copied().or(refused) {
-                    self.stats.error(error);
-                    Metering::on_silent_error(cx, &self.listener, conn);
-                    self.listener.close(conn, false, &mut cx.out.net);
-                }
-            }
-            ReplyTo::FetchSession(conn) => {
-                self.count_errors(result.errors());
-                self.kafka
-                    .sessions()
-                    .fetched(cx, &mut self.listener, conn, result);
-            }
-            ReplyTo::Shard(token) => {
-                (self.actions).push_back(Action::TransactionDone(
-                    token,
-                    Box::new(result.into_transaction()),
-                ));
-            }
-            ReplyTo::Peer(call) => {
-                let response = transaction::PeerResponse::of(&result.into_transaction());
-                let frame =
-                    transaction::encode(&transaction::API, FLAG_RESPONSE, call.correlation, &response);
-                (self.listener).answer(cx.now, call.conn, call.seq, frame, &mut cx.out.net);
-            }
-            ReplyTo::ShareIo(token) => self
-                .actions
-                .push_back(Action::ShareIoDone(token, Box::new(share_io::result(result)))),
-            ReplyTo::SharePeer(call) => {
-                let response = share_io::state_response(result);
-                let frame = transaction::encode(&share::API, FLAG_RESPONSE, call.correlation, &response);
-                (self.listener).answer(cx.now, call.conn, call.seq, frame, &mut cx.out.net);
-            }
-            ReplyTo::Coordinator(term) => {
-                self.actions
-                    .extend(internal_topics::result(result).map(|result| Action::LogDone(term, result)));
-            }
-        }
-    }
-
-    fn respond(&mut self, cx: &mut Context<'_>, call: NativeCall, mut response: Response<BufSlice>) {
-        if let Some(screen) = self.screens.remove(&(call.conn, call.seq)) {
-            screen.response(&mut response);
-        }
-        let errors = native::response::errors(&response);
-        if self.scenarios.loses_response(call, !errors.is_empty()) {
-            return self.listener.close(call.conn, false, &mut cx.out.net);
-        }
-        let frame = response.encode(call.api, call.correlation).into_response();
-        self.metering
-            .on_native_response(cx, &mut self.listener, call, (&frame, !errors.is_empty()));
-        self.count_errors(errors);
-        self.listener
-            .answer(cx.now, call.conn, call.seq, frame, &mut cx.out.net);
-    }
-
-    fn count_errors(&self, errors: Vec<WireError>) {
-        errors.into_iter().for_each(|error| self.stats.error(error));
     }
 }

@@ -58,6 +58,8 @@ const ITEM_BYTES: usize = 64;
 /// The compressed bytes for one owner that a connection shard expands in one step, and what a batch counts for at least.
 const MAX_INSPECTED_BYTES: usize = 1 << 20;
 const MIN_INSPECTED_BYTES: usize = 4 << 10;
+/// The items of a long lookup that go to their owner in one turn.
+const ITEMS_PER_TURN: usize = 1024;
 /// The timeout of a DeleteRecords request that names none.
 const DEFAULT_TIMEOUT_MS: u32 = 30_000;
 
@@ -107,6 +109,9 @@ struct Forwarded {
 
 /// An item of an operation, which the owner of its partition executes.
 trait Item {
+    /// Whether later requests may overtake it.
+    const MAY_BE_DEFERRED: bool = false;
+
     fn partition(&self) -> PartitionId;
 
     /// What it counts for when it is forwarded.
@@ -132,8 +137,10 @@ impl Item for ProduceBatch<BufSlice> {
 }
 
 macro_rules! items_without_records {
-    ($($type:ty),*) => {
+    ($may_be_deferred:literal: $($type:ty),*) => {
         $(impl Item for $type {
+            const MAY_BE_DEFERRED: bool = $may_be_deferred;
+
             fn partition(&self) -> PartitionId {
                 self.partition
             }
@@ -141,7 +148,9 @@ macro_rules! items_without_records {
     };
 }
 
-items_without_records!(EpochLookup, OffsetLookup, RecordDeletion, RepairCommand);
+items_without_records!(true: EpochLookup, OffsetLookup, RecordDeletion);
+// Their results share one budget per owner.
+items_without_records!(false: RepairCommand);
 
 /// Spares the owner the checksums, the decompression and the walk over the records. Nothing waits here, so the order holds.
 #[inline(never)]
@@ -185,6 +194,7 @@ pub(super) struct Router {
     parked: ParkedCalls,
     /// By owner.
     forwarded: Vec<Forwarded>,
+    deferred: VecDeque<(ShardId, Work)>,
     admin_calls: usize,
     producer_calls: VecDeque<ProducerCall>,
     producer_ids: Range<i64>,
@@ -201,6 +211,7 @@ impl Router {
             calls: Table::default(),
             parked: ParkedCalls::default(),
             forwarded: vec![Forwarded::default(); usize::from(shards)],
+            deferred: VecDeque::new(),
             admin_calls: 0,
             producer_calls: VecDeque::new(),
             producer_ids: 0..0,
@@ -458,13 +469,18 @@ impl Router {
     fn send_share<T: Item>(
         &mut self,
         key: u64,
-        (owner, items): (ShardId, Vec<(u32, T)>),
+        (owner, mut items): (ShardId, Vec<(u32, T)>),
         has_quota: bool,
         scatter: &mut Scatter<impl Fn(Vec<(u32, T)>) -> WorkKind>,
         out: &mut Outbox,
     ) {
         let bytes = (has_quota && owner != self.id).then(|| items.iter().map(|(_, item)| item.bytes()).sum());
         if bytes.is_none_or(|bytes| self.reserve(owner, bytes)) {
+            while T::MAY_BE_DEFERRED && items.len() > ITEMS_PER_TURN {
+                let kind = (scatter.work)(items.split_off(items.len() - ITEMS_PER_TURN));
+                let work = self.assign(key, (owner, None), scatter.deadline, kind);
+                self.deferred.push_back((owner, work));
+            }
             return self.send(key, (owner, bytes), scatter.deadline, (scatter.work)(items), out);
         }
         for (index, item) in items {
@@ -494,22 +510,49 @@ impl Router {
         kind: WorkKind,
         out: &mut Outbox,
     ) {
+        let work = self.assign(key, (owner, bytes), deadline, kind);
+        self.deliver(owner, work, out);
+    }
+
+    /// Makes the call wait for the work that this returns.
+    #[inline]
+    fn assign(
+        &mut self,
+        key: u64,
+        (owner, bytes): (ShardId, Option<usize>),
+        deadline: u64,
+        kind: WorkKind,
+    ) -> Work {
         if let Some(call) = self.route(key, owner) {
             call.owners.push((owner, bytes));
         }
-        let work = Work {
+        Work {
             call: CallRef {
                 home: self.id,
                 call: key,
             },
             deadline,
             kind,
-        };
+        }
+    }
+
+    #[inline]
+    fn deliver(&mut self, owner: ShardId, work: Work, out: &mut Outbox) {
         if owner == self.id {
             self.outputs.push_back(Output::Action(Action::Work(work)));
         } else {
             self.stats.forwarded.add(1);
             out.send(owner, Message::Work(Box::new(work)));
+        }
+    }
+
+    pub(super) fn has_deferred(&self) -> bool {
+        !self.deferred.is_empty()
+    }
+
+    pub(super) fn send_deferred(&mut self, out: &mut Outbox) {
+        if let Some((owner, work)) = self.deferred.pop_front() {
+            self.deliver(owner, work, out);
         }
     }
 

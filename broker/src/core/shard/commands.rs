@@ -3,6 +3,8 @@
 use ringfence_engine::error::CommandError;
 use ringfence_engine::types::{Now, PartitionId};
 
+use super::sweeps::{Job, Sweep};
+use super::topic_updates::TopicUpdate;
 use super::{Map, Shard};
 use crate::canary::Mutant;
 use crate::core::command::{ControlCommand, ShardEvent};
@@ -34,6 +36,12 @@ impl PendingCommands {
         }
     }
 
+    /// Ends the effect that stands for applying the command itself.
+    pub(super) fn on_applied(&mut self, token: u64, out: &mut Outbox) {
+        self.0.entry(token).and_modify(|it| it.left -= 1);
+        self.report_if_done(token, out);
+    }
+
     /// Ignores a command that has been reported: a retry can outlive it.
     pub(super) fn finish_effect(&mut self, token: u64, id: PartitionId, result: Result<(), CommandError>) {
         if let Some(progress) = self.0.get_mut(&token) {
@@ -54,13 +62,19 @@ impl PendingCommands {
 
 impl Shard {
     pub(super) fn on_command(&mut self, now: Now, command: ControlCommand, out: &mut Outbox) {
-        self.roles_changed |= matches!(
-            command,
-            ControlCommand::Topics { .. } | ControlCommand::Drop { .. } | ControlCommand::Stop
-        );
+        self.roles_changed |= matches!(command, ControlCommand::Drop { .. } | ControlCommand::Stop);
         match command {
             ControlCommand::Topics { token, epoch, topics } => {
-                self.apply_topic_metadata(now, token, epoch, topics, out);
+                self.commands.begin(token, 1);
+                self.apply_topic_metadata(
+                    now,
+                    TopicUpdate {
+                        token,
+                        epoch,
+                        topics: topics.into(),
+                    },
+                    out,
+                );
             }
             ControlCommand::Drop {
                 token,
@@ -105,9 +119,21 @@ impl Shard {
             ControlCommand::ProducerIds(ids) => self.frontend.grant_producer_ids(Some(ids), out),
             ControlCommand::NoProducerIds => self.frontend.grant_producer_ids(None, out),
             ControlCommand::AdminResponse { call, response } => self.frontend.admin_done(call, *response),
-            ControlCommand::Report { token } => self.report(now, token, out),
+            ControlCommand::Report { token } => {
+                self.publish(now, out);
+                let job = Job::Report {
+                    token,
+                    partitions: Vec::new(),
+                };
+                self.sweep(now, Sweep::new(job, self.partitions.keys().copied()), out);
+            }
             ControlCommand::ControlledShutdown => self.in_controlled_shutdown = true,
-            ControlCommand::Stop => self.begin_stop(now, out),
+            ControlCommand::Stop => {
+                while let Some(sweep) = self.sweeps.pop() {
+                    self.sweep(now, sweep, out);
+                }
+                self.begin_stop(now, out);
+            }
         }
     }
 }

@@ -4,6 +4,7 @@ use ringfence_engine::types::{Now, PartitionId};
 
 use super::link_id::LinkId;
 use super::partition::{Partition, Role};
+use super::sweeps::{Job, Sweep};
 use super::{RunState, Shard};
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
@@ -24,21 +25,32 @@ impl Shard {
     /// often: there may be thousands, and a follower needs the whole `replica.lag.time.max.ms` to fall out of sync.
     pub(super) fn check_isrs(&mut self, now: Now, out: &mut Outbox) {
         self.review_deletions(now, out);
+        if self.sweeps.has(|job| matches!(job, Job::CheckIsrs { .. })) {
+            return;
+        }
         let lag = self.limits.replica_lag_ms.saturating_mul(1_000_000);
         let unstable_isrs = std::mem::take(&mut self.unstable_isrs);
         if self.full_isr_check_at > now.mono {
-            for id in unstable_isrs {
-                self.check_isr(now, id, out);
-            }
-            return;
+            return self.sweep(
+                now,
+                Sweep::new(Job::CheckIsrs { is_full: false }, unstable_isrs),
+                out,
+            );
         }
         let pause = (lag / ISR_CHECKS_PER_LAG).min(MAX_ISR_CHECK_INTERVAL_NS);
         self.full_isr_check_at = now.mono.saturating_add(pause);
         let led = |(id, state): (&PartitionId, &Partition)| (state.role() == Role::Leading).then_some(*id);
-        let led: Vec<PartitionId> = self.partitions.iter().filter_map(led).collect();
-        for id in led {
-            self.check_isr(now, id, out);
-        }
+        self.sweep(
+            now,
+            Sweep::new(
+                Job::CheckIsrs { is_full: true },
+                self.partitions.iter().filter_map(led),
+            ),
+            out,
+        );
+    }
+
+    pub(super) fn end_full_isr_check(&mut self, now: Now, out: &mut Outbox) {
         if !self.unstable_isrs.is_empty() {
             self.review_throttle();
         }

@@ -5,86 +5,105 @@
 
 use std::collections::BTreeMap;
 
+use ringfence_engine::store::Store;
 use ringfence_engine::types::Now;
 
-use super::Shard;
-use super::partition::Role;
+use super::partition::{Partition, Role};
 use crate::core::metadata::records::PartitionRecord;
-use crate::core::replica::moves::Backlog;
-use crate::core::stats::FollowerLag;
+use crate::core::metadata_cache::MetadataCache;
+use crate::core::replica::moves::{Backlog, MoveProgress};
+use crate::core::stats::{FollowerLag, ShardStats};
 use crate::protocol::native::MetricValue;
 
-impl Shard {
-    /// Publishes the partition counts, the under-replication counts and each follower's lag.
-    pub(super) fn publish_partitions(&mut self, now: Now) {
-        let mut nodes: BTreeMap<u32, FollowerLag> = BTreeMap::new();
-        let (mut leading, mut memory, mut under_replicated, mut under_min) = (0, 0, 0, 0);
-        let (mut short, mut with_quorum, mut backlog) = (0, 0, Backlog::default());
-        for (id, state) in self.partitions.iter() {
-            let Some(leader) = state.leader() else { continue };
-            let topic = self.metadata.topic(id.topic);
-            short += u64::from(
-                topic.is_some_and(|topic| topic.lacks_replicas(id.index, self.metadata.brokers().len())),
-            );
-            if state.role() == Role::Leading {
-                leading += 1;
-                memory += u64::from(leader.is_memory());
-            }
-            with_quorum += u64::from(leader.has_voters());
-            under_replicated += u64::from(leader.is_under_replicated());
-            under_min += u64::from(!leader.has_min_isr());
-            for behind in leader.replica_lags(now.mono) {
-                let end = leader.accepted_end();
-                let log_start = self.store.view(*id).map_or(end, |view| view.log_start);
-                let from = behind.end.max(log_start).min(end);
-                let bytes = self.store.bytes_between(*id, from, end);
-                let is_new = |record: &PartitionRecord| record.adding.contains(&behind.node);
-                if !leader.waits_for(behind.node) && self.metadata.partition(*id).is_some_and(is_new) {
-                    backlog.replicas += 1;
-                    backlog.bytes += bytes;
-                }
-                nodes.entry(behind.node).or_default().add(&FollowerLag {
-                    node: behind.node,
-                    partitions: 1,
-                    max_records: end.0 - from.0,
-                    max_bytes: bytes,
-                    max_ms: behind.lasts / 1_000_000,
-                    bytes,
-                });
-            }
+#[derive(Debug, Default)]
+pub(super) struct PartitionCounts {
+    nodes: BTreeMap<u32, FollowerLag>,
+    leading: u64,
+    memory: u64,
+    under_replicated: u64,
+    under_min: u64,
+    /// With fewer replicas than the default.
+    short: u64,
+    with_quorum: u64,
+    backlog: Backlog,
+}
+
+impl PartitionCounts {
+    pub(super) fn add(&mut self, now: Now, state: &Partition, metadata: &MetadataCache, store: &Store) {
+        let id = state.id();
+        let Some(leader) = state.leader() else { return };
+        let topic = metadata.topic(id.topic);
+        self.short +=
+            u64::from(topic.is_some_and(|topic| topic.lacks_replicas(id.index, metadata.brokers().len())));
+        if state.role() == Role::Leading {
+            self.leading += 1;
+            self.memory += u64::from(leader.is_memory());
         }
-        self.stats.partitions.set(self.partitions.len() as u64);
-        self.stats.partitions_leading.set(leading);
-        self.stats.partitions_below_default_factor.set(short);
-        self.stats.partitions_with_quorum.set(with_quorum);
-        self.stats.partitions_memory.set(memory);
-        self.stats.partitions_under_replicated.set(under_replicated);
-        self.stats.partitions_under_min_isr.set(under_min);
-        self.stats
-            .moves_stalled
-            .set(self.move_progress.observe(now, backlog));
-        // Nodes without lag are reported too.
-        for node in self
-            .metadata
-            .brokers()
-            .keys()
-            .filter(|node| **node != self.metadata.node().node.0)
-        {
-            nodes.entry(*node).or_default();
+        self.with_quorum += u64::from(leader.has_voters());
+        self.under_replicated += u64::from(leader.is_under_replicated());
+        self.under_min += u64::from(!leader.has_min_isr());
+        for behind in leader.replica_lags(now.mono) {
+            let end = leader.accepted_end();
+            let log_start = store.view(id).map_or(end, |view| view.log_start);
+            let from = behind.end.max(log_start).min(end);
+            let bytes = store.bytes_between(id, from, end);
+            let is_new = |record: &PartitionRecord| record.adding.contains(&behind.node);
+            if !leader.waits_for(behind.node) && metadata.partition(id).is_some_and(is_new) {
+                self.backlog.replicas += 1;
+                self.backlog.bytes += bytes;
+            }
+            self.nodes.entry(behind.node).or_default().add(&FollowerLag {
+                node: behind.node,
+                partitions: 1,
+                max_records: end.0 - from.0,
+                max_bytes: bytes,
+                max_ms: behind.lasts / 1_000_000,
+                bytes,
+            });
         }
-        let per_node = nodes.into_iter().map(|(node, lag)| FollowerLag { node, ..lag });
-        self.stats.followers.set(per_node);
     }
 
-    /// Returns the followers' lag as report metrics named `name/node`.
-    pub(super) fn follower_metrics(&self) -> Vec<MetricValue> {
-        let lags = self.stats.followers.get();
-        let metrics = lags.iter().flat_map(|lag| {
-            FollowerLag::FIGURES.iter().map(|(name, _, read)| MetricValue {
-                name: format!("{name}/{}", lag.node),
-                value: read(lag),
-            })
-        });
-        metrics.collect()
+    /// Publishes the partition counts, the under-replication counts and each follower's lag.
+    pub(super) fn publish(
+        mut self,
+        now: Now,
+        partitions: usize,
+        move_progress: &mut MoveProgress,
+        metadata: &MetadataCache,
+        stats: &ShardStats,
+    ) {
+        stats.partitions.set(partitions as u64);
+        stats.partitions_leading.set(self.leading);
+        stats.partitions_below_default_factor.set(self.short);
+        stats.partitions_with_quorum.set(self.with_quorum);
+        stats.partitions_memory.set(self.memory);
+        stats.partitions_under_replicated.set(self.under_replicated);
+        stats.partitions_under_min_isr.set(self.under_min);
+        stats.moves_stalled.set(move_progress.observe(now, self.backlog));
+        // Nodes without lag are reported too.
+        for node in metadata
+            .brokers()
+            .keys()
+            .filter(|node| **node != metadata.node().node.0)
+        {
+            self.nodes.entry(*node).or_default();
+        }
+        let per_node = self
+            .nodes
+            .into_iter()
+            .map(|(node, lag)| FollowerLag { node, ..lag });
+        stats.followers.set(per_node);
     }
+}
+
+/// Returns the followers' lag as report metrics named `name/node`.
+pub(super) fn follower_metrics(stats: &ShardStats) -> Vec<MetricValue> {
+    let lags = stats.followers.get();
+    let metrics = lags.iter().flat_map(|lag| {
+        FollowerLag::FIGURES.iter().map(|(name, _, read)| MetricValue {
+            name: format!("{name}/{}", lag.node),
+            value: read(lag),
+        })
+    });
+    metrics.collect()
 }

@@ -25,6 +25,9 @@ impl Shard {
             Message::WorkDone(done) => {
                 self.with_frontend(now, out, |frontend, cx| frontend.work_done(cx, *done));
             }
+            Message::Command(_) | Message::Settings(_) if self.topic_updates.is_applying() => {
+                self.topic_updates.hold(message)
+            }
             Message::Command(command) => self.on_command(now, command, out),
             Message::Group(ticket, call) => self.on_group_call(now, ticket, *call, out),
             Message::GroupDone(call, result) => self.frontend.group_done(call, result),

@@ -39,10 +39,12 @@ mod shares;
 mod shutdown;
 mod status;
 mod store_events;
+mod sweeps;
 mod tasks;
 #[cfg(test)]
 pub(crate) mod tests;
 mod timeline;
+mod topic_updates;
 mod transactions;
 mod watches;
 
@@ -59,6 +61,7 @@ use crate::core::event::{Event, Outbox};
 use crate::core::frontend::{Action, Context, Frontend};
 use crate::core::group::GroupCoordinator;
 use crate::core::listener::ConnectionQuota;
+use crate::core::message::Peer;
 use crate::core::metadata_cache::{MetadataCache, NodeInfo};
 use crate::core::peers::{PeerResult, Peers};
 use crate::core::replica::moves::MoveProgress;
@@ -133,6 +136,8 @@ pub(crate) struct Shard {
     full_isr_check_at: u64,
     unstable_isrs: BTreeSet<PartitionId>,
     commands: PendingCommands,
+    topic_updates: topic_updates::TopicUpdates,
+    sweeps: sweeps::Sweeps,
     /// Deletions to retry, because a truncation or another deletion of the partition was in progress.
     drops_to_retry: Vec<(deletion::ReplicaDeletion, PartitionId)>,
     /// Epoch starts to retry, with their command, because the former follower was still truncating or the journal was
@@ -235,6 +240,8 @@ impl Shard {
             full_isr_check_at: 0,
             unstable_isrs: BTreeSet::new(),
             commands: PendingCommands::default(),
+            topic_updates: topic_updates::TopicUpdates::default(),
+            sweeps: sweeps::Sweeps::default(),
             drops_to_retry: Vec::new(),
             epochs_to_retry: Vec::new(),
             run_state: RunState::Running,
@@ -277,7 +284,7 @@ impl Shard {
             self.shares.next_wake(),
             self.transactions.coordinator().next_wake(),
             self.peers.next_wake(),
-            self.roles_changed.then_some(0),
+            (self.roles_changed || self.topic_updates.is_applying() || !self.sweeps.is_empty()).then_some(0),
             self.store.next_wake(),
             self.produces.next_wake(),
             Some(self.publish_at),
@@ -538,6 +545,16 @@ impl Shard {
     }
 
     fn on_tick(&mut self, now: Now, out: &mut Outbox) {
+        if let Some(update) = self.topic_updates.take_rest() {
+            self.apply_topic_metadata(now, update, out);
+            while let Some(message) = self.topic_updates.release() {
+                self.pump(now, out);
+                self.on_message(now, Peer::Control, message, out);
+            }
+        }
+        if let Some(sweep) = self.sweeps.pop() {
+            self.sweep(now, sweep, out);
+        }
         self.with_frontend(now, out, Frontend::tick);
         if self.store.next_wake().is_some_and(|due| due <= now.mono) {
             self.store.tick(now, &mut out.disk);
@@ -576,7 +593,7 @@ impl Shard {
             if self.metrics_at <= now.mono {
                 let many = self.partitions.len() as u64 / PARTITIONS_PER_INTERVAL;
                 self.metrics_at = now.mono.saturating_add(many * PUBLISH_INTERVAL_NS);
-                self.publish(now);
+                self.publish(now, out);
                 for key in self.transactions.overdue(now, &self.partitions, &self.store) {
                     self.with_transactions(now, out, |it, cx| it.inquire_if_open(cx, key));
                 }

@@ -7,6 +7,7 @@ use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
 
 use super::fetcher::Fetcher;
 use super::partition::{Partition, Role};
+use super::topic_updates::TopicUpdate;
 use super::{Shard, StoreCall};
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
@@ -50,15 +51,16 @@ impl Shard {
         self.partitions.leading(&self.metadata, id, epoch)
     }
 
-    pub(super) fn apply_topic_metadata(
-        &mut self,
-        now: Now,
-        token: u64,
-        epoch: LeaderEpoch,
-        topics: Vec<Arc<Topic>>,
-        out: &mut Outbox,
-    ) {
-        self.commands.begin(token, 0);
+    pub(super) fn apply_topic_metadata(&mut self, now: Now, update: TopicUpdate, out: &mut Outbox) {
+        let TopicUpdate { token, epoch, .. } = update;
+        // After a part of the first update, clients would be told that the other topics do not exist.
+        let is_first = self.metadata.topics().next().is_none();
+        let topics = if is_first {
+            update.topics
+        } else {
+            self.topic_updates.slice(update)
+        };
+        self.roles_changed = true;
         let before = (self.stats.isr_shrinks.get(), self.stats.isr_expands.get());
         for topic in topics {
             let known = self.metadata.topic(topic.id).cloned();
@@ -92,9 +94,8 @@ impl Shard {
                 }
             }
         }
-        self.adopt_topic_defaults();
-        self.with_repairs(now, out, |it, cx| it.review_resyncs(cx));
-        // One line per update: a lost broker changes thousands of partitions at once.
+
+        // One line per slice: a lost broker changes thousands of partitions at once.
         let shrunk = self.stats.isr_shrinks.get() - before.0;
         let expanded = self.stats.isr_expands.get() - before.1;
         if shrunk + expanded > 0 {
@@ -105,7 +106,11 @@ impl Shard {
                 "ISR changed on partitions led here"
             );
         }
-        self.commands.report_if_done(token, out);
+        if !self.topic_updates.is_applying() {
+            self.adopt_topic_defaults();
+            self.with_repairs(now, out, |it, cx| it.review_resyncs(cx));
+            self.commands.on_applied(token, out);
+        }
     }
 
     /// Changed defaults take effect with an update of the topics, which says where the cluster overrules them.

@@ -4,7 +4,9 @@ use ringfence_engine::store::PartitionView;
 use ringfence_engine::types::{Now, PartitionId};
 
 use super::Shard;
+use super::lag::{PartitionCounts, follower_metrics};
 use super::partition::{Partition, Role};
+use super::sweeps::{Job, Sweep};
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
 use crate::core::in_doubt::SESSION_EXPIRED;
@@ -51,7 +53,7 @@ impl Shard {
         }
     }
 
-    pub(super) fn publish(&mut self, now: Now) {
+    pub(super) fn publish(&mut self, now: Now, out: &mut Outbox) {
         if !self.is_owner() {
             return self.recent_stages.update(now.mono, &self.stats.produce_stages);
         }
@@ -62,7 +64,16 @@ impl Shard {
             .journal_writes_delayed
             .set(self.store.delayed_journal_writes());
         let gauges = self.store.gauges();
-        self.publish_partitions(now);
+        if !self.sweeps.has(|job| matches!(job, Job::Count(_))) {
+            self.sweep(
+                now,
+                Sweep::new(
+                    Job::Count(PartitionCounts::default()),
+                    self.partitions.keys().copied(),
+                ),
+                out,
+            );
+        }
         let step_ms = self.store.wall_time(now).step_ms().unsigned_abs();
         self.stats.clock_step_seconds.set(step_ms / 1000);
         self.stats.groups.set(self.groups.group_count() as u64);
@@ -86,8 +97,33 @@ impl Shard {
         self.publish_disk_health(now);
     }
 
-    pub(super) fn report(&mut self, now: Now, token: u64, out: &mut Outbox) {
-        self.publish(now);
+    /// Does one turn's slice of a sweep.
+    pub(super) fn sweep(&mut self, now: Now, mut sweep: Sweep, out: &mut Outbox) {
+        let (job, slice) = sweep.next_slice();
+        match job {
+            Job::CheckIsrs { .. } => slice.for_each(|id| self.check_isr(now, id, out)),
+            Job::Count(counts) => slice
+                .filter_map(|id| self.partitions.get(&id))
+                .for_each(|state| counts.add(now, state, &self.metadata, &self.store)),
+            Job::Report { partitions, .. } => partitions.extend(
+                slice.filter_map(|id| Some(self.partition_status(now, id, self.partitions.get(&id)?))),
+            ),
+        }
+        match self.sweeps.end_slice(sweep) {
+            None | Some(Job::CheckIsrs { is_full: false }) => {}
+            Some(Job::CheckIsrs { is_full: true }) => self.end_full_isr_check(now, out),
+            Some(Job::Count(counts)) => counts.publish(
+                now,
+                self.partitions.len(),
+                &mut self.move_progress,
+                &self.metadata,
+                &self.stats,
+            ),
+            Some(Job::Report { token, partitions }) => self.report(now, token, partitions, out),
+        }
+    }
+
+    fn report(&self, now: Now, token: u64, partitions: Vec<PartitionStatus>, out: &mut Outbox) {
         let metrics = METRICS
             .iter()
             .map(|metric| (metric.name.to_owned(), (metric.get)(&self.stats)));
@@ -99,18 +135,13 @@ impl Shard {
             name: slow.figure(),
             value: slow.figure_value(),
         });
-        let figures = metrics.chain(self.follower_metrics()).chain(slow).collect();
+        let figures = metrics.chain(follower_metrics(&self.stats)).chain(slow).collect();
         let shard = ShardStatus {
             node: self.metadata.node().node,
             shard: self.id,
             fenced: self.refuses_writes(now),
             figures,
         };
-        let partitions = self
-            .partitions
-            .iter()
-            .map(|(id, state)| self.partition_status(now, *id, state))
-            .collect();
         let report = ShardEvent::Report {
             token,
             shard,

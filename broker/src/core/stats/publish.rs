@@ -144,6 +144,7 @@ impl ShardStats {
             (&self.write_backs_in_flight, gauges.write_backs_in_flight as u64),
             (&self.dirty_bytes, gauges.dirty_bytes),
             (&self.memory_bytes, gauges.memory_bytes),
+            (&self.index_bytes, store.index_bytes()),
             (&self.journal_frames, commit.frames),
             (&self.journal_bytes, commit.bytes),
             (&self.journal_marks, commit.marks),

@@ -156,6 +156,7 @@ define_metrics! {
     Gauge pub write_backs_in_flight "Write-back operations in flight.";
     Gauge pub dirty_bytes "Accepted bytes not yet in segments: the write-back backlog.";
     Gauge pub memory_bytes "Bytes of partition tails in memory.";
+    Gauge pub(crate) index_bytes "Bytes of segment indexes in the cache, which may take a sixteenth of the shard's memory.";
     Counter pub checkpoints "Checkpoints completed.";
     Counter pub checkpoint_slices "Slices of checkpoint work.";
     Gauge pub snapshot_bytes "Bytes of the last snapshot.";

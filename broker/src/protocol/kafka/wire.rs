@@ -279,6 +279,8 @@ pub struct Writer {
     /// Whether any field named `error` was not 0.
     pub(crate) has_error: bool,
     pub(super) injected: Option<InjectedError>,
+    /// Replaces the next field named `topics` or `resources`.
+    list: Option<Box<EncodedList>>,
     /// See [`Shape`].
     pub shape: Shape,
 }
@@ -293,6 +295,7 @@ impl Writer {
             throttle_ms: None,
             has_error: false,
             injected: None,
+            list: None,
             shape,
         }
     }
@@ -310,6 +313,24 @@ impl Writer {
             .map_or(code, |it| it.code);
         self.has_error |= code != 0;
         code.put(self);
+    }
+
+    #[inline]
+    pub(crate) fn main_list(&mut self, own: &impl Field) {
+        match self.list.is_some() {
+            true => self.put_encoded_list(),
+            false => own.put(self),
+        }
+    }
+
+    #[cold]
+    fn put_encoded_list(&mut self) {
+        let list = self.list.take().unwrap_or_default();
+        self.length(Some(list.count), |out, length| length.put(out));
+        self.has_error |= list.has_error;
+        let at = self.bytes.len();
+        self.records
+            .extend(list.pieces.into_iter().map(|piece| (at, piece)));
     }
 
     /// The message of a replaced code would mislead.
@@ -411,6 +432,42 @@ impl Writer {
             pieces.push(buffer.slice(from..buffer.len()));
         }
         pieces
+    }
+}
+
+/// The items of a long list, which are encoded a few at a time.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct EncodedList {
+    count: usize,
+    pieces: Vec<BufSlice>,
+    has_error: bool,
+}
+
+impl EncodedList {
+    pub(crate) fn extend(&mut self, shape: Shape, items: impl Iterator<Item = impl Field>) {
+        let mut out = Writer::new(shape);
+        for item in items {
+            item.put(&mut out);
+            self.count += 1;
+        }
+        self.has_error |= out.has_error;
+        self.pieces
+            .extend(out.bytes.chunks(PIECE_BYTES).map(BufSlice::copy_of));
+    }
+}
+
+/// A response whose `topics` or `resources` are replaced by the list.
+pub(crate) struct WithList<T>(pub(crate) T, pub(crate) Option<Box<EncodedList>>);
+
+impl<T: Field> Field for WithList<T> {
+    fn take(input: &mut Reader<'_>) -> Result<Self> {
+        Ok(WithList(T::take(input)?, None))
+    }
+
+    fn put(&self, out: &mut Writer) {
+        out.list.clone_from(&self.1);
+        self.0.put(out);
+        debug_assert!(out.list.is_none(), "the response has a field for the list");
     }
 }
 
@@ -755,6 +812,8 @@ macro_rules! messages {
     };
     (@put error, $value:expr, $out:ident) => { $out.error($value) };
     (@put message, $value:expr, $out:ident) => { $out.message(&$value) };
+    (@put topics, $value:expr, $out:ident) => { $out.main_list(&$value) };
+    (@put resources, $value:expr, $out:ident) => { $out.main_list(&$value) };
     (@put $field:ident, $value:expr, $out:ident) => { $crate::protocol::kafka::wire::Field::put(&$value, $out) };
     (@default) => { Default::default() };
     (@default $default:expr) => { $default };

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::handler::{AdminItem, Handler, Outcome, code_and_message};
 use super::plan::Plan;
+use super::sliced;
 use super::topics::{check_name, dedup_by_name};
 use crate::core::frontend::internal_topics;
 use crate::core::frontend::native_access::{DENIED, denial, require_cluster, require_topic};
@@ -42,6 +43,8 @@ const SUBTRACT: i8 = 3;
 /// What describing a resource takes. No state limits the number of these: any name is a group, and an id has many spellings.
 const GROUP_BYTES: usize = 2 << 10;
 const BROKER_BYTES: usize = 64 << 10;
+/// The usual size of a topic's settings in a response.
+const RESOURCE_BYTES: usize = 1536;
 const TOO_MANY: &str = "the response would exceed queued.max.request.bytes; describe fewer resources at once";
 
 const RESOURCE_TWICE: &str = "it is named twice in this request";
@@ -103,18 +106,24 @@ impl Handler<'_> {
             .retain(|wanted| seen.insert((wanted.kind, wanted.name.clone())));
         let bytes = self.metadata.request_memory();
         let (mut groups, mut brokers) = (0..bytes / GROUP_BYTES, 0..bytes / BROKER_BYTES);
-        let resources = request.resources.iter().map(|wanted| {
+        let resources = request
+            .resources
+            .drain(..)
+            .map(|wanted| (wanted, RESOURCE_BYTES))
+            .collect();
+        let describe = move |handler: &Handler<'_>, wanted: ConfigResource| {
             let has_room = match wanted.kind {
                 GROUP => groups.next().is_some(),
                 BROKER | BROKER_LOGGER => brokers.next().is_some(),
                 _ => true,
             };
-            let described = self
-                .authorize(right, wanted.kind, &wanted.name)
-                .and_then(|()| match has_room {
-                    true => self.settings(wanted),
-                    false => Err(Refusal::because(WireError::InvalidRequest, TOO_MANY)),
-                });
+            let described =
+                handler
+                    .authorize(right, wanted.kind, &wanted.name)
+                    .and_then(|()| match has_room {
+                        true => handler.settings(&wanted),
+                        false => Err(Refusal::because(WireError::InvalidRequest, TOO_MANY)),
+                    });
             let (error, message) = described.as_ref().err().map_or((0, None), code_and_message);
             let keys = wanted.keys.as_deref().unwrap_or_default();
             let settings = described
@@ -130,12 +139,13 @@ impl Handler<'_> {
                 name: wanted.name.clone(),
                 settings,
             }
-        });
-        let response = DescribeConfigsResponse {
-            throttle_ms: 0,
-            resources: resources.collect(),
         };
-        Plan::respond(response)
+        Plan::Sliced(sliced::response(resources, describe, |_, resources| {
+            DescribeConfigsResponse {
+                throttle_ms: 0,
+                resources,
+            }
+        }))
     }
 
     fn topic_settings(&self, topic: &Topic) -> Vec<Described> {

@@ -1,12 +1,14 @@
 //! ApiVersions, Metadata, DescribeCluster.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{PartitionId, TopicId};
 
 use super::handler::{Handler, code, or_minus_1, outcome};
 use super::plan::{Plan, finish};
+use super::sliced::{self, SlicedResponse};
 use super::topics::check_name;
 use crate::core::frontend::native_access::DENIED;
 use crate::core::metadata::records::PartitionRecord;
@@ -25,6 +27,9 @@ use crate::settings::check_topic_name;
 /// The maximum number of topics that one request auto-creates.
 const MAX_AUTO_CREATED: usize = 100;
 
+/// The usual sizes in a response.
+const TOPIC_BYTES: usize = 64;
+const PARTITION_BYTES: usize = 40;
 /// Endpoint types (KIP-919). A broker serves only `BROKERS`.
 const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
@@ -95,6 +100,9 @@ impl Handler<'_> {
             .into_iter()
             .partition(|name| self.access.sees(name) && self.access.may_create(name));
         missing.retain(|name| check_topic_name(name).is_ok());
+        if missing.is_empty() && denied.is_empty() {
+            return Plan::Sliced(self.metadata_response(right, request, all, Vec::new()));
+        }
         let create = |name: &String| {
             Request::CreateTopic(CreateTopic {
                 name: name.clone(),
@@ -133,7 +141,9 @@ impl Handler<'_> {
                 .chain(denied.into_iter().map(|name| (name, DENIED.code())))
                 .collect();
             refused.sort_unstable();
-            Box::new(handler.metadata_response(right, &request, all, &refused)) as _
+            handler
+                .metadata_response(right, request, all, refused)
+                .whole(handler)
         });
         Plan::admin(requests, respond)
     }
@@ -164,48 +174,68 @@ impl Handler<'_> {
     fn metadata_response(
         &self,
         right: AclOperation,
-        request: &MetadataRequest,
+        request: MetadataRequest,
         all: bool,
-        refused: &[(String, i16)],
-    ) -> MetadataResponse {
-        let mut topics = match all {
-            true => {
-                let mut topics: Vec<&Topic> = self.metadata.topics().map(|topic| &**topic).collect();
-                topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-                topics
-                    .into_iter()
-                    .filter(|topic| self.access.sees(&topic.name))
-                    .map(|topic| self.describe_topic(topic))
-                    .collect()
+        refused: Vec<(String, i16)>,
+    ) -> Box<dyn SlicedResponse> {
+        let MetadataRequest {
+            topic_operations,
+            cluster_operations,
+            ..
+        } = request;
+        let with_operations = move |handler: &Handler<'_>, mut topic: MetadataTopic| {
+            if topic_operations && topic.error != DENIED.code() {
+                topic.operations = handler
+                    .access
+                    .operations(ResourceType::Topic, topic.name.as_deref().unwrap_or_default());
             }
-            false => {
-                let named = request.topics.iter().flatten();
-                named
-                    .map(|named| self.describe_named_topic(right, named, refused))
-                    .collect::<Vec<_>>()
-            }
+            topic
         };
-        for topic in topics
-            .iter_mut()
-            .filter(|topic| request.topic_operations && topic.error != DENIED.code())
-        {
-            topic.operations = self
-                .access
-                .operations(ResourceType::Topic, topic.name.as_deref().unwrap_or_default());
-        }
-        MetadataResponse {
+        let respond = move |handler: &Handler<'_>, topics| MetadataResponse {
             throttle_ms: 0,
-            brokers: self.listed_brokers(),
-            cluster: Some(self.metadata.node().cluster.to_string()),
-            controller: self.view().controller(),
+            brokers: handler.listed_brokers(),
+            cluster: Some(handler.metadata.node().cluster.to_string()),
+            controller: handler.view().controller(),
             topics,
-            cluster_operations: if request.cluster_operations {
-                self.access.cluster_operations()
+            cluster_operations: if cluster_operations {
+                handler.access.cluster_operations()
             } else {
                 OPERATIONS_UNKNOWN
             },
             error: 0,
+        };
+        let size = |topic: &Topic| TOPIC_BYTES + topic.partitions.len() * PARTITION_BYTES;
+        if all {
+            let visible = self
+                .metadata
+                .topics()
+                .filter(|topic| self.access.sees(&topic.name));
+            let mut topics = Vec::from_iter(visible.map(|topic| (Arc::clone(topic), size(topic))));
+            topics.sort_unstable_by(|(a, _), (b, _)| a.name.cmp(&b.name));
+            return sliced::response(
+                topics,
+                move |handler, topic| {
+                    with_operations(
+                        handler,
+                        handler.describe_topic(handler.metadata.topic(topic.id).unwrap_or(&topic)),
+                    )
+                },
+                respond,
+            );
         }
+        let topics = request.topics.into_iter().flatten().map(|named| {
+            let bytes = self
+                .resolve_topic(named.name.as_deref().unwrap_or_default(), named.id)
+                .map_or(TOPIC_BYTES, size);
+            (named, bytes)
+        });
+        sliced::response(
+            topics.collect(),
+            move |handler, named| {
+                with_operations(handler, handler.describe_named_topic(right, &named, &refused))
+            },
+            respond,
+        )
     }
 
     fn describe_named_topic(

@@ -25,6 +25,7 @@ mod scenarios;
 mod security;
 mod share_fetch;
 mod share_groups;
+mod sliced;
 mod topic_partitions;
 mod topics;
 mod transactions;
@@ -38,6 +39,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::ShardId;
 use smallvec::SmallVec;
 
+use self::sliced::{SLICE_BYTES, SlicedResponse};
 use super::Context;
 use super::connections::Listener;
 use super::operation::{Operation, OperationResult, ReplyTo};
@@ -73,6 +75,8 @@ const ITEM_WITH_RESPONSE_BYTES: usize = 256;
 const MIN_ITEMS: usize = 1 << 15;
 /// The maximum number of operations of one request that the control thread has at a time.
 const MAX_ADMIN_PARTS: usize = 64;
+/// The operations of a request about many groups or transactions that begin in one turn.
+const OPERATIONS_PER_TURN: usize = 256;
 const TIMED_OUT: &str = "the request timed out; it may still take effect";
 
 #[derive(Debug)]
@@ -197,6 +201,9 @@ pub(super) struct KafkaApis {
     deadlines: BTreeSet<(u64, u64)>,
     /// Requests with queued operations take turns, so that none waits for all of another's.
     turns: VecDeque<u64>,
+    /// One is built at a time, so that only one is incomplete in memory.
+    sliced: VecDeque<(Origin, Box<dyn SlicedResponse>)>,
+    deferred: VecDeque<Output>,
     outputs: VecDeque<Output>,
 }
 
@@ -220,6 +227,8 @@ impl KafkaApis {
             encoder: ResponseEncoder::default(),
             deadlines: BTreeSet::new(),
             turns: VecDeque::new(),
+            sliced: VecDeque::new(),
+            deferred: VecDeque::new(),
             outputs: VecDeque::new(),
         }
     }
@@ -274,8 +283,13 @@ impl KafkaApis {
         let plan = origin
             .handler(cx)
             .dispatch(frame, &origin.header, body, &self.groups, &mut self.spares);
+        let response_bytes = if let Plan::Sliced(response) = &plan {
+            response.bytes()
+        } else {
+            0
+        };
         self.run(cx, origin, plan, connection);
-        Ok(items * ITEM_BYTES)
+        Ok(items * ITEM_BYTES + response_bytes)
     }
 
     fn run(&mut self, cx: &Context<'_>, origin: Origin, plan: Plan, connection: &mut KafkaConnection) {
@@ -284,6 +298,12 @@ impl KafkaApis {
             Plan::Respond(body) => self
                 .outputs
                 .push_back(origin.respond(cx, &mut self.encoder, &*body)),
+            // A scenario replaces the errors while it encodes them.
+            Plan::Sliced(mut response) if response.bytes() <= SLICE_BYTES || origin.scenario.is_some() => {
+                let body = response.whole(&origin.handler(cx));
+                self.run(cx, origin, Plan::Respond(body), connection);
+            }
+            Plan::Sliced(response) => self.sliced.push_back((origin, response)),
             Plan::Draft(operation, draft) => {
                 let request = self.drafts.insert_with(|_| (origin, draft));
                 self.outputs
@@ -338,7 +358,9 @@ impl KafkaApis {
                 let request = self.wait(origin, operations.len(), None, finish);
                 let submit =
                     |(part, operation)| Output::Submit(operation, ReplyTo::Kafka { conn, request, part });
-                self.outputs.extend((0..).zip(operations).map(submit));
+                let mut outputs = (0..).zip(operations).map(submit);
+                self.outputs.extend(outputs.by_ref().take(OPERATIONS_PER_TURN));
+                self.deferred.extend(outputs);
             }
             Plan::Admin(mut operations, timeout_ms, finish) => {
                 let deadline = cx.now.after_ms(timeout_ms.min(self.max_timeout_ms));
@@ -517,7 +539,32 @@ impl KafkaApis {
             .min()
     }
 
+    pub(super) fn has_deferred(&self) -> bool {
+        !self.sliced.is_empty() || !self.deferred.is_empty()
+    }
+
+    #[cold]
+    fn resume_deferred(&mut self, cx: &Context<'_>, listener: &Listener) {
+        self.outputs.extend(
+            self.deferred
+                .drain(..self.deferred.len().min(OPERATIONS_PER_TURN)),
+        );
+        if let Some((origin, mut response)) = self.sliced.pop_front()
+            && listener.peer(origin.conn).is_some()
+        {
+            match response.advance(&origin.handler(cx), origin.header.shape) {
+                Some(body) => self
+                    .outputs
+                    .push_back(origin.respond(cx, &mut self.encoder, &*body)),
+                None => self.sliced.push_front((origin, response)),
+            }
+        }
+    }
+
     pub(super) fn tick(&mut self, cx: &Context<'_>, listener: &mut Listener) {
+        if self.has_deferred() && !listener.is_full_of_responses() {
+            self.resume_deferred(cx, listener);
+        }
         while let Some(&(_, key)) = self.deadlines.first().filter(|(due, _)| *due <= cx.now.mono) {
             self.finish(cx, key);
         }

@@ -4,6 +4,7 @@ use smallvec::{SmallVec, smallvec};
 
 use super::draft::Draft;
 use super::handler::{AdminItem, Handler, Outcome, outcome, refused};
+use super::sliced::SlicedResponse;
 use crate::core::frontend::operation::{Operation, OperationResult};
 use crate::core::security::admin::AdminRequest;
 use crate::protocol::error::WireError;
@@ -18,6 +19,7 @@ pub(super) type Finish = Box<dyn FnOnce(&Handler<'_>, Results) -> Box<dyn Field>
 
 pub(super) enum Plan {
     Respond(Box<dyn Field>),
+    Sliced(Box<dyn SlicedResponse>),
     Submit(SmallVec<[Operation; 1]>, Finish),
     /// A produce or fetch, whose result completes the draft.
     Draft(Operation, Draft),

@@ -18,6 +18,7 @@ mod replicas;
 mod request_limits;
 mod response_limits;
 pub(crate) mod rig;
+mod slices;
 mod stages;
 mod stalls;
 mod validation;
