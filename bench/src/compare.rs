@@ -15,6 +15,7 @@ mod production;
 mod render;
 mod results;
 mod runner;
+mod scale;
 mod security;
 mod shares;
 mod sickness;
@@ -152,6 +153,17 @@ pub struct CompareArgs {
     /// How --many-cores counts instructions; default: the first that works here.
     #[arg(long, value_enum, value_name = "COUNTER", requires = "many_cores")]
     instructions: Option<many_cores::Counter>,
+    /// Measure Ringfence with many segments, partitions, topics and groups instead, and write scale.json; default: all
+    /// workloads.
+    #[arg(long, value_enum, value_name = "WORKLOAD", num_args = 0.., value_delimiter = ',')]
+    #[arg(conflicts_with_all = ["render", "security", "compaction", "soak", "transactions", "share_groups", "sick_broker"])]
+    #[arg(conflicts_with_all = ["production", "only", "replicas", "repeats", "rounds", "laps", "systems", "before"])]
+    #[arg(conflicts_with_all = ["many_cores", "ringfence_cores", "seconds"])]
+    scale: Option<Vec<scale::Workload>>,
+    /// The sizes of --scale, as multiples of the usual one. For indexes, 100 is about 10 TB.
+    #[arg(long, value_name = "N", value_delimiter = ',', default_values_t = [1, 10], requires = "scale")]
+    #[arg(value_parser = value_parser!(u16).range(1..=1000))]
+    factors: Vec<u16>,
     #[command(flatten)]
     compaction: compaction::CompactionArgs,
 }
@@ -215,6 +227,9 @@ pub fn run(args: &CompareArgs) -> Outcome<()> {
     }
     if let Some(cores) = &args.many_cores {
         return many_cores::run(args, cores);
+    }
+    if let Some(workloads) = &args.scale {
+        return scale::run(args, workloads);
     }
     if let Some(minutes) = args.soak {
         return soak::run(args, minutes);

@@ -23,7 +23,7 @@ use super::stream::{Stream, TIMEOUT};
 use super::versions;
 use crate::{host, interrupt};
 
-const TOPIC_RESOURCE: i8 = 2;
+pub(crate) const TOPIC_RESOURCE: i8 = 2;
 pub(crate) const TEMPORARY_PREFIX: &str = "load-";
 pub(crate) const TIMEOUT_MS: i32 = TIMEOUT.as_millis() as i32;
 
