@@ -55,7 +55,9 @@ impl Shard {
         let TopicUpdate { token, epoch, .. } = update;
         // After a part of the first update, clients would be told that the other topics do not exist.
         let is_first = self.metadata.topics().next().is_none();
-        let topics = if is_first {
+        // New defaults and the values that overrule them must take effect together.
+        let has_new_defaults = self.topic_defaults != self.metadata.settings().topic.options;
+        let topics = if is_first || has_new_defaults {
             update.topics
         } else {
             self.topic_updates.slice(update)
