@@ -220,7 +220,7 @@ pub(super) fn read_settings(file: Option<&Path>, flags: Layer) -> Result<Config,
     }
     layers.push(Layer::from_os_env(std::env::vars_os())?);
     layers.push(flags);
-    Config::from_layers(&layers)
+    Config::reporting(&layers, usize::MAX)
 }
 
 fn read_file(path: &Path) -> Result<Layer, ConfigError> {

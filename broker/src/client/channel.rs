@@ -142,7 +142,8 @@ impl Channel {
             Response::Refused(refusal) => return Err(refusal.into()),
             _ => return Err(channel.unexpected("the response does not match the request")),
         };
-        if let Some(mut exchange) = credentials.login.as_ref().map(LoginExchange::new) {
+        let login = Box::pin(credentials.current_login()).await.map_err(failed)?;
+        if let Some(mut exchange) = login.as_ref().map(LoginExchange::new) {
             let mut response = BufSlice::empty();
             while let Some(request) = exchange.next_request(&response).map_err(failed)? {
                 response = channel.kafka(request).await?;

@@ -10,6 +10,7 @@ use rustls::pki_types::ServerName;
 
 use super::login::LoginExchange;
 use super::tls_settings;
+use super::tokens::TokenSource;
 use crate::core::security::sasl::{Login, Mechanism};
 use crate::settings::file::properties;
 use crate::settings::security::{SecurityProtocol, Settings, store_type};
@@ -31,6 +32,7 @@ pub(crate) type LocalDialer = Arc<dyn Fn() -> io::Result<UnixStream> + Send + Sy
 pub struct Credentials {
     pub(super) tls: Option<Arc<rustls::ClientConfig>>,
     pub(super) login: Option<Login>,
+    tokens: Option<Arc<TokenSource>>,
     /// The server must prove that it is a broker, and this one if an id is given.
     pub(super) expects_broker: Option<(BrokerNames, Option<u32>)>,
     pub(super) local: Option<(String, LocalDialer)>,
@@ -87,13 +89,20 @@ impl Credentials {
             .iter()
             .filter_map(|key| settings.get(*key))
             .try_for_each(|kind| store_type(kind))?;
+        let login = protocol.sasl.then(|| login(settings)).transpose()?;
+        let has_tokens = login
+            .as_ref()
+            .is_some_and(|it| it.mechanism == Mechanism::OAuthBearer);
         Ok(Credentials {
             tls: protocol
                 .tls
                 .then(|| Material::read(settings)?.client())
                 .transpose()
                 .map_err(|error| error.to_string())?,
-            login: protocol.sasl.then(|| login(settings)).transpose()?,
+            login,
+            tokens: has_tokens
+                .then(|| TokenSource::new(settings).map(Arc::new))
+                .transpose()?,
             ..Credentials::default()
         })
     }
@@ -144,12 +153,29 @@ impl Credentials {
             .transpose()
     }
 
+    /// With a current token, if the mechanism has tokens.
+    pub(super) async fn current_login(&self) -> io::Result<Option<Login>> {
+        let mut login = self.login.clone();
+        if let Some((login, tokens)) = login.as_mut().zip(self.tokens.as_ref()) {
+            login.password = tokens.token().await?;
+        }
+        Ok(login)
+    }
+
     /// Logs in on a blocking connection to a Kafka listener, if these credentials have SASL.
     ///
     /// # Errors
     /// When the connection fails or the broker refuses.
     pub fn log_in(&self, stream: &mut (impl Read + Write)) -> io::Result<()> {
-        let Some(mut exchange) = self.login.as_ref().map(LoginExchange::new) else {
+        let login = match self.tokens {
+            None => self.login.clone(),
+            // The caller's thread may have a runtime already.
+            Some(_) => {
+                std::thread::scope(|scope| scope.spawn(|| super::executor::run(self.current_login())?).join())
+                    .unwrap_or_else(|panic| std::panic::resume_unwind(panic))?
+            }
+        };
+        let Some(mut exchange) = login.as_ref().map(LoginExchange::new) else {
             return Ok(());
         };
         let mut response = Vec::new();
@@ -180,14 +206,22 @@ fn login(settings: &Settings) -> Result<Login, String> {
         value.ok_or_else(|| format!("SASL needs sasl.{name}, or a {name} in sasl.jaas.config"))
     };
     let mechanism = settings.get("sasl.mechanism").or(settings.get("sasl.mechanisms"));
+    let mechanism = Mechanism::named(mechanism.map_or("SCRAM-SHA-256", String::as_str))?;
+    if mechanism == Mechanism::OAuthBearer {
+        return Ok(Login {
+            mechanism,
+            user: String::new(),
+            password: "".into(),
+        });
+    }
     Ok(Login {
-        mechanism: Mechanism::named(mechanism.map_or("SCRAM-SHA-256", String::as_str))?,
+        mechanism,
         user: get("username")?,
         password: get("password")?.as_str().into(),
     })
 }
 
-fn jaas_option(config: &str, name: &str) -> Option<String> {
+pub(super) fn jaas_option(config: &str, name: &str) -> Option<String> {
     let options =
         regex_lite::Regex::new(r#"(\w+)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|'([^']*)'|([^\s;]+))"#).ok()?;
     let value = options

@@ -64,6 +64,9 @@ impl<'a> LoginExchange<'a> {
             },
             Some(api) => match decode(api, response)? {
                 SaslAuthenticateResponse { error: 0, token, .. } => token.0,
+                refused if self.login.user.is_empty() => {
+                    return Err(rejected(refused.message.unwrap_or_default()));
+                }
                 refused => {
                     return Err(rejected(format!(
                         "{} (user {}, {mechanism})",

@@ -27,11 +27,13 @@ mod moves;
 pub(crate) mod names;
 mod partitioner;
 mod producer;
+pub(crate) mod provider;
 pub(crate) mod scenarios;
 #[cfg(test)]
 mod tests;
 mod timeline;
 mod tls_settings;
+mod tokens;
 mod topology;
 pub(crate) mod transport;
 mod watch;

@@ -14,7 +14,7 @@ use crate::core::group::{GroupCall, GroupResult};
 use crate::core::security::Access;
 use crate::core::security::admin::AdminRequest;
 use crate::core::security::broker_settings::SettingsChange;
-use crate::core::security::sasl::PasswordCheck;
+use crate::core::security::sasl::{Check, SaslError, Verified};
 use crate::core::security::{Identity, SecurityState};
 use crate::core::share::{ShareMessage, ShareResult};
 use crate::core::transaction::{TransactionCall, TransactionResult};
@@ -69,7 +69,7 @@ pub(crate) enum Message {
     Changed(ConnId, Vec<PartitionId>),
     /// Addressed to [`Peer::Control`], but the driver runs it on a worker thread, because hashing would delay
     /// heartbeats. The response is [`SecurityEvent::Checked`].
-    CheckPassword(Box<PasswordCall>),
+    CheckLogin(Box<LoginCall>),
     /// Shard to control thread.
     SecurityAdmin(Box<SecurityCall>),
     /// Control thread or driver to shard.
@@ -137,26 +137,15 @@ pub(crate) struct Seen {
     pub(crate) log_start: i64,
 }
 
-/// A login whose password has to be verified.
+/// A login whose password or token has to be verified.
 #[derive(Debug)]
-pub(crate) struct PasswordCall {
+pub(crate) struct LoginCall {
     pub(crate) conn: ConnId,
     pub(crate) seq: Seq,
     pub(crate) address: IpAddr,
     pub(crate) header: Option<RequestHeader>,
-    pub(crate) check: PasswordCheck,
-}
-
-impl PasswordCall {
-    /// Hashes the password, which is too slow for a shard's thread.
-    pub(crate) fn run(self) -> SecurityEvent {
-        SecurityEvent::Checked {
-            conn: self.conn,
-            seq: self.seq,
-            header: self.header,
-            user: self.check.run(),
-        }
-    }
+    pub(crate) listener: u16,
+    pub(crate) check: Check,
 }
 
 /// A request to the service that keeps [`SecurityState`].
@@ -192,7 +181,7 @@ pub(crate) enum SecurityEvent {
         conn: ConnId,
         seq: Seq,
         header: Option<RequestHeader>,
-        user: Option<String>,
+        user: Result<Verified, SaslError>,
     },
     AdminDone {
         conn: ConnId,

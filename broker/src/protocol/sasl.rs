@@ -21,10 +21,11 @@ impl Hash {
 pub(crate) enum Mechanism {
     Plain,
     Scram(Hash),
+    OAuthBearer,
 }
 
 impl Mechanism {
-    pub(crate) const ALL: [Mechanism; 3] = [
+    pub(crate) const WITH_PASSWORD: [Mechanism; 3] = [
         Mechanism::Plain,
         Mechanism::Scram(Hash::Sha256),
         Mechanism::Scram(Hash::Sha512),
@@ -33,15 +34,19 @@ impl Mechanism {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Mechanism::Plain => "PLAIN",
+            Mechanism::OAuthBearer => "OAUTHBEARER",
             Mechanism::Scram(Hash::Sha256) => "SCRAM-SHA-256",
             Mechanism::Scram(Hash::Sha512) => "SCRAM-SHA-512",
         }
     }
 
     pub(crate) fn named(name: &str) -> Result<Mechanism, String> {
-        let found = Mechanism::ALL
+        let found = Mechanism::WITH_PASSWORD
             .into_iter()
+            .chain([Mechanism::OAuthBearer])
             .find(|mechanism| mechanism.name().eq_ignore_ascii_case(name.trim()));
-        found.ok_or_else(|| "the SASL mechanisms are PLAIN, SCRAM-SHA-256 and SCRAM-SHA-512".to_owned())
+        found.ok_or_else(|| {
+            "the SASL mechanisms are PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 and OAUTHBEARER".to_owned()
+        })
     }
 }

@@ -5,6 +5,7 @@
 
 use std::sync::LazyLock;
 
+use super::compaction::POLICY;
 use super::topic::{Ranking, TOPIC_KEYS, TopicKey};
 use super::{BrokerSettings, KEYS, TopicConfig, TopicValues};
 
@@ -114,8 +115,8 @@ impl Extra {
     }
 
     /// Whether it is a topic setting that has an effect on this topic.
-    pub(crate) fn applies_to(&self, topic: &TopicConfig) -> bool {
-        matches!(&self.kind, Kind::Topic(rule) if !rule.row.is_of_compaction || topic.cleanup().compacts)
+    pub(crate) fn applies_to(&self, topic: &TopicConfig, defaults: &TopicValues) -> bool {
+        matches!(&self.kind, Kind::Topic(rule) if !rule.row.is_of_compaction || self.key == POLICY || topic.cleanup(&defaults.options).compacts)
     }
 }
 

@@ -7,6 +7,7 @@ use ringfence_engine::store::LogSettings;
 
 use super::{TopicConfig, TopicConfigError, TopicOptions, TopicSettings};
 
+pub(crate) const POLICY: &str = "cleanup.policy";
 const MIN_LAG: &str = "min.compaction.lag.ms";
 const MAX_LAG: &str = "max.compaction.lag.ms";
 
@@ -48,13 +49,18 @@ impl Cleanup {
 }
 
 impl TopicConfig {
-    pub(crate) fn cleanup(&self) -> Cleanup {
-        self.options().cleanup.over(TopicOptions::built_in().cleanup)
+    /// Without regard to `log.cleanup.policy`.
+    pub(crate) fn own_cleanup(&self) -> Cleanup {
+        self.cleanup(TopicOptions::built_in())
+    }
+
+    pub(crate) fn cleanup(&self, defaults: &TopicOptions) -> Cleanup {
+        self.options().cleanup.over(defaults.cleanup)
     }
 
     /// `None` unless the topic is compacted.
     pub(crate) fn compaction(&self, defaults: TopicOptions) -> Option<CompactionPolicy> {
-        let mut policy = self.cleanup().compacts.then(|| self.tuned(&defaults))?;
+        let mut policy = self.cleanup(&defaults).compacts.then(|| self.tuned(&defaults))?;
         if self.is_suspended {
             (policy.min_lag_ms, policy.max_lag_ms, policy.delete_retention_ms) =
                 (u64::MAX, u64::MAX, u64::MAX);
@@ -72,9 +78,9 @@ impl TopicConfig {
     }
 
     /// The engine's part of `settings`: retention applies only with the policy `delete`.
-    pub(crate) fn log(&self, settings: &TopicSettings) -> LogSettings {
+    pub(crate) fn log(&self, settings: &TopicSettings, defaults: &TopicOptions) -> LogSettings {
         let mut log = settings.log();
-        if !self.cleanup().deletes || self.is_suspended {
+        if !self.cleanup(defaults).deletes || self.is_suspended {
             (log.retention_ms, log.retention_bytes) = (None, None);
         }
         log
@@ -102,8 +108,6 @@ mod tests {
     use super::*;
     use crate::settings::BrokerSettings;
 
-    const POLICY: &str = "cleanup.policy";
-
     #[test]
     fn retention_applies_only_with_delete() {
         for (policy, compacts, deletes) in [
@@ -113,7 +117,7 @@ mod tests {
             ("", false, false),
         ] {
             let config = TopicConfig::new([(POLICY, policy), ("retention.bytes", "1")]).unwrap();
-            let log = config.log(&config.over(&TopicSettings::default()));
+            let log = config.log(&config.over(&TopicSettings::default()), TopicOptions::built_in());
             assert_eq!(
                 config.compaction(*TopicOptions::built_in()).is_some(),
                 compacts,

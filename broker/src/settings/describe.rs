@@ -154,22 +154,17 @@ impl BrokerEntry {
         }
     }
 
-    fn constant(key: &TopicKey) -> Option<BrokerEntry> {
-        Some(BrokerEntry {
-            name: key.constant_of_broker?,
-            value_type: key.value_type,
-            default: Some(key.default),
-            doc: None,
-        })
-    }
+    /// Consoles take the version from it. It cannot be set.
+    const VERSION: BrokerEntry = BrokerEntry {
+        name: "inter.broker.protocol.version",
+        value_type: ValueType::Text,
+        default: Some("4.4-IV0"),
+        doc: Some("The release of Kafka whose protocol this broker serves."),
+    };
 
     /// Those that give the default of a topic setting, in order of precedence.
     fn inherited_by(topic_key: &str) -> Vec<BrokerEntry> {
-        let constant = TopicKey::find(topic_key).and_then(BrokerEntry::constant);
-        Key::defaults_of(topic_key)
-            .map(BrokerEntry::of)
-            .chain(constant)
-            .collect()
+        Key::defaults_of(topic_key).map(BrokerEntry::of).collect()
     }
 }
 
@@ -207,17 +202,20 @@ impl<'a> Describer<'a> {
 
     /// Every setting of the broker.
     pub(crate) fn broker(self) -> Vec<Described> {
-        let constants = TOPIC_KEYS.iter().filter_map(BrokerEntry::constant);
-        let described = KEYS.iter().map(BrokerEntry::of).chain(constants).map(|entry| {
-            let candidates = self.candidates(&[entry]);
-            Described {
-                name: entry.name.to_owned(),
-                value: candidates.first().and_then(|first| first.value.clone()),
-                value_type: entry.value_type,
-                candidates,
-                doc: entry.doc,
-            }
-        });
+        let described = KEYS
+            .iter()
+            .map(BrokerEntry::of)
+            .chain([BrokerEntry::VERSION])
+            .map(|entry| {
+                let candidates = self.candidates(&[entry]);
+                Described {
+                    name: entry.name.to_owned(),
+                    value: candidates.first().and_then(|first| first.value.clone()),
+                    value_type: entry.value_type,
+                    candidates,
+                    doc: entry.doc,
+                }
+            });
         let inert = self.layers[0]
             .iter()
             .filter(|(name, _)| Key::find(name).is_none());

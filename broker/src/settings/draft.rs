@@ -16,18 +16,46 @@ impl Config {
     /// # Errors
     /// See [`ConfigError`]; the first problem found is reported.
     pub fn from_layers(layers: &[Layer]) -> Result<Config, ConfigError> {
+        Config::reporting(layers, 1)
+    }
+
+    /// Names up to `most` refused settings at once, so that a file of Kafka's can be corrected in one go.
+    pub(crate) fn reporting(layers: &[Layer], most: usize) -> Result<Config, ConfigError> {
         let mut draft = Draft::default();
-        let mut ignored = Vec::new();
+        let (mut ignored, mut errors) = (Vec::new(), Vec::new());
         for layer in layers {
             // Gives synonyms Kafka's precedence: `.ms` over `.minutes` over `.hours`, `log.dirs` over `log.dir`.
             let mut entries = Vec::from_iter(&layer.entries);
             entries.sort_by_key(|(name, _)| name);
+            let providers = layer
+                .entries
+                .iter()
+                .find(|(name, _)| name == "config.providers")
+                .map_or("", |(_, names)| names);
             for (name, value) in entries {
-                if !draft.apply(name, value, layer.from)? {
-                    ignored.push(name.as_str());
+                match draft.apply(name, value, layer.from) {
+                    Ok(false) => ignored.push(name.as_str()),
+                    Ok(true) | Err(ConfigError::BadValue { .. })
+                        if foreign::has_placeholder(value, providers) =>
+                    {
+                        errors.push(ConfigError::Contradiction(format!(
+                            "setting '{name}' ({}): placeholders are not expanded; write the value itself",
+                            layer.from
+                        )))
+                    }
+                    Ok(true) => {}
+                    Err(error) => errors.push(error),
                 }
             }
         }
+        errors.truncate(most);
+        if let count @ 2.. = errors.len() {
+            let lines = Vec::from_iter(errors.iter().map(ToString::to_string)).join("\n  ");
+            return Err(ConfigError::Contradiction(format!(
+                "{count} settings must change:\n  {lines}"
+            )));
+        }
+        errors.pop().map_or(Ok(()), Err)?;
         draft.warn_of_ignored(&ignored);
         draft.finish()
     }

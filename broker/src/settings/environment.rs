@@ -89,7 +89,11 @@ fn listener_override(name: &str) -> Option<String> {
             let listener = rest
                 .strip_suffix(&key.name.replace('.', "_"))?
                 .strip_suffix('_')?;
-            let listener = listener.replace("___", "-").replace("__", "_");
+            let listener = listener
+                .strip_suffix("_oauthbearer")
+                .unwrap_or(listener)
+                .replace("___", "-")
+                .replace("__", "_");
             Some(format!("listener.name.{listener}.{}", key.name))
         })
 }

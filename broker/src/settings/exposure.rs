@@ -1,6 +1,7 @@
 //! Security settings that protect less than they seem to. A setting with no effect at all fails startup.
 
 use super::listeners::{ADMIN, CONTROLLER, NATIVE, canonical};
+use super::oauth::Endpoint;
 use super::security::{CLUSTER_NAME, MAP, Policy, REAUTH, has_authorizer, split_override};
 use super::{Config, MetadataChoice, is_loopback};
 
@@ -33,6 +34,11 @@ fn need_of(key: &str, value: &str, is_override: bool) -> Option<Need> {
             Some(("SSL or SASL_SSL", |policy| policy.protocol.tls))
         }
         ("sasl.enabled.mechanisms", _) => Some(("SASL_SSL", |policy| policy.protocol.sasl)),
+        ("sasl.oauthbearer.jwks.endpoint.url", _) => {
+            Some(("SASL, and OAUTHBEARER in sasl.enabled.mechanisms", |policy| {
+                policy.tokens().is_some()
+            }))
+        }
         (REAUTH, ms) if ms != "0" => Some(("SASL_SSL", |policy| policy.protocol.sasl)),
         _ => None,
     }
@@ -93,6 +99,8 @@ impl Config {
             self.unchecked_certificates(),
             self.idle_super_users(),
             self.plaintext_etcd(),
+            self.plaintext_logins(),
+            self.plaintext_keys(),
         ];
         all.into_iter().flatten().collect()
     }
@@ -151,6 +159,31 @@ impl Config {
                 "set authorizer.class.name=StandardAuthorizer",
             )
         })
+    }
+
+    fn plaintext_logins(&self) -> Option<Exposure> {
+        let (policy, _) = self.policies().into_iter().find(|(policy, address)| {
+            policy.protocol.sasl && !policy.protocol.tls && !address.ip().is_loopback()
+        })?;
+        Some(exposure(
+            format!(
+                "the network can read passwords, tokens and records on listener {}",
+                policy.name
+            ),
+            "use SASL_SSL",
+        ))
+    }
+
+    fn plaintext_keys(&self) -> Option<Exposure> {
+        let is_exposed = |keys: &Endpoint| matches!(keys, Endpoint::Http(uri) if uri.scheme_str() == Some("http") && !is_loopback(&format!("{}:80", uri.host().unwrap_or_default())));
+        let names =
+            self.listeners_where(|policy| matches!(policy.tokens(), Some(Ok(it)) if is_exposed(&it.keys)))?;
+        Some(exposure(
+            format!(
+                "the network can replace the identity provider's keys, and then log in on {names} as anybody"
+            ),
+            "use https in sasl.oauthbearer.jwks.endpoint.url",
+        ))
     }
 
     fn plaintext_etcd(&self) -> Option<Exposure> {

@@ -126,7 +126,7 @@ impl Tightening {
                 .filter_map(|key| Some((key, &**topic.values.get(key)?)));
             let config = TopicConfig::new(pairs).ok()?;
             Some((
-                config.log(&config.over(&TopicSettings::default())),
+                config.log(&config.over(&TopicSettings::default()), TopicOptions::built_in()),
                 config.compaction(*TopicOptions::built_in()),
             ))
         };

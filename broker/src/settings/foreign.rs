@@ -41,6 +41,30 @@ fn is_security_default(key: &str, value: &str) -> bool {
         .any(|line| line.split_once('=') == Some((key, value)))
 }
 
+/// Whether it only asks Kafka for what is built in here. Scopes grant no rights in either.
+fn is_built_in_login(key: &str, value: &str) -> bool {
+    let class = value
+        .strip_prefix("org.apache.kafka.common.security.")
+        .unwrap_or_default();
+    let words = Vec::from_iter(class.trim_end_matches(';').split_whitespace());
+    is_security(key)
+        && match words[..] {
+            [
+                "scram.ScramLoginModule" | "oauthbearer.OAuthBearerLoginModule",
+                "required",
+            ] => key.ends_with("sasl.jaas.config"),
+            [class] if class.ends_with(".OAuthBearerValidatorCallbackHandler") => {
+                key.ends_with("sasl.server.callback.handler.class")
+            }
+            _ => key.ends_with("sasl.oauthbearer.scope.claim.name"),
+        }
+}
+
+/// Whether Kafka would replace a part of the value by asking one of these `config.providers`.
+pub(super) fn has_placeholder(value: &str, providers: &str) -> bool {
+    super::security::list(providers).any(|name| value.contains(&format!("${{{name}:")))
+}
+
 /// Whether it is one of Kafka's broker settings that have no effect here.
 pub(super) fn is_of_kafka(key: &str) -> bool {
     KAFKA_KEYS.lines().any(|known| {
@@ -94,8 +118,9 @@ pub(super) fn is_selector_plugin(class: &str) -> bool {
 pub(super) fn is_ignorable(key: &str, value: &str) -> Result<bool, String> {
     let refusal = match key {
         "sasl.mechanism.inter.broker.protocol" | "ssl.endpoint.identification.algorithm" => return Ok(true),
-        "log.cleanup.policy" if value != "delete" => {
-            "the default is always delete, which would remove records that you expect to keep; set cleanup.policy per topic"
+        _ if is_built_in_login(key, value) => return Ok(true),
+        _ if key.ends_with("sasl.jaas.config") && is_security(key) => {
+            "JAAS options are not supported; remove it, and create users with `ringfence users set`, or use the sasl.oauthbearer settings"
         }
         "process.roles" if !value.is_empty() && !value.contains("broker") => {
             "there are no dedicated controllers; run etcd on this host instead"

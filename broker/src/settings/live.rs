@@ -515,7 +515,7 @@ mod tests {
             ("replica.selector.class", "com.example.Nearest", "plugins"),
             ("log.level", "loud", "a level is one of"),
             ("broker.rack", "a", "restart"),
-            ("log.cleanup.policy", "compact", "cleanup.policy per topic"),
+            ("log.cleanup.policy", "compacted", "expected delete"),
             ("log.retention.mss", "1", "log.retention.ms'"),
         ] {
             assert!(validate(name, value).unwrap_err().contains(cause), "{name}");

@@ -31,7 +31,9 @@ pub(crate) mod live;
 pub(crate) mod log_levels;
 pub(crate) mod memory;
 pub(crate) mod min_isr;
+pub(crate) mod oauth;
 mod parse;
+pub(crate) mod principal_rules;
 pub(crate) mod security;
 #[cfg(test)]
 mod security_tests;

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use super::listeners::{ADMIN, CONTROLLER, KAFKA, NATIVE, canonical, shard_listener_names};
+use super::oauth::{self, TokenPolicy};
+use super::principal_rules::PrincipalRules;
 use super::{Config, MetadataChoice};
 use crate::protocol::sasl::Mechanism;
 
@@ -129,11 +131,19 @@ pub(super) fn authorizer(class: &str) -> Result<(), String> {
 /// Splits `listener.name.NAME.KEY`, for keys that a listener can override.
 pub(super) fn split_override(key: &str) -> Option<(&str, &str)> {
     let (listener, key) = key.strip_prefix("listener.name.")?.split_once('.')?;
+    // Kafka allows the mechanism's name after the listener's.
+    let key = key
+        .strip_prefix("oauthbearer.")
+        .filter(|key| key.starts_with(oauth::PREFIX) || *key == REAUTH)
+        .unwrap_or(key);
     is_overridable(key).then_some((listener, key))
 }
 
 pub(super) fn is_overridable(key: &str) -> bool {
-    key.starts_with("ssl.") || key == "sasl.enabled.mechanisms" || key == REAUTH
+    key.starts_with("ssl.")
+        || key.starts_with(oauth::PREFIX)
+        || key == "sasl.enabled.mechanisms"
+        || key == REAUTH
 }
 
 pub(crate) fn has_authorizer(settings: &Settings) -> bool {
@@ -199,6 +209,8 @@ pub(crate) struct Policy {
     pub(crate) client_auth: ClientAuth,
     /// The `ssl.*` keys.
     pub(crate) ssl: Settings,
+    /// The `sasl.oauthbearer.*` keys.
+    oauth: Settings,
 }
 
 impl Policy {
@@ -217,13 +229,13 @@ impl Policy {
             ))
         });
         let has_keystore = own.clone().any(|(key, _)| key == "ssl.keystore.location");
-        let mut ssl: Settings = inherited
+        let (oauth, mut ssl): (Settings, Settings) = inherited
             .filter(|(key, _)| {
                 !(has_keystore && matches!(*key, "ssl.certificate.location" | "ssl.key.location"))
             })
             .chain(own)
             .map(|(key, value)| (key.to_owned(), value.clone()))
-            .collect();
+            .partition(|(key, _)| key.starts_with(oauth::PREFIX));
         let mechanisms = ssl.remove("sasl.enabled.mechanisms");
         Policy {
             name: name.to_owned(),
@@ -232,7 +244,7 @@ impl Policy {
                 && settings
                     .get("plaintext.allowed.listeners")
                     .is_some_and(|names| list(names).any(|other| canonical(other) == name)),
-            mechanisms: mechanisms.map_or(Mechanism::ALL.into(), |names| {
+            mechanisms: mechanisms.map_or(Mechanism::WITH_PASSWORD.into(), |names| {
                 list(&names).flat_map(Mechanism::named).collect()
             }),
             login_lifetime_ms: ssl.remove(REAUTH).and_then(|ms| ms.parse().ok()).unwrap_or(0),
@@ -243,6 +255,7 @@ impl Policy {
                 _ => ClientAuth::None,
             },
             ssl,
+            oauth,
         }
     }
 
@@ -251,6 +264,23 @@ impl Policy {
             .iter()
             .map(|name| Policy::of(settings, name))
             .collect()
+    }
+
+    /// `None` unless the listener has OAUTHBEARER. The error names a missing setting.
+    pub(crate) fn tokens(&self) -> Option<Result<TokenPolicy, String>> {
+        (self.protocol.sasl && self.mechanisms.contains(&Mechanism::OAuthBearer))
+            .then(|| TokenPolicy::of(&self.oauth))
+    }
+
+    /// With SASL the login names the user, so no rule applies.
+    pub(crate) fn principal_rules(&self) -> Result<PrincipalRules, String> {
+        self.ssl
+            .get("ssl.principal.mapping.rules")
+            .filter(|_| !self.protocol.sasl)
+            .map_or_else(
+                || Ok(PrincipalRules::default()),
+                |text| PrincipalRules::parse(text),
+            )
     }
 
     pub(crate) fn takes_plaintext(&self) -> bool {
@@ -292,10 +322,9 @@ impl Config {
 
     /// A sentence about the listeners that other hosts can use in plaintext, if there are any.
     pub(crate) fn plaintext_warning(&self) -> Option<String> {
-        let open = self
-            .policies()
-            .into_iter()
-            .filter(|(policy, address)| policy.takes_plaintext() && !address.ip().is_loopback());
+        let open = self.policies().into_iter().filter(|(policy, address)| {
+            policy.takes_plaintext() && !policy.needs_login(false) && !address.ip().is_loopback()
+        });
         let open: Vec<_> = open
             .map(|(policy, address)| format!("{}://{address}", policy.name))
             .collect();
@@ -354,10 +383,18 @@ fn check_listener(given: &Settings, policy: &Policy, address: SocketAddr) -> Res
         format!(
             "listeners has {name}, which is not NATIVE, KAFKA, ADMIN or CONTROLLER; for a further Kafka listener add {name}:SSL or {name}:PLAINTEXT to {MAP}"
         )
-    } else if protocol.sasl && !protocol.tls && !address.ip().is_loopback() {
+    } else if protocol.sasl
+        && !protocol.tls
+        && !address.ip().is_loopback()
+        && !given
+            .get("sasl.plaintext.allowed.listeners")
+            .is_some_and(|names| list(names).any(|other| canonical(other) == *name))
+    {
         format!(
-            "SASL_PLAINTEXT on listener {name} would expose passwords and sessions; use SASL_SSL, or a loopback address"
+            "SASL_PLAINTEXT on listener {name} would expose passwords and sessions; use SASL_SSL, or on a trusted network add {name} to sasl.plaintext.allowed.listeners"
         )
+    } else if let Some(Err(missing)) = policy.tokens() {
+        format!("listener {name} has OAUTHBEARER and needs {missing}")
     } else if protocol.tls && !has("ssl.keystore.location") && !has("ssl.certificate.location") {
         format!(
             "listener {name} uses SSL and needs ssl.keystore.location, or ssl.certificate.location and ssl.key.location"

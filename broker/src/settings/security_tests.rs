@@ -67,7 +67,7 @@ fn the_environment_is_refused_for_security_settings_that_are_unknown() {
         ("LISTENERS_SECURITY_PROTOCOL_MAP=KAFKA:SSL", "did you mean"),
         ("AUTHORISER_CLASS_NAME=StandardAuthorizer", "did you mean"),
         ("ETCD_SSL_CACERT=a", "not supported"),
-        ("LOG_CLEANUP_POLICY=compact", "cleanup.policy"),
+        ("LOG_CLEANUP_POLICY=compacted", "cleanup.policy"),
         ("AUTHORIZER_CLASS_NAME=", "empty variable"),
     ] {
         assert_refused(

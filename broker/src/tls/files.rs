@@ -1,4 +1,4 @@
-//! Reads certificates, keys and revocation lists from PEM files and PKCS#12 stores. The content decides the format.
+//! Reads certificates, keys and revocation lists from PEM files and from PKCS#12 and JKS stores. The content decides the format.
 
 use std::path::Path;
 
@@ -11,11 +11,10 @@ use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKey
 use zeroize::Zeroizing;
 
 use super::TlsError;
+use super::java_store::JavaStore;
 use crate::settings::security::Settings;
 use crate::settings::text;
 
-/// The first bytes of Java's own stores, JKS and JCEKS.
-const JAVA_MAGIC: [[u8; 4]; 2] = [[0xfe, 0xed, 0xfe, 0xed], [0xce; 4]];
 const ENCRYPTED_KEY: &str = "ENCRYPTED PRIVATE KEY";
 
 /// A file, and the password for it.
@@ -28,6 +27,7 @@ pub(super) struct Source<'a> {
 enum Content {
     Pem(Zeroizing<String>),
     Store(Pkcs12Archive),
+    Java(JavaStore),
 }
 
 impl<'a> Source<'a> {
@@ -48,11 +48,19 @@ impl<'a> Source<'a> {
         self.settings?.get(key).map(String::as_str)
     }
 
+    fn key_password(self) -> Option<&'a str> {
+        self.setting("ssl.key.password")
+            .or(self.setting("ssl.keystore.password"))
+    }
+
     fn open(self, password_key: &str) -> Result<Content, TlsError> {
         let bytes = Zeroizing::new(std::fs::read(self.path).map_err(|error| self.error(error))?);
         match **bytes {
-            [a, b, c, d, ..] if JAVA_MAGIC.contains(&[a, b, c, d]) => Err(self.error(
-                "JKS is not supported; convert it with `keytool -importkeystore -srckeystore OLD -destkeystore NEW -deststoretype PKCS12`",
+            [0xfe, 0xed, 0xfe, 0xed, ..] => JavaStore::open(&bytes, self.setting(password_key))
+                .map(Content::Java)
+                .ok_or_else(|| self.error(format!("{password_key} is wrong, or the JKS store is damaged"))),
+            [0xce, 0xce, 0xce, 0xce, ..] => Err(self.error(
+                "JCEKS is not supported; convert it with `keytool -importkeystore -srckeystore OLD -destkeystore NEW -deststoretype PKCS12`",
             )),
             // An ASN.1 sequence with a long length. No text begins like that.
             [0x30, 0x80..=0x84, ..] => self.open_store(&bytes, password_key),
@@ -97,6 +105,7 @@ impl<'a> Source<'a> {
     pub(super) fn certificates(self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         let all = match self.open("ssl.keystore.password")? {
             Content::Pem(text) => self.sections(&text)?,
+            Content::Java(store) => store.chain(),
             Content::Store(store) => store
                 .certs
                 .iter()
@@ -109,6 +118,7 @@ impl<'a> Source<'a> {
     pub(super) fn trusted(self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         let all = match self.open("ssl.truststore.password")? {
             Content::Pem(text) => self.sections(&text)?,
+            Content::Java(store) => store.trusted(),
             Content::Store(store) => {
                 // As in Java, the issuers that merely complete a key's chain are not trusted.
                 let bags = store.certs.iter();
@@ -123,7 +133,7 @@ impl<'a> Source<'a> {
     pub(super) fn revocation_lists(self) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
         let all = match self.open("ssl.truststore.password")? {
             Content::Pem(text) => self.sections(&text)?,
-            Content::Store(_) => Vec::new(),
+            Content::Store(_) | Content::Java(_) => Vec::new(),
         };
         self.at_least_one(all, "revocation list")
     }
@@ -135,6 +145,12 @@ impl<'a> Source<'a> {
                 None => self.encrypted_key(&text)?,
                 plain => plain,
             },
+            Content::Java(store) => {
+                let key = self.key_password().and_then(|password| store.key(password));
+                Some(pkcs8_key(&key.ok_or_else(|| {
+                    self.error("its key cannot be decrypted; check ssl.key.password")
+                })?))
+            }
             Content::Store(store) => store.keys.last().map(|bag| pkcs8_key(bag.key.as_der())),
         };
         key.ok_or_else(|| self.missing("private key"))
@@ -152,10 +168,7 @@ impl<'a> Source<'a> {
         let der = STANDARD
             .decode(body)
             .map_err(|_| self.error("it is not valid PEM"))?;
-        let password = self
-            .setting("ssl.key.password")
-            .or(self.setting("ssl.keystore.password"));
-        let password = password.ok_or_else(|| {
+        let password = self.key_password().ok_or_else(|| {
             self.error("its key is encrypted; set ssl.key.password, or decrypt it with `openssl pkey`")
         })?;
         let info = EncryptedPrivateKeyInfoRef::try_from(&der[..]).map_err(|_| {

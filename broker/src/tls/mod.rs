@@ -5,6 +5,7 @@ mod constraints;
 mod files;
 mod holder;
 mod identity;
+mod java_store;
 mod name;
 mod path;
 mod principal;
@@ -157,6 +158,18 @@ fn provider() -> Arc<CryptoProvider> {
     provider.signature_verification_algorithms =
         signatures::with_p521(provider.signature_verification_algorithms);
     Arc::new(provider)
+}
+
+/// For servers outside the cluster.
+pub(crate) fn with_host_authorities() -> Result<Arc<ClientConfig>, TlsError> {
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    Ok(Arc::new(
+        ClientConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots)
+            .with_no_client_auth(),
+    ))
 }
 
 /// The cipher suites whose IANA names are listed in `names`; all of them if it is empty.

@@ -283,3 +283,46 @@ fn a_batch_that_outgrows_the_limit_by_recompression_is_refused() {
     );
     assert_eq!(client.produce("t", 0, &gzipped(1900)).base_offset, 0);
 }
+
+#[test]
+fn topics_follow_the_brokers_codec_and_cleanup_policy() {
+    let mut fixture = Fixture::with(|setup| {
+        setup
+            .small()
+            .text("compression.type", "zstd")
+            .text("log.retention.check.interval.ms", 10)
+    });
+    let run = |fixture: &Fixture, command: &str, input: &[u8]| {
+        fixture
+            .broker
+            .cli(&Vec::from_iter(command.split(' ')), input)
+            .code
+    };
+    let mut client = kafka(&fixture);
+    client.create_topic("follows", 1, 1, &[]);
+    client.create_topic("own", 1, 1, &[("cleanup.policy", "delete")]);
+    for topic in ["follows", "own"] {
+        assert_eq!(
+            client.produce(topic, 0, &without_max(0, [now_ms()])).error_code,
+            0
+        );
+    }
+    assert_eq!(
+        run(&fixture, "config set log.cleanup.policy=compact --yes", b""),
+        0
+    );
+    assert_eq!(run(&fixture, "config set log.retention.ms=1 --yes", b""), 0);
+    for offset in 0..2 {
+        let mut client = kafka(&fixture);
+        ringfence_harness::process::wait_until("retention", || {
+            client.fetch("own", 0, offset).error_code == 1
+        });
+        assert_eq!(
+            client.fetch("follows", 0, 0).records.expect("records")[at::ATTRIBUTES + 1],
+            4
+        );
+        fixture.broker.kill_and_restart();
+        assert_eq!(run(&fixture, "produce follows", b"no key\n"), 1);
+        assert_eq!(run(&fixture, "produce own", b"no key\n"), 0);
+    }
+}

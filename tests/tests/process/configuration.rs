@@ -27,7 +27,7 @@ fn every_setting_of_kafka_is_known_and_takes_its_default() {
             ),
         }
     }
-    assert!(read("ssl.principal.mapping.rules", "RULE:^CN=(.*)$/$1/").is_err());
+    assert!(read("sasl.kerberos.principal.to.local.rules", "RULE:[1:$1]").is_err());
 }
 
 #[test]
@@ -65,6 +65,26 @@ fn doctor_checks_the_broker_of_the_file() {
         ),
         ("num.partitions=100001", 0, "max.partitions.per.topic"),
         ("max.connections=2147483647", 0, "is taken as 10000"),
+        (
+            "config.providers=env\nbroker.rack=${env:R}\nssl.provider=a",
+            1,
+            "2 settings must change",
+        ),
+        (
+            "listeners=SASL_PLAINTEXT://:0",
+            1,
+            "sasl.plaintext.allowed.listeners",
+        ),
+        (
+            "listeners=SASL_PLAINTEXT://:0\nsasl.plaintext.allowed.listeners=SASL_PLAINTEXT",
+            0,
+            "can read passwords",
+        ),
+        (
+            "listener.security.protocol.map=KAFKA:SASL_PLAINTEXT\nsasl.enabled.mechanisms=OAUTHBEARER",
+            1,
+            "jwks.endpoint.url",
+        ),
         ("etcd.username=a", 0, "single node"),
         ("log.journal.bytes=16MiB", 0, "journal is too small"),
     ] {

@@ -21,8 +21,8 @@ use crate::core::metadata::catalog::Catalog;
 use crate::core::metadata::copy::MetadataCopy;
 use crate::core::metadata::page::MetadataPage;
 use crate::core::metadata::producer_ids::ProducerIds;
+use crate::core::metadata::records::{CLEANUP_DEFAULT_FORMAT, SHARE_GROUPS_FORMAT, UPGRADED_FORMAT};
 use crate::core::metadata::records::{FollowedRecord, PartitionRecord};
-use crate::core::metadata::records::{SHARE_GROUPS_FORMAT, UPGRADED_FORMAT};
 use crate::core::metadata::shard_load::ShardLoad;
 use crate::core::metadata::shutdown::StoppedLogs;
 use crate::core::metadata::topic::Topic;
@@ -229,8 +229,17 @@ impl<S: MetadataStore> AdminService<S> {
         self.default_partitions = live.config().num_partitions;
         self.node.settings = Arc::new(live.config().given.clone());
         // An earlier release would apply the retention of its file instead.
+        let has_policy = live
+            .stored()
+            .ranks()
+            .keys()
+            .any(|(_, key)| *key == crate::settings::compaction::POLICY);
         if live.stored().has_topic_defaults()
-            && let Err(error) = self.catalog.bar_downgrade(UPGRADED_FORMAT)
+            && let Err(error) = self.catalog.bar_downgrade(if has_policy {
+                CLEANUP_DEFAULT_FORMAT
+            } else {
+                UPGRADED_FORMAT
+            })
         {
             tracing::warn!(%error, "cannot mark the data directory as using stored topic defaults; do not downgrade this broker");
         }

@@ -21,6 +21,7 @@ use crate::core::metadata::records::encode;
 use crate::core::metadata::topic::Topic;
 use crate::core::wire::Profile;
 use crate::settings::agreement::{self, EXTRAS, Extra, RULES, Rule};
+use crate::settings::compaction::POLICY;
 use crate::settings::forecast::DELETING;
 use crate::settings::goal::{DEFAULT_FACTOR, DEFAULT_REPLICAS, Factors, MIN_ISR, OFFSETS_FACTOR};
 use crate::settings::live::{LiveSettings, Scope};
@@ -246,6 +247,9 @@ impl ClusterDefaults {
                 rule.set(&mut agreed, largest);
             }
         }
+        if let Some((rule, rank)) = agreement::rule(POLICY).zip(self.largest(POLICY)) {
+            rule.set(&mut agreed, rank);
+        }
         self.is_settled = false;
         std::mem::replace(&mut self.agreed, agreed) != self.agreed
     }
@@ -294,7 +298,13 @@ impl ClusterDefaults {
 
     /// The agreed value of one of the [`EXTRAS`], if this profile has another.
     fn overruling(&self, profile: &Profile, extra: &Extra) -> Option<String> {
-        let (own, agreed) = (profile.get(extra.key)?, self.largest(extra.key)?);
+        // A broker before 0.4.0 has no such default, and would expire what the others keep.
+        let implied = || {
+            agreement::rule(extra.key)
+                .filter(|it| it.key == POLICY && profile.get("delete.retention.ms").is_some())?
+                .rank_of("delete")
+        };
+        let (own, agreed) = (profile.get(extra.key).or_else(implied)?, self.largest(extra.key)?);
         (own != agreed).then(|| extra.show(agreed))
     }
 
@@ -393,7 +403,10 @@ impl ClusterDefaults {
                 config.inherit(rule.key, rule.show(&self.agreed), source);
             }
         }
-        for extra in EXTRAS.iter().filter(|extra| extra.applies_to(&topic.config)) {
+        for extra in EXTRAS
+            .iter()
+            .filter(|extra| extra.applies_to(&topic.config, &self.agreed))
+        {
             if let Some(value) = self
                 .overruling(profile, extra)
                 .filter(|_| !config.is_chosen(extra.key))

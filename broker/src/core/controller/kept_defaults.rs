@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::canary::Mutant;
 use crate::settings::Holder;
+use crate::settings::compaction::POLICY;
 use crate::settings::goal::{DEFAULT_FACTOR, OFFSETS_FACTOR};
 
 /// Key of [`KeptDefaults`].
@@ -32,7 +33,9 @@ pub(super) const GUARDED: [&str; 8] = [
 
 /// All settings that are kept.
 pub(super) fn kept_keys() -> impl Iterator<Item = &'static str> {
-    GUARDED.into_iter().chain([DEFAULT_FACTOR, OFFSETS_FACTOR])
+    GUARDED
+        .into_iter()
+        .chain([POLICY, DEFAULT_FACTOR, OFFSETS_FACTOR])
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

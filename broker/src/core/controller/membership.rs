@@ -114,7 +114,10 @@ impl Controller {
         if level < FeatureLevel::GROUPS && self.names.contains_key(crate::settings::OFFSETS_TOPIC) {
             return Some("consumer groups");
         }
-        let mut policies = self.topics.values().map(|stored| stored.topic.config.cleanup());
+        let mut policies = self
+            .topics
+            .values()
+            .map(|stored| stored.topic.config.own_cleanup());
         if level < FeatureLevel::COMPACTION && policies.any(|policy| policy != Cleanup::DELETE) {
             return Some("compaction");
         }

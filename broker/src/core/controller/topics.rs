@@ -247,7 +247,7 @@ impl Controller {
                 WireError::UnsupportedVersion,
             )?;
         }
-        match config.cleanup() {
+        match config.own_cleanup() {
             Cleanup::DELETE => Ok(()),
             _ => self.require(FeatureLevel::COMPACTION, "compaction", WireError::InvalidConfig),
         }

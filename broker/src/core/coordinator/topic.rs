@@ -56,7 +56,7 @@ pub(crate) fn enabling_share_groups() -> AlterTopic {
 /// The settings that an offsets topic from an earlier release lacks, because that trimmed it instead of compacting it.
 pub(crate) fn missing_settings(topic: &Topic) -> Vec<(&'static str, &'static str)> {
     let is_missing = |(key, _): &(&str, &str)| topic.config.overrides().all(|(own, _)| own != *key);
-    match topic.name == OFFSETS_TOPIC && !topic.config.cleanup().compacts {
+    match topic.name == OFFSETS_TOPIC && !topic.config.own_cleanup().compacts {
         true => SETTINGS.into_iter().filter(is_missing).collect(),
         false => Vec::new(),
     }

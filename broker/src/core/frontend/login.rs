@@ -5,7 +5,7 @@ use ringfence_engine::types::Now;
 
 use super::sessions::{Policies, Progress, Session};
 use crate::core::security::SecurityState;
-use crate::core::security::sasl::{PasswordCheck, SaslError};
+use crate::core::security::sasl::{Check, SaslError, Verified};
 use crate::protocol::kafka::security::SaslAuthenticateResponse;
 use crate::protocol::kafka::wire::Blob;
 use crate::protocol::kafka::{self, Api, Request, RequestHeader};
@@ -16,7 +16,7 @@ pub(super) const LOGIN_REQUIRED: &str = "this listener requires SASL authenticat
 pub(super) enum Step {
     Respond(Vec<BufSlice>),
     /// The header is absent for a raw token.
-    Check(Option<RequestHeader>, PasswordCheck),
+    Check(Option<RequestHeader>, u16, Check),
     /// The last response, which may be empty, and the cause.
     Fail(Vec<BufSlice>, String),
 }
@@ -72,11 +72,9 @@ pub(super) fn checked(
     session: &mut Session,
     policies: &Policies,
     header: Option<RequestHeader>,
-    user: Option<String>,
+    user: Result<Verified, SaslError>,
 ) -> Step {
-    let lifetime = user
-        .ok_or(SaslError::Credentials)
-        .and_then(|user| session.log_in(now, policies, &user));
+    let lifetime = user.and_then(|user| session.log_in(now, policies, &user));
     conclude(header, lifetime.map(|ms| Progress::Done(String::new(), ms)))
 }
 
@@ -95,7 +93,9 @@ fn respond(header: Option<RequestHeader>, token: String, lifetime_ms: u64) -> St
 
 fn conclude(header: Option<RequestHeader>, progress: Result<Progress, SaslError>) -> Step {
     match (header, progress) {
-        (header, Ok(Progress::Check(check))) => Step::Check(header, check),
+        (header, Ok(Progress::Check(listener, check))) => Step::Check(header, listener, check),
+        // Clients give up after a refusal, but try again after a disconnect.
+        (_, Err(error @ SaslError::NoKeys)) => Step::Fail(Vec::new(), error.to_string()),
         (header, Ok(Progress::Respond(token))) => respond(header, token, 0),
         (header, Ok(Progress::Done(token, lifetime_ms))) => respond(header, token, lifetime_ms),
         (header, Err(error)) => {

@@ -41,7 +41,7 @@ use crate::core::coordinator::{LogOperation, LogResult, Term};
 use crate::core::event::Outbox;
 use crate::core::group::GroupResult;
 use crate::core::listener::{ConnectionQuota, Incoming, Removed};
-use crate::core::message::{Handover, Message, PasswordCall, SecurityEvent};
+use crate::core::message::{Handover, LoginCall, Message, SecurityEvent};
 use crate::core::metadata_cache::{MetadataCache, NodeInfo};
 use crate::core::replica::leader::FollowerIdentity as Replica;
 use crate::core::security::{Access, Authorizer, LogBudget};
@@ -364,15 +364,16 @@ impl Frontend {
                 self.review_login(cx.now, conn);
                 self.respond_kafka(cx, conn, seq, frame);
             }
-            login::Step::Check(header, check) => {
-                let call = PasswordCall {
+            login::Step::Check(header, listener, check) => {
+                let call = LoginCall {
                     conn,
                     seq,
                     address: peer.ip(),
                     header,
+                    listener,
                     check,
                 };
-                cx.out.send_to_control(Message::CheckPassword(Box::new(call)));
+                cx.out.send_to_control(Message::CheckLogin(Box::new(call)));
             }
             login::Step::Fail(frame, cause) => {
                 self.stats.authentication_failures.add(1);

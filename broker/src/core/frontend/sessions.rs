@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ringfence_engine::types::Now;
 
-use crate::core::security::sasl::{PasswordCheck, SaslError, Server, ServerStep};
+use crate::core::security::sasl::{Check, SaslError, Server, ServerStep, Verified};
 use crate::core::security::{Caller, Identity, SecurityState};
 use crate::protocol::kafka::security::SaslHandshakeResponse;
 use crate::protocol::sasl::Mechanism;
@@ -53,7 +53,8 @@ pub(super) enum Progress {
     Respond(String),
     /// The last token, and for how many milliseconds the login lasts; 0 is for ever.
     Done(String, u64),
-    Check(PasswordCheck),
+    /// With the index of the listener.
+    Check(u16, Check),
 }
 
 /// What each listener requires of its peers.
@@ -203,19 +204,33 @@ impl Session {
                 peer.stage = Stage::AwaitsToken { server, is_raw };
                 Progress::Respond(token)
             }
-            ServerStep::Check(check) => Progress::Check(check),
-            ServerStep::Done { user, token } => Progress::Done(token, self.log_in(now, policies, &user)?),
+            ServerStep::Check(check) => Progress::Check(peer.caller.listener, Check::Password(check)),
+            ServerStep::Validate(token) => Progress::Check(peer.caller.listener, Check::Token(token)),
+            ServerStep::Done { user, token } => {
+                Progress::Done(token, self.log_in(now, policies, &user.into())?)
+            }
         })
     }
 
     /// Returns the lifetime of the login in milliseconds. A renewal must be by the same user.
-    pub(super) fn log_in(&mut self, now: Now, policies: &Policies, user: &str) -> Result<u64, SaslError> {
+    pub(super) fn log_in(
+        &mut self,
+        now: Now,
+        policies: &Policies,
+        verified: &Verified,
+    ) -> Result<u64, SaslError> {
         let peer = self.0.as_mut().ok_or(SaslError::Malformed)?;
-        let principal = Caller::principal_of(Some(user));
+        let principal = Caller::principal_of(Some(&verified.user));
         if peer.term.is_some() && principal != peer.caller.principal {
             return Err(SaslError::OtherUser);
         }
-        let lifetime_ms = policies.by_listener[usize::from(peer.caller.listener)].login_lifetime_ms;
+        let most = Some(policies.by_listener[usize::from(peer.caller.listener)].login_lifetime_ms)
+            .filter(|ms| *ms > 0);
+        let lifetime_ms = most
+            .into_iter()
+            .chain(verified.lifetime_ms.map(|ms| ms.max(1)))
+            .min()
+            .unwrap_or(0);
         peer.term = (lifetime_ms > 0).then(|| LoginTerm {
             expires_at: now.after_ms(lifetime_ms),
             renewable_at: peer

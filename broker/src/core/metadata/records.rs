@@ -384,6 +384,8 @@ const FORMAT: u32 = 1;
 pub(crate) const UPGRADED_FORMAT: u32 = 2;
 /// The format of a broker's own [`ClusterRecord`] once its logs may hold the records of share groups.
 pub(crate) const SHARE_GROUPS_FORMAT: u32 = 3;
+/// The same once `log.cleanup.policy` is stored. An earlier release would ignore that, and apply retention.
+pub(crate) const CLEANUP_DEFAULT_FORMAT: u32 = 4;
 
 /// The bytes of a record.
 #[must_use]
@@ -422,7 +424,7 @@ pub fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, Metadat
     // Two passes, because a flattened field is first buffered as a tree, which doubles a new controller's load time.
     let label: Label = serde_json::from_slice(bytes).map_err(|error| damaged(error.to_string()))?;
     let latest = match key {
-        CLUSTER => SHARE_GROUPS_FORMAT,
+        CLUSTER => CLEANUP_DEFAULT_FORMAT,
         _ if key.starts_with(PARTITIONS) || key.starts_with(BROKERS) => UPGRADED_FORMAT,
         _ => FORMAT,
     };

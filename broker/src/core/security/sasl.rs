@@ -1,4 +1,4 @@
-//! Both sides of the SASL exchanges: PLAIN (RFC 4616) and SCRAM (RFC 5802, without channel binding).
+//! Both sides of the SASL exchanges: PLAIN (RFC 4616), OAUTHBEARER (RFC 7628) and SCRAM (RFC 5802, without channel binding).
 
 use std::fmt;
 
@@ -24,6 +24,57 @@ pub(crate) enum SaslError {
     ServerSignature,
     #[error("Authentication failed: a login must be renewed by the same user")]
     OtherUser,
+    #[error("Authentication failed: the token {0}")]
+    Token(#[from] TokenError),
+    #[error("the identity provider's keys have not been read yet; check sasl.oauthbearer.jwks.endpoint.url")]
+    NoKeys,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum TokenError {
+    #[error("is not a JWT that is signed with RSA, ECDSA or EdDSA; get one from the identity provider")]
+    Format,
+    #[error("is not signed by a key at sasl.oauthbearer.jwks.endpoint.url")]
+    Signature,
+    #[error("has expired, or has no claim exp; get a new one")]
+    Expired,
+    #[error("is not valid yet; check the clocks")]
+    Early,
+    #[error("is not from the issuer in sasl.oauthbearer.expected.issuer")]
+    Issuer,
+    #[error("is not for an audience in sasl.oauthbearer.expected.audience")]
+    Audience,
+    #[error("names no user; check sasl.oauthbearer.sub.claim.name")]
+    Subject,
+}
+
+/// A check that must not run on a shard.
+#[derive(Debug)]
+pub(crate) enum Check {
+    Password(PasswordCheck),
+    Token(BearerToken),
+}
+
+#[derive(Debug)]
+pub(crate) struct BearerToken {
+    pub(crate) text: Password,
+    pub(crate) authorization_id: Option<String>,
+}
+
+/// Whom a credential has proven, and for how long if it expires.
+#[derive(Debug)]
+pub(crate) struct Verified {
+    pub(crate) user: String,
+    pub(crate) lifetime_ms: Option<u64>,
+}
+
+impl From<String> for Verified {
+    fn from(user: String) -> Verified {
+        Verified {
+            user,
+            lifetime_ms: None,
+        }
+    }
 }
 
 /// Wiped when dropped, and never printed.
@@ -117,6 +168,7 @@ pub(crate) struct Challenge {
 pub(crate) enum ServerStep {
     Continue(Server, String),
     Check(PasswordCheck),
+    Validate(BearerToken),
     Done { user: String, token: String },
 }
 
@@ -125,6 +177,9 @@ impl Server {
         match self {
             Server::First(Mechanism::Plain) => plain(state, text(token)?),
             Server::First(Mechanism::Scram(hash)) => challenge(state, hash, text(token)?, &nonce()),
+            Server::First(Mechanism::OAuthBearer) => bearer(text(token)?)
+                .map(ServerStep::Validate)
+                .ok_or(SaslError::Malformed),
             Server::Final(challenge) => challenge.verify(text(token)?),
         }
     }
@@ -136,6 +191,22 @@ fn plain(state: &SecurityState, message: &str) -> Result<ServerStep, SaslError> 
     };
     require(acts_as.is_empty() || acts_as == user, SaslError::AuthorizationId)?;
     Ok(ServerStep::Check(PasswordCheck::new(state, user, password)))
+}
+
+/// Extensions are ignored, as by Kafka's validator.
+fn bearer(message: &str) -> Option<BearerToken> {
+    let mut parts = message.strip_suffix("\x01\x01")?.split('\x01');
+    let authorization_id = match parts.next()?.strip_prefix("n,")?.strip_suffix(',')? {
+        "" => None,
+        id => Some(id.strip_prefix("a=")?.replace("=2C", ",").replace("=3D", "=")),
+    };
+    let (scheme, token) = parts
+        .find_map(|part| part.strip_prefix("auth="))?
+        .split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| BearerToken {
+        text: token.trim().into(),
+        authorization_id,
+    })
 }
 
 pub(super) fn challenge(
@@ -197,6 +268,7 @@ impl Challenge {
 pub(crate) struct Login {
     pub(crate) mechanism: Mechanism,
     pub(crate) user: String,
+    /// With OAUTHBEARER, the token.
     pub(crate) password: Password,
 }
 
@@ -214,6 +286,10 @@ impl Client {
             (Client::Start, Mechanism::Plain) => (
                 Client::SentPassword,
                 format!("\0{}\0{}", login.user, *login.password.0),
+            ),
+            (Client::Start, Mechanism::OAuthBearer) => (
+                Client::SentPassword,
+                format!("n,,\x01auth=Bearer {}\x01\x01", *login.password.0),
             ),
             (Client::Start, Mechanism::Scram(hash)) => {
                 let nonce = nonce();

@@ -87,6 +87,7 @@ fn log_in(mechanism: Mechanism, user: &str, password: &str) -> Result<String, Sa
     loop {
         match server.step(&USERS, client.step(&login, token.as_bytes())?.unwrap().as_bytes())? {
             ServerStep::Continue(next, challenge) => (server, token) = (next, challenge),
+            ServerStep::Validate(_) => panic!("a password is no token"),
             ServerStep::Check(check) => return check.run().ok_or(SaslError::Credentials),
             ServerStep::Done { user, token } => return client.step(&login, token.as_bytes()).map(|_| user),
         }
@@ -95,7 +96,7 @@ fn log_in(mechanism: Mechanism, user: &str, password: &str) -> Result<String, Sa
 
 #[test]
 fn unknown_users_and_wrong_passwords_fail_alike() {
-    for mechanism in Mechanism::ALL {
+    for mechanism in Mechanism::WITH_PASSWORD {
         assert_eq!(log_in(mechanism, "a,=2Cb", "pä ss").as_deref(), Ok("a,=2Cb"));
         assert_eq!(log_in(mechanism, "a,=2Cb", "pass"), Err(SaslError::Credentials));
         assert_eq!(log_in(mechanism, "nobody", ""), Err(SaslError::Credentials));

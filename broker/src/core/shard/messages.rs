@@ -63,7 +63,7 @@ impl Shard {
             Message::ShardEvent(event) => {
                 tracing::error!(?from, news = ?event, "a shard received an event meant for the control thread");
             }
-            Message::CheckPassword(_) | Message::SecurityAdmin(_) | Message::JsonCall(..) => {
+            Message::CheckLogin(_) | Message::SecurityAdmin(_) | Message::JsonCall(..) => {
                 debug_assert!(
                     false,
                     "a shard received a call for the control thread from {from:?}"

@@ -118,7 +118,8 @@ impl Shard {
     /// Changed defaults take effect with an update of the topics, which says where the cluster overrules them.
     fn adopt_topic_defaults(&mut self) {
         let defaults = self.metadata.settings().topic.options;
-        if std::mem::replace(&mut self.topic_defaults, defaults) == defaults {
+        let previous = std::mem::replace(&mut self.topic_defaults, defaults);
+        if previous == defaults {
             return;
         }
         let me = self.metadata.node().node.0;
@@ -129,6 +130,14 @@ impl Shard {
                 .is_some_and(|it| it.replicas.contains(&me));
             if let Some(topic) = self.metadata.topic(id.topic).filter(|_| is_assigned) {
                 self.store.set_compaction(*id, topic.config.compaction(defaults));
+                let is_served = self
+                    .partitions
+                    .get(id)
+                    .is_some_and(|it| it.role() != Role::Deleting);
+                if is_served && topic.config.cleanup(&previous) != topic.config.cleanup(&defaults) {
+                    self.store
+                        .create(*id, &topic.name, topic.config.log(&topic.settings, &defaults));
+                }
             }
         }
     }
@@ -282,15 +291,19 @@ impl Shard {
         };
         let mut config = topic.config.clone();
         config.is_suspended = true;
-        self.store.create(id, &topic.name, config.log(&topic.settings));
+        self.store
+            .create(id, &topic.name, config.log(&topic.settings, &self.topic_defaults));
         self.store.set_compaction(id, None);
         self.make_follower(now, id, &record, out);
     }
 
     /// Registers a partition with the store and applies its topic's settings.
     fn configure_log(&mut self, id: PartitionId, topic: &Topic) {
-        self.store
-            .create(id, &topic.name, topic.config.log(&topic.settings));
+        self.store.create(
+            id,
+            &topic.name,
+            topic.config.log(&topic.settings, &self.topic_defaults),
+        );
         if let Some(state) = self.partitions.get_mut(&id) {
             state.set_log(self.store.handle_of(id));
         }

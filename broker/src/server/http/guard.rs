@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 
 use super::hosts::KnownHosts;
 use crate::client::channel::Stream;
-use crate::core::security::sasl::{PasswordCheck, SaslError};
+use crate::core::security::sasl::{BearerToken, Check, PasswordCheck};
 use crate::core::security::{Access, Authorizer, Caller, Identity, SecurityState};
 use crate::server::tls::Gateway;
 use crate::settings::listeners::ADMIN;
@@ -110,7 +110,27 @@ impl Guard {
     }
 
     async fn log_in(&self, address: IpAddr, headers: &HeaderMap) -> Option<String> {
+        let (sender, result) = tokio::sync::oneshot::channel();
+        self.gateway
+            .check(ADMIN, address, self.credential(headers)?, |it| {
+                drop(sender.send(it))
+            })
+            .ok()?;
+        let result = result
+            .await
+            .ok()?
+            .inspect_err(|error| self.gateway.report(address, &io::Error::other(*error)));
+        Some(result.ok()?.user)
+    }
+
+    fn credential(&self, headers: &HeaderMap) -> Option<Check> {
         let (scheme, encoded) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+        if scheme.eq_ignore_ascii_case("bearer") {
+            return Some(Check::Token(BearerToken {
+                text: encoded.into(),
+                authorization_id: None,
+            }));
+        }
         let decoded = Zeroizing::new(
             BASE64_STANDARD
                 .decode(encoded)
@@ -118,17 +138,10 @@ impl Guard {
                 .filter(|_| scheme.eq_ignore_ascii_case("basic"))?,
         );
         let (user, password) = std::str::from_utf8(&decoded).ok()?.split_once(':')?;
-        let check = PasswordCheck::new(&self.state.borrow(), user, password);
-        let (sender, user) = tokio::sync::oneshot::channel();
-        self.gateway
-            .passwords
-            .submit(address, || drop(sender.send(check.run())))
-            .ok()?;
-        let user = user.await.ok()?;
-        if user.is_none() {
-            self.gateway
-                .report(address, &io::Error::other(SaslError::Credentials));
-        }
-        user
+        Some(Check::Password(PasswordCheck::new(
+            &self.state.borrow(),
+            user,
+            password,
+        )))
     }
 }

@@ -347,9 +347,8 @@ impl Driver {
                 Peer::Shard(shard) => usize::from(shard.0),
                 Peer::Control => self.control,
             };
-            if let Message::CheckPassword(call) = message {
-                self.tls
-                    .check_password(call.conn, call.address, move || call.run());
+            if let Message::CheckLogin(call) = message {
+                self.tls.check_login(*call);
                 continue;
             }
             let tls = match &message {

@@ -18,7 +18,7 @@ use super::Gateway;
 use super::session::Session;
 use crate::core::frontend::NATIVE_LISTENER;
 use crate::core::listener::address::Share;
-use crate::core::message::SecurityEvent;
+use crate::core::message::{LoginCall, SecurityEvent};
 use crate::core::security::Identity;
 use crate::core::stats::ShardStats;
 use crate::settings::security::{Policy, Settings};
@@ -105,7 +105,7 @@ impl Link {
             (Origin::Listener(listener), State::Encrypted(session)) => {
                 (
                     listener,
-                    match gateway.brokers.identify(session.tls()) {
+                    match gateway.identify(gateway.listener_name(listener), session.tls()) {
                         Ok(identity) => identity,
                         // Without an identity the core accepts no request.
                         Err(error) => return gateway.report(self.peer, &error),
@@ -342,12 +342,18 @@ impl TlsLayer {
     }
 
     fn job(&self, work: impl FnOnce() -> Finished + Send + 'static) -> Box<dyn FnOnce() + Send> {
+        let finish = self.finisher();
+        Box::new(move || finish(work()))
+    }
+
+    /// Takes a result from any thread to this shard.
+    fn finisher(&self) -> impl FnOnce(Finished) + Send + use<> {
         let (sender, waker) = (self.finished.0.clone(), self.waker.clone());
-        Box::new(move || {
-            if sender.send(work()).is_ok() {
+        move |finished| {
+            if sender.send(finished).is_ok() {
                 waker.wake();
             }
-        })
+        }
     }
 
     fn continue_handshake(&mut self, conn: ConnId) -> io::Result<()> {
@@ -376,16 +382,25 @@ impl TlsLayer {
         )
     }
 
-    pub(crate) fn check_password(
-        &mut self,
-        conn: ConnId,
-        address: std::net::IpAddr,
-        check: impl FnOnce() -> SecurityEvent + Send + 'static,
-    ) {
-        let result = self
-            .gateway
-            .passwords
-            .submit(address, self.job(|| Finished::Other(check())));
+    pub(crate) fn check_login(&mut self, call: LoginCall) {
+        let LoginCall {
+            conn, seq, header, ..
+        } = call;
+        let finish = self.finisher();
+        let done = move |user| {
+            finish(Finished::Other(SecurityEvent::Checked {
+                conn,
+                seq,
+                header,
+                user,
+            }))
+        };
+        let result = self.gateway.check(
+            self.gateway.listener_name(call.listener),
+            call.address,
+            call.check,
+            done,
+        );
         self.close_on_error(conn, result);
     }
 

@@ -6,6 +6,7 @@ mod layer;
 mod session;
 mod worker;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -21,11 +22,14 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use worker::Worker;
 
+use super::oauth::TokenValidators;
 use crate::client::Credentials;
 use crate::client::channel::{Stream, secure};
 use crate::core::listener::address::{PerAddress, Share};
+use crate::core::security::sasl::{Check, SaslError, Verified};
 use crate::core::security::{Identity, LogBudget};
 use crate::settings::live::LiveSettings;
+use crate::settings::principal_rules::PrincipalRules;
 use crate::settings::security::Policy;
 use crate::settings::{Config, Exposure};
 use crate::tls::{self, BrokerNames, TlsError};
@@ -41,7 +45,11 @@ pub(crate) struct Gateway {
     handshakes: Worker,
     /// Spaces out the handshakes of the control thread, which also sends the heartbeats.
     turnstile: Worker,
-    pub(crate) passwords: Worker,
+    passwords: Worker,
+    tokens: TokenValidators,
+    /// By listener name.
+    principal_rules: BTreeMap<String, PrincipalRules>,
+    shard_listeners: Vec<String>,
     log: LogBudget,
 }
 
@@ -52,6 +60,10 @@ impl Gateway {
         }
         let settings = config.settings();
         let waiting = settings.max_handshakes_per_ip;
+        let rules = config
+            .policies()
+            .into_iter()
+            .map(|(policy, _)| policy.principal_rules().map(|rules| (policy.name, rules)));
         Ok(Gateway {
             node: config.node_id,
             brokers: BrokerNames::of(config),
@@ -60,6 +72,12 @@ impl Gateway {
             handshakes: Worker::new("handshakes", waiting),
             turnstile: Worker::new("turnstile", waiting),
             passwords: Worker::new("passwords", waiting),
+            tokens: TokenValidators::start(config)?,
+            principal_rules: rules.collect::<Result<_, _>>().map_err(TlsError::Setting)?,
+            shard_listeners: Policy::of_shards(&config.given)
+                .into_iter()
+                .map(|it| it.name)
+                .collect(),
             ..Gateway::default()
         })
     }
@@ -68,6 +86,47 @@ impl Gateway {
     pub(crate) fn avoid_cores(&self, taken: &[usize]) {
         for worker in [&self.handshakes, &self.turnstile, &self.passwords] {
             worker.avoid_cores(taken);
+        }
+    }
+
+    fn listener_name(&self, index: u16) -> &str {
+        self.shard_listeners
+            .get(usize::from(index))
+            .map_or("", String::as_str)
+    }
+
+    fn identify(&self, listener: &str, session: &rustls::CommonState) -> io::Result<Identity> {
+        let mut identity = self.brokers.identify(session)?;
+        if let Some((subject, rules)) = identity.subject.as_ref().zip(self.principal_rules.get(listener)) {
+            match rules.apply(subject) {
+                Some(name) if name != *subject => {
+                    (identity.subject, identity.former_subject) = (Some(name.clone()), Some(name))
+                }
+                // Rules for clients must not part the brokers.
+                None if identity.broker.is_none() => {
+                    return Err(io::Error::other(format!(
+                        "no rule of ssl.principal.mapping.rules matches {subject:?}; add one, or DEFAULT"
+                    )));
+                }
+                _ => {}
+            }
+        }
+        Ok(identity)
+    }
+
+    /// Verifies a password or token on another thread.
+    pub(crate) fn check(
+        &self,
+        listener: &str,
+        address: IpAddr,
+        check: Check,
+        done: impl FnOnce(Result<Verified, SaslError>) + Send + 'static,
+    ) -> io::Result<()> {
+        match check {
+            Check::Password(check) => self.passwords.submit(address, || {
+                done(check.run().map(Verified::from).ok_or(SaslError::Credentials))
+            }),
+            Check::Token(token) => self.tokens.submit(listener, token, Box::new(done)),
         }
     }
 
@@ -154,7 +213,7 @@ impl Gateway {
             admitted.await.map_err(io::Error::other)?;
             match TlsAcceptor::from(config).accept(socket).await {
                 Ok(stream) => {
-                    let identity = self.brokers.identify(stream.get_ref().1)?;
+                    let identity = self.identify(&policy.name, stream.get_ref().1)?;
                     return Ok((Box::new(stream), identity));
                 }
                 // A probe of the port.

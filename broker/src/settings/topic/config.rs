@@ -220,11 +220,8 @@ impl TopicConfig {
     }
 
     /// The codec of `compression.type`; `None` keeps the producer's.
-    pub(crate) fn codec(&self) -> Option<u16> {
-        self.options
-            .compression
-            .over(TopicOptions::built_in().compression)
-            .0
+    pub(crate) fn codec(&self, defaults: &TopicOptions) -> Option<u16> {
+        self.options.compression.over(defaults.compression).0
     }
 
     /// The complete settings over the node's `defaults`.
@@ -292,7 +289,13 @@ mod tests {
             ("cleanup.policy", "compact, compact"),
         ];
         let mut config = TopicConfig::new(pairs).unwrap();
-        assert_eq!((config.codec(), config.cleanup().compacts), (Some(4), true));
+        assert_eq!(
+            (
+                config.codec(TopicOptions::built_in()),
+                config.own_cleanup().compacts
+            ),
+            (Some(4), true)
+        );
         let text = serde_json::to_string(&config).unwrap();
         assert_eq!(text, r#"{"cleanup.policy":"compact","compression.type":"zstd"}"#);
         assert_eq!(serde_json::from_str::<TopicConfig>(&text).unwrap(), config);
@@ -313,7 +316,11 @@ mod tests {
         let config: TopicConfig = serde_json::from_str(text).unwrap();
         let shown = config.describe(&TopicSettings::default());
         assert_eq!(
-            (config.codec(), &*shown["compression.type"], &*shown["later"]),
+            (
+                config.codec(TopicOptions::built_in()),
+                &*shown["compression.type"],
+                &*shown["later"]
+            ),
             (None, "producer", "1")
         );
         assert_eq!(serde_json::to_string(&config).unwrap(), text);

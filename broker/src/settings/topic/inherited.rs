@@ -7,8 +7,10 @@ use serde::{Deserialize, Serialize};
 use super::{TopicConfig, TopicKey, TopicSettings, is_internal_topic};
 
 pub(crate) const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
-/// Extreme defaults for these would keep an internal topic from being compacted, or give each commit a segment.
-const BUILT_IN_FOR_INTERNAL: [&TopicKey; 3] = [
+/// Extreme defaults for these would keep an internal topic from being compacted or read, or give each commit a segment.
+const BUILT_IN_FOR_INTERNAL: [&TopicKey; 5] = [
+    TopicKey::named("cleanup.policy"),
+    TopicKey::named("compression.type"),
     TopicKey::named("segment.ms"),
     TopicKey::named("max.compaction.lag.ms"),
     TopicKey::named("min.cleanable.dirty.ratio"),

@@ -13,8 +13,6 @@ pub(in crate::settings) struct TopicKey {
     pub(in crate::settings) field: Field,
     /// A compaction setting. Its default is sent only for compacted topics, and it is described as it was stored.
     pub(in crate::settings) is_of_compaction: bool,
-    /// A broker setting of Kafka that tools look for. It is described with this row's default, and cannot be set.
-    pub(in crate::settings) constant_of_broker: Option<&'static str>,
     /// Turns a valid value into the text that is stored.
     pub(super) canonical: fn(&str) -> String,
 }
@@ -79,7 +77,7 @@ pub(super) const fn key(
         doc,
         field,
         is_of_compaction: false,
-        constant_of_broker: None,
+
         canonical: str::to_owned,
     }
 }
@@ -87,11 +85,6 @@ pub(super) const fn key(
 impl TopicKey {
     pub(super) const fn of_compaction(mut self) -> TopicKey {
         self.is_of_compaction = true;
-        self
-    }
-
-    pub(super) const fn described_for_brokers_as(mut self, name: &'static str) -> TopicKey {
-        self.constant_of_broker = Some(name);
         self
     }
 

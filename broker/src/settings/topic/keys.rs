@@ -44,8 +44,8 @@ pub(in crate::settings) const TOPIC_KEYS: &[TopicKey] = &[
         field!(settings.timestamp_bounds.1, |v| number::<i64>(v, 0, LONG_MAX), agreed = 9)),
     key("cleanup.policy", List, "delete",
         "delete applies retention, compact keeps the latest record of each key, compact,delete does both.",
-        field!(options.cleanup, Cleanup::parse))
-        .of_compaction().stored_as(Cleanup::canonical).described_for_brokers_as("log.cleanup.policy"),
+        field!(options.cleanup, Cleanup::parse, agreed = 108))
+        .of_compaction().stored_as(Cleanup::canonical),
     key("min.cleanable.dirty.ratio", Double, "0.5",
         "Share of a compacted log that is not cleaned yet at which cleaning begins.",
         field!(options.min_dirty_ratio, Ratio::parse, agreed = 103))
@@ -64,8 +64,7 @@ pub(in crate::settings) const TOPIC_KEYS: &[TopicKey] = &[
         .of_compaction(),
     key("compression.type", Text, "producer",
         "producer keeps each batch's codec; with uncompressed, gzip, snappy, lz4 or zstd the leader recompresses.",
-        field!(options.compression, Compression::parse))
-        .described_for_brokers_as("compression.type"),
+        field!(options.compression, Compression::parse, agreed = 109)),
     key("unclean.leader.election.enable", Boolean, "false",
         "Whether a replica that lacks committed records may become leader.",
         field!(settings.unclean, truth, agreed = 10)),

@@ -239,6 +239,20 @@ impl Show for Cleanup {
     }
 }
 
+/// `compact` ranks above `delete`, so that a broker without the setting expires no key's only record.
+impl Rank for Cleanup {
+    fn rank(&self) -> u64 {
+        u64::from(!self.deletes) << 1 | u64::from(!self.compacts)
+    }
+
+    fn of_rank(rank: u64) -> Cleanup {
+        Cleanup {
+            compacts: rank & 1 == 0,
+            deletes: rank & 2 == 0,
+        }
+    }
+}
+
 /// The number of a codec; `None` keeps the producer's.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Compression(pub(crate) Option<u16>);
@@ -257,6 +271,17 @@ impl Show for Compression {
         self.0
             .map_or("producer", |codec| CODECS[usize::from(codec)])
             .to_owned()
+    }
+}
+
+/// `producer` ranks highest, because it makes no batch too large.
+impl Rank for Compression {
+    fn rank(&self) -> u64 {
+        self.0.map_or(LONG_MAX, u64::from)
+    }
+
+    fn of_rank(rank: u64) -> Compression {
+        Compression((rank < CODECS.len() as u64).then_some(rank as u16))
     }
 }
 

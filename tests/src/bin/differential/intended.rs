@@ -247,16 +247,6 @@ pub(crate) const INTENDED: &[Intended] = &[
         }),
     },
     Intended {
-        reason: "The cleanup policy and the codec are set per topic, so their defaults are read-only",
-        evidence: Evidence::Matches(|_, d| {
-            let keys = ["log.cleanup.policy", "compression.type"];
-            d.ringfence == true
-                && keys
-                    .iter()
-                    .any(|key| d.path == format!("/Results/4:1/Configs/{key}/ReadOnly"))
-        }),
-    },
-    Intended {
         reason: "Loggers are named after this program's modules",
         evidence: Evidence::Examples(|_| {
             vec![

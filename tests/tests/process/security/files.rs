@@ -287,7 +287,7 @@ fn a_file_that_cannot_be_used_is_named_with_the_command_that_fixes_it() {
     let pki = Pki::new();
     pki.issue("large", "/CN=large", (P521, VERSION_3), "ca");
     pki.openssl("ec -in broker.key -aes128 -passout pass:word -out legacy.key");
-    fs::write(pki.path("old.jks"), [0xfe, 0xed, 0xfe, 0xed, 0, 0]).expect("a scratch file");
+    fs::write(pki.path("old.jceks"), [0xce; 6]).expect("a scratch file");
     for (parts, words) in [
         (["large.crt", "large.key"], ["P-521", "openssl genpkey"]),
         (
@@ -305,7 +305,7 @@ fn a_file_that_cannot_be_used_is_named_with_the_command_that_fixes_it() {
         );
     }
     assert_refused(
-        &pki.setup(&pki.path("old.jks")),
-        &["JKS", "keytool -importkeystore"],
+        &pki.setup(&pki.path("old.jceks")),
+        &["JCEKS", "keytool -importkeystore"],
     );
 }

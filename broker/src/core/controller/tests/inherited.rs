@@ -299,3 +299,13 @@ fn a_redirected_move_is_cancelled_to_its_origin_after_a_recovery() {
     rig.catch_up(id);
     assert_eq!(rig.record(id, 0).replicas, [1]);
 }
+
+#[test]
+fn a_default_of_compact_prevails_and_outlives_its_broker() {
+    let mut rig = brokers("");
+    rig.create_on("t", &[&[1, 2]]);
+    reload(&mut rig, 3, "log.cleanup.policy=compact");
+    assert_eq!(shown(&rig, "cleanup.policy"), "compact, static on broker 3");
+    forget(&mut rig);
+    assert_eq!(shown(&rig, "cleanup.policy"), "compact, kept from broker 3");
+}

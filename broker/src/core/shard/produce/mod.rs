@@ -302,8 +302,9 @@ impl Produces {
         rules.allows_transaction = matches!(writer, Writer::Transaction(_));
         if let Some(topic) = cx.metadata.topic(topic) {
             let (before, after) = topic.settings.timestamp_bounds;
-            rules.codec = topic.config.codec();
-            rules.is_compacted = topic.config.cleanup().compacts;
+            let defaults = &cx.metadata.settings().topic.options;
+            rules.codec = topic.config.codec(defaults);
+            rules.is_compacted = topic.config.cleanup(defaults).compacts;
             rules.max_recompressed_bytes = topic.settings.max_message_bytes;
             rules.timestamp_type = topic.settings.timestamp_type;
             rules.timestamps = time.earliest().saturating_sub(before)..=time.stamp().saturating_add(after);
