@@ -1,12 +1,16 @@
 //! Follower lag, from the leaders' metrics named `name/node`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 
 use super::output::Table;
 use crate::core::metadata::slowness::SlowBroker;
-use crate::protocol::native::ShardStatus;
+use crate::protocol::native::{ClusterInfo, ShardStatus};
+use crate::server::partition_state::out_of_sync;
+
+/// Under load a healthy follower always lacks the newest records, but only for a round trip or so.
+const BEHIND_AFTER_MS: u64 = 2000;
 
 /// Metrics by follower and name, over all shards.
 type Lags<'a> = BTreeMap<u32, BTreeMap<&'a str, u64>>;
@@ -38,9 +42,21 @@ fn lags(shards: &[ShardStatus]) -> Lags<'_> {
     lags
 }
 
+/// The followers that lag, and have either done so for a while or left an ISR.
+pub(super) fn behind(info: &ClusterInfo) -> BTreeSet<u32> {
+    let dropped = BTreeSet::from_iter(info.partitions.iter().flat_map(out_of_sync).map(|node| node.0));
+    let mut lags = lags(&info.shards);
+    lags.retain(|node, figures| {
+        let of = |name: &str| figures.get(name).copied().unwrap_or_default();
+        of("follower_lagging_partitions") > 0
+            && (dropped.contains(node) || of("follower_max_lag_ms") >= BEHIND_AFTER_MS)
+    });
+    lags.into_keys().collect()
+}
+
 /// A row for each follower, when there are any.
-pub(super) fn text(shards: &[ShardStatus]) -> String {
-    let lags = lags(shards);
+pub(super) fn text(info: &ClusterInfo) -> String {
+    let (lags, behind) = (lags(&info.shards), behind(info));
     if lags.is_empty() {
         return String::new();
     }
@@ -57,7 +73,12 @@ pub(super) fn text(shards: &[ShardStatus]) -> String {
         let partitions = of("follower_lagging_partitions");
         table.row(vec![
             node.to_string(),
-            if partitions == 0 { "caught up" } else { "BEHIND" }.to_owned(),
+            if behind.contains(&node) {
+                "BEHIND"
+            } else {
+                "caught up"
+            }
+            .to_owned(),
             partitions.to_string(),
             of("follower_lag_bytes").to_string(),
             of("follower_max_lag_records").to_string(),

@@ -18,10 +18,12 @@ mod epochs;
 mod fault;
 mod followers;
 mod groups;
+mod hex;
 mod log_writer;
 mod man;
 mod output;
 mod pod;
+mod position;
 mod preview;
 mod produce;
 mod quotas;
@@ -34,11 +36,13 @@ mod tests;
 mod top;
 mod topics;
 mod transactions;
+mod trim;
 mod users;
 mod warnings;
 
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 
@@ -234,8 +238,18 @@ fn positive(number: u64) -> Result<u64, String> {
         .ok_or_else(|| "expected at least 1".to_owned())
 }
 
-/// Milliseconds since 1970 of a date, or of a time in RFC 3339; UTC unless it has an offset.
+fn wall_clock_ms() -> i64 {
+    // A clock before 1970 gives "no timestamp".
+    let since = SystemTime::now().duration_since(UNIX_EPOCH);
+    since.map_or(-1, |since| i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
+}
+
+/// Milliseconds since 1970 of an age such as `-1h`, a date, or a time in RFC 3339; UTC unless it has an offset.
 fn timestamp(text: &str) -> Option<i64> {
+    if let Some(age) = text.strip_prefix('-') {
+        let age_ms = i64::try_from(humantime::parse_duration(age).ok()?.as_millis()).ok()?;
+        return Some(wall_clock_ms().saturating_sub(age_ms).max(0));
+    }
     let (local, east_minutes) = match text.rfind(['+', '-']).filter(|at| *at > "2026-12-01".len()) {
         Some(at) => {
             let (hours, minutes) = text[at + 1..].split_once(':')?;
@@ -254,7 +268,7 @@ fn timestamp(text: &str) -> Option<i64> {
     };
     let time = humantime::parse_rfc3339_weak(local)
         .or_else(|_| humantime::parse_rfc3339_weak(&format!("{local} 00:00:00")));
-    let since = time.ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
+    let since = time.ok()?.duration_since(UNIX_EPOCH).ok()?;
     Some((since.as_millis() as i64 - east_minutes * 60_000).max(0))
 }
 

@@ -87,7 +87,7 @@ fn wrong_usage_is_refused() {
         ("produce a --batch-bytes 0", ValueValidation),
         ("produce a --batch-bytes 99999999999", ValueValidation),
         ("produce a --key-separator", InvalidValue),
-        ("consume a --from -x", UnknownArgument),
+        ("consume a --from -x", ValueValidation),
         ("consume a --from=-1.5", ValueValidation),
         ("consume a --from middle", ValueValidation),
         ("cluster --interval 2", MissingRequiredArgument),

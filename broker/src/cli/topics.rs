@@ -1,4 +1,4 @@
-//! `ringfence topics`: create, list, describe, alter, add-partitions, delete.
+//! `ringfence topics`: create, list, describe, alter, add-partitions, trim, delete.
 
 use std::collections::BTreeMap;
 
@@ -22,12 +22,13 @@ use crate::protocol::native::{
 use crate::settings::MAX_MESSAGE_BYTES;
 use crate::settings::forecast::{Edit, Forecast};
 
-/// Create, list, describe, change and delete topics
+/// Create, list, describe, change, trim and delete topics
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence topics create events --partitions 8 --config retention.ms=3600000
   ringfence topics alter events --config segment.bytes=1073741824 --delete-config retention.ms
   ringfence topics add-partitions events --partitions 16
+  ringfence topics trim events --before -7d --execute
   ringfence topics describe events --json
 
 Offline brokers delete their replicas when they return. Until then `list` and `describe` show the deletion; the name is free at once.")]
@@ -43,6 +44,7 @@ enum Action {
     Describe(Describe),
     Alter(Alter),
     AddPartitions(AddPartitions),
+    Trim(super::trim::Trim),
     Delete(Delete),
 }
 
@@ -146,6 +148,7 @@ impl Topics {
             Action::Describe(describe) => describe.run().await,
             Action::Alter(alter) => alter.run().await,
             Action::AddPartitions(add) => add.run().await,
+            Action::Trim(trim) => trim.run().await,
             Action::Delete(delete) => delete.run().await,
         }
     }

@@ -10,8 +10,8 @@ use crate::protocol::native::{
     AddPartitions, AlterTopic, ClusterInfo, CreateTopic, DeleteTopic, DescribeTopic, ElectRequest,
     ElectionKind, ElectionResult, FaultAdd, FaultClear, FaultPlanInfo, FaultRule, ForgetBroker,
     InspectRequest, Inspected, Inspection, Move, NodeId, OffsetLookup, ProducerAssigned, ReassignRequest,
-    RepairCommand, Repaired, Request, Response, Setting, ThrottleRequest, TopicDeletion, TopicDescription,
-    TopicListed,
+    RecordDeletion, RepairCommand, Repaired, Request, Response, Setting, ThrottleRequest, TopicDeletion,
+    TopicDescription, TopicListed,
 };
 
 /// A topic to create.
@@ -264,11 +264,32 @@ impl Client {
             current: None,
             timestamp,
         };
-        let request: Request<Bytes> = Request::ListOffsets(vec![query]);
+        self.retry_at_leader(partition, &Request::ListOffsets(vec![query]))
+            .await
+    }
+
+    /// Deletes the records below an offset. Safe to retry.
+    pub(crate) async fn delete_records(
+        &self,
+        partition: PartitionId,
+        before: Offset,
+    ) -> Result<(), ClientError> {
+        let request = Request::DeleteRecords(vec![RecordDeletion {
+            partition,
+            before: Some(before),
+        }]);
+        self.retry_at_leader(partition, &request).await.map(drop)
+    }
+
+    async fn retry_at_leader(
+        &self,
+        partition: PartitionId,
+        request: &Request<Bytes>,
+    ) -> Result<Option<Offset>, ClientError> {
         let deadline = Instant::now() + self.config().retry_deadline;
         self.retry(deadline, || async {
             let seen = self.topology().version();
-            let result = self.request_from_leader(partition, &request).await;
+            let result = self.request_from_leader(partition, request).await;
             if result.as_ref().is_err_and(ClientError::retriable) {
                 // Return the original error, not that of the refresh.
                 let _ = self.refresh_topology(seen, &[]).await;
@@ -284,14 +305,15 @@ impl Client {
         request: &Request<Bytes>,
     ) -> Result<Option<Offset>, ClientError> {
         let (_, connection) = self.leader_connection(partition).await?;
-        match connection.request(request).await? {
+        let (error, offset) = match connection.request(request).await? {
             Response::ListOffsets(found) if found.len() == 1 && found[0].partition == partition => {
-                match found[0].error {
-                    None => Ok(found[0].offset),
-                    Some(error) => Err(ClientError::refused(error, "")),
-                }
+                (found[0].error, found[0].offset)
             }
-            other => Err(connection.unexpected(&other)),
-        }
+            Response::DeleteRecords(done) if done.len() == 1 && done[0].partition == partition => {
+                (done[0].error, done[0].log_start)
+            }
+            other => return Err(connection.unexpected(&other)),
+        };
+        error.map_or(Ok(offset), |error| Err(ClientError::refused(error, "")))
     }
 }

@@ -15,8 +15,8 @@ use crate::protocol::kafka::groups::{
     CommitPartition, CommitTopic, CommittedGroup, ConsumerAssignment, ConsumerDescribeRequest,
     ConsumerDescribeResponse, ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, DeleteGroupsRequest,
     DeleteGroupsResponse, DescribeGroupsRequest, DescribeGroupsResponse, ListGroupsRequest,
-    ListGroupsResponse, ListedGroup, OffsetCommitRequest, OffsetCommitResponse, OffsetFetchGroup,
-    OffsetFetchRequest, OffsetFetchResponse,
+    ListGroupsResponse, ListedGroup, OffsetCommitRequest, OffsetCommitResponse, OffsetDeleteRequest,
+    OffsetDeleteResponse, OffsetFetchGroup, OffsetFetchRequest, OffsetFetchResponse, TopicPartitions,
 };
 use crate::protocol::kafka::metadata::{
     FindCoordinatorRequest, FindCoordinatorResponse, MetadataRequest, MetadataResponse, TopicNamed,
@@ -372,6 +372,33 @@ impl GroupClient {
                 .try_for_each(|group| check(group.error, None))
         };
         self.call_coordinator(group, (Api::DeleteGroups, 2), &request, verdict)
+            .await
+            .map(drop)
+    }
+
+    pub(crate) async fn delete_offsets(
+        &mut self,
+        group: &str,
+        topic: &str,
+        partitions: Vec<i32>,
+    ) -> Result<()> {
+        let request = OffsetDeleteRequest {
+            group: group.to_owned(),
+            topics: vec![TopicPartitions {
+                name: topic.to_owned(),
+                partitions,
+                ..TopicPartitions::default()
+            }],
+        };
+        let verdict = |response: &OffsetDeleteResponse| {
+            check(response.error, None)?;
+            response
+                .topics
+                .iter()
+                .flat_map(|it| &it.partitions)
+                .try_for_each(|it| check(it.error, None))
+        };
+        self.call_coordinator(group, (Api::OffsetDelete, 0), &request, verdict)
             .await
             .map(drop)
     }

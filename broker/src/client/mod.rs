@@ -62,6 +62,7 @@ pub use error::ClientError;
 pub(crate) use lookups::Lookups;
 pub use partitioner::Partitioner;
 pub use producer::{Delivered, Delivery, OutgoingRecord, Producer, ProducerConfig, Totals};
+pub(crate) use producer::{max_record_bytes, payload_bytes};
 pub use topology::{Leader, Topic, Topology};
 
 /// Delay before the next address is tried in parallel. A stopping broker accepts connections but does not respond.

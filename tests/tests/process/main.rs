@@ -12,6 +12,7 @@ mod compaction;
 mod configuration;
 mod connections;
 mod console;
+mod daily_commands;
 mod damage;
 mod described_settings;
 mod dev;

@@ -19,7 +19,7 @@ fn shown(broker: &Broker, key: &str) -> [serde_json::Value; 2] {
 }
 
 /// The exit status and output of a command on a terminal, which util-linux's `script` provides.
-fn on_terminal(broker: &Broker, command: &str, typed: &str) -> (i32, String) {
+pub(super) fn on_terminal(broker: &Broker, command: &str, typed: &str) -> (i32, String) {
     let line = format!(
         "'{}' {command} --bootstrap {}",
         broker.setup.program.display(),

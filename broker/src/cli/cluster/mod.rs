@@ -2,6 +2,7 @@
 
 mod balance;
 mod forget;
+mod overview;
 mod rebalance;
 mod space;
 mod text;
@@ -37,6 +38,7 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
   ringfence cluster rebalance
   ringfence cluster decommission 3 --wait
 
+On a terminal, problems come first, and healthy and internal partitions are folded.
 Unhealthy partitions are listed first. Offsets are those of the leader."
 )]
 pub(super) struct Cluster {
@@ -45,6 +47,9 @@ pub(super) struct Cluster {
     /// Only partitions of this topic
     #[arg(long, value_name = "NAME")]
     topic: Option<String>,
+    /// List every partition on a terminal too
+    #[arg(long)]
+    all: bool,
     /// Refresh until interrupted
     #[arg(long)]
     watch: bool,
@@ -117,8 +122,14 @@ impl Cluster {
             value["balancer"] = serde_json::json!(balancer);
             return Ok(format!("{value}\n"));
         }
-        let mut shown = text::cluster(&look, self.figures);
-        shown += &damage::text(&found);
+        let damage = damage::text(&found);
+        let mut shown = if std::io::stdout().is_terminal() {
+            let mut shown = overview::cluster(&look, &damage, !self.all && self.topic.is_none());
+            shown.extend(self.figures.then(|| text::shards(&look.info.shards)));
+            shown
+        } else {
+            text::cluster(&look, self.figures) + &damage
+        };
         shown.extend(balancer.iter().map(balance::notes));
         Ok(shown)
     }

@@ -12,9 +12,23 @@ use crate::server::partition_state::{State, is_moving, is_under_replicated, obse
 
 pub(super) fn cluster(look: &ClusterView, figures: bool) -> String {
     let info = &look.info;
+    let mut text = headline(info);
+    text += &metadata_problems(info);
+    text += &brokers(look);
+    text.extend(look.slow_broker().map(|slow| slow.describe() + "\n"));
+    text += &notices(info);
+    text += &followers::text(info);
+    if figures {
+        text += &shards(&info.shards);
+    }
+    text += &fenced_shards(info);
+    text + &partitions(rows(look))
+}
+
+pub(super) fn headline(info: &ClusterInfo) -> String {
     let count =
         |is: fn(&PartitionStatus) -> bool| info.partitions.iter().filter(|standing| is(standing)).count();
-    let mut text = format!(
+    format!(
         "cluster {}  controller {}  partitions {}  offline {}  under-replicated {}  moving {}\n",
         info.cluster,
         or_dash(info.controller),
@@ -22,10 +36,12 @@ pub(super) fn cluster(look: &ClusterView, figures: bool) -> String {
         count(|standing| standing.leader.is_none()),
         count(is_under_replicated),
         count(is_moving),
-    );
-    text += &metadata_problems(info);
-    text += &brokers(look);
-    text.extend(look.slow_broker().map(|slow| slow.describe() + "\n"));
+    )
+}
+
+/// Lines about what is unusual, but no fault.
+pub(super) fn notices(info: &ClusterInfo) -> String {
+    let mut text = String::new();
     if info.throttle > 0 {
         text += &format!(
             "each broker sends at most {} bytes per second to new replicas; `ringfence reassign --verify --plan FILE` removes the throttle\n",
@@ -43,21 +59,22 @@ pub(super) fn cluster(look: &ClusterView, figures: bool) -> String {
             "{short} partition(s) have fewer replicas than the default replication factor; replicas are added as brokers join\n"
         );
     }
-    text += &followers::text(&info.shards);
-    if figures {
-        text += &shards(&info.shards);
-    }
+    text
+}
+
+pub(super) fn fenced_shards(info: &ClusterInfo) -> String {
+    let mut text = String::new();
     for shard in info.shards.iter().filter(|shard| !shard.fenced.is_empty()) {
         text += &format!(
             "shard {}/{} refuses writes: {}\n",
             shard.node, shard.shard, shard.fenced
         );
     }
-    text + &partitions(look)
+    text
 }
 
 /// Lines about failover blockers, an etcd restore and offline partitions.
-fn metadata_problems(info: &ClusterInfo) -> String {
+pub(super) fn metadata_problems(info: &ClusterInfo) -> String {
     let mut text = Blocker::describe(|metric| metric_total(info, metric).is_some());
     let figures = info.shards.iter().flat_map(|shard| &shard.figures);
     let counts = figures
@@ -79,7 +96,7 @@ fn metadata_problems(info: &ClusterInfo) -> String {
 }
 
 /// The table of live brokers, and of offline brokers that have replicas.
-fn brokers(look: &ClusterView) -> String {
+pub(super) fn brokers(look: &ClusterView) -> String {
     let info = &look.info;
     let mut table = Table::new(&[
         "BROKER", "ADDRESS", "SHARDS", "LEADS", "REPLICAS", "STATE", "VERSION",
@@ -125,7 +142,7 @@ fn brokers(look: &ClusterView) -> String {
 }
 
 /// One row per metric and one column per shard, because the metrics would not fit on a line.
-fn shards(shards: &[ShardStatus]) -> String {
+pub(super) fn shards(shards: &[ShardStatus]) -> String {
     if shards.is_empty() {
         return String::new();
     }
@@ -154,8 +171,11 @@ fn shards(shards: &[ShardStatus]) -> String {
     table.text()
 }
 
-/// The table of partitions: unhealthy ones first, then by topic and index.
-fn partitions(look: &ClusterView) -> String {
+/// A partition with its state and the name of its topic.
+pub(super) type Row<'a> = (State, String, &'a PartitionStatus);
+
+/// Unhealthy partitions first, then by topic and index.
+pub(super) fn rows(look: &ClusterView) -> Vec<Row<'_>> {
     let info = &look.info;
     let names = names(info);
     let name = |standing: &PartitionStatus| {
@@ -164,7 +184,7 @@ fn partitions(look: &ClusterView) -> String {
             .get(&topic)
             .map_or_else(|| topic.to_string(), |name| (*name).to_owned())
     };
-    let mut rows: Vec<(State, String, &PartitionStatus)> = info
+    let mut rows: Vec<Row<'_>> = info
         .partitions
         .iter()
         .map(|standing| {
@@ -182,6 +202,10 @@ fn partitions(look: &ClusterView) -> String {
             .then_with(by_name)
             .then(standing.partition.index.cmp(&others.partition.index))
     });
+    rows
+}
+
+pub(super) fn partitions(rows: Vec<Row<'_>>) -> String {
     let mut table = Table::new(&[
         "TOPIC",
         "PARTITION",

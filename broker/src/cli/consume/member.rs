@@ -7,11 +7,11 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep_until};
 
 use super::Printer;
-use super::position::Position;
 use super::reader::Reader;
 use super::{Isolation, Scope};
 use crate::cli::groups;
 use crate::cli::output::CliError;
+use crate::cli::position::Position;
 use crate::client::groups::{GroupClient, GroupClientError, Positions};
 use crate::client::{Client, StartAt, Topic};
 use crate::protocol::group_error::GroupError;
@@ -90,7 +90,7 @@ impl<'a> Member<'a> {
         loop {
             let is_settled = quiet_heartbeats >= SETTLE_HEARTBEATS
                 || self.assigned.len() >= self.topic.partitions as usize;
-            if printer.left == 0 || (is_read && is_settled && !scope.follow) {
+            if printer.left == 0 || (is_read && is_settled && (!scope.follow || scope.until.is_some())) {
                 return Ok(());
             }
             tokio::select! {

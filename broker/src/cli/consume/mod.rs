@@ -1,7 +1,7 @@
 //! `ringfence consume`: records of a topic to stdout.
 
+mod format;
 mod member;
-mod position;
 mod reader;
 mod stable;
 
@@ -14,9 +14,10 @@ use serde_json::{Map, Value, json};
 
 use super::Remote;
 use super::output::CliError;
+use super::position::Position;
 use crate::client::{ClientError, Fetched, Topic};
+use format::Format;
 use member::Member;
-use position::Position;
 use reader::Reader;
 
 /// Print the records of a topic
@@ -26,6 +27,7 @@ use reader::Reader;
   ringfence consume events --partition 3 --from 1000 --max 10 --json
   ringfence consume events --from -10
   ringfence consume events --from 2026-12-01T00:00:00Z
+  ringfence consume events --from -1h --until -30m --format '%I %p:%o %k %v\\n'
   ringfence consume events --from end --follow
   ringfence consume events --group billing --follow
   ringfence consume payments --isolation committed
@@ -39,14 +41,26 @@ pub(super) struct Consume {
     /// Only these partitions [default: all]
     #[arg(long, value_name = "P")]
     partition: Vec<u32>,
-    /// Where to begin in each partition: beginning, end, an offset, -N for the last N offsets, or a time (UTC unless it has a zone)
+    /// Where to begin in each partition: beginning, end, an offset, -N for the last N offsets, a time (UTC unless it has a zone), or an age such as -1h
     #[arg(
         long,
         value_name = "beginning|end|OFFSET|-N|TIME",
         default_value = "beginning",
-        allow_negative_numbers = true
+        allow_hyphen_values = true
     )]
     from: Position,
+    /// Stop in each partition before this offset, or before the first record at or after this time
+    #[arg(
+        long,
+        visible_alias = "to",
+        value_name = "end|OFFSET|-N|TIME",
+        allow_hyphen_values = true
+    )]
+    until: Option<Position>,
+    /// Print each record by this template: %t topic, %p partition, %o offset, %k key, %v value, %h headers, %K and %V
+    /// lengths, %T timestamp in ms, %I time in UTC, \n newline. {hex} or {base64} may follow %k, %v and %h
+    #[arg(long, short, value_name = "TEMPLATE", conflicts_with_all = ["json", "key_separator"])]
+    format: Option<Format>,
     /// Consume as a member of this group, from its committed offsets (--from where it has none), and commit what is printed
     #[arg(long, conflicts_with = "partition", value_parser = super::groups::group_id)]
     group: Option<String>,
@@ -83,23 +97,39 @@ enum Isolation {
 #[derive(Clone, Copy)]
 struct Scope<'a> {
     topic: &'a Topic,
+    until: Option<Position>,
     follow: bool,
     isolation: Isolation,
 }
 
 impl Consume {
+    fn check_range(&self) -> Result<(), CliError> {
+        let message = match self.until {
+            Some(until) if self.from.is_after(until) => "--from is after --until; swap them",
+            Some(Position::Time(ms)) if self.follow && ms > super::wall_clock_ms() => {
+                "--follow cannot wait for a time in the future; give --until an offset, or run the command under `timeout`"
+            }
+            _ => return Ok(()),
+        };
+        Err(CliError::Usage(message.to_owned()))
+    }
+
     pub(super) async fn run(self) -> Result<(), CliError> {
+        self.check_range()?;
         let client = self.remote.connect().await?;
         let topic = client.topic(&self.topic).await?;
         let mut printer = Printer {
             out: BufWriter::new(super::output::stdout()),
             json: self.remote.json,
+            topic: &topic.name,
+            format: self.format.as_ref(),
             key_separator: self.key_separator.as_deref(),
             null_marker: self.null_marker.as_deref().unwrap_or_default().as_bytes(),
             left: self.max.unwrap_or(u64::MAX),
         };
         let scope = Scope {
             topic: &topic,
+            until: self.until,
             follow: self.follow,
             isolation: self.isolation,
         };
@@ -144,6 +174,8 @@ pub(super) fn choose_partitions(topic: &Topic, numbers: &[u32]) -> Result<Vec<Pa
 struct Printer<'a> {
     out: BufWriter<Box<dyn Write>>,
     json: bool,
+    topic: &'a str,
+    format: Option<&'a Format>,
     key_separator: Option<&'a str>,
     null_marker: &'a [u8],
     left: u64,
@@ -163,6 +195,13 @@ impl Printer<'_> {
             if self.json {
                 let object = record_object(fetched.partition.index, &record);
                 writeln!(self.out, "{object}")?;
+            } else if let Some(format) = self.format {
+                format.write(
+                    &mut self.out,
+                    (self.topic, fetched.partition.index),
+                    &record,
+                    self.null_marker,
+                )?;
             } else {
                 self.plain(&record)?;
             }
@@ -211,9 +250,6 @@ fn insert_bytes(object: &mut Map<String, Value>, name: &str, bytes: Option<&[u8]
     match bytes.map(|bytes| (bytes, std::str::from_utf8(bytes))) {
         None => object.insert(name.to_owned(), Value::Null),
         Some((_, Ok(text))) => object.insert(name.to_owned(), json!(text)),
-        Some((bytes, Err(_))) => {
-            let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-            object.insert(format!("{name}_hex"), json!(hex))
-        }
+        Some((bytes, Err(_))) => object.insert(format!("{name}_hex"), json!(super::hex::encode(bytes))),
     };
 }

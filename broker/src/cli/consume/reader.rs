@@ -7,10 +7,10 @@ use std::time::Duration;
 use ringfence_engine::types::{Offset, PartitionId};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::position::Position;
 use super::stable::StableOffsets;
 use super::{Isolation, Scope};
 use crate::cli::output::CliError;
+use crate::cli::position::{LEAST_NUMERIC_TIME, Position};
 use crate::client::{Client, ClientError, Consumer, ConsumerConfig, Fetched, Lookups, StartAt};
 use crate::core::text::joined;
 
@@ -23,7 +23,7 @@ const NOTICE_AFTER: Duration = Duration::from_secs(3);
 /// What to read of a partition.
 struct Span {
     begin: Offset,
-    /// `None` with `--follow`.
+    /// `None` with `--follow` and no `--until`.
     end: Option<Offset>,
 }
 
@@ -33,6 +33,7 @@ impl Span {
         client: Client,
         partition: PartitionId,
         from: Position,
+        until: Option<Position>,
         follow: bool,
         stable_offsets: Option<Rc<StableOffsets>>,
     ) -> Result<Span, ClientError> {
@@ -43,14 +44,29 @@ impl Span {
         let begin = from
             .resolve(&client, partition, stable.map(|stable| stable.offset))
             .await?;
+        let limit = match until {
+            Some(until) => Some(
+                until
+                    .resolve(&client, partition, stable.map(|stable| stable.offset))
+                    .await?
+                    .max(begin),
+            ),
+            None => None,
+        };
         if follow {
-            return Ok(Span { begin, end: None });
+            return Ok(Span { begin, end: limit });
         }
         let mut end = StartAt::End.resolve(&client, partition).await?;
+        if let Some(limit) = limit.filter(|it| *it > end && it.0 >= LEAST_NUMERIC_TIME.unsigned_abs()) {
+            eprintln!(
+                "partition {}: offset {limit} is past the end; write a time like 2026-12-01T00:00:00Z",
+                partition.index
+            );
+        }
         if let Some(stable) = stable {
             // A start beyond the end of the log remains an error.
             end = end.min(stable.offset.max(begin));
-            if stable.lags {
+            if stable.lags && limit.is_none_or(|limit| limit >= end) {
                 eprintln!(
                     "partition {}: stopping at a transaction that is open since offset {}; --follow waits for it",
                     partition.index, stable.offset
@@ -59,7 +75,7 @@ impl Span {
         }
         Ok(Span {
             begin,
-            end: Some(end),
+            end: Some(limit.map_or(end, |limit| limit.min(end))),
         })
     }
 }
@@ -97,7 +113,14 @@ impl Reader {
             notice_at: Some(Instant::now() + NOTICE_AFTER),
         };
         for (partition, from) in positions {
-            let lookup = Span::look_up(client.clone(), partition, from, follow, stable.clone());
+            let lookup = Span::look_up(
+                client.clone(),
+                partition,
+                from,
+                scope.until,
+                follow,
+                stable.clone(),
+            );
             reader.lookups.begin(partition, lookup);
         }
         while let Ok(Some((partition, span))) = timeout(GRACE, reader.lookups.next()).await {

@@ -14,10 +14,7 @@ use ringfence_engine::types::{Offset, ShardId};
 use serde_json::json;
 
 use super::{DumpError, Report, missing, partition_of};
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
+use crate::cli::hex;
 
 /// For files that store two copies of their content.
 const DAMAGED_COPY: &str = "one of its two copies is damaged; the next start writes it again";
@@ -29,9 +26,9 @@ pub(super) fn node_meta(report: &mut Report, path: &Path) -> Result<(), DumpErro
         Ok(meta) => report.item(
             "node",
             vec![
-                ("cluster", json!(hex(&meta.cluster_id))),
+                ("cluster", json!(hex::encode(&meta.cluster_id))),
                 ("node", json!(meta.node_id)),
-                ("disk", json!(hex(&meta.disk_id))),
+                ("disk", json!(hex::encode(&meta.disk_id))),
             ],
         )?,
         Err(error) => report.problem(error)?,

@@ -23,6 +23,7 @@ const BROKER_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Copy)]
 pub(in crate::cli) enum Resource<'a> {
     Topic(&'a str),
+    Group(&'a str),
     /// One broker, or all.
     Brokers(Option<u32>),
 }
@@ -31,6 +32,7 @@ impl Resource<'_> {
     fn kind_and_name(self) -> (i8, String) {
         match self {
             Resource::Topic(name) => (2, name.to_owned()),
+            Resource::Group(name) => (32, name.to_owned()),
             Resource::Brokers(node) => (4, node.map(|it| it.to_string()).unwrap_or_default()),
         }
     }
@@ -40,6 +42,7 @@ impl Resource<'_> {
 pub(in crate::cli) fn source(setting: &SettingDescribed) -> &str {
     let sources = [
         (Origin::Topic, "topic"),
+        (Origin::Group, "group"),
         (Origin::DynamicBroker, "broker"),
         (Origin::DynamicCluster, "cluster"),
         (Origin::Broker, "static"),

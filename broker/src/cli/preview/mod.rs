@@ -94,6 +94,7 @@ async fn forecast(endpoint: &Endpoint, resource: Resource<'_>, edit: &Edit) -> R
             };
             Forecast::of_topic(edit, &brokers, &topic[0])
         }
+        Resource::Group(_) => Ok(Forecast::default()),
         Resource::Brokers(node) => {
             let mut topics = Vec::new();
             if edit.keys().any(live::is_topic_default) {

@@ -10,8 +10,9 @@ use crate::protocol::kafka::groups::{
     ConsumerDescribeRequest, ListGroupsRequest, ListGroupsResponse, ListedGroup,
 };
 use crate::protocol::kafka::share::{
-    AlterShareOffsetsRequest, AlterShareOffsetsResponse, DescribeShareOffsetsRequest,
-    DescribeShareOffsetsResponse, PartitionStart, ShareDescribeResponse, ShareOffsetsQuery, TopicStarts,
+    AlterShareOffsetsRequest, AlterShareOffsetsResponse, DeleteShareOffsetsRequest,
+    DeleteShareOffsetsResponse, DescribeShareOffsetsRequest, DescribeShareOffsetsResponse, PartitionStart,
+    ShareDescribeResponse, ShareOffsetsQuery, ShareTopicName, TopicStarts,
 };
 use crate::protocol::kafka::topics::{ConfigResource, DescribeConfigsRequest, DescribeConfigsResponse};
 use crate::protocol::native::{TIMESTAMP_EARLIEST, TIMESTAMP_LATEST};
@@ -196,6 +197,25 @@ impl GroupClient {
             topics,
             deliveries,
         })
+    }
+
+    pub(crate) async fn delete_share_offsets(&mut self, group: &str, topic: &str) -> Result<()> {
+        let request = DeleteShareOffsetsRequest {
+            group: group.to_owned(),
+            topics: vec![ShareTopicName {
+                name: topic.to_owned(),
+            }],
+        };
+        let verdict = |response: &DeleteShareOffsetsResponse| {
+            check(response.error, response.message.as_deref())?;
+            response
+                .topics
+                .iter()
+                .try_for_each(|it| check(it.error, it.message.as_deref()))
+        };
+        self.call_coordinator(group, (Api::DeleteShareGroupOffsets, 0), &request, verdict)
+            .await
+            .map(drop)
     }
 
     pub(crate) async fn reset_share_group(&mut self, group: &str, starts: &Positions) -> Result<()> {

@@ -69,6 +69,21 @@ pub struct OutgoingRecord<'a> {
     pub value: Option<&'a [u8]>,
 }
 
+/// The bytes of a record's key, value and headers.
+pub(crate) fn payload_bytes(record: &NewRecord<'_>) -> usize {
+    let length = |field: Option<&[u8]>| field.map_or(0, <[u8]>::len);
+    let headers = record
+        .headers
+        .iter()
+        .map(|(name, value)| name.len() + length(*value));
+    length(record.key) + length(record.value) + headers.sum::<usize>()
+}
+
+/// An upper bound of a record's encoded size: lengths and deltas take at most 32 bytes, and 8 more for each header.
+pub(crate) fn max_record_bytes(record: &NewRecord<'_>) -> usize {
+    payload_bytes(record) + 32 + 8 * record.headers.len()
+}
+
 /// Where a record or batch was stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Delivered {
@@ -164,16 +179,23 @@ impl Producer {
         partition: PartitionId,
         record: OutgoingRecord<'_>,
     ) -> Result<Delivery, ClientError> {
-        self.shared.budget.room().await;
-        let handle = self.lane(partition);
-        // A record's overhead besides key and value is at most about 30 bytes.
-        let size = record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len) + 32;
         let new = NewRecord {
             timestamp: record.timestamp,
             key: record.key,
             value: record.value,
             headers: &[],
         };
+        self.send_record(partition, new).await
+    }
+
+    /// Like [`Producer::send`], with headers.
+    pub(crate) async fn send_record(
+        &self,
+        partition: PartitionId,
+        new: NewRecord<'_>,
+    ) -> Result<Delivery, ClientError> {
+        self.shared.budget.room().await;
+        let (handle, size) = (self.lane(partition), max_record_bytes(&new));
         let pushed = handle
             .lane
             .borrow_mut()

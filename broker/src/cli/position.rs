@@ -1,4 +1,4 @@
-//! `--from`: where reading begins in a partition.
+//! A place in a partition, as `--from`, `--until` and `--before` name it.
 
 use std::str::FromStr;
 
@@ -6,6 +6,9 @@ use ringfence_engine::types::{Offset, PartitionId};
 
 use crate::cli::timestamp;
 use crate::client::{Client, ClientError, StartAt};
+
+/// From here on a number could be a date such as 20261201, or seconds or milliseconds since 1970.
+pub(super) const LEAST_NUMERIC_TIME: i64 = 19_700_101;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Position {
@@ -25,12 +28,22 @@ impl FromStr for Position {
             ("end" | "latest", _) => Ok(Position::At(StartAt::End)),
             (_, Ok(count)) if text.starts_with('-') => Ok(Position::Last(count.unsigned_abs())),
             (_, Ok(offset)) => Ok(Position::At(StartAt::Offset(Offset(offset.unsigned_abs())))),
-            _ => timestamp(text).map(Position::Time).ok_or("expected beginning, end, an offset, -N for the last N, or a time such as 2026-12-01T00:00:00Z"),
+            _ => timestamp(text).map(Position::Time).ok_or("expected beginning, end, an offset, -N for the last N, or a time such as 2026-12-01T00:00:00Z or -1h"),
         }
     }
 }
 
 impl Position {
+    /// False if that depends on the records.
+    pub(super) fn is_after(self, other: Position) -> bool {
+        match (self, other) {
+            (Position::At(StartAt::Offset(own)), Position::At(StartAt::Offset(other))) => own > other,
+            (Position::Last(own), Position::Last(other)) => own < other,
+            (Position::Time(own), Position::Time(other)) => own > other,
+            _ => false,
+        }
+    }
+
     /// `stable` takes the place of the high watermark as the end.
     pub(super) async fn resolve(
         self,

@@ -1,21 +1,26 @@
 //! `ringfence produce`: lines of stdin become records.
 
+mod json;
+mod rules;
+
 use std::convert::Infallible;
 use std::io::{IsTerminal, Read, Write};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
-use ringfence_engine::batch::HEADER_BYTES;
+use ringfence_engine::batch::{HEADER_BYTES, NewRecord};
 use ringfence_engine::limits::MAX_BATCH_BYTES;
 use serde_json::json;
 use tokio::sync::mpsc;
 
-use super::Remote;
 use super::output::CliError;
-use crate::client::{Client, ClientError, OutgoingRecord, Partitioner, Producer, ProducerConfig, Topic};
+use super::{Remote, wall_clock_ms};
+use crate::client::{ClientError, Partitioner, Producer, ProducerConfig, Topic, payload_bytes};
 use crate::protocol::native::Acks;
 use crate::settings::units;
+use json::JsonRecord;
+use rules::TopicRules;
 
 /// Write the lines of stdin into a topic, one record each
 #[derive(Debug, Args)]
@@ -24,6 +29,8 @@ use crate::settings::units;
   ringfence produce events --partition 3 --acks 1 < lines.txt
   ringfence produce events --key-separator ':' < keyed.txt
   echo 'user-7:NULL' | ringfence produce profiles --key-separator ':' --null-marker NULL
+  echo paid | ringfence produce orders --key order-7 --header source=shop
+  ringfence consume orders --json | ringfence produce orders-copy --input json
 
 Records without a key go to the partitions in turn; records with one go where Kafka's clients put them.
 A summary goes to stderr (one JSON object with --json).")]
@@ -33,10 +40,22 @@ pub(super) struct Produce {
     /// Write all records to this partition
     #[arg(long, value_name = "P")]
     partition: Option<u32>,
+    /// What a line holds
+    #[arg(long, value_enum, default_value_t = Input::Text)]
+    input: Input,
+    /// With --input json, write each record to the partition that it names
+    #[arg(long, conflicts_with = "partition")]
+    keep_partitions: bool,
+    /// Give every record this key
+    #[arg(long, short, conflicts_with = "key_separator", allow_negative_numbers = true)]
+    key: Option<String>,
+    /// Add this header to every record; may be repeated
+    #[arg(long, short = 'H', value_name = "NAME=VALUE", value_parser = header)]
+    header: Vec<(String, String)>,
     /// Split each line into key and value at this text; blank lines are skipped
     #[arg(long, value_name = "S", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     key_separator: Option<String>,
-    /// Write a key or value that equals this text as null; in a compacted topic a null value deletes its key
+    /// Write a key, value or header value that equals this text as null; in a compacted topic a null value deletes its key
     #[arg(long, value_name = "S")]
     null_marker: Option<String>,
     /// Remove a byte order mark from the start of the input, and a carriage return from the end of each line
@@ -53,6 +72,14 @@ pub(super) struct Produce {
     linger_ms: u64,
     #[command(flatten)]
     remote: Remote,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Input {
+    /// The value, or with --key-separator the key and the value
+    Text,
+    /// A record as `consume --json` prints it
+    Json,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -74,6 +101,14 @@ impl From<AcksArg> for Acks {
     }
 }
 
+fn header(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = text
+        .split_once('=')
+        .filter(|(name, _)| !name.is_empty())
+        .ok_or("expected NAME=VALUE, for instance source=shop")?;
+    Ok((name.to_owned(), value.to_owned()))
+}
+
 fn batch_bytes(text: &str) -> Result<usize, String> {
     match units::size::<usize, 1>(text) {
         Ok(bytes) if (1..=MAX_BATCH_BYTES).contains(&bytes) => Ok(bytes),
@@ -89,6 +124,9 @@ const REPORT_AFTER: Duration = Duration::from_secs(5);
 /// The minimum overhead of a record besides its key and value.
 const MIN_RECORD_OVERHEAD: usize = 7;
 
+/// JSON takes up to six bytes for one, as in `\u0000`.
+const MAX_JSON_LINE_BYTES: usize = 6 * MAX_BATCH_BYTES;
+
 /// Bytes read from stdin at once.
 const CHUNK: usize = 256 << 10;
 
@@ -97,29 +135,36 @@ const CHUNKS_AHEAD: usize = 4;
 
 impl Produce {
     pub(super) async fn run(self) -> Result<(), CliError> {
+        self.check_flags()?;
         let client = self.remote.connect().await?;
         let topic = client.topic(&self.topic).await?;
         self.check_partition(&topic)?;
-        let max_batch_bytes = max_message_bytes(&client, &self.topic).await?;
+        let rules = TopicRules::of(&client.describe_topic(&self.topic).await?);
+        if rules.replaces_timestamps && self.input == Input::Json {
+            self.note("the topic replaces timestamps, because its message.timestamp.type is LogAppendTime");
+        }
         let producer = Producer::new(
             &client,
             ProducerConfig {
                 acks: self.acks.into(),
-                batch_bytes: self.batch_bytes.min(max_batch_bytes),
+                batch_bytes: self.batch_bytes.min(rules.max_batch_bytes),
                 linger: Duration::from_millis(self.linger_ms),
                 ..ProducerConfig::default()
             },
         )
         .await?;
         let mut job = Job {
-            separator: self.key_separator.as_deref().map(str::as_bytes),
-            null_marker: self.null_marker.as_deref().map(str::as_bytes),
-            fixed: self.partition,
-            marks: Marks::new(self.strip),
-            is_json: self.remote.json,
+            options: &self,
+            headers: Vec::from_iter(
+                self.header
+                    .iter()
+                    .map(|(name, value)| (name.as_bytes(), self.unless_null(value.as_bytes()))),
+            ),
+            marks: Marks::new(self.strip || self.input == Input::Json),
+            has_noted_partitions: false,
             partitioner: Partitioner::new(topic.partitions),
             producer: &producer,
-            max_batch_bytes,
+            rules,
             topic,
             lines: 0,
             blank_lines: 0,
@@ -138,10 +183,36 @@ impl Produce {
         };
         let summary = job.summary(began.elapsed());
         self.print(&summary)?;
-        sent?;
-        match summary.failed {
-            Some(error) => Err(error.into()),
-            None => Ok(()),
+        let cause = match (sent, summary.failed) {
+            (Ok(()), None) => return Ok(()),
+            (Ok(()), Some(error)) => error.to_string(),
+            (Err(cause), _) => cause,
+        };
+        Err(CliError::failed(format!(
+            "{cause}; {} record(s) were written",
+            summary.acknowledged
+        )))
+    }
+
+    fn check_flags(&self) -> Result<(), CliError> {
+        let message = match self.input {
+            Input::Text if self.keep_partitions => "--keep-partitions needs --input json",
+            Input::Json if self.key_separator.is_some() || self.null_marker.is_some() => {
+                "--input json has its own keys and nulls; leave out --key-separator and --null-marker"
+            }
+            _ => return Ok(()),
+        };
+        Err(CliError::Usage(message.to_owned()))
+    }
+
+    fn unless_null<'a>(&self, field: &'a [u8]) -> Option<&'a [u8]> {
+        (self.null_marker.as_deref().map(str::as_bytes) != Some(field)).then_some(field)
+    }
+
+    fn note(&self, notice: &str) {
+        match self.remote.json {
+            true => eprintln!("{}", json!({ "notice": notice })),
+            false => eprintln!("note: {notice}"),
         }
     }
 
@@ -208,15 +279,14 @@ impl Produce {
 
 /// The work of one run.
 struct Job<'a> {
-    separator: Option<&'a [u8]>,
-    null_marker: Option<&'a [u8]>,
-    fixed: Option<u32>,
+    options: &'a Produce,
+    /// Those of `--header`.
+    headers: Vec<(&'a [u8], Option<&'a [u8]>)>,
     marks: Marks,
-    is_json: bool,
+    has_noted_partitions: bool,
     partitioner: Partitioner,
     producer: &'a Producer,
-    /// Largest batch that the topic takes.
-    max_batch_bytes: usize,
+    rules: TopicRules,
     topic: Topic,
     lines: u64,
     blank_lines: u64,
@@ -233,12 +303,18 @@ struct Summary {
 }
 
 impl Job<'_> {
-    async fn send_all(&mut self) -> Result<(), CliError> {
-        let mut chunks = read_stdin();
+    async fn send_all(&mut self) -> Result<(), String> {
+        let mut chunks = read_stdin(match self.options.input {
+            Input::Text => MAX_BATCH_BYTES,
+            Input::Json => MAX_JSON_LINE_BYTES,
+        });
         let progress = progress();
         while let Some(chunk) = chunks.recv().await {
-            for line in split(&chunk?) {
-                self.send(line).await?;
+            let chunk = chunk.map_err(|fault| format!("line {} {fault}", self.lines + 1))?;
+            for line in split(&chunk) {
+                self.send_line(line)
+                    .await
+                    .map_err(|fault| format!("line {} {fault}", self.lines))?;
             }
             progress.set_position(self.lines);
             progress.set_message(format!("{:.1} MB", self.bytes as f64 / 1e6));
@@ -251,49 +327,116 @@ impl Job<'_> {
         Ok(())
     }
 
-    async fn send(&mut self, line: &[u8]) -> Result<(), CliError> {
+    /// An error continues the sentence "line N ...".
+    async fn send_line(&mut self, line: &[u8]) -> Result<(), String> {
+        let options = self.options;
         let (line, notice) = self.marks.inspect(line, self.lines == 0);
-        match (notice, self.is_json) {
-            (Some(notice), true) => eprintln!("{}", json!({ "notice": notice })),
-            (Some(notice), false) => eprintln!("note: {notice}"),
-            (None, _) => {}
+        if let Some(notice) = notice {
+            options.note(notice);
         }
         self.lines += 1;
-        let (key, value) = match self.separator {
-            None => (None, line),
-            Some(separator) if line.trim_ascii().is_empty() && split_key(line, separator).is_none() => {
+        let separator = options.key_separator.as_deref();
+        let (key, value) = match separator.and_then(|it| split_key(line, it.as_bytes())) {
+            Some((key, value)) => (options.unless_null(key), value),
+            None if separator.is_none() && options.input == Input::Text => (None, line),
+            None if line.trim_ascii().is_empty() => {
                 self.blank_lines += 1;
                 return Ok(());
             }
-            Some(separator) => {
-                let (key, value) = split_key(line, separator).ok_or_else(|| {
-                    CliError::failed(format!(
-                        "line {} has no key separator; the lines before it are written",
-                        self.lines
-                    ))
-                })?;
-                (Some(key), value)
-            }
+            None if options.input == Input::Json => return self.send_json(line).await,
+            None => return Err("has no key separator".to_owned()),
         };
-        let [key, value] = [key, Some(value)].map(|field| field.filter(|_| field != self.null_marker));
-        let size =
-            HEADER_BYTES + MIN_RECORD_OVERHEAD + key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
-        if size > self.max_batch_bytes {
-            return Err(CliError::failed(format!(
-                "line {} makes a batch of {size} bytes, the topic takes {} (max.message.bytes); the lines before it \
-                 are written",
-                self.lines, self.max_batch_bytes
-            )));
-        }
-        let index = self.fixed.unwrap_or_else(|| self.partitioner.choose(key));
-        let record = OutgoingRecord {
-            timestamp: wall_clock_ms(),
+        let now_ms = wall_clock_ms();
+        let record = NewRecord {
+            timestamp: now_ms,
             key,
-            value,
+            value: options.unless_null(value),
+            headers: &[],
         };
-        self.producer.send(self.topic.partition(index), record).await?;
+        self.send(record, None, now_ms).await?;
         self.bytes += line.len() as u64;
         Ok(())
+    }
+
+    async fn send_json(&mut self, line: &[u8]) -> Result<(), String> {
+        let parsed = JsonRecord::parse(line).map_err(|why| format!("is not a record: {why}"))?;
+        let headers = Vec::from_iter(
+            parsed
+                .headers
+                .iter()
+                .map(|(name, value)| (name.as_slice(), value.as_deref())),
+        );
+        let now_ms = wall_clock_ms();
+        let record = NewRecord {
+            timestamp: parsed.timestamp.unwrap_or(now_ms),
+            key: parsed.key.as_deref(),
+            value: parsed.value.as_deref(),
+            headers: &headers,
+        };
+        self.send(record, parsed.partition, now_ms).await?;
+        self.bytes += payload_bytes(&record) as u64;
+        Ok(())
+    }
+
+    /// Applies `--key` and `--header`. `named` is the partition in the input.
+    async fn send(&mut self, record: NewRecord<'_>, named: Option<u32>, now_ms: i64) -> Result<(), String> {
+        let options = self.options;
+        let key = options
+            .key
+            .as_ref()
+            .map_or(record.key, |key| options.unless_null(key.as_bytes()));
+        let index = self.choose_partition(key, named)?;
+        let headers = [record.headers, self.headers.as_slice()].concat();
+        let record = NewRecord {
+            key,
+            headers: &headers,
+            ..record
+        };
+        let (size, limit) = (
+            HEADER_BYTES + MIN_RECORD_OVERHEAD + payload_bytes(&record),
+            self.rules.max_batch_bytes,
+        );
+        if size > limit {
+            return Err(format!(
+                "makes a batch of {size} bytes, the topic takes {limit} (max.message.bytes)"
+            ));
+        }
+        // A broker refuses whole batches. Sent alone, a bad record takes no good one with it, and its line is known.
+        let is_alone = self.rules.may_refuse(&record, now_ms);
+        if is_alone {
+            self.producer.flush().await;
+        }
+        let failed = |error: ClientError| format!("failed: {error}");
+        let delivery = self
+            .producer
+            .send_record(self.topic.partition(index), record)
+            .await
+            .map_err(failed)?;
+        if is_alone {
+            self.producer.flush().await;
+            delivery.wait().await.map_err(failed)?;
+        }
+        Ok(())
+    }
+
+    fn choose_partition(&mut self, key: Option<&[u8]>, named: Option<u32>) -> Result<u32, String> {
+        let count = self.topic.partitions;
+        let index = match (self.options.partition, named) {
+            (Some(fixed), _) => return Ok(fixed),
+            (_, Some(named)) if self.options.keep_partitions && named >= count => {
+                return Err(format!(
+                    "names partition {named}, but the topic has {count}; add partitions, or leave out --keep-partitions"
+                ));
+            }
+            // Records without a key keep their order.
+            (_, Some(named)) if self.options.keep_partitions || key.is_none() => named % count.max(1),
+            _ => self.partitioner.choose(key),
+        };
+        if named.is_some_and(|named| named != index && named < count) && !self.has_noted_partitions {
+            self.has_noted_partitions = true;
+            self.options.note("records go to the partitions of their keys, not to those that they name, unless you add --keep-partitions");
+        }
+        Ok(index)
     }
 
     fn summary(&self, took: Duration) -> Summary {
@@ -309,20 +452,6 @@ impl Job<'_> {
     }
 }
 
-/// Largest batch that a topic takes.
-async fn max_message_bytes(client: &Client, topic: &str) -> Result<usize, ClientError> {
-    let topic = client.describe_topic(topic).await?;
-    let setting = topic.settings.iter().find(|s| s.key == "max.message.bytes");
-    let max_batch_bytes = setting.and_then(|setting| setting.value.parse().ok());
-    Ok(max_batch_bytes.unwrap_or(MAX_BATCH_BYTES))
-}
-
-fn wall_clock_ms() -> i64 {
-    // A clock before 1970 gives "no timestamp".
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.map_or(-1, |since| i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
-}
-
 /// A spinner on a terminal; nothing in a pipe, or where the user types the lines.
 fn progress() -> ProgressBar {
     if !std::io::stderr().is_terminal() || std::io::stdin().is_terminal() {
@@ -336,13 +465,13 @@ fn progress() -> ProgressBar {
 }
 
 /// Reads stdin on a thread of its own (reads of a terminal or pipe block); each chunk holds whole lines.
-fn read_stdin() -> mpsc::Receiver<Result<Vec<u8>, CliError>> {
+fn read_stdin(max_line_bytes: usize) -> mpsc::Receiver<Result<Vec<u8>, String>> {
     let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
     std::thread::spawn(move || {
         let mut lines = Lines::default();
         let mut input = std::io::stdin().lock();
         loop {
-            let chunk = match lines.read(&mut input) {
+            let chunk = match lines.read(&mut input, max_line_bytes) {
                 Ok(Some(chunk)) => Ok(chunk),
                 Ok(None) => return,
                 Err(error) => Err(error),
@@ -365,13 +494,13 @@ struct Lines {
 
 impl Lines {
     /// The next piece; the last one may lack its newline. `None` at the end.
-    fn read(&mut self, input: &mut impl Read) -> Result<Option<Vec<u8>>, CliError> {
+    fn read(&mut self, input: &mut impl Read, max_line_bytes: usize) -> Result<Option<Vec<u8>>, String> {
         loop {
             let filled = self.partial.len();
-            if filled > MAX_BATCH_BYTES {
-                return Err(CliError::failed(format!(
-                    "a line is longer than {MAX_BATCH_BYTES} bytes, the most a record batch can hold"
-                )));
+            if filled > max_line_bytes {
+                return Err(format!(
+                    "is longer than {max_line_bytes} bytes, the most a record batch can hold"
+                ));
             }
             self.partial.resize(filled + CHUNK, 0);
             let count = match input.read(&mut self.partial[filled..]) {
@@ -380,7 +509,7 @@ impl Lines {
                     self.partial.truncate(filled);
                     continue;
                 }
-                Err(error) => return Err(CliError::failed(format!("cannot read stdin: {error}"))),
+                Err(error) => return Err(format!("cannot be read from stdin: {error}")),
             };
             self.partial.truncate(filled + count);
             if count == 0 {
@@ -486,7 +615,7 @@ mod tests {
         let mut input = Pieces(pieces.to_vec());
         let mut lines = Lines::default();
         let mut found = Vec::new();
-        while let Some(chunk) = lines.read(&mut input).unwrap() {
+        while let Some(chunk) = lines.read(&mut input, MAX_BATCH_BYTES).unwrap() {
             found.extend(split(&chunk).map(|line| String::from_utf8(line.to_vec()).unwrap()));
         }
         assert_eq!(found, expect);

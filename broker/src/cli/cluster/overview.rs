@@ -1,0 +1,114 @@
+//! `ringfence cluster` on a terminal: problems first, and the partitions folded so that they do not push those away.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::text::{self, Row};
+use crate::cli::followers;
+use crate::cli::output::Table;
+use crate::client::ClusterView;
+use crate::core::text::joined;
+use crate::server::partition_state::State;
+use crate::settings::is_internal_topic;
+
+/// Of unhealthy partitions and healthy topics together.
+const MAX_ROWS: usize = 12;
+
+/// `damage` is the rendered list of damaged ranges.
+pub(super) fn cluster(look: &ClusterView, damage: &str, folds: bool) -> String {
+    let rows = text::rows(look);
+    let mut shown = problems(look, &rows) + damage;
+    if shown.is_empty() {
+        shown += "no problems found\n";
+    }
+    shown += "\n";
+    shown += &text::headline(&look.info);
+    shown += &text::brokers(look);
+    shown += &text::notices(&look.info);
+    if !folds || !followers::behind(&look.info).is_empty() {
+        shown += &followers::text(&look.info);
+    }
+    shown
+        + &if folds {
+            folded(rows)
+        } else {
+            text::partitions(rows)
+        }
+}
+
+fn problems(look: &ClusterView, rows: &[Row<'_>]) -> String {
+    let (info, mut lines) = (&look.info, String::new());
+    if info.controller.is_none() {
+        lines += "there is no controller\n";
+    }
+    let behind = followers::behind(info);
+    for node in look.nodes() {
+        let problems = look.broker_problem_names(node);
+        if !problems.is_empty() {
+            lines += &format!("broker {node}: {}\n", problems.join(", "));
+        } else if behind.contains(&node.0) {
+            lines += &format!("broker {node}: behind its leaders\n");
+        }
+    }
+    for alike in rows.chunk_by(|a, b| a.0.rank() == b.0.rank()) {
+        let what = match alike[0].0 {
+            State::Offline { .. } => "are offline",
+            State::LeaderUnresponsive(_) => "have a leader that does not respond",
+            State::Fenced(_) => "refuse writes",
+            State::UnderReplicated { .. } => "are under-replicated",
+            State::Unclean => "had an unclean election",
+            State::Moving { .. } | State::Healthy => continue,
+        };
+        lines += &format!("{} partition(s) {what}\n", alike.len());
+    }
+    lines += &text::metadata_problems(info);
+    lines.extend(look.slow_broker().map(|slow| slow.describe() + "\n"));
+    lines += &text::fenced_shards(info);
+    lines.lines().flat_map(|line| ["PROBLEM: ", line, "\n"]).collect()
+}
+
+fn folded(rows: Vec<Row<'_>>) -> String {
+    if rows.is_empty() {
+        return String::new();
+    }
+    let (internal, own): (Vec<_>, Vec<_>) = rows.into_iter().partition(|row| is_internal_topic(&row.1));
+    let (healthy, mut unhealthy): (Vec<_>, Vec<_>) = own.into_iter().partition(|row| row.0 == State::Healthy);
+    let (count, mut shown) = (unhealthy.len(), String::new());
+    unhealthy.truncate(MAX_ROWS);
+    if count > 0 {
+        shown += &text::partitions(unhealthy);
+    }
+    if count > MAX_ROWS {
+        shown += &format!("... {} more partition(s) are not ok\n", count - MAX_ROWS);
+    }
+    shown += &healthy_topics(&healthy, MAX_ROWS.saturating_sub(count));
+    let mut by_state = BTreeMap::<_, usize>::new();
+    for (state, ..) in internal {
+        *by_state.entry((state.rank(), state.to_string())).or_default() += 1;
+    }
+    for ((_, state), count) in by_state {
+        shown += &format!("{count} internal partition(s): {state}\n");
+    }
+    shown + "--all or --topic NAME lists each partition\n"
+}
+
+fn healthy_topics(rows: &[Row<'_>], max_rows: usize) -> String {
+    let mut table = Table::new(&["TOPIC", "HEALTHY PARTITIONS", "LEADERS"]);
+    let mut topics = rows.chunk_by(|a, b| a.1 == b.1);
+    for topic in topics.by_ref().take(max_rows) {
+        let leaders = BTreeSet::from_iter(topic.iter().filter_map(|row| row.2.leader));
+        table.row(vec![
+            topic[0].1.clone(),
+            topic.len().to_string(),
+            joined(&Vec::from_iter(leaders)),
+        ]);
+    }
+    let shown = if table.is_empty() {
+        String::new()
+    } else {
+        table.text()
+    };
+    match topics.flatten().count() {
+        0 => shown,
+        more => format!("{shown}... {more} more partition(s) are ok\n"),
+    }
+}

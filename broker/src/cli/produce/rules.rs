@@ -1,0 +1,46 @@
+//! What a topic demands of its records.
+
+use ringfence_engine::batch::{HEADER_BYTES, NewRecord};
+use ringfence_engine::limits::MAX_BATCH_BYTES;
+
+use crate::client::max_record_bytes;
+use crate::protocol::native::TopicDescription;
+
+pub(super) struct TopicRules {
+    pub(super) max_batch_bytes: usize,
+    pub(super) replaces_timestamps: bool,
+    needs_keys: bool,
+    max_before_ms: i64,
+    max_after_ms: i64,
+}
+
+impl TopicRules {
+    pub(super) fn of(topic: &TopicDescription) -> TopicRules {
+        let value = |key: &str| {
+            topic
+                .settings
+                .iter()
+                .find(|it| it.key == key)
+                .map_or("", |it| it.value.as_str())
+        };
+        TopicRules {
+            max_batch_bytes: value("max.message.bytes").parse().unwrap_or(MAX_BATCH_BYTES),
+            replaces_timestamps: value("message.timestamp.type") == "LogAppendTime",
+            needs_keys: value("cleanup.policy").contains("compact"),
+            max_before_ms: value("message.timestamp.before.max.ms")
+                .parse()
+                .unwrap_or(i64::MAX),
+            max_after_ms: value("message.timestamp.after.max.ms")
+                .parse()
+                .unwrap_or(i64::MAX),
+        }
+    }
+
+    /// Only a guess: the broker decides, by its own clock.
+    pub(super) fn may_refuse(&self, record: &NewRecord<'_>, now_ms: i64) -> bool {
+        let accepted = now_ms.saturating_sub(self.max_before_ms)..=now_ms.saturating_add(self.max_after_ms);
+        (self.needs_keys && record.key.is_none())
+            || !(self.replaces_timestamps || accepted.contains(&record.timestamp))
+            || HEADER_BYTES + max_record_bytes(record) > self.max_batch_bytes
+    }
+}

@@ -1,0 +1,153 @@
+//! `ringfence topics trim`: deletes the oldest records of partitions.
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use ringfence_engine::types::{Offset, PartitionId};
+use serde_json::json;
+
+use super::Remote;
+use super::consume::choose_partitions;
+use super::output::{self, CliError, Table, or_dash};
+use super::position::Position;
+use crate::client::{Client, ClientError, Lookups, StartAt};
+use crate::settings::is_internal_topic;
+
+/// Delete the records before an offset or a time
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  ringfence topics trim events --before -7d
+  ringfence topics trim events --partition 3 --before 1200 --execute
+  ringfence topics trim events --before end --execute")]
+pub(super) struct Trim {
+    /// The topic
+    name: String,
+    /// Only these partitions [default: all]
+    #[arg(long, value_name = "P")]
+    partition: Vec<u32>,
+    /// The first record to keep: an offset, -N to keep the last N offsets, a time such as 2026-12-01 or -7d, or end to keep none
+    #[arg(long, value_name = "end|OFFSET|-N|TIME", allow_hyphen_values = true)]
+    before: Position,
+    /// Delete the records; without it the new start offsets are only shown
+    #[arg(long)]
+    execute: bool,
+    #[command(flatten)]
+    remote: Remote,
+}
+
+struct Change {
+    old_start: Offset,
+    new_start: Offset,
+    end: Offset,
+    error: Option<ClientError>,
+}
+
+type Changes = BTreeMap<PartitionId, Change>;
+
+impl Trim {
+    pub(super) async fn run(self) -> Result<(), CliError> {
+        let client = self.remote.connect().await?;
+        self.check_topic(&client).await?;
+        let mut changes = self.plan(&client).await?;
+        if self.execute {
+            apply(&client, &mut changes).await;
+        }
+        let printed = self.print(&changes);
+        let errors = Vec::from_iter(changes.values().filter_map(|it| it.error.as_ref()));
+        match errors.first() {
+            Some(error) => Err(CliError::failed(format!(
+                "{} of {} partition(s) did not confirm the deletion: {error}",
+                errors.len(),
+                changes.len()
+            ))),
+            None => printed,
+        }
+    }
+
+    /// Refuses what the brokers would, so that a preview does not promise it.
+    async fn check_topic(&self, client: &Client) -> Result<(), CliError> {
+        let name = &self.name;
+        if is_internal_topic(name) {
+            return Err(CliError::failed(format!(
+                "topic '{name}' is internal, and only the brokers delete its records"
+            )));
+        }
+        let settings = client.describe_topic(name).await?.settings;
+        if settings
+            .iter()
+            .any(|it| it.key == "cleanup.policy" && it.value == "compact")
+        {
+            return Err(CliError::failed(format!(
+                "topic '{name}' is only compacted; delete its keys with tombstones, or add delete to its cleanup.policy"
+            )));
+        }
+        Ok(())
+    }
+
+    async fn plan(&self, client: &Client) -> Result<Changes, CliError> {
+        let (mut lookups, mut changes) = (Lookups::new(), Changes::new());
+        for partition in choose_partitions(&client.topic(&self.name).await?, &self.partition)? {
+            let (client, before) = (client.clone(), self.before);
+            lookups.begin(partition, async move {
+                let old_start = StartAt::Beginning.resolve(&client, partition).await?;
+                Ok(Change {
+                    old_start,
+                    new_start: before.resolve(&client, partition, None).await?.max(old_start),
+                    end: StartAt::End.resolve(&client, partition).await?,
+                    error: None,
+                })
+            });
+        }
+        while let Some((partition, change)) = lookups.next().await {
+            let change = change.map_err(|error| CliError::failed(format!("nothing was deleted: {error}")))?;
+            changes.insert(partition, change);
+        }
+        if let Some((partition, change)) = changes.iter().find(|(_, it)| it.new_start > it.end) {
+            return Err(CliError::failed(format!(
+                "offset {} is past the end {} of partition {}, so nothing was deleted; choose partitions with --partition, write a time like 2026-12-01T00:00:00Z, or delete all records with --before end",
+                change.new_start, change.end, partition.index
+            )));
+        }
+        Ok(changes)
+    }
+
+    fn print(&self, changes: &Changes) -> Result<(), CliError> {
+        let mut table = Table::new(&["PARTITION", "OLD-START", "NEW-START", "END"]);
+        let mut objects = Vec::new();
+        for (partition, it) in changes {
+            let new_start = it.error.is_none().then_some(it.new_start.0);
+            let error = it.error.as_ref().map(ToString::to_string);
+            objects.push(json!({"partition": partition.index, "old_start": it.old_start.0, "new_start": new_start, "end": it.end.0, "error": error}));
+            table.row(vec![
+                partition.index.to_string(),
+                it.old_start.to_string(),
+                or_dash(new_start),
+                it.end.to_string(),
+            ]);
+        }
+        if self.remote.json {
+            return output::json(
+                &json!({"topic": self.name, "executed": self.execute, "partitions": objects}),
+            );
+        }
+        table.print()?;
+        if !self.execute {
+            eprintln!("Nothing was changed; add --execute to delete the records before NEW-START.");
+        }
+        Ok(())
+    }
+}
+
+/// Includes partitions whose leader starts there already: after a timeout, their followers may not.
+async fn apply(client: &Client, changes: &mut Changes) {
+    let mut deletions = Lookups::new();
+    for (&partition, change) in changes.iter() {
+        let (client, before) = (client.clone(), change.new_start);
+        deletions.begin(partition, async move {
+            client.delete_records(partition, before).await
+        });
+    }
+    while let Some((partition, result)) = deletions.next().await {
+        changes.entry(partition).and_modify(|it| it.error = result.err());
+    }
+}
