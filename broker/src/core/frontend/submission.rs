@@ -7,7 +7,6 @@ use super::metering::Metering;
 use super::operation::{NativeCall, Operation, OperationResult, ReplyTo};
 use super::{Action, Context, Frontend, internal_topics, native, share_io};
 use crate::protocol::error::WireError;
-use crate::protocol::native::json::JsonRequest;
 use crate::protocol::native::{FLAG_RESPONSE, share, transaction};
 use crate::protocol::native::{Refusal, Request, Response};
 

@@ -1,7 +1,6 @@
 //! Joins the cluster, and connects the [`Member`] to its session and to the shards.
 
 use std::cell::Cell;
-use std::io::Read;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
