@@ -113,7 +113,7 @@ impl SlowBroker {
     /// For people: what is slow, and the next step.
     pub(crate) fn describe(self) -> String {
         format!(
-            "broker {} has a slow {}, so it leads and is in sync only where it must; check {}",
+            "broker {} has a slow {}, so other brokers take over its partitions wherever they safely can; check {}",
             self.node,
             self.part.name(),
             self.suspects()
