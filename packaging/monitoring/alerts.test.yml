@@ -382,3 +382,36 @@ tests:
             exp_annotations:
               summary: 'Shard 0 of 1 is nearly saturated. Its busiest partitions: t-4 t-2'
               runbook_url: docs/reference/alerts.md#ringfenceshardhot
+
+  - name: certificates with 30 days, 10 days and 10 minutes left, and one that is renewed
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_tls_certificate_expiry_timestamp_seconds{job="a", instance="1", listener="KAFKA"}', values: 2592000x20 }
+      - { series: 'ringfence_tls_certificate_expiry_timestamp_seconds{job="a", instance="1", listener="etcd"}', values: 864000x20 }
+      - { series: 'ringfence_tls_certificate_expiry_timestamp_seconds{job="a", instance="2", listener="KAFKA"}', values: 600x20 }
+      - { series: 'ringfence_tls_certificate_expiry_timestamp_seconds{job="a", instance="3", listener="KAFKA"}', values: 600x8 2592000x11 }
+      - { series: 'ringfence_tls_reload_failed{job="a", instance="2"}', values: 1x20 }
+      - { series: 'ringfence_tls_reload_failed{job="a", instance="3"}', values: 0x14 1 0x4 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="RingfenceCertificateExpiring", job="a", instance="1", listener="etcd"}', value: 1 }
+          - { labels: '{alertname="RingfenceCertificateLastDay", job="a", instance="2", listener="KAFKA"}', value: 1 }
+          - { labels: '{alertname="RingfenceCertificateReloadFailed", job="a", instance="2"}', value: 1 }
+
+  - name: a budget fills up, and another refuses one request
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_budget_used_percent{job="a", instance="1"}', values: 75x20 }
+      - { series: 'ringfence_budget_used_percent{job="a", instance="2"}', values: 60x20 }
+      - { series: 'ringfence_budget_refusals_total{job="a", instance="1"}', values: 0x5 1+1x14 }
+      - { series: 'ringfence_budget_refusals_total{job="a", instance="2"}', values: 0 1x19 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 2m, exp_samples: [] }
+      - { expr: *firing, eval_time: 6m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="RingfenceBudgetNearlyFull", job="a", instance="1"}', value: 1 }
+          - { labels: '{alertname="RingfenceBudgetRefusing", job="a", instance="1"}', value: 1 }

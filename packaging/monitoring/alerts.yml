@@ -253,3 +253,50 @@ groups:
             {{- range printf "sort_desc(ringfence_shard_partition_bytes_per_second{job=%q, instance=%q, shard=%q})" $labels.job $labels.instance $labels.shard | query }}
             {{ .Labels.topic }}-{{ .Labels.partition }}{{ else }} none{{ end }}
           runbook_url: docs/reference/alerts.md#ringfenceshardhot
+
+  - name: ringfence-limits
+    rules:
+      - alert: RingfenceCertificateExpiring
+        expr: 86400 <= (ringfence_tls_certificate_expiry_timestamp_seconds - time()) < 14 * 86400
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The certificate for {{ $labels.listener }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}'
+          runbook_url: docs/reference/alerts.md#ringfencecertificateexpiring
+
+      - alert: RingfenceCertificateLastDay
+        expr: ringfence_tls_certificate_expiry_timestamp_seconds - time() < 86400
+        labels:
+          severity: critical
+        annotations:
+          summary: 'The certificate for {{ $labels.listener }} on {{ $labels.instance }} expires within a day, or has expired'
+          runbook_url: docs/reference/alerts.md#ringfencecertificatelastday
+
+      - alert: RingfenceCertificateReloadFailed
+        expr: ringfence_tls_reload_failed > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} cannot load its changed certificate files'
+          runbook_url: docs/reference/alerts.md#ringfencecertificatereloadfailed
+
+      - alert: RingfenceBudgetNearlyFull
+        expr: ringfence_budget_used_percent > 65
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A memory budget of {{ $labels.instance }} is {{ $value }}% full; refusals can begin at 75%'
+          runbook_url: docs/reference/alerts.md#ringfencebudgetnearlyfull
+
+      # `for` outlasts the window, so that one oversized request pages nobody.
+      - alert: RingfenceBudgetRefusing
+        expr: increase(ringfence_budget_refusals_total[3m]) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.instance }} keeps refusing requests because a memory budget is used up'
+          runbook_url: docs/reference/alerts.md#ringfencebudgetrefusing

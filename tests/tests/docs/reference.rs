@@ -16,7 +16,7 @@ const LATE_METRICS: [&str; 3] = ["follower_lag_bytes", "disk_free_bytes", "etcd_
 const OPTIONAL_METRIC: &str = "etcd_quota_bytes ";
 
 /// The test's brokers may have no samples of these, which need a group, an ISR change, a request, TLS or a slow broker, so their labels are given here.
-const SPARSE_METRICS: [(&str, &[&str]); 12] = [
+const SPARSE_METRICS: [(&str, &[&str]); 13] = [
     ("broker_slow", &["node", "part"]),
     ("group_lag_records", &["group", "topic"]),
     ("partition_isr_changes", &["partition", "topic"]),
@@ -28,6 +28,7 @@ const SPARSE_METRICS: [(&str, &[&str]); 12] = [
     ("topic_fetched_bytes", &["topic"]),
     ("topic_produced_bytes", &["topic"]),
     ("topic_requests", &["topic"]),
+    ("topic_size_bytes", &["topic"]),
     ("tls_certificate_expiry_timestamp_seconds", &["listener"]),
 ];
 

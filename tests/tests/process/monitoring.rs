@@ -22,8 +22,11 @@ use super::{partition, plain};
 /// Does not begin with `ringfence`, so the rules must recognize it by its metrics.
 const JOB: &str = "logs";
 
-/// Exported only with etcd 3.6 and newer.
-const OPTIONAL_METRIC: &str = "ringfence_etcd_quota_bytes";
+/// Exported only with etcd 3.6 and newer, and only with TLS.
+const OPTIONAL_METRICS: [&str; 2] = [
+    "ringfence_etcd_quota_bytes",
+    "ringfence_tls_certificate_expiry_timestamp_seconds",
+];
 
 fn path(file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(file)
@@ -195,7 +198,7 @@ fn rule_metrics(prometheus: &Prometheus) -> BTreeSet<String> {
     let words = rules
         .iter()
         .flat_map(|rule| text(&rule["query"]).split(is_separator));
-    let metrics = words.filter(|word| word.starts_with("ringfence_") && *word != OPTIONAL_METRIC);
+    let metrics = words.filter(|word| word.starts_with("ringfence_") && !OPTIONAL_METRICS.contains(word));
     let metrics: BTreeSet<String> = metrics.map(str::to_owned).collect();
     assert!(!metrics.is_empty());
     metrics
@@ -281,6 +284,8 @@ fn every_query_finds_data_in_a_real_cluster() {
     let partition = partition(cluster.create("t", 1, &[]), 0);
     cluster.wait_in_sync(partition.topic, 1);
     cluster.produce(1, "t", 0..3);
+    prometheus.wait_for("sum(ringfence_produced_records_total) == 3");
+    prometheus.wait_for(r#"count(ringfence_topic_size_bytes{topic="t"} > 0) == 3"#);
     let consumed = cluster.brokers[0].cli(&["consume", "t", "--group", "g", "--max", "1"], b"");
     assert_eq!(consumed.code, 0, "{}", consumed.stderr);
     prometheus.wait_for("count(ringfence_build_info) == 3");

@@ -44,6 +44,7 @@ mod tasks;
 #[cfg(test)]
 pub(crate) mod tests;
 mod timeline;
+mod topic_sizes;
 mod topic_updates;
 mod transactions;
 mod watches;
@@ -148,6 +149,7 @@ pub(crate) struct Shard {
     abort_at: u64,
     publish_at: u64,
     metrics_at: u64,
+    topic_sizes_at: u64,
     sync_latency: RecentLatency,
     recent_stages: RecentStages,
     busiest: busiest::BusiestPartitions,
@@ -248,6 +250,7 @@ impl Shard {
             abort_at: u64::MAX,
             publish_at: 0,
             metrics_at: 0,
+            topic_sizes_at: 0,
             sync_latency: RecentLatency::default(),
             recent_stages: RecentStages::default(),
             busiest: busiest::BusiestPartitions::default(),

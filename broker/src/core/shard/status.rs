@@ -7,6 +7,7 @@ use super::Shard;
 use super::lag::{PartitionCounts, follower_metrics};
 use super::partition::{Partition, Role};
 use super::sweeps::{Job, Sweep};
+use super::topic_sizes::TopicSizes;
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
 use crate::core::in_doubt::SESSION_EXPIRED;
@@ -74,6 +75,13 @@ impl Shard {
                 out,
             );
         }
+        if self.topic_sizes_at <= now.mono {
+            self.topic_sizes_at = now
+                .mono
+                .saturating_add(TopicSizes::interval_ns(self.partitions.len()));
+            let job = Job::Measure(TopicSizes::default());
+            self.sweep(now, Sweep::new(job, self.partitions.keys().copied()), out);
+        }
         let step_ms = self.store.wall_time(now).step_ms().unsigned_abs();
         self.stats.clock_step_seconds.set(step_ms / 1000);
         self.stats.groups.set(self.groups.group_count() as u64);
@@ -105,6 +113,7 @@ impl Shard {
             Job::Count(counts) => slice
                 .filter_map(|id| self.partitions.get(&id))
                 .for_each(|state| counts.add(now, state, &self.metadata, &self.store)),
+            Job::Measure(sizes) => slice.for_each(|id| sizes.add(id, &self.metadata, &self.store)),
             Job::Report { partitions, .. } => partitions.extend(
                 slice.filter_map(|id| Some(self.partition_status(now, id, self.partitions.get(&id)?))),
             ),
@@ -119,6 +128,7 @@ impl Shard {
                 &self.metadata,
                 &self.stats,
             ),
+            Some(Job::Measure(sizes)) => sizes.publish(&self.stats),
             Some(Job::Report { token, partitions }) => self.report(now, token, partitions, out),
         }
     }

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use ringfence_engine::types::PartitionId;
 
 use super::lag::PartitionCounts;
+use super::topic_sizes::TopicSizes;
 use crate::protocol::native::PartitionStatus;
 
 pub(super) const PARTITIONS_PER_TURN: usize = 2048;
@@ -15,6 +16,7 @@ pub(super) enum Job {
         is_full: bool,
     },
     Count(PartitionCounts),
+    Measure(TopicSizes),
     Report {
         token: u64,
         partitions: Vec<PartitionStatus>,

@@ -30,6 +30,8 @@ macro_rules! define_metrics {
             pub(crate) events: EventLog,
             /// The topics that clients have used through this shard, with their names.
             pub(crate) topics: Mutex<BTreeMap<TopicId, (String, Arc<Meter>)>>,
+            /// The name of each topic with replicas on this shard, and their bytes.
+            pub(crate) topic_sizes: Mutex<Arc<BTreeMap<TopicId, (String, u64)>>>,
             pub(super) busiest_partitions: Mutex<Vec<crate::protocol::native::traffic::PartitionLoad>>,
             pub(super) shortage: Mutex<Option<Shortage>>,
             pub(super) latencies: Mutex<crate::core::metadata::slowness::Latencies>,
@@ -123,6 +125,7 @@ define_metrics! {
     Counter pub(crate) journal_writes_delayed "Small journal writes that waited for log.journal.writes.per.second.";
     Counter pub(crate) file_system_syncs "Calls of syncfs, summed over the drives. One serves a round of checkpoints.";
     Counter pub produced_batches "Record batches appended.";
+    Counter pub(crate) produced_records "Records appended to the partitions led here.";
     Counter pub produced_bytes "Bytes of record batches appended.";
     Counter pub produced_duplicates "Batches recognised as retries.";
     Counter pub fetched_bytes "Bytes of record batches in fetch responses.";

@@ -1,4 +1,4 @@
-//! Traffic by topic for `/metrics`, in a bounded number of series.
+//! Traffic and size by topic for `/metrics`, in a bounded number of series.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -8,6 +8,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
 
 use crate::core::stats::ShardStats;
 use crate::protocol::native::traffic::Counts;
@@ -77,6 +78,24 @@ impl TopicMetrics {
         }
         series
     }
+
+    /// The largest topics, and the sum of the rest.
+    fn sizes(&self) -> Vec<(String, u64)> {
+        let mut topics: BTreeMap<String, u64> = BTreeMap::new();
+        for shard in &self.shards {
+            let sizes = Arc::clone(&shard.topic_sizes.lock().unwrap_or_else(PoisonError::into_inner));
+            for (name, bytes) in sizes.values() {
+                *topics.entry(name.clone()).or_default() += bytes;
+            }
+        }
+        let mut topics = Vec::from_iter(topics);
+        if topics.len() > MAX_TOPICS {
+            topics.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
+            let rest = topics.drain(MAX_TOPICS..).map(|(_, bytes)| bytes).sum();
+            topics.push((OTHERS.to_owned(), rest));
+        }
+        topics
+    }
 }
 
 impl Collector for TopicMetrics {
@@ -90,6 +109,13 @@ impl Collector for TopicMetrics {
                     .encode(family.encode_family(&[("topic", topic.as_str())])?)?;
             }
         }
+        let help = format!(
+            "Bytes of this broker's replicas, by topic; beyond the {MAX_TOPICS} largest, summed as {OTHERS}"
+        );
+        let mut family = encoder.encode_descriptor("topic_size_bytes", &help, None, MetricType::Gauge)?;
+        for (topic, bytes) in self.sizes() {
+            ConstGauge::new(bytes as i64).encode(family.encode_family(&[("topic", topic.as_str())])?)?;
+        }
         Ok(())
     }
 }
@@ -100,6 +126,20 @@ mod tests {
 
     use super::*;
     use crate::core::stats::meter::{Count, Meter};
+
+    #[test]
+    fn the_largest_topics_get_sizes_and_the_rest_is_summed() {
+        let stats = Arc::new(ShardStats::default());
+        let topic = |number: u64| {
+            (
+                TopicId(u128::from(number).to_be_bytes()),
+                (number.to_string(), number),
+            )
+        };
+        *stats.topic_sizes.lock().unwrap() = Arc::new((1..=MAX_TOPICS as u64 + 3).map(topic).collect());
+        let sizes = BTreeMap::from_iter(TopicMetrics::new(vec![Arc::clone(&stats), stats]).sizes());
+        assert_eq!((sizes.len(), sizes[OTHERS], sizes["4"]), (MAX_TOPICS + 1, 12, 8));
+    }
 
     #[test]
     fn the_busiest_topics_get_series_and_the_rest_is_summed() {

@@ -411,6 +411,7 @@ impl Produces {
             cx.stats.produced_duplicates.add(1);
         } else {
             cx.stats.produced_batches.add(1);
+            cx.stats.produced_records.add(appended.end.0 - appended.base.0);
             cx.stats.produced_bytes.add(append.bytes as u64);
             state.add_traffic(append.bytes);
         }
