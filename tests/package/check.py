@@ -73,6 +73,26 @@ def check_tree(name, prefix, unit):
     check(f"{name}: systemd accepts the unit", "ringfence" not in complaints)
 
 
+def check_restarts(program, work):
+    """Runs the unit's command with faults that need an operator, and with some that may pass."""
+    unit = dict(line.split("=", 1) for line in Path("packaging/ringfence.service").read_text().splitlines() if "=" in line)
+    config = work / "wrong.properties"
+    flags = f"--data-dir={work}/restarts --cores=1 --journal-bytes=64MiB"
+    _, *arguments = unit["ExecStart"].replace("/etc/ringfence/ringfence.toml", str(config)).replace("$SERVE_FLAGS", flags).split()
+    with socket.create_server(("127.0.0.1", 0)) as busy:
+        for setting, cause, restarts in [
+            ("log.retension.ms=1", "unknown setting", False),
+            ("listeners=KAFKA://127.0.0.1", "HOST:PORT", False),
+            # The resolver rejects an empty label without asking a server.
+            ("listeners=KAFKA://late..invalid:9092", "resolves", True),
+            (f"listeners=ADMIN://127.0.0.1:{busy.getsockname()[1]}", "cannot listen", True),
+        ]:
+            config.write_text(setting)
+            done = subprocess.run([program, *arguments], check=False, text=True, capture_output=True, timeout=300, env={})
+            statuses = ["1"] if restarts else unit["RestartPreventExitStatus"].split()
+            check(f"unit: {'restarts' if restarts else 'stops'} with {setting}", cause in done.stderr and str(done.returncode) in statuses)
+
+
 def container_environment():
     lines = Path("Dockerfile").read_text().splitlines()
     env = dict(line[4:].split("=", 1) for line in lines if line.startswith("ENV "))
@@ -94,6 +114,7 @@ with tempfile.TemporaryDirectory() as folder:
     if USER:
         # What postinst does.
         os.chown(config, 0, USER["group"])
+    check_restarts(tar / "bin/ringfence", work)
     round_trip("deb", work / "deb/usr/bin/ringfence", config, work, {})
     round_trip("tar", tar / "bin/ringfence", tar / "share/ringfence/ringfence.toml", work, container_environment())
 print(f"test result: ok. {len(passed)} passed; 0 failed;")

@@ -1,5 +1,6 @@
 //! `ringfence serve`: reads settings from file, environment and flags, then runs the node.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -11,7 +12,8 @@ use super::output::CliError;
 use super::read_plan;
 use crate::core::fault::Plan;
 use crate::server::control::settings::Host;
-use crate::server::runtime;
+use crate::server::datadir::DataDirError;
+use crate::server::runtime::{self, ServeError};
 use crate::settings::log_levels::LogLevels;
 use crate::settings::{Config, ConfigError, KEYS, Layer, MetadataChoice, Source};
 
@@ -76,6 +78,9 @@ pub(super) struct Serve {
     /// Configuration file (TOML, or Kafka's server.properties)
     #[arg(long, value_name = "FILE", env = "RINGFENCE_CONFIG")]
     config: Option<PathBuf>,
+    /// Exit status for a wrong configuration, so that a supervisor can stop restarting the broker
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
+    config_error_status: u8,
     /// Accept fault plans, which can destroy data: for tests only
     #[arg(long)]
     enable_fault_injection: bool,
@@ -114,6 +119,7 @@ impl Serve {
         let is_disposable = self.dev_parent.map(super::dev::end_with).transpose()?.is_some();
         let (faults, recovers) = (self.faults()?, self.recover_metadata);
         let replacements = self.replace_dir.clone();
+        let config_error_status = self.config_error_status;
         let writer = LogWriter::start(std::io::stderr())
             .map(Arc::new)
             .map_err(|error| CliError::failed(format!("cannot start a thread: {error}")))?;
@@ -131,7 +137,11 @@ impl Serve {
                 from: Source::Flag, ..
             }
             | ConfigError::Missing { .. } => CliError::Usage(error.to_string()),
-            _ => CliError::failed(error.to_string()),
+            _ if is_unresolved_name(&error) => CliError::failed(error.to_string()),
+            _ => CliError::Broke {
+                status: config_error_status,
+                message: error.to_string(),
+            },
         })?;
         if recovers && matches!(config.metadata, MetadataChoice::Embedded) {
             let message =
@@ -152,7 +162,11 @@ impl Serve {
         );
         writer.drain();
         result.map_err(|error| CliError::Broke {
-            status: error.exit_status(),
+            status: if is_misconfigured(&error) {
+                config_error_status
+            } else {
+                error.exit_status()
+            },
             message: error.to_string(),
         })
     }
@@ -204,6 +218,37 @@ impl Serve {
             .filter_map(|(key, value)| Some((key.to_owned(), value?)));
         Layer::flags(self.settings.into_iter().chain(named).collect())
     }
+}
+
+/// Whether a listener's address was refused although it is a well-formed NAME:PORT. DNS may know the name later.
+fn is_unresolved_name(error: &ConfigError) -> bool {
+    let ConfigError::BadValue {
+        key, value, reason, ..
+    } = error
+    else {
+        return false;
+    };
+    let has_name = |address: &str| {
+        let has_port = address
+            .rsplit_once(':')
+            .is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+        has_port && address.parse::<SocketAddr>().is_err()
+    };
+    let mut addresses = value
+        .split(',')
+        .filter_map(|entry| Some(entry.trim().split_once("://")?.1));
+    matches!(key.as_str(), "listeners" | "default.listeners")
+        && addresses.any(|address| has_name(address) && reason.contains(address))
+}
+
+/// Whether the settings contradict the host or the data directory in a way that waiting does not change.
+fn is_misconfigured(error: &ServeError) -> bool {
+    matches!(
+        error,
+        ServeError::Cores(_)
+            | ServeError::OwnTopics { .. }
+            | ServeError::DataDir(DataDirError::OtherNode { .. } | DataDirError::NotOurs { .. })
+    )
 }
 
 /// Addresses as one setting; `None` when there are none.
