@@ -24,6 +24,9 @@ onePerNode: true
 nodeSelector: {}
 tolerations: []
 podAnnotations: {}
+# These two apply to the brokers and to the chart's etcd.
+podLabels: {}
+priorityClassName: ""
 
 # Broker settings, such as `log.retention.ms: 30d`. A change restarts the brokers one at a time.
 config: {}
@@ -31,10 +34,37 @@ config: {}
 envSecret: ""
 # Rebuilds the metadata in an empty etcd from the brokers' volumes.
 recoverMetadata: false
+# New, empty claims that take the place of lost ones, such as data-1-ringfence-2. A pod reads this when it starts.
+replaceClaims: []
 
 clusterDomain: cluster.local
 # The address given to Kafka clients, such as broker-$(RINGFENCE_NODE_ID).example.com:9092. Default: the pod's name.
 advertisedKafka: ""
+
+# A second Kafka listener for clients outside Kubernetes, with a Service for each broker.
+external:
+  # LoadBalancer, NodePort, or ClusterIP behind a gateway of your own. If empty, there is no such listener.
+  type: ""
+  # The name given to those clients, such as broker-$(RINGFENCE_NODE_ID).example.com. Default with NodePort: the node's IP address.
+  host: ""
+  port: 9094
+  # With NodePort, clients reach broker N at this port plus N.
+  firstNodePort: 31090
+  # For each Service. $(RINGFENCE_NODE_ID) stands for its broker's id.
+  annotations: {}
+  # The networks that a LoadBalancer admits.
+  sourceRanges: []
+  # Allows the listener although clients need neither a login nor a certificate.
+  allowAnonymous: false
+
+# For the Prometheus Operator.
+serviceMonitor:
+  enabled: false
+  # The labels that your Prometheus selects.
+  labels: {}
+  interval: 15s
+  # With tls.sasl: a Secret with the username and password of a user who may describe the cluster.
+  loginSecret: ""
 
 tls:
   # A Secret with ca.pem, and broker-ID.pem and broker-ID.key for each broker. It puts TLS on all listeners.

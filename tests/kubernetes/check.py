@@ -13,9 +13,13 @@ from control_plane import ControlPlane, helm
 from kubelet import create_nodes
 from load import Load
 from release import CHART, Release
+from rendered import advertised, broker, is_ready, render
 
 IMAGES = "--set=image=ringfence:test,etcd.image=etcd:test"
 OTHER_VALUES = "--set=volumes.count=2,volumes.storageClass=nvme,onePerNode=false,recoverMetadata=true,tls.secret=tls"
+NODE_PORTS = "--set=external.type=NodePort,external.allowAnonymous=true"
+BALANCERS = "--set=external.type=LoadBalancer,external.allowAnonymous=true,external.host=b$(RINGFENCE_NODE_ID).test,external.port=443"
+MONITOR = "--set=serviceMonitor.enabled=true,serviceMonitor.loginSecret=login,tls.secret=tls,tls.sasl=true"
 BAD_VALUES = {
     "image=": "image is not set",
     "etcd.image=": "there is no etcd",
@@ -27,6 +31,17 @@ BAD_VALUES = {
     r"config.node\.id=1": "the chart sets node.id",
     r"config.etcd\.password=x": "envSecret",
     "config.log.level=debug": "one key",
+    r"podLabels.app\.kubernetes\.io/name=x": "another label",
+    "replaceClaims={/data/1}": "not a broker's claim",
+    "replaceClaims={data-1-release-name-0}": "not a broker's claim",
+    "replaceClaims={data-0-release-name-0}": "all claims",
+    "external.type=NodePort": "allowAnonymous",
+    "external.type=NodePort,external.host=kafka:9094": "not a host name",
+    "external.type=NodePort,external.sourceRanges={10.0.0.0/8}": "only a LoadBalancer",
+    "external.type=NodePort,external.port=null": "reset-then-reuse",
+    r"external.type=NodePort,config.listener\.security\.protocol\.map=KAFKA:SSL": "add the listener",
+    "external.type=LoadBalancer,external.host=kafka": "a name of its own",
+    "serviceMonitor.enabled=true,tls.secret=tls,tls.sasl=true": "loginSecret",
 }
 passed = []
 
@@ -46,11 +61,45 @@ def refusal(action, *arguments, **options):
 
 
 def lint(work):
-    for values in ([IMAGES], [IMAGES, OTHER_VALUES]):
+    for values in ([IMAGES], [IMAGES, OTHER_VALUES], [IMAGES, BALANCERS, MONITOR]):
         check("helm lint passes", " 0 chart(s) failed" in helm(work, "lint", "--strict", CHART, *values))
     check("each volume is a log directory", "/data/0,/data/1\n" in helm(work, "template", CHART, IMAGES, OTHER_VALUES))
     for value, cause in BAD_VALUES.items():
         check(f"{value} is refused", cause in refusal(helm, work, "template", CHART, IMAGES, "--set", value))
+    check_manifests(work)
+
+
+def check_manifests(work):
+    older = "--set=external=null,serviceMonitor=null,podLabels=null,priorityClassName=null,replaceClaims=null"
+    check("the values of chart 0.1 suffice", render(work, IMAGES, older) == render(work, IMAGES))
+    manifests = render(work, IMAGES, NODE_PORTS, MONITOR, "--set=podLabels.team=a,priorityClassName=high")
+    for name in ("rf", "rf-etcd"):
+        spec = manifests["StatefulSet", name]["spec"]
+        labels, selector = spec["template"]["metadata"]["labels"], spec["selector"]["matchLabels"]
+        check(f"{name}: pod labels stay out of the selector", labels == selector | {"team": "a"} != selector)
+        check(f"{name}: has the priority class", spec["template"]["spec"]["priorityClassName"] == "high")
+    selector = manifests["ServiceMonitor", "rf"]["spec"]["selector"]["matchLabels"].items()
+    scraped = [name for (kind, name), it in manifests.items() if kind == "Service" and selector <= it["metadata"]["labels"].items()]
+    check("each broker is scraped once", scraped == ["rf"])
+    service = manifests["Service", "rf-2-external"]["spec"]
+    check("a node port leads to one broker", (service["selector"]["apps.kubernetes.io/pod-index"], service["ports"][0]["nodePort"]) == ("2", 31092))
+    check("outside clients must log in too", "EXTERNAL:SASL_SSL" in manifests["ConfigMap", "rf"]["data"]["ringfence.toml"])
+
+
+def single_pod(work):
+    base = [IMAGES, "--set=volumes.count=2"]
+    for volume in "01":
+        (work / "data" / volume).mkdir(parents=True)
+    for values, outside in {NODE_PORTS: "127.0.0.7:31092", BALANCERS: "b2.test:443"}.items():
+        with broker(work, render(work, *base, values), 2) as ip:
+            check(f"only outside clients are sent to {outside}", [advertised(ip, 9092), advertised(ip, 9094)] == [f"{ip}:9092", outside])
+    shutil.rmtree(work / "data/1")
+    (work / "data/1").mkdir()
+    for node in (1, 2):
+        manifests = render(work, *base, f"--set=replaceClaims={{data-1-rf-{node}}}")
+        with broker(work, manifests, 2) as ip:
+            check(f"the claim of broker {node} is replaced only there", is_ready(ip) == (node == 2))
+    check("replacing a claim starts no rollout", manifests["StatefulSet", "rf"] == render(work, *base)["StatefulSet", "rf"])
 
 
 def install(release):
@@ -141,7 +190,7 @@ def run_releases(work, names):
     with ExitStack() as cleanup:
         api = ControlPlane(work, cleanup)
         create_nodes(api)
-        for name, values in {"defaults": [IMAGES], "variants": [IMAGES, OTHER_VALUES]}.items():
+        for name, values in {"defaults": [IMAGES], "variants": [IMAGES, OTHER_VALUES, NODE_PORTS], "balancers": [IMAGES, BALANCERS]}.items():
             check(f"the API server accepts the {name}", "STATUS: deployed" in helm(work, "install", name, CHART, *values))
         for name in names:
             operate(Release(api, name))
@@ -154,7 +203,9 @@ def main(parts):
         try:
             if "lint" in parts:
                 lint(work)
-            if names := sorted(parts - {"lint"}):
+            if "pod" in parts:
+                single_pod(work)
+            if names := sorted(parts - {"lint", "pod"}):
                 run_releases(work, names)
         except BaseException:
             for log in sorted(work.glob("*.log")):

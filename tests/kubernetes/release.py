@@ -51,6 +51,7 @@ class Release:
             "rack": "zone",
             "seccompProfile": "ringfence.json",
             "tls": {"secret": "tls", "sasl": True},
+            "external": {"type": "LoadBalancer", "host": "broker-$(RINGFENCE_NODE_ID).test"},
             "envSecret": "env",
             "etcd": {"image": "etcd:test", "tlsSecret": "etcd"},
             "config": SETTINGS | logins,

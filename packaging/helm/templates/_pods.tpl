@@ -12,11 +12,18 @@
 {{ dict "app.kubernetes.io/name" "ringfence" "app.kubernetes.io/instance" (first .).Release.Name "app.kubernetes.io/component" (last .) | toJson }}
 {{- end }}
 
+{{- define "ringfence.podLabels" -}}
+{{ merge (include "ringfence.labels" . | fromJson) ((first .).Values.podLabels | default dict) | toJson }}
+{{- end }}
+
 {{- define "ringfence.pod" -}}
 {{- $values := (first .).Values -}}
 automountServiceAccountToken: false
 enableServiceLinks: false
 imagePullSecrets: {{ toJson $values.imagePullSecrets }}
+{{- with $values.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
 # Process 1 would ignore SIGTERM until it has installed its handler.
 shareProcessNamespace: true
 terminationGracePeriodSeconds: 60

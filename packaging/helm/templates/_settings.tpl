@@ -22,6 +22,12 @@
     {{- $_ := set $settings "listener.name.admin.ssl.client.auth" "requested" }}
   {{- end }}
 {{- end }}
+{{- if (.Values.external).type }}
+  {{- $_ := set $settings "listeners" (print $settings.listeners ",EXTERNAL://0.0.0.0:9094") }}
+  {{- $protocol := empty .Values.tls.secret | ternary "PLAINTEXT" (ternary "SASL_SSL" "SSL" .Values.tls.sasl) }}
+  {{- $map := list (get $settings "listener.security.protocol.map") (print "EXTERNAL:" $protocol) }}
+  {{- $_ := set $settings "listener.security.protocol.map" (compact $map | join ",") }}
+{{- end }}
 {{- if .Values.etcd.tlsSecret }}
   {{- $_ := set $settings "etcd.ssl.ca" "/secrets/etcd/ca.crt" }}
   {{- $_ := set $settings "etcd.ssl.certificate" "/secrets/etcd/tls.crt" }}

@@ -1,6 +1,7 @@
 {{- $labels := include "ringfence.labels" (list . "broker") }}
 {{- $host := printf "%s-$(RINGFENCE_NODE_ID).%s" .Release.Name (include "ringfence.domain" .) }}
 {{- $scheme := empty .Values.tls.secret | ternary "HTTP" "HTTPS" }}
+{{- $external := .Values.external | default dict }}
 {{- $volumes := until (int .Values.volumes.count) -}}
 apiVersion: v1
 kind: Service
@@ -42,7 +43,7 @@ spec:
     matchLabels: {{ $labels }}
   template:
     metadata:
-      labels: {{ $labels }}
+      labels: {{ include "ringfence.podLabels" (list . "broker") }}
       annotations: {{ merge (dict "checksum/settings" (include "ringfence.settings" . | sha256sum)) .Values.podAnnotations | toJson }}
     spec:
       {{- include "ringfence.pod" (list . "broker") | nindent 6 }}
@@ -52,8 +53,8 @@ spec:
         - name: broker
           image: {{ required "image is not set; build the Dockerfile, push the image, and pass --set image=NAME:TAG" .Values.image | quote }}
           command:
-            - ringfence
-            - pod
+            - /bin/sh
+            - /config/start.sh
             - --config=/config/ringfence.toml
             {{- if .Values.recoverMetadata }}
             - --recover-metadata
@@ -78,6 +79,20 @@ spec:
               value: /data/{{ join ",/data/" $volumes }}
             - name: RINGFENCE_ADVERTISED_LISTENERS
               value: KAFKA://{{ .Values.advertisedKafka | default (printf "%s:9092" $host) }},NATIVE://{{ $host }}:9192,CONTROLLER://{{ $host }}:9193
+            {{- if $external.type }}
+            - name: EXTERNAL_HOST
+              {{- if $external.host }}
+              value: {{ quote $external.host }}
+              {{- else }}
+              valueFrom:
+                fieldRef: { fieldPath: status.hostIP }
+              {{- end }}
+            {{- if eq $external.type "NodePort" }}
+            - { name: FIRST_NODE_PORT, value: {{ quote $external.firstNodePort }} }
+            {{- else }}
+            - { name: EXTERNAL_PORT, value: {{ quote $external.port }} }
+            {{- end }}
+            {{- end }}
             - name: RINGFENCE_BOOTSTRAP
               value: {{ $host }}:9192
             {{- if .Values.tls.secret }}
@@ -93,6 +108,9 @@ spec:
             - { name: native, containerPort: 9192 }
             - { name: controller, containerPort: 9193 }
             - { name: admin, containerPort: 9644 }
+            {{- if $external.type }}
+            - { name: external, containerPort: 9094 }
+            {{- end }}
           # With a new number of shards, the journals are rewritten before the admin port responds.
           startupProbe:
             httpGet: { path: /livez, port: admin, scheme: {{ $scheme }} }

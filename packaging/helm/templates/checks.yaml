@@ -11,8 +11,48 @@
   {{- end }}
 {{- end }}
 
+{{- range $key, $_ := .Values.podLabels }}
+  {{- if hasKey (include "ringfence.labels" (list $ "broker") | fromJson) $key }}
+    {{- fail (printf "podLabels: the chart selects its pods by %s; use another label" $key) }}
+  {{- end }}
+{{- end }}
+{{- range .Values.replaceClaims }}
+  {{- $volume := splitList "-" . | rest | first | int }}
+  {{- if or (not (regexMatch (printf "^data-%d-%s-(0|[1-9][0-9]*)$" $volume $.Release.Name) .)) (ge $volume (int $.Values.volumes.count)) }}
+    {{- fail (printf "replaceClaims: %q is not a broker's claim; `kubectl get pvc` lists them, as data-VOLUME-%s-BROKER" . $.Release.Name) }}
+  {{- else if eq $volume 0 }}
+    {{- fail (printf "replaceClaims: %s holds its broker's metadata; delete all claims of that broker instead, which needs no value" .) }}
+  {{- end }}
+{{- end }}
+
+{{- /* After `helm upgrade --reuse-values` from chart 0.1, these two values lack their defaults. */}}
+{{- $external := .Values.external | default dict }}
+{{- $monitor := .Values.serviceMonitor | default dict }}
+{{- if or (and $external.type (not (and $external.port $external.firstNodePort))) (and $monitor.enabled (not $monitor.interval)) }}
+  {{- fail "the defaults of external or serviceMonitor are missing; use --reset-then-reuse-values instead of --reuse-values" }}
+{{- end }}
+{{- if and $monitor.enabled .Values.tls.sasl (not $monitor.loginSecret) }}
+  {{- fail "with tls.sasl, Prometheus must log in; set serviceMonitor.loginSecret" }}
+{{- end }}
+{{- if $external.type }}
+  {{- $host := $external.host | default "" }}
+  {{- $map := get .Values.config "listener.security.protocol.map" }}
+  {{- $needsCertificate := and .Values.tls.secret (eq (get .Values.config "ssl.client.auth") "required") }}
+  {{- if not (regexMatch "^[-A-Za-z0-9.]*$" (replace "$(RINGFENCE_NODE_ID)" "0" $host)) }}
+    {{- fail (printf "external.host: %q is not a host name; leave out the scheme and the port" $host) }}
+  {{- else if and (ne $external.type "NodePort") (not (contains "$(RINGFENCE_NODE_ID)" $host)) }}
+    {{- fail "each broker needs a name of its own; set external.host to one like broker-$(RINGFENCE_NODE_ID).example.com" }}
+  {{- else if and $external.sourceRanges (ne $external.type "LoadBalancer") }}
+    {{- fail "only a LoadBalancer enforces external.sourceRanges; remove them, or change external.type" }}
+  {{- else if and $map (not (contains "EXTERNAL:" $map)) }}
+    {{- fail "config: your listener.security.protocol.map replaces the chart's; add the listener EXTERNAL to it" }}
+  {{- else if not (or .Values.tls.sasl $needsCertificate $external.allowAnonymous) }}
+    {{- fail "anyone who reaches the external listener could use it; set tls.secret and tls.sasl, or external.allowAnonymous" }}
+  {{- end }}
+{{- end }}
+
 {{- $managed := dict "node.id" "replicas" "broker.id" "replicas" "log.dirs" "volumes" "log.dir" "volumes" "broker.rack" "rack"
-  "listeners" "advertisedKafka" "advertised.listeners" "advertisedKafka" "metadata.store" "etcd" "io.driver" "seccompProfile" }}
+  "listeners" "external" "advertised.listeners" "advertisedKafka" "metadata.store" "etcd" "io.driver" "seccompProfile" }}
 {{- range $key, $value := .Values.config }}
   {{- if hasKey $managed $key }}
     {{- fail (printf "config: the chart sets %s itself; see the value `%s`" $key (get $managed $key)) }}

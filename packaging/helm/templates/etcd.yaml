@@ -64,7 +64,7 @@ spec:
     matchLabels: {{ $labels }}
   template:
     metadata:
-      labels: {{ $labels }}
+      labels: {{ include "ringfence.podLabels" (list . "etcd") }}
     spec:
       {{- include "ringfence.pod" (list . "etcd") | nindent 6 }}
       nodeSelector: {{ toJson .Values.etcd.nodeSelector }}
