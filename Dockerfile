@@ -15,13 +15,17 @@ USER 999
 ENTRYPOINT ["etcd"]
 
 FROM debian:bookworm-slim
+# For an identity provider whose certificate comes from a public CA.
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates && rm -r /var/lib/apt/lists/*
 RUN useradd --system --uid 999 --user-group ringfence && install -d -m 750 -o ringfence -g ringfence /var/lib/ringfence
 COPY --from=build /out/ /usr/bin/
+COPY packaging/healthcheck /usr/bin/ringfence-healthcheck
 USER 999
 ENV RINGFENCE_LOG_DIRS=/var/lib/ringfence
 # The listeners of a configuration file or of RINGFENCE_LISTENERS replace these.
 ENV RINGFENCE_DEFAULT_LISTENERS=KAFKA://:9092,NATIVE://:9192,CONTROLLER://:9193,ADMIN://:9644
 VOLUME /var/lib/ringfence
 EXPOSE 9092 9192 9193 9644
+HEALTHCHECK --interval=10s --timeout=5s --start-period=30m CMD ["ringfence-healthcheck"]
 ENTRYPOINT ["ringfence"]
 CMD ["serve"]

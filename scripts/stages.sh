@@ -103,7 +103,7 @@ perform() {
     case $1 in
     scripts)
         need shellcheck shellcheck || { skipped scripts "shellcheck is not installed" && return; }
-        shellcheck -x scripts/* .ci/run packaging/debian/p* tests/clients/groups/member.sh tests/clients/cleaned/read.sh \
+        shellcheck -x scripts/* .ci/run packaging/debian/p* packaging/healthcheck tests/clients/groups/member.sh tests/clients/cleaned/read.sh \
             tests/clients/transactions/copier.sh tests/clients/shares/worker.sh
         ;;
     fmt) need_component rustfmt rustfmt && cargo fmt --all --check ;;
