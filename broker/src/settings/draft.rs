@@ -41,7 +41,7 @@ impl Config {
                         errors.push(ConfigError::Contradiction(format!(
                             "setting '{name}' ({}): placeholders are not expanded; write the value itself",
                             layer.from
-                        )))
+                        )));
                     }
                     Ok(true) => {}
                     Err(error) => errors.push(error),

@@ -6,7 +6,6 @@ use super::agreement::{EXTRAS, RULES};
 use super::draft::check_message_size;
 use super::goal::MIN_ISR;
 use super::min_isr::MinIsrDefault;
-use super::topic::TOPIC_KEYS;
 use super::{BrokerSettings, Config, Draft, KEYS, Key, conflicts, foreign, suggestion, units};
 
 const MAX_VALUE_BYTES: usize = 16 << 10;
@@ -155,12 +154,11 @@ pub(crate) fn changed<'a>(
 }
 
 fn why_unknown(name: &str) -> String {
-    match TOPIC_KEYS.iter().find(|key| key.constant_of_broker == Some(name)) {
-        Some(key) => format!("'{name}' is always {}; set {} per topic", key.default, key.name),
-        None if foreign::is_of_kafka(name) => {
+    match foreign::is_of_kafka(name) {
+        true => {
             format!("Kafka's setting '{name}' has no effect here; leave it out")
         }
-        None => format!(
+        false => format!(
             "unknown broker setting '{name}'{}",
             suggestion(name, KEYS.iter().map(|key| key.name))
         ),

@@ -570,7 +570,7 @@ impl Store {
                 self.checkpoint.preparing = Some(self.io.device().rounds().prepare());
             }
             Phase::Syncing if self.commit.data_room() < self.commit.data_capacity() / 8 => {
-                self.io.device().rounds().hurry(now.mono)
+                self.io.device().rounds().hurry(now.mono);
             }
             Phase::Idle | Phase::Syncing | Phase::Flushing | Phase::Closing => {}
             Phase::Capturing { next } => {

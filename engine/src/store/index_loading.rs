@@ -93,7 +93,7 @@ impl Store {
                 _ = self
                     .log(no)
                     .map(|log| log.id)
-                    .and_then(|id| self.begin_segment(id, out))
+                    .and_then(|id| self.begin_segment(id, out));
             }
             None => {}
         }

@@ -3,9 +3,11 @@
 use super::*;
 use crate::core::metadata::boot::{Start, boot};
 use crate::core::metadata::validation::TopicLimits;
+use crate::core::metadata_cache::broker_info;
 use crate::protocol::native::{
-    AddPartitions, ClusterId, ControllerEpoch, DescribeTopic, ElectRequest, ElectionKind, ElectionResult,
-    Move, PartitionState, ReassignRequest, SessionResponse, Setting, ThrottleRequest, TopicState,
+    AddPartitions, AlterTopic, ClusterId, ControllerEpoch, CreateTopic, DeleteTopic, DescribeTopic,
+    ElectRequest, ElectionKind, ElectionResult, Move, PartitionState, ReassignRequest, Request,
+    SessionResponse, Setting, ThrottleRequest, TopicCreated, TopicState,
 };
 use crate::server::store::embedded::Embedded;
 use crate::settings::TopicSettings;

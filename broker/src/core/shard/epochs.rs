@@ -85,7 +85,7 @@ impl Shard {
                 self.with_fetcher(now, out, |it, cx| it.on_fetched(cx, &id, from, &response));
             }
             (EpochLookupWaiter::NextFetch, Ok(())) => {
-                self.with_fetcher(now, out, |it, cx| it.queue_fetch(cx, &id))
+                self.with_fetcher(now, out, |it, cx| it.queue_fetch(cx, &id));
             }
             // Retry later: the damage may be repaired by then.
             (EpochLookupWaiter::Diverged { .. } | EpochLookupWaiter::NextFetch, Err(_)) => {

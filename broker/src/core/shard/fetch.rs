@@ -288,12 +288,12 @@ impl Shard {
                 horizon,
             }) => {
                 return self.with_repairs(now, out, |it, cx| {
-                    it.on_repair_read(cx, (call, index), (partition, offset, horizon), result)
+                    it.on_repair_read(cx, (call, index), (partition, offset, horizon), result);
                 });
             }
             Some(StoreCall::SaveDiverged) => {
                 return self.with_fetcher(now, out, |it, cx| {
-                    it.with_diverged_tails(cx, |tails, cx| tails.on_read(cx, partition, result))
+                    it.with_diverged_tails(cx, |tails, cx| tails.on_read(cx, partition, result));
                 });
             }
             Some(StoreCall::ForkCheck) => {

@@ -26,7 +26,7 @@ impl Shard {
                 self.with_frontend(now, out, |frontend, cx| frontend.work_done(cx, *done));
             }
             Message::Command(_) | Message::Settings(_) if self.topic_updates.is_applying() => {
-                self.topic_updates.hold(message)
+                self.topic_updates.hold(message);
             }
             Message::Command(command) => self.on_command(now, command, out),
             Message::Group(ticket, call) => self.on_group_call(now, ticket, *call, out),

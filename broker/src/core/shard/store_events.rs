@@ -74,7 +74,7 @@ impl Shard {
                     });
                 }
                 Some(StoreCall::FollowerAppend) => {
-                    self.with_fetcher(now, out, |it, cx| it.on_follower_append(cx, partition, &result))
+                    self.with_fetcher(now, out, |it, cx| it.on_follower_append(cx, partition, &result));
                 }
                 _ => {}
             },
@@ -158,7 +158,7 @@ impl Shard {
             }
             Some(StoreCall::Drop(deletion)) => self.on_dropped(now, deletion, id, result, out),
             Some(StoreCall::Repair { task, part }) => {
-                self.with_repairs(now, out, |it, cx| it.on_repaired(cx, task, part, result))
+                self.with_repairs(now, out, |it, cx| it.on_repaired(cx, task, part, result));
             }
             Some(StoreCall::AdoptStart) if result.is_ok() => self.report_log_ends(now, &[id], out),
             Some(StoreCall::Restore) => self.with_repairs(now, out, |it, cx| it.on_restored(cx, id, &result)),
@@ -167,7 +167,7 @@ impl Shard {
             }
             Some(StoreCall::SaveDiverged) => {
                 self.with_fetcher(now, out, |it, cx| {
-                    it.with_diverged_tails(cx, |tails, cx| tails.on_written(cx, id, &result))
+                    it.with_diverged_tails(cx, |tails, cx| tails.on_written(cx, id, &result));
                 });
             }
             Some(StoreCall::LogChange) => {

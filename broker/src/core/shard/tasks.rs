@@ -70,7 +70,7 @@ impl Shard {
                 self.begin_fetch(now, task, parts, out);
             }
             WorkKind::RepairRead(index, part) => {
-                self.with_repairs(now, out, |it, cx| it.serve_repair_read(cx, call, (index, &part)))
+                self.with_repairs(now, out, |it, cx| it.serve_repair_read(cx, call, (index, &part)));
             }
             WorkKind::EpochEnd(lookups) => {
                 self.look_up_epoch_ends(now, call, lookups, Vec::new(), out);
@@ -83,10 +83,10 @@ impl Shard {
                 since_ms,
                 parts,
             } => self.with_repairs(now, out, |it, cx| {
-                it.inspect_partitions(cx, call, inspection, since_ms, parts)
+                it.inspect_partitions(cx, call, inspection, since_ms, parts);
             }),
             WorkKind::Repair(commands) => {
-                self.with_repairs(now, out, |it, cx| it.begin_repair(cx, call, commands))
+                self.with_repairs(now, out, |it, cx| it.begin_repair(cx, call, commands));
             }
             WorkKind::DeleteRecords(deletions) => {
                 self.begin_delete_records(now, call, deadline, deletions, out);

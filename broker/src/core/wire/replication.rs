@@ -222,12 +222,12 @@ impl FetchOutcome {
         match self {
             FetchOutcome::Plain => {}
             FetchOutcome::Diverged(Divergence { epoch, end }) => {
-                (part.diverging_epoch, part.diverging_end) = (Some(epoch), Some(end))
+                (part.diverging_epoch, part.diverging_end) = (Some(epoch), Some(end));
             }
             FetchOutcome::NoCandidate => part.diverging_end = Some(PROBE_OFFSET),
             FetchOutcome::Compacted { .. } if part.records.is_empty() => {}
             FetchOutcome::Compacted { removed, purged } => {
-                (part.diverging_end, part.log_end) = (Some(removed), Some(purged))
+                (part.diverging_end, part.log_end) = (Some(removed), Some(purged));
             }
         }
     }

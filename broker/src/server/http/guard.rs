@@ -113,7 +113,7 @@ impl Guard {
         let (sender, result) = tokio::sync::oneshot::channel();
         self.gateway
             .check(ADMIN, address, self.credential(headers)?, |it| {
-                drop(sender.send(it))
+                drop(sender.send(it));
             })
             .ok()?;
         let result = result

@@ -393,7 +393,7 @@ impl TlsLayer {
                 seq,
                 header,
                 user,
-            }))
+            }));
         };
         let result = self.gateway.check(
             self.gateway.listener_name(call.listener),

@@ -100,7 +100,7 @@ impl Gateway {
         if let Some((subject, rules)) = identity.subject.as_ref().zip(self.principal_rules.get(listener)) {
             match rules.apply(subject) {
                 Some(name) if name != *subject => {
-                    (identity.subject, identity.former_subject) = (Some(name.clone()), Some(name))
+                    (identity.subject, identity.former_subject) = (Some(name.clone()), Some(name));
                 }
                 // Rules for clients must not part the brokers.
                 None if identity.broker.is_none() => {
@@ -124,7 +124,7 @@ impl Gateway {
     ) -> io::Result<()> {
         match check {
             Check::Password(check) => self.passwords.submit(address, || {
-                done(check.run().map(Verified::from).ok_or(SaslError::Credentials))
+                done(check.run().map(Verified::from).ok_or(SaslError::Credentials));
             }),
             Check::Token(token) => self.tokens.submit(listener, token, Box::new(done)),
         }

@@ -75,7 +75,7 @@ fn should_wait<'a>(
                         .replicas
                         .iter()
                         .any(|node| !record.isr.contains(node) && cx.brokers.may_lead(*node, at)),
-                )
+                );
             }
             // Nothing waits that writes or a failover could depend on.
             Some(IsrRequest::Set(isr))

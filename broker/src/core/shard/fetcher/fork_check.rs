@@ -570,7 +570,7 @@ mod tests {
     #[test]
     fn a_compacted_batch_replaces_only_what_no_election_relies_on() {
         let rejected = FetchedPartition {
-            diverging_end: Some(PROBE_OFFSET),
+            diverging_end: Some(Offset(i64::MAX as u64)),
             ..probe(1, 12)
         };
         for (what, check, replaces) in [

@@ -365,7 +365,7 @@ mod tests {
         };
         let mut link = Link::new(LinkId::for_ping(ShardId(0), 2, 1));
         link.state = LinkState::Adopting;
-        link.call(&Request::ClusterInfo, at(5_500).mono, None);
+        link.call(&Request::ClusterInfo, at(5_500).mono, Call::Fetch);
         link.on_response_started(at(100), 8 << 20);
         assert!(link.next_wake() > Some(at(40_000).mono));
         link.on_response_ended(at(20_000));

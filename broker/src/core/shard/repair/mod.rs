@@ -132,7 +132,7 @@ impl Repairs {
                 _ => debug_assert!(false, "no repair has asked for {read:?}"),
             },
             ReadEvent::Lost(read) if read.purpose() == Purpose::Repair => {
-                self.on_repair_link_closed(cx, read.node.0, read.partition)
+                self.on_repair_link_closed(cx, read.node.0, read.partition);
             }
             // The others are repeated after their timeout.
             ReadEvent::Lost(_) => {}
