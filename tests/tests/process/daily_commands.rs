@@ -166,7 +166,7 @@ fn groups_have_settings(broker: &Broker) {
         assert!(
             shown["settings"]
                 .as_array()
-                .unwrap()
+                .expect("a list")
                 .contains(&json!({"key": key, "value": value, "source": source})),
             "{shown}"
         );
