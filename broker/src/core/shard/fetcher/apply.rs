@@ -169,7 +169,9 @@ impl Fetcher {
             stats: cx.stats,
             out: &mut cx.out.disk,
         };
-        call(&mut self.diverged_tails, &mut cx)
+        let result = call(&mut self.diverged_tails, &mut cx);
+        self.diverged_tails.begin_queued(&mut cx);
+        result
     }
 
     /// Ends or renews an earlier stop. A leader that has deleted the offsets cannot show that it ever had the records.

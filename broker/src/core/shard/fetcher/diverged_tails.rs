@@ -36,9 +36,9 @@ pub(in crate::core::shard) struct Context<'a> {
 
 /// The offsets that the leader of `epoch` lacks.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Tail {
-    pub(super) epoch: LeaderEpoch,
-    pub(super) offsets: Range<Offset>,
+pub(in crate::core::shard) struct Tail {
+    pub(in crate::core::shard) epoch: LeaderEpoch,
+    pub(in crate::core::shard) offsets: Range<Offset>,
 }
 
 #[derive(Debug)]
@@ -100,32 +100,62 @@ pub(in crate::core::shard) struct DivergedTails {
     in_flight: BTreeMap<PartitionId, Save>,
     /// Complete, or to be continued.
     idle: BTreeMap<PartitionId, Save>,
+    /// Each begins as soon as another ends.
+    queued: BTreeMap<PartitionId, Save>,
 }
 
 impl DivergedTails {
     /// Returns whether the tail is saved, and otherwise starts or continues that.
-    pub(super) fn ensure_saved(&mut self, cx: &mut Context<'_>, id: PartitionId, tail: Tail) -> bool {
+    pub(in crate::core::shard) fn ensure_saved(
+        &mut self,
+        cx: &mut Context<'_>,
+        id: PartitionId,
+        tail: Tail,
+    ) -> bool {
         if self.in_flight.contains_key(&id) {
             return false;
         }
-        let save = self.idle.remove(&id).filter(|save| save.tail == tail);
+        let save = self
+            .idle
+            .remove(&id)
+            .or_else(|| self.queued.remove(&id))
+            .filter(|save| save.tail == tail);
         self.advance(cx, id, save.unwrap_or_else(|| Save::new(tail)))
     }
 
     /// Forgets a deleted replica.
     pub(super) fn forget(&mut self, id: PartitionId) {
         self.idle.remove(&id);
+        self.unqueue(id);
+    }
+
+    /// In another role, the replica may truncate the offsets or commit them.
+    pub(super) fn unqueue(&mut self, id: PartitionId) {
+        self.queued.remove(&id);
+    }
+
+    pub(super) fn is_queued(&self, id: PartitionId) -> bool {
+        self.queued.contains_key(&id)
+    }
+
+    pub(super) fn begin_queued(&mut self, cx: &mut Context<'_>) {
+        while self.in_flight.len() < MAX_IN_FLIGHT
+            && let Some((id, save)) = self.queued.pop_first()
+        {
+            self.advance(cx, id, save);
+        }
     }
 
     /// Reads the next batches. Returns whether the save is complete.
     fn advance(&mut self, cx: &mut Context<'_>, id: PartitionId, mut save: Save) -> bool {
-        let is_complete = save.next >= save.tail.offsets.end;
-        if is_complete {
+        if save.next >= save.tail.offsets.end {
             save.log_skipped(id);
-        }
-        if is_complete || self.in_flight.len() >= MAX_IN_FLIGHT {
             self.idle.insert(id, save);
-            return is_complete;
+            return true;
+        }
+        if self.in_flight.len() >= MAX_IN_FLIGHT {
+            self.queued.insert(id, save);
+            return false;
         }
         let request = ReadRequest {
             token: cx.store_calls.insert(StoreCall::SaveDiverged),

@@ -13,7 +13,7 @@
 use std::collections::VecDeque;
 
 mod apply;
-mod diverged_tails;
+pub(super) mod diverged_tails;
 mod fork_check;
 mod link;
 
@@ -282,6 +282,7 @@ impl Fetcher {
 
     /// Removes the partition's fetch and acknowledgement from its link.
     pub(super) fn detach(&mut self, cx: &mut Context<'_>, id: PartitionId) {
+        self.diverged_tails.unqueue(id);
         if let Some(state) = cx.partitions.get_mut(&id) {
             self.links.detach(state, cx.reads);
         }
@@ -349,7 +350,7 @@ impl Fetcher {
         };
         let is_reading =
             state.attachment.probing.reads_own_log() || cx.reads.is_pending(Purpose::ForkCheck, state.id());
-        if is_reading && self.links.resting() > FEW_CHECKS {
+        if (is_reading || self.diverged_tails.is_queued(state.id())) && self.links.resting() > FEW_CHECKS {
             self.links.back_off(state, cx.now.after_ms(CHECK_PAUSE_MS));
         } else if let Some(follower) = state.follower_mut() {
             follower.enter(Stage::Ready);

@@ -7,7 +7,9 @@ use ringfence_engine::types::Offset;
 
 use super::replica_repair::spoil;
 use super::replicas::{Nodes, partition};
-use super::rig::MS;
+use super::rig::{self, MS, Rig};
+use crate::core::shard::fetcher::diverged_tails::Tail;
+use crate::protocol::native::Acks;
 
 const BATCHES: u64 = 25;
 
@@ -75,4 +77,29 @@ fn a_save_that_ends_at_the_first_bad_sector_is_caught() {
     use crate::canary::Mutant;
     Mutant::set(Some(Mutant::SaveEndsAtDamage));
     a_tail_is_saved_around_its_unreadable_batches();
+}
+
+#[test]
+fn many_tails_are_saved_without_further_responses_of_the_leader() {
+    let mut rig = Rig::new(1);
+    let (topic, client) = (rig.topic(1, 50, &[]), rig.connect(0));
+    let ids = (0..50).map(|index| rig::at(topic, index));
+    rig.send(
+        client,
+        &rig::produce(Acks::All, ids.clone().map(|id| (id, rig::batch(10))).collect()),
+    );
+    rig.run(500 * MS);
+    for id in ids {
+        let tail = Tail {
+            epoch: ringfence_engine::types::LeaderEpoch(2),
+            offsets: Offset(0)..Offset(1),
+        };
+        rig.act(|shard, now, out| {
+            shard.with_fetcher(now, out, |it, cx| {
+                it.with_diverged_tails(cx, |tails, cx| tails.ensure_saved(cx, id, tail))
+            });
+        });
+    }
+    rig.run(500 * MS);
+    assert_eq!(rig.stats(0).diverged_records_saved.get(), 50);
 }

@@ -130,6 +130,12 @@ impl Rig {
         &mut self.slots[shard].shard
     }
 
+    pub(super) fn act(&mut self, action: impl FnOnce(&mut Shard, Now, &mut Outbox)) {
+        let now = self.now();
+        let slot = &mut self.slots[0];
+        action(&mut slot.shard, now, &mut slot.out);
+    }
+
     pub(super) fn shard(&self, shard: usize) -> &Shard {
         &self.slots[shard].shard
     }
