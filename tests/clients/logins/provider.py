@@ -53,6 +53,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
     def respond(self, status, value):
         body = json.dumps(value).encode()
         self.send_response(status)
+        self.send_header("Content-Type", "application/json")
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)
