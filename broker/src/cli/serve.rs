@@ -97,7 +97,8 @@ pub(super) struct Serve {
 
 /// Every setting of the file, with its variable of the environment.
 fn long_help() -> String {
-    let width = KEYS.iter().map(|key| key.name.len()).max().unwrap_or(0);
+    // The few longer names must not squeeze every description.
+    let width = 42;
     let lines: String = KEYS
         .iter()
         .map(|key| format!("  {:width$}  {}\n", key.name, key.doc))
