@@ -227,7 +227,7 @@ struct Control {
     expelled: Option<String>,
     is_rolled_back: bool,
     budgets: Budgets,
-    /// See [`ControllerCandidate::has_unacked_decisions`].
+    /// See [`candidate::ControllerCandidate::has_unacked_decisions`].
     has_unacked_decisions: Rc<Cell<bool>>,
 }
 
