@@ -124,7 +124,8 @@ fn a_partition_on_a_mount_point_is_deleted() {
     volume.move_to(&logs.join(partition.dir_name()));
     produce(&mut native, partition);
     let segment = "00000000000000000000.log";
-    assert!(volume.path().join(segment).exists());
+    // A first write is acknowledged from the journal.
+    wait_until("the segment", || volume.path().join(segment).exists());
     native.delete_topic("gone").unwrap();
     broker.kill_and_restart();
     wait_until("the deletion", || fs::read_dir(&logs).unwrap().count() == 1);

@@ -136,8 +136,8 @@ fn native_and_control_ports() {
     let advertised = native(broker, broker.setup.identity()).hello.apis;
     assert_eq!(
         advertised.len(),
-        Api::ALL.len() + json_rows::APIS.len() + 4,
-        "only the envelope, PartitionReport, Transaction and ShareState, which other tests authorize, have no row"
+        Api::ALL.len() + json_rows::APIS.len() + 5,
+        "only the envelope, PartitionReport, Transaction and ShareState, which other tests authorize, and the flag for batched reads have no row"
     );
     let send = |identity: &Identity, request: &NativeRequest| {
         format!("{:?}", native(broker, identity).call(request))
