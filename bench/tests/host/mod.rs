@@ -87,11 +87,11 @@ fn three_local_replicas_are_measured_with_and_without_tls() {
         return skip("host_replicas", "there is no etcd in PATH");
     }
     let [data, out] = [(); 2].map(|()| scratch());
-    let output = bench(&format!(
-        "{} --production --cores 1 --only batches-consumers --seconds 0.5 --memory-bytes 128MiB --max-bytes 16MiB",
-        local(data.path(), out.path())
-    ));
-    assert_eq!(output.code, 0, "{}", output.stderr);
+    let output = Command::new(env!("CARGO_BIN_EXE_ringfence-bench")).args(local(data.path(), out.path()).split(' '))
+.args("--production --cores 1 --only batches-consumers --seconds 0.5".split(' ')).args(["--memory-bytes", "128MiB", "--max-bytes", "16MiB"])
+// On a busy machine, an eviction would move the leaders during the run.
+.env("RINGFENCE_SLOW_BROKER_EVICTION_ENABLE", "false").env_remove("RINGFENCE_COMMAND_CONFIG").output().expect("the program starts");
+    assert!(output.status.success(), "{output:?}");
     let system = &written(out.path()).0["systems"][2];
     assert_eq!(system["title"], "Ringfence, 3 replicas × 1 core, TLS");
     assert!(

@@ -134,6 +134,7 @@ impl Rig {
         let now = self.now();
         let slot = &mut self.slots[0];
         action(&mut slot.shard, now, &mut slot.out);
+        slot.shard.pump(now, &mut slot.out);
     }
 
     pub(super) fn shard(&self, shard: usize) -> &Shard {
