@@ -305,10 +305,10 @@ impl Metering {
         &mut self,
         cx: &Context<'_>,
         listener: &Listener,
-        asker: Option<ConnId>,
+        requester: Option<ConnId>,
         request: (&TrafficRequest, &Access),
     ) -> Traffic {
-        let own = asker.and_then(|conn| listener.peer(conn));
+        let own = requester.and_then(|conn| listener.peer(conn));
         let clients = listener.peers().filter(|(peer, state)| {
             Some(*peer) != own
                 && state.replica.is_none()

@@ -122,17 +122,17 @@ impl Frontend {
         }
     }
 
-    /// `asker` is the survey's connection, on the shard that has it.
+    /// `requester` is the survey's connection, on the shard that has it.
     pub(crate) fn report_traffic(
         &mut self,
         cx: &mut Context<'_>,
         mut survey: Box<TrafficSurvey>,
-        asker: Option<ConnId>,
+        requester: Option<ConnId>,
     ) {
         let shard = self.connections.shard();
-        let mut report = self
-            .metering
-            .report(cx, &self.listener, asker, (&survey.request, &survey.access));
+        let mut report =
+            self.metering
+                .report(cx, &self.listener, requester, (&survey.request, &survey.access));
         report
             .shards
             .push(self.metering.activity(cx, shard, &survey.access));

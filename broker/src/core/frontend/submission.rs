@@ -1,4 +1,4 @@
-//! Admits the operations of both protocols, and takes each result to whoever waits for it.
+//! Admits the operations of both protocols, and returns each result to its requester.
 
 use ringfence_engine::io::ConnId;
 use ringfence_engine::io::buf::BufSlice;
