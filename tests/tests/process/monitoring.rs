@@ -302,7 +302,8 @@ fn every_query_finds_data_in_a_real_cluster() {
     // The gauge exists only while a broker is slow.
     let operator = &cluster.brokers[0];
     operator.run("config set slow.broker.eviction.enable=true", "");
-    operator.run("fault scenario slow-network --broker 3 --delay-ms 200", "");
+    // The delay may precede the first ping, and a link that has never been faster passes for distant up to 240 ms.
+    operator.run("fault scenario slow-network --broker 3 --delay-ms 300", "");
     prometheus.wait_for(r#"ALERTS{alertname="RingfenceBrokerSlow", node="3", part="link"}"#);
     operator.run("config set slow.broker.eviction.enable=false", "");
     operator.run("fault clear", "");
