@@ -41,6 +41,17 @@ impl ClusterView {
         replicas.map(|replica| replica.bytes).max().unwrap_or(0)
     }
 
+    /// Whether every broker that responded has the newest state of each partition.
+    pub(crate) fn is_unanimous(&self) -> bool {
+        self.info.partitions.iter().all(|newest| {
+            let mut reports = self
+                .live
+                .iter()
+                .filter_map(|node| self.replicas.get(&(newest.partition, *node)));
+            reports.all(|it| it.partition_epoch == newest.partition_epoch)
+        })
+    }
+
     /// The broker that the controller takes for slow.
     pub(crate) fn slow_broker(&self) -> Option<SlowBroker> {
         let mut figures = self.info.shards.iter().flat_map(|shard| &shard.figures);

@@ -29,7 +29,7 @@ async fn has_recovered(client: &Client) -> bool {
     let status = client.balance(BalanceRequest::Status).await;
     status.is_ok_and(|status| status.brokers.iter().all(is_writable))
         && (client.look(BROKER_TIMEOUT).await)
-            .is_ok_and(|view| view.silent.is_empty() && is_in_sync(&view.info))
+            .is_ok_and(|view| view.silent.is_empty() && view.is_unanimous() && is_in_sync(&view.info))
 }
 
 /// Brokers that were stopped by other means are not waited for.
