@@ -14,6 +14,9 @@ use ringfence_engine::types::Offset;
 
 use super::leader::FollowerIdentity;
 
+/// A healthy follower has compared and truncated its log after fewer refused fetches.
+const STUCK_REFUSALS: u8 = 16;
+
 /// Whether a follower whose log start falls inside this batch restarts its log at the base offset. A filler batch is
 /// clipped instead, because below the leader's log start it also covers records that were deleted rather than
 /// superseded.
@@ -51,6 +54,8 @@ struct FollowerStart {
     highest: Offset,
     /// For a follower that does not report: its log start once it has applied the last response.
     implied: Offset,
+    /// Fetches in a row that did not continue the leader's log.
+    refusals: u8,
 }
 
 /// The leader's view of its followers' log start offsets.
@@ -88,10 +93,22 @@ impl LogStarts {
     }
 
     /// Records a fetch from `offset`, which confirms the implied log start.
-    pub(crate) fn fetched(&mut self, follower_id: FollowerIdentity, offset: Offset) {
+    pub(crate) fn fetched(&mut self, follower_id: FollowerIdentity, offset: Offset, is_valid: bool) {
         if let Some(known) = self.entry(follower_id) {
+            known.refusals = if is_valid {
+                0
+            } else {
+                known.refusals.saturating_add(1)
+            };
             known.start = known.start.max(std::mem::take(&mut known.implied)).min(offset);
         }
+    }
+
+    /// Whether a follower cannot truncate its log, as with a full disk. It does not raise its start until it has.
+    pub(crate) fn is_stuck(&self, node: u32) -> bool {
+        self.followers
+            .get(&node)
+            .is_some_and(|known| known.refusals >= STUCK_REFUSALS)
     }
 
     /// Records that a follower was sent batches from `base` on. If its log starts inside the first batch, it restarts
@@ -140,9 +157,18 @@ mod tests {
     fn only_the_newest_connection_counts() {
         let mut starts = LogStarts::default();
         starts.reported(session(1), Offset(50));
-        starts.fetched(session(2), Offset(100));
+        starts.fetched(session(2), Offset(100), true);
         starts.reported(session(1), Offset(60));
         assert_eq!(starts.of(2), Offset(0));
+    }
+
+    #[test]
+    fn a_follower_is_stuck_only_while_its_fetches_keep_being_refused() {
+        let mut starts = LogStarts::default();
+        for (is_valid, count, expected) in [(false, 5, false), (false, 300, true), (true, 1, false)] {
+            (0..count).for_each(|_| starts.fetched(session(1), Offset(1), is_valid));
+            assert_eq!(starts.is_stuck(2), expected);
+        }
     }
 
     #[test]
@@ -150,7 +176,7 @@ mod tests {
         let mut starts = LogStarts::default();
         starts.implied(session(1), Offset(50));
         assert_eq!(starts.of(2), Offset(0));
-        starts.fetched(session(1), Offset(100));
+        starts.fetched(session(1), Offset(100), true);
         assert_eq!(starts.of(2), Offset(50));
     }
 

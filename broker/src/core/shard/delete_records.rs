@@ -167,6 +167,7 @@ impl Shard {
                 .metadata
                 .brokers()
                 .get(node)
+                .filter(|_| !leader.log_starts.is_stuck(*node))
                 .map(|_| leader.log_starts.deleted_by(*node)),
         };
         let followers = record

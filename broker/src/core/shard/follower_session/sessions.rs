@@ -517,7 +517,9 @@ fn record_fetch(
     requested: &FetchPartition,
     is_valid: bool,
 ) -> bool {
-    leader.log_starts.fetched(session.follower_id, requested.offset);
+    leader
+        .log_starts
+        .fetched(session.follower_id, requested.offset, is_valid);
     let acceptance = match session.accepts_epochs {
         true => leader.acceptance(requested),
         false => Acceptance::Durable,
