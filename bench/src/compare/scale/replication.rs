@@ -25,6 +25,7 @@ pub(super) fn failover(args: &CompareArgs, count: i32) -> Outcome<Column> {
         setup
             .args(&["--enable-fault-injection"])
             .config("slow.broker.eviction.enable", "false")
+            .config("auto.leader.rebalance.enable", "false")
     })?;
     let admin = Tls::Off.admin(&members.node(controller).setup, false);
     admin.create_as(TOPIC, layout(count, nodes), &[])?;
@@ -53,11 +54,22 @@ pub(super) fn failover(args: &CompareArgs, count: i32) -> Outcome<Column> {
     let between = requests(&mut members, &[new, controller]);
     column.push("Failover: requests between brokers", between - before);
 
-    let seconds = rejoin(members.node(old), &admin, || write_each(&mut to_new, &partitions))?;
+    let mut writes = 0;
+    let seconds = rejoin(members.node(old), &admin, || {
+        writes += 1;
+        write_each(&mut to_new, &partitions)
+    })?;
     column.push("Rejoin: until all are in sync, s", seconds);
+    let after = requests(&mut members, &nodes);
+    column.push("Rejoin: requests between brokers", after - between);
+
+    for _ in 0..writes {
+        write_each(&mut to_new, &partitions)?;
+        thread::sleep(POLL);
+    }
     column.push(
-        "Rejoin: requests between brokers",
-        requests(&mut members, &nodes) - between,
+        "The same writes without a rejoin: requests between brokers",
+        requests(&mut members, &nodes) - after,
     );
     Ok(column)
 }

@@ -542,7 +542,12 @@ impl Fetcher {
         {
             follower.on_truncated(view.log_end);
         }
-        self.fetch_when_idle(cx, &id);
+        let is_busy = state.follower().is_some_and(|it| it.stage() == Stage::Busy);
+        if is_busy && state.pending == 0 && !state.failed {
+            self.resume(cx, &id);
+        } else {
+            self.fetch_when_idle(cx, &id);
+        }
     }
 
     /// Fetches again once the store has completed all operations on the partition, with a backoff if one failed.

@@ -6,7 +6,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::{ConnId, NetOp, Socket};
 use ringfence_engine::types::Now;
 
-use super::{FETCH_BYTES, LinkId};
+use super::{FETCH_BYTES, FEW_CHECKS, LinkId};
 use crate::canary::Mutant;
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
@@ -32,6 +32,9 @@ const FURTHER_READ_MS: u64 = 100;
 const MIN_BYTES_PER_MS: u64 = 200;
 /// Backoff before reconnecting to a node.
 const RECONNECT_BACKOFF_MS: u64 = 100;
+/// Deferred partitions wait a millisecond for each one that may still join them, within these bounds.
+const MIN_DEFERRAL_MS: u64 = 100;
+const MAX_DEFERRAL_MS: u64 = 1_000;
 /// Upper bounds of a request's bytes: without its partitions, and for each of them.
 const REQUEST_BYTES: usize = 128;
 const PART_BYTES: usize = 64;
@@ -82,6 +85,9 @@ pub(super) struct Link {
     /// Partitions that are ready to be fetched, and those with a synced offset to acknowledge.
     pub(super) ready: VecDeque<Slot>,
     pub(super) unacked: VecDeque<Slot>,
+    /// Ready partitions that wait for others to share their fetch, and until when.
+    pub(super) deferred: Vec<Slot>,
+    deferred_until: u64,
     /// The number of partitions that use this link, and of those that are registered at the leader.
     pub(super) attached: usize,
     pub(super) registered: usize,
@@ -103,6 +109,8 @@ impl Link {
             max_partitions: 1,
             ready: VecDeque::new(),
             unacked: VecDeque::new(),
+            deferred: Vec::new(),
+            deferred_until: 0,
             attached: 0,
             registered: 0,
             has_queued_reads: false,
@@ -111,9 +119,35 @@ impl Link {
         }
     }
 
-    /// Monotonic time of the next reconnect or request timeout.
+    /// The partitions that are in a backoff, or wait for the store.
+    fn unsettled(&self) -> usize {
+        self.attached
+            .saturating_sub(self.registered + self.ready.len() + self.deferred.len())
+    }
+
+    /// Queues a fetch that may wait. Otherwise each of thousands of truncations would end in a request of its own.
+    pub(super) fn defer(&mut self, now: Now, slot: Slot) {
+        if self.unsettled() <= FEW_CHECKS {
+            return self.ready.push_back(slot);
+        }
+        if self.deferred.is_empty() {
+            self.deferred_until =
+                now.after_ms((self.unsettled() as u64).clamp(MIN_DEFERRAL_MS, MAX_DEFERRAL_MS));
+        }
+        self.deferred.push(slot);
+    }
+
     #[inline]
     pub(super) fn next_wake(&self) -> Option<u64> {
+        match self.deferred.is_empty() {
+            true => self.deadline(),
+            false => Some(self.deferred_until.min(self.deadline().unwrap_or(u64::MAX))),
+        }
+    }
+
+    /// Monotonic time of the next reconnect or request timeout.
+    #[inline]
+    fn deadline(&self) -> Option<u64> {
         match self.state {
             LinkState::Down(at) => {
                 (!self.ready.is_empty() || self.has_queued_reads || self.wants_ping).then_some(at)
@@ -128,7 +162,10 @@ impl Link {
     /// Dials, or closes a dead connection. Returns the connection if it takes requests.
     #[inline]
     pub(super) fn poll(&mut self, now: Now, out: &mut Outbox) -> Option<ConnId> {
-        let is_due = self.next_wake().is_some_and(|at| at <= now.mono);
+        if !self.deferred.is_empty() && (self.deferred_until <= now.mono || self.unsettled() <= FEW_CHECKS) {
+            self.ready.extend(std::mem::take(&mut self.deferred));
+        }
+        let is_due = self.deadline().is_some_and(|at| at <= now.mono);
         let LinkId { node, shard, .. } = self.id;
         match self.state {
             LinkState::Open(conn) if !is_due => {
@@ -356,6 +393,37 @@ mod tests {
     use ringfence_engine::types::ShardId;
 
     use super::*;
+
+    #[test]
+    fn deferred_partitions_wait_for_the_others_but_not_for_long() {
+        let at = |ms: u64| Now {
+            mono: ms * 1_000_000,
+            wall_ms: 0,
+        };
+        let mut partitions = crate::core::shard::partitions::Partitions::default();
+        let id = ringfence_engine::types::PartitionId {
+            topic: Default::default(),
+            index: 0,
+        };
+        partitions.add(id);
+        let slot = partitions.get(&id).unwrap().slot();
+        for (attached, deferred, ms, expected) in [
+            (5, 1, 0, 1),
+            (500, 400, 499, 0),
+            (500, 400, 500, 400),
+            (500, 495, 0, 495),
+        ] {
+            let mut link = Link::new(LinkId::for_ping(ShardId(0), 2, 1));
+            link.attached = attached;
+            (0..deferred).for_each(|_| link.defer(at(0), slot));
+            link.poll(at(ms), &mut Outbox::default());
+            assert_eq!(
+                link.ready.len(),
+                expected,
+                "{deferred} of {attached} after {ms} ms"
+            );
+        }
+    }
 
     #[test]
     fn a_long_response_on_a_narrow_link_does_not_time_out() {

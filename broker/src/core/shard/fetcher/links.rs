@@ -124,6 +124,7 @@ impl Links {
         link.attached -= 1;
         if link.attached == 0 {
             link.ready.clear();
+            link.deferred.clear();
             link.unacked.clear();
         }
     }
@@ -134,6 +135,14 @@ impl Links {
             && !std::mem::replace(&mut state.attachment.is_ready, true)
         {
             link.ready.push_back(state.slot());
+        }
+    }
+
+    pub(super) fn defer_fetch(&mut self, now: Now, metadata: &MetadataCache, state: &mut Partition) {
+        if let Some(link) = self.attach(metadata, state)
+            && !std::mem::replace(&mut state.attachment.is_ready, true)
+        {
+            link.defer(now, state.slot());
         }
     }
 

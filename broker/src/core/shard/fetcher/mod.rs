@@ -280,6 +280,22 @@ impl Fetcher {
         }
     }
 
+    /// Fetches after a backoff, a fork check or a truncation. No commit waits for a replica outside the ISR, so that one may be deferred.
+    fn resume(&mut self, cx: &mut Context<'_>, key: impl Key + Copy) {
+        let Some(state) = cx.partitions.get_mut(key) else {
+            return;
+        };
+        let Some(follower) = state.follower_mut() else {
+            return;
+        };
+        follower.enter(Stage::Ready);
+        if follower.is_in_sync() || cx.in_controlled_shutdown {
+            self.queue_fetch(cx, key);
+        } else {
+            self.links.defer_fetch(cx.now, cx.metadata, state);
+        }
+    }
+
     /// Removes the partition's fetch and acknowledgement from its link.
     pub(super) fn detach(&mut self, cx: &mut Context<'_>, id: PartitionId) {
         self.diverged_tails.unqueue(id);
@@ -352,9 +368,8 @@ impl Fetcher {
             state.attachment.probing.reads_own_log() || cx.reads.is_pending(Purpose::ForkCheck, state.id());
         if (is_reading || self.diverged_tails.is_queued(state.id())) && self.links.resting() > FEW_CHECKS {
             self.links.back_off(state, cx.now.after_ms(CHECK_PAUSE_MS));
-        } else if let Some(follower) = state.follower_mut() {
-            follower.enter(Stage::Ready);
-            self.queue_fetch(cx, slot);
+        } else {
+            self.resume(cx, slot);
         }
     }
 
@@ -608,8 +623,7 @@ impl Fetcher {
             && let Some(follower) = cx.partitions.get_mut(&id).and_then(Partition::follower_mut)
             && let Stage::Resting(_) = follower.stage()
         {
-            follower.enter(Stage::Ready);
-            self.queue_fetch(cx, &id);
+            self.resume(cx, &id);
         }
     }
 
