@@ -359,6 +359,8 @@ pub enum Mutant {
     CatchingUpIsSlowness,
     /// A broker is in sync and leads before the others can connect to it.
     DialingOutProvesReach,
+    /// Each broker applies its own `log.cleanup.policy`.
+    CleanupDefaultIsLocal,
 }
 
 #[cfg(feature = "canary")]

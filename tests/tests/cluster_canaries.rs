@@ -635,6 +635,12 @@ fn a_copy_that_outlasts_its_tombstones_is_caught() {
 }
 
 #[test]
+fn a_cleanup_policy_that_only_one_broker_applies_is_caught() {
+    let canary = Canary::Mutant(Mutant::CleanupDefaultIsLocal);
+    assert_compaction_catches(canary, Compaction::DefaultPolicy, &["nobody deleted"]);
+}
+
+#[test]
 fn compaction_that_changes_offsets_is_caught() {
     let canary = Canary::Engine(Engine::CleanerRenumbers);
     assert_compaction_catches(canary, Compaction::Random, &["offsets changed"]);

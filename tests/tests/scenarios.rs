@@ -398,6 +398,11 @@ fn a_copy_that_outlasts_its_tombstones_resyncs() {
 }
 
 #[test]
+fn one_brokers_cleanup_policy_keeps_retention_away() {
+    compacted(Compaction::DefaultPolicy, 2);
+}
+
+#[test]
 fn moves_during_a_recovery_lose_no_record() {
     told(Scenario::FinishedMove, 2);
     told(Scenario::CancelledMove, 2);

@@ -272,6 +272,9 @@ impl ClusterDefaults {
     }
 
     fn largest(&self, key: &'static str) -> Option<u64> {
+        if Mutant::CleanupDefaultIsLocal.is_on() && key == POLICY {
+            return None;
+        }
         let kept = self.kept.get(key, self.of_cluster(key)).map(|kept| kept.rank);
         self.ranks(key).map(|(_, rank)| rank).chain(kept).max()
     }

@@ -1,4 +1,4 @@
-//! The scenarios `rebuilt-host` and `late-defaults`. One broker's file has the defaults that the operator relies on; the
+//! The scenarios `rebuilt-host`, `late-defaults` and `default-policy`. One broker's file has the defaults that the operator relies on; the
 //! others would delete records after a second. Nobody ever lowers them, so the judge allows no deletion.
 
 use ringfence_engine::io::sim::Crash;
@@ -38,7 +38,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
             },
         )?;
     }
-    leave_to_defaults(cluster)?;
+    leave_to_defaults(cluster, &["retention.ms", MIN_ISR])?;
     restart(cluster, holder, file(None, 3))?;
     check_commits_wait_for(cluster, holder)?;
 
@@ -67,13 +67,38 @@ pub(super) fn run_during_recovery(cluster: &mut Cluster) -> Result<(), Violation
     late_moves::await_recovery(cluster, at)?;
 
     restart_with_isr(cluster, 2, file(None, 1), 1)?;
-    leave_to_defaults(cluster)?;
+    leave_to_defaults(cluster, &["retention.ms", MIN_ISR])?;
     cluster.crash(2, Crash::Kill);
     cluster.wipe(2);
     restart_with_isr(cluster, 2, plain, 1)?;
     cluster.data_lost.remove(&2);
     late_moves::merge_late_copy(cluster, at)?;
     cluster.run_for(2 * RETENTION_NS)
+}
+
+pub(super) fn run_with_cleanup_policy(cluster: &mut Cluster, holder: u32) -> Result<(), Violation> {
+    let restart_with = |cluster: &mut Cluster, policy: &str| {
+        let config = &mut cluster
+            .hosts
+            .get_mut(&holder)
+            .expect("it is a member")
+            .settings
+            .config;
+        config
+            .given
+            .insert("log.cleanup.policy".to_owned(), policy.to_owned());
+        let file = config.topic_defaults.clone();
+        restart(cluster, holder, file)
+    };
+    restart_with(cluster, "compact")?;
+    leave_to_defaults(cluster, &["cleanup.policy"])?;
+    cluster.alter(&[("retention.ms", "1000".to_owned())]);
+    cluster.run_for(3 * SECOND)?;
+    cluster.crash(holder, Crash::Kill);
+    cluster.wipe(holder);
+    restart_with(cluster, "delete")?;
+    cluster.control.kill();
+    cluster.run_for(3 * SECOND)
 }
 
 fn restart(cluster: &mut Cluster, node: u32, file: TopicSettings) -> Result<(), Violation> {
@@ -95,11 +120,11 @@ fn restart_with_isr(
     })
 }
 
-fn leave_to_defaults(cluster: &mut Cluster) -> Result<(), Violation> {
+fn leave_to_defaults(cluster: &mut Cluster, keys: &[&str]) -> Result<(), Violation> {
     let request = Request::AlterTopic(AlterTopic {
         name: cluster.wanted.name.clone(),
         set: Vec::new(),
-        unset: vec!["retention.ms".to_owned(), MIN_ISR.to_owned()],
+        unset: keys.iter().map(ToString::to_string).collect(),
     });
     cluster
         .control
@@ -109,7 +134,7 @@ fn leave_to_defaults(cluster: &mut Cluster) -> Result<(), Violation> {
         cluster
             .topics()
             .iter()
-            .all(|topic| !topic.config.is_chosen(MIN_ISR))
+            .all(|topic| !keys.iter().any(|key| topic.config.is_chosen(key)))
     })
 }
 

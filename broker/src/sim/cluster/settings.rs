@@ -140,7 +140,7 @@ impl Variety {
         let is_fixed = matches!(
             self.plan.scenario,
             Some(Scenario::RebuiltHost | Scenario::LateDefaults)
-        );
+        ) || self.plan.compaction == Some(Compaction::DefaultPolicy);
         if self.rng.odds(1, 4) && !is_fixed {
             *settings = self.settings();
         }

@@ -46,6 +46,8 @@ pub enum Compaction {
     UncleanCopy,
     /// A deposed leader resumes old memory, and writes other records at offsets that its successor has compacted.
     CompactedFork,
+    /// Only one broker's `log.cleanup.policy` keeps retention away from the topic, and then that broker is rebuilt without it.
+    DefaultPolicy,
 }
 
 /// How often a scenario tries to reach the state that it tests.
@@ -69,6 +71,7 @@ impl Cluster {
             Compaction::FailedSplice => super::failed_splice::run,
             Compaction::UncleanCopy => super::unclean_copy::run,
             Compaction::CompactedFork => Cluster::compacted_fork,
+            Compaction::DefaultPolicy => crate::sim::cluster::rebuilt_host::run_with_cleanup_policy,
         };
         let node = self.begin_script()?;
         script(self, node)?;
