@@ -266,13 +266,15 @@ impl MetadataCache {
 
     /// Inserts or replaces a topic. Each partition keeps its newest record, even if updates arrive out of order.
     pub(crate) fn put_topic(&mut self, mut topic: Arc<Topic>) {
-        let version = |record: &PartitionRecord| (record.leader_epoch, record.partition_epoch);
         let known = self
             .by_id
             .get(&topic.id)
             .map_or(&[][..], |known| &known.partitions);
+        if self.topic(topic.id).is_some_and(|it| Arc::ptr_eq(it, &topic)) {
+            return;
+        }
         for (index, old) in known.iter().enumerate().take(topic.partitions.len()) {
-            if version(old) > version(&topic.partitions[index]) {
+            if old.version() > topic.partitions[index].version() {
                 Arc::make_mut(&mut topic).partitions[index] = old.clone();
             }
         }
@@ -280,6 +282,17 @@ impl MetadataCache {
         self.topic_weight = None;
         self.by_name.insert(topic.name.clone(), topic.id);
         self.by_id.insert(topic.id, topic);
+    }
+
+    /// Replaces one record of a known topic, unless that is newer.
+    pub(crate) fn put_record(&mut self, at: PartitionId, record: &PartitionRecord) {
+        if self
+            .partition(at)
+            .is_some_and(|old| old.version() <= record.version() && !old.is_same(record))
+            && let Some(topic) = self.by_id.get_mut(&at.topic)
+        {
+            Arc::make_mut(topic).partitions[at.index as usize] = record.clone();
+        }
     }
 
     pub(crate) fn remove_topic(&mut self, id: TopicId) {

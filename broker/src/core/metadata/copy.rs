@@ -9,7 +9,7 @@ use ringfence_engine::types::TopicId;
 use serde::{Deserialize, Serialize};
 
 use super::prevailing::PrevailingDefaults;
-use super::records::{PartitionRecord, TopicRecord, decode, encode, fetch};
+use super::records::{PartitionRecord, TopicRecord, decode, encode, fetch, same_nodes};
 use super::stamp::Stamp;
 use super::{MetadataError, MetadataStore, Transaction};
 use crate::core::metadata::topic::Topic;
@@ -54,14 +54,12 @@ impl Assignment {
     }
 
     pub(crate) fn matches(&self, record: &PartitionRecord) -> bool {
-        (&self.replicas, &self.adding, &self.removing, &self.dropping)
-            == (
-                &record.replicas,
-                &record.adding,
-                &record.removing,
-                &record.dropping,
-            )
-            && (self.before.is_empty() || self.before == record.before)
+        same_nodes([
+            (&self.replicas, &record.replicas),
+            (&self.adding, &record.adding),
+            (&self.removing, &record.removing),
+            (&self.dropping, &record.dropping),
+        ]) && (self.before.is_empty() || self.before == record.before)
     }
 }
 

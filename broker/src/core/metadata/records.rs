@@ -252,7 +252,46 @@ pub(crate) fn awaited_replicas<N: Copy>(
     needed.iter().copied().filter(|node| !is_running(*node)).collect()
 }
 
+/// Whether the lists of each pair are equal. `==` calls `memcmp`, which on some CPUs takes 100 ns for an empty vector's dangling pointer.
+pub(crate) fn same_nodes<const N: usize>(pairs: [(&[u32], &[u32]); N]) -> bool {
+    pairs
+        .iter()
+        .all(|(a, b)| a.len() == b.len() && (a.is_empty() || a == b))
+}
+
 impl PartitionRecord {
+    /// Orders the records of one partition.
+    pub(crate) fn version(&self) -> (u32, u32) {
+        (self.leader_epoch, self.partition_epoch)
+    }
+
+    /// Like `==`, but fast enough for all partitions of a large topic.
+    pub(crate) fn is_same(&self, other: &PartitionRecord) -> bool {
+        let PartitionRecord {
+            leader,
+            leader_epoch: _,
+            partition_epoch: _,
+            replicas,
+            isr,
+            eligible,
+            unclean,
+            adding,
+            removing,
+            before,
+            dropping,
+        } = self;
+        (self.version(), *leader, *unclean) == (other.version(), other.leader, other.unclean)
+            && same_nodes([
+                (replicas, &other.replicas),
+                (isr, &other.isr),
+                (eligible, &other.eligible),
+                (adding, &other.adding),
+                (removing, &other.removing),
+                (before, &other.before),
+                (dropping, &other.dropping),
+            ])
+    }
+
     /// Whether the replica has to return to the ISR before its broker is in sync.
     ///
     /// A partition without a leader may need a broker that is started only once this one is ready. A replica that a move

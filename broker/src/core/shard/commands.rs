@@ -72,6 +72,7 @@ impl Shard {
                         token,
                         epoch,
                         topics: topics.into(),
+                        current: None,
                     },
                     out,
                 );

@@ -7,7 +7,8 @@ use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
 
 use super::fetcher::Fetcher;
 use super::partition::{Partition, Role};
-use super::topic_updates::TopicUpdate;
+use super::sweeps::PARTITIONS_PER_TURN;
+use super::topic_updates::{TopicDelta, TopicUpdate};
 use super::{Shard, StoreCall};
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
@@ -51,51 +52,39 @@ impl Shard {
         self.partitions.leading(&self.metadata, id, epoch)
     }
 
-    pub(super) fn apply_topic_metadata(&mut self, now: Now, update: TopicUpdate, out: &mut Outbox) {
+    pub(super) fn apply_topic_metadata(&mut self, now: Now, mut update: TopicUpdate, out: &mut Outbox) {
         let TopicUpdate { token, epoch, .. } = update;
         // After a part of the first update, clients would be told that the other topics do not exist.
         let is_first = self.metadata.topics().next().is_none();
         // New defaults and the values that overrule them must take effect together.
         let has_new_defaults = self.topic_defaults != self.metadata.settings().topic.options;
-        let topics = if is_first || has_new_defaults {
-            update.topics
+        let mut budget = if is_first || has_new_defaults {
+            usize::MAX
         } else {
-            self.topic_updates.slice(update)
+            PARTITIONS_PER_TURN
         };
         self.roles_changed = true;
         let before = (self.stats.isr_shrinks.get(), self.stats.isr_expands.get());
-        for topic in topics {
-            let known = self.metadata.topic(topic.id).cloned();
-            if let Some(known) = &known {
-                self.record_changes(now, known, &topic);
+        while budget > 0
+            && let Some(mut delta) = update
+                .current
+                .take()
+                .or_else(|| Some(self.begin_delta(epoch, update.topics.pop_front()?)))
+        {
+            for _ in 0..budget.max(PARTITIONS_PER_TURN) {
+                let Some(id) = delta.left.next() else { break };
+                self.apply_change(now, (token, epoch), id, &delta, out);
             }
-            let previous = known.clone();
-            let known = known.filter(|known| {
-                (&known.name, &known.settings, &known.config) == (&topic.name, &topic.settings, &topic.config)
-            });
-            // Update the metadata first, so that requests rejected by the role change learn the new leader.
-            self.metadata.put_topic(Arc::clone(&topic));
-            self.repairs.on_metadata(topic.id);
-            // An empty log must not stand in for the one on the drive.
-            if crate::core::drives::is_offline(&self.store) {
-                continue;
+            budget = budget.saturating_sub(delta.after.partitions.len());
+            if delta.left.len() > 0 {
+                update.current = Some(delta);
+                break;
             }
-            let owned: Vec<PartitionId> = self.owned(topic.id, 0..topic.partitions.len() as u32).collect();
-            for id in owned {
-                let at = id.index as usize;
-                let same = |known: &Arc<Topic>| known.partitions.get(at) == topic.partitions.get(at);
-                if !(known.as_ref().is_some_and(same) && self.is_up_to_date(id, epoch, &topic.partitions[at]))
-                {
-                    let old = previous.as_ref().and_then(|it| it.partitions.get(at));
-                    if old.is_some_and(|old| {
-                        is_displaced(self.metadata.node().node.0, old, &topic.partitions[at])
-                    }) {
-                        self.set_aside(now, id, &topic, out);
-                    }
-                    self.apply_leader_and_isr(now, token, epoch, id, &topic, out);
-                }
-            }
+            self.repairs.on_metadata(delta.after.id);
+            // The shards share one copy again.
+            self.metadata.put_topic(delta.after);
         }
+        self.topic_updates.keep(update);
 
         // One line per slice: a lost broker changes thousands of partitions at once.
         let shrunk = self.stats.isr_shrinks.get() - before.0;
@@ -113,6 +102,58 @@ impl Shard {
             self.with_repairs(now, out, |it, cx| it.review_resyncs(cx));
             self.commands.on_applied(token, out);
         }
+    }
+
+    /// Finds the partitions that a topic's update concerns. The metadata changes first, so that requests which a change of role
+    /// rejects learn the new leader.
+    fn begin_delta(&mut self, epoch: LeaderEpoch, after: Arc<Topic>) -> TopicDelta {
+        let before = self.metadata.topic(after.id).cloned();
+        let known = before.as_ref().filter(|it| {
+            (&it.name, &it.settings, &it.config) == (&after.name, &after.settings, &after.config)
+        });
+        let changed = self
+            .owned(after.id, 0..after.partitions.len() as u32)
+            .filter(|id| {
+                let record = &after.partitions[id.index as usize];
+                let old = known.and_then(|it| it.partitions.get(id.index as usize));
+                !(old.is_some_and(|old| old.is_same(record)) && self.is_up_to_date(*id, epoch, record))
+            });
+        let left = Vec::from_iter(changed).into_iter();
+        let delta = TopicDelta { before, after, left };
+        self.metadata
+            .put_topic(match delta.left.len() > PARTITIONS_PER_TURN {
+                true => delta.interim(),
+                false => Arc::clone(&delta.after),
+            });
+
+        delta
+    }
+
+    fn apply_change(
+        &mut self,
+        now: Now,
+        (token, epoch): (u64, LeaderEpoch),
+        id: PartitionId,
+        delta: &TopicDelta,
+        out: &mut Outbox,
+    ) {
+        let (topic, at) = (&delta.after, id.index as usize);
+        let (old, new) = (
+            delta.before.as_ref().and_then(|it| it.partitions.get(at)),
+            &topic.partitions[at],
+        );
+        self.metadata.put_record(id, new);
+        if let Some(old) = old {
+            self.record_change(now, &topic.name, id, [old, new]);
+        }
+        // An empty log must not stand in for the one on the drive.
+        if crate::core::drives::is_offline(&self.store) {
+            return;
+        }
+        if old.is_some_and(|old| is_displaced(self.metadata.node().node.0, old, new)) {
+            self.set_aside(now, id, topic, out);
+        }
+        self.apply_leader_and_isr(now, token, epoch, id, topic, out);
     }
 
     /// Changed defaults take effect with an update of the topics, which says where the cluster overrules them.
@@ -146,7 +187,11 @@ impl Shard {
     /// change one partition. Without this check, a broker that rejoins 10,000 ISRs one by one keeps all shards busy for
     /// seconds.
     fn is_up_to_date(&self, id: PartitionId, epoch: LeaderEpoch, record: &PartitionRecord) -> bool {
-        let leads = record.leader == Some(self.metadata.node().node.0);
+        let me = self.metadata.node().node.0;
+        if !record.replicas.contains(&me) {
+            return true;
+        }
+        let leads = record.leader == Some(me);
         let role = if leads { Role::Leading } else { Role::Following };
         let epoch = epoch.max(LeaderEpoch(record.leader_epoch));
         let state = self.partitions.get(&id);

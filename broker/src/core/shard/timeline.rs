@@ -6,26 +6,27 @@ use ringfence_engine::types::{Now, Offset, PartitionId};
 use super::Shard;
 use super::partition::Partition;
 use super::partitions::Partitions;
-use crate::core::metadata::topic::Topic;
+use crate::core::metadata::records::PartitionRecord;
 use crate::core::replica::safety_stop::inherits_unclean;
 use crate::core::stats::ShardStats;
 use crate::core::stats::TruncationKind;
 use crate::protocol::timeline::{Change, Truncation, TruncationCause};
 
 impl Shard {
-    /// Adds partition changes to the timeline. Every replica keeps them, because the controller that made them may
-    /// fail.
-    pub(super) fn record_changes(&self, now: Now, before: &Topic, after: &Topic) {
+    /// Adds a partition's change to the timeline. Every replica keeps it, because the controller that made it may fail.
+    pub(super) fn record_change(
+        &self,
+        now: Now,
+        topic: &str,
+        id: PartitionId,
+        [old, new]: [&PartitionRecord; 2],
+    ) {
         let me = self.metadata.node().node.0;
-        let count = before.partitions.len().min(after.partitions.len());
-        for id in self.owned(after.id, 0..count as u32) {
-            let [old, new] = [before, after].map(|topic| &topic.partitions[id.index as usize]);
-            if let Some(mut change) =
-                Change::between(old, new, now.wall_ms).filter(|_| new.replicas.contains(&me))
-            {
-                change.unclean &= !inherits_unclean(old, new);
-                self.stats.events.observed(&after.name, id, change);
-            }
+        if let Some(mut change) =
+            Change::between(old, new, now.wall_ms).filter(|_| new.replicas.contains(&me))
+        {
+            change.unclean &= !inherits_unclean(old, new);
+            self.stats.events.observed(topic, id, change);
         }
     }
 

@@ -1,11 +1,10 @@
-//! Applies an update of many topics over several turns. A topic is never split, and later commands wait.
+//! Applies a large update of topics over several turns. Later commands wait.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use ringfence_engine::types::LeaderEpoch;
+use ringfence_engine::types::{LeaderEpoch, PartitionId};
 
-use super::sweeps::PARTITIONS_PER_TURN;
 use crate::core::message::Message;
 use crate::core::metadata::topic::Topic;
 
@@ -14,6 +13,30 @@ pub(super) struct TopicUpdate {
     pub(super) token: u64,
     pub(super) epoch: LeaderEpoch,
     pub(super) topics: VecDeque<Arc<Topic>>,
+    /// The topic that is partly applied.
+    pub(super) current: Option<TopicDelta>,
+}
+
+#[derive(Debug)]
+pub(super) struct TopicDelta {
+    pub(super) before: Option<Arc<Topic>>,
+    pub(super) after: Arc<Topic>,
+    /// The shard's partitions whose change is still to be applied.
+    pub(super) left: std::vec::IntoIter<PartitionId>,
+}
+
+impl TopicDelta {
+    /// The new topic with the old records of the partitions that are left. A leader must never see the ISR of a later epoch.
+    pub(super) fn interim(&self) -> Arc<Topic> {
+        let mut topic = Arc::clone(&self.after);
+        for at in self.left.as_slice().iter().map(|id| id.index as usize) {
+            let old = self.before.as_ref().and_then(|it| it.partitions.get(at));
+            if let Some(old) = old.filter(|old| !old.is_same(&topic.partitions[at])) {
+                Arc::make_mut(&mut topic).partitions[at] = old.clone();
+            }
+        }
+        topic
+    }
 }
 
 #[derive(Debug, Default)]
@@ -23,18 +46,10 @@ pub(super) struct TopicUpdates {
 }
 
 impl TopicUpdates {
-    /// Returns this turn's topics, and keeps the others.
-    pub(super) fn slice(&mut self, mut update: TopicUpdate) -> VecDeque<Arc<Topic>> {
+    /// Keeps what a turn has left over.
+    pub(super) fn keep(&mut self, update: TopicUpdate) {
         debug_assert!(self.rest.is_none(), "later updates are held");
-        let (mut slice, mut partitions) = (VecDeque::new(), 0);
-        while partitions < PARTITIONS_PER_TURN
-            && let Some(topic) = update.topics.pop_front()
-        {
-            partitions += topic.partitions.len();
-            slice.push_back(topic);
-        }
-        self.rest = Some(update).filter(|it| !it.topics.is_empty());
-        slice
+        self.rest = Some(update).filter(|it| it.current.is_some() || !it.topics.is_empty());
     }
 
     pub(super) fn is_applying(&self) -> bool {

@@ -97,3 +97,32 @@ fn long_updates_reports_and_requests_yield() {
         );
     }
 }
+
+#[test]
+fn one_large_topic_yields_and_no_record_is_ahead_of_its_role() {
+    let mut rig = Rig::new(1);
+    rig.topic(1, 1, &[]);
+    let mut large = topic(2, 2_500, &[]);
+    for epoch in [1, 2] {
+        for record in &mut std::sync::Arc::make_mut(&mut large).partitions {
+            record.leader_epoch = epoch;
+        }
+        rig.post(ControlCommand::Topics {
+            token: 90 + u64::from(epoch),
+            epoch: LeaderEpoch(1),
+            topics: vec![large.clone()],
+        });
+        for (nanos, expected) in [(0, 2_048), (100 * MS, 2_500)] {
+            rig.run(nanos);
+            let (shard, mut applied) = (rig.shard(0), 0);
+            for (id, state) in shard.partitions.iter().filter(|(id, _)| id.topic == large.id) {
+                assert_eq!(
+                    shard.metadata.partition(*id).unwrap().leader_epoch,
+                    state.assigned_epoch().0
+                );
+                applied += usize::from(state.assigned_epoch().0 == epoch);
+            }
+            assert_eq!(applied, expected);
+        }
+    }
+}
