@@ -70,7 +70,7 @@ impl TopicState {
     /// Builds the topic over the receiving broker's `defaults`. Partitions that this update omits come from `known`.
     #[must_use]
     pub fn into_topic(self, known: Option<&Topic>, defaults: &TopicSettings) -> Topic {
-        TopicUpdate::from(self).into_topic(known, defaults)
+        TopicUpdate::from(self).into_topic(known.cloned(), defaults)
     }
 }
 

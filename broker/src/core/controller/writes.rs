@@ -561,7 +561,7 @@ impl Controller {
             let Some(old) = stored.topic.partitions.get_mut(index as usize) else {
                 break;
             };
-            if *old == record {
+            if old.is_same(&record) {
                 continue;
             }
             let at = PartitionId { topic: id, index };

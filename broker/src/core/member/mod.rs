@@ -201,7 +201,7 @@ impl Member {
         };
         self.reports.set_health(shards, admin.suspects());
         self.reports.add_dropped(admin.take_dropped());
-        self.reports.is_urgent() || self.session.is_idle()
+        self.reports.is_urgent(self.session.is_response_due()) || self.session.is_idle()
     }
 
     /// The next heartbeat, which the caller sends at the monotonic time `now`.

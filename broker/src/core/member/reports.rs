@@ -9,6 +9,9 @@ use super::HeartbeatId;
 use crate::core::wire::{IsrChange, LogReport, ShardHealth};
 use crate::protocol::native::{FailedReplica, PartitionsDropped};
 
+/// With more ISR changes than this, one more heartbeat may not be worth its response.
+const FEW_CHANGES: usize = 16;
+
 /// The reports in one heartbeat.
 pub(super) struct Sent {
     pub(super) shards: ShardHealth,
@@ -27,12 +30,16 @@ pub(super) struct Reports {
     /// Each with the first heartbeat that carried it. Nothing would ask for these again, so they repeat until a response.
     dropped: Vec<(Option<HeartbeatId>, PartitionsDropped)>,
     is_urgent: bool,
+    /// The ISR changes sent since the last response.
+    unanswered_changes: usize,
 }
 
 impl Reports {
-    /// Whether the next heartbeat should not wait for the response to the last.
-    pub(super) fn is_urgent(&self) -> bool {
-        self.is_urgent
+    /// Whether the next heartbeat should not wait for the response to the last. Each one in flight gets the same page of metadata, so
+    /// a flood of ISR changes waits while the controller `owes_response`.
+    pub(super) fn is_urgent(&self, owes_response: bool) -> bool {
+        let is_flood = self.unanswered_changes + self.isr_changes.len() > FEW_CHANGES;
+        self.is_urgent || !(self.isr_changes.is_empty() || (is_flood && owes_response))
     }
 
     pub(super) fn hurry(&mut self) {
@@ -41,7 +48,6 @@ impl Reports {
 
     pub(super) fn add_isr_change(&mut self, change: IsrChange) {
         self.isr_changes.insert(change.partition, change);
-        self.hurry();
     }
 
     pub(super) fn add_logs(&mut self, logs: Vec<LogReport>) {
@@ -61,6 +67,7 @@ impl Reports {
 
     pub(super) fn take(&mut self, id: HeartbeatId) -> Sent {
         self.is_urgent = false;
+        self.unanswered_changes += self.isr_changes.len();
         for (first, _) in &mut self.dropped {
             first.get_or_insert(id);
         }
@@ -75,7 +82,35 @@ impl Reports {
 
     /// The controller has responded to this heartbeat.
     pub(super) fn confirm(&mut self, id: HeartbeatId) {
+        self.unanswered_changes = 0;
         self.dropped
             .retain(|(first, _)| first.is_none_or(|first| first > id));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::wire::IsrRequest;
+
+    #[test]
+    fn only_a_flood_of_isr_changes_waits_for_a_response() {
+        let (mut reports, mut heartbeats) = (Reports::default(), 0);
+        for index in 0..1_000 {
+            reports.add_isr_change(IsrChange {
+                partition: PartitionId {
+                    index,
+                    ..Default::default()
+                },
+                leader_epoch: Default::default(),
+                partition_epoch: 0,
+                request: IsrRequest::Withdraw,
+            });
+            if reports.is_urgent(true) {
+                reports.take(HeartbeatId::default());
+                heartbeats += 1;
+            }
+        }
+        assert_eq!((heartbeats, reports.is_urgent(false)), (FEW_CHANGES, true));
     }
 }

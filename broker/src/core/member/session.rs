@@ -69,6 +69,11 @@ impl Session {
         self.in_flight.is_empty()
     }
 
+    /// The controller parks only the latest heartbeat.
+    pub(super) fn is_response_due(&self) -> bool {
+        self.in_flight.len() > 1
+    }
+
     pub(super) fn known(&self) -> Revision {
         self.known
     }

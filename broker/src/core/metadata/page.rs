@@ -84,7 +84,7 @@ impl TopicUpdate {
     }
 
     /// Builds the topic over the receiving broker's `defaults`. Partitions that this update omits come from `known`.
-    pub(crate) fn into_topic(self, known: Option<&Topic>, defaults: &TopicSettings) -> Topic {
+    pub(crate) fn into_topic(self, known: Option<Topic>, defaults: &TopicSettings) -> Topic {
         let pairs = self
             .settings
             .iter()
@@ -97,7 +97,7 @@ impl TopicUpdate {
         config.goal = self.goal;
         config.fallbacks = self.fallbacks.into_iter().collect();
         config.replace_inherited(self.inherited.into_iter().collect());
-        let mut partitions = known.map_or_else(Vec::new, |known| known.partitions.clone());
+        let mut partitions = known.map_or_else(Vec::new, |known| known.partitions);
         partitions.resize_with(self.partition_count as usize, || {
             PartitionRecord::without_leader(Vec::new())
         });

@@ -121,7 +121,7 @@ impl Records {
         self.throttle = page.throttle;
         for state in page.topics {
             let id = state.id;
-            let topic = state.into_topic(self.topics.get(&id).map(|known| &**known), defaults);
+            let topic = state.into_topic(self.topics.remove(&id).map(Arc::unwrap_or_clone), defaults);
             self.topics.insert(id, Arc::new(topic));
             self.unlisted.remove(&id);
             self.changed.insert(id);

@@ -74,7 +74,11 @@ impl Elections {
             let next = self.next_record(cx, partition, &requests, &confirmed);
             decision.add(cx, partition, requests, next);
         }
-        let is_changed = decision.records != old
+        let is_changed = decision
+            .records
+            .iter()
+            .zip(old)
+            .any(|(new, old)| !new.is_same(old))
             || decision.displaced != stored.displaced.of_chunk(number)
             || (awaits_copies && decision.moved != stored.moved.of_chunk(number));
         is_changed.then_some(decision)
@@ -175,7 +179,7 @@ impl Decision {
 
 /// Describes a transition that the state machines forbid, which would be a controller bug.
 fn illegal_transition(record: &PartitionRecord, next: &PartitionRecord) -> Option<String> {
-    if record == next {
+    if record.is_same(next) {
         return None;
     }
     let (from, to) = (PartitionStage::of(record), PartitionStage::of(next));

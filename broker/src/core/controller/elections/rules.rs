@@ -251,7 +251,7 @@ pub(super) fn next_record(
     // All changes share one partition epoch. A refused ISR request raises it too, because the leader counts the
     // proposed members until it sees a newer record. If one of them had stopped, no write would be acknowledged any
     // more.
-    if next != *record || isr_request.is_some() {
+    if !next.is_same(record) || isr_request.is_some() {
         next.partition_epoch = record.partition_epoch + 1;
     }
     next

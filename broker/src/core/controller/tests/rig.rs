@@ -293,7 +293,7 @@ impl Rig {
         (fake.epoch, fake.known) = (page.controller_epoch, page.revision);
         for state in page.topics {
             let known = fake.topics.get(&state.id).cloned();
-            let topic = state.into_topic(known.as_ref(), &TopicSettings::default());
+            let topic = state.into_topic(known, &TopicSettings::default());
             let moved = (0u32..)
                 .zip(&topic.partitions)
                 .filter(|(_, record)| record.dropping.contains(&node));
