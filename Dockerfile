@@ -15,7 +15,7 @@ USER 999
 ENTRYPOINT ["etcd"]
 
 FROM debian:bookworm-slim
-# For an identity provider whose certificate comes from a public CA.
+# For an identity provider or a bucket whose certificate comes from a public CA.
 RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates && rm -r /var/lib/apt/lists/*
 RUN useradd --system --uid 999 --user-group ringfence && install -d -m 750 -o ringfence -g ringfence /var/lib/ringfence
 COPY --from=build /out/ /usr/bin/

@@ -113,6 +113,14 @@ need_prometheus() {
     unpack "$package" promtool
 }
 
+# need_seaweedfs: an S3 server in reach. Debian has none that is small, and conditional writes are atomic only from 4.18 on.
+need_seaweedfs() {
+    local prefix=$PWD/target/tools/seaweedfs
+    PATH=$PATH:$prefix/bin
+    command -v weed >/dev/null && return
+    command -v micromamba >/dev/null && micromamba create --quiet --yes --prefix "$prefix" -c conda-forge 'seaweedfs>=4.18'
+}
+
 # need_component COMMAND COMPONENT: a part of the Rust tool chain that minimal installations lack.
 need_component() {
     "$1" --version >/dev/null 2>&1 || rustup component add "$2"

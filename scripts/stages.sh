@@ -59,6 +59,7 @@ need_integration_tools() {
     need openssl openssl || return
     need_etcd || true
     need_prometheus || true
+    need_seaweedfs || true
 }
 
 integration() {
@@ -85,7 +86,7 @@ simulate_clusters() {
 first_seeds() {
     local mode status=0
     simulate_storage 1 "$first_sim_seeds" || status=$?
-    for mode in '' --groups --transactions --shares --compaction; do
+    for mode in '' --groups --transactions --shares --compaction --tiered; do
         simulate_clusters 1 "$first_cluster_seeds" 12 ${mode:+"$mode"} || status=$?
     done
     return "$status"
@@ -120,6 +121,7 @@ perform() {
     cluster) other_seeds "$cluster_seeds" ;;
     groups | transactions | compaction) other_seeds "$mode_seeds" "--$1" ;;
     shares) other_seeds $((mode_seeds / 2)) --shares ;;
+    tiered) other_seeds $((mode_seeds / 4)) --tiered && simulate_clusters 1 8 12 --tiered --transactions ;;
     flips) build dev flips && target/debug/flips --every 997 --jobs 2 ;;
     models) cargo_test "${clockless[@]/#/--test=}" ;;
     canaries) cargo_test --test '*canaries' -- --show-output ;;

@@ -361,6 +361,26 @@ pub enum Mutant {
     DialingOutProvesReach,
     /// Each broker applies its own `log.cleanup.policy`.
     CleanupDefaultIsLocal,
+    /// A manifest counts as confirmed without a look at its neighbours.
+    ManifestSkipsListing,
+    /// A leader writes to the bucket after its successor has.
+    DeposedLeaderUploads,
+    /// An object enters the manifest whatever its checksum.
+    UploadIsNotVerified,
+    /// Records from the bucket are served whatever their checksum.
+    DownloadIsNotChecked,
+    /// Records of open transactions are uploaded.
+    UploadPassesStableOffset,
+    /// DeleteRecords raises only the local start.
+    DeletionSkipsBucket,
+    /// Objects that no manifest names are never deleted.
+    OrphansStay,
+    /// A new replica knows only the producers of the local tail.
+    TailLacksProducers,
+    /// Every new leader waits for the bucket.
+    LeaderAwaitsBucket,
+    /// The winner of an unclean election reuses offsets that the bucket has.
+    UncleanLeaderSkipsBucket,
 }
 
 #[cfg(feature = "canary")]

@@ -359,6 +359,23 @@ tests:
         exp_samples:
           - { labels: '{alertname="RingfenceCompactionBlocked", job="a", instance="1"}', value: 1 }
 
+  - name: the bucket fails or is slow, or has an error now and then
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_remote_failing_partitions{job="a", instance="1"}', values: 2x20 }
+      - { series: 'ringfence_remote_slow_requests_total{job="a", instance="2"}', values: 0+6x20 }
+      - { series: 'ringfence_remote_upload_lag_bytes{job="a", instance="3"}', values: 0+9000000000x20 }
+      - { series: 'ringfence_remote_errors_total{job="a", instance="4"}', values: 0+1x20 }
+      - { series: 'ringfence_remote_upload_lag_bytes{job="a", instance="4"}', values: 90000000000x20 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 4m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 16m
+        exp_samples:
+          - { labels: '{alertname="RingfenceBucketFailing", job="a", instance="1"}', value: 1 }
+          - { labels: '{alertname="RingfenceBucketSlow", job="a", instance="2"}', value: 1 }
+          - { labels: '{alertname="RingfenceBucketSlow", job="a", instance="3"}', value: 1 }
+
   - name: one shard is hot, or all are busy
     interval: 1m
     input_series:

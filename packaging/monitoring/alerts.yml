@@ -239,6 +239,26 @@ groups:
           summary: '{{ $value }} compacted partitions on {{ $labels.instance }} are not being cleaned'
           runbook_url: docs/reference/alerts.md#ringfencecompactionblocked
 
+      - alert: RingfenceBucketFailing
+        expr: min_over_time(ringfence_remote_failing_partitions[1m]) > 0 or increase(ringfence_remote_errors_total[2m]) > 5
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} cannot use the bucket of tiered storage'
+          runbook_url: docs/reference/alerts.md#ringfencebucketfailing
+
+      - alert: RingfenceBucketSlow
+        expr: >-
+          increase(ringfence_remote_slow_requests_total[2m]) > 0
+          or delta(ringfence_remote_upload_lag_bytes[10m]) > 1e9 and delta(ringfence_remote_upload_lag_bytes[2h]) > 2e10
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Uploads of {{ $labels.instance }} to the bucket are falling behind'
+          runbook_url: docs/reference/alerts.md#ringfencebucketslow
+
       - alert: RingfenceShardHot
         expr: >-
           avg_over_time(ringfence_shard_busy_percent[5m]) > 85

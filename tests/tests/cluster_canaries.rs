@@ -641,6 +641,46 @@ fn a_cleanup_policy_that_only_one_broker_applies_is_caught() {
 }
 
 #[test]
+fn each_check_of_tiered_storage_catches_its_bug() {
+    let random = Plan::new(0, 12).with_tiering(true);
+    let (scripted, transactional) = (
+        random.with_scenario(Some(Scenario::Tiered)),
+        random
+            .with_groups(true)
+            .with_transactions(Some(Transactions::Random)),
+    );
+    let cases = [
+        (Mutant::UploadIsNotVerified, random, ""),
+        (Mutant::DownloadIsNotChecked, random, ""),
+        (
+            Mutant::DeposedLeaderUploads,
+            scripted,
+            "does not continue the history",
+        ),
+        (Mutant::UncleanLeaderSkipsBucket, scripted, ""),
+        (Mutant::DeletionSkipsBucket, random, "were deleted"),
+        (Mutant::UploadPassesStableOffset, transactional, "abort"),
+        (Mutant::TailLacksProducers, scripted, "knows the producers"),
+        (Mutant::OrphansStay, random, "orphan"),
+        (Mutant::LeaderAwaitsBucket, scripted, "beside a stalled bucket"),
+    ];
+    for (mutant, plan, symptom) in cases {
+        let canary = Canary::Mutant(mutant);
+        let seed = seeds::search(canary, 100, |seed| {
+            // The simulated clients panic at a batch that fails its checksum.
+            let result = std::panic::catch_unwind(|| run(plan.with_seed(seed).with_canary(Some(canary))));
+            let found = result.map_or(Some(String::new()), |it| {
+                it.err().map(|violation| violation.to_string())
+            })?;
+            println!("{mutant:?}: seed {seed}: {found:.200}");
+            found.contains(symptom).then_some(seed)
+        });
+        run(plan.with_seed(seed.unwrap_or_else(|| panic!("no seed catches {mutant:?}"))))
+            .expect("the seed passes without the bug");
+    }
+}
+
+#[test]
 fn compaction_that_changes_offsets_is_caught() {
     let canary = Canary::Engine(Engine::CleanerRenumbers);
     assert_compaction_catches(canary, Compaction::Random, &["offsets changed"]);

@@ -73,6 +73,7 @@ const BROKER_CORE: Layers = Layers {
         "security",
         "wire",
         "metadata_cache",
+        "tier",
         "traffic",
         "replica",
         "coordinator",

@@ -82,6 +82,7 @@ fn a_stale_last_replica_does_not_lead() {
 #[test]
 fn a_healthy_cluster_is_left_alone() {
     told(Scenario::OrdinaryDay, 17);
+for seed in [1, 2] { run(Plan::new(seed, 0).with_scenario(Some(Scenario::OrdinaryDay)).with_tiering(true)).expect("also with tiered storage"); }
 }
 
 #[test]
@@ -338,6 +339,11 @@ fn transactions_stay_whole_in_each_scenario() {
 #[test]
 fn a_write_that_fails_before_registration_leaves_the_last_candidate_eligible() {
     told(Scenario::EarlyWriteFailure, 4);
+}
+
+#[test]
+fn a_tiered_topic_outlasts_a_stalled_bucket_and_the_loss_of_all_disks() {
+    told(Scenario::Tiered, 4);
 }
 
 /// A replica restarts with a stale transaction table, which it cannot rebuild before its partition is opened.

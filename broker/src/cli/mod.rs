@@ -29,6 +29,7 @@ mod produce;
 mod quotas;
 mod reassign;
 mod repair;
+mod restore;
 mod scrub;
 mod serve;
 #[cfg(test)]

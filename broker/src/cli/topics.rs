@@ -1,4 +1,4 @@
-//! `ringfence topics`: create, list, describe, alter, add-partitions, trim, delete.
+//! `ringfence topics`: create, list, describe, alter, add-partitions, trim, delete, restore.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +13,7 @@ use super::preview::{Endpoint, Preview, Resource, source};
 use super::{Remote, deletions, key_value, output};
 use crate::client::{Client, ClientError, ClusterView, NewTopic};
 use crate::core::text::joined;
+use crate::core::tier::Usage;
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::topics::SettingDescribed;
 use crate::protocol::native::{
@@ -22,7 +23,7 @@ use crate::protocol::native::{
 use crate::settings::MAX_MESSAGE_BYTES;
 use crate::settings::forecast::{Edit, Forecast};
 
-/// Create, list, describe, change, trim and delete topics
+/// Create, list, describe, change, trim, delete and restore topics
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence topics create events --partitions 8 --config retention.ms=3600000
@@ -46,6 +47,7 @@ enum Action {
     AddPartitions(AddPartitions),
     Trim(super::trim::Trim),
     Delete(Delete),
+    Restore(super::restore::Restore),
 }
 
 /// Brokers of one partition.
@@ -150,6 +152,7 @@ impl Topics {
             Action::AddPartitions(add) => add.run().await,
             Action::Trim(trim) => trim.run().await,
             Action::Delete(delete) => delete.run().await,
+            Action::Restore(restore) => restore.run().await,
         }
     }
 }
@@ -267,6 +270,7 @@ impl Describe {
                 None => Default::default(),
             };
             described.push(Described {
+                tier: look.as_ref().and_then(|it| Usage::of(&it.info, topic.id)),
                 topic,
                 found,
                 standings,
@@ -318,6 +322,7 @@ async fn describe_one(client: &Client, wanted: &str) -> Result<Option<TopicDescr
 
 /// The data shown for one topic.
 struct Described {
+    tier: Option<Usage>,
     topic: TopicDescription,
     found: Vec<(Named, Inspected)>,
     /// The state of its partitions, by index.
@@ -381,6 +386,7 @@ fn topic_object(described: &Described) -> Value {
             .map(|partition| partition_object(partition, standings.get(&partition.index)))
             .collect::<Vec<_>>(),
         "damage": damage::objects(found),
+        "tier": described.tier,
     })
 }
 
@@ -415,6 +421,9 @@ fn print_topic(described: &Described) -> Result<(), CliError> {
         topic.partitions.len(),
         topic.replication_factor
     ))?;
+    if let Some(usage) = described.tier {
+        print_tier(usage)?;
+    }
     let mut settings = Table::new(&["SETTING", "VALUE", "FROM"]);
     for setting in &topic.settings {
         let from = described.source(setting);
@@ -447,6 +456,20 @@ fn print_topic(described: &Described) -> Result<(), CliError> {
     partitions.print()?;
     output::print(&damage::text(found))?;
     line("")
+}
+
+fn print_tier(usage: Usage) -> Result<(), CliError> {
+    let [local, remote, lag] =
+        [usage.local_bytes, usage.remote_bytes, usage.upload_lag_bytes].map(indicatif::HumanBytes);
+    line(&format!(
+        "tiered storage: {local} local, {remote} in the bucket, {lag} not uploaded yet"
+    ))?;
+    match usage.failing_partitions {
+        0 => Ok(()),
+        count => line(&format!(
+            "{count} partition(s) cannot use the bucket; the logs of their leaders have the cause"
+        )),
+    }
 }
 
 impl Alter {

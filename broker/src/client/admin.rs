@@ -69,6 +69,15 @@ macro_rules! call {
 impl Client {
     /// Creates a topic and returns its id. A retry after a lost response fails with `TopicAlreadyExists`.
     pub async fn create_topic(&self, topic: NewTopic) -> Result<TopicId, ClientError> {
+        self.request_topic(topic, false).await
+    }
+
+    /// Fails as its creation would, and creates nothing.
+    pub(crate) async fn check_topic(&self, topic: NewTopic) -> Result<(), ClientError> {
+        self.request_topic(topic, true).await.map(drop)
+    }
+
+    async fn request_topic(&self, topic: NewTopic, validate_only: bool) -> Result<TopicId, ClientError> {
         let pairs = topic
             .settings
             .iter()
@@ -80,7 +89,7 @@ impl Client {
             replication_factor: topic.replication_factor,
             assignment: topic.assignment.into_iter().map(nodes).collect(),
             settings: settings(topic.settings),
-            validate_only: false,
+            validate_only,
         });
         call!(self, request, Response::CreateTopic(created) => created.id)
     }

@@ -26,7 +26,9 @@ impl FeatureLevel {
     pub(crate) const DRIVES: FeatureLevel = FeatureLevel(4);
     /// The broker serves share groups. An older coordinator could not load any group beside their records.
     pub(crate) const SHARE_GROUPS: FeatureLevel = FeatureLevel(5);
-    const CURRENT: FeatureLevel = FeatureLevel::SHARE_GROUPS;
+    /// The broker knows the bucket. An older leader would report its records as deleted, and delete others before their upload.
+    pub(crate) const TIERING: FeatureLevel = FeatureLevel(6);
+    const CURRENT: FeatureLevel = FeatureLevel::TIERING;
 
     pub(crate) fn of(incarnation: u64) -> FeatureLevel {
         FeatureLevel(incarnation >> RANDOM_BITS)

@@ -17,6 +17,7 @@ use crate::core::security::broker_settings::SettingsChange;
 use crate::core::security::sasl::{Check, SaslError, Verified};
 use crate::core::security::{Identity, SecurityState};
 use crate::core::share::{ShareMessage, ShareResult};
+use crate::core::tier;
 use crate::core::transaction::{TransactionCall, TransactionResult};
 use crate::core::work::{Work, WorkDone};
 use crate::protocol::kafka::RequestHeader;
@@ -82,6 +83,10 @@ pub(crate) enum Message {
     Traffic(Box<TrafficSurvey>),
     /// The response to `JsonCall`.
     JsonDone(u64, Box<JsonResult>),
+    /// Addressed to [`Peer::Control`], but the driver runs it on a thread of the shard's own.
+    Bucket(u64, Box<tier::Op>),
+    /// The response to `Bucket`.
+    BucketDone(u64, Box<Result<tier::Reply, tier::TierError>>),
 }
 
 /// A request of a JSON API that the control thread serves.

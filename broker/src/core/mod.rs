@@ -33,6 +33,7 @@ pub(crate) mod space;
 pub(crate) mod stats;
 pub(crate) mod table;
 pub(crate) mod text;
+pub(crate) mod tier;
 pub(crate) mod timeline;
 pub(crate) mod traffic;
 pub(crate) mod transaction;

@@ -74,7 +74,7 @@ fn error_code(scenario: &Scenario) -> Result<i16, ScenarioError> {
 /// The default and the longest delay in milliseconds. The request that clears a slow network or a pause must get through it.
 fn delays(kind: Kind) -> Option<(u32, u32)> {
     match kind {
-        Kind::SlowDisk => Some((1_000, MAX_STALL_MS)),
+        Kind::SlowBucket | Kind::SlowDisk => Some((1_000, MAX_STALL_MS)),
         Kind::SlowNetwork => Some((50, 1_000)),
         Kind::PauseBroker => Some((100, 4_000)),
         _ => None,

@@ -219,7 +219,7 @@ pub(crate) fn add_aborted(
 ) {
     list.extend(more);
     list.sort_unstable_by_key(|it| it.marker);
-    list.dedup();
+    list.dedup_by_key(|it| it.marker);
 }
 
 impl FetchResult {

@@ -1,5 +1,6 @@
 //! The effects of a running broker: threads, rings, files, metadata stores, TLS and HTTP.
 
+pub(crate) mod bucket;
 mod console;
 pub(crate) mod control;
 pub(crate) mod datadir;

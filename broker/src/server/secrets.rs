@@ -19,7 +19,11 @@ pub(crate) fn check_file(path: &Path, secret: &str) {
 
 /// Runs [`check_file`] on a configuration file that contains a password.
 pub(crate) fn check_configuration(path: &Path, layer: &Layer) {
-    if let Some((key, _)) = layer.entries.iter().find(|(key, _)| key.ends_with(".password")) {
+    if let Some((key, _)) = layer
+        .entries
+        .iter()
+        .find(|(key, _)| key.ends_with(".password") || key == crate::settings::tier::OPTIONS)
+    {
         check_file(path, key);
     }
 }

@@ -22,6 +22,7 @@ pub(crate) struct BrokerSettings {
     pub(crate) groups: GroupConfig,
     pub(crate) transactions: TransactionConfig,
     pub(crate) balance: BalanceConfig,
+    pub(crate) tier: super::tier::TierConfig,
     pub(crate) selects_by_rack: bool,
     pub(crate) evicts_slow_brokers: bool,
     pub(crate) log_levels: Option<super::log_levels::LogLevels>,

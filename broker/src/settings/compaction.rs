@@ -55,7 +55,16 @@ impl TopicConfig {
     }
 
     pub(crate) fn cleanup(&self, defaults: &TopicOptions) -> Cleanup {
-        self.options().cleanup.over(defaults.cleanup)
+        let cleanup = self.options().cleanup.over(defaults.cleanup);
+        // A default can change after tiering was enabled.
+        Cleanup {
+            compacts: cleanup.compacts && !self.tier().is_enabled,
+            ..cleanup
+        }
+    }
+
+    pub(super) fn compacts_by_choice(&self) -> bool {
+        self.is_chosen(POLICY) && self.options().cleanup.over(Cleanup::DELETE.into()).compacts
     }
 
     /// `None` unless the topic is compacted.
@@ -80,7 +89,8 @@ impl TopicConfig {
     /// The engine's part of `settings`: retention applies only with the policy `delete`.
     pub(crate) fn log(&self, settings: &TopicSettings, defaults: &TopicOptions) -> LogSettings {
         let mut log = settings.log();
-        if !self.cleanup(defaults).deletes || self.is_suspended {
+        let awaits_upload = self.is_tiered() && !self.tier().is_copy_disabled;
+        if !self.cleanup(defaults).deletes || self.is_suspended || awaits_upload {
             (log.retention_ms, log.retention_bytes) = (None, None);
         }
         log

@@ -164,8 +164,16 @@ impl BrokerEntry {
 
     /// Those that give the default of a topic setting, in order of precedence.
     fn inherited_by(topic_key: &str) -> Vec<BrokerEntry> {
-        Key::defaults_of(topic_key).map(BrokerEntry::of).collect()
+        defaults_of(topic_key).map(BrokerEntry::of).collect()
     }
+}
+
+/// With those of local retention, which lose no record and so need no agreement between brokers.
+fn defaults_of(topic_key: &str) -> impl Iterator<Item = &'static Key> {
+    let local = topic_key
+        .starts_with("local.retention.")
+        .then(|| Key::find(&format!("log.{topic_key}")));
+    Key::defaults_of(topic_key).chain(local.flatten())
 }
 
 /// Describes settings, given those that were set for the broker.
@@ -236,7 +244,7 @@ impl<'a> Describer<'a> {
                 let given = self
                     .layers
                     .iter()
-                    .find_map(|layer| Key::defaults_of(key.name).find_map(|it| layer.get(it.name)));
+                    .find_map(|layer| defaults_of(key.name).find_map(|it| layer.get(it.name)));
                 values.extend(given.map(|value| (key.name, value.clone())));
             }
         }
@@ -250,6 +258,7 @@ impl<'a> Describer<'a> {
             values.entry(key.name).or_insert_with(|| key.default.to_owned());
         }
         values.remove(super::share::SHARE_VERSION);
+        values.remove(super::tier::STATE);
         let described = values.into_iter().map(|(name, value)| {
             let inherited = config
                 .inherited()

@@ -11,6 +11,7 @@ use super::parse::{
     INT_MAX, LONG_MAX, cores, directories, directory, metadata, non_empty, number, put, put_number, truth,
 };
 use super::principal_rules::PrincipalRules;
+use super::tier::{self, BucketOptions, BucketUrl, LocalLimit};
 use super::{Draft, security};
 use crate::protocol::sasl::Mechanism;
 
@@ -280,6 +281,27 @@ pub const KEYS: &[Key] = &[
     key("log.cleaner.dedupe.buffer.size", Long, None,
         "Memory for the cleaner's keys, over all shards. Default: an eighth of each shard's memory, up to 128 MiB.",
         Field(|s, v| put_number(&mut s.cleaner_bytes, v, 1, LONG_MAX))),
+    key(tier::URL, Text, None,
+        "The bucket of tiered storage, the same on all brokers: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///DIRECTORY.",
+        Field(|s, v| put(&mut s.tier.url, BucketUrl::parse(v)?))),
+    key(tier::OPTIONS, Password, None,
+        "Region, endpoint and credentials of the bucket, as comma-separated NAME=VALUE. They override the cloud's usual environment variables.",
+        Field(|s, v| put(&mut s.tier.options, BucketOptions(v.to_owned())))),
+    key("remote.storage.memory.bytes", Long, Some("134217728"),
+        "Memory for tiered storage on each shard that owns partitions: half for uploads, and half for the cache of downloads.",
+        Field(|s, v| put_number(&mut s.tier.memory_bytes, v, 1 << 18, 1 << 40))),
+    key("remote.log.manager.copy.max.bytes.per.second", Long, Some("9223372036854775807"),
+        "Bytes per second that this broker uploads. Its shards get equal parts.",
+        Field(|s, v| put_number(&mut s.tier.copy_rate, v, 1, LONG_MAX))),
+    key("remote.log.manager.fetch.max.bytes.per.second", Long, Some("9223372036854775807"),
+        "Bytes per second that this broker downloads for consumers. Its shards get equal parts.",
+        Field(|s, v| put_number(&mut s.tier.fetch_rate, v, 1, LONG_MAX))),
+    key("log.local.retention.ms", Long, Some("-2"),
+        "Default of local.retention.ms for the partitions that this broker leads.",
+        Field(|s, v| put(&mut s.tier.local_ms, LocalLimit::parse(v)?))),
+    key("log.local.retention.bytes", Long, Some("-2"),
+        "Default of local.retention.bytes for the partitions that this broker leads.",
+        Field(|s, v| put(&mut s.tier.local_bytes, LocalLimit::parse(v)?))),
     topic_default("message.max.bytes", "max.message.bytes",
         "Default of max.message.bytes: the largest record batch."),
     topic_default("min.insync.replicas", "min.insync.replicas",

@@ -42,6 +42,7 @@ pub(crate) mod share;
 #[cfg(test)]
 mod tests;
 pub(crate) mod text;
+pub(crate) mod tier;
 mod topic;
 pub(crate) mod units;
 

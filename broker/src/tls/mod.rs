@@ -145,7 +145,7 @@ pub(crate) struct Material {
     suites: Vec<SupportedCipherSuite>,
 }
 
-fn provider() -> Arc<CryptoProvider> {
+pub(crate) fn provider() -> Arc<CryptoProvider> {
     #[expect(
         deprecated,
         reason = "it lacks post-quantum key exchange, but is the provider that etcd-client links"

@@ -334,6 +334,26 @@ impl ProducerTable {
         }
     }
 
+    /// Only the cached batches that end at or below `end`, and their producers.
+    pub(crate) fn below(&self, end: Offset) -> ProducerTable {
+        let mut table = ProducerTable::new(self.max_producers);
+        for (id, known) in self.iter() {
+            let mut producer = Producer {
+                last_ms: known.last_ms,
+                ..Producer::new(known.epoch)
+            };
+            known
+                .batches()
+                .iter()
+                .filter(|it| it.end <= end)
+                .for_each(|it| producer.push(*it));
+            if producer.cached > 0 {
+                table.insert(id, producer);
+            }
+        }
+        table
+    }
+
     /// Reports a batch in the log that the table was built without. The table is stale until it is rebuilt.
     pub fn missed(&mut self, header: &BatchHeader, now_ms: i64) {
         if !header.has_producer() {

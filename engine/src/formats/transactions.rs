@@ -46,6 +46,19 @@ pub struct EndedTransaction {
 }
 
 impl EndedTransaction {
+    /// One that is only reported to readers, and is in no table.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn new(producer_id: i64, first: Offset, marker: Offset) -> EndedTransaction {
+        EndedTransaction {
+            producer_id,
+            first,
+            marker,
+            floor: Offset(0),
+            epoch: 0,
+        }
+    }
+
     /// Whether a batch is one of its own, or its marker.
     #[must_use]
     pub fn contains(&self, header: &BatchHeader) -> bool {

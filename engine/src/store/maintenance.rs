@@ -150,6 +150,13 @@ impl Store {
         self.retention.renew_lease(now, until);
     }
 
+    /// Whether the lease of [`Self::lease_settings`] allows deletions now.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_current_settings(&self, now: Now) -> bool {
+        self.retention.may_delete(now)
+    }
+
     pub(super) fn run_retention(&mut self, now: Now, out: &mut Outbox) {
         if self.fenced.is_some() {
             return;

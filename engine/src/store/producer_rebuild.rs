@@ -23,7 +23,7 @@
 
 use crate::config::StoreConfig;
 use crate::error::{AppendError, ReadError};
-use crate::formats::producers::{ProducerTable, decode_file};
+use crate::formats::producers::{ProducerTable, decode_file, encode_file};
 use crate::io::scheduler::IoClass;
 use crate::io::{DiskError, DiskOp, Done, FileClass, OpenHow};
 use crate::partition::log::{Listing, Log, LogState};
@@ -31,7 +31,7 @@ use crate::partition::producer_rebuild::{Rebuild, Step};
 use crate::partition::requests::{ReadBytes, ReadRequest};
 use crate::store::read::JobKind;
 use crate::store::{Outbox, Pending, Store, log_in};
-use crate::types::{LogNo, Now, Offset};
+use crate::types::{LogNo, Now, Offset, PartitionId};
 
 /// Bytes of one read of the log.
 const STEP: usize = 1 << 20;
@@ -99,6 +99,27 @@ impl Log {
 }
 
 impl Store {
+    /// What a replica that begins at this log's start cannot learn from its batches, for [`Self::adopt_producers`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn producers_below_start(&self, partition: PartitionId) -> Option<Vec<u8>> {
+        let log = self.log(self.find_no(partition)?)?;
+        let table = log.producers.below(log.log_start);
+        (!table.is_empty()).then(|| encode_file(partition, log.log_start, &table))
+    }
+
+    /// Gives them to an empty log with the same start. They are durable with the checkpoint that this requests.
+    #[doc(hidden)]
+    pub fn adopt_producers(&mut self, partition: PartitionId, bytes: &[u8]) {
+        if let Ok((start, table)) = decode_file(partition, bytes, self.cfg.producers)
+            && let Some(log) = self.find_no(partition).and_then(|no| self.log_mut(no))
+            && (log.log_start, log.log_end()) == (start, start)
+        {
+            log.producers.keep_known(&table, start);
+            self.request_checkpoint();
+        }
+    }
+
     /// Begins to rebuild the producer table when appends or committed reads wait for it.
     pub(crate) fn rebuild_producers(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         let max_producers = self.cfg.producers;

@@ -57,6 +57,9 @@ struct Args {
     /// A share group that consumes transactions instead
     #[arg(long, conflicts_with_all = ["groups", "transactions", "scenario", "compaction"])]
     shares: bool,
+    /// Tiered storage, with a bucket that is slow, fails and corrupts; also with --transactions, --shares or --scenario drives
+    #[arg(long, conflicts_with_all = ["groups", "compaction"])]
+    tiered: bool,
     /// A compacted topic, under random faults or in a scripted timeline
     #[arg(long, value_name = "SCRIPT", num_args = 0..=1, default_missing_value = "random")]
     #[arg(conflicts_with_all = ["groups", "scenario"])]
@@ -115,6 +118,7 @@ fn main() -> ExitCode {
                 .with_transactions(args.transactions)
                 .with_compaction(args.compaction)
                 .with_share_group(args.shares)
+                .with_tiering(args.tiered)
                 .with_sick_brokers()
                 .with_hosted_controller()
                 .with_large_hosts();
@@ -146,10 +150,11 @@ fn main() -> ExitCode {
                 Err(violation) => {
                     totals.0 += 1;
                     println!(
-                        "VIOLATION: --seed {} --faults {}{}: {violation}",
+                        "VIOLATION: --seed {} --faults {}{}{}: {violation}",
                         plan.seed,
                         plan.faults,
-                        args.mode()
+                        args.mode(),
+                        if args.tiered { " --tiered" } else { "" }
                     );
                 }
             }

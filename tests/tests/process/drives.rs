@@ -25,12 +25,12 @@ fn on(mut setup: Setup, dirs: &[&PathBuf]) -> Setup {
     setup
 }
 
-fn with_two_drives(setup: Setup) -> Setup {
+pub(super) fn with_two_drives(setup: Setup) -> Setup {
     let [a, b] = ["a", "b"].map(|name| setup.data.join(name));
     on(setup.small().cores("2"), &[&a, &b])
 }
 
-fn drives(setup: &Setup) -> [PathBuf; 2] {
+pub(super) fn drives(setup: &Setup) -> [PathBuf; 2] {
     let (a, b) = setup
         .data
         .to_str()

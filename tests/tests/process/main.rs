@@ -45,6 +45,7 @@ mod share_groups;
 mod shortfall;
 mod slow_brokers;
 mod stale;
+mod tiering;
 mod tools;
 mod topics;
 mod traffic;

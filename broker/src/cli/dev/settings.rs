@@ -46,6 +46,10 @@ pub(super) fn of(
 ) -> Result<BTreeMap<String, String>, CliError> {
     let mut settings = Vec::from(DEFAULTS.map(|(key, value)| (key, value.to_owned())));
     settings.extend(SIZES.map(|(key, mebibytes)| (key, format!("{mebibytes}MiB"))));
+    let bucket = std::path::absolute(directory.join("bucket"))
+        .and_then(|path| std::fs::create_dir(&path).map(|()| path))
+        .map_err(super::failed("create a directory"))?;
+    settings.push((crate::settings::tier::URL, format!("file://{}", bucket.display())));
     if let Some(store) = store {
         settings.extend([
             ("metadata.store", format!("etcd://{store}")),

@@ -1,6 +1,7 @@
 //! `ringfence doctor`: what the host offers, what is missing, how to fix it.
 
 mod advice;
+mod bucket;
 mod cgroups;
 mod configuration;
 mod cpus;
@@ -49,7 +50,7 @@ pub(super) struct Doctor {
     /// Also check a directory that the journal is to move to; it must exist
     #[arg(long, value_name = "DIR")]
     journal_dir: Option<PathBuf>,
-    /// Check the settings, directories, listeners and certificates of the broker with this configuration file
+    /// Check the settings, directories, listeners, certificates and bucket of the broker with this configuration file
     #[arg(long, value_name = "FILE", env = "RINGFENCE_CONFIG")]
     config: Option<PathBuf>,
     /// Check the cgroup limits and CPU affinity of this running broker instead of this command's own
@@ -89,6 +90,7 @@ impl Doctor {
         let config = checked(&mut findings, || configuration::read(self));
         findings.extend(self.examine_machine(&host, config.as_ref(), dirs));
         if let Some(config) = &config {
+            findings.extend(bucket::examine(&config.settings().tier));
             findings
                 .extend(self.examine_security(config).unwrap_or_else(|error| {
                     vec![finding("configuration", Verdict::Fail, error.to_string())]

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use ringfence_engine::types::PartitionId;
+use ringfence_engine::types::{PartitionId, TopicId};
 use serde::Serialize;
 
 use crate::cli::cluster::REQUEST_TIMEOUT;
 use crate::cli::output::CliError;
 use crate::client::{Client, Lookups};
+use crate::core::tier::Usage;
+use crate::protocol::native::ClusterInfo;
 use crate::settings::forecast::Tightening;
 
 /// A partition that has not been searched by then counts in full.
@@ -61,6 +63,7 @@ pub(super) async fn estimate(client: &Client, tightenings: &[Tightening]) -> Res
     )
     .await;
     let mut losses = BTreeMap::new();
+    let mut tiered = BTreeMap::new();
     for (status, limits) in partitions {
         let loss = losses.entry(&limits.topic).or_insert_with(|| Loss {
             topic: limits.topic.clone(),
@@ -76,6 +79,11 @@ pub(super) async fn estimate(client: &Client, tightenings: &[Tightening]) -> Res
             status.partition,
             &Vec::from_iter(status.replicas.iter().map(|node| node.0)),
         );
+        let topic = status.partition.topic;
+        let bytes = tiered
+            .entry(topic)
+            .or_insert_with(|| tiered_size(&view.info, topic))
+            .map_or(bytes, |(total, records)| share(total, all, records).max(bytes));
         let expired = kept
             .get(&status.partition)
             .map_or(all, |first| first.saturating_sub(start.0).min(all));
@@ -92,6 +100,17 @@ pub(super) async fn estimate(client: &Client, tightenings: &[Tightening]) -> Res
         .into_values()
         .filter(|it| it.records > 0 || it.offline_partitions > 0)
         .collect())
+}
+
+/// The bytes and records of a tiered topic. Brokers do not report what each partition has in the bucket.
+fn tiered_size(info: &ClusterInfo, topic: TopicId) -> Option<(u64, u64)> {
+    let usage = Usage::of(info, topic)?;
+    let records = info
+        .partitions
+        .iter()
+        .filter(|it| it.partition.topic == topic)
+        .filter_map(|it| it.log_end?.0.checked_sub(it.log_start?.0));
+    Some((usage.remote_bytes + usage.upload_lag_bytes, records.sum()))
 }
 
 /// The first offset within the retention of each partition, if one is found.

@@ -40,6 +40,7 @@ use crate::protocol::native::{
 use crate::settings::TRANSACTIONS_TOPIC;
 use crate::settings::goal::Factors;
 use crate::settings::live::LiveSettings;
+use crate::settings::tier::TierSupport;
 use crate::settings::{BrokerSettings, TopicSettings};
 
 /// Identifies an admin request that waits for its response at a shard.
@@ -227,6 +228,7 @@ impl<S: MetadataStore> AdminService<S> {
     /// Adopts the settings that can change at run time, except for the topic defaults.
     pub(crate) fn configure(&mut self, live: &LiveSettings) {
         self.default_partitions = live.config().num_partitions;
+        self.catalog.set_tier_support(TierSupport::of(live.values()));
         self.node.settings = Arc::new(live.config().given.clone());
         // An earlier release would apply the retention of its file instead.
         let has_policy = live
@@ -417,6 +419,13 @@ impl<S: MetadataStore> AdminService<S> {
             && let Err(error) = self.catalog.bar_downgrade(SHARE_GROUPS_FORMAT)
         {
             tracing::warn!(%error, "cannot mark the data directory as holding share groups; do not downgrade this broker");
+        }
+        if let Err(error) = update
+            .topics
+            .iter()
+            .try_for_each(|it| self.catalog.note_tiering(&it.config))
+        {
+            tracing::warn!(%error, "cannot mark the data directory as holding tiered topics; do not downgrade this broker");
         }
         if !self.is_verified && records.are_replicas_verified(self.node.node.0) {
             self.catalog.mark_verified()?;

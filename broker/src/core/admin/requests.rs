@@ -132,6 +132,7 @@ impl<S: MetadataStore> AdminService<S> {
             self.catalog.bar_downgrade(UPGRADED_FORMAT)?;
         }
         let topic = self.catalog.create(new, now_ms, request.validate_only)?;
+        let id = topic.id;
         let created = TopicCreated {
             id: if request.validate_only {
                 TopicId::default()
@@ -184,13 +185,14 @@ impl<S: MetadataStore> AdminService<S> {
         let topic = topic?;
         tracing::info!(topic = %topic.name, id = %topic.id, "topic deleted");
         let indexes = Vec::from_iter(0..topic.partitions.len() as u32);
-        // A failed drive may never finish. The tombstone waits for it, and the response does not.
-        let awaits_files = !indexes.iter().any(|&index| {
-            self.node.space.is_on_failed_drive(PartitionId {
-                topic: topic.id,
-                index,
-            })
-        });
+        // A failed drive or bucket may never finish. The tombstone waits for it, and the response does not.
+        let awaits_files = !topic.config.needs_tiering()
+            && !indexes.iter().any(|&index| {
+                self.node.space.is_on_failed_drive(PartitionId {
+                    topic: topic.id,
+                    index,
+                })
+            });
         let job = Job::Drop {
             topic: topic.id,
             origin: awaits_files.then_some(origin),

@@ -133,6 +133,9 @@ impl Controller {
         if level < FeatureLevel::SHARE_GROUPS && self.topics().any(|it| it.config.has_share_groups()) {
             return Some("share groups");
         }
+        if level < FeatureLevel::TIERING && self.topics().any(|it| it.config.needs_tiering()) {
+            return Some("tiered storage");
+        }
         if level < FeatureLevel::DRIVES && self.brokers.have_several_drives() {
             return Some("several log.dirs");
         }

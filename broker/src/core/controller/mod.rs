@@ -131,8 +131,8 @@ impl Default for Settings {
 
 impl Settings {
     /// The live settings of a node that has only these.
-    fn as_live(&self) -> LiveSettings {
-        let mut config = LiveSettings::of_given(0, &BTreeMap::new()).config().clone();
+    fn as_live(&self, given: &BTreeMap<String, String>) -> LiveSettings {
+        let mut config = LiveSettings::of_given(0, given).config().clone();
         (config.topic_defaults, config.num_partitions) = (self.defaults.clone(), self.partitions);
         LiveSettings::new(config, Default::default(), usize::MAX)
     }
@@ -377,6 +377,16 @@ impl Controller {
         }
     }
 
+    /// Gives its node settings that are no defaults of topics.
+    #[cfg(feature = "sim")]
+    pub(crate) fn set_given(&mut self, given: &BTreeMap<String, String>) {
+        self.live = Some(
+            self.settings
+                .as_live(given)
+                .with_stored(self.registrar.settings().clone()),
+        );
+    }
+
     /// Applies committed changes of the registry. This precedes every later decision.
     fn adopt_registry(&mut self) {
         if self.registrar.take_changed() {
@@ -384,7 +394,10 @@ impl Controller {
         }
         let is_late = Mutant::TopicChangeOvertakesDefault.is_on() && self.stepped_at % (1_000 * MS) > 50 * MS;
         if !is_late && self.registrar.take_new_settings() {
-            let node = self.live.get_or_insert_with(|| self.settings.as_live()).clone();
+            let node = self
+                .live
+                .get_or_insert_with(|| self.settings.as_live(&BTreeMap::new()))
+                .clone();
             self.configure(&node);
         }
     }

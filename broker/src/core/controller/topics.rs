@@ -28,9 +28,11 @@ use crate::protocol::native::{
 use crate::settings::TopicConfig;
 use crate::settings::compaction::Cleanup;
 use crate::settings::goal::{Factors, MIN_ISR};
+use crate::settings::tier::{self, TierSupport};
 use crate::settings::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 
-const AWAITED_KEYS: [&str; 7] = [
+const AWAITED_KEYS: [&str; 8] = [
+    tier::ENABLE,
     MIN_ISR,
     "durability",
     "retention.ms",
@@ -172,6 +174,14 @@ impl Controller {
         let settings = config.over(self.defaults.agreed());
         self.settings.limits.check_settings(&config).map_err(refused)?;
         check_replicas(&settings, factor, self.size()).map_err(refused)?;
+        let restored = config
+            .begin_tier(&request.name, &settings, self.tier_support())
+            .map_err(|error| refused(error.into()))?;
+        if let Some(id) =
+            restored.filter(|id| self.names.values().any(|it| it == id) || self.deletions.contains_key(id))
+        {
+            return Err(refused(TopicError::Exists(id.to_string())));
+        }
         let shape = TopicShape {
             name: &request.name,
             config: &config,
@@ -192,6 +202,7 @@ impl Controller {
             };
             return Ok(Outcome::Ready(Response::CreateTopic(checked)));
         }
+        let id = restored.unwrap_or(id);
         let mut topic = Topic {
             id,
             name: request.name.clone(),
@@ -231,7 +242,18 @@ impl Controller {
         })
     }
 
+    fn tier_support(&self) -> TierSupport {
+        self.live
+            .as_ref()
+            .map(|it| TierSupport::of(it.values()))
+            .unwrap_or_default()
+    }
+
     fn check_features(&self, config: &TopicConfig) -> Result<()> {
+        if config.needs_tiering() {
+            self.require(FeatureLevel::TIERING, "tiered storage", WireError::InvalidConfig)?;
+        }
+
         // An older broker would discard all of the topic's settings for one that it does not know.
         if config.is_chosen(crate::settings::COMMIT_RULE) {
             self.require(
@@ -322,7 +344,7 @@ impl Controller {
                 index,
             };
             let unled = PartitionRecord {
-                leader_epoch,
+                leader_epoch: leader_epoch.max(topic.config.tier_state().first_epoch()),
                 ..PartitionRecord::without_leader(replicas)
             };
             let record = unprompted_record(&unled, at, &topic.settings, &self.brokers);
@@ -400,6 +422,15 @@ impl Controller {
             topic.config.derive_min_isr(replicas);
         }
         topic.settings = topic.config.over(self.defaults.agreed());
+        topic
+            .config
+            .change_tier(
+                (topic.id, &topic.name),
+                &stored.topic.config,
+                &topic.settings,
+                self.tier_support(),
+            )
+            .map_err(|error| refused(error.into()))?;
         self.settings
             .limits
             .check_change(&stored.topic.config, &topic.config)

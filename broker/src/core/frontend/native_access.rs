@@ -98,6 +98,15 @@ impl Screen {
             Request::DescribeProducers(items) => screen.items(cache, Read, items, |item| *item),
             Request::InitProducer if access.may_get_producer_id() => {}
             Request::InitProducer => return Err(denial(access, Write, "a topic")),
+            // A restore chooses the topic's id, and so its files and objects.
+            Request::CreateTopic(topic)
+                if topic
+                    .settings
+                    .iter()
+                    .any(|it| it.key == crate::settings::tier::STATE) =>
+            {
+                require_cluster(access, Alter)?
+            }
             Request::CreateTopic(topic) if access.may_create(&topic.name) => {}
             Request::CreateTopic(_) => return Err(denial(access, Create, "the topic")),
             Request::DeleteTopic(topic) => require_delete(access, cache, &topic.name, topic.id)?,

@@ -11,8 +11,8 @@ use ringfence_engine::types::{LeaderEpoch, TopicId};
 use super::assignment::{Assignable, check_added};
 use super::records::{
     BOOT, BootRecord, CHUNK, CLEAN_SHUTDOWN, CLUSTER, CleanShutdownRecord, FOLLOWED, FollowedRecord,
-    PRODUCER_IDS, PartitionChunk, PartitionRecord, ProducerIdRecord, TOMBSTONES, TOPICS, Tombstone,
-    TopicRecord, decode, encode, fetch, partitions_key, partitions_prefix, raise_cluster_format,
+    PRODUCER_IDS, PartitionChunk, PartitionRecord, ProducerIdRecord, TIERING_FORMAT, TOMBSTONES, TOPICS,
+    Tombstone, TopicRecord, decode, encode, fetch, partitions_key, partitions_prefix, raise_cluster_format,
     tombstone_key, topic_id, topic_key,
 };
 use super::shutdown::{LastShutdown, StoppedLogs};
@@ -22,6 +22,7 @@ use super::validation::{TopicError, TopicLimits, authorize_deletion, check_repli
 use super::{Commit, MetadataError, MetadataStore, Transaction, Version};
 use crate::protocol::native::AddPartitions;
 use crate::settings::min_isr::MinIsrDefault;
+use crate::settings::tier::TierSupport;
 use crate::settings::{TopicConfig, TopicSettings};
 
 /// The broker count of a single node.
@@ -55,6 +56,7 @@ pub struct Catalog<S> {
     limits: TopicLimits,
     budget: TopicBudget,
     total: TopicTotal,
+    tier_support: TierSupport,
 }
 
 impl<S: MetadataStore> Catalog<S> {
@@ -74,11 +76,16 @@ impl<S: MetadataStore> Catalog<S> {
             limits,
             budget: TopicBudget::default(),
             total: TopicTotal::Unknown,
+            tier_support: TierSupport::default(),
         }
     }
 
     pub(crate) fn set_budget(&mut self, budget: TopicBudget) {
         self.budget = budget;
+    }
+
+    pub(crate) fn set_tier_support(&mut self, support: TierSupport) {
+        self.tier_support = support;
     }
 
     pub(crate) fn set_max_batch_bytes(&mut self, bytes: usize) {
@@ -161,7 +168,7 @@ impl<S: MetadataStore> Catalog<S> {
     /// See [`TopicError`].
     pub fn create(
         &mut self,
-        new: NewTopic<'_>,
+        mut new: NewTopic<'_>,
         now_ms: i64,
         validate_only: bool,
     ) -> Result<Arc<Topic>, TopicError> {
@@ -173,6 +180,17 @@ impl<S: MetadataStore> Catalog<S> {
         let key = topic_key(new.name);
         if self.store.read(&key)?.is_some() {
             return Err(TopicError::Exists(new.name.to_owned()));
+        }
+        if let Some(id) = new.config.begin_tier(new.name, &settings, self.tier_support)? {
+            if self
+                .store
+                .read(&tombstone_key(id))?
+                .or(self.store.read(&partitions_key(id, 0))?)
+                .is_some()
+            {
+                return Err(TopicError::Exists(id.to_string()));
+            }
+            new.id = id;
         }
         let shape = TopicShape {
             name: new.name,
@@ -189,6 +207,7 @@ impl<S: MetadataStore> Catalog<S> {
         };
         let states = vec![PartitionRecord::single(self.node, self.epoch); new.partitions as usize];
         if !validate_only {
+            self.note_tiering(&record.settings)?;
             let mut transaction = Transaction::default();
             transaction.guard(&key, Version(0));
             transaction.put(&key, encode(&record));
@@ -269,10 +288,18 @@ impl<S: MetadataStore> Catalog<S> {
             record.settings.set(key, value)?;
         }
         self.limits.check_change(&stored, &record.settings)?;
+        let settings = self.resolve(name, &mut record.settings.clone());
+        record.settings.change_tier(
+            (topic_id(name, &record.id)?, name),
+            &stored,
+            &settings,
+            self.tier_support,
+        )?;
         let topic = self.assemble(name, record.clone())?;
         check_replicas(&topic.settings, topic.replication_factor(), NODES)?;
         let shape = TopicShape::of(&topic);
         self.check_memory(Some(shape.with_config(&stored)), shape)?;
+        self.note_tiering(&record.settings)?;
         let mut transaction = Transaction::default();
         transaction.guard(topic_key(name), version);
         transaction.put(topic_key(name), encode(&record));
@@ -308,9 +335,13 @@ impl<S: MetadataStore> Catalog<S> {
         if request.validate_only {
             return Ok(Arc::new(topic));
         }
-        topic
-            .partitions
-            .resize(total as usize, PartitionRecord::single(self.node, self.epoch));
+        topic.partitions.resize(
+            total as usize,
+            PartitionRecord::single(
+                self.node,
+                LeaderEpoch(topic.config.tier_state().first_epoch() + self.epoch.0),
+            ),
+        );
         record.partitions = total;
         let mut transaction = Transaction::default();
         transaction.guard(topic_key(name), version);
@@ -401,6 +432,13 @@ impl<S: MetadataStore> Catalog<S> {
         raised.map_or(Ok(()), |value| self.put_record(CLUSTER, value))
     }
 
+    pub(crate) fn note_tiering(&mut self, config: &TopicConfig) -> Result<(), MetadataError> {
+        match config.needs_tiering() {
+            true => self.bar_downgrade(TIERING_FORMAT),
+            false => Ok(()),
+        }
+    }
+
     fn put_record(&mut self, key: &str, value: Vec<u8>) -> Result<(), MetadataError> {
         let mut transaction = Transaction::default();
         transaction.put(key, value);
@@ -456,8 +494,9 @@ impl<S: MetadataStore> Catalog<S> {
         mut record: TopicRecord,
         mut states: Vec<PartitionRecord>,
     ) -> Topic {
+        let epoch = record.settings.tier_state().first_epoch() + self.epoch.0;
         for state in states.iter_mut().filter(|state| state.leader == Some(self.node)) {
-            state.leader_epoch = state.leader_epoch.max(self.epoch.0);
+            state.leader_epoch = state.leader_epoch.max(epoch);
         }
         Topic {
             id,

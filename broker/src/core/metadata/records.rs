@@ -425,6 +425,8 @@ pub(crate) const UPGRADED_FORMAT: u32 = 2;
 pub(crate) const SHARE_GROUPS_FORMAT: u32 = 3;
 /// The same once `log.cleanup.policy` is stored. An earlier release would ignore that, and apply retention.
 pub(crate) const CLEANUP_DEFAULT_FORMAT: u32 = 4;
+/// The same once a topic is tiered. An earlier release would take the local log for the whole.
+pub(crate) const TIERING_FORMAT: u32 = 5;
 
 /// The bytes of a record.
 #[must_use]
@@ -463,7 +465,7 @@ pub fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, Metadat
     // Two passes, because a flattened field is first buffered as a tree, which doubles a new controller's load time.
     let label: Label = serde_json::from_slice(bytes).map_err(|error| damaged(error.to_string()))?;
     let latest = match key {
-        CLUSTER => CLEANUP_DEFAULT_FORMAT,
+        CLUSTER => TIERING_FORMAT,
         _ if key.starts_with(PARTITIONS) || key.starts_with(BROKERS) => UPGRADED_FORMAT,
         _ => FORMAT,
     };

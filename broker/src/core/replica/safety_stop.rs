@@ -12,6 +12,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{LeaderEpoch, Offset};
 
 use crate::core::metadata::records::PartitionRecord;
+use crate::core::metadata::topic::Topic;
 use crate::protocol::error::WireError;
 use crate::protocol::native::FetchedPartition;
 use crate::settings::{Durability, TopicSettings};
@@ -21,9 +22,11 @@ pub(crate) fn accepts_loss(settings: &TopicSettings) -> bool {
     settings.unclean || settings.durability == Durability::Memory
 }
 
-/// Whether the record after `before` must keep the mark of an unclean election.
-pub(crate) fn stays_unclean(before: &PartitionRecord, settings: &TopicSettings) -> bool {
-    before.unclean && before.isr.len() < before.replicas.len() && !accepts_loss(settings)
+/// Whether the record after `before` must keep the mark of an unclean election. With it, a leader compares its log with the bucket.
+pub(crate) fn stays_unclean(before: &PartitionRecord, topic: &Topic) -> bool {
+    before.unclean
+        && before.isr.len() < before.replicas.len()
+        && (!accepts_loss(&topic.settings) || topic.config.is_tiered())
 }
 
 /// Whether the records show that `after` only inherits its mark. In doubt, the election counts as unclean.

@@ -36,7 +36,7 @@ impl PendingCommands {
         }
     }
 
-    /// Ends the effect that stands for applying the command itself.
+    /// Ends an effect that cannot fail, such as applying the command itself.
     pub(super) fn on_applied(&mut self, token: u64, out: &mut Outbox) {
         self.0.entry(token).and_modify(|it| it.left -= 1);
         self.report_if_done(token, out);
@@ -83,6 +83,8 @@ impl Shard {
                 partitions,
                 forget,
             } => {
+                let purges = forget && !partitions.is_empty() && self.purge_bucket(token, topic);
+                self.commands.begin(token, purges.into());
                 if forget {
                     self.forget_topic(now, topic, out);
                 }

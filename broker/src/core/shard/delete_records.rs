@@ -11,6 +11,7 @@ use super::{Shard, StoreCall, Task};
 use crate::canary::Mutant;
 use crate::core::call::CallRef;
 use crate::core::event::Outbox;
+use crate::core::tier::Deletion;
 use crate::core::work::{ProducersResult, WorkResult};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{PartitionProducers, ProducerStatus, RecordDeletion, RecordsDeleted};
@@ -64,14 +65,40 @@ impl Shard {
         self.deadlines.insert((deadline, task));
         for (part, ((_, deletion), target)) in (0u32..).zip(deletions.into_iter().zip(targets)) {
             match target {
-                Ok(target) => {
-                    let token = self.store_calls.insert(StoreCall::DeleteRecords { task, part });
-                    self.store
-                        .set_log_start(now, token, deletion.partition, target, &mut out.disk);
+                Ok(before) => {
+                    let (id, deletion) = (
+                        deletion.partition,
+                        Deletion {
+                            waiter: (task, part),
+                            before,
+                            deadline,
+                        },
+                    );
+                    // The bucket goes first, or a later leader would serve the records from there.
+                    let is_in_range = self
+                        .store
+                        .view(id)
+                        .is_some_and(|view| before <= view.high_watermark);
+                    if !(is_in_range && self.tier.delete(now, id, deletion)) {
+                        self.delete_local_records(now, id, deletion, out);
+                    }
                 }
                 Err(error) => self.settle_deletion(now, task, part, Err(error), out),
             }
         }
+    }
+
+    pub(super) fn delete_local_records(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        deletion: Deletion,
+        out: &mut Outbox,
+    ) {
+        let (task, part) = deletion.waiter;
+        let token = self.store_calls.insert(StoreCall::DeleteRecords { task, part });
+        self.store
+            .set_log_start(now, token, id, deletion.before, &mut out.disk);
     }
 
     fn deletion_target(&self, deletion: &RecordDeletion) -> Result<Offset, WireError> {
@@ -178,7 +205,7 @@ impl Shard {
         Ok(starts.fold(own, Offset::min))
     }
 
-    fn settle_deletion(
+    pub(super) fn settle_deletion(
         &mut self,
         now: Now,
         key: u64,
@@ -189,11 +216,17 @@ impl Shard {
         let Some(Task::DeleteRecords(task)) = self.tasks.get_mut(key) else {
             return;
         };
-        let Some(DeleteRecordsPart { result, .. }) = task.parts.get_mut(part as usize) else {
+        let Some(DeleteRecordsPart { result, target, .. }) = task.parts.get_mut(part as usize) else {
             return;
         };
         let own = self.store.view(result.partition).map(|view| view.log_start);
-        (result.error, result.log_start) = (low.err(), low.ok().or(own));
+        let visible = |local| {
+            self.partitions
+                .get(&result.partition)?
+                .visible_start(&self.tier, local)
+        };
+        let start = low.ok().or(own).and_then(visible).or(low.ok().map(|_| *target));
+        (result.error, result.log_start) = (low.err(), start);
         task.left -= 1;
         if task.left == 0 {
             self.finish_delete_records(now, key, out);

@@ -19,8 +19,23 @@ pub(super) struct ReplicaDeletion {
 }
 
 impl Shard {
+    /// Returns whether the command must wait for that. After a restart, nothing tells whether a deleted topic was tiered.
+    pub(super) fn purge_bucket(&mut self, command: u64, topic: TopicId) -> bool {
+        let purges = self.id.0 == 0
+            && self.metadata.settings().tier.url.is_some()
+            && self
+                .metadata
+                .topic(topic)
+                .is_none_or(|it| it.config.needs_tiering());
+        if purges {
+            self.tier.purge(topic, u32::MAX, Some(command));
+        }
+        purges
+    }
+
     pub(super) fn forget_topic(&mut self, now: Now, topic: TopicId, out: &mut Outbox) {
         self.metadata.remove_topic(topic);
+        self.tier.forget_topic(topic);
         self.groups.topic_deleted(topic);
         self.frontend.topic_deleted(topic);
         self.stats.events.topic_deleted(topic);
@@ -37,8 +52,8 @@ impl Shard {
         out: &mut Outbox,
     ) {
         let owned: Vec<PartitionId> = self.owned(topic, partitions.iter().copied()).collect();
-        self.commands.begin(token, owned.len());
         for id in owned {
+            self.commands.add_effect(token);
             let has_failed = self.store.view(id).is_some_and(|view| view.fenced.is_some());
             let is_dropping = self
                 .partitions
@@ -54,6 +69,7 @@ impl Shard {
 
     pub(super) fn begin_drop(&mut self, now: Now, command: u64, id: PartitionId, out: &mut Outbox) {
         self.fail_parked(now, id, InDoubt::ReplicaDeleted, out);
+        self.tier.resign(id);
         // The deletion may have to wait for a truncation, after which the replica must not fetch again.
         self.with_fetcher(now, out, |it, cx| it.detach(cx, id));
         // Register an unknown partition too, so that it is not served while it is being deleted.

@@ -19,6 +19,7 @@ use super::{Shard, StoreCall};
 use crate::core::call::CallRef;
 use crate::core::event::Outbox;
 use crate::core::table::{Map, Table};
+use crate::core::tier::Outcome;
 use crate::core::work::WorkDone;
 use crate::protocol::error::WireError;
 use crate::protocol::native::FetchPartition;
@@ -230,6 +231,7 @@ impl Shard {
             store: &mut self.store,
             store_calls: &mut self.store_calls,
             disk: &mut out.disk,
+            tier: &mut self.tier,
             stats: &self.stats,
             max_bytes: self.limits.max_shard_bytes,
         };
@@ -301,6 +303,9 @@ impl Shard {
             }
             Some(StoreCall::OwnCopy) => {
                 return self.with_repairs(now, out, |it, cx| it.on_own_copy(cx, partition, result));
+            }
+            Some(StoreCall::Tier(token)) => {
+                return self.on_tier_store_result(now, token, result.map(Outcome::Read), out);
             }
             Some(StoreCall::Read { task, part }) => (task, part),
             Some(StoreCall::FollowerRead(read)) => {

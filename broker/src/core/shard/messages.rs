@@ -7,6 +7,7 @@ use ringfence_engine::types::{Now, ShardId};
 use super::Shard;
 use crate::core::event::Outbox;
 use crate::core::message::{Message, Peer, SecurityEvent};
+use crate::core::tier::Outcome;
 
 impl Shard {
     /// Sends a message to any shard. One to this shard is handled at once.
@@ -59,11 +60,17 @@ impl Shard {
             Message::JsonDone(call, result) => self.with_frontend(now, out, |frontend, cx| {
                 frontend.json_done(cx, call, *result);
             }),
+            Message::BucketDone(token, result) => self.with_tier(now, out, |it, env| {
+                it.on_result(env, token, result.map(Outcome::Bucket))
+            }),
             // Shards only send the following, so their arrival is a wiring bug.
             Message::ShardEvent(event) => {
                 tracing::error!(?from, news = ?event, "a shard received an event meant for the control thread");
             }
-            Message::CheckLogin(_) | Message::SecurityAdmin(_) | Message::JsonCall(..) => {
+            Message::CheckLogin(_)
+            | Message::SecurityAdmin(_)
+            | Message::JsonCall(..)
+            | Message::Bucket(..) => {
                 debug_assert!(
                     false,
                     "a shard received a call for the control thread from {from:?}"

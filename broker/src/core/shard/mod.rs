@@ -43,6 +43,7 @@ mod sweeps;
 mod tasks;
 #[cfg(test)]
 pub(crate) mod tests;
+mod tiering;
 mod timeline;
 mod topic_sizes;
 mod topic_updates;
@@ -70,6 +71,7 @@ use crate::core::share::{ShareIoResult, Shares};
 use crate::core::stats::stages::RecentStages;
 use crate::core::stats::{RecentLatency, ShardStats};
 use crate::core::table::{Map, Table};
+use crate::core::tier::{Tier, Tuning};
 use crate::core::transaction::TransactionCoordinator;
 use crate::protocol::timeline::Report;
 use crate::settings::{BrokerSettings, Limits, TopicOptions};
@@ -117,6 +119,7 @@ pub(crate) struct Shard {
     groups: GroupCoordinator,
     transactions: ShardTransactions,
     shares: Shares,
+    tier: Tier,
     peers: Peers,
     watches: Watches,
     /// Leadership may have changed since the coordinators and the watches were last updated.
@@ -211,6 +214,7 @@ impl Shard {
                 budgets.transactions.clone(),
             )),
             shares: Shares::new(&budgets),
+            tier: Tier::new(&settings.tier, Tuning::default(), id.0 == 0),
             peers: Peers::default(),
             watches: Watches::default(),
             roles_changed: false,
@@ -290,7 +294,7 @@ impl Shard {
             (self.roles_changed || self.topic_updates.is_applying() || !self.sweeps.is_empty()).then_some(0),
             self.store.next_wake(),
             self.produces.next_wake(),
-            Some(self.publish_at),
+            Some(self.publish_at.min(self.tier.wake_at())),
             self.follower_sessions.next_wake(),
             self.fetcher.next_wake(),
             (!self.metadata.brokers().is_empty() && self.is_owner()).then_some(self.isr_check_at),
@@ -557,6 +561,9 @@ impl Shard {
         }
         if let Some(sweep) = self.sweeps.pop() {
             self.sweep(now, sweep, out);
+        }
+        if self.tier.wake_at() <= now.mono {
+            self.with_tier(now, out, Tier::poll);
         }
         self.with_frontend(now, out, Frontend::tick);
         if self.store.next_wake().is_some_and(|due| due <= now.mono) {

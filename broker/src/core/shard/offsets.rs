@@ -6,10 +6,13 @@ use ringfence_engine::store::Unread;
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
 use super::epochs::EpochLookupWaiter;
+use super::partition::Partition;
+use super::shutdown::RunState;
 use super::{Shard, StoreCall, Task};
 use crate::canary::Mutant;
 use crate::core::call::CallRef;
 use crate::core::event::Outbox;
+use crate::core::tier::{EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST_TIERED, Miss};
 use crate::core::work::WorkResult;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
@@ -20,6 +23,9 @@ use crate::protocol::native::{
 /// How often, and for how long, a committed lookup checks on the markers that it waits for.
 const MARKER_POLL_MS: u64 = 1;
 const MARKER_WAIT_MS: u64 = 1_000;
+/// The same for a lookup that waits for the bucket.
+const BUCKET_POLL_MS: u64 = 5;
+const BUCKET_WAIT_MS: u64 = 10_000;
 
 /// The offset lookups of one ListOffsets request.
 #[derive(Debug)]
@@ -32,7 +38,20 @@ pub(super) struct LookupTask {
     /// Committed lookups wait until the last stable offset has reached what readers could see when they arrived. So a
     /// result is neither behind a reader, nor lost in a failover.
     deferred: Vec<(u32, OffsetLookup, Option<Offset>)>,
-    deadline: u64,
+    began: Now,
+    /// By part, for those that start over.
+    lookups: Vec<OffsetLookup>,
+    isolation: Isolation,
+    /// The parts that wait for the bucket.
+    remote: Vec<u32>,
+}
+
+/// Where a log starts does not depend on its transactions.
+fn isolation_of(lookup: &OffsetLookup, requested: Isolation) -> Isolation {
+    match lookup.timestamp {
+        TIMESTAMP_EARLIEST | EARLIEST_LOCAL => Isolation::Uncommitted,
+        _ => requested,
+    }
 }
 
 impl Shard {
@@ -68,7 +87,8 @@ impl Shard {
                 let why = why.map_or(WireError::StorageError, |(_, error)| *error);
                 let found = self.leading(partition, lookup.current).and_then(|_| {
                     let end = self.store.end_offset_for(partition, lookup.epoch);
-                    end.map_err(|Unread| why)
+                    end.map(|local| self.tier.epoch_end(partition, lookup.epoch).or(local))
+                        .map_err(|Unread| why)
                 });
                 let response = EpochEnd {
                     partition,
@@ -104,9 +124,10 @@ impl Shard {
             })
             .collect();
         let left = lookups.len();
-        let (deferred, ready): (Vec<_>, Vec<_>) = (0u32..).zip(lookups).partition(|(_, (_, lookup))| {
-            isolation == Isolation::Committed && lookup.timestamp != TIMESTAMP_EARLIEST
-        });
+        let all = lookups.iter().map(|(_, it)| it.clone()).collect();
+        let (deferred, ready): (Vec<_>, Vec<_>) = (0u32..)
+            .zip(lookups)
+            .partition(|(_, (_, lookup))| isolation_of(lookup, isolation) == Isolation::Committed);
         let deferred = deferred.into_iter().map(|(part, (_, lookup))| {
             let at = lookup.partition;
             (
@@ -121,7 +142,10 @@ impl Shard {
             left,
             parts,
             deferred: deferred.collect(),
-            deadline: now.after_ms(MARKER_WAIT_MS),
+            began: now,
+            lookups: all,
+            isolation,
+            remote: Vec::new(),
         };
         let key = self.tasks.insert(Task::Lookup(task));
         for (part, (_, lookup)) in ready {
@@ -145,7 +169,10 @@ impl Shard {
         let Some(Task::Lookup(task)) = self.tasks.get_mut(key) else {
             return;
         };
-        let deadline = task.deadline;
+        let (deadline, remote) = (
+            task.began.after_ms(MARKER_WAIT_MS),
+            std::mem::take(&mut task.remote),
+        );
         for (part, lookup, readable) in std::mem::take(&mut task.deferred) {
             if self
                 .committed_end(lookup.partition)
@@ -159,6 +186,59 @@ impl Shard {
                 self.deadlines.insert((now.after_ms(MARKER_POLL_MS), key));
             }
         }
+        for part in remote {
+            self.repeat_lookup(now, (key, part), out);
+        }
+    }
+
+    fn repeat_lookup(&mut self, now: Now, (key, part): (u64, u32), out: &mut Outbox) {
+        if let Some(Task::Lookup(task)) = self.tasks.get(key) {
+            let lookup = task.lookups[part as usize].clone();
+            self.begin_part_lookup(
+                now,
+                (key, part),
+                isolation_of(&lookup, task.isolation),
+                &lookup,
+                out,
+            );
+        }
+    }
+
+    fn await_bucket(&mut self, now: Now, (key, part): (u64, u32), miss: Miss, out: &mut Outbox) {
+        match self.tasks.get_mut(key) {
+            Some(Task::Lookup(task))
+                if miss == Miss::Pending
+                    && now.mono < task.began.after_ms(BUCKET_WAIT_MS)
+                    && self.run_state == RunState::Running =>
+            {
+                task.remote.push(part);
+                self.deadlines.insert((now.after_ms(BUCKET_POLL_MS), key));
+            }
+            _ => self.settle_lookup(now, key, part, Err(WireError::StorageError), None, out),
+        }
+    }
+
+    /// Whether the bucket may have a better result than the local log, which began at `searched`. Adapts the lookup to find it.
+    fn is_superseded(&mut self, (key, part): (u64, u32), searched: Offset, found: Option<i64>) -> bool {
+        let Some(Task::Lookup(task)) = self.tasks.get_mut(key) else {
+            return false;
+        };
+        let OffsetLookup {
+            partition, timestamp, ..
+        } = &mut task.lookups[part as usize];
+        if self
+            .store
+            .view(*partition)
+            .is_some_and(|view| view.log_start != searched)
+        {
+            return true;
+        }
+        let newest = self
+            .tier
+            .max_timestamp(*partition, searched)
+            .filter(|it| *timestamp == TIMESTAMP_NEWEST && Some(*it) >= found);
+        *timestamp = newest.unwrap_or(*timestamp);
+        newest.is_some()
     }
 
     fn begin_part_lookup(
@@ -185,19 +265,34 @@ impl Shard {
         match known {
             Err(error) => self.settle_lookup(now, task, part, Err(error), None, out),
             Ok((epoch, end, log_start)) => {
+                if self.partitions.get(&id).is_some_and(Partition::is_tiered) {
+                    match self.tier.look_up(now, id, lookup.timestamp, log_start) {
+                        Ok(None) => {}
+                        Ok(found) => return self.settle_lookup(now, task, part, Ok(found), Some(epoch), out),
+                        Err(miss) => return self.await_bucket(now, (task, part), miss, out),
+                    }
+                }
                 let at_once = match lookup.timestamp {
                     TIMESTAMP_LATEST => Some(end),
-                    TIMESTAMP_EARLIEST => Some(log_start),
+                    EARLIEST_LOCAL | TIMESTAMP_EARLIEST => Some(log_start),
                     _ => None,
                 };
                 if let Some(offset) = at_once {
                     self.settle_lookup(now, task, part, Ok(Some((offset, -1))), Some(epoch), out);
                     return;
                 }
-                let token = self.store_calls.insert(StoreCall::Time { task, part });
+                let token = self.store_calls.insert(StoreCall::Time {
+                    task,
+                    part,
+                    log_start,
+                });
                 let (store, disk) = (&mut self.store, &mut out.disk);
                 match lookup.timestamp {
                     TIMESTAMP_NEWEST => store.offset_of_max_timestamp(now, token, id, end, disk),
+                    // Nothing is in the bucket. A time after everything gives no offset, and no error.
+                    LATEST_TIERED | EARLIEST_PENDING_UPLOAD => {
+                        store.offset_for_time(now, token, id, i64::MAX, end, disk)
+                    }
                     timestamp => store.offset_for_time(now, token, id, timestamp, end, disk),
                 }
             }
@@ -212,9 +307,23 @@ impl Shard {
         result: Result<Option<(Offset, i64)>, ReadError>,
         out: &mut Outbox,
     ) {
-        let Some(StoreCall::Time { task, part }) = self.store_calls.remove(token) else {
+        let Some(StoreCall::Time {
+            task,
+            part,
+            log_start,
+        }) = self.store_calls.remove(token)
+        else {
             return;
         };
+        // After an error, only a moved start calls for another search.
+        let found = result
+            .as_ref()
+            .map_or(Some(i64::MAX), |it| it.map(|(_, timestamp)| timestamp));
+        if self.partitions.get(&partition).is_some_and(Partition::is_tiered)
+            && self.is_superseded((task, part), log_start, found)
+        {
+            return self.repeat_lookup(now, (task, part), out);
+        }
         let leader = self.partitions.get(&partition).and_then(|state| state.leader());
         let epoch = leader.map(|leader| leader.epoch());
         let result = match result {
@@ -245,9 +354,11 @@ impl Shard {
         };
         response.error = result.err();
         response.offset = result.ok().flatten().map(|(offset, _)| offset);
-        let own = response
-            .offset
-            .and_then(|offset| self.store.epoch_at(response.partition, offset));
+        let own = response.offset.and_then(|offset| {
+            self.tier
+                .epoch_at(response.partition, offset)
+                .or(self.store.epoch_at(response.partition, offset))
+        });
         response.timestamp = result.ok().flatten().map_or(-1, |(_, timestamp)| timestamp);
         response.epoch = own.or(epoch);
         task.left -= 1;

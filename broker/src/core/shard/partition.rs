@@ -6,7 +6,7 @@ mod invariants;
 use std::cell::{Cell, RefCell};
 
 use ringfence_engine::store::LogHandle;
-use ringfence_engine::types::{LeaderEpoch, PartitionId};
+use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 
 use super::fetcher::Attachment;
 use super::partitions::Slot;
@@ -15,6 +15,7 @@ use crate::canary::Mutant;
 use crate::core::replica::follower::Follower;
 use crate::core::replica::leader::Leader;
 use crate::core::replica::log_start::LastReport;
+use crate::core::tier::Tier;
 use crate::protocol::error::WireError;
 
 /// The shard's role for a partition. Only [`Partition::enter`] changes it.
@@ -46,6 +47,8 @@ pub(super) struct Partition {
     id: PartitionId,
     slot: Slot,
     log: Option<LogHandle>,
+    /// The bucket may hold records below the log's start.
+    is_tiered: bool,
     role: Role,
     /// The newest leader epoch assigned by the controller.
     assigned_epoch: LeaderEpoch,
@@ -80,6 +83,7 @@ impl Partition {
             id,
             slot,
             log: None,
+            is_tiered: false,
             role: Role::BecomingLeader,
             assigned_epoch: LeaderEpoch(0),
             led_epoch: None,
@@ -118,6 +122,24 @@ impl Partition {
     /// Its log in the store. Only a replica that is being deleted may lack one.
     pub(super) fn log(&self) -> Option<LogHandle> {
         self.log
+    }
+
+    #[inline]
+    pub(super) fn is_tiered(&self) -> bool {
+        self.is_tiered
+    }
+
+    pub(super) fn set_tiered(&mut self, is_tiered: bool) {
+        self.is_tiered = is_tiered;
+    }
+
+    /// The log start that clients see. Of a tiered partition, only a leader that has reached the bucket knows it.
+    #[inline]
+    pub(super) fn visible_start(&self, tier: &Tier, local_start: Offset) -> Option<Offset> {
+        match self.is_tiered {
+            true => tier.start(self.id, local_start).ok(),
+            false => Some(local_start),
+        }
     }
 
     pub(super) fn set_log(&mut self, log: Option<LogHandle>) {

@@ -10,6 +10,7 @@ use super::partition::{Partition, Role};
 use super::sweeps::PARTITIONS_PER_TURN;
 use super::topic_updates::{TopicDelta, TopicUpdate};
 use super::{Shard, StoreCall};
+use crate::canary::Mutant;
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
 use crate::core::in_doubt::InDoubt;
@@ -111,6 +112,9 @@ impl Shard {
         let known = before.as_ref().filter(|it| {
             (&it.name, &it.settings, &it.config) == (&after.name, &after.settings, &after.config)
         });
+        if known.is_none_or(|it| it.partitions.len() != after.partitions.len()) {
+            self.tier.on_topic_changed(after.id);
+        }
         let changed = self
             .owned(after.id, 0..after.partitions.len() as u32)
             .filter(|id| {
@@ -224,6 +228,7 @@ impl Shard {
             Some((Role::Deleting, _)) => return,
             Some((Role::Leading, assigned_epoch)) if assigned_epoch == epoch => {
                 self.configure_log(id, topic);
+                self.tier.lead(now, topic, id, epoch, false);
                 self.update_leader(now, id, record, topic, out);
                 return;
             }
@@ -263,16 +268,57 @@ impl Shard {
             self.make_follower(now, id, record, out);
             return;
         }
+        let may_lack_records = topic.config.is_tiered() && self.may_lack_uploads(id, epoch, topic);
+        if may_lack_records && self.partitions.get(&id).is_some_and(|it| it.leader().is_some()) {
+            self.step_down(now, id, out);
+        }
         self.with_fetcher(now, out, |it, cx| it.detach(cx, id));
         if let Some(state) = self.partitions.get_mut(&id) {
             state.begin_become_leader(epoch);
         }
-        let call = self.store_calls.insert(StoreCall::Epoch {
-            command: token,
-            epoch,
-        });
-        self.commands.add_effect(token);
+        if !self.tier.lead(now, topic, id, epoch, may_lack_records) {
+            self.commands.add_effect(token);
+            self.begin_epoch(now, token, id, epoch, out);
+        }
+    }
+
+    /// Whether the bucket may have records that the leader of `epoch` lacks. No other leader waits for the bucket.
+    fn may_lack_uploads(&self, id: PartitionId, epoch: LeaderEpoch, topic: &Topic) -> bool {
+        let record = &topic.partitions[id.index as usize];
+        let succeeds_itself = self
+            .partitions
+            .get(&id)
+            .and_then(Partition::leader)
+            .is_some_and(|it| it.epoch().0 + 1 == epoch.0);
+        let is_new = self.store.view(id).is_some_and(|view| view.log_end == Offset(0))
+            && self.store.epoch_starts(id).next().is_none();
+        let may_be_replaced = record.replicas.len() == 1 || topic.config.tier_state().restored.is_some();
+        let is_unclean = record.unclean && !Mutant::UncleanLeaderSkipsBucket.is_on();
+        !succeeds_itself && (is_unclean || (is_new && may_be_replaced) || Mutant::LeaderAwaitsBucket.is_on())
+    }
+
+    pub(super) fn begin_verified_epoch(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        epoch: LeaderEpoch,
+        out: &mut Outbox,
+    ) {
+        self.begin_epoch(now, NO_COMMAND, id, epoch, out);
+    }
+
+    fn begin_epoch(&mut self, now: Now, command: u64, id: PartitionId, epoch: LeaderEpoch, out: &mut Outbox) {
+        let call = self.store_calls.insert(StoreCall::Epoch { command, epoch });
         self.store.begin_epoch(now, call, id, epoch, &mut out.disk);
+    }
+
+    /// Follows nobody, in the old epoch, so that a later assignment is a change of role.
+    fn step_down(&mut self, now: Now, id: PartitionId, out: &mut Outbox) {
+        let record = PartitionRecord {
+            leader_epoch: self.partitions.get(&id).map_or(0, |it| it.assigned_epoch().0),
+            ..PartitionRecord::without_leader(Vec::new())
+        };
+        self.make_follower(now, id, &record, out);
     }
 
     /// Applies a change to the live brokers or their shard counts.
@@ -311,6 +357,7 @@ impl Shard {
     }
 
     fn make_follower(&mut self, now: Now, id: PartitionId, record: &PartitionRecord, out: &mut Outbox) {
+        self.tier.resign(id);
         if let Some(slot) = self.with_fetcher(now, out, |it, cx| it.follow(cx, id, record)) {
             // Parked producers and consumers must find the new leader.
             self.fail_parked(now, id, InDoubt::Deposed, out);
@@ -321,25 +368,24 @@ impl Shard {
 
     /// Stops serving a displaced replica, and keeps its records. It is a stray from the next start on.
     fn set_aside(&mut self, now: Now, id: PartitionId, topic: &Topic, out: &mut Outbox) {
-        let Some(state) = self.partitions.get(&id).filter(|it| it.role() != Role::Deleting) else {
+        if self
+            .partitions
+            .get(&id)
+            .is_none_or(|it| it.role() == Role::Deleting)
+        {
             return;
-        };
+        }
         tracing::warn!(
             topic = topic.name,
             partition = %id,
             "a replica is no longer assigned to this broker, although it was not moved; keeping its files, which `ringfence dump` reads"
         );
-        // In its old epoch, so that a later assignment is a change of role.
-        let record = PartitionRecord {
-            leader_epoch: state.assigned_epoch().0,
-            ..PartitionRecord::without_leader(Vec::new())
-        };
         let mut config = topic.config.clone();
         config.is_suspended = true;
         self.store
             .create(id, &topic.name, config.log(&topic.settings, &self.topic_defaults));
         self.store.set_compaction(id, None);
-        self.make_follower(now, id, &record, out);
+        self.step_down(now, id, out);
     }
 
     /// Registers a partition with the store and applies its topic's settings.
@@ -351,6 +397,7 @@ impl Shard {
         );
         if let Some(state) = self.partitions.get_mut(&id) {
             state.set_log(self.store.handle_of(id));
+            state.set_tiered(topic.config.is_tiered());
         }
         self.store
             .set_compaction(id, topic.config.compaction(self.topic_defaults));
@@ -415,8 +462,7 @@ impl Shard {
                 self.complete_become_leader(now, command, epoch, id, Ok(()), out);
                 continue;
             }
-            let call = self.store_calls.insert(StoreCall::Epoch { command, epoch });
-            self.store.begin_epoch(now, call, id, epoch, &mut out.disk);
+            self.begin_epoch(now, command, id, epoch, out);
         }
     }
 

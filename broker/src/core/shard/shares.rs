@@ -13,12 +13,14 @@ use crate::core::event::Outbox;
 use crate::core::message::Message;
 use crate::core::peers::PeerCall;
 use crate::core::share::{Env, LogView, Logs, Output, ShareIo, Shares};
+use crate::core::tier::Tier;
 use crate::protocol::error::WireError;
 
 struct LedLogs<'a> {
     authority: Authority<'a>,
     partitions: &'a Partitions,
     store: &'a Store,
+    tier: &'a Tier,
     is_stopping: bool,
 }
 
@@ -40,8 +42,9 @@ impl Logs for LedLogs<'_> {
         };
         // A leader that succeeds itself keeps its locks, but reads nothing until the new epoch is durable.
         let is_served = state.role() == Role::Leading;
+        let start = state.visible_start(self.tier, view.log_start).unwrap_or_default();
         let end = match reads_committed {
-            _ if !is_served => view.log_start,
+            _ if !is_served => start,
             true => self
                 .store
                 .readable_offset(at, leader.high_watermark())
@@ -50,15 +53,20 @@ impl Logs for LedLogs<'_> {
         };
         Ok(LogView {
             epoch: state.assigned_epoch(),
-            start: view.log_start,
+            start,
             end,
             is_current: is_served && leader.is_high_watermark_current(),
         })
     }
 
     fn bytes(&self, at: PartitionId, offsets: Range<u64>) -> usize {
-        self.store
-            .bytes_between(at, Offset(offsets.start), Offset(offsets.end)) as usize
+        let (from, to) = (Offset(offsets.start), Offset(offsets.end));
+        let remote = self
+            .store
+            .view(at)
+            .filter(|it| from < it.log_start)
+            .map_or(0, |it| self.tier.bytes_between(at, from, to.min(it.log_start)));
+        (remote + self.store.bytes_between(at, from, to)) as usize
     }
 }
 
@@ -80,6 +88,7 @@ impl Shard {
             },
             partitions: &self.partitions,
             store: &self.store,
+            tier: &self.tier,
             is_stopping: self.is_stopping(),
         };
         event(

@@ -145,7 +145,11 @@ impl Shard {
             name: slow.figure(),
             value: slow.figure_value(),
         });
-        let figures = metrics.chain(follower_metrics(&self.stats)).chain(slow).collect();
+        let figures = metrics
+            .chain(follower_metrics(&self.stats))
+            .chain(slow)
+            .chain(self.tier.figures())
+            .collect();
         let shard = ShardStatus {
             node: self.metadata.node().node,
             shard: self.id,
@@ -240,7 +244,11 @@ impl Shard {
             unclean: record.is_some_and(|record| record.unclean),
             adding: of_record(|record| &record.adding),
             removing: of_record(|record| &record.removing),
-            log_start: view.map(|view| view.log_start),
+            log_start: view.map(|view| {
+                state
+                    .visible_start(&self.tier, view.log_start)
+                    .unwrap_or(view.log_start)
+            }),
             high_watermark: leader.map(|leader| leader.high_watermark()),
             durable_end: view.map(|view| view.durable_end),
             log_end: view.map(|view| view.log_end),

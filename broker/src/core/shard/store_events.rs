@@ -2,6 +2,7 @@
 
 use ringfence_engine::compaction::Horizon;
 use ringfence_engine::error::{CommandError, FenceReason};
+use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::stall::Wait;
 use ringfence_engine::store::StoreEvent;
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
@@ -13,6 +14,7 @@ use crate::core::call::CallRef;
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
 use crate::core::in_doubt::InDoubt;
+use crate::core::tier::Outcome;
 
 /// The purpose of a pending store operation, looked up by its token.
 #[derive(Debug)]
@@ -24,7 +26,7 @@ pub(super) enum StoreCall {
     /// A read for a follower.
     FollowerRead(FollowerRead),
     /// A time lookup of a lookup task's part.
-    Time { task: u64, part: u32 },
+    Time { task: u64, part: u32, log_start: Offset },
     /// The start of a leader epoch, for a control command.
     Epoch { command: u64, epoch: LeaderEpoch },
     /// A replica deletion, for a control command.
@@ -58,6 +60,12 @@ pub(super) enum StoreCall {
     ForkCheck,
     /// A log start that the controller demands before an election.
     AdoptStart,
+    /// A restart at a tiered leader's local start, with the producers of the records before it.
+    StartAtTail(BufSlice),
+    /// A read for an upload, or a new local start, with the tier's token.
+    Tier(u64),
+    /// A restart at the end of the bucket, with the tier's token.
+    TierRestart(u64),
 }
 
 impl Shard {
@@ -170,12 +178,31 @@ impl Shard {
                     it.with_diverged_tails(cx, |tails, cx| tails.on_written(cx, id, &result));
                 });
             }
-            Some(StoreCall::LogChange) => {
-                self.with_fetcher(now, out, |it, cx| it.on_log_changed(cx, id, &result));
-                self.retry_epochs(now, out);
+            Some(StoreCall::LogChange) => self.on_log_changed(now, id, &result, out),
+            Some(StoreCall::StartAtTail(producers)) => {
+                self.store.adopt_producers(id, &producers);
+                self.on_log_changed(now, id, &result, out);
+            }
+            Some(StoreCall::Tier(token)) => {
+                self.on_tier_store_result(now, token, result.map(|()| Outcome::Done), out)
+            }
+            Some(StoreCall::TierRestart(token)) => {
+                self.on_log_changed(now, id, &result, out);
+                self.on_tier_store_result(now, token, result.map(|()| Outcome::Done), out);
             }
             _ => {}
         }
+    }
+
+    fn on_log_changed(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        result: &Result<(), CommandError>,
+        out: &mut Outbox,
+    ) {
+        self.with_fetcher(now, out, |it, cx| it.on_log_changed(cx, id, result));
+        self.retry_epochs(now, out);
     }
 
     /// Logs a disk stall. The store rejects new records; those in flight get a response when they are durable or time

@@ -94,7 +94,11 @@ impl Shard {
             served
                 .zip(self.store.view(at))
                 .is_some_and(|(high_watermark, view)| {
-                    [high_watermark, view.log_start].map(|offset| offset.0.cast_signed())
+                    let start = self
+                        .partitions
+                        .get(&at)
+                        .and_then(|it| it.visible_start(&self.tier, view.log_start));
+                    [Some(high_watermark), start].map(|offset| offset.map_or(-1, |it| it.0.cast_signed()))
                         == [seen.high_watermark, seen.log_start]
                 })
         });

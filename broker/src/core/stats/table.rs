@@ -209,6 +209,15 @@ define_metrics! {
     Counter pub(crate) tls_handshakes "Completed TLS handshakes on the Kafka and native ports.";
     Counter pub(crate) tls_failures "Connections to the Kafka and native ports that were closed by a TLS error.";
     Counter pub(crate) connections_drained "Connections whose peer closed them while requests were still to be processed.";
+    Gauge pub(crate) remote_bytes "Bytes in the bucket of the tiered partitions that this broker leads.";
+    Gauge pub(crate) remote_local_bytes "Bytes on this broker of the tiered partitions that it leads.";
+    Gauge pub(crate) remote_upload_lag_bytes "Committed bytes of those partitions that are not in the bucket yet.";
+    Gauge pub(crate) remote_failing_partitions "Tiered partitions whose last attempt to use the bucket failed; the broker's log has the cause.";
+    Gauge pub(crate) remote_memory_bytes "Bytes in use of remote.storage.memory.bytes.";
+    Counter pub(crate) remote_uploaded_bytes "Bytes that were uploaded and verified.";
+    Counter pub(crate) remote_downloaded_bytes "Bytes that were downloaded for reads and lookups.";
+    Counter pub(crate) remote_errors "Operations on the bucket that failed or returned corrupt bytes.";
+    Counter pub(crate) remote_slow_requests "Counts every 10 s that a request to the bucket has waited.";
     Counter pub(crate) cleaner_passes "Completed passes of the cleaner over a compacted partition.";
     Counter pub(crate) cleaner_failures "Passes that ended with an error; the broker's log has it.";
     Counter pub(crate) cleaner_read_bytes "Bytes that the cleaner read.";

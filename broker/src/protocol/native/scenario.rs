@@ -36,6 +36,10 @@ pub(crate) enum Kind {
     PartitionNetwork,
     /// The broker freezes for --delay-ms, again and again, with 900 ms in between
     PauseBroker,
+    /// Each request to the bucket of tiered storage takes --delay-ms longer
+    SlowBucket,
+    /// Requests to the bucket of tiered storage fail
+    FailingBucket,
 }
 
 impl Kind {
@@ -47,7 +51,11 @@ impl Kind {
     pub(crate) fn hits_broker(self) -> bool {
         matches!(
             self,
-            Kind::SlowNetwork | Kind::PartitionNetwork | Kind::PauseBroker
+            Kind::SlowNetwork
+                | Kind::PartitionNetwork
+                | Kind::PauseBroker
+                | Kind::SlowBucket
+                | Kind::FailingBucket
         )
     }
 
@@ -106,7 +114,7 @@ pub(crate) struct Scenario {
     #[arg(long, value_name = "ERROR", allow_negative_numbers = true)]
     #[serde(default, deserialize_with = "name_or_number")]
     pub(crate) error: Option<String>,
-    /// The delay [default: 1000 for slow-disk, 50 for slow-network, 100 for pause-broker]
+    /// The delay [default: 1000 for slow-disk and slow-bucket, 50 for slow-network, 100 for pause-broker]
     #[arg(long, value_name = "MS", value_parser = delay_ms)]
     pub(crate) delay_ms: Option<u32>,
     /// When the broker goes down [default: now for kill-leader, next-record for power-cut]

@@ -10,6 +10,7 @@ use super::cluster::{Cluster, REQUEST_TIMEOUT, Snapshot};
 use super::health::Severity;
 use crate::client::groups::Positions;
 use crate::core::security::Access;
+use crate::core::tier::Usage;
 use crate::protocol::acl::{AclOperation, ResourceType};
 use crate::protocol::native::{NodeId, PartitionStatus};
 use crate::server::partition_state::{State, observed_state};
@@ -98,7 +99,12 @@ pub(super) async fn get(
     let settings: Vec<Value> = settings
         .map(|setting| json!({"key": setting.key, "value": setting.value, "own": setting.own}))
         .collect();
-    Ok(json!({"name": name, "total": partitions.len(), "settings": settings, "partitions": page}))
+    let tier = partitions
+        .first()
+        .and_then(|(_, it)| Usage::of(&snapshot.look.info, it.partition.topic));
+    Ok(
+        json!({"name": name, "total": partitions.len(), "tier": tier, "settings": settings, "partitions": page}),
+    )
 }
 
 fn stable_offset(offsets: Option<&Positions>, topic: &str, standing: &PartitionStatus) -> Option<u64> {

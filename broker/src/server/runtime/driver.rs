@@ -18,8 +18,10 @@ use crate::core::metadata_cache::NodeInfo;
 use crate::core::shard::Shard;
 use crate::core::space::DiskSpace;
 use crate::core::stats::ShardStats;
+use crate::server::bucket::Transfers;
 use crate::server::control::faults::{FaultCommand, execute_fault_command, numbered};
 use crate::server::tls::{Gateway, Input, TlsLayer};
+use crate::settings::BrokerSettings;
 use ringfence_engine::config::StoreConfig;
 use ringfence_engine::error::Fatal;
 use ringfence_engine::io::mailbox::Endpoint;
@@ -91,6 +93,7 @@ fn recover(setup: &ShardSetup, reactor: &mut Reactor) -> Result<(Store, Recovery
 /// A shard's thread.
 pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Result<(), ServeError> {
     let id = setup.id;
+    let all_cores = affinity::get_thread_affinity().unwrap_or_default();
     affinity::set_thread_affinity(&setup.cores).map_err(|error| ServeError::Cores(error.to_string()))?;
     let mut reactor = Reactor::with_driver(&setup.drive.ring, setup.io_driver)
         .map_err(|source| ServeError::Ring { shard: id, source })?;
@@ -107,6 +110,13 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
     let shards = setup.endpoint.endpoints() - 1;
     let mut driver = Driver {
         activity: Activity::default(),
+        transfers: Transfers::new(
+            BrokerSettings::of(&setup.node.settings).tier,
+            setup.node.shards,
+            all_cores,
+            setup.endpoint.waker(),
+            Arc::clone(&setup.stats),
+        ),
         drive: setup.drive,
         space: Arc::clone(&setup.node.space),
         tls: TlsLayer::new(
@@ -156,6 +166,7 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
 /// Connects a shard's state machine to its ring and mailbox.
 struct Driver {
     activity: Activity,
+    transfers: Transfers,
     drive: DriveSetup,
     space: Arc<DiskSpace>,
     tls: TlsLayer,
@@ -225,6 +236,9 @@ impl Driver {
         if has_messages {
             self.tls.poll(&mut |input| deliver_input(shard, input, out));
             self.read_mailbox();
+            while let Some(result) = self.transfers.next_result() {
+                self.deliver(Peer::Control, result);
+            }
         }
         let now = now();
         if self.shard.next_wake().is_some_and(|due| due <= now.mono) {
@@ -305,6 +319,7 @@ impl Driver {
                 Post::Fault { token, command } => self.change_faults(token, &command),
                 Post::Scenarios(armed, receipt) => {
                     self.net_scenarios.set(&armed);
+                    self.transfers.set_scenarios(&armed);
                     self.scenarios
                         .set(now(), (armed, receipt), &mut self.shard, &mut self.reactor);
                 }
@@ -347,6 +362,10 @@ impl Driver {
                 Peer::Shard(shard) => usize::from(shard.0),
                 Peer::Control => self.control,
             };
+            if let Message::Bucket(token, op) = message {
+                self.transfers.submit(token, *op);
+                continue;
+            }
             if let Message::CheckLogin(call) = message {
                 self.tls.check_login(*call);
                 continue;

@@ -42,6 +42,7 @@ use ringfence_engine::types::ShardId;
 use thiserror::Error;
 use tokio::sync::oneshot;
 
+use super::bucket::Bucket;
 use super::control::entry::{OnEmptyEtcd, create_or_join_cluster};
 use super::control::faults::numbered;
 use super::control::{self, Membership, random_id};
@@ -189,6 +190,10 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
     let faults = faults.map(|plan| restart.plan(plan));
     restart.let_cluster_fail_over(config);
     let gateway = open_gateway(config)?;
+    Bucket::check_settings(&config.settings().tier).map_err(|error| ServeError::Io {
+        what: "tiered storage",
+        source: io::Error::other(error),
+    })?;
     let descriptors = raise_descriptor_limit().map_err(|source| ServeError::Io {
         what: "raising the limit of open files",
         source,

@@ -243,6 +243,7 @@ impl TopicConfig {
                 all.insert(key, value.to_owned());
             }
         }
+        all.remove(crate::settings::tier::STATE);
         all
     }
 
@@ -365,7 +366,8 @@ mod tests {
             ("message.timestamp.after.max.ms", "-1"),
             ("durability", "fsync"),
             ("compression.type", "none"),
-            ("remote.storage.enable", "true"),
+            ("errors.deadletterqueue.group.enable", "true"),
+            ("local.retention.ms", "-3"),
             ("unclean.leader.election.enable", "perhaps"),
         ] {
             assert!(

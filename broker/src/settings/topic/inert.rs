@@ -3,6 +3,7 @@
 use super::keys::UNLIMITED;
 use crate::settings::key::ValueType;
 use crate::settings::parse::truth;
+use crate::settings::tier;
 
 /// The values that a setting takes.
 #[derive(Clone, Copy)]
@@ -11,6 +12,7 @@ enum Allowed {
     LongFrom(i64),
     Boolean,
     Replicas,
+    TierState,
     /// Any other value would promise a feature that does not exist.
     DefaultOnly(ValueType),
 }
@@ -48,18 +50,14 @@ pub(in crate::settings) const INERT_KEYS: &[InertKey] = &[
     key("segment.index.bytes", "10485760", Allowed::Int(4, i32::MAX)),
     key("segment.jitter.ms", "0", Allowed::LongFrom(0)),
     key("preallocate", "false", Allowed::Boolean),
-    // There is no tiered storage.
-    key("remote.storage.enable", "false", Allowed::DefaultOnly(ValueType::Boolean)),
-    key("local.retention.ms", "-2", Allowed::DefaultOnly(ValueType::Long)),
-    key("local.retention.bytes", "-2", Allowed::DefaultOnly(ValueType::Long)),
+    // Records are uploaded as soon as they fill an object.
     key("remote.copy.lag.bytes", "-1", Allowed::LongFrom(-1)),
     key("remote.copy.lag.ms", "0", Allowed::LongFrom(-1)),
-    key("remote.log.copy.disable", "false", Allowed::Boolean),
-    key("remote.log.delete.on.disable", "false", Allowed::Boolean),
-    // Nor are there dead-letter queues, or a decompression limit per topic.
+    // There are no dead-letter queues, and no decompression limit per topic.
     key("errors.deadletterqueue.group.enable", "false", Allowed::DefaultOnly(ValueType::Boolean)),
     key("max.decompressed.message.bytes", "2147483639", Allowed::DefaultOnly(ValueType::Int)),
-    // Not Kafka's. Only brokers set it.
+    // Not Kafka's. Only brokers set them.
+    key(tier::STATE, "", Allowed::TierState),
     key(crate::settings::share::SHARE_VERSION, "1", Allowed::DefaultOnly(ValueType::Int)),
 ];
 
@@ -74,6 +72,7 @@ impl InertKey {
             Allowed::LongFrom(_) => ValueType::Long,
             Allowed::Boolean => ValueType::Boolean,
             Allowed::Replicas => ValueType::List,
+            Allowed::TierState => ValueType::Text,
             Allowed::DefaultOnly(value_type) => value_type,
         }
     }
@@ -92,6 +91,10 @@ impl InertKey {
             Allowed::Replicas => (
                 is_replica_list(value),
                 "* or a list of PARTITION:BROKER".to_owned(),
+            ),
+            Allowed::TierState => (
+                tier::TierState::parse(value).is_some(),
+                "no value, because only brokers set it".to_owned(),
             ),
             Allowed::DefaultOnly(_) => (
                 value == self.default,

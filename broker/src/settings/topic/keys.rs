@@ -9,6 +9,7 @@ use super::value::{
 use crate::settings::compaction::Cleanup;
 use crate::settings::key::ValueType::{Boolean, Double, Int, List, Long, Text};
 use crate::settings::parse::{LONG_MAX, number, truth};
+use crate::settings::tier::{self, LocalLimit};
 
 pub(crate) const COMMIT_RULE: &str = "commit.rule";
 pub(super) const UNLIMITED: &str = "9223372036854775807";
@@ -77,4 +78,19 @@ pub(in crate::settings) const TOPIC_KEYS: &[TopicKey] = &[
     key(COMMIT_RULE, Text, "isr",
         "isr commits what all in-sync replicas have synced. quorum may skip one follower, which hides its stalls but weakens failover.",
         field!(options.commit_rule, CommitRule::parse, agreed = 107)),
+    key(tier::ENABLE, Boolean, "false",
+        "Whether records are copied to the bucket of remote.storage.url. retention.ms and retention.bytes then cover both copies.",
+        field!(options.tier.is_enabled, truth)),
+    key("local.retention.ms", Long, "-2",
+        "Age after which uploaded records leave the brokers' disks; -2 is log.local.retention.ms, or else retention.ms.",
+        field!(options.tier.local_ms, LocalLimit::parse)),
+    key("local.retention.bytes", Long, "-2",
+        "Partition size above which uploaded records leave the brokers' disks; -2 is log.local.retention.bytes, or else retention.bytes.",
+        field!(options.tier.local_bytes, LocalLimit::parse)),
+    key("remote.log.copy.disable", Boolean, "false",
+        "Pauses uploads and local retention. The records in the bucket stay readable.",
+        field!(options.tier.is_copy_disabled, truth)),
+    key("remote.log.delete.on.disable", Boolean, "false",
+        "Allows remote.storage.enable=false, which deletes the records in the bucket.",
+        field!(options.tier.deletes_on_disable, truth)),
 ];

@@ -8,6 +8,7 @@ use ringfence_engine::limits::{BLOCK, MAX_SEGMENT_BYTES};
 use super::Durability;
 use crate::settings::compaction::Cleanup;
 use crate::settings::parse::{INT_MAX, LONG_MAX, number};
+use crate::settings::tier::LocalLimit;
 
 /// Values of `compression.type`, in the order of the codecs' numbers in a batch.
 const CODECS: [&str; 5] = ["uncompressed", "gzip", "snappy", "lz4", "zstd"];
@@ -55,6 +56,16 @@ impl<T: Rank> Rank for Layered<T> {
 
     fn of_rank(rank: u64) -> Self {
         T::of_rank(rank).into()
+    }
+}
+
+impl Show for LocalLimit {
+    fn show(&self) -> String {
+        match self {
+            LocalLimit::AsTotal => "-2".to_owned(),
+            LocalLimit::Unlimited => "-1".to_owned(),
+            LocalLimit::Most(most) => most.to_string(),
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use ringfence_engine::store::LogSettings;
 use super::TOPIC_KEYS;
 use super::value::{CommitRule, Compression, Layered, Ratio};
 use crate::settings::compaction::Cleanup;
+use crate::settings::tier::TierOptions;
 
 static DEFAULTS: LazyLock<TopicValues> = LazyLock::new(|| {
     let mut values = TopicValues {
@@ -33,6 +34,7 @@ pub(crate) struct TopicOptions {
     pub(crate) max_lag_ms: Layered<u64>,
     pub(crate) delete_retention_ms: Layered<u64>,
     pub(crate) commit_rule: Layered<CommitRule>,
+    pub(crate) tier: TierOptions,
 }
 
 impl TopicOptions {

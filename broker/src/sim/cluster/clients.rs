@@ -133,6 +133,20 @@ impl Clients {
         self.all.retain(|client| client.role.writes());
     }
 
+    /// Replaces all clients with one consumer for each of these partitions, which begins at its start.
+    pub(super) fn read_again(&mut self, partitions: impl Iterator<Item = PartitionId>) {
+        self.all = partitions
+            .map(|at| Client {
+                role: Box::new(Consumer::new(at, &[at])),
+                speaks_kafka: self.rng.odds(1, 2),
+                connection: None,
+                redirect: None,
+                is_waiting: false,
+                next_at: 0,
+            })
+            .collect();
+    }
+
     pub(super) fn only_delete(&mut self) {
         (self.finishing, self.deleting) = (true, true);
     }

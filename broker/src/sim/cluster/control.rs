@@ -70,6 +70,8 @@ pub(super) struct Control {
     calls: BTreeMap<u64, Sender>,
     next_call: u64,
     balance_config: BalanceConfig,
+    /// Further settings of every controller's broker.
+    given: BTreeMap<String, String>,
     /// The topic defaults of the next controller's own broker.
     pub(super) defaults: crate::settings::TopicSettings,
     /// Delivered at the next tick, so that it is stale like a real one.
@@ -86,8 +88,9 @@ fn settings() -> Settings {
 }
 
 impl Control {
-    pub(super) fn new() -> Control {
+    pub(super) fn new(given: BTreeMap<String, String>) -> Control {
         Control {
+            given,
             store: Memory::default(),
             stored: OnceCell::new(),
             epoch: ControllerEpoch(0),
@@ -170,6 +173,9 @@ impl Control {
         controller.set_start_revision(since);
         if let Some(previous) = std::mem::replace(&mut self.host, host).filter(|it| Some(*it) != host) {
             controller.set_previous_controller(previous.0);
+        }
+        if !self.given.is_empty() {
+            controller.set_given(&self.given);
         }
         controller.configure_balancer(self.balance_config);
         self.plan = None;

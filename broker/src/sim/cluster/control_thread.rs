@@ -104,7 +104,7 @@ impl Cluster {
                     self.send_heartbeat(node);
                 }
             }
-            // Only share groups cause one. The controller's response is always lost.
+            // Only share groups and tiering cause one. The controller's response is always lost.
             ShardEvent::AdminRequest { call, request, .. } => {
                 self.control
                     .administer(self.now_at(0), *request, Default::default());

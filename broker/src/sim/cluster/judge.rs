@@ -38,6 +38,14 @@ pub(super) struct Judge {
     pub(super) requests: Requests,
     /// Present in a run with compacted topics.
     pub(super) keyed: Option<Keyed>,
+    /// All replicas have lost their state of producers.
+    pub(super) has_lost_producers: bool,
+    /// Consumers go back to old records now and then.
+    pub(super) rewinds: bool,
+    /// The furthest position of any consumer.
+    pub(super) positions: BTreeMap<PartitionId, u64>,
+    /// The highest log start that a consumer was told to continue at.
+    pub(super) listed_starts: BTreeMap<PartitionId, u64>,
     producer_ids: BTreeSet<i64>,
     pub(super) refusals: Refusals<PartitionId>,
     /// Nodes that lost records and are in no ISR, but may still join one through the progress of their previous
@@ -338,7 +346,11 @@ impl Cluster {
 
     pub(super) fn check_start(&self, id: PartitionId, node: u32, start: u64) -> Result<(), Violation> {
         let has_retention = self.plan.retains() || self.judge.requests.allows_expiry();
-        let checked = self.judge.deletions.get(id).check(start, has_retention);
+        let checked = self
+            .judge
+            .deletions
+            .get(id)
+            .check(self.bucket.visible_start(id, start), has_retention);
         checked.map_err(|what| Violation(format!("{id}: node {node} is in sync and {what}")))
     }
 
@@ -466,7 +478,10 @@ impl Cluster {
             )));
         }
         let kept: u64 = RETENTION_BYTES.parse().expect("a number");
-        if start > self.judge.deletions.get(id).requested() && (log.len() as u64) < kept && end == u64::MAX {
+        if self.bucket.visible_start(id, start) > self.judge.deletions.get(id).requested()
+            && log.len() as u64 + self.bucket.bytes(id) < kept
+            && end == u64::MAX
+        {
             let left = log.len();
             return Err(Violation(format!(
                 "{id}: it begins at {start} with {left} bytes left of {kept}"

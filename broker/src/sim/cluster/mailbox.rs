@@ -60,7 +60,10 @@ impl Cluster {
         let from = Peer::Shard(shard);
         while let Some(out) = self.process(node).and_then(|process| process.flush(shard)) {
             for (to, message) in out.messages {
-                self.send_message(node, Delivery { from, to, message });
+                match message {
+                    Message::Bucket(token, op) => super::tiering::submit(self, (node, shard), token, *op),
+                    message => self.send_message(node, Delivery { from, to, message }),
+                }
             }
             for op in out.net {
                 self.on_net_op(node, shard, op);

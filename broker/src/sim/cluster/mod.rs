@@ -45,6 +45,7 @@ mod sickness;
 mod stale;
 mod store;
 mod succession;
+mod tiering;
 mod topology;
 mod two_restored;
 mod unmounted;
@@ -173,6 +174,7 @@ enum SimEvent {
         node: u32,
         generation: u64,
     },
+    Bucket(tiering::Request),
     TakeOver,
     /// The shards of a process have recovered.
     Up {
@@ -196,6 +198,7 @@ struct Cluster {
     store_operator: StoreOperator,
     administrator: Administrator,
     sickness: Sickness,
+    bucket: tiering::Bucket,
     /// The definition of the clients' topic.
     wanted: CreateTopic,
     /// The topic's current id, whether it existed at the last tick, and the number of its first record.
@@ -265,6 +268,9 @@ impl Cluster {
         if let Some(node) = self.rotting {
             self.await_repair(node)?;
         }
+        if self.plan.is_tiered() {
+            tiering::finish(self)?;
+        }
         self.compare_logs()
     }
 
@@ -318,10 +324,15 @@ impl Cluster {
             environment,
             hosts,
             network: Network::new(rng.fork(), condition.map(|it| it.topology())),
-            control: Control::new(),
+            control: Control::new(
+                tiering::broker_settings(plan)
+                    .map(|(key, value)| (key.to_owned(), value.to_owned()))
+                    .collect(),
+            ),
             store_operator: StoreOperator::new(plan),
             administrator: Administrator::new(plan),
             sickness: Sickness::new(plan),
+            bucket: tiering::Bucket::new(plan),
             wanted,
             topic: TOPIC,
             topic_exists: false,
@@ -345,6 +356,7 @@ impl Cluster {
                 .then(|| nodes[(plan.seed / 3) as usize % nodes.len()]),
             rng,
         };
+        cluster.judge.rewinds = plan.is_tiered() && plan.scenario != Some(Scenario::Tiered);
         nodes.iter().for_each(|node| cluster.start(*node));
         cluster.schedule(0, SimEvent::TakeOver);
         cluster.schedule(TICK_NS, SimEvent::Tick);
@@ -477,6 +489,7 @@ impl Cluster {
             config,
             &host.persisted,
         ));
+        process.tune_tier(tiering::TUNING);
         process.set_first_producer_epoch(groups::first_producer_epoch(self.plan.seed));
         self.schedule(ready, SimEvent::Up { node, generation });
     }
@@ -682,6 +695,7 @@ impl Cluster {
                 self.tick();
                 self.schedule(TICK_NS, SimEvent::Tick);
             }
+            SimEvent::Bucket(request) => tiering::complete(self, request),
             SimEvent::TakeOver => {
                 controller_host::elect(self);
                 self.flush_controller();
@@ -844,6 +858,7 @@ impl Cluster {
                 self.invariants.after_event(self.now, &self.control, is_commit)?;
             }
         }
+        self.bucket.verdict()?;
         self.drive_administrator()?;
         self.note_watermarks();
         self.deliver()?;

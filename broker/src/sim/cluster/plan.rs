@@ -36,6 +36,7 @@ pub struct Plan {
     has_hosted_controller: bool,
     has_large_hosts: bool,
     pub(super) has_share_group: bool,
+    has_tiering: bool,
 }
 
 impl Plan {
@@ -60,6 +61,7 @@ impl Plan {
             has_hosted_controller: false,
             has_large_hosts: false,
             has_share_group: false,
+            has_tiering: false,
         }
     }
 
@@ -94,6 +96,18 @@ impl Plan {
             (self.has_share_group, self.groups, self.transactions) = (true, true, Some(Transactions::Random));
         }
         self
+    }
+
+    /// Moves the older records of the clients' topic to a bucket, which has faults of its own.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_tiering(mut self, is_on: bool) -> Plan {
+        self.has_tiering = is_on;
+        self
+    }
+
+    pub(super) fn is_tiered(&self) -> bool {
+        self.has_tiering || self.scenario == Some(Scenario::Tiered)
     }
 
     /// Begins a run of random faults with wall clocks that race ahead on all nodes.

@@ -268,6 +268,12 @@ impl Process {
             .for_each(|core| core.shard.set_first_producer_epoch(epoch));
     }
 
+    pub(super) fn tune_tier(&mut self, tuning: crate::core::tier::Tuning) {
+        self.cores
+            .iter_mut()
+            .for_each(|core| core.shard.tune_tier(tuning));
+    }
+
     pub(super) fn suspects(&self) -> Vec<PartitionId> {
         self.cores
             .iter()

@@ -131,6 +131,8 @@ pub enum Scenario {
     SickInZones,
     /// The last ISR member restarts, and a segment write fails before it registers. It must stay eligible.
     EarlyWriteFailure,
+    /// A tiered topic fails over beside a stalled bucket, gets a new replica, and then loses all its disks.
+    Tiered,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -166,6 +168,7 @@ impl Cluster {
             Scenario::OverruledDefault => super::administrator::scenarios::overrule_default(self),
             Scenario::OrdinaryDay | Scenario::SickInZones => super::conditions::run(self),
             Scenario::EarlyWriteFailure => super::early_failure::run(self),
+            Scenario::Tiered => super::tiering::scenario::run(self),
             Scenario::Unmounted => super::unmounted::run(self),
             Scenario::TwoRestored => super::two_restored::run(self),
             Scenario::ResumedSnapshot => super::resumed_snapshot::run(self),

@@ -81,6 +81,7 @@ impl Variety {
             ("leader.replication.throttled.rate", ["0", "100000"][seed % 2]),
         ]);
         flags.extend(super::groups::SETTINGS);
+        flags.extend(super::tiering::broker_settings(self.plan));
         flags.extend((!self.plan.evicts_slow_brokers()).then_some(("slow.broker.eviction.enable", "false")));
         flags.extend(self.plan.has_quorum.then_some(("log.commit.rule", "quorum")));
         let (mut shards, mut journal_blocks) = (1, 129);
@@ -170,10 +171,15 @@ pub(super) fn topic(rng: &mut Rng, plan: Plan) -> CreateTopic {
     ]);
     // These are left to the brokers' defaults.
     let pairs = pairs.filter(|pair| !matches!(pair, ("durability", "sync") | ("retention.bytes", "-1")));
-    let settings = pairs.map(|(key, value)| Setting {
-        key: key.to_owned(),
-        value: value.to_owned(),
-    });
+    let settings = pairs
+        .chain(super::tiering::topic_settings(
+            plan,
+            ("local.retention.bytes", "5000"),
+        ))
+        .map(|(key, value)| Setting {
+            key: key.to_owned(),
+            value: value.to_owned(),
+        });
     let mut topic = CreateTopic {
         name: "simulated".to_owned(),
         partitions: match plan.scenario {

@@ -172,7 +172,7 @@ impl Decision {
             self.dropped.push((at, requests.dropped));
         }
         // Set last, because the metrics and the timeline report only whether this election is unclean.
-        let unclean = next.unclean || stays_unclean(record, &topic.settings);
+        let unclean = next.unclean || stays_unclean(record, topic);
         self.records.push(PartitionRecord { unclean, ..next });
     }
 }

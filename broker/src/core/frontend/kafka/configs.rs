@@ -25,6 +25,7 @@ use crate::protocol::kafka::topics::{
 use crate::protocol::native::{AlterTopic, Refusal, Request, Setting};
 use crate::settings::describe::{Described, Describer, Origin, ValueType, topic_value_type};
 use crate::settings::live::is_live;
+use crate::settings::tier::{STATE, TierSupport};
 use crate::settings::{MAX_MESSAGE_BYTES, TopicConfig, TopicSettings};
 
 /// Kinds of resources.
@@ -256,6 +257,13 @@ impl Handler<'_> {
             config.set(key, value)?;
         }
         config.check_lags()?;
+        let broker = self.metadata.settings();
+        config.change_tier(
+            (topic.id, &topic.name),
+            &topic.config,
+            &config.over(&broker.topic.settings),
+            TierSupport::of(broker),
+        )?;
         let factor = topic.replication_factor();
         check_replicas(&config.over(&TopicSettings::default()), factor, factor)
     }
@@ -436,6 +444,12 @@ fn replacement_changes(
 }
 
 pub(super) fn parse_settings(settings: &[Setting]) -> Result<TopicConfig, Refusal> {
+    if settings.iter().any(|it| it.key == STATE) {
+        return Err(Refusal::because(
+            WireError::InvalidConfig,
+            format!("only brokers set {STATE}; leave it out"),
+        ));
+    }
     TopicConfig::new(settings.iter().map(|setting| (&*setting.key, &*setting.value)))
         .map_err(|error| Refusal::because(WireError::InvalidConfig, error.to_string()))
 }

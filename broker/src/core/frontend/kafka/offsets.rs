@@ -13,6 +13,7 @@ use super::topics::check_name;
 use crate::core::frontend::native_access::DENIED;
 use crate::core::frontend::operation::{Operation, OperationResult};
 use crate::core::security::Access;
+use crate::core::tier::{EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST_TIERED};
 use crate::core::work::ProducersResult;
 use crate::protocol::acl::{AclOperation, CLUSTER_AUTHORIZATION_FAILED};
 use crate::protocol::error::WireError;
@@ -32,11 +33,6 @@ use crate::settings::is_internal_topic;
 const POLICY_VIOLATION: i16 = 44;
 const ONLY_COMPACTED: WireError = WireError::InvalidConfig;
 
-/// Special timestamps for tiered storage. There is none here, so the first means the earliest offset and the others
-/// find nothing.
-const EARLIEST_LOCAL: i64 = -4;
-const LATEST_TIERED: i64 = -5;
-const EARLIEST_PENDING_UPLOAD: i64 = -6;
 /// The only error after which every producer retries InitProducerId.
 const COORDINATOR_LOAD_IN_PROGRESS: i16 = 14;
 /// From this version on clients know OFFSET_NOT_AVAILABLE.
@@ -65,9 +61,7 @@ pub(super) fn dedup_partitions<'a, P: 'a>(
 fn lookup_timestamp(timestamp: i64, version: i16) -> Result<i64, WireError> {
     match (timestamp, version) {
         (TIMESTAMP_EARLIEST | TIMESTAMP_LATEST | 0.., _) | (TIMESTAMP_NEWEST, 7..) => Ok(timestamp),
-        (EARLIEST_LOCAL, 8..) => Ok(TIMESTAMP_EARLIEST),
-        // Later than everything: no offset, and no error.
-        (LATEST_TIERED, 9..) | (EARLIEST_PENDING_UPLOAD, 11..) => Ok(i64::MAX),
+        (EARLIEST_LOCAL, 8..) | (LATEST_TIERED, 9..) | (EARLIEST_PENDING_UPLOAD, 11..) => Ok(timestamp),
         _ => Err(WireError::UnsupportedVersion),
     }
 }

@@ -7,14 +7,17 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::{PartitionView, ReadBytes, Store, Unread};
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 
-use crate::canary::{self, Canary};
-use crate::core::pieces::headers;
+use crate::canary::{self, Canary, Mutant};
+use crate::core::pieces::{headers, length};
 use crate::core::replica::leader::divergence;
 use crate::core::shard::partition::Partition;
 use crate::core::shard::partitions::{Partitions, Slot};
 use crate::core::wire::replication::{Divergence, FetchOutcome};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{FetchPartition, FetchedPartition};
+
+/// In one response. Further partitions fetch again.
+const MAX_PRODUCER_BYTES: usize = 1 << 20;
 
 #[derive(Debug)]
 pub(in crate::core::shard) struct FetchPart {
@@ -81,6 +84,32 @@ impl FetchPart {
             Some(slot) => partitions.get(slot),
             None => partitions.get(&self.partition),
         }
+    }
+
+    /// The local start of a tiered partition, if the next records lie below it.
+    #[inline]
+    pub(super) fn remote_end(&self, store: &Store, state: Option<&Partition>) -> Option<Offset> {
+        Some(view_of(store, state.filter(|it| it.is_tiered())?)?.log_start).filter(|start| self.next < *start)
+    }
+
+    /// Gives a follower that will copy only the local tail the producers of the earlier records, in the place of records. Returns their
+    /// size. The response has `used` bytes of those already.
+    pub(crate) fn add_producers(&mut self, store: &Store, state: Option<&Partition>, used: usize) -> usize {
+        if self.error != Some(WireError::OffsetOutOfRange)
+            || self.remote_end(store, state).is_none()
+            || Mutant::TailLacksProducers.is_on()
+        {
+            return 0;
+        }
+        match used < MAX_PRODUCER_BYTES {
+            true => self.records.extend(
+                store
+                    .producers_below_start(self.partition)
+                    .map(|it| BufSlice::copy_of(&it)),
+            ),
+            false => self.error = Some(WireError::OffsetNotAvailable),
+        }
+        length(&self.records)
     }
 
     /// Moves the records into a leader's response.

@@ -12,6 +12,7 @@ use crate::core::shard::session::Authority;
 use crate::core::shard::store_events::StoreCall;
 use crate::core::stats::ShardStats;
 use crate::core::table::Table;
+use crate::core::tier::Tier;
 use crate::protocol::error::WireError;
 use crate::protocol::native::FetchPartition;
 use crate::settings::is_internal_topic;
@@ -27,6 +28,7 @@ pub(in crate::core::shard) struct Source<'a> {
     pub(super) store: &'a mut Store,
     pub(super) store_calls: &'a mut Table<StoreCall>,
     pub(super) disk: &'a mut store::Outbox,
+    pub(super) tier: &'a mut Tier,
     pub(super) stats: &'a ShardStats,
     /// The memory for the records of all fetches.
     pub(super) max_bytes: usize,
@@ -50,6 +52,19 @@ impl Source<'_> {
             .partitions
             .leading(self.authority.metadata, requested.partition, requested.epoch);
         FetchPart::validate(self.store, leading, requested)
+    }
+
+    /// Takes back the refusal of an offset that may be in the bucket. Returns whether it did.
+    #[cold]
+    pub(super) fn admit_remote(&self, part: &mut FetchPart) -> bool {
+        let state = part.state(self.partitions);
+        let is_remote = part.slot.is_none()
+            && part.error == Some(WireError::OffsetOutOfRange)
+            && part.remote_end(self.store, state).is_some();
+        if is_remote {
+            (part.slot, part.error) = (state.map(Partition::slot), None);
+        }
+        is_remote
     }
 
     /// Whether a fetch may read from disk beside `reading` others. Each gets its first batch whatever its limits, so

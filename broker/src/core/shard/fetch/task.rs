@@ -21,6 +21,7 @@ use crate::core::pieces::length;
 use crate::core::shard::partition::Partition;
 use crate::core::shard::partitions::{Slot, not_hosted};
 use crate::core::shard::store_events::StoreCall;
+use crate::core::tier::Miss;
 use crate::core::work::{FetchResult, Reader, Stability, WorkDone, WorkResult, add_aborted};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{FetchPartition, FetchedPartition};
@@ -126,7 +127,9 @@ impl FetchTask {
                 Some(nearby) => source.select_replica(nearby, requested, &mut fetch),
                 None => Replica::Leader,
             };
-            self.budget.completes_now |= fetch.slot.is_none() || fetch.error.is_some();
+            if fetch.slot.is_none() || fetch.error.is_some() {
+                self.budget.completes_now |= !source.admit_remote(&mut fetch);
+            }
             opened.push(Part::new(*index, fetch, replica, &self.reader));
         }
         self.parts = opened;
@@ -143,7 +146,10 @@ impl FetchTask {
         let results = parts
             .iter()
             .map(|(index, requested)| match source.validate(requested) {
-                Ok(fetch) => Part::new(*index, fetch, Replica::Leader, &self.reader).result(source),
+                Ok(mut fetch) => {
+                    source.admit_remote(&mut fetch);
+                    Part::new(*index, fetch, Replica::Leader, &self.reader).result(source)
+                }
                 Err(_) => (
                     *index,
                     FetchedPartition::failed(requested.partition, error).into(),
@@ -218,6 +224,11 @@ impl FetchTask {
             Some(source.read_limit(state, high_watermark, part.committed_from))
         });
         match result {
+            // The records have moved to the bucket meanwhile, and the next read finds them there.
+            _ if part
+                .fetch
+                .remote_end(source.store, part.fetch.state(source.partitions))
+                .is_some() => {}
             Err(error) => part.fail(&mut self.budget, error),
             // The partition was truncated or repaired during the read, so its aborted transactions may have changed.
             Ok(read) if self.reader.is_committed && Some(read.next) > end => part.skip_reads = true,
@@ -321,6 +332,11 @@ impl Part {
                 .and_then(|log| source.store.read_cached(log, offset..limit, hard_limit))
             {
                 shared.bytes += self.accept(source, budget, read, Some(end));
+            } else if let Some(local_start) = self.fetch.remote_end(source.store, Some(state)) {
+                shared.bytes += self.read_remote(source, budget, local_start)?;
+                if self.fetch.next == offset {
+                    break;
+                }
             } else {
                 if budget.used() == 0 && !source.has_room_for_batch(partition, shared.reading) {
                     // It tries again when the partition changes, and at its deadline.
@@ -353,6 +369,46 @@ impl Part {
                 Err(WireError::NotLeaderOrFollower)
             }
             _ => Ok(()),
+        }
+    }
+
+    /// Returns the bytes added. A download is not a read in flight, so it never holds back the other partitions of the fetch.
+    #[cold]
+    fn read_remote(
+        &mut self,
+        source: &mut Source<'_>,
+        budget: &mut Budget,
+        local_start: Offset,
+    ) -> Result<usize, WireError> {
+        let FetchPart { partition, next, .. } = self.fetch;
+        // Clients would discard the records beside an error.
+        if self.got > 0 {
+            budget.completes_now = true;
+            return Ok(0);
+        }
+        if self.replica == Replica::Follower
+            || source
+                .tier
+                .start(partition, local_start)
+                .is_ok_and(|start| next < start)
+        {
+            return Err(WireError::OffsetOutOfRange);
+        }
+        match source.tier.read(
+            source.authority.now,
+            partition,
+            next..local_start,
+            self.hard_limit,
+        ) {
+            Ok(remote) => {
+                let bytes = self.accept(source, budget, remote.read, Some(local_start));
+                if bytes > 0 && self.committed_from.is_some() {
+                    self.aborted = remote.aborted;
+                }
+                Ok(bytes)
+            }
+            Err(Miss::Pending) => Ok(0),
+            Err(Miss::Failed) => Err(WireError::StorageError),
         }
     }
 
@@ -443,7 +499,30 @@ impl Part {
                 Replica::Leader | Replica::Follower => None,
             },
         };
-        (self.index, FetchResult { native, extra })
+        let mut result = FetchResult { native, extra };
+        if let Some(state) = state.filter(|it| it.is_tiered()) {
+            self.adapt_to_tier(source, state, &mut result);
+        }
+        (self.index, result)
+    }
+
+    /// Reports the start of the whole log. A follower sends the consumer back to the leader for the records in the bucket.
+    #[cold]
+    fn adapt_to_tier(
+        &self,
+        source: &Source<'_>,
+        state: &Partition,
+        FetchResult { native, extra }: &mut FetchResult,
+    ) {
+        native.log_start = native
+            .log_start
+            .and_then(|local| state.visible_start(source.tier, local));
+        if self.replica == Replica::Follower && native.error == Some(WireError::OffsetOutOfRange) {
+            native.error = None;
+            native.high_watermark = source.follower_watermark(Some(state), self.fetch.epoch).ok();
+            extra.stable = Some(self.fetch.next);
+            extra.preferred_replica = state.follower().and_then(|it| it.leader());
+        }
     }
 
     fn respond_as_follower(

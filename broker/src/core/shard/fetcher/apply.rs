@@ -117,6 +117,17 @@ impl Fetcher {
         if step == Step::Take && oldest.is_some_and(|epoch| epoch < view.epoch) {
             step = Step::Cut(view.log_end);
         }
+        // The replicas of a restored topic are in sync from the start, and empty.
+        if step == Step::Rest
+            && (view.log_end, part.error, part.epoch)
+                == (Offset(0), Some(WireError::OffsetOutOfRange), Some(epoch))
+            && cx
+                .metadata
+                .topic(id.topic)
+                .is_some_and(|it| it.config.tier_state().restored.is_some())
+        {
+            step = part.log_start.map_or(step, Step::StartAt);
+        }
         let to_save = common_epoch.and_then(|common| follower.offsets_to_save(step, common, &view));
         if part.error == Some(WireError::OffsetOutOfRange)
             && let Some(Some(probed)) = self.with_probing(cx, id, |probing, cx| probing.on_probed(cx, part))
@@ -367,6 +378,9 @@ impl Fetcher {
         };
         cx.record_truncation(id, view.log_start, cause);
         let token = cx.begin_log_change(id);
+        if let (Some(producers), Some(call)) = (part.records.first(), cx.store_calls.get_mut(token)) {
+            *call = StoreCall::StartAtTail(producers.clone());
+        }
         cx.store.start_at(cx.now, token, id, offset, &mut cx.out.disk);
     }
 

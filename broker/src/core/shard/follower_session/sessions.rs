@@ -437,8 +437,10 @@ impl FollowerSessions {
         let session = &mut self.sessions[at];
         let pending = session.requests.pop_front()?;
         let mut parts = Vec::with_capacity(session.refused.len() + session.ready.len());
+        let mut producer_bytes = 0;
         for part in &mut session.refused {
             let state = part.state(cx.partitions);
+            producer_bytes += part.add_producers(cx.store, state, producer_bytes);
             parts.push(part.respond(cx.store, state));
         }
         session.refused = Vec::new();
@@ -607,7 +609,13 @@ fn ship(
     part.error = state.leading(part.epoch).err().or(part.error);
     match state.leader_mut() {
         Some(leader) if part.error.is_none() => record_shipment(cx.store, leader, session, part),
-        _ => part.records.clear(),
+        _ => {
+            part.records.clear();
+            // The follower fetches again, and gets the producers with that refusal.
+            if state.is_tiered() && part.error == Some(WireError::OffsetOutOfRange) {
+                part.error = Some(WireError::OffsetNotAvailable);
+            }
+        }
     }
     cx.stats.fetched_bytes.add(len_of(&part.records) as u64);
     let mut fetched = part.respond(cx.store, Some(&*state));

@@ -71,7 +71,7 @@ function unavailable(error) {
 /** @type {import('./route.js').Page} */
 export async function topicPage(route, signal) {
   const topic = route.query.name ?? '';
-  const [{ total, partitions, settings }, rates, groups] = await Promise.all([
+  const [{ total, partitions, settings, tier }, rates, groups] = await Promise.all([
     get('topic', { name: topic, ...paging(route) }, signal),
     throughput(topic, signal).catch(unavailable),
     consumers(topic, signal).catch(unavailable),
@@ -79,6 +79,12 @@ export async function topicPage(route, signal) {
   return [
     topicHeading(route, badge('plain', plural(total, 'partition'))),
     rates,
+    !!tier && stats([
+      ['Local', bytes(tier.local_bytes)],
+      ['In the bucket', bytes(tier.remote_bytes)],
+      ['Not uploaded yet', bytes(tier.upload_lag_bytes)],
+      ['Partitions with bucket errors', count(tier.failing_partitions)],
+    ]),
     card('Consumers', groups),
     card('Partitions',
       table(partitions, (row) => row.partition, 'No partitions on this page.', [

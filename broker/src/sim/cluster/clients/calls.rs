@@ -50,6 +50,7 @@ pub(super) struct Leader {
 #[derive(Debug)]
 pub(super) struct Fetched {
     pub(super) epoch: Option<u32>,
+    /// `u64::MAX` if the broker does not know it.
     pub(super) log_start: u64,
     pub(super) high_watermark: u64,
     pub(super) batches: Vec<u8>,

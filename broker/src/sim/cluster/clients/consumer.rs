@@ -69,6 +69,15 @@ impl Consumer {
         cx.judge.consumed(at, progress.next, &records)?;
         progress.next += records.len() as u64;
         cx.summary.consumed += records.len() as u64;
+        let furthest = cx.judge.positions.entry(at).or_default();
+        *furthest = progress.next.max(*furthest);
+        if cx.judge.rewinds && cx.rng.odds(1, 10) {
+            progress.next = if cx.rng.odds(1, 3) {
+                *furthest
+            } else {
+                cx.rng.between(0, *furthest)
+            };
+        }
         if self.has_rack {
             cx.judge.served(
                 at,
@@ -187,6 +196,8 @@ impl Role for Consumer {
             (Reply::LogStart(start), Some(at)) => {
                 let progress = self.assignment.entry(at).or_default();
                 progress.next = progress.next.max(start);
+                let highest = cx.judge.listed_starts.entry(at).or_default();
+                *highest = start.max(*highest);
             }
             (other, _) => next = retry(cx, "a consumer", self.first, &other)?,
         }

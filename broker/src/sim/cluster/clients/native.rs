@@ -133,7 +133,7 @@ fn fetched(part: &FetchedPartition<BufSlice>) -> (PartitionId, Result<Fetched, W
     let pieces: Vec<&[u8]> = part.records.iter().map(|piece| &piece[..]).collect();
     let fetched = Fetched {
         epoch: part.epoch.map(|epoch| epoch.0),
-        log_start: number(part.log_start),
+        log_start: part.log_start.map_or(u64::MAX, |it| it.0),
         high_watermark: number(part.high_watermark),
         batches: pieces.concat(),
         has_gaps: false,

@@ -119,7 +119,7 @@ impl<W: Workload> Role for Producer<W> {
             Reply::Produced(base) => self.workload.acknowledged(cx, &mut self.session, base),
             // A replica that never had a record of this producer accepts the batch after a delay.
             Reply::Failed(WireError::UnknownProducerId)
-                if cx.judge.deletions.of(partition).may_be_empty() =>
+                if cx.judge.deletions.of(partition).may_be_empty() || cx.judge.has_lost_producers =>
             {
                 Ok(Next::Reconnect)
             }

@@ -9,7 +9,7 @@ use crate::core::coordinator::topic::creation;
 use crate::protocol::native::{CreateTopic, Setting};
 use crate::settings::TRANSACTIONS_TOPIC;
 use crate::sim::Violation;
-use crate::sim::cluster::{CONVERGENCE_NS, store};
+use crate::sim::cluster::{CONVERGENCE_NS, store, tiering};
 
 /// A pass of the cleaner then ends after a few transactions, and inside some.
 pub(in crate::sim::cluster) const SMALL_CLEANER_BYTES: usize = 2_048;
@@ -65,8 +65,15 @@ impl GroupRun<'_> {
         self.create_topic(state, STATE_ID)?;
         let compacts = self.cluster.plan.seed % 4 >= 2
             || matches!(scenario, Transactions::PurgedMarker | Transactions::Cleaning);
-        let compacted = COMPACTED.into_iter().filter(|_| compacts);
-        let settings = compacted.chain([("retention.ms", "-1"), ("segment.bytes", "4096")]);
+        let compacted = COMPACTED
+            .into_iter()
+            .filter(|_| compacts && !self.cluster.plan.is_tiered());
+        let settings = compacted
+            .chain([("retention.ms", "-1"), ("segment.bytes", "4096")])
+            .chain(tiering::topic_settings(
+                self.cluster.plan,
+                ("local.retention.ms", "1000"),
+            ));
         let settings = settings.map(|(key, value)| Setting {
             key: key.to_owned(),
             value: value.to_owned(),

@@ -1,0 +1,164 @@
+//! What the bucket says about itself. See `docs/internals/formats.md`.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use ringfence_engine::types::{LeaderEpoch, Offset};
+use serde::{Deserialize, Serialize};
+
+use super::bucket::TierError;
+use crate::protocol::native::ClusterId;
+
+/// A topic, and the cluster that owns it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Descriptor {
+    pub(crate) cluster: String,
+    /// How often it has moved to another cluster.
+    pub(crate) restores: u32,
+    pub(crate) name: String,
+    pub(crate) partitions: u32,
+    pub(crate) replication_factor: u16,
+    pub(crate) settings: BTreeMap<String, String>,
+    pub(crate) deleted_ms: Option<i64>,
+}
+
+impl Descriptor {
+    pub(crate) fn check_owner(&self, cluster: ClusterId) -> Result<(), TierError> {
+        match self.deleted_ms {
+            _ if self.cluster != cluster.to_string() => Err(TierError::Foreign(self.cluster.clone())),
+            Some(_) => Err(TierError::Deleted),
+            None => Ok(()),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Writer {
+    pub(crate) restores: u32,
+    pub(crate) epoch: u32,
+    /// Tells two processes apart that lead in the same epoch, as after a restore from a backup.
+    pub(super) incarnation: u64,
+}
+
+impl Writer {
+    pub(super) fn may_succeed(self, earlier: Writer) -> bool {
+        self == earlier || (self.restores, self.epoch) > (earlier.restores, earlier.epoch)
+    }
+}
+
+/// An object: records with their [`Trailer`] at level 0, and above that a page of entries of the level below.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Entry {
+    pub(crate) level: u8,
+    pub(crate) number: u64,
+    pub(crate) first: u64,
+    pub(crate) next: u64,
+    /// The bytes of all records that were uploaded before it, and of its own.
+    pub(super) position: u64,
+    pub(crate) bytes: u64,
+    pub(crate) max_timestamp: i64,
+    /// Where retention counts from: the largest timestamp, or the upload if that is missing or in the future.
+    pub(super) time: i64,
+    pub(super) index_bytes: u64,
+    pub(crate) index_crc: u32,
+}
+
+impl Entry {
+    /// Where the object has its [`Index`].
+    pub(crate) fn index_range(&self) -> Range<u64> {
+        let start = if self.level == 0 { self.bytes } else { 0 };
+        start..start + self.index_bytes
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Index {
+    Page(Vec<Entry>),
+    Trailer(Trailer),
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Trailer {
+    pub(super) chunks: Vec<Chunk>,
+    /// The producer, first offset and marker of each aborted transaction that overlaps the object.
+    pub(super) aborted: Vec<(i64, u64, u64)>,
+}
+
+/// Whole batches that are downloaded and checked together.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct Chunk {
+    pub(super) next: u64,
+    pub(super) position: u64,
+    pub(super) bytes: u64,
+    pub(super) max_timestamp: i64,
+    pub(super) crc: u32,
+}
+
+/// A partition's history. Older entries move to pages, so its size follows the logarithm of their number.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Manifest {
+    pub(crate) writer: Writer,
+    /// The log start that clients see.
+    pub(crate) start: u64,
+    /// Contiguous. The first ones may be deleted already.
+    pub(crate) entries: Vec<Entry>,
+    /// Each leader epoch with its first offset.
+    pub(super) epochs: Vec<(u32, u64)>,
+}
+
+impl Manifest {
+    /// The next offset to upload.
+    pub(crate) fn end(&self) -> u64 {
+        self.entries.last().map_or(0, |last| last.next).max(self.start)
+    }
+
+    pub(super) fn end_position(&self) -> u64 {
+        self.entries.last().map_or(0, |last| last.position + last.bytes)
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.end_position() - self.entries.first().map_or(0, |first| first.position)
+    }
+
+    pub(super) fn epoch_at(&self, offset: u64) -> Option<LeaderEpoch> {
+        let found = self
+            .epochs
+            .iter()
+            .rfind(|(_, first)| *first <= offset && offset < self.end());
+        found.map(|(epoch, _)| LeaderEpoch(*epoch))
+    }
+
+    /// As in OffsetForLeaderEpoch; `None` unless a later epoch begins in the bucket.
+    pub(super) fn epoch_end(&self, LeaderEpoch(epoch): LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
+        let (earlier, later) = self
+            .epochs
+            .split_at(self.epochs.partition_point(|(it, _)| *it <= epoch));
+        Some((
+            LeaderEpoch(earlier.last().map_or(epoch, |(it, _)| *it)),
+            Offset(later.first()?.1.max(self.start)),
+        ))
+    }
+
+    /// Returns the leading objects of records that this deletes.
+    pub(super) fn raise_start(&mut self, start: u64) -> Vec<Entry> {
+        self.start = self.start.max(start);
+        let count = self
+            .entries
+            .iter()
+            .take_while(|it| it.level == 0 && it.next <= self.start)
+            .count();
+        let deleted = self.entries.drain(..count).collect();
+        let begun = self.epochs.partition_point(|(_, first)| *first <= self.start);
+        self.epochs
+            .drain(..begun.saturating_sub((self.start < self.end()).into()));
+        deleted
+    }
+
+    /// The entries that should move to a page. Never the first, which retention needs.
+    pub(super) fn surplus(&self, page_entries: usize) -> Option<Range<usize>> {
+        let mut runs = self.entries.get(1..)?.windows(2 * page_entries);
+        let at = 1 + runs.position(|run| run.iter().all(|it| it.level == run[0].level))?;
+        Some(at..at + page_entries)
+    }
+}

@@ -1,0 +1,75 @@
+//! A bucket in memory, for the simulator and the model.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ringfence_engine::io::buf::BufSlice;
+
+use super::{LISTING_KEYS, Op, Reply, TierError};
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct MemoryBucket(BTreeMap<String, Vec<u8>>);
+
+impl MemoryBucket {
+    pub(crate) fn get(&self, key: &str) -> Result<&[u8], TierError> {
+        self.0
+            .get(key)
+            .map(Vec::as_slice)
+            .ok_or_else(|| TierError::Missing(key.to_owned()))
+    }
+
+    pub(crate) fn keys(&self, directory: &str) -> impl Iterator<Item = &String> + use<'_> {
+        let prefix = if directory.is_empty() {
+            String::new()
+        } else {
+            format!("{directory}/")
+        };
+        self.0
+            .range(prefix.clone()..)
+            .map(|(key, _)| key)
+            .take_while(move |key| key.starts_with(&prefix))
+    }
+
+    pub(crate) fn apply(&mut self, op: &Op) -> Result<Reply, TierError> {
+        Ok(match op {
+            Op::Create(key, _) if self.0.contains_key(key) => return Err(TierError::Conflict),
+            Op::Create(key, pieces) => {
+                self.0.insert(
+                    key.clone(),
+                    Vec::from_iter(pieces.iter().map(|it| &it[..])).concat(),
+                );
+                Reply::Done
+            }
+            Op::Get(key, None) => Reply::Bytes(BufSlice::copy_of(self.get(key)?)),
+            Op::Get(key, Some(range)) => Reply::Bytes(BufSlice::copy_of(
+                self.get(key)?
+                    .get(range.start as usize..range.end as usize)
+                    .unwrap_or_default(),
+            )),
+            Op::Checksum(key) => Reply::Checksum(crc32fast::hash(self.get(key)?)),
+            Op::List { directory, after } => Reply::Names(
+                self.keys(directory)
+                    .filter(|key| *key > after)
+                    .take(LISTING_KEYS)
+                    .cloned()
+                    .collect(),
+            ),
+            Op::Directories(directory) => {
+                let names = self
+                    .keys(directory)
+                    .filter_map(|key| key[directory.len()..].trim_start_matches('/').split('/').next());
+                Reply::Names(
+                    BTreeSet::from_iter(names)
+                        .into_iter()
+                        .map(str::to_owned)
+                        .collect(),
+                )
+            }
+            Op::Delete(keys) => {
+                for key in keys {
+                    self.0.remove(key);
+                }
+                Reply::Done
+            }
+        })
+    }
+}

@@ -1,0 +1,86 @@
+//! What a topic's settings ask of one partition now.
+
+use ringfence_engine::store::PartitionView;
+use ringfence_engine::types::{Offset, PartitionId};
+
+use super::context::{Env, Tuning};
+use super::manifest::{Entry, Manifest};
+use crate::canary::Mutant;
+use crate::settings::Durability;
+use crate::settings::tier::Retention;
+
+/// The bounds of the time for which records wait for their object to fill.
+const MIN_WAIT_MS: u64 = 1_000;
+const MAX_WAIT_MS: u64 = 3_600_000;
+
+pub(super) struct Policy {
+    pub(super) view: PartitionView,
+    /// Records below this are committed, synced, and in no open transaction.
+    pub(super) stable_end: Offset,
+    pub(super) object_bytes: u64,
+    pub(super) max_wait_ms: u64,
+    pub(super) uploads: bool,
+    pub(super) is_durable: bool,
+    pub(super) total: Retention,
+    pub(super) local: Retention,
+    /// The size of all committed records, counted like [`Entry::position`].
+    end_position: u64,
+    now_ms: i64,
+}
+
+impl Policy {
+    pub(super) fn of(env: &Env<'_>, tuning: Tuning, id: PartitionId, manifest: &Manifest) -> Option<Policy> {
+        let (topic, view, broker) = (
+            env.metadata.topic(id.topic)?,
+            env.store.view(id)?,
+            env.metadata.settings(),
+        );
+        let (config, settings) = (&topic.config, &topic.settings);
+        let total = match config.cleanup(&broker.topic.options).deletes {
+            true => Retention {
+                ms: settings.retention_ms,
+                bytes: settings.retention_bytes,
+            },
+            false => Retention::default(),
+        };
+        let (local, uploads) = (
+            config.local_retention(total, &broker.tier),
+            !config.tier().is_copy_disabled,
+        );
+        let may_delete = env.store.has_current_settings(env.now) && !config.is_suspended;
+        let stable = match Mutant::UploadPassesStableOffset.is_on() {
+            true => Some(view.high_watermark),
+            false => env.store.stable_offset(id, view.high_watermark),
+        };
+        Some(Policy {
+            view,
+            stable_end: stable.unwrap_or_default().min(view.durable_end),
+            object_bytes: tuning.object_bytes.min(settings.segment_bytes),
+            max_wait_ms: settings
+                .segment_ms
+                .min(local.ms.unwrap_or(u64::MAX))
+                .clamp(MIN_WAIT_MS, MAX_WAIT_MS),
+            uploads,
+            is_durable: settings.durability == Durability::Sync,
+            total: if may_delete { total } else { Retention::default() },
+            local: if may_delete && uploads {
+                local
+            } else {
+                Retention::default()
+            },
+            end_position: manifest.end_position()
+                + env
+                    .store
+                    .bytes_between(id, Offset(manifest.end()), view.high_watermark),
+            now_ms: env.time.earliest(),
+        })
+    }
+
+    pub(super) fn has_expired(&self, retention: Retention, entry: &Entry) -> bool {
+        let age = u64::try_from(self.now_ms.saturating_sub(entry.time)).unwrap_or(0);
+        retention.ms.is_some_and(|most| age > most)
+            || retention
+                .bytes
+                .is_some_and(|most| self.end_position - entry.position - entry.bytes >= most)
+    }
+}

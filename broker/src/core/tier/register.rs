@@ -1,0 +1,178 @@
+//! A value in the bucket that several writers change in turn, with nothing but creations and listings.
+//!
+//! Each version is an object with the next number. A write is *confirmed* once it was read back and a listing shows its predecessor
+//! but no higher number. A writer that was paused can create a number again that has been deleted since, and a directory can be unmounted.
+
+use ringfence_engine::io::buf::BufSlice;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::bucket::{LISTING_KEYS, Op, Reply, TierError};
+use crate::canary::Mutant;
+
+const FORMAT: &str = "1";
+/// With several versions, a listing that runs beside a write still finds a recent one.
+const KEPT_VERSIONS: u64 = 3;
+
+#[derive(Debug, Clone)]
+enum Step {
+    Idle,
+    Finding,
+    Reading,
+    Creating,
+    Verifying,
+    Confirming,
+}
+
+#[derive(Debug)]
+pub(crate) enum Progress<T> {
+    Next(Op),
+    Loaded(Option<T>),
+    /// With the keys of obsolete versions.
+    Confirmed(T, Vec<String>),
+}
+
+/// After an error it must be loaded again.
+#[derive(Debug, Clone)]
+pub(crate) struct Register<T> {
+    directory: String,
+    number: u64,
+    step: Step,
+    written: Option<T>,
+    obsolete: Vec<String>,
+    has_predecessor: bool,
+}
+
+impl<T: Serialize + DeserializeOwned + PartialEq> Register<T> {
+    pub(crate) fn new(directory: String) -> Register<T> {
+        Register {
+            directory,
+            number: 0,
+            step: Step::Idle,
+            written: None,
+            obsolete: Vec::new(),
+            has_predecessor: false,
+        }
+    }
+
+    /// Of the version that was last loaded or written.
+    pub(crate) fn number(&self) -> u64 {
+        self.number
+    }
+
+    fn key(&self) -> String {
+        format!("{}/{:020}", self.directory, self.number)
+    }
+
+    pub(crate) fn load(&mut self) -> Op {
+        (self.number, self.step, self.written) = (0, Step::Finding, None);
+        Op::list(self.directory.clone())
+    }
+
+    pub(crate) fn write(&mut self, value: T) -> Op {
+        debug_assert!(matches!(self.step, Step::Idle), "it is loaded or confirmed");
+        (self.number, self.step) = (self.number + 1, Step::Creating);
+        self.obsolete.clear();
+        self.has_predecessor = self.number == 1 || Mutant::ManifestSkipsListing.is_on();
+        let key = self.key();
+        let bytes = encode(&key, self.written.insert(value));
+        Op::Create(key, vec![BufSlice::copy_of(&bytes)])
+    }
+
+    pub(crate) fn on_reply(&mut self, reply: Reply) -> Result<Progress<T>, TierError> {
+        let (step, op) = match (&self.step, reply) {
+            (Step::Finding | Step::Confirming, Reply::Names(keys)) => return self.on_listed(&keys),
+            (Step::Reading, Reply::Bytes(bytes)) => {
+                let value = decode(&self.key(), &bytes)?;
+                self.step = Step::Idle;
+                return Ok(Progress::Loaded(Some(value)));
+            }
+            (Step::Creating, Reply::Done) => (Step::Verifying, Op::Get(self.key(), None)),
+            (Step::Verifying, Reply::Bytes(bytes)) if Some(decode(&self.key(), &bytes)?) != self.written => {
+                return Err(TierError::Conflict);
+            }
+            (Step::Verifying, _) => (Step::Confirming, Op::list(self.directory.clone())),
+            (step, reply) => unreachable!("{reply:?} in {step:?}"),
+        };
+        self.step = step;
+        Ok(Progress::Next(op))
+    }
+
+    fn on_listed(&mut self, keys: &[String]) -> Result<Progress<T>, TierError> {
+        for (key, number) in keys
+            .iter()
+            .filter_map(|key| Some((key, key.rsplit('/').next()?.parse::<u64>().ok()?)))
+        {
+            self.has_predecessor |= number == self.number.wrapping_sub(1);
+            if self.written.is_none() {
+                self.number = self.number.max(number);
+            } else if number > self.number && !Mutant::ManifestSkipsListing.is_on() {
+                return Err(TierError::Conflict);
+            } else if number + KEPT_VERSIONS <= self.number && self.obsolete.len() < LISTING_KEYS {
+                self.obsolete.push(key.clone());
+            }
+        }
+        if let Some(last) = keys.get(LISTING_KEYS - 1) {
+            return Ok(Progress::Next(Op::List {
+                directory: self.directory.clone(),
+                after: last.clone(),
+            }));
+        }
+        self.step = Step::Idle;
+        Ok(match self.written.take() {
+            Some(_) if !self.has_predecessor => return Err(TierError::Missing(self.directory.clone())),
+            Some(value) => Progress::Confirmed(value, std::mem::take(&mut self.obsolete)),
+            None if self.number == 0 => Progress::Loaded(None),
+            None => {
+                self.step = Step::Reading;
+                Progress::Next(Op::Get(self.key(), None))
+            }
+        })
+    }
+}
+
+fn checksum(key: &str, body: &str) -> String {
+    format!("{:08x}", crc32fast::hash([key, body].concat().as_bytes()))
+}
+
+/// Two equal lines, because a partition's whole history depends on one version.
+fn encode(key: &str, value: &impl Serialize) -> Vec<u8> {
+    let body = format!(
+        "{FORMAT} {}\n",
+        serde_json::to_string(value).expect("its keys are strings")
+    );
+    format!("{} {body}", checksum(key, &body)).repeat(2).into_bytes()
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, TierError> {
+    let lines = bytes
+        .split_inclusive(|byte| *byte == b'\n')
+        .take(1)
+        .chain([&bytes[bytes.len() / 2..]]);
+    let mut lines = lines.filter_map(|line| str::from_utf8(line).ok()?.split_once(' '));
+    let (_, body) = lines
+        .find(|(stated, body)| *stated == checksum(key, body))
+        .ok_or_else(|| TierError::Corrupt(key.to_owned()))?;
+    let json = body.split_once(' ').filter(|(format, _)| *format == FORMAT);
+    json.and_then(|(_, json)| serde_json::from_str(json).ok())
+        .ok_or_else(|| TierError::Format(key.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_version_survives_any_one_flipped_bit_but_not_a_move() {
+        let bytes = encode("a/1", &[1, 2]);
+        for bit in 0..8 * bytes.len() {
+            let mut flipped = bytes.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(decode("a/1", &flipped), Ok([1, 2]));
+        }
+        assert_eq!(
+            decode::<[u8; 2]>("a/2", &bytes),
+            Err(TierError::Corrupt("a/2".to_owned()))
+        );
+    }
+}
