@@ -82,7 +82,12 @@ fn a_stale_last_replica_does_not_lead() {
 #[test]
 fn a_healthy_cluster_is_left_alone() {
     told(Scenario::OrdinaryDay, 17);
-for seed in [1, 2] { run(Plan::new(seed, 0).with_scenario(Some(Scenario::OrdinaryDay)).with_tiering(true)).expect("also with tiered storage"); }
+    for seed in [1, 2] {
+        run(Plan::new(seed, 0)
+            .with_scenario(Some(Scenario::OrdinaryDay))
+            .with_tiering(true))
+        .expect("also with tiered storage");
+    }
 }
 
 #[test]

@@ -1,12 +1,12 @@
 //! Tiered storage on SeaweedFS, an S3 server.
 
 use std::fs::{self, File};
-use std::net::{SocketAddr, TcpStream};
 use std::io::{Write, read_to_string};
+use std::net::{SocketAddr, TcpStream};
 use std::process::{Child, Command};
 
 use ringfence_harness::members::Members;
-use ringfence_harness::process::{free_address,  scratch, skip, wait_until};
+use ringfence_harness::process::{free_address, scratch, skip, wait_until};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -21,8 +21,8 @@ struct Server {
     child: Child,
     s3: SocketAddr,
     filer: SocketAddr,
-/// It creates these whatever `TMPDIR` says.
-sockets: Vec<String>,
+    /// It creates these whatever `TMPDIR` says.
+    sockets: Vec<String>,
     _dir: TempDir,
 }
 
@@ -37,12 +37,15 @@ impl Server {
             .stderr(File::create(dir.path().join("log")).expect("it is writable"));
         command.args("server -s3 -dir=. -s3.config=s3.json -master.telemetry=false -master.peers=none -master.volumeSizeLimitMB=64 -volume.max=0 -volume.preStopSeconds=0 -s3.port.iceberg=0 -s3.localSocket=s3.sock -filer.localSocket=filer.sock".split(' '));
         command.args(["ip", "ip.bind"].map(|flag| format!("-{flag}={}", s3.ip())));
-        let mut sockets = Vec::new(); for (part, address) in [
+        let mut sockets = Vec::new();
+        for (part, address) in [
             ("s3", s3),
             ("filer", filer),
             ("master", free_address()),
             ("volume", free_address()),
-        ] { let grpc = free_address().port(); sockets.push(format!("/tmp/seaweedfs-{part}-grpc-{grpc}.sock"));
+        ] {
+            let grpc = free_address().port();
+            sockets.push(format!("/tmp/seaweedfs-{part}-grpc-{grpc}.sock"));
             command.args([
                 format!("-{part}.port={}", address.port()),
                 format!("-{part}.port.grpc={grpc}"),
@@ -56,7 +59,9 @@ impl Server {
             command,
             child,
             s3,
-            filer, sockets, _dir: dir,
+            filer,
+            sockets,
+            _dir: dir,
         };
         // An administrator's first upload creates the bucket.
         wait_until("SeaweedFS", || {
@@ -80,16 +85,23 @@ impl Server {
             .expect("it is our child");
     }
 
-fn has_files(&self, directory: &str) -> bool {
- let mut stream = TcpStream::connect(self.filer).expect("a connection");
- write!(stream, "GET /buckets/logs/one/two/{directory}/ HTTP/1.0\r\nAccept: application/json\r\n\r\n").expect("a request");
- read_to_string(stream).expect("a response").contains("/00000000000000")
-}
+    fn has_files(&self, directory: &str) -> bool {
+        let mut stream = TcpStream::connect(self.filer).expect("a connection");
+        write!(
+            stream,
+            "GET /buckets/logs/one/two/{directory}/ HTTP/1.0\r\nAccept: application/json\r\n\r\n"
+        )
+        .expect("a request");
+        read_to_string(stream)
+            .expect("a response")
+            .contains("/00000000000000")
+    }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        self.kill(); self.sockets.iter().for_each(|it| _ = fs::remove_file(it));
+        self.kill();
+        self.sockets.iter().for_each(|it| _ = fs::remove_file(it));
     }
 }
 
