@@ -6,6 +6,7 @@ mod registry;
 mod repair;
 mod shares;
 mod stored;
+mod tiering;
 mod transactions;
 
 use std::collections::BTreeSet;
@@ -102,11 +103,12 @@ for_releases! {
     a_release_copies_a_rewritten_segment: repair::copy_rewritten_segment;
 }
 
-// This release lacks share groups.
+// This release lacks share groups and tiered storage.
 for_releases! {
     [third: Third]
     share_groups_begin_after_the_last_upgrade: shares::upgrade_cluster;
     share_groups_end_the_way_back: shares::upgrade_node;
+    tiering_begins_after_the_last_upgrade: tiering::upgrade_cluster;
 }
 
 // These releases lack what the tests are about.

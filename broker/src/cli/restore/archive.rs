@@ -124,13 +124,13 @@ impl Archive {
     pub(super) async fn take_over(&self, topic: &ArchivedTopic, cluster: ClusterId) -> Result<(), TierError> {
         let owned = self
             .change(topic.prefix.descriptors(), |it: &mut Descriptor| {
-                (it.cluster, it.restores) = (cluster.to_string(), it.restores + 1)
+                (it.cluster, it.restores) = (cluster.to_string(), it.restores + 1);
             })
             .await?;
         owned.check_owner(cluster)?;
         for index in 0..topic.descriptor.partitions {
             self.change(topic.prefix.partition(index).manifests(), |it: &mut Manifest| {
-                it.writer.restores = owned.restores
+                it.writer.restores = owned.restores;
             })
             .await?;
         }

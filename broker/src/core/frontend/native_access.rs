@@ -105,7 +105,7 @@ impl Screen {
                     .iter()
                     .any(|it| it.key == crate::settings::tier::STATE) =>
             {
-                require_cluster(access, Alter)?
+                require_cluster(access, Alter)?;
             }
             Request::CreateTopic(topic) if access.may_create(&topic.name) => {}
             Request::CreateTopic(_) => return Err(denial(access, Create, "the topic")),

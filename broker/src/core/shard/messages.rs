@@ -61,7 +61,7 @@ impl Shard {
                 frontend.json_done(cx, call, *result);
             }),
             Message::BucketDone(token, result) => self.with_tier(now, out, |it, env| {
-                it.on_result(env, token, result.map(Outcome::Bucket))
+                it.on_result(env, token, result.map(Outcome::Bucket));
             }),
             // Shards only send the following, so their arrival is a wiring bug.
             Message::ShardEvent(event) => {

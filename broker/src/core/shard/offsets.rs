@@ -291,7 +291,7 @@ impl Shard {
                     TIMESTAMP_NEWEST => store.offset_of_max_timestamp(now, token, id, end, disk),
                     // Nothing is in the bucket. A time after everything gives no offset, and no error.
                     LATEST_TIERED | EARLIEST_PENDING_UPLOAD => {
-                        store.offset_for_time(now, token, id, i64::MAX, end, disk)
+                        store.offset_for_time(now, token, id, i64::MAX, end, disk);
                     }
                     timestamp => store.offset_for_time(now, token, id, timestamp, end, disk),
                 }

@@ -184,7 +184,7 @@ impl Shard {
                 self.on_log_changed(now, id, &result, out);
             }
             Some(StoreCall::Tier(token)) => {
-                self.on_tier_store_result(now, token, result.map(|()| Outcome::Done), out)
+                self.on_tier_store_result(now, token, result.map(|()| Outcome::Done), out);
             }
             Some(StoreCall::TierRestart(token)) => {
                 self.on_log_changed(now, id, &result, out);

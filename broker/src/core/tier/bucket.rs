@@ -39,7 +39,8 @@ impl Op {
 #[derive(Debug, Clone)]
 pub(crate) enum Reply {
     Done,
-    Bytes(BufSlice),
+    /// With their CRC-32, which would keep the shard from its clients.
+    Bytes(BufSlice, u32),
     Checksum(u32),
     Names(Vec<String>),
 }

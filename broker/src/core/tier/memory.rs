@@ -39,12 +39,13 @@ impl MemoryBucket {
                 );
                 Reply::Done
             }
-            Op::Get(key, None) => Reply::Bytes(BufSlice::copy_of(self.get(key)?)),
-            Op::Get(key, Some(range)) => Reply::Bytes(BufSlice::copy_of(
-                self.get(key)?
-                    .get(range.start as usize..range.end as usize)
-                    .unwrap_or_default(),
-            )),
+            Op::Get(key, range) => {
+                let whole = self.get(key)?;
+                let bytes = range.as_ref().map_or(whole, |it| {
+                    whole.get(it.start as usize..it.end as usize).unwrap_or_default()
+                });
+                Reply::Bytes(BufSlice::copy_of(bytes), crc32fast::hash(bytes))
+            }
             Op::Checksum(key) => Reply::Checksum(crc32fast::hash(self.get(key)?)),
             Op::List { directory, after } => Reply::Names(
                 self.keys(directory)

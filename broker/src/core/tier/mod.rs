@@ -458,9 +458,8 @@ impl Tier {
         self.wake_at = 0;
         match self.jobs.end(token) {
             Some(Purpose::Job { job, .. }) => {
-                if self.run(env, job, Some(result)).is_none() {
-                    self.jobs.queue(job);
-                }
+                self.run(env, job, Some(result))
+                    .unwrap_or_else(|| self.jobs.queue(job));
             }
             Some(Purpose::Index(at)) => {
                 let index = self
@@ -506,9 +505,7 @@ impl Tier {
     ) -> Option<ringfence_engine::io::buf::BufSlice> {
         self.outputs.push_back(Output::Wake(at.prefix.id()));
         let error = match result.map(Outcome::into_reply) {
-            Ok(Reply::Bytes(bytes))
-                if crc32fast::hash(&bytes) == at.crc || Mutant::DownloadIsNotChecked.is_on() =>
-            {
+            Ok(Reply::Bytes(bytes, crc)) if crc == at.crc || Mutant::DownloadIsNotChecked.is_on() => {
                 env.stats.remote_downloaded_bytes.add(bytes.len() as u64);
                 if self.download_failures.is_over(env.now) {
                     self.download_failures = Backoff::default();

@@ -82,13 +82,15 @@ impl<T: Serialize + DeserializeOwned + PartialEq> Register<T> {
     pub(crate) fn on_reply(&mut self, reply: Reply) -> Result<Progress<T>, TierError> {
         let (step, op) = match (&self.step, reply) {
             (Step::Finding | Step::Confirming, Reply::Names(keys)) => return self.on_listed(&keys),
-            (Step::Reading, Reply::Bytes(bytes)) => {
+            (Step::Reading, Reply::Bytes(bytes, _)) => {
                 let value = decode(&self.key(), &bytes)?;
                 self.step = Step::Idle;
                 return Ok(Progress::Loaded(Some(value)));
             }
             (Step::Creating, Reply::Done) => (Step::Verifying, Op::Get(self.key(), None)),
-            (Step::Verifying, Reply::Bytes(bytes)) if Some(decode(&self.key(), &bytes)?) != self.written => {
+            (Step::Verifying, Reply::Bytes(bytes, _))
+                if Some(decode(&self.key(), &bytes)?) != self.written =>
+            {
                 return Err(TierError::Conflict);
             }
             (Step::Verifying, _) => (Step::Confirming, Op::list(self.directory.clone())),

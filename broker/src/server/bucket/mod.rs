@@ -1,8 +1,10 @@
 //! The bucket of tiered storage: S3, GCS, Azure or a directory.
 
+mod download;
 mod open;
 mod transfers;
 
+use std::ops::Range;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -12,6 +14,7 @@ use object_store::{Error, GetOptions, ObjectStore, PutMode, PutPayload};
 use ringfence_engine::io::buf::BufSlice;
 use tokio_stream::StreamExt;
 
+use self::download::Download;
 pub(crate) use self::transfers::Transfers;
 use crate::core::tier::{LISTING_KEYS, Op, Reply, TierError};
 
@@ -77,8 +80,13 @@ impl Bucket {
                     .await?;
                 Reply::Done
             }
-            Op::Get(key, range) => Reply::Bytes(BufSlice::copy_of(&self.get(&key, range).await?)),
-            Op::Checksum(key) => Reply::Checksum(crc32fast::hash(&self.get(&key, None).await?)),
+            Op::Get(key, range) => {
+                let (bytes, crc) = self.download(&key, range, Download::kept).await?;
+                Reply::Bytes(bytes, crc)
+            }
+            Op::Checksum(key) => {
+                Reply::Checksum(self.download(&key, None, |_| Download::discarded()).await?.1)
+            }
             Op::List { directory, after } => Reply::Names(self.list(&directory, &after).await?),
             Op::Directories(directory) => Reply::Names(self.directories(&directory).await?),
             Op::Delete(keys) => {
@@ -88,19 +96,27 @@ impl Bucket {
         })
     }
 
-    pub(crate) async fn get(
+    pub(crate) async fn get(&self, key: &str, range: Option<Range<u64>>) -> Result<BufSlice, TierError> {
+        Ok(self.download(key, range, Download::kept).await?.0)
+    }
+
+    async fn download(
         &self,
         key: &str,
-        range: Option<std::ops::Range<u64>>,
-    ) -> Result<Bytes, TierError> {
-        match self
+        range: Option<Range<u64>>,
+        begin: fn(usize) -> Download,
+    ) -> Result<(BufSlice, u32), TierError> {
+        let found = match self
             .store
             .get_opts(&self.path(key), GetOptions::default().with_range(range))
             .await
         {
-            Err(Error::NotFound { .. }) => Err(TierError::Missing(key.to_owned())),
-            Ok(found) if found.meta.size > MAX_OBJECT_BYTES => Err(TierError::Corrupt(key.to_owned())),
-            found => Ok(found?.bytes().await?),
+            Err(Error::NotFound { .. }) => return Err(TierError::Missing(key.to_owned())),
+            found => found?,
+        };
+        match found.range.end - found.range.start {
+            bytes @ ..=MAX_OBJECT_BYTES => begin(bytes as usize).receive(found).await,
+            _ => Err(TierError::Corrupt(key.to_owned())),
         }
     }
 
@@ -175,7 +191,7 @@ impl Bucket {
             Ok(_) => Err(TierError::Unsuitable(
                 "overwrites an object despite If-None-Match",
             )),
-            Err(TierError::Conflict) if read != b"ir"[..] => {
+            Err(TierError::Conflict) if *read != *b"ir" => {
                 Err(TierError::Unsuitable("returns other bytes than it was given"))
             }
             Err(TierError::Conflict) if !listed.contains(&key) => {

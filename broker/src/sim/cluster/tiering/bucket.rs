@@ -112,7 +112,10 @@ impl Bucket {
         }
         let mut reply = self.objects.apply(&op)?;
         match (op, &mut reply) {
-            (_, Reply::Bytes(bytes)) if fate == Fate::Corrupted => self.flip(bytes),
+            (_, Reply::Bytes(bytes, crc)) if fate == Fate::Corrupted => {
+                self.flip(bytes);
+                *crc = crc32fast::hash(bytes);
+            }
             (Op::Create(key, pieces), _) => self.on_created(key, &pieces[0]),
             (Op::Delete(keys), _) => self.latest.retain(|_, (key, _)| !keys.contains(key)),
             _ => {}

@@ -88,7 +88,6 @@ pub(super) fn complete(
     if let Op::Get(_, Some(_)) = op {
         *cluster.summary.faults.entry("download").or_default() += 1;
     }
-    tracing::trace!(us = cluster.now / 1000, node, ?op, ?fate, "bucket");
     let result = cluster.bucket.apply(op, fate);
     if fate != Fate::Late && cluster.is_running(node, generation) {
         cluster.post(

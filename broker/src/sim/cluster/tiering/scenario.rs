@@ -6,7 +6,7 @@ use ringfence_engine::types::{PartitionId, TopicId};
 use super::partitions;
 use crate::protocol::native::{AlterTopic, ElectRequest, ElectionKind, Request, Setting};
 use crate::sim::Violation;
-use crate::sim::cluster::{Cluster, MS, SECOND};
+use crate::sim::cluster::{CONVERGENCE_NS, Cluster, MS, SECOND};
 
 pub(in crate::sim::cluster) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     let id = PartitionId {
@@ -101,12 +101,14 @@ fn upload_all(cluster: &mut Cluster) -> Result<(), Violation> {
 }
 
 fn stay_idle(cluster: &mut Cluster) -> Result<(), Violation> {
+    let epochs = cluster.leader_epochs();
     cluster.run_for(SECOND)?;
-    let (creations, epochs) = (cluster.bucket.creations(), cluster.leader_epochs());
+    let creations = cluster.bucket.creations();
     cluster.run_for(5 * SECOND)?;
-    // The election of a preferred leader writes a manifest.
-    match cluster.bucket.creations() == creations || cluster.leader_epochs() != epochs {
+    match cluster.bucket.creations() == creations {
         true => Ok(()),
+        // The election of a preferred leader writes a manifest.
+        false if cluster.leader_epochs() != epochs && cluster.now < CONVERGENCE_NS => stay_idle(cluster),
         false => Err(Violation("an idle topic writes to the bucket".to_owned())),
     }
 }
