@@ -47,6 +47,7 @@ impl Key for &PartitionId {
 pub(super) struct Partitions {
     states: Table<Partition>,
     slots: Map<PartitionId, Slot>,
+    has_had_tiered: bool,
 }
 
 impl Partitions {
@@ -57,6 +58,19 @@ impl Partitions {
             .slots
             .entry(id)
             .or_insert_with(|| Slot(self.states.insert_with(open)))
+    }
+
+    pub(super) fn set_tiered(&mut self, id: PartitionId, is_tiered: bool) {
+        self.has_had_tiered |= is_tiered;
+        if let Some(state) = self.get_mut(&id) {
+            state.set_tiered(is_tiered);
+        }
+    }
+
+    /// Spares all other shards a look at each partition of a fetch.
+    #[inline]
+    pub(super) fn has_had_tiered(&self) -> bool {
+        self.has_had_tiered
     }
 
     pub(super) fn remove(&mut self, id: &PartitionId) {

@@ -397,8 +397,8 @@ impl Shard {
         );
         if let Some(state) = self.partitions.get_mut(&id) {
             state.set_log(self.store.handle_of(id));
-            state.set_tiered(topic.config.is_tiered());
         }
+        self.partitions.set_tiered(id, topic.config.is_tiered());
         self.store
             .set_compaction(id, topic.config.compaction(self.topic_defaults));
         if crate::core::coordinator::topic::limits_itself(topic) {

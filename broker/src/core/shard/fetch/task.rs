@@ -148,7 +148,10 @@ impl FetchTask {
             .map(|(index, requested)| match source.validate(requested) {
                 Ok(mut fetch) => {
                     source.admit_remote(&mut fetch);
-                    Part::new(*index, fetch, Replica::Leader, &self.reader).result(source)
+                    let mut part = Part::new(*index, fetch, Replica::Leader, &self.reader);
+                    let (index, mut result) = part.result(source);
+                    part.adapt_to_tier(source, &mut result);
+                    (index, result)
                 }
                 Err(_) => (
                     *index,
@@ -240,7 +243,12 @@ impl FetchTask {
     pub(super) fn finish(&mut self, source: &Source<'_>, shared: &mut Shared) -> WorkDone {
         debug_assert!(!self.is_reading());
         shared.bytes -= self.budget.got;
-        let results = self.parts.iter_mut().map(|part| part.result(source)).collect();
+        let mut results: Vec<_> = self.parts.iter_mut().map(|part| part.result(source)).collect();
+        if source.partitions.has_had_tiered() {
+            for (part, (_, result)) in self.parts.iter().zip(&mut results) {
+                part.adapt_to_tier(source, result);
+            }
+        }
         if self.parts.capacity() <= MAX_SPARE_PARTS {
             self.parts.clear();
             shared.spare_parts = take(&mut self.parts);
@@ -499,21 +507,15 @@ impl Part {
                 Replica::Leader | Replica::Follower => None,
             },
         };
-        let mut result = FetchResult { native, extra };
-        if let Some(state) = state.filter(|it| it.is_tiered()) {
-            self.adapt_to_tier(source, state, &mut result);
-        }
-        (self.index, result)
+        (self.index, FetchResult { native, extra })
     }
 
     /// Reports the start of the whole log. A follower sends the consumer back to the leader for the records in the bucket.
-    #[cold]
-    fn adapt_to_tier(
-        &self,
-        source: &Source<'_>,
-        state: &Partition,
-        FetchResult { native, extra }: &mut FetchResult,
-    ) {
+    #[inline(never)]
+    fn adapt_to_tier(&self, source: &Source<'_>, FetchResult { native, extra }: &mut FetchResult) {
+        let Some(state) = self.fetch.state(source.partitions).filter(|it| it.is_tiered()) else {
+            return;
+        };
         native.log_start = native
             .log_start
             .and_then(|local| state.visible_start(source.tier, local));
