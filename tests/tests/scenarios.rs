@@ -351,6 +351,18 @@ fn a_tiered_topic_outlasts_a_stalled_bucket_and_the_loss_of_all_disks() {
     told(Scenario::Tiered, 4);
 }
 
+#[test]
+fn an_estimated_size_deletes_nothing_from_the_bucket() {
+    for seed in [6_994_892, 6_996_857] {
+        run(Plan::new(seed, 12)
+            .with_tiering(true)
+            .with_sick_brokers()
+            .with_hosted_controller()
+            .with_large_hosts())
+        .expect("no violation");
+    }
+}
+
 /// A replica restarts with a stale transaction table, which it cannot rebuild before its partition is opened.
 #[test]
 fn a_restart_after_a_repair_leaves_no_transaction_hanging() {

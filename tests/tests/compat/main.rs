@@ -103,11 +103,15 @@ for_releases! {
     a_release_copies_a_rewritten_segment: repair::copy_rewritten_segment;
 }
 
-// This release lacks share groups and tiered storage.
+// This release lacks share groups.
 for_releases! {
     [third: Third]
     share_groups_begin_after_the_last_upgrade: shares::upgrade_cluster;
     share_groups_end_the_way_back: shares::upgrade_node;
+}
+
+for_releases! {
+    [fourth: Fourth]
     tiering_begins_after_the_last_upgrade: tiering::upgrade_cluster;
 }
 

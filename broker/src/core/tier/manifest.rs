@@ -57,7 +57,7 @@ pub(crate) struct Entry {
     pub(super) position: u64,
     pub(crate) bytes: u64,
     pub(crate) max_timestamp: i64,
-    /// Where retention counts from: the largest timestamp, or the upload if that is missing or in the future.
+    /// For retention: the largest timestamp, or the upload if that is missing or in the future.
     pub(super) time: i64,
     pub(super) index_bytes: u64,
     pub(crate) index_crc: u32,

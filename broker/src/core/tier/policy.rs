@@ -12,6 +12,7 @@ use crate::settings::tier::Retention;
 /// The bounds of the time for which records wait for their object to fill.
 const MIN_WAIT_MS: u64 = 1_000;
 const MAX_WAIT_MS: u64 = 3_600_000;
+const MAX_SKEW_MS: i64 = 3_600_000;
 
 pub(super) struct Policy {
     pub(super) view: PartitionView,
@@ -21,10 +22,11 @@ pub(super) struct Policy {
     pub(super) max_wait_ms: u64,
     pub(super) uploads: bool,
     pub(super) is_durable: bool,
-    pub(super) total: Retention,
-    pub(super) local: Retention,
-    /// The size of all committed records, counted like [`Entry::position`].
+    total: Retention,
+    local: Retention,
+    /// The estimated size of all committed records, counted like [`Entry::position`].
     end_position: u64,
+    uploaded_position: u64,
     now_ms: i64,
 }
 
@@ -72,15 +74,38 @@ impl Policy {
                 + env
                     .store
                     .bytes_between(id, Offset(manifest.end()), view.high_watermark),
+            uploaded_position: manifest.end_position(),
             now_ms: env.time.earliest(),
         })
     }
 
-    pub(super) fn has_expired(&self, retention: Retention, entry: &Entry) -> bool {
-        let age = u64::try_from(self.now_ms.saturating_sub(entry.time)).unwrap_or(0);
+    pub(super) fn has_expired(&self, entry: &Entry) -> bool {
+        // An estimate that is too high would delete records early. Those that await their upload therefore count only after it.
+        self.exceeds(
+            self.total,
+            if self.uploads {
+                self.uploaded_position
+            } else {
+                self.end_position
+            },
+            entry,
+        )
+    }
+
+    pub(super) fn has_expired_locally(&self, entry: &Entry) -> bool {
+        self.exceeds(self.local, self.end_position, entry)
+    }
+
+    fn exceeds(&self, retention: Retention, end_position: u64, entry: &Entry) -> bool {
+        // The uploader's clock may have been behind, so its time counts only while the records are still far in the future.
+        let time = match entry.max_timestamp > self.now_ms.saturating_add(MAX_SKEW_MS) {
+            true => entry.time,
+            false => entry.time.max(entry.max_timestamp),
+        };
+        let age = u64::try_from(self.now_ms.saturating_sub(time)).unwrap_or(0);
         retention.ms.is_some_and(|most| age > most)
             || retention
                 .bytes
-                .is_some_and(|most| self.end_position - entry.position - entry.bytes >= most)
+                .is_some_and(|most| end_position - entry.position - entry.bytes >= most)
     }
 }

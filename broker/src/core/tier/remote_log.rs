@@ -329,7 +329,7 @@ impl RemoteLog {
         let expired = manifest
             .entries
             .iter()
-            .take_while(|it| policy.has_expired(policy.total, it))
+            .take_while(|it| policy.has_expired(it))
             .map(|it| it.next);
         let requested = self.deletions.iter().map(|it| it.before.0);
         let start = expired
@@ -351,7 +351,7 @@ impl RemoteLog {
     }
 
     fn new_local_start(&mut self, policy: &Policy, reader: &mut Reader<'_>) -> Option<Offset> {
-        let (view, has_expired) = (policy.view, |it: &Entry| policy.has_expired(policy.local, it));
+        let (view, has_expired) = (policy.view, |it: &Entry| policy.has_expired_locally(it));
         let mut start = view.log_start.0.max(reader.manifest.start);
         loop {
             self.oldest_local = self
