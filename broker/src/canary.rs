@@ -381,6 +381,8 @@ pub enum Mutant {
     LeaderAwaitsBucket,
     /// The winner of an unclean election reuses offsets that the bucket has.
     UncleanLeaderSkipsBucket,
+    /// Retention by size counts an object's own bytes among those that remain.
+    BucketKeepsTooLittle,
 }
 
 #[cfg(feature = "canary")]

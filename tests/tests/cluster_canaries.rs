@@ -662,6 +662,7 @@ fn each_check_of_tiered_storage_catches_its_bug() {
         (Mutant::UploadPassesStableOffset, transactional, "abort"),
         (Mutant::TailLacksProducers, scripted, "knows the producers"),
         (Mutant::OrphansStay, random, "orphan"),
+        (Mutant::BucketKeepsTooLittle, random, "bytes left of"),
         (Mutant::LeaderAwaitsBucket, scripted, "beside a stalled bucket"),
     ];
     for (mutant, plan, symptom) in cases {

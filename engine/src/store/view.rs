@@ -359,4 +359,16 @@ impl Store {
         let log = self.find_no(partition).and_then(|no| self.log(no));
         log.map_or(0, |log| log.bytes_between(from, to))
     }
+
+    /// The exact size of the segments that begin at or after `from`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn segment_bytes_from(&self, partition: PartitionId, from: Offset) -> u64 {
+        let log = self.find_no(partition).and_then(|no| self.log(no));
+        let newest_first = log.into_iter().flat_map(|log| log.segments.iter().rev());
+        newest_first
+            .take_while(|it| it.base >= from)
+            .map(|it| it.end().0)
+            .sum()
+    }
 }

@@ -26,7 +26,8 @@ pub(super) struct Policy {
     local: Retention,
     /// The estimated size of all committed records, counted like [`Entry::position`].
     end_position: u64,
-    uploaded_position: u64,
+    /// Its lower bound. An estimate that is too high would delete from the bucket early.
+    least_end_position: u64,
     now_ms: i64,
 }
 
@@ -54,6 +55,11 @@ impl Policy {
             true => Some(view.high_watermark),
             false => env.store.stable_offset(id, view.high_watermark),
         };
+        // Records that will be uploaded count once they are. The others count as in the store's own retention.
+        let never_uploaded = match uploads {
+            true => 0,
+            false => env.store.segment_bytes_from(id, Offset(manifest.end())),
+        };
         Some(Policy {
             view,
             stable_end: stable.unwrap_or_default().min(view.durable_end),
@@ -74,38 +80,61 @@ impl Policy {
                 + env
                     .store
                     .bytes_between(id, Offset(manifest.end()), view.high_watermark),
-            uploaded_position: manifest.end_position(),
+            least_end_position: manifest.end_position() + never_uploaded,
             now_ms: env.time.earliest(),
         })
     }
 
     pub(super) fn has_expired(&self, entry: &Entry) -> bool {
-        // An estimate that is too high would delete records early. Those that await their upload therefore count only after it.
-        self.exceeds(
-            self.total,
-            if self.uploads {
-                self.uploaded_position
-            } else {
-                self.end_position
-            },
-            entry,
-        )
+        let surplus = if Mutant::BucketKeepsTooLittle.is_on() {
+            entry.bytes
+        } else {
+            0
+        };
+        exceeds(entry, self.total, self.least_end_position + surplus, self.now_ms)
     }
 
     pub(super) fn has_expired_locally(&self, entry: &Entry) -> bool {
-        self.exceeds(self.local, self.end_position, entry)
+        exceeds(entry, self.local, self.end_position, self.now_ms)
     }
+}
 
-    fn exceeds(&self, retention: Retention, end_position: u64, entry: &Entry) -> bool {
-        // The uploader's clock may have been behind, so its time counts only while the records are still far in the future.
-        let time = match entry.max_timestamp > self.now_ms.saturating_add(MAX_SKEW_MS) {
-            true => entry.time,
-            false => entry.time.max(entry.max_timestamp),
+fn exceeds(entry: &Entry, retention: Retention, end_position: u64, now_ms: i64) -> bool {
+    // The uploader's clock may have been behind, so its time counts only while the records are still far in the future.
+    let time = match entry.max_timestamp > now_ms.saturating_add(MAX_SKEW_MS) {
+        true => entry.time,
+        false => entry.time.max(entry.max_timestamp),
+    };
+    let age = u64::try_from(now_ms.saturating_sub(time)).unwrap_or(0);
+    retention.ms.is_some_and(|most| age > most)
+        || retention
+            .bytes
+            .is_some_and(|most| end_position - entry.position - entry.bytes >= most)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wrong_clock_of_the_uploader_or_the_producer_does_not_change_the_retention() {
+        const DAY: i64 = 86_400_000;
+        let week = Retention {
+            ms: Some(7 * DAY as u64),
+            bytes: None,
         };
-        let age = u64::try_from(self.now_ms.saturating_sub(time)).unwrap_or(0);
-        retention.ms.is_some_and(|most| age > most)
-            || retention
-                .bytes
-                .is_some_and(|most| end_position - entry.position - entry.bytes >= most)
+        // The records were written on day 100.
+        for (uploaded, stamped) in [(100, 100), (0, 100), (100, 900), (100, -1)] {
+            let entry = Entry {
+                time: uploaded * DAY,
+                max_timestamp: stamped * DAY,
+                ..Entry::default()
+            };
+            assert_eq!(
+                [106, 108].map(|day| exceeds(&entry, week, 0, day * DAY)),
+                [false, true],
+                "{entry:?}"
+            );
+        }
     }
 }

@@ -238,6 +238,32 @@ fn every_kind_of_deletion_frees_the_bucket() {
 }
 
 #[test]
+fn retention_by_size_keeps_enough_while_uploads_are_paused() {
+    let bucket = scratch();
+    let f = Fixture::with(|setup| in_directory(setup, bucket.path()));
+    f.broker
+        .run(&format!("topics create t --partitions 1 {TIERED}"), "");
+    let mut client = kafka(&f.broker);
+    for offsets in [0..3, 3..7] {
+        produce(&mut client, offsets.clone());
+        await_local_start(&mut client, offsets.end);
+    }
+    f.broker
+        .run("topics alter t --config remote.log.copy.disable=true", "");
+    // By their share of the offsets, these would make up most of their segment.
+    let small = batch::build(&[&b""[..]; 200], time(7), Producer::NONE);
+    assert_eq!(client.produce("t", 0, &small).error_code, 0);
+    f.broker
+        .run("topics alter t --config retention.bytes=30000 --yes", "");
+    wait_until("retention", || client.list_offsets("t", 0, -2).offset > 0);
+    assert_reads(&mut client, 3..7);
+
+    produce(&mut client, 207..215);
+    wait_until("an empty bucket", || files(bucket.path(), "/objects/").is_empty());
+    assert_reads(&mut client, 211..215);
+}
+
+#[test]
 fn a_failing_or_stalled_bucket_delays_no_write_and_loses_nothing() {
     for scenario in ["failing-bucket", "slow-bucket --delay-ms 10m"] {
         let bucket = scratch();
