@@ -42,6 +42,9 @@ pub(crate) use request::{
     Client, GroupCall, GroupRequest, GroupResponse, GroupResult, ShareGroupRequest, TransactionalCommit,
 };
 
+/// After so many groups, the other partitions of the offsets topic are swept in later turns.
+const SWEPT_GROUPS_PER_TURN: usize = 1024;
+
 #[derive(Debug)]
 pub(crate) struct GroupCoordinator {
     config: GroupConfig,
@@ -128,6 +131,7 @@ impl GroupCoordinator {
         if !is_due(self.wake_at) {
             return operations;
         }
+        let mut room = SWEPT_GROUPS_PER_TURN;
         for partition in self
             .partitions
             .values_mut()
@@ -139,7 +143,7 @@ impl GroupCoordinator {
             );
             operations.extend(
                 partition
-                    .poll(env, &mut self.responses)
+                    .poll(env, &mut room, &mut self.responses)
                     .map(|operation| (term, operation)),
             );
         }

@@ -272,7 +272,13 @@ impl OffsetsPartition {
         }
     }
 
-    pub(super) fn poll(&mut self, env: Env<'_>, out: &mut Responses) -> Option<LogOperation> {
+    /// `room` is how many more groups this turn may sweep.
+    pub(super) fn poll(
+        &mut self,
+        env: Env<'_>,
+        room: &mut usize,
+        out: &mut Responses,
+    ) -> Option<LogOperation> {
         if let Some(loader) = &mut self.loader {
             return Some(loader.next_read());
         }
@@ -286,6 +292,10 @@ impl OffsetsPartition {
         let max_bytes = self.effects.max_batch_bytes;
         if !self.is_stalled {
             self.fire_timers(env);
+            if *room > 0 && (!self.deleted_topics.is_empty() || self.expire_offsets_at <= env.now.mono) {
+                *room = room.saturating_sub(self.group_count());
+                self.sweep(env);
+            }
             if let Some(id) = self.assigning.pop_front() {
                 self.update(env, &id, Group::continue_assignment);
             }
@@ -301,6 +311,10 @@ impl OffsetsPartition {
         for (_, id) in due.cloned().collect::<Vec<_>>() {
             self.update(env, &id, |group, env, effects| group.tick(env, effects));
         }
+    }
+
+    /// Removes from all groups the offsets that have expired or lost their topic.
+    fn sweep(&mut self, env: Env<'_>) {
         let deleted = std::mem::take(&mut self.deleted_topics);
         if !deleted.is_empty() {
             self.update_all(env, |group, env, effects| {

@@ -515,6 +515,25 @@ fn offsets_end_with_their_topic() {
 }
 
 #[test]
+fn a_sweep_of_many_groups_yields_between_their_partitions() {
+    let mut rig = Rig::new(&[]);
+    let mut terms = [rig.term; 2];
+    terms[1].partition.index = 1;
+    rig.coordinator.lead(&terms, rig.max_batch_bytes);
+    rig.run(0);
+    for term in terms {
+        rig.term = term;
+        (0..SWEPT_GROUPS_PER_TURN).for_each(|group| rig.commit(&group.to_string(), OUTSIDER, 3).unwrap());
+    }
+    rig.metadata.remove_topic(TOPIC);
+    rig.coordinator.topic_deleted(TOPIC);
+    for term in terms {
+        let operations = rig.coordinator.poll(rig.now, &rig.metadata);
+        assert!(matches!(operations[..], [(swept, LogOperation::Append(_))] if swept == term));
+    }
+}
+
+#[test]
 fn a_partition_moves_only_after_it_is_revoked() {
     let mut rig = Rig::new(&[]);
     assert_eq!(rig.beat("a", 0, &[]), Ok((2, vec![0, 1, 2, 3])));
