@@ -121,7 +121,8 @@ fn main() -> ExitCode {
                 .with_tiering(args.tiered)
                 .with_sick_brokers()
                 .with_hosted_controller()
-                .with_large_hosts();
+                .with_large_hosts()
+                .with_sliced_requests();
             let result = catch_unwind(AssertUnwindSafe(|| {
                 run(plan).map_err(|violation| violation.to_string())
             }));

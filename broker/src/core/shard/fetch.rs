@@ -2,12 +2,14 @@
 //! fetches are in [`super::follower_session`], which shares [`FetchPart`].
 
 mod part;
+mod slices;
 mod source;
 mod task;
 mod waiters;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
+use ringfence_engine::epochs::EpochOf;
 use ringfence_engine::error::ReadError;
 use ringfence_engine::store::ReadBytes;
 use ringfence_engine::types::{Now, Offset, PartitionId};
@@ -24,6 +26,7 @@ use crate::core::work::WorkDone;
 use crate::protocol::error::WireError;
 use crate::protocol::native::FetchPartition;
 pub(super) use part::{FetchPart, expected_bytes};
+use slices::Step;
 use source::Source;
 pub(super) use task::FetchTask;
 use task::Shared;
@@ -40,6 +43,10 @@ enum Stage {
     Reading,
     /// Also indexed by partition.
     Parked,
+    /// It has a [`Step`] in the queue. A pass over its parts is stale if a read has ended since it began.
+    Sliced {
+        is_stale: bool,
+    },
 }
 
 /// The consumer fetches of a shard. A method that completes one returns its result.
@@ -50,12 +57,18 @@ pub(super) struct Fetches {
     /// (deadline, key).
     deadlines: BTreeSet<(u64, u64)>,
     waiters: Waiters,
+    /// Fetches with many partitions take turns.
+    sliced: VecDeque<(u64, Step)>,
     shared: Shared,
 }
 
 impl Fetches {
     pub(super) fn is_empty(&self) -> bool {
-        self.tasks.len() == 0
+        self.tasks.len() == 0 && !self.has_slices()
+    }
+
+    pub(super) fn has_slices(&self) -> bool {
+        !self.sliced.is_empty()
     }
 
     pub(super) fn calls(&self) -> Vec<CallRef> {
@@ -82,14 +95,12 @@ impl Fetches {
         mut task: FetchTask,
         parts: Vec<(u32, FetchPartition)>,
     ) -> Option<WorkDone> {
-        if let Err((id, of)) = task.open(source, &mut self.shared, &parts) {
-            let task = Box::new(task);
-            let token = source
-                .store_calls
-                .insert(StoreCall::Epochs(EpochLookupWaiter::Consumer { task, parts }));
-            source
-                .store
-                .read_epochs(source.authority.now, token, id, of, source.disk);
+        if parts.len() > source.slice {
+            self.begin_sliced(source, task, parts);
+            return None;
+        }
+        if let Err(unread) = task.open(source, &mut self.shared, &parts) {
+            await_epochs(source, task, parts, unread);
             return None;
         }
         let key = self.tasks.insert((Stage::New, task));
@@ -149,8 +160,11 @@ impl Fetches {
         (key, at): Waiter,
         result: Result<ReadBytes, WireError>,
     ) -> Option<WorkDone> {
-        let (_, task) = self.tasks.get_mut(key)?;
+        let (stage, task) = self.tasks.get_mut(key)?;
         task.on_read(source, &mut self.shared, at, result);
+        if let Stage::Sliced { is_stale } = stage {
+            *is_stale = true;
+        }
         // Advancing checks all parts, so do it only after the last read completes.
         if task.is_reading() {
             None
@@ -162,7 +176,15 @@ impl Fetches {
     /// Reads all parts, then responds or waits.
     fn advance(&mut self, source: &mut Source<'_>, key: u64) -> Option<WorkDone> {
         let (stage, task) = self.tasks.get_mut(key)?;
-        task.read_all(source, &mut self.shared, key);
+        if matches!(stage, Stage::Sliced { .. }) {
+            return None;
+        }
+        if task.width() > source.slice {
+            *stage = Stage::Sliced { is_stale: false };
+            self.sliced.push_back((key, Step::READ_AGAIN));
+            return None;
+        }
+        task.read(source, &mut self.shared, key, 0..task.width());
         if task.is_complete(source.authority.now) {
             return self.finish(source, key);
         }
@@ -174,7 +196,7 @@ impl Fetches {
         if *stage == Stage::Reading && !task.is_reading() {
             *stage = Stage::Parked;
             source.stats.parked_fetches.add(1);
-            for (at, slot) in task.slots() {
+            for (at, slot) in task.slots(0..task.width()) {
                 self.waiters.add(slot, (key, at));
             }
         }
@@ -189,12 +211,29 @@ impl Fetches {
         }
         if stage == Stage::Parked {
             source.stats.parked_fetches.sub(1);
-            for (_, slot) in task.slots() {
+            for (_, slot) in task.slots(0..task.width()) {
                 self.waiters.leave(slot, |key| self.tasks.get(key).is_some());
             }
         }
-        Some(task.finish(source, &mut self.shared))
+        let results = task.results(source, 0..task.width());
+        Some(task.finish(&mut self.shared, results))
     }
+}
+
+#[cold]
+fn await_epochs(
+    source: &mut Source<'_>,
+    task: FetchTask,
+    parts: Vec<(u32, FetchPartition)>,
+    (id, of): (PartitionId, EpochOf),
+) {
+    let task = Box::new(task);
+    let token = source
+        .store_calls
+        .insert(StoreCall::Epochs(EpochLookupWaiter::Consumer { task, parts }));
+    source
+        .store
+        .read_epochs(source.authority.now, token, id, of, source.disk);
 }
 
 #[cfg(test)]
@@ -208,7 +247,13 @@ impl Fetches {
     }
 
     pub(super) fn holds_nothing(&self) -> bool {
-        self.tasks.len() + self.by_call.len() + self.deadlines.len() + self.waiters() + self.shared.bytes == 0
+        self.sliced.len()
+            + self.tasks.len()
+            + self.by_call.len()
+            + self.deadlines.len()
+            + self.waiters()
+            + self.shared.bytes
+            == 0
     }
 }
 
@@ -234,6 +279,7 @@ impl Shard {
             tier: &mut self.tier,
             stats: &self.stats,
             max_bytes: self.limits.max_shard_bytes,
+            slice: self.request_slice,
         };
         if let Some(done) = call(&mut self.fetches, &mut source) {
             self.finish(now, done.call, done.result, out);

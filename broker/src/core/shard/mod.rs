@@ -109,6 +109,8 @@ pub(crate) struct Shard {
     partitions: Partitions,
     tasks: Table<Task>,
     fetches: Fetches,
+    /// [`tasks::REQUEST_SLICE`], or less in a test.
+    request_slice: usize,
     store_calls: Table<StoreCall>,
     /// (deadline, task).
     deadlines: BTreeSet<(u64, u64)>,
@@ -236,6 +238,7 @@ impl Shard {
             partitions: Partitions::default(),
             tasks: Table::default(),
             fetches: Fetches::default(),
+            request_slice: tasks::REQUEST_SLICE,
             store_calls: Table::default(),
             deadlines: BTreeSet::new(),
             follower_sessions,
@@ -291,7 +294,11 @@ impl Shard {
             self.shares.next_wake(),
             self.transactions.coordinator().next_wake(),
             self.peers.next_wake(),
-            (self.roles_changed || self.topic_updates.is_applying() || !self.sweeps.is_empty()).then_some(0),
+            (self.roles_changed
+                || self.topic_updates.is_applying()
+                || !self.sweeps.is_empty()
+                || self.fetches.has_slices())
+            .then_some(0),
             self.store.next_wake(),
             self.produces.next_wake(),
             Some(self.publish_at.min(self.tier.wake_at())),
@@ -566,6 +573,7 @@ impl Shard {
             self.with_tier(now, out, Tier::poll);
         }
         self.with_frontend(now, out, Frontend::tick);
+        self.resume_requests(now, out);
         if self.store.next_wake().is_some_and(|due| due <= now.mono) {
             self.store.tick(now, &mut out.disk);
         }

@@ -4,10 +4,10 @@ use ringfence_engine::types::{Now, PartitionId};
 
 use super::Shard;
 use super::delete_records::DeleteRecordsTask;
-use super::fetch::FetchTask;
+use super::fetch::{FetchTask, Fetches};
 use super::offsets::LookupTask;
 use super::partitions::{Key, Partitions, Slot};
-use super::produce::{self, Batches, Change, Finished, ProduceTask, Produces};
+use super::produce::{self, Batches, Change, Finished, Intake, ProduceTask, Produces};
 use super::session::Authority;
 use crate::core::call::CallRef;
 use crate::core::event::Outbox;
@@ -17,6 +17,9 @@ use crate::core::stats::stages::ProduceTimes;
 use crate::core::transaction::TransactionResponse;
 use crate::core::work::{Inspections, Work, WorkDone, WorkKind, WorkResult, Writer};
 use crate::protocol::native::{Acks, Isolation};
+
+/// The partitions of a produce or fetch that one turn handles.
+pub(super) const REQUEST_SLICE: usize = 1024;
 
 /// The part of a request that runs on the shard that owns its partitions.
 #[derive(Debug)]
@@ -111,7 +114,30 @@ impl Shard {
         inspections: Inspections,
         out: &mut Outbox,
     ) {
-        let mut intake = self.produces.begin(task, batches, inspections);
+        if self.produces.must_queue(&task, &batches, self.request_slice) {
+            return self.produces.enqueue(task, batches, inspections);
+        }
+        let intake = self.produces.begin(task, batches, inspections);
+        self.start_batches(now, intake, out);
+    }
+
+    /// Does one turn's slice of the produces and fetches that name many partitions.
+    pub(super) fn resume_requests(&mut self, now: Now, out: &mut Outbox) {
+        let mut room = self.request_slice;
+        while let Some(intake) = self.produces.dequeue(&mut room) {
+            self.start_batches(now, intake, out);
+        }
+        if self.fetches.has_slices() {
+            self.with_fetches(now, out, Fetches::run_slice);
+        }
+    }
+
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn set_request_slice(&mut self, partitions: usize) {
+        self.request_slice = partitions;
+    }
+
+    fn start_batches(&mut self, now: Now, mut intake: Intake, out: &mut Outbox) {
         while let Some(gated) = self.with_produces(now, out, |it, cx, partitions| {
             it.start(cx, partitions, &mut intake)
         }) {

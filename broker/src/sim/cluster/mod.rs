@@ -490,6 +490,9 @@ impl Cluster {
             &host.persisted,
         ));
         process.tune_tier(tiering::TUNING);
+        if self.plan.slices_requests() {
+            process.slice_requests();
+        }
         process.set_first_producer_epoch(groups::first_producer_epoch(self.plan.seed));
         self.schedule(ready, SimEvent::Up { node, generation });
     }

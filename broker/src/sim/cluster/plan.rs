@@ -35,6 +35,7 @@ pub struct Plan {
     pub(super) has_quorum: bool,
     has_hosted_controller: bool,
     has_large_hosts: bool,
+    slices_requests: bool,
     pub(super) has_share_group: bool,
     has_tiering: bool,
 }
@@ -60,6 +61,7 @@ impl Plan {
             has_quorum: false,
             has_hosted_controller: false,
             has_large_hosts: false,
+            slices_requests: false,
             has_share_group: false,
             has_tiering: false,
         }
@@ -161,6 +163,18 @@ impl Plan {
             && !self.plain
             && self.seed % 17 >= 5;
         self
+    }
+
+    /// Lets the seed decide whether a turn handles only one partition of a request (7 of 19).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_sliced_requests(mut self) -> Plan {
+        self.slices_requests = self.is_random() && !self.plain && self.seed % 19 >= 12;
+        self
+    }
+
+    pub(super) fn slices_requests(&self) -> bool {
+        self.slices_requests
     }
 
     pub(super) fn has_large_hosts(&self) -> bool {

@@ -274,6 +274,12 @@ impl Process {
             .for_each(|core| core.shard.tune_tier(tuning));
     }
 
+    pub(super) fn slice_requests(&mut self) {
+        self.cores
+            .iter_mut()
+            .for_each(|core| core.shard.set_request_slice(1));
+    }
+
     pub(super) fn suspects(&self) -> Vec<PartitionId> {
         self.cores
             .iter()

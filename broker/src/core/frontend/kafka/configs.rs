@@ -45,7 +45,7 @@ const SUBTRACT: i8 = 3;
 const GROUP_BYTES: usize = 2 << 10;
 const BROKER_BYTES: usize = 64 << 10;
 /// The usual size of a topic's settings in a response.
-const RESOURCE_BYTES: usize = 1536;
+pub(super) const RESOURCE_BYTES: usize = 1536;
 const TOO_MANY: &str = "the response would exceed queued.max.request.bytes; describe fewer resources at once";
 
 const RESOURCE_TWICE: &str = "it is named twice in this request";

@@ -9,13 +9,19 @@ use ringfence_engine::io::buf::BufSlice;
 
 use crate::core::pieces::{headers, length, select};
 
+#[inline]
 pub(super) fn without_empty_batches(pieces: Vec<BufSlice>) -> Vec<BufSlice> {
     if headers(&pieces).all(|header| header.count > 0) {
         return pieces;
     }
-    let (total, mut end) = (length(&pieces), 0);
+    remove_empty_batches(&pieces)
+}
+
+#[cold]
+fn remove_empty_batches(pieces: &[BufSlice]) -> Vec<BufSlice> {
+    let (total, mut end) = (length(pieces), 0);
     let mut kept: Vec<Range<usize>> = Vec::new();
-    for header in headers(&pieces) {
+    for header in headers(pieces) {
         let start = end;
         end += header.size;
         match kept.last_mut() {
@@ -24,7 +30,7 @@ pub(super) fn without_empty_batches(pieces: Vec<BufSlice>) -> Vec<BufSlice> {
             _ => kept.push(start..end),
         }
     }
-    select(&pieces, &kept)
+    select(pieces, &kept)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use ringfence_engine::types::PartitionId;
 
 use super::broker_view::BrokerView;
 use super::handler::Handler;
-use super::plan::{Plan, Results};
+use super::plan::{self, Plan, Results};
 use super::topics::dedup_by_name;
 use crate::core::coordinator::topic;
 use crate::core::frontend::operation::{Operation, OperationResult};
@@ -75,7 +75,7 @@ pub(super) fn call_all<T: Field + 'static>(
             .filter_map(|refusal| refusal.err().map(Err).or_else(|| results.next()));
         Box::new(build(&mut all)) as _
     };
-    Plan::Submit(operations.into(), Box::new(finish))
+    Plan::Submit(operations.into(), plan::finish(finish))
 }
 
 pub(super) fn call_one<T: Field + 'static>(
@@ -282,7 +282,7 @@ impl<'a> GroupHandler<'a> {
         };
         call.map_or_else(
             |error| Plan::respond(failed(Err(error))),
-            |operation| Plan::submit(operation, Box::new(finish)),
+            |operation| Plan::submit(operation, plan::finish(finish)),
         )
     }
 

@@ -65,7 +65,7 @@ use draft::Draft;
 use fetch_session::{FetchSession, FetchSessions};
 use handler::Handler;
 use offsets_watchdog::OffsetsWatchdog;
-use plan::{Finish, Plan, Results};
+use plan::{Body, Finish, Plan, Results};
 
 /// The approximate memory of one request item, which may be only a few bytes on the wire.
 const ITEM_BYTES: usize = 96;
@@ -295,15 +295,8 @@ impl KafkaApis {
     fn run(&mut self, cx: &Context<'_>, origin: Origin, plan: Plan, connection: &mut KafkaConnection) {
         let Origin { conn, seq, .. } = origin;
         match plan {
-            Plan::Respond(body) => self
-                .outputs
-                .push_back(origin.respond(cx, &mut self.encoder, &*body)),
-            // A scenario replaces the errors while it encodes them.
-            Plan::Sliced(mut response) if response.bytes() <= SLICE_BYTES || origin.scenario.is_some() => {
-                let body = response.whole(&origin.handler(cx));
-                self.run(cx, origin, Plan::Respond(body), connection);
-            }
-            Plan::Sliced(response) => self.sliced.push_back((origin, response)),
+            Plan::Respond(body) => self.send(cx, origin, Body::Whole(body)),
+            Plan::Sliced(response) => self.send(cx, origin, Body::Sliced(response)),
             Plan::Draft(operation, draft) => {
                 let request = self.drafts.insert_with(|_| (origin, draft));
                 self.outputs
@@ -349,10 +342,10 @@ impl KafkaApis {
             }
             Plan::Delay(ms, finish) => _ = self.wait(origin, 0, Some(cx.now.after_ms(ms)), finish),
             Plan::Submit(operations, finish) if operations.is_empty() => {
-                self.respond(cx, &origin, finish, Results::new());
+                self.respond(cx, origin, finish, Results::new());
             }
             Plan::Admin(operations, _, finish) if operations.is_empty() => {
-                self.respond(cx, &origin, finish, Results::new());
+                self.respond(cx, origin, finish, Results::new());
             }
             Plan::Submit(operations, finish) => {
                 let request = self.wait(origin, operations.len(), None, finish);
@@ -517,14 +510,26 @@ impl KafkaApis {
             .into_iter()
             .map(|result| result.unwrap_or_else(late))
             .collect();
-        self.respond(cx, &origin, finish, results);
+        self.respond(cx, origin, finish, results);
     }
 
-    fn respond(&mut self, cx: &Context<'_>, origin: &Origin, finish: Finish, results: Results) {
+    fn respond(&mut self, cx: &Context<'_>, origin: Origin, finish: Finish, results: Results) {
         if origin.is_librdkafka && origin.header.api == kafka::Api::AddOffsetsToTxn {
             self.watchdog.watch(cx.now, origin.conn);
         }
         let body = finish(&origin.handler(cx), results);
+        self.send(cx, origin, body);
+    }
+
+    fn send(&mut self, cx: &Context<'_>, origin: Origin, body: Body) {
+        let body = match body {
+            Body::Whole(body) => body,
+            // A scenario replaces the errors while it encodes them.
+            Body::Sliced(mut response) if response.bytes() <= SLICE_BYTES || origin.scenario.is_some() => {
+                response.whole(&origin.handler(cx))
+            }
+            Body::Sliced(response) => return self.sliced.push_back((origin, response)),
+        };
         self.outputs
             .push_back(origin.respond(cx, &mut self.encoder, &*body));
     }

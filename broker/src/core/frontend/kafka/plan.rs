@@ -15,7 +15,12 @@ use crate::protocol::kafka::wire::Field;
 pub(super) type Results = SmallVec<[OperationResult; 1]>;
 
 /// Builds the response.
-pub(super) type Finish = Box<dyn FnOnce(&Handler<'_>, Results) -> Box<dyn Field>>;
+pub(super) type Finish = Box<dyn FnOnce(&Handler<'_>, Results) -> Body>;
+
+pub(super) enum Body {
+    Whole(Box<dyn Field>),
+    Sliced(Box<dyn SlicedResponse>),
+}
 
 pub(super) enum Plan {
     Respond(Box<dyn Field>),
@@ -40,7 +45,7 @@ pub(super) enum Plan {
 }
 
 pub(super) fn finish(build: impl FnOnce(&Handler<'_>, Results) -> Box<dyn Field> + 'static) -> Finish {
-    Box::new(build)
+    Box::new(|handler, results| Body::Whole(build(handler, results)))
 }
 
 impl Plan {
@@ -61,12 +66,20 @@ impl Plan {
         items: Vec<AdminItem<impl Into<Operation>>>,
         build: impl FnOnce(&Handler<'_>, Vec<Outcome>) -> Box<dyn Field> + 'static,
     ) -> Plan {
+        Plan::admin_each_with(items, |handler, outcomes| Body::Whole(build(handler, outcomes)))
+    }
+
+    /// Like [`Self::admin_each`], for a response that may be sliced.
+    pub(super) fn admin_each_with(
+        items: Vec<AdminItem<impl Into<Operation>>>,
+        build: impl FnOnce(&Handler<'_>, Vec<Outcome>) -> Body + 'static,
+    ) -> Plan {
         let mut requests = Vec::new();
         let items: Vec<_> = items
             .into_iter()
             .map(|item| item.map(|request| request.map(|request| requests.push(request))))
             .collect();
-        let respond = finish(move |handler, results| {
+        let respond: Finish = Box::new(move |handler, results| {
             let mut results = results.iter();
             let outcomes = items.iter().map(|item| match item {
                 Ok(Some(())) => outcome(results.next()),

@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringfence_engine::types::TopicId;
 
 use super::broker_view::BrokerView;
+use super::configs::RESOURCE_BYTES;
 use super::configs::parse_settings;
 use super::handler::{AdminItem, Handler, Outcome, refused};
-use super::plan::Plan;
+use super::plan::{Body, Plan};
+use super::sliced;
 use crate::core::frontend::native_access::{DENIED, denial, require_topic};
 use crate::core::metadata::validation::TopicError;
 use crate::core::metadata_cache::MetadataCache;
@@ -83,24 +85,30 @@ impl Handler<'_> {
         let admin_items = admin_items.collect();
         let max_previewed = MAX_PREVIEWED_TOPICS.min(self.metadata.request_memory() / PREVIEW_BYTES);
         let omits_settings = validate_only && request.topics.len() > max_previewed;
-        let respond = move |handler: &Handler<'_>, outcomes: Vec<_>| {
-            let topics = request.topics.into_iter().zip(outcomes);
-            let topics = topics.map(|(topic, mut outcome)| {
-                // Programs that create a topic unless it exists rely on this error taking precedence.
-                if is_invalid(&outcome)
-                    && !twice.contains(&topic.name)
-                    && handler.metadata.named(&topic.name).is_some()
-                {
-                    outcome = refused(&TopicError::Exists(topic.name.clone()).refusal());
-                }
-                handler.created(topic, outcome, omits_settings)
-            });
-            Box::new(CreatedTopics {
-                throttle_ms: 0,
-                topics: topics.collect(),
-            }) as _
+        let describe = move |handler: &Handler<'_>, (topic, mut outcome): (CreatableTopic, Outcome)| {
+            // Programs that create a topic unless it exists rely on this error taking precedence.
+            if is_invalid(&outcome)
+                && !twice.contains(&topic.name)
+                && handler.metadata.named(&topic.name).is_some()
+            {
+                outcome = refused(&TopicError::Exists(topic.name.clone()).refusal());
+            }
+            handler.created(topic, outcome, omits_settings)
         };
-        Plan::admin_each(admin_items, respond).within(timeout_ms)
+        let respond = move |_: &Handler<'_>, outcomes: Vec<_>| {
+            let topics = request
+                .topics
+                .into_iter()
+                .zip(outcomes)
+                .map(|it| (it, RESOURCE_BYTES));
+            Body::Sliced(sliced::response(topics.collect(), describe, |_, topics| {
+                CreatedTopics {
+                    throttle_ms: 0,
+                    topics,
+                }
+            }))
+        };
+        Plan::admin_each_with(admin_items, respond).within(timeout_ms)
     }
 
     /// The result for one topic, with the settings that it has or would have.

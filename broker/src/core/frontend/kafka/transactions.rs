@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ringfence_engine::types::{PartitionId, TopicId};
 
 use super::handler::{Handler, partition};
-use super::plan::{Plan, Results};
+use super::plan::{self, Plan, Results};
 use super::topics::dedup_by_name;
 use crate::core::coordinator::{Producer, topic};
 use crate::core::frontend::operation::{Operation, OperationResult};
@@ -90,7 +90,7 @@ fn call_all<T: Field + 'static>(
             (refusals.into_iter()).filter_map(|refusal| refusal.err().map(Err).or_else(|| results.next()));
         Box::new(build(&mut all)) as _
     };
-    Plan::Submit(operations.into(), Box::new(finish))
+    Plan::Submit(operations.into(), plan::finish(finish))
 }
 
 fn call_one<T: Field + 'static>(call: Call, build: impl FnOnce(TransactionResult) -> T + 'static) -> Plan {

@@ -182,16 +182,24 @@ impl FetchPart {
 
     /// Clips a leading filler to the offset read. It would overlap the previous read of this fetch, also of an earlier round, if the
     /// cleaner swapped their segment between the two.
+    #[inline]
     fn continued_by(&self, mut batches: Vec<BufSlice>) -> Vec<BufSlice> {
-        let overlaps = |first: &BatchHeader| first.base_offset < self.next;
-        if let Some(piece) = batches.first()
-            && let Some(first) = batch::peek(piece).filter(overlaps)
-            && let Some(rest) = batch::clip(&first, self.next, first.next_offset())
-        {
-            let pieces = [BufSlice::copy_of(&rest), piece.slice(first.size..piece.len())];
-            batches.splice(..1, pieces.into_iter().filter(|piece| !piece.is_empty()));
+        let first = batches.first().and_then(|piece| batch::peek(piece));
+        if first.is_some_and(|first| first.base_offset < self.next) {
+            clip_first(&mut batches, self.next);
         }
         batches
+    }
+}
+
+#[cold]
+fn clip_first(batches: &mut Vec<BufSlice>, from: Offset) {
+    if let Some(piece) = batches.first()
+        && let Some(first) = batch::peek(piece)
+        && let Some(rest) = batch::clip(&first, from, first.next_offset())
+    {
+        let pieces = [BufSlice::copy_of(&rest), piece.slice(first.size..piece.len())];
+        batches.splice(..1, pieces.into_iter().filter(|piece| !piece.is_empty()));
     }
 }
 

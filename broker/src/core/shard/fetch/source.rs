@@ -32,6 +32,8 @@ pub(in crate::core::shard) struct Source<'a> {
     pub(super) stats: &'a ShardStats,
     /// The memory for the records of all fetches.
     pub(super) max_bytes: usize,
+    /// The partitions of a fetch that one turn handles.
+    pub(super) slice: usize,
 }
 
 /// The replica that serves a consumer.

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::mem::take;
+use std::ops::Range;
 
 use ringfence_engine::batch;
 use ringfence_engine::epochs::EpochOf;
@@ -112,14 +113,24 @@ impl FetchTask {
         parts: &[(u32, FetchPartition)],
     ) -> Result<(), (PartitionId, EpochOf)> {
         // A parked fetch must not keep a list that is much larger than it needs.
-        let is_suitable = shared.spare_parts.capacity() <= 2 * parts.len();
-        let mut opened = if is_suitable {
-            take(&mut shared.spare_parts)
-        } else {
-            Vec::new()
-        };
-        opened.reserve_exact(parts.len());
-        for (index, requested) in parts {
+        if shared.spare_parts.capacity() <= 2 * parts.len() {
+            self.parts = take(&mut shared.spare_parts);
+        }
+        self.open_range(source, parts, 0..parts.len())
+    }
+
+    /// Validates the next partitions. After an error, none is open.
+    #[inline(never)]
+    pub(super) fn open_range(
+        &mut self,
+        source: &Source<'_>,
+        parts: &[(u32, FetchPartition)],
+        range: Range<usize>,
+    ) -> Result<(), (PartitionId, EpochOf)> {
+        debug_assert_eq!(range.start, self.parts.len());
+        let mut opened = take(&mut self.parts);
+        opened.reserve_exact(parts.len() - range.start);
+        for (index, requested) in &parts[range] {
             let mut fetch = source
                 .validate(requested)
                 .map_err(|of| (requested.partition, of))?;
@@ -184,16 +195,27 @@ impl FetchTask {
             && (budget.completes_now || budget.got >= budget.min_bytes || self.deadline <= now.mono)
     }
 
+    /// The number of parts that are open.
+    pub(super) fn width(&self) -> usize {
+        self.parts.len()
+    }
+
     /// The position and the slot of each valid part. They never change.
-    pub(super) fn slots(&self) -> impl Iterator<Item = (u32, Slot)> {
-        (0u32..)
-            .zip(&self.parts)
+    pub(super) fn slots(&self, range: Range<usize>) -> impl Iterator<Item = (u32, Slot)> {
+        (range.start as u32..)
+            .zip(&self.parts[range])
             .filter_map(|(at, part)| Some((at, part.fetch.slot?)))
     }
 
     /// Reads what the limits allow. `key` comes back with the reads that have to wait.
-    pub(super) fn read_all(&mut self, source: &mut Source<'_>, shared: &mut Shared, key: u64) {
-        for (at, part) in (0u32..).zip(&mut self.parts) {
+    pub(super) fn read(
+        &mut self,
+        source: &mut Source<'_>,
+        shared: &mut Shared,
+        key: u64,
+        range: Range<usize>,
+    ) {
+        for (at, part) in (range.start as u32..).zip(&mut self.parts[range]) {
             if let Err(error) = part.read(source, shared, &mut self.budget, (key, at)) {
                 part.fail(&mut self.budget, error);
             }
@@ -240,15 +262,22 @@ impl FetchTask {
     }
 
     /// Moves the records into the results.
-    pub(super) fn finish(&mut self, source: &Source<'_>, shared: &mut Shared) -> WorkDone {
+    #[inline(never)]
+    pub(super) fn results(&mut self, source: &Source<'_>, range: Range<usize>) -> Vec<(u32, FetchResult)> {
         debug_assert!(!self.is_reading());
-        shared.bytes -= self.budget.got;
-        let mut results: Vec<_> = self.parts.iter_mut().map(|part| part.result(source)).collect();
+        let parts = &mut self.parts[range];
+        let mut results: Vec<_> = parts.iter_mut().map(|part| part.result(source)).collect();
         if source.partitions.has_had_tiered() {
-            for (part, (_, result)) in self.parts.iter().zip(&mut results) {
+            for (part, (_, result)) in parts.iter().zip(&mut results) {
                 part.adapt_to_tier(source, result);
             }
         }
+        results
+    }
+
+    #[inline]
+    pub(super) fn finish(&mut self, shared: &mut Shared, results: Vec<(u32, FetchResult)>) -> WorkDone {
+        shared.bytes -= self.budget.got;
         if self.parts.capacity() <= MAX_SPARE_PARTS {
             self.parts.clear();
             shared.spare_parts = take(&mut self.parts);

@@ -10,6 +10,7 @@
 mod memory;
 mod parked;
 mod purgatory;
+mod queue;
 mod refusal;
 
 use std::collections::VecDeque;
@@ -45,6 +46,7 @@ pub(super) use memory::ProducerMemory;
 pub(super) use parked::Parked;
 use purgatory::Purgatory;
 pub(super) use purgatory::{Finished, PartRef};
+use queue::IntakeQueue;
 use refusal::{AWAITS_REPAIR, Refusal};
 
 /// Each batch with its index in the request.
@@ -97,6 +99,7 @@ pub(super) enum Change {
 pub(super) type Gated = Box<(Participation, Applicant<GatedWrite>)>;
 
 /// The batches of a request that have not been started.
+#[derive(Debug)]
 pub(super) struct Intake {
     batches: std::vec::IntoIter<(u32, ProduceBatch<BufSlice>)>,
     inspections: Inspections,
@@ -130,6 +133,7 @@ enum Progress {
 #[derive(Debug)]
 pub(super) struct Produces {
     purgatory: Purgatory,
+    queue: IntakeQueue,
     validator: Validator,
     validates_compressed: bool,
     memory: ProducerMemory,
@@ -141,6 +145,7 @@ impl Produces {
     pub(super) fn new(validator: Validator, validates_compressed: bool, memory: ProducerMemory) -> Produces {
         Produces {
             purgatory: Purgatory::default(),
+            queue: IntakeQueue::default(),
             validator,
             validates_compressed,
             memory,
@@ -158,7 +163,7 @@ impl Produces {
     }
 
     pub(super) fn next_wake(&self) -> Option<u64> {
-        self.is_validating()
+        (self.is_validating() || !self.queue.is_empty())
             .then_some(0)
             .or(self.purgatory.next_deadline())
     }
@@ -182,7 +187,7 @@ impl Produces {
     }
 
     /// Registers a request. [`Self::start`] then takes its batches.
-    #[inline]
+    #[inline(always)]
     pub(super) fn begin(&mut self, task: ProduceTask, batches: Batches, inspections: Inspections) -> Intake {
         Intake {
             inspections,
@@ -192,6 +197,31 @@ impl Produces {
             batches: batches.into_iter(),
             rules: None,
         }
+    }
+
+    /// Whether a request has to [queue](Self::enqueue). A coordinator's never does: a gate relies on its marker's place in the log.
+    #[inline]
+    pub(super) fn must_queue(&self, task: &ProduceTask, batches: &Batches, slice: usize) -> bool {
+        (batches.len() > slice || (!self.queue.is_empty() && self.queue.holds_back(batches)))
+            && matches!(task.writer, Writer::Client | Writer::Transaction(_))
+    }
+
+    /// The request cannot expire in the queue, because a later refusal of its batches must still find their producers.
+    #[cold]
+    pub(super) fn enqueue(&mut self, mut task: ProduceTask, batches: Batches, inspections: Inspections) {
+        let deadline = std::mem::replace(&mut task.deadline, u64::MAX);
+        let intake = self.begin(task, batches, inspections);
+        self.queue.push(intake, deadline);
+    }
+
+    /// Takes queued batches for [`Self::start`], and deducts their number from `room`.
+    pub(super) fn dequeue(&mut self, room: &mut usize) -> Option<Intake> {
+        let (intake, deadline) = (*room > 0).then(|| self.queue.pop(*room))??;
+        *room -= intake.batches.len();
+        if let Some(deadline) = deadline {
+            self.purgatory.expire_at(intake.part, deadline);
+        }
+        Some(intake)
     }
 
     /// Starts batches until one needs its gate or none is left.
@@ -204,7 +234,7 @@ impl Produces {
         loop {
             let (_, batch) = intake.batches.next()?;
             let part = intake.part;
-            intake.part = part.next();
+            intake.part = part.plus(1);
             match self.start_batch(cx, partitions, intake, part, batch) {
                 Ok(Progress::Done | Progress::Waits) => {}
                 Ok(Progress::Gated(gated)) => return Some(gated),

@@ -28,9 +28,9 @@ impl PartRef {
         PartRef { request, part: 0 }
     }
 
-    pub(super) fn next(self) -> PartRef {
+    pub(super) fn plus(self, count: u32) -> PartRef {
         PartRef {
-            part: self.part + 1,
+            part: self.part + count,
             ..self
         }
     }
@@ -83,7 +83,7 @@ pub(super) struct Purgatory {
 
 impl Purgatory {
     /// Returns the first part.
-    #[inline]
+    #[inline(always)]
     pub(super) fn insert(&mut self, task: ProduceTask, batches: &Batches) -> PartRef {
         let mut parts = SmallVec::with_capacity(batches.len());
         let mut results = Vec::with_capacity(batches.len());
@@ -216,6 +216,10 @@ impl Purgatory {
         }
     }
 
+    pub(super) fn expire_at(&mut self, at: PartRef, deadline: u64) {
+        self.deadlines.push(Reverse((deadline, at.request)));
+    }
+
     /// No request expires earlier.
     pub(super) fn next_deadline(&self) -> Option<u64> {
         self.deadlines.peek().map(|Reverse((deadline, _))| *deadline)
@@ -319,7 +323,7 @@ mod tests {
     fn a_timeout_spares_only_the_batches_that_wait_for_nothing() {
         let mut purgatory = Purgatory::default();
         let committed = insert(&mut purgatory, 10, 3);
-        let (parked, held) = (committed.next(), committed.next().next());
+        let (parked, held) = (committed.plus(1), committed.plus(2));
         assert!(purgatory.await_registration(held));
         commit(&mut purgatory, committed);
         commit(&mut purgatory, held);
@@ -339,7 +343,7 @@ mod tests {
     fn a_failed_registration_puts_every_batch_in_doubt_that_was_not_refused() {
         let mut purgatory = Purgatory::default();
         let early = insert(&mut purgatory, 10, 3);
-        let (late, refused) = (early.next(), early.next().next());
+        let (late, refused) = (early.plus(1), early.plus(2));
         assert!(
             [early, late, refused]
                 .iter()

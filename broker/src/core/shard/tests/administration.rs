@@ -54,6 +54,11 @@ fn what_control_has_no_room_for_waits_its_turn() {
             heard = Some(responded);
         }
     }
+    assert!(
+        !rig.has_response(requested[0].client),
+        "a long response takes several turns"
+    );
+    rig.run(5 * MS);
     for (requested, size) in requested.iter().zip(sizes) {
         let made: CreateTopicsResponse = rig.receive_kafka(requested);
         assert_eq!(errors(&made), vec![WireError::TopicAlreadyExists.code(); size]);
@@ -105,6 +110,7 @@ fn a_broker_that_stops_sends_administration_elsewhere() {
     while rig.respond_as_admin(1, exists) > 0 {
         begun += 1;
     }
+    rig.run(MS);
     let made: CreateTopicsResponse = rig.receive_kafka(&requested);
     let mut expected = vec![WireError::TopicAlreadyExists.code(); begun];
     expected.resize(100, WireError::NotController.code());

@@ -2,12 +2,14 @@
 
 use ringfence_engine::types::LeaderEpoch;
 
-use super::rig::{MS, Rig, topic};
+use super::rig::{MS, Rig, at, batch, fetch, fetched, produce, produced, topic};
 use crate::core::command::{ControlCommand, ShardEvent};
+use crate::protocol::error::WireError;
 use crate::protocol::kafka::Api;
 use crate::protocol::kafka::metadata::{MetadataRequest, MetadataResponse};
 use crate::protocol::kafka::offsets::{ListOffsetsRequest, ListOffsetsResponse, PartitionTime, TopicTimes};
 use crate::protocol::kafka::topics::{ConfigResource, DescribeConfigsRequest, DescribeConfigsResponse};
+use crate::protocol::native::Acks;
 
 #[test]
 fn long_updates_reports_and_requests_yield() {
@@ -124,5 +126,83 @@ fn one_large_topic_yields_and_no_record_is_ahead_of_its_role() {
             }
             assert_eq!(applied, expected);
         }
+    }
+}
+
+#[test]
+fn a_wide_produce_yields_to_other_topics_and_keeps_the_order_of_its_own() {
+    let mut rig = Rig::new(1);
+    let [wide, second, other] = [(1, 20), (2, 1), (3, 1)].map(|(id, count)| rig.topic(id, count, &[]));
+    rig.shard_mut(0).set_request_slice(3);
+    let requests = [
+        (Vec::from_iter((0..20).map(|index| at(wide, index))), vec![1; 20]),
+        (vec![at(wide, 19), at(second, 0)], vec![2, 1]),
+        (vec![at(second, 0)], vec![2]),
+        (vec![at(other, 0)], vec![1]),
+    ];
+    let sent = requests.map(|request| (rig.connect(0), request));
+    let one_each = |ids: &[_]| produce(Acks::All, ids.iter().map(|id| (*id, batch(10))).collect());
+    // A partition's first batch waits for its files.
+    for (client, (partitions, _)) in [&sent[0], &sent[2], &sent[3]] {
+        rig.send(*client, &one_each(partitions));
+        rig.run(100 * MS);
+        rig.response(*client);
+    }
+    for (client, (partitions, _)) in &sent {
+        rig.send(*client, &one_each(partitions));
+    }
+    for started in [1, 4, 7] {
+        assert_eq!(rig.stats(0).produced_batches.get(), 22 + started);
+        rig.run(1);
+    }
+    rig.run(100 * MS);
+    for (client, (_, offsets)) in sent {
+        assert_eq!(
+            produced(rig.response(client)),
+            Vec::from_iter(offsets.into_iter().map(|it| (None, Some(it))))
+        );
+    }
+}
+
+#[test]
+fn a_wide_produce_times_out() {
+    let mut rig = Rig::new(1);
+    let (id, client) = (rig.topic(1, 4, &[]), rig.connect(0));
+    rig.shard_mut(0).set_request_slice(3);
+    rig.disk(0).add_fault(super::stall_journal(3_000 * MS));
+    rig.send(
+        client,
+        &produce(
+            Acks::All,
+            (0..4).map(|index| (at(id, index), batch(10))).collect(),
+        ),
+    );
+    rig.run(1_100 * MS);
+    assert_eq!(
+        produced(rig.response(client)),
+        [(Some(WireError::RequestTimedOut), None); 4]
+    );
+}
+
+#[test]
+fn a_wide_fetch_yields_and_misses_no_record_that_arrives_between_its_turns() {
+    for turns in 0..10 {
+        let mut rig = Rig::new(1);
+        let id = rig.topic(1, 10, &[("durability", "memory")]);
+        rig.shard_mut(0).set_request_slice(3);
+        let (consumer, producer) = (rig.connect(0), rig.connect(0));
+        rig.send(
+            consumer,
+            &fetch(5_000, 1, &Vec::from_iter((0..10).map(|index| (at(id, index), 0)))),
+        );
+        (0..turns).for_each(|_| rig.run(1));
+        assert_eq!(rig.shard(0).fetches.has_slices(), turns < 8);
+        rig.send(producer, &produce(Acks::All, vec![(at(id, 1), batch(10))]));
+        rig.run(20 * MS);
+        let mut expected = [(None, 0, Some(0)); 10];
+        expected[1] = (None, batch(10).len(), Some(1));
+        assert_eq!(fetched(rig.response(consumer)), expected, "{turns}");
+        assert!(rig.shard(0).fetches.holds_nothing());
+        assert_eq!(rig.stats(0).parked_fetches.get(), 0);
     }
 }
