@@ -2,7 +2,7 @@
 
 use super::timestamps::found;
 use super::*;
-use crate::partition::segment::SegmentState;
+use crate::partition::segment::{FileState, SegmentState};
 
 /// Each batch has its offset as its timestamp.
 fn filled(segment_bytes: u64, batches: i64) -> Rig {
@@ -101,6 +101,22 @@ fn an_idle_partition_gives_back_its_descriptor_and_the_memory_of_sealed_segments
     rig.checkpoint();
     assert_eq!(rig.read_all().len(), 21);
     assert_eq!(rig.restart(Crash::Power).read_all().len(), 21);
+}
+
+#[test]
+fn a_partition_in_use_keeps_its_descriptor_and_its_segment() {
+    let mut rig = filled(1 << 30, 20);
+
+    for _ in 0..5 {
+        rig.append_durably(b"again");
+        rig.checkpoint();
+        rig.pass(30_000);
+        assert!(matches!(
+            rig.store.find(P).unwrap().active().file,
+            FileState::Open(_)
+        ));
+    }
+    assert_eq!(rig.store.find(P).unwrap().segments.len(), 1);
 }
 
 #[test]
