@@ -3,6 +3,7 @@
 mod indexes;
 mod probe;
 mod replication;
+mod tiering;
 mod turns;
 
 use std::time::{Duration, Instant};
@@ -40,6 +41,8 @@ pub(super) enum Workload {
     Etcd,
     /// Longest turn of a shard, in ms of CPU time
     Turns,
+    /// Tiered storage, with 30 ms for each request to the bucket
+    Tiering,
 }
 
 impl Workload {
@@ -50,6 +53,7 @@ impl Workload {
             Workload::Failover => replication::failover(args, 600 * factor),
             Workload::Etcd => replication::etcd_bytes(args, 5000 * factor),
             Workload::Turns => turns::measure(args, 1000 * factor),
+            Workload::Tiering => tiering::measure(args, 20 * factor.unsigned_abs()),
         }
     }
 
@@ -58,6 +62,7 @@ impl Workload {
         let usual = match self {
             Workload::Indexes | Workload::Failover | Workload::Turns => 160,
             Workload::Etcd => 100,
+            Workload::Tiering => 500,
         };
         2048 + usual * u64::from(factor)
     }

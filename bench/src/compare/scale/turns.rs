@@ -15,7 +15,7 @@ use kafka_protocol::messages::{
     CreateTopicsRequest, DeleteTopicsRequest, DescribeConfigsRequest, DescribeGroupsRequest,
     DescribeLogDirsRequest, DescribeTopicPartitionsRequest, FetchRequest, FindCoordinatorRequest, GroupId,
     IncrementalAlterConfigsRequest, ListGroupsRequest, ListOffsetsRequest, MetadataRequest,
-    OffsetCommitRequest, OffsetFetchRequest, TopicName,
+    OffsetCommitRequest, OffsetFetchRequest, ProduceRequest, TopicName,
 };
 use kafka_protocol::protocol::Request;
 use ringfence_harness::kafka::{
@@ -68,6 +68,7 @@ pub(super) fn measure(args: &CompareArgs, topics: i32) -> Outcome<Column> {
     usage::wait_until_idle(&[broker.pid()])?;
     jobs.describe_topics()?;
     jobs.read_partitions()?;
+    jobs.produce()?;
     jobs.describe_groups()?;
     jobs.watch("Metrics scrape", AFTERMATH, |_| Ok(broker.admin("/metrics")))?;
     jobs.change_default()?;
@@ -79,10 +80,7 @@ pub(super) fn measure(args: &CompareArgs, topics: i32) -> Outcome<Column> {
 /// Gives each topic one record, and a group of the same name with offsets for its partitions.
 fn populate(client: &mut Client, topics: &[TopicName]) -> io::Result<()> {
     for chunk in topics.chunks(100) {
-        let data = chunk
-            .iter()
-            .flat_map(|topic| one_record_each(topic, &[0]).topic_data);
-        let request = one_record_each("", &[]).with_topic_data(data.collect());
+        let request = one_record_per_topic(chunk);
         retry(|| {
             let topics = client.call(PRODUCE_VERSION, &request)?.responses;
             topics
@@ -108,6 +106,13 @@ fn populate(client: &mut Client, topics: &[TopicName]) -> io::Result<()> {
             )
         })
     })
+}
+
+fn one_record_per_topic(topics: &[TopicName]) -> ProduceRequest {
+    let data = topics
+        .iter()
+        .flat_map(|topic| one_record_each(topic, &[0]).topic_data);
+    one_record_each("", &[]).with_topic_data(data.collect())
 }
 
 fn group_of(topic: &TopicName) -> GroupId {
@@ -243,6 +248,23 @@ impl Jobs<'_> {
             let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
             partitions.map(|partition| partition.error_code).collect()
         })
+    }
+
+    fn produce(&mut self) -> Outcome<()> {
+        let request = one_record_per_topic(self.topics);
+        self.call(
+            "Produce",
+            PRODUCE_VERSION,
+            [request],
+            self.topics.len(),
+            |response| {
+                let partitions = response
+                    .responses
+                    .iter()
+                    .flat_map(|topic| &topic.partition_responses);
+                partitions.map(|partition| partition.error_code).collect()
+            },
+        )
     }
 
     fn describe_groups(&mut self) -> Outcome<()> {
