@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringfence_engine::types::TopicId;
 
 use super::broker_view::BrokerView;
-use super::configs::RESOURCE_BYTES;
-use super::configs::parse_settings;
+use super::configs::{RESOURCE_BYTES, parse_settings};
 use super::handler::{AdminItem, Handler, Outcome, refused};
 use super::plan::{Body, Plan};
 use super::sliced;

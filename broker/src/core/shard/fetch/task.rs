@@ -5,7 +5,7 @@
 //! a limit does not wait. [`crate::core::frontend::fetch_plan`] applies the limits across shards.
 
 use std::collections::BTreeMap;
-use std::mem::take;
+use std::mem::{swap, take};
 use std::ops::Range;
 
 use ringfence_engine::batch;
@@ -106,6 +106,7 @@ impl FetchTask {
     }
 
     /// Validates the partitions. `Err` names the old epochs that must be read first.
+    #[inline]
     pub(super) fn open(
         &mut self,
         source: &Source<'_>,
@@ -114,7 +115,7 @@ impl FetchTask {
     ) -> Result<(), (PartitionId, EpochOf)> {
         // A parked fetch must not keep a list that is much larger than it needs.
         if shared.spare_parts.capacity() <= 2 * parts.len() {
-            self.parts = take(&mut shared.spare_parts);
+            swap(&mut self.parts, &mut shared.spare_parts);
         }
         self.open_range(source, parts, 0..parts.len())
     }
@@ -128,12 +129,12 @@ impl FetchTask {
         range: Range<usize>,
     ) -> Result<(), (PartitionId, EpochOf)> {
         debug_assert_eq!(range.start, self.parts.len());
-        let mut opened = take(&mut self.parts);
-        opened.reserve_exact(parts.len() - range.start);
+        self.parts.reserve_exact(parts.len() - range.start);
         for (index, requested) in &parts[range] {
-            let mut fetch = source
-                .validate(requested)
-                .map_err(|of| (requested.partition, of))?;
+            let mut fetch = source.validate(requested).map_err(|of| {
+                self.parts.clear();
+                (requested.partition, of)
+            })?;
             let replica = match &self.reader.nearby {
                 Some(nearby) => source.select_replica(nearby, requested, &mut fetch),
                 None => Replica::Leader,
@@ -141,9 +142,8 @@ impl FetchTask {
             if fetch.slot.is_none() || fetch.error.is_some() {
                 self.budget.completes_now |= !source.admit_remote(&mut fetch);
             }
-            opened.push(Part::new(*index, fetch, replica, &self.reader));
+            self.parts.push(Part::new(*index, fetch, replica, &self.reader));
         }
-        self.parts = opened;
         Ok(())
     }
 
@@ -208,6 +208,7 @@ impl FetchTask {
     }
 
     /// Reads what the limits allow. `key` comes back with the reads that have to wait.
+    #[inline(always)]
     pub(super) fn read(
         &mut self,
         source: &mut Source<'_>,
@@ -262,7 +263,7 @@ impl FetchTask {
     }
 
     /// Moves the records into the results.
-    #[inline(never)]
+    #[inline(always)]
     pub(super) fn results(&mut self, source: &Source<'_>, range: Range<usize>) -> Vec<(u32, FetchResult)> {
         debug_assert!(!self.is_reading());
         let parts = &mut self.parts[range];
@@ -275,12 +276,12 @@ impl FetchTask {
         results
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn finish(&mut self, shared: &mut Shared, results: Vec<(u32, FetchResult)>) -> WorkDone {
         shared.bytes -= self.budget.got;
         if self.parts.capacity() <= MAX_SPARE_PARTS {
             self.parts.clear();
-            shared.spare_parts = take(&mut self.parts);
+            swap(&mut self.parts, &mut shared.spare_parts);
         }
         WorkDone {
             call: self.call,
