@@ -35,13 +35,9 @@ fn of_crate() -> Option<String> {
 }
 
 fn of_checkout() -> Option<String> {
-    // Each run of this script recompiles the library, so a development build runs it only when the code has changed.
+    // Each run of this script recompiles the library, so a commit that changes no code keeps the former hash.
+    // Builds that are published name theirs in the variable.
     ["src", "../engine/src", "../Cargo.lock"].iter().for_each(watch);
-    if env::var("PROFILE").is_ok_and(|profile| profile == "release") {
-        for name in ["HEAD", "refs/heads", "packed-refs", "reftable"] {
-            git(&["rev-parse", "--git-path", name]).iter().for_each(watch);
-        }
-    }
     abbreviate(&git(&["rev-parse", "HEAD"])?)
 }
 
