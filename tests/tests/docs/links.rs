@@ -95,12 +95,17 @@ fn every_link_resolves() {
 }
 
 #[test]
-fn the_readme_lists_every_page() {
-    let links = Page::read(&repository().join("README.md")).links;
-    let mut pages = pages_below(&repository().join("docs"));
+fn the_readme_leads_to_an_index_of_every_page() {
+    let readme = Page::read(&repository().join("README.md"));
+    assert!(readme.links.iter().any(|link| link == "docs/README.md"));
+    let docs = repository().join("docs");
+    let index = docs.join("README.md");
+    let links = Page::read(&index).links;
+    let mut pages = pages_below(&docs);
+    pages.retain(|page| *page != index);
     assert!(!pages.is_empty());
-    pages.retain(|page| !links.iter().any(|link| repository().join(link) == *page));
-    assert!(pages.is_empty(), "not linked from the README: {pages:#?}");
+    pages.retain(|page| !links.iter().any(|link| docs.join(link) == *page));
+    assert!(pages.is_empty(), "not linked from docs/README.md: {pages:#?}");
 }
 
 #[test]
