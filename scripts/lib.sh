@@ -1,6 +1,9 @@
 # Sourced by the other scripts: installs what a fresh Debian machine lacks, and nothing that is there; and asks servers.
 # shellcheck shell=bash
 
+# shellcheck source=scripts/cache.sh
+source "$(dirname "${BASH_SOURCE[0]}")/cache.sh"
+
 # need COMMAND PACKAGE...: makes sure COMMAND exists; installs the packages when root, else says what to type.
 need() {
     command -v "$1" >/dev/null || install_for "$@"
@@ -24,15 +27,42 @@ install_for() {
     DEBIAN_FRONTEND=noninteractive apt_get install -y -qq "$@" >/dev/null
 }
 
-# provide NAME FILE...: calls install_NAME, unless that was done in the same way for the same files; whether all is there.
-# The caller sets `home` to the directory for installations and their logs.
+# provide NAME FILE...: links $home/NAME to what `install_NAME DIRECTORY` makes of these files, and logs to $home/NAME.log.
 provide() {
-    local name=$1 state
-    state=$({ declare -f "install_$name" && cat "${@:2}"; } | sha256sum)
-    [[ $(cat "${home:?}/$name.done" 2>/dev/null) != "$state" ]] || return 0
-    rm -rf "${home:?}/$name" "$home/$name.done"
-    echo "installing clients: $name" >&2
-    "install_$name" >"$home/$name.log" 2>&1 && echo "$state" >"$home/$name.done"
+    local inputs
+    mkdir -p "${home:?}" && inputs=$(cat "${@:2}") && cached "$home/$1" "$inputs" "install_$1" >"$home/$1.log" 2>&1
+}
+
+# The status of an installation that cannot fetch what others wrote.
+unavailable=69
+
+# provide_or_skip WHAT NAME FILE...: skips WHAT if it is unavailable. Any other failure is in our own code, and ends the script.
+provide_or_skip() {
+    provide "${@:2}" && return
+    if (($? != unavailable)); then
+        cat "$home/$2.log" >&2
+        echo "not ok $1: it does not build"
+        exit 1
+    fi
+    skipped "$1" "$(grep -m 1 -i error "$home/$2.log" | cut -c 1-200 || echo "see $home/$2.log")"
+    return 1
+}
+
+# fetch_jars DIRECTORY POM
+fetch_jars() {
+    echo "fetching the jars of $2" >&2
+    # Maven leaves terminal escapes without a newline.
+    need mvn maven && mvn -q -B -f "$2" dependency:copy-dependencies -DoutputDirectory="$1" >&2 && echo >&2
+}
+
+# need_jars POM: its dependencies in $home/lib. The path is relative, because it is a part of the key.
+need_jars() {
+    cached "${home:?}/lib" "$(<"$1")" fetch_jars "$1"
+}
+
+# python_version: what an environment depends on.
+python_version() {
+    python3 -c 'import sys; print(sys.base_prefix, sys.version)' 2>/dev/null
 }
 
 # create_venv DIRECTORY ARGUMENT...: a Python environment with what `pip install ARGUMENT...` installs.
@@ -65,6 +95,14 @@ build() {
     cargo build --quiet "${packages[@]}" --profile "$profile" "${@/#/--bin=}"
 }
 
+# name_commit PROFILE: the next build reports HEAD, even if no code has changed. That rebuilds the broker, so `dev` is spared.
+name_commit() {
+    [[ $1 != dev && -z ${SOURCE_COMMIT:-} ]] || return 0
+    if SOURCE_COMMIT=$(git --git-dir=.git rev-parse HEAD 2>/dev/null); then
+        export SOURCE_COMMIT
+    fi
+}
+
 # cargo_test ARGUMENT...: runs tests of the shared build.
 cargo_test() {
     RUSTC_WRAPPER=${RUSTC_WRAPPER:-$PWD/scripts/rustc-for-tests} cargo test "${test_build[@]}" --no-fail-fast "$@"
@@ -84,17 +122,21 @@ need_rust() {
         install_for protoc protobuf-compiler libprotobuf-dev
 }
 
-# unpack PACKAGE PROGRAM...: puts these programs of a Debian package into target/tools, as installing it would start a service.
-unpack() {
-    local package=$1 tools=$PWD/target/tools
-    shift
-    echo "fetching $package into target/tools" >&2
-    mkdir -p "$tools"
+# extract_program DIRECTORY PACKAGE PROGRAM
+extract_program() (
+    echo "fetching $2" >&2
     [[ $(id -u) != 0 ]] || apt_get update -qq >/dev/null
-    (cd "$tools" &&
-        apt_get download -qq -o APT::Sandbox::User=root "$package" >/dev/null &&
-        dpkg-deb --fsys-tarfile "$package"_*.deb | tar -x "${@/#/./usr/bin/}" &&
-        rm "$package"_*.deb)
+    cd "$1" &&
+        apt_get download -qq -o APT::Sandbox::User=root "$2" >/dev/null &&
+        dpkg-deb --fsys-tarfile "$2"_*.deb | tar -x "./usr/bin/$3" &&
+        rm "$2"_*.deb
+)
+
+# unpack PACKAGE PROGRAM: links a program of a Debian package into target/tools/usr/bin, as installing it would start a service.
+unpack() {
+    local tools=$PWD/target/tools
+    cached "$tools/$2" "$(cat /etc/os-release)" extract_program "$@" &&
+        mkdir -p "$tools/usr/bin" && ln -sf "$tools/$2/usr/bin/$2" "$tools/usr/bin"
 }
 
 # need_etcd: etcd in reach.
@@ -113,12 +155,17 @@ need_prometheus() {
     unpack "$package" promtool
 }
 
+# create_conda_env DIRECTORY PACKAGE...: their programs are in DIRECTORY/bin.
+create_conda_env() {
+    rmdir "$1" && micromamba create --quiet --yes --prefix "$1" -c conda-forge "${@:2}"
+}
+
 # need_seaweedfs: an S3 server in reach. Debian has none that is small, and conditional writes are atomic only from 4.18 on.
 need_seaweedfs() {
     local prefix=$PWD/target/tools/seaweedfs
     PATH=$PATH:$prefix/bin
     command -v weed >/dev/null && return
-    command -v micromamba >/dev/null && micromamba create --quiet --yes --prefix "$prefix" -c conda-forge 'seaweedfs>=4.18'
+    command -v micromamba >/dev/null && cached "$prefix" '' create_conda_env 'seaweedfs>=4.18'
 }
 
 # need_component COMMAND COMPONENT: a part of the Rust tool chain that minimal installations lack.
@@ -126,13 +173,25 @@ need_component() {
     "$1" --version >/dev/null 2>&1 || rustup component add "$2"
 }
 
-# need_semver_checks: installs it into target/tools. Unoptimized: compiling is what takes the time.
+# Unoptimized: compiling is what takes the time. An interrupted build goes on from target/tools/build.
+install_semver_checks() {
+    cargo install --quiet --debug --locked --root "$1" --target-dir target/tools/build cargo-semver-checks@0.46.0 \
+        --config=profile.dev.{debug,debug-assertions,overflow-checks}=false --config 'profile.dev.panic="abort"' \
+        --config 'profile.dev.package."*".opt-level=0' --config profile.dev.package.trustfall_core.opt-level=1
+}
+
 need_semver_checks() {
-    PATH=$PATH:$PWD/target/tools/bin
-    command -v cargo-semver-checks >/dev/null ||
-        cargo install --quiet --debug --locked --root target/tools --target-dir target/tools/build cargo-semver-checks@0.46.0 \
-            --config=profile.dev.{debug,debug-assertions,overflow-checks}=false --config 'profile.dev.panic="abort"' \
-            --config 'profile.dev.package."*".opt-level=0' --config profile.dev.package.trustfall_core.opt-level=1
+    local prefix=$PWD/target/tools/semver-checks
+    PATH=$PATH:$prefix/bin
+    command -v cargo-semver-checks >/dev/null || cached "$prefix" "$(rustc -vV)" install_semver_checks
+}
+
+# cpu_ticks PID: the CPU time of a process, and of the children that it has waited for.
+cpu_ticks() {
+    local stat
+    read -r stat <"/proc/$1/stat" || return
+    read -ra stat <<<"${stat##*) }"
+    echo $((stat[11] + stat[12] + stat[13] + stat[14]))
 }
 
 # lower_priority NICE: this shell, which must lead a session, yields the CPU to others.
@@ -171,6 +230,13 @@ cluster_port() {
         echo "$first"
         return
     done
+}
+
+# test_cluster DIRECTORY [OPTION]... -- [ARGUMENT]...: three brokers, each with two owners and a connection shard.
+test_cluster() {
+    # Nobody cuts the power here, and a slow disk shall not make etcd late.
+    ETCD_UNSAFE_NO_FSYNC=true RINGFENCE_PROFILE=dev scripts/cluster --dir "$1" up 3 --pretend-cores 3 "${@:2}" \
+        --set shard.owners.per.drive=2
 }
 
 # skipped WHAT WHY: says what cannot be done here, also to scripts/test.

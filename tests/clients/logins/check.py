@@ -72,7 +72,7 @@ def start_broker(keys):
         "super.users": "User:app",
         "log.journal.bytes": "64MiB",
     }
-    command = [RINGFENCE, "serve", "--data-dir", "data", "--cores", "1", "--config", properties("server.properties", settings)]
+    command = [RINGFENCE, "serve", "--data-dir", "data", "--pretend-cores=8", "--config", properties("server.properties", settings)]
     return subprocess.Popen(command, stdout=subprocess.PIPE, env=os.environ | {"SSL_CERT_FILE": "ca.crt"})
 
 
