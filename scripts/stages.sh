@@ -99,13 +99,24 @@ other_seeds() {
     simulate_clusters 1001 $((1000 + harsh_seeds)) 40 "${@:2}" && return "$status"
 }
 
+# build_for STAGE...: one build for all of them, which then need not wait for cargo.
+build_for() {
+    local targets=(--test layers)
+    [[ " $* " != *" unit "* ]] || targets+=(--lib --bins)
+    [[ " $* " != *" integration "* ]] || targets+=(--test '*')
+    [[ -x target/debug/ringfence ]] || echo "compiling; the first time that takes minutes" >&2
+    cargo_test --quiet --no-run "${targets[@]}" && cargo build --quiet "${test_build[@]}" --bins --test layers || return
+    [[ " $* " != *" examples "* ]] || cargo build --quiet "${test_build[@]}" --examples
+}
+
 # perform STAGE
 perform() {
     case $1 in
     scripts)
+        tests/scripts/check.sh || return
         need shellcheck shellcheck || { skipped scripts "shellcheck is not installed" && return; }
         shellcheck -x scripts/* .ci/run packaging/debian/p* packaging/healthcheck tests/clients/groups/member.sh tests/clients/cleaned/read.sh \
-            tests/clients/transactions/copier.sh tests/clients/shares/worker.sh
+            tests/clients/transactions/copier.sh tests/clients/shares/worker.sh tests/scripts/check.sh
         ;;
     fmt) need_component rustfmt rustfmt && cargo fmt --all --check ;;
     clippy)
@@ -141,13 +152,22 @@ perform() {
     esac
 }
 
-# run_stages STAGE...: leaves each one's log, list of skips, and result: the verdict and the seconds that it took.
+# measure NAME COMMAND...: leaves its result: the verdict, seconds and CPU seconds. The subshell keeps the lanes' time out.
+measure() (
+    start=$SECONDS verdict=ok
+    export RINGFENCE_CPU_TICKS=$logs/$1.ticks
+    : >"$RINGFENCE_CPU_TICKS"
+    "${@:2}" || verdict=FAILED
+    cpu_ticks "$BASHPID" >>"$RINGFENCE_CPU_TICKS"
+    cpu=$(awk -v hz="$(getconf CLK_TCK)" '{ ticks += $1 } END { printf "%.0f", ticks / hz }' "$RINGFENCE_CPU_TICKS")
+    echo "$verdict $((SECONDS - start)) $cpu" >"$logs/$1.result"
+)
+
+# run_stages STAGE...: leaves each one's log, list of skips, and result.
 run_stages() {
-    local name start verdict
+    local name
     for name in "$@"; do
-        start=$SECONDS verdict=ok
         export RINGFENCE_SKIPS=$logs/$name.skipped
-        perform "$name" >"$logs/$name.log" 2>&1 || verdict=FAILED
-        echo "$verdict $((SECONDS - start))" >"$logs/$name.result"
+        measure "$name" perform "$name" >"$logs/$name.log" 2>&1
     done
 }
