@@ -1,18 +1,15 @@
 //! Reads keys or a token from an identity provider.
 
+use std::error::Error;
 use std::io::{self, Read};
+use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, USER_AGENT};
-use hyper::{Method, Request, Uri};
-use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
+use hyper::Uri;
+use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
+use reqwest::{Client, redirect};
 
-use super::channel::Stream;
-use super::credentials::server_name;
 use crate::core::security::sasl::Password;
 use crate::settings::oauth::Endpoint;
 
@@ -41,58 +38,67 @@ pub(crate) async fn read(endpoint: &Endpoint, form: Option<&Form>) -> io::Result
     }
 }
 
-async fn connect(uri: &Uri) -> io::Result<Box<dyn Stream>> {
-    let (host, has_tls) = (uri.host().unwrap_or_default(), uri.scheme_str() == Some("https"));
-    let port = uri.port_u16().unwrap_or(if has_tls { 443 } else { 80 });
-    let socket = TcpStream::connect(format!("{host}:{port}")).await?;
-    if !has_tls {
-        return Ok(Box::new(socket));
-    }
-    let connector = TlsConnector::from(crate::tls::with_host_authorities().map_err(io::Error::other)?);
-    let stream = connector.connect(server_name(host)?, socket).await;
-    Ok(Box::new(stream.map_err(|error| {
-        io::Error::other(format!(
-            "{error}; a private CA must be among the host's, or in the file that SSL_CERT_FILE names"
-        ))
-    })?))
+/// It takes its proxy from `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`.
+fn client(uri: &Uri) -> io::Result<Client> {
+    let tls = crate::tls::with_host_authorities().map_err(io::Error::other)?;
+    let builder = Client::builder()
+        .tls_backend_preconfigured(Arc::unwrap_or_clone(tls))
+        // A redirect could send the credentials elsewhere, or lead from HTTPS to HTTP.
+        .redirect(redirect::Policy::none())
+        .user_agent("ringfence");
+    let builder = if is_loopback(uri) {
+        builder.no_proxy()
+    } else {
+        builder
+    };
+    builder.build().map_err(explain)
 }
 
-fn request(uri: &Uri, form: Option<&Form>) -> hyper::http::Result<Request<Full<Bytes>>> {
-    let request = Request::get(uri.path_and_query().map_or("/", |it| it.as_str()))
-        .header(HOST, uri.authority().map_or("", |it| it.as_str()))
-        .header(ACCEPT, "application/json")
-        .header(USER_AGENT, "ringfence");
-    match form {
-        None => request.body(Full::default()),
-        Some(form) => request
-            .method(Method::POST)
-            .header(AUTHORIZATION, &*form.authorization.0)
-            .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
-            .body(form.body.clone().into()),
+/// A proxy would take such an address for its own.
+fn is_loopback(uri: &Uri) -> bool {
+    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+    host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
+}
+
+/// The outer errors only say that a request has failed.
+fn explain(error: reqwest::Error) -> io::Error {
+    let mut cause: &dyn Error = &error;
+    while let Some(source) = cause.source() {
+        cause = source;
     }
+    let mut text = cause.to_string();
+    if text.contains("certificate") {
+        text += "; a private CA must be among the host's, or in the file that SSL_CERT_FILE names";
+    }
+    io::Error::other(text)
 }
 
 async fn exchange(uri: &Uri, form: Option<&Form>) -> io::Result<Vec<u8>> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(connect(uri).await?))
+    let (client, url) = (client(uri)?, uri.to_string());
+    let request = match form {
+        None => client.get(url),
+        Some(form) => client
+            .post(url)
+            .header(AUTHORIZATION, &*form.authorization.0)
+            .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
+            .body(form.body.clone()),
+    };
+    let mut response = request
+        .header(ACCEPT, "application/json")
+        .send()
         .await
-        .map_err(io::Error::other)?;
-    let response = async {
-        let response = sender.send_request(request(uri, form)?).await?;
-        let status = response.status();
-        let body = Limited::new(response.into_body(), MAX_BYTES)
-            .collect()
-            .await?
-            .to_bytes();
-        Ok::<_, Box<dyn std::error::Error + Send + Sync>>((status, body))
-    };
-    let (status, body) = tokio::select! {
-        biased;
-        response = response => response.map_err(io::Error::other)?,
-        // The response reports the connection's errors.
-        never = async { _ = connection.await; std::future::pending().await } => never,
-    };
+        .map_err(explain)?;
+    let (status, mut body) = (response.status(), Vec::new());
+    while let Some(chunk) = response.chunk().await.map_err(explain)? {
+        body.extend_from_slice(&chunk);
+        if body.len() > MAX_BYTES {
+            return Err(io::Error::other(format!(
+                "the response has more than {MAX_BYTES} bytes; check the URL"
+            )));
+        }
+    }
     match status.is_success() {
-        true => Ok(body.into()),
+        true => Ok(body),
         false => Err(io::Error::other(format!(
             "the response is {status}: {:?}",
             String::from_utf8_lossy(&body[..body.len().min(200)])
