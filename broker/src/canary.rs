@@ -1,8 +1,8 @@
 //! Canaries: deliberate bugs, each of which breaks one rule of replication, to test that the cluster simulator notices.
 //!
 //! They exist only with the cargo feature `canary`, which also enables the engine's canaries and prevents a release build of
-//! `ringfence`. Without it every hook is a constant `false`. `docs/internals/fault-coverage.md` lists each canary, the
-//! rule that it breaks, and the test that catches it.
+//! `ringfence`. Without it every hook is a constant `false`. `docs/internals/fault-coverage.md` says how to run them
+//! and how to add one.
 
 use std::fmt;
 
@@ -383,6 +383,14 @@ pub enum Mutant {
     UncleanLeaderSkipsBucket,
     /// Retention by size counts an object's own bytes among those that remain.
     BucketKeepsTooLittle,
+    /// A small produce passes the queued batches of a wide one to the same partition.
+    SlicedProduceIsOvertaken,
+    /// The partitions of a topic that do not fit into a turn's slice of its update keep their roles.
+    SlicedUpdateEndsEarly,
+    /// The next page of an update begins after the record that did not fit.
+    PagedUpdateSkipsRecord,
+    /// One of the deferred partitions of a link is not fetched.
+    DeferredFetchIsForgotten,
 }
 
 #[cfg(feature = "canary")]

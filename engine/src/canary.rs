@@ -1,8 +1,8 @@
 //! Canaries: deliberate bugs, each of which breaks one rule of the store, to test that the tests notice.
 //!
 //! They exist only with the cargo feature `canary`, which is off by default and prevents a release build of the broker. Without
-//! it every hook is a constant `false`. `docs/internals/fault-coverage.md` lists each canary, the rule that it breaks,
-//! and the test that catches it.
+//! it every hook is a constant `false`. `docs/internals/fault-coverage.md` says how to run them
+//! and how to add one.
 
 use std::fmt;
 use std::str::FromStr;

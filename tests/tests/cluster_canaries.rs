@@ -701,8 +701,12 @@ fn compaction_that_passes_over_damage_is_caught() {
 
 /// Some random seed of the mode must fail with the symptom, and pass without the bug.
 fn assert_mode_catches(canary: Canary, mode: Plan, symptom: &str) {
+    assert_plans_catch(canary, |seed| mode.with_seed(seed), symptom);
+}
+
+fn assert_plans_catch(canary: Canary, plan_of: impl Fn(u64) -> Plan, symptom: &str) {
     let found = seeds::search(canary, 200, |seed| {
-        let plan = mode.with_seed(seed);
+        let plan = plan_of(seed);
         let violation = run(plan.with_canary(Some(canary))).err()?;
         println!("{canary:?}: seed {seed}: {violation}");
         violation.to_string().contains(symptom).then_some(plan)
@@ -1146,6 +1150,22 @@ fn harm_to_a_healthy_cluster_is_noticed() {
         assert_mode_catches(
             Canary::Mutant(mutant),
             RECORDS.with_scenario(Some(Scenario::OrdinaryDay)),
+            symptom,
+        );
+    }
+}
+
+#[test]
+fn bugs_in_the_code_of_large_clusters_are_caught() {
+    for (mutant, symptom) in [
+        (Mutant::SlicedProduceIsOvertaken, "OutOfOrderSequence"),
+        (Mutant::SlicedUpdateEndsEarly, "does not come together"),
+        (Mutant::PagedUpdateSkipsRecord, "does not come together"),
+        (Mutant::DeferredFetchIsForgotten, "does not come together"),
+    ] {
+        assert_plans_catch(
+            Canary::Mutant(mutant),
+            |seed| RECORDS.with_seed(seed).with_scale(),
             symptom,
         );
     }

@@ -54,6 +54,7 @@ const BROKER_CORE: Layers = Layers {
     parent: &["core"],
     order: &[
         "table",
+        "tuning",
         "text",
         "pieces",
         "invariants",

@@ -3,12 +3,15 @@
 use std::mem::take;
 use std::sync::Arc;
 
+use ringfence_engine::config::StoreConfig;
+use ringfence_engine::error::FenceReason;
 use ringfence_engine::store::{PartitionView, Store};
 use ringfence_engine::types::{Now, PartitionId, ShardId};
 
 use super::config::Limits;
 use super::event::{Event, Mail, Outbox, Peer};
 use super::stats::ShardStats;
+use crate::core::drives::ShardStore;
 pub use crate::core::frontend::KAFKA_LISTENER;
 use crate::core::message::Message;
 pub use crate::core::metadata_cache::NodeInfo;
@@ -33,9 +36,15 @@ impl Shard {
     /// Creates a shard over a recovered store. It leads no partition until the control thread assigns one.
     #[must_use]
     pub fn new(id: ShardId, node: NodeInfo, limits: Limits, store: Store, stats: Arc<ShardStats>) -> Shard {
+        let config = StoreConfig::new(node.node.0, id);
+        let store = match store.fenced() {
+            _ if !node.is_owner(id) => ShardStore::Absent(config),
+            Some(FenceReason::FilesMissing) => ShardStore::DriveOffline(config),
+            _ => store.into(),
+        };
         Shard {
             id,
-            inner: shard::Shard::new(id, node, limits, store, stats),
+            inner: shard::Shard::new(id, store, stats, shard::NodeResources::unshared(node, limits)),
             envelopes: Vec::new(),
         }
     }

@@ -16,6 +16,7 @@ use crate::core::scenario::ArmedScenarios;
 use crate::core::security::SecurityState;
 use crate::core::space::DiskSpace;
 use crate::core::table::Map;
+use crate::core::tuning::Tuning;
 use crate::protocol::native::{BrokerInfo, ClusterId, NodeId};
 use crate::settings::group::GroupOverrides;
 use crate::settings::listeners::shard_listener_names;
@@ -87,6 +88,7 @@ pub(crate) struct MetadataCache {
     node: NodeInfo,
     /// With the connection shards.
     shard_count: u16,
+    tuning: Tuning,
     live: Arc<LiveSettings>,
     scenarios: Option<Arc<ArmedScenarios>>,
     /// Names of the shard's listeners, by index.
@@ -115,10 +117,18 @@ pub(crate) struct MetadataCache {
 }
 
 impl MetadataCache {
+    /// Of a node without connection shards.
+    #[cfg(test)]
     pub(crate) fn new(node: NodeInfo) -> MetadataCache {
+        let shard_count = node.shards;
+        MetadataCache::with_shards(node, shard_count, Tuning::default())
+    }
+
+    pub(crate) fn with_shards(node: NodeInfo, shard_count: u16, tuning: Tuning) -> MetadataCache {
         MetadataCache {
             controller: node.node,
-            shard_count: node.shards,
+            shard_count,
+            tuning,
             scenarios: None,
             live: Arc::new(LiveSettings::of_given(node.node.0, &node.settings)),
             listener_names: shard_listener_names(&node.settings),
@@ -339,8 +349,9 @@ impl MetadataCache {
             .is_some_and(|state| state.is_drained(NodeId(node)))
     }
 
-    pub(crate) fn set_shard_count(&mut self, count: u16) {
-        self.shard_count = count;
+    #[inline]
+    pub(crate) fn tuning(&self) -> &Tuning {
+        &self.tuning
     }
 
     pub(crate) fn shard_count(&self) -> u16 {

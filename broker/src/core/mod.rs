@@ -37,5 +37,6 @@ pub(crate) mod tier;
 pub(crate) mod timeline;
 pub(crate) mod traffic;
 pub(crate) mod transaction;
+pub(crate) mod tuning;
 pub(crate) mod wire;
 pub(crate) mod work;

@@ -9,7 +9,7 @@
 //! - Compressed payloads are opaque here; [`crate::store::validation`] checks their records and may recompress them.
 //!
 //! All integers of a batch are big-endian. The layout is Kafka's, published in its protocol guide; field positions
-//! are in [`field`], the table is in `docs/internals/formats.md`.
+//! are in [`field`].
 
 mod builder;
 mod compression;

@@ -19,6 +19,8 @@ const B: u64 = BLOCK as u64;
 const MAX_STEP: u64 = 16 << 20;
 /// Smallest allocation step.
 const MIN_STEP: u64 = 64 << 10;
+/// The step of a log whose next append has to allocate its own space, even as a first write.
+pub(super) const NO_STEP: u64 = 1;
 /// With ample space, the steps of a segment that is younger than this grow twice as fast. Each delays the journal's flushes.
 const YOUNG_MS: i64 = 5_000;
 /// Backoff after a failed allocation.

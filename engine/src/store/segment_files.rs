@@ -48,6 +48,7 @@ impl Store {
             && !self.is_out_of_space()
             && self.logs[no.0 as usize]
                 .as_deref()
+                .filter(|log| log.place_step != allocation::NO_STEP)
                 .is_some_and(|log| self.first_writes.admit(no, log, len as u64, &spare))
     }
 
@@ -430,7 +431,7 @@ impl Store {
     /// segment's file. The space itself is kept.
     pub fn forget_preallocation(&mut self, partition: PartitionId) {
         if let Some(log) = self.find_no(partition).and_then(|no| self.log_mut(no)) {
-            log.place_step = 1;
+            log.place_step = allocation::NO_STEP;
             let active = log.active_mut();
             active.allocated = active.allocated.min(active.end());
         }

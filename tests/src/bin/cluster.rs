@@ -12,6 +12,7 @@ use ringfence_tests::cluster::{Compaction, EXERCISED, Plan, Scenario, Transactio
 
 /// A sample of at least this many random `--compaction` runs must exercise everything in `EXERCISED`.
 const SAMPLE: u64 = 30;
+const CROSSING: &str = "work beyond ";
 
 /// Simulates whole clusters on faulty disks and a faulty network.
 ///
@@ -64,6 +65,9 @@ struct Args {
     #[arg(long, value_name = "SCRIPT", num_args = 0..=1, default_missing_value = "random")]
     #[arg(conflicts_with_all = ["groups", "scenario"])]
     compaction: Option<Compaction>,
+    /// Fails unless the seeds cross each threshold of the core that this mode covers
+    #[arg(long)]
+    require_crossings: bool,
     /// Clusters simulated at the same time
     #[arg(long, default_value_t = std::thread::available_parallelism().map_or(1, usize::from))]
     jobs: usize,
@@ -122,7 +126,7 @@ fn main() -> ExitCode {
                 .with_sick_brokers()
                 .with_hosted_controller()
                 .with_large_hosts()
-                .with_sliced_requests();
+                .with_scale();
             let result = catch_unwind(AssertUnwindSafe(|| {
                 run(plan).map_err(|violation| violation.to_string())
             }));
@@ -146,6 +150,9 @@ fn main() -> ExitCode {
                     let faults = summary.faults.into_iter().chain(summary.cleaning);
                     for (name, count) in counters.into_iter().chain(faults) {
                         *totals.1.entry(name.to_owned()).or_default() += count;
+                    }
+                    for (name, count) in summary.crossings {
+                        *totals.1.entry(format!("{CROSSING}{name}")).or_default() += count;
                     }
                 }
                 Err(violation) => {
@@ -177,7 +184,16 @@ fn main() -> ExitCode {
     println!("{runs} runs, {violations} violations");
     let is_sample = args.compaction == Some(Compaction::Random) && runs >= SAMPLE && !args.no_rot;
     let is_missing = |name: &&str| is_sample && totals.get(*name).is_none_or(|count| *count == 0);
-    let missing: Vec<&str> = EXERCISED.iter().copied().filter(is_missing).collect();
+    let uncrossed = totals
+        .iter()
+        .filter(|(name, count)| args.require_crossings && name.starts_with(CROSSING) && **count == 0)
+        .map(|(name, _)| name.as_str());
+    let missing: Vec<&str> = EXERCISED
+        .iter()
+        .copied()
+        .filter(is_missing)
+        .chain(uncrossed)
+        .collect();
     if !missing.is_empty() {
         println!("VIOLATION: these runs prove too little, as none had any {missing:?}");
     }

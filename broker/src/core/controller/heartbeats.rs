@@ -10,16 +10,16 @@ use ringfence_engine::types::{Offset, PartitionId, TopicId};
 use super::brokers::BrokerState;
 use super::changes::Item;
 use super::{Controller, MS, Outbox, respond};
+use crate::canary::Mutant;
 use crate::core::features::FeatureLevel;
 use crate::core::metadata::fenced::RegisteredBrokers;
 use crate::core::metadata::page::{MetadataPage, TopicUpdate};
+use crate::core::tuning::Threshold;
 use crate::core::wire::{Heartbeat, LogRequest, Update};
 use crate::protocol::native::{ControllerEpoch, Response, TopicGone};
 
 /// Time for ISR requests that leaders sent before a decision to reach the controller.
 const QUIET_PERIOD_NS: u64 = 100_000_000;
-/// Most records in one response: well within a frame.
-const MAX_PAGE_RECORDS: usize = 5_000;
 /// The delay before an unanswered request for a log report is repeated.
 const REPORT_RETRY_NS: u64 = 500 * MS;
 
@@ -271,11 +271,16 @@ impl Controller {
     fn add_changes(&mut self, node: u32, known: u64, page: &mut MetadataPage) -> Option<u64> {
         let mut topics: BTreeMap<TopicId, TopicUpdate> = BTreeMap::new();
         let (mut revision, mut cut_at) = (known, None);
+        let outdated = self.sessions.outdated.get(&node).copied();
         for (count, (at, item)) in self.changes.since(known).enumerate() {
             // Never end a page at the broker's `outdated` revision: its next heartbeat would report that revision and
             // restart the full update.
-            if count >= MAX_PAGE_RECORDS && self.sessions.outdated.get(&node) != Some(&revision) {
-                cut_at = Some(revision);
+            if outdated != Some(revision) && self.tuning.is_crossed(Threshold::PageRecords, count + 1) {
+                cut_at = Some(if Mutant::PagedUpdateSkipsRecord.is_on() {
+                    at
+                } else {
+                    revision
+                });
                 break;
             }
             revision = at;

@@ -15,12 +15,10 @@ use super::{Controller, Outbox, StoredTopic, respond};
 use crate::core::metadata::records::{CHUNK, Tombstone, TopicRecord, encode, partitions_key, topic_key};
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::{MetadataError, Transaction, Version};
+use crate::core::tuning::{Threshold, Tuning};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{Refusal, Response, TopicCreated};
 use crate::settings::goal::warn_of_shortfall;
-
-/// Fewer chunks than this share a transaction with the topic's record.
-const INLINE_CHUNK_LIMIT: usize = 8;
 
 /// An admin operation that is being written to the store.
 #[derive(Debug)]
@@ -302,9 +300,13 @@ impl Controller {
 }
 
 /// Transactions that write the chunks of a topic from `first` on, and in the last one the topic's record.
-pub(super) fn steps_of(stored: &StoredTopic, first: u32) -> VecDeque<(Transaction, Vec<u32>)> {
+pub(super) fn steps_of(
+    stored: &StoredTopic,
+    first: u32,
+    tuning: &Tuning,
+) -> VecDeque<(Transaction, Vec<u32>)> {
     let id = stored.topic.id;
-    let (mut batch, mut chunks) = (MetadataBatch::default(), Vec::new());
+    let (mut batch, mut chunks) = (MetadataBatch::new(tuning), Vec::new());
     let all = (0u32..).zip(stored.topic.partitions.chunks(CHUNK as usize));
     let (mut named, mut last) = (Vec::new(), Transaction::default());
     for (chunk, records) in all.skip(first as usize) {
@@ -328,9 +330,9 @@ pub(super) fn steps_of(stored: &StoredTopic, first: u32) -> VecDeque<(Transactio
     }
     let mut steps: VecDeque<(Transaction, Vec<u32>)> = batch.finish().into_iter().zip(chunks).collect();
     // A small topic is one transaction.
-    let small = steps
-        .back()
-        .is_some_and(|(transaction, _)| transaction.writes.len() < INLINE_CHUNK_LIMIT);
+    let small = steps.back().is_some_and(|(transaction, _)| {
+        !tuning.is_crossed(Threshold::InlineChunks, transaction.writes.len())
+    });
     if small && let Some((only, part)) = steps.pop_back() {
         last.guards.extend(only.guards);
         last.writes.extend(only.writes);

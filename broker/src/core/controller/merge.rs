@@ -124,7 +124,7 @@ impl<'a> Merge<'a> {
         self.assign(&mut stored, copied, copy);
         self.names.insert(name, id);
         self.steps.extend(
-            steps_of(&stored, 0)
+            steps_of(&stored, 0, &self.controller.tuning)
                 .into_iter()
                 .map(|(transaction, _)| transaction),
         );
@@ -156,7 +156,7 @@ impl<'a> Merge<'a> {
             true => before.len() as u32 / CHUNK,
             false => original.chunks.len() as u32,
         };
-        let mut batch = MetadataBatch::default();
+        let mut batch = MetadataBatch::new(&self.controller.tuning);
         let chunks = before.chunks(CHUNK as usize).zip(after.chunks(CHUNK as usize));
         for (chunk, (_, records)) in (0..first).zip(chunks).filter(|(_, (old, new))| old != new) {
             batch.put(
@@ -168,7 +168,7 @@ impl<'a> Merge<'a> {
         self.steps.extend(batch.finish());
         if after.len() > before.len() || stored.topic.config != original.topic.config {
             self.steps.extend(
-                steps_of(&stored, first)
+                steps_of(&stored, first, &self.controller.tuning)
                     .into_iter()
                     .map(|(transaction, _)| transaction),
             );

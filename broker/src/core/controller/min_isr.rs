@@ -9,10 +9,8 @@ use ringfence_engine::types::TopicId;
 
 use super::changes::{Changes, Item};
 use crate::core::metadata::topic::Topic;
+use crate::core::tuning::{Threshold, Tuning};
 use crate::settings::min_isr::MinIsrDefault;
-
-/// Topics that are rewritten at a time, so that elections do not queue behind a changed default.
-const MAX_REWRITES: usize = 64;
 
 /// The value for a topic that has chosen none. Replicas count once they have been added.
 pub(super) fn derive(topic: &Topic, default: MinIsrDefault) -> u32 {
@@ -43,6 +41,7 @@ impl MinIsrReview {
     pub(super) fn poll(
         &mut self,
         changes: &Changes,
+        tuning: &Tuning,
         may_lower: bool,
         outdated: impl Fn(TopicId) -> Option<u32>,
     ) -> Vec<(TopicId, u32)> {
@@ -57,11 +56,12 @@ impl MinIsrReview {
         self.pending.extend(changed);
         self.revision = changes.last();
         let mut due = Vec::new();
-        while due.len() < MAX_REWRITES
+        while due.len() < tuning.limit(Threshold::MinIsrRewrites)
             && let Some(id) = self.pending.pop_first()
         {
             due.extend(outdated(id).map(|replicas| (id, replicas)));
         }
+        tuning.count_if(Threshold::MinIsrRewrites, self.has_pending());
         self.pending.extend(due.iter().map(|(id, _)| id));
         due
     }

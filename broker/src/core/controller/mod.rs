@@ -67,6 +67,7 @@ use crate::core::metadata::{Commit, MetadataError, Transaction, Version, Version
 use crate::core::planner::Move;
 use crate::core::security::registry::wire::{Position, Proposal};
 use crate::core::security::registry::{Listing, Serial};
+use crate::core::tuning::Tuning;
 use crate::protocol::native::balance::BalanceRequest;
 use crate::protocol::native::{BrokerInfo, ControllerEpoch, Request, Response};
 use crate::protocol::timeline::Change;
@@ -229,6 +230,7 @@ impl StoredTopic {
 #[derive(Debug)]
 pub struct Controller {
     settings: Settings,
+    tuning: Tuning,
     topic_budget: TopicBudget,
     /// At least the weight of the topics on a single broker, which no number of brokers or replicas exceeds. It saves the
     /// pass over all topics until they near the budget.
@@ -292,6 +294,17 @@ impl Controller {
         now: Now,
         out: &mut Outbox,
     ) -> Result<Controller, MetadataError> {
+        Controller::with_tuning(settings, Tuning::default(), epoch, records, now, out)
+    }
+
+    pub(crate) fn with_tuning(
+        settings: Settings,
+        tuning: Tuning,
+        epoch: ControllerEpoch,
+        records: Vec<(String, Versioned)>,
+        now: Now,
+        out: &mut Outbox,
+    ) -> Result<Controller, MetadataError> {
         let lineage = Lineage::begin(&records, epoch, now.wall_ms)?;
         let mut controller = Controller {
             defaults: ClusterDefaults::new(settings.defaults.clone()),
@@ -311,7 +324,8 @@ impl Controller {
             sessions: Sessions::default(),
             elections: Elections::default(),
             slow_brokers: slow_brokers::SlowBrokers::default(),
-            writes: Writes::new(lineage.term()),
+            writes: Writes::new(lineage.term(), tuning.clone()),
+            tuning,
             waiters: Vec::new(),
             delayed: Vec::new(),
             metrics: ControllerMetrics::default(),
@@ -588,6 +602,7 @@ impl Controller {
             term: self.term(),
             term_age_ns: self.takeover.age_ns(self.stepped_at),
             settings: &self.settings,
+            tuning: &self.tuning,
             topics: &self.topics,
             restore: &self.restore,
             brokers: &mut self.brokers,

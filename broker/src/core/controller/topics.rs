@@ -221,7 +221,7 @@ impl Controller {
             busy: false,
         };
         self.names.insert(request.name.clone(), id);
-        let steps = steps_of(&stored, 0);
+        let steps = steps_of(&stored, 0, &self.tuning);
         self.begin(call, steps, Finish::Create(Box::new(stored)), out);
         Ok(Outcome::Started)
     }
@@ -316,7 +316,10 @@ impl Controller {
             let current = topic.settings.min_insync_replicas;
             (!is_stored || due > current || (due < current && may_lower)).then_some(due)
         };
-        for (id, replicas) in self.min_isr_review.poll(&self.changes, may_lower, outdated) {
+        for (id, replicas) in self
+            .min_isr_review
+            .poll(&self.changes, &self.tuning, may_lower, outdated)
+        {
             let mut config = self.topics[&id].topic.config.clone();
             config.derive_min_isr(replicas);
             self.store_config(None, id, config, out);
@@ -398,7 +401,7 @@ impl Controller {
         if let Some(chunk) = partial {
             self.writes.reserve(chunk);
         }
-        let steps = steps_of(&grown, present / CHUNK);
+        let steps = steps_of(&grown, present / CHUNK, &self.tuning);
         self.begin(call, steps, Finish::Grow(Box::new(grown.topic)), out);
         Ok(Outcome::Started)
     }

@@ -19,18 +19,12 @@ use crate::core::metadata::records::{
 };
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::{Commit, MetadataError, Transaction, Version};
+use crate::core::tuning::{Threshold, Tuning};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{ElectionKind, ElectionResult, NodeId, Refusal, Response};
 
-/// Operations per transaction; etcd allows 128.
-const MAX_OPS: usize = 100;
 /// Bytes per transaction; etcd allows 1.5 MiB.
 const MAX_BYTES: usize = 900 << 10;
-
-/// Most chunks decided in one step; heartbeats and the lease wait meanwhile.
-pub(super) const CHUNKS_PER_STEP: usize = 50 * MAX_OPS;
-/// More chunks in flight than this are a burst.
-const BURST_CHUNKS: usize = 10 * MAX_OPS;
 
 /// The delay before writes to a full store are retried.
 const PAUSE_NS: u64 = 1_000 * MS;
@@ -88,12 +82,14 @@ pub(super) struct Writes {
     began_at: Option<u64>,
     /// Chunks with a write in flight.
     busy_chunks: BTreeSet<ChunkId>,
+    tuning: Tuning,
 }
 
 impl Writes {
-    pub(super) fn new(term: u64) -> Writes {
+    pub(super) fn new(term: u64, tuning: Tuning) -> Writes {
         Writes {
             term,
+            tuning,
             ..Writes::default()
         }
     }
@@ -151,7 +147,8 @@ impl Writes {
 
     /// Whether many more commits are about to finish.
     pub(super) fn is_burst(&self) -> bool {
-        self.busy_chunks.len() > BURST_CHUNKS
+        self.tuning
+            .is_crossed(Threshold::BurstChunks, self.busy_chunks.len())
     }
 
     pub(super) fn is_writing(&self, chunk: ChunkId) -> bool {
@@ -190,7 +187,7 @@ impl Writes {
 
     /// Removes chunks that belong to no topic.
     pub(super) fn sweep(&mut self, chunks: impl Iterator<Item = ChunkId>, out: &mut Outbox) {
-        let mut batch = MetadataBatch::default();
+        let mut batch = MetadataBatch::new(&self.tuning);
         for (id, chunk) in chunks {
             batch.remove(partitions_key(id, chunk));
         }
@@ -201,17 +198,29 @@ impl Writes {
 }
 
 /// Splits writes into transactions within the store's limits.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct MetadataBatch {
+    tuning: Tuning,
     full: Vec<Transaction>,
     open: Transaction,
     bytes: usize,
 }
 
 impl MetadataBatch {
+    pub(super) fn new(tuning: &Tuning) -> MetadataBatch {
+        MetadataBatch {
+            tuning: tuning.clone(),
+            full: Vec::new(),
+            open: Transaction::default(),
+            bytes: 0,
+        }
+    }
+
     /// Whether a write of this size needs a new transaction.
     fn is_full(&self, bytes: usize) -> bool {
-        self.open.writes.len() >= MAX_OPS || (self.bytes > 0 && self.bytes + bytes > MAX_BYTES)
+        self.tuning
+            .is_crossed(Threshold::TransactionWrites, self.open.writes.len() + 1)
+            || (self.bytes > 0 && self.bytes + bytes > MAX_BYTES)
     }
 
     fn make_room(&mut self, bytes: usize) {
@@ -310,15 +319,18 @@ impl Controller {
         if !self.has_taken_over() || self.is_term_over || self.stepped_at < self.paused_until {
             return;
         }
-        let ready = self
+        let mut ready = self
             .elections
             .dirty()
             .iter()
             .copied()
             .filter(|chunk| !self.writes.is_writing(*chunk));
-        let mut batch = MetadataBatch::default();
+        let chunks = Vec::from_iter(ready.by_ref().take(self.tuning.limit(Threshold::DecidedChunks)));
+        self.tuning
+            .count_if(Threshold::DecidedChunks, ready.next().is_some());
+        let mut batch = MetadataBatch::new(&self.tuning);
         let mut parts: Vec<Vec<Decision>> = Vec::new();
-        for chunk in ready.take(CHUNKS_PER_STEP).collect::<Vec<_>>() {
+        for chunk in chunks {
             let awaits_copies = self.unreconciled() > 0;
             let (elections, mut cx) = self.elections();
             let Some(change) = elections.decide(&mut cx, chunk, awaits_copies) else {

@@ -3,13 +3,14 @@
 //! The shard count is a multiple of D, so a partition's drive does not depend on it.
 
 pub(crate) mod identity;
+mod shard_store;
 #[cfg(test)]
 mod tests;
 
-use ringfence_engine::error::FenceReason;
-use ringfence_engine::store::Store;
 use ringfence_engine::types::{PartitionId, ShardId};
 use serde::{Deserialize, Serialize};
+
+pub(crate) use self::shard_store::{ShardKind, ShardStore};
 
 /// Random, and new when the drive is replaced.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,9 +88,4 @@ impl Drives {
     pub(crate) fn numbers(self) -> impl Iterator<Item = u16> {
         (0..self.count).filter(move |drive| self.has_shard(ShardId(*drive)))
     }
-}
-
-/// Whether a store only stands in for one on an unusable drive.
-pub(crate) fn is_offline(store: &Store) -> bool {
-    store.fenced() == Some(FenceReason::FilesMissing)
 }

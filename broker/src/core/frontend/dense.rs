@@ -14,10 +14,9 @@ use super::connections::Listener;
 use super::operation::{Fetch, NativeCall};
 use crate::core::call::Seq;
 use crate::core::pieces::{headers, length};
+use crate::core::tuning::{Threshold, Tuning};
 use crate::protocol::native::{FetchResponse, FetchedPartition, Response};
 
-/// Bytes that are decompressed and written per turn.
-const TURN_BYTES: usize = 512 << 10;
 /// The budget, in bytes, that setting up a decoder costs.
 const BATCH_COST: usize = 2 << 10;
 
@@ -72,8 +71,8 @@ impl DenseFetches {
     }
 
     /// Does one turn's work, and returns the responses that are complete.
-    pub(super) fn turn(&mut self) -> Vec<(NativeCall, Response<BufSlice>)> {
-        let (mut budget, mut done) = (TURN_BYTES, Vec::new());
+    pub(super) fn turn(&mut self, tuning: &Tuning) -> Vec<(NativeCall, Response<BufSlice>)> {
+        let (mut budget, mut done) = (tuning.limit(Threshold::RewrittenBytes), Vec::new());
         while let Some(mut rewrite) = self.queue.pop_front() {
             if rewrite.advance(&mut budget).is_pending() {
                 self.queue.push_front(rewrite);
@@ -81,6 +80,7 @@ impl DenseFetches {
             }
             done.push((rewrite.call, Response::Fetch(rewrite.response)));
         }
+        tuning.count_if(Threshold::RewrittenBytes, !self.is_idle());
         done
     }
 }

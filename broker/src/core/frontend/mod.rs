@@ -42,7 +42,7 @@ use crate::core::event::Outbox;
 use crate::core::group::GroupResult;
 use crate::core::listener::{ConnectionQuota, Incoming, Removed};
 use crate::core::message::{Handover, LoginCall, Message, SecurityEvent};
-use crate::core::metadata_cache::{MetadataCache, NodeInfo};
+use crate::core::metadata_cache::MetadataCache;
 use crate::core::replica::leader::FollowerIdentity as Replica;
 use crate::core::security::{Access, Authorizer, LogBudget};
 use crate::core::share::{ShareIo, ShareIoResult, ShareMessage, ShareResult};
@@ -133,11 +133,12 @@ pub(crate) struct Frontend {
 impl Frontend {
     pub(crate) fn new(
         id: ShardId,
-        node: &NodeInfo,
+        metadata: &MetadataCache,
         limits: &Limits,
         stats: &Arc<ShardStats>,
         budgets: &Budgets,
     ) -> Frontend {
+        let node = metadata.node();
         Frontend {
             limits: limits.clone(),
             listener: Listener::with_limits(limits.clone(), node.shards, Arc::clone(stats))
@@ -147,7 +148,7 @@ impl Frontend {
             screens: BTreeMap::new(),
             failure_log: LogBudget::default(),
             router: Router::new(id, node.shards, limits.clone(), Arc::clone(stats)),
-            kafka: KafkaApis::new(id, node, limits, budgets),
+            kafka: KafkaApis::new(id, metadata, limits, budgets),
             follower_fetches: Table::default(),
             json_calls: JsonCalls::default(),
             scenarios: NativeScenarios::default(),
@@ -215,7 +216,7 @@ impl Frontend {
         self.router.send_deferred(cx.out);
         self.listener.tick(cx.now, &mut cx.out.net);
         self.kafka.tick(cx, &mut self.listener);
-        for (call, response) in self.dense.turn() {
+        for (call, response) in self.dense.turn(cx.metadata.tuning()) {
             self.respond(cx, call, response);
         }
     }

@@ -23,11 +23,13 @@ use crate::core::event::Outbox;
 use crate::core::group::{GroupCall, GroupRequest, GroupResult, ShareGroupRequest};
 use crate::core::message::{Message, SecurityCall};
 use crate::core::metadata::producer_ids::mix_with_time;
+use crate::core::metadata_cache::MetadataCache;
 use crate::core::pieces::length;
 use crate::core::share::{ShareCall, ShareMessage, ShareResult};
 use crate::core::stats::ShardStats;
 use crate::core::table::Table;
 use crate::core::transaction::TransactionResult;
+use crate::core::tuning::Threshold;
 use crate::core::work::{Inspections, Work, WorkDone, WorkKind, WorkResult, Writer};
 use crate::protocol::error::WireError;
 use crate::protocol::group_error::GroupError;
@@ -55,11 +57,8 @@ const MAX_PRODUCER_CALLS: usize = 1024;
 const MAX_FORWARDED: usize = 4096;
 /// Bytes that an item without records counts for when it is forwarded.
 const ITEM_BYTES: usize = 64;
-/// The compressed bytes for one owner that a connection shard expands in one step, and what a batch counts for at least.
-const MAX_INSPECTED_BYTES: usize = 1 << 20;
+/// What a batch counts for at least against [`Threshold::InspectedBytes`].
 const MIN_INSPECTED_BYTES: usize = 4 << 10;
-/// The items of a long lookup that go to their owner in one turn.
-const ITEMS_PER_TURN: usize = 1024;
 /// The timeout of a DeleteRecords request that names none.
 const DEFAULT_TIMEOUT_MS: u32 = 30_000;
 
@@ -154,11 +153,15 @@ items_without_records!(false: RepairCommand);
 
 /// Spares the owner the checksums, the decompression and the walk over the records. Nothing waits here, so the order holds.
 #[inline(never)]
-fn inspect(batches: &[(u32, ProduceBatch<BufSlice>)], may_decompress: bool) -> Inspections {
+fn inspect(batches: &[(u32, ProduceBatch<BufSlice>)], metadata: &MetadataCache) -> Inspections {
+    let (may_decompress, tuning) = (metadata.settings().validates_compressed, metadata.tuning());
     let mut bytes = 0;
     let inspect = |(_, batch): &(u32, ProduceBatch<BufSlice>)| {
         bytes += batch.records.len().max(MIN_INSPECTED_BYTES);
-        Inspection::of(&batch.records, may_decompress && bytes <= MAX_INSPECTED_BYTES)
+        Inspection::of(
+            &batch.records,
+            may_decompress && !tuning.is_crossed(Threshold::InspectedBytes, bytes),
+        )
     };
     batches.iter().map(inspect).collect()
 }
@@ -342,7 +345,7 @@ impl Router {
                 inspections: if is_owner {
                     Inspections::default()
                 } else {
-                    inspect(&batches, metadata.settings().validates_compressed)
+                    inspect(&batches, metadata)
                 },
                 writer,
                 acks,
@@ -451,11 +454,11 @@ impl Router {
         let owner = |(_, item): &(u32, T)| item.partition().shard(shards);
         match items.first().map(owner) {
             Some(only) if items[1..].iter().all(|item| owner(item) == only) => {
-                self.send_share(key, (only, items), has_quota, &mut scatter, cx.out);
+                self.send_share(key, (only, items), has_quota, &mut scatter, cx);
             }
             _ => {
                 for share in ByShard::split(items, shards, owner).into_entries() {
-                    self.send_share(key, share, has_quota, &mut scatter, cx.out);
+                    self.send_share(key, share, has_quota, &mut scatter, cx);
                 }
             }
         }
@@ -472,16 +475,24 @@ impl Router {
         (owner, mut items): (ShardId, Vec<(u32, T)>),
         has_quota: bool,
         scatter: &mut Scatter<impl Fn(Vec<(u32, T)>) -> WorkKind>,
-        out: &mut Outbox,
+        cx: &mut Context<'_>,
     ) {
+        let tuning = cx.metadata.tuning();
         let bytes = (has_quota && owner != self.id).then(|| items.iter().map(|(_, item)| item.bytes()).sum());
         if bytes.is_none_or(|bytes| self.reserve(owner, bytes)) {
-            while T::MAY_BE_DEFERRED && items.len() > ITEMS_PER_TURN {
-                let kind = (scatter.work)(items.split_off(items.len() - ITEMS_PER_TURN));
+            while T::MAY_BE_DEFERRED && tuning.is_crossed(Threshold::LookupItems, items.len()) {
+                let kind =
+                    (scatter.work)(items.split_off(items.len() - tuning.limit(Threshold::LookupItems)));
                 let work = self.assign(key, (owner, None), scatter.deadline, kind);
                 self.deferred.push_back((owner, work));
             }
-            return self.send(key, (owner, bytes), scatter.deadline, (scatter.work)(items), out);
+            return self.send(
+                key,
+                (owner, bytes),
+                scatter.deadline,
+                (scatter.work)(items),
+                cx.out,
+            );
         }
         for (index, item) in items {
             scatter

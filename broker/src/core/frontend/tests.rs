@@ -19,7 +19,7 @@ fn metadata_is_served_without_a_store() {
     metadata.put_topic(topic(1, 3, &[]));
     let mut frontend = Frontend::new(
         ShardId(0),
-        metadata.node(),
+        &metadata,
         &limits(),
         &Arc::default(),
         &Budgets::default(),

@@ -25,6 +25,7 @@ use super::records::{EpochValue, Key, MemberValue, RecordError, Value};
 use super::stored::Stored;
 use super::{Client, weight};
 use crate::core::metadata_cache::MetadataCache;
+use crate::core::tuning::Threshold;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{
     Assignment, ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, DescribedConsumer,
@@ -448,12 +449,14 @@ impl ConsumerGroup {
         let Some(assigning) = &mut self.assigning else {
             return;
         };
-        let progress = assigning.advance(|id, target| {
+        let tuning = cx.env.metadata.tuning();
+        let progress = assigning.advance(tuning.limit(Threshold::AssignmentSteps), |id, target| {
             if let Some(member) = self.members.get_mut(&id).filter(|member| member.target != target) {
                 cx.store(Key::Target(id), &to_assignment(&target));
                 member.target = target;
             }
         });
+        tuning.count_if(Threshold::AssignmentSteps, progress.is_pending());
         if let Poll::Ready(epoch) = progress {
             (self.target_epoch, self.assigning) = (epoch, None);
             self.store_target_epoch(cx);

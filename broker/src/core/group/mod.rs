@@ -33,6 +33,7 @@ use ringfence_engine::types::{Now, PartitionId, TopicId};
 use crate::core::budget::Budget;
 use crate::core::coordinator::{LogOperation, LogResult, Term, Ticket};
 use crate::core::metadata_cache::MetadataCache;
+use crate::core::tuning::Threshold;
 use crate::protocol::group_error::GroupError;
 pub(crate) use crate::settings::GroupConfig;
 pub(crate) use consumer::pattern::compile as compile_pattern;
@@ -41,9 +42,6 @@ use partition::OffsetsPartition;
 pub(crate) use request::{
     Client, GroupCall, GroupRequest, GroupResponse, GroupResult, ShareGroupRequest, TransactionalCommit,
 };
-
-/// After so many groups, the other partitions of the offsets topic are swept in later turns.
-const SWEPT_GROUPS_PER_TURN: usize = 1024;
 
 #[derive(Debug)]
 pub(crate) struct GroupCoordinator {
@@ -131,7 +129,7 @@ impl GroupCoordinator {
         if !is_due(self.wake_at) {
             return operations;
         }
-        let mut room = SWEPT_GROUPS_PER_TURN;
+        let mut room = metadata.tuning().limit(Threshold::SweptGroups);
         for partition in self
             .partitions
             .values_mut()

@@ -20,6 +20,7 @@ use crate::canary::Mutant;
 use crate::core::budget::{Budget, Charge};
 use crate::core::coordinator::{Loader, LogWriter, Position};
 use crate::core::metadata_cache::MetadataCache;
+use crate::core::tuning::Threshold;
 use crate::protocol::error::WireError;
 use crate::protocol::group_error::GroupError;
 use groups::Groups;
@@ -292,7 +293,11 @@ impl OffsetsPartition {
         let max_bytes = self.effects.max_batch_bytes;
         if !self.is_stalled {
             self.fire_timers(env);
-            if *room > 0 && (!self.deleted_topics.is_empty() || self.expire_offsets_at <= env.now.mono) {
+            let is_due = !self.deleted_topics.is_empty() || self.expire_offsets_at <= env.now.mono;
+            env.metadata
+                .tuning()
+                .count_if(Threshold::SweptGroups, is_due && *room == 0);
+            if is_due && *room > 0 {
                 *room = room.saturating_sub(self.group_count());
                 self.sweep(env);
             }

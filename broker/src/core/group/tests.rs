@@ -523,7 +523,8 @@ fn a_sweep_of_many_groups_yields_between_their_partitions() {
     rig.run(0);
     for term in terms {
         rig.term = term;
-        (0..SWEPT_GROUPS_PER_TURN).for_each(|group| rig.commit(&group.to_string(), OUTSIDER, 3).unwrap());
+        (0..rig.metadata.tuning().limit(Threshold::SweptGroups))
+            .for_each(|group| rig.commit(&group.to_string(), OUTSIDER, 3).unwrap());
     }
     rig.metadata.remove_topic(TOPIC);
     rig.coordinator.topic_deleted(TOPIC);

@@ -27,6 +27,7 @@ use crate::core::metadata::slowness::Latencies;
 use crate::core::metadata::unreached::Incarnation;
 use crate::core::metadata::{MetadataError, MetadataStore};
 use crate::core::stats::ShardStats;
+use crate::core::tuning::Tuning;
 use crate::core::wire::{Heartbeat, IsrChange, Profile, ShardHealth, Update};
 use crate::protocol::native::{BrokerInfo, ControllerEpoch, DiskId, NodeId};
 use crate::settings::live::LiveSettings;
@@ -70,6 +71,7 @@ pub(crate) struct Member {
     stats: Vec<Arc<ShardStats>>,
     session: Session,
     reports: Reports,
+    tuning: Tuning,
     /// `None` only in the simulator.
     rollback: Option<RollbackDetector>,
     /// Likewise.
@@ -89,6 +91,7 @@ impl Member {
     pub(crate) fn new(
         identity: Identity,
         timing: Timing,
+        tuning: Tuning,
         stats: Vec<Arc<ShardStats>>,
         admin: &mut AdminService<impl MetadataStore>,
         settings: &LiveSettings,
@@ -100,6 +103,7 @@ impl Member {
             stats,
             session: Session::new(timing, admin.followed()),
             reports: Reports::default(),
+            tuning,
             profile: Profile::default(),
             awaits_topics: true,
             is_copy_wanted: false,
@@ -201,7 +205,9 @@ impl Member {
         };
         self.reports.set_health(shards, admin.suspects());
         self.reports.add_dropped(admin.take_dropped());
-        self.reports.is_urgent(self.session.is_response_due()) || self.session.is_idle()
+        self.reports
+            .is_urgent(self.session.is_response_due(), &self.tuning)
+            || self.session.is_idle()
     }
 
     /// The next heartbeat, which the caller sends at the monotonic time `now`.

@@ -6,11 +6,9 @@ use std::mem::take;
 use ringfence_engine::types::PartitionId;
 
 use super::HeartbeatId;
+use crate::core::tuning::{Threshold, Tuning};
 use crate::core::wire::{IsrChange, LogReport, ShardHealth};
 use crate::protocol::native::{FailedReplica, PartitionsDropped};
-
-/// With more ISR changes than this, one more heartbeat may not be worth its response.
-const FEW_CHANGES: usize = 16;
 
 /// The reports in one heartbeat.
 pub(super) struct Sent {
@@ -37,9 +35,14 @@ pub(super) struct Reports {
 impl Reports {
     /// Whether the next heartbeat should not wait for the response to the last. Each one in flight gets the same page of metadata, so
     /// a flood of ISR changes waits while the controller `owes_response`.
-    pub(super) fn is_urgent(&self, owes_response: bool) -> bool {
-        let is_flood = self.unanswered_changes + self.isr_changes.len() > FEW_CHANGES;
-        self.is_urgent || !(self.isr_changes.is_empty() || (is_flood && owes_response))
+    pub(super) fn is_urgent(&self, owes_response: bool, tuning: &Tuning) -> bool {
+        let is_flood = || {
+            tuning.is_crossed(
+                Threshold::IsrChanges,
+                self.unanswered_changes + self.isr_changes.len(),
+            )
+        };
+        self.is_urgent || !(self.isr_changes.is_empty() || (owes_response && is_flood()))
     }
 
     pub(super) fn hurry(&mut self) {
@@ -96,6 +99,7 @@ mod tests {
     #[test]
     fn only_a_flood_of_isr_changes_waits_for_a_response() {
         let (mut reports, mut heartbeats) = (Reports::default(), 0);
+        let tuning = Tuning::default();
         for index in 0..1_000 {
             reports.add_isr_change(IsrChange {
                 partition: PartitionId {
@@ -106,11 +110,14 @@ mod tests {
                 partition_epoch: 0,
                 request: IsrRequest::Withdraw,
             });
-            if reports.is_urgent(true) {
+            if reports.is_urgent(true, &tuning) {
                 reports.take(HeartbeatId::default());
                 heartbeats += 1;
             }
         }
-        assert_eq!((heartbeats, reports.is_urgent(false)), (FEW_CHANGES, true));
+        assert_eq!(
+            (heartbeats, reports.is_urgent(false, &tuning)),
+            (tuning.limit(Threshold::IsrChanges), true)
+        );
     }
 }

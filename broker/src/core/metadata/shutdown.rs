@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::records::{CLEAN_SHUTDOWN, CleanShutdownRecord, fetch};
 use super::{MetadataError, MetadataStore};
 use crate::canary::Mutant;
+use crate::core::drives::ShardStore;
 
 /// Partition index, leader epoch and log end. A tuple keeps the record small.
 type StoppedLog = (u32, u32, u64);
@@ -72,12 +73,14 @@ impl LastShutdown {
         )
     }
 
-    /// Whether a log of a recovered shard changed while the broker was stopped.
-    pub(crate) fn has_changed(&self, store: &Store, shard: ShardId, shards: u16) -> bool {
-        // It is unknown what the drive will hold when it returns. The doubt lasts while any replica is a candidate.
-        if crate::core::drives::is_offline(store) {
-            return !Mutant::TrustsReturnedDrive.is_on();
-        }
+    /// Whether a log of a shard may have changed while the broker was stopped.
+    pub(crate) fn has_changed(&self, store: &ShardStore, shard: ShardId, shards: u16) -> bool {
+        let store = match store {
+            ShardStore::Recovered(store) => store,
+            // It is unknown what the drive will hold when it returns. The doubt lasts while any replica is a candidate.
+            ShardStore::DriveOffline(_) => return !Mutant::TrustsReturnedDrive.is_on(),
+            ShardStore::Absent(_) => return false,
+        };
         let views: BTreeMap<PartitionId, PartitionView> = store.views().collect();
         let mut own = self.logs.iter().filter(|(id, _)| id.shard(shards) == shard);
         let changed = own.find(|(id, (_, epoch, end))| {

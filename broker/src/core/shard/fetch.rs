@@ -22,6 +22,7 @@ use crate::core::call::CallRef;
 use crate::core::event::Outbox;
 use crate::core::table::{Map, Table};
 use crate::core::tier::Outcome;
+use crate::core::tuning::Threshold;
 use crate::core::work::WorkDone;
 use crate::protocol::error::WireError;
 use crate::protocol::native::FetchPartition;
@@ -95,7 +96,7 @@ impl Fetches {
         mut task: FetchTask,
         parts: Vec<(u32, FetchPartition)>,
     ) -> Option<WorkDone> {
-        if parts.len() > source.slice {
+        if source.tuning.is_crossed(Threshold::FetchPartitions, parts.len()) {
             self.begin_sliced(source, task, parts);
             return None;
         }
@@ -179,7 +180,7 @@ impl Fetches {
         if matches!(stage, Stage::Sliced { .. }) {
             return None;
         }
-        if task.width() > source.slice {
+        if source.tuning.is_crossed(Threshold::FetchPartitions, task.width()) {
             *stage = Stage::Sliced { is_stale: false };
             self.sliced.push_back((key, Step::READ_AGAIN));
             return None;
@@ -279,7 +280,7 @@ impl Shard {
             tier: &mut self.tier,
             stats: &self.stats,
             max_bytes: self.limits.max_shard_bytes,
-            slice: self.request_slice,
+            tuning: self.metadata.tuning(),
         };
         if let Some(done) = call(&mut self.fetches, &mut source) {
             self.finish(now, done.call, done.result, out);

@@ -8,6 +8,7 @@ use super::epochs::EpochLookupWaiter;
 use super::partition::{Partition, Role};
 use super::{Shard, StoreCall};
 use crate::core::command::ShardEvent;
+use crate::core::drives::ShardKind;
 use crate::core::event::Outbox;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::wire::{LogPosition, LogReport, LogRequest};
@@ -40,7 +41,7 @@ fn positions(
 
 impl Shard {
     pub(super) fn on_log_ends_request(&mut self, now: Now, requests: &[LogRequest], out: &mut Outbox) {
-        if crate::core::drives::is_offline(&self.store) {
+        if self.kind != ShardKind::Owner {
             return;
         }
         for (id, start) in requests.iter().filter_map(|it| Some((it.partition, it.start?))) {

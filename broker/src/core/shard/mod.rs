@@ -33,6 +33,7 @@ mod peer_reads;
 mod pings;
 mod produce;
 mod repair;
+mod resources;
 mod roles;
 mod session;
 mod shares;
@@ -59,20 +60,21 @@ use ringfence_engine::types::{LeaderEpoch, Now, PartitionId, ShardId};
 use ringfence_engine::validation::Validator;
 
 use crate::core::budget::Budgets;
+use crate::core::drives::{ShardKind, ShardStore};
 use crate::core::event::{Event, Outbox};
 use crate::core::frontend::{Action, Context, Frontend};
 use crate::core::group::GroupCoordinator;
-use crate::core::listener::ConnectionQuota;
 use crate::core::message::Peer;
-use crate::core::metadata_cache::{MetadataCache, NodeInfo};
+use crate::core::metadata_cache::MetadataCache;
 use crate::core::peers::{PeerResult, Peers};
 use crate::core::replica::moves::MoveProgress;
 use crate::core::share::{ShareIoResult, Shares};
 use crate::core::stats::stages::RecentStages;
 use crate::core::stats::{RecentLatency, ShardStats};
 use crate::core::table::{Map, Table};
-use crate::core::tier::{Tier, Tuning};
+use crate::core::tier::Tier;
 use crate::core::transaction::TransactionCoordinator;
+use crate::core::tuning::Threshold;
 use crate::protocol::timeline::Report;
 use crate::settings::{BrokerSettings, Limits, TopicOptions};
 use commands::PendingCommands;
@@ -83,6 +85,7 @@ use partitions::{Partitions, Slot};
 use peer_reads::PeerReads;
 use produce::{ProducerMemory, Produces};
 use repair::Repairs;
+pub(crate) use resources::NodeResources;
 use shutdown::RunState;
 use store_events::StoreCall;
 use tasks::Task;
@@ -95,22 +98,17 @@ const ISR_CHECK_INTERVAL_NS: u64 = 100_000_000;
 /// Nanoseconds between publications of the store's metrics.
 const PUBLISH_INTERVAL_NS: u64 = 500_000_000;
 
-/// Each multiple of this many partitions adds one interval between metric updates or ISR checks, which visit all of
-/// them.
-const PARTITIONS_PER_INTERVAL: u64 = 3_000;
-
 /// One shard.
 #[derive(Debug)]
 pub(crate) struct Shard {
     id: ShardId,
+    kind: ShardKind,
     metadata: MetadataCache,
     limits: Limits,
     store: Store,
     partitions: Partitions,
     tasks: Table<Task>,
     fetches: Fetches,
-    /// [`tasks::REQUEST_SLICE`], or less in a test.
-    request_slice: usize,
     store_calls: Table<StoreCall>,
     /// (deadline, task).
     deadlines: BTreeSet<(u64, u64)>,
@@ -173,54 +171,55 @@ impl Shard {
         }
     }
 
-    /// Creates a shard over a recovered store. It leads no partition until the control thread assigns one.
+    /// The shard leads no partition until the control thread assigns one.
     #[must_use]
     pub(crate) fn new(
         id: ShardId,
-        node: NodeInfo,
-        limits: Limits,
-        store: Store,
+        store: ShardStore,
         stats: Arc<ShardStats>,
+        resources: NodeResources,
     ) -> Shard {
-        let budgets = Budgets::new(BrokerSettings::of(&node.settings).memory);
-        Shard::with_budgets(id, node, limits, store, stats, budgets)
-    }
-
-    /// Like [`Self::new`], with budgets that other shards use too.
-    pub(crate) fn with_budgets(
-        id: ShardId,
-        node: NodeInfo,
-        limits: Limits,
-        mut store: Store,
-        stats: Arc<ShardStats>,
-        budgets: Budgets,
-    ) -> Shard {
+        let NodeResources {
+            node,
+            limits,
+            shard_count,
+            budgets,
+            connections,
+            tuning,
+        } = resources;
+        let (kind, mut store) = store.into_parts();
+        let is_owner = kind != ShardKind::Connections;
+        debug_assert_eq!(is_owner, node.is_owner(id), "the owners have the lowest numbers");
         let settings = BrokerSettings::of(&node.settings);
         if let Some(bytes) = settings.cleaner_memory(node.shards) {
             store.set_cleaner_memory(bytes);
         }
-        stats.connection_shards.set((!node.is_owner(id)).into());
+        stats.connection_shards.set((!is_owner).into());
         stats
             .shard_fenced
-            .set((node.is_owner(id) && store.fenced().is_some()).into());
+            .set((is_owner && store.fenced().is_some()).into());
         let follower_sessions =
             FollowerSessions::new(follower_session::share_of(limits.catch_up_rate, node.shards));
         // Back-pressure keeps requests below this; only batches that outlive their request can reach it.
         let forwarded = limits.max_forward_bytes.saturating_mul(node.shards.into());
         let validator = Validator::new(limits.max_shard_bytes.saturating_add(forwarded));
+        let metadata = MetadataCache::with_shards(node, shard_count, tuning);
+        let mut frontend = Frontend::new(id, &metadata, &limits, &stats, &budgets);
+        frontend.share_connection_quota(connections);
         Shard {
             id,
+            kind,
             groups: GroupCoordinator::new(settings.groups, budgets.groups.clone()),
             transactions: ShardTransactions::new(TransactionCoordinator::new(
                 settings.transactions,
                 budgets.transactions.clone(),
             )),
             shares: Shares::new(&budgets),
-            tier: Tier::new(&settings.tier, Tuning::default(), id.0 == 0),
+            tier: Tier::new(&settings.tier, metadata.tuning().tier, id.0 == 0),
             peers: Peers::default(),
             watches: Watches::default(),
             roles_changed: false,
-            frontend: Frontend::new(id, &node, &limits, &stats, &budgets),
+            frontend,
             produces: Produces::new(
                 validator,
                 settings.validates_compressed,
@@ -230,7 +229,7 @@ impl Shard {
             topic_defaults: settings.topic.options,
             session_expires_at: None,
             in_controlled_shutdown: false,
-            metadata: MetadataCache::new(node),
+            metadata,
             fetcher: Fetcher::new(limits.replica_fetchers),
             latency_probe: latencies::LatencyProbe::new(),
             limits,
@@ -238,7 +237,6 @@ impl Shard {
             partitions: Partitions::default(),
             tasks: Table::default(),
             fetches: Fetches::default(),
-            request_slice: tasks::REQUEST_SLICE,
             store_calls: Table::default(),
             deadlines: BTreeSet::new(),
             follower_sessions,
@@ -266,20 +264,10 @@ impl Shard {
         }
     }
 
-    /// The owners and the connection shards.
-    pub(crate) fn set_shard_count(&mut self, count: u16) {
-        self.metadata.set_shard_count(count);
-    }
-
     /// Otherwise it only serves connections, and its store is a stand-in.
     #[inline]
     fn is_owner(&self) -> bool {
-        self.metadata.node().is_owner(self.id)
-    }
-
-    /// Counts connections together with the other shards.
-    pub(crate) fn share_connection_quota(&mut self, quota: ConnectionQuota) {
-        self.frontend.share_connection_quota(quota);
+        self.kind != ShardKind::Connections
     }
 
     /// When the next [`Event::Tick`] is due, in monotonic nanoseconds.
@@ -558,6 +546,13 @@ impl Shard {
         }
     }
 
+    /// How much rarer a periodic job is that visits so many partitions.
+    fn extra_intervals(&self, partitions: usize) -> u64 {
+        self.metadata
+            .tuning()
+            .multiples(Threshold::PartitionsPerInterval, partitions)
+    }
+
     fn on_tick(&mut self, now: Now, out: &mut Outbox) {
         if let Some(update) = self.topic_updates.take_rest() {
             self.apply_topic_metadata(now, update, out);
@@ -596,7 +591,7 @@ impl Shard {
         }
         if !self.metadata.brokers().is_empty() && self.is_owner() && self.isr_check_at <= now.mono {
             // After a failover every ISR is changing. At a fixed rate the checks would crowd out all other work.
-            let many = 1 + self.unstable_isrs.len() as u64 / PARTITIONS_PER_INTERVAL;
+            let many = 1 + self.extra_intervals(self.unstable_isrs.len());
             self.isr_check_at = now.mono.saturating_add(many * ISR_CHECK_INTERVAL_NS);
             self.check_isrs(now, out);
             self.measure_latencies(now);
@@ -609,7 +604,7 @@ impl Shard {
             self.retry_epochs(now, out);
             self.publish_disk_health(now);
             if self.metrics_at <= now.mono {
-                let many = self.partitions.len() as u64 / PARTITIONS_PER_INTERVAL;
+                let many = self.extra_intervals(self.partitions.len());
                 self.metrics_at = now.mono.saturating_add(many * PUBLISH_INTERVAL_NS);
                 self.publish(now, out);
                 for key in self.transactions.overdue(now, &self.partitions, &self.store) {

@@ -7,16 +7,17 @@ use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
 
 use super::fetcher::Fetcher;
 use super::partition::{Partition, Role};
-use super::sweeps::PARTITIONS_PER_TURN;
 use super::topic_updates::{TopicDelta, TopicUpdate};
 use super::{Shard, StoreCall};
 use crate::canary::Mutant;
 use crate::core::command::ShardEvent;
+use crate::core::drives::ShardKind;
 use crate::core::event::Outbox;
 use crate::core::in_doubt::InDoubt;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata::topic::Topic;
 use crate::core::replica::leader::Leader;
+use crate::core::tuning::Threshold;
 use crate::protocol::error::WireError;
 use crate::protocol::native::Acks;
 
@@ -59,10 +60,11 @@ impl Shard {
         let is_first = self.metadata.topics().next().is_none();
         // New defaults and the values that overrule them must take effect together.
         let has_new_defaults = self.topic_defaults != self.metadata.settings().topic.options;
+        let slice = self.metadata.tuning().limit(Threshold::UpdatePartitions);
         let mut budget = if is_first || has_new_defaults {
             usize::MAX
         } else {
-            PARTITIONS_PER_TURN
+            slice
         };
         self.roles_changed = true;
         let before = (self.stats.isr_shrinks.get(), self.stats.isr_expands.get());
@@ -72,12 +74,12 @@ impl Shard {
                 .take()
                 .or_else(|| Some(self.begin_delta(epoch, update.topics.pop_front()?)))
         {
-            for _ in 0..budget.max(PARTITIONS_PER_TURN) {
+            for _ in 0..budget.max(slice) {
                 let Some(id) = delta.left.next() else { break };
                 self.apply_change(now, (token, epoch), id, &delta, out);
             }
             budget = budget.saturating_sub(delta.after.partitions.len());
-            if delta.left.len() > 0 {
+            if delta.left.len() > 0 && !Mutant::SlicedUpdateEndsEarly.is_on() {
                 update.current = Some(delta);
                 break;
             }
@@ -124,11 +126,16 @@ impl Shard {
             });
         let left = Vec::from_iter(changed).into_iter();
         let delta = TopicDelta { before, after, left };
-        self.metadata
-            .put_topic(match delta.left.len() > PARTITIONS_PER_TURN {
+        self.metadata.put_topic(
+            match self
+                .metadata
+                .tuning()
+                .is_crossed(Threshold::UpdatePartitions, delta.left.len())
+            {
                 true => delta.interim(),
                 false => Arc::clone(&delta.after),
-            });
+            },
+        );
 
         delta
     }
@@ -151,7 +158,7 @@ impl Shard {
             self.record_change(now, &topic.name, id, [old, new]);
         }
         // An empty log must not stand in for the one on the drive.
-        if crate::core::drives::is_offline(&self.store) {
+        if self.kind != ShardKind::Owner {
             return;
         }
         if old.is_some_and(|old| is_displaced(self.metadata.node().node.0, old, new)) {

@@ -107,7 +107,7 @@ impl Shard {
 
     /// Does one turn's slice of a sweep.
     pub(super) fn sweep(&mut self, now: Now, mut sweep: Sweep, out: &mut Outbox) {
-        let (job, slice) = sweep.next_slice();
+        let (job, slice) = sweep.next_slice(self.metadata.tuning());
         match job {
             Job::CheckIsrs { .. } => slice.for_each(|id| self.check_isr(now, id, out)),
             Job::Count(counts) => slice

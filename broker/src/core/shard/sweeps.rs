@@ -6,9 +6,8 @@ use ringfence_engine::types::PartitionId;
 
 use super::lag::PartitionCounts;
 use super::topic_sizes::TopicSizes;
+use crate::core::tuning::{Threshold, Tuning};
 use crate::protocol::native::PartitionStatus;
-
-pub(super) const PARTITIONS_PER_TURN: usize = 2048;
 
 #[derive(Debug)]
 pub(super) enum Job {
@@ -38,8 +37,13 @@ impl Sweep {
         }
     }
 
-    pub(super) fn next_slice(&mut self) -> (&mut Job, impl Iterator<Item = PartitionId>) {
-        (&mut self.job, self.left.by_ref().take(PARTITIONS_PER_TURN))
+    pub(super) fn next_slice<'a>(
+        &'a mut self,
+        tuning: &Tuning,
+    ) -> (&'a mut Job, impl Iterator<Item = PartitionId> + use<'a>) {
+        let limit = tuning.limit(Threshold::SweepPartitions);
+        tuning.count_if(Threshold::SweepPartitions, self.left.len() > limit);
+        (&mut self.job, self.left.by_ref().take(limit))
     }
 }
 

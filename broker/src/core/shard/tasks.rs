@@ -15,11 +15,9 @@ use crate::core::in_doubt::InDoubt;
 use crate::core::message::Message;
 use crate::core::stats::stages::ProduceTimes;
 use crate::core::transaction::TransactionResponse;
+use crate::core::tuning::Threshold;
 use crate::core::work::{Inspections, Work, WorkDone, WorkKind, WorkResult, Writer};
 use crate::protocol::native::{Acks, Isolation};
-
-/// The partitions of a produce or fetch that one turn handles.
-pub(super) const REQUEST_SLICE: usize = 1024;
 
 /// The part of a request that runs on the shard that owns its partitions.
 #[derive(Debug)]
@@ -114,7 +112,7 @@ impl Shard {
         inspections: Inspections,
         out: &mut Outbox,
     ) {
-        if self.produces.must_queue(&task, &batches, self.request_slice) {
+        if self.produces.must_queue(&task, &batches, self.metadata.tuning()) {
             return self.produces.enqueue(task, batches, inspections);
         }
         let intake = self.produces.begin(task, batches, inspections);
@@ -123,18 +121,13 @@ impl Shard {
 
     /// Does one turn's slice of the produces and fetches that name many partitions.
     pub(super) fn resume_requests(&mut self, now: Now, out: &mut Outbox) {
-        let mut room = self.request_slice;
+        let mut room = self.metadata.tuning().slice(Threshold::ProduceBatches);
         while let Some(intake) = self.produces.dequeue(&mut room) {
             self.start_batches(now, intake, out);
         }
         if self.fetches.has_slices() {
             self.with_fetches(now, out, Fetches::run_slice);
         }
-    }
-
-    #[cfg(any(test, feature = "sim"))]
-    pub(crate) fn set_request_slice(&mut self, partitions: usize) {
-        self.request_slice = partitions;
     }
 
     fn start_batches(&mut self, now: Now, mut intake: Intake, out: &mut Outbox) {

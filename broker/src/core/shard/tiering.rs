@@ -17,11 +17,6 @@ use crate::protocol::native::Request;
 const NO_CALL: u64 = u64::MAX;
 
 impl Shard {
-    #[cfg(feature = "sim")]
-    pub(crate) fn tune_tier(&mut self, tuning: crate::core::tier::Tuning) {
-        self.tier = Tier::new(&self.metadata.settings().tier, tuning, self.id.0 == 0);
-    }
-
     /// A shutdown abandons all transfers.
     #[cold]
     pub(super) fn with_tier(&mut self, now: Now, out: &mut Outbox, call: impl FnOnce(&mut Tier, Env<'_>)) {

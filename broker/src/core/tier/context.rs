@@ -15,35 +15,6 @@ use crate::protocol::native::AlterTopic;
 const MIN_BACKOFF_MS: u64 = 100;
 const MAX_BACKOFF_MS: u64 = 5_000;
 
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Tuning {
-    pub(crate) chunk_bytes: u64,
-    pub(crate) object_bytes: u64,
-    pub(crate) page_entries: usize,
-    /// Between two searches for a partition's orphans.
-    pub(crate) sweep_ms: u64,
-    /// How long a deleted topic is watched for late uploads.
-    pub(crate) mark_ms: u64,
-    /// Between two searches for what deleted topics have left.
-    pub(crate) purge_ms: u64,
-    /// The requests of an earlier leader have usually ended after this long.
-    pub(crate) settle_ms: u64,
-}
-
-impl Default for Tuning {
-    fn default() -> Tuning {
-        Tuning {
-            chunk_bytes: 1 << 20,
-            object_bytes: 16 << 20,
-            page_entries: 32,
-            sweep_ms: 86_400_000,
-            mark_ms: 86_400_000,
-            purge_ms: 3_600_000,
-            settle_ms: 3_000,
-        }
-    }
-}
-
 /// How far the shard is with leading a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Phase {

@@ -1,10 +1,11 @@
 //! Keeps a topic's descriptor up to date. The leader of its first partition does that.
 
 use super::bucket::{Op, Reply, TierError, TopicPrefix};
-use super::context::{Backoff, Env, Output, Outputs, Tuning};
+use super::context::{Backoff, Env, Output, Outputs};
 use super::manifest::Descriptor;
 use super::register::{Progress, Register};
 use crate::core::metadata::topic::Topic;
+use crate::core::tuning::TierTuning;
 use crate::protocol::native::{AlterTopic, Setting};
 use crate::settings::tier::{STATE, TierState};
 
@@ -43,7 +44,7 @@ impl Describer {
         self.due = 0;
     }
 
-    pub(super) fn poll(&mut self, env: &Env<'_>, tuning: Tuning) -> Option<Op> {
+    pub(super) fn poll(&mut self, env: &Env<'_>, tuning: TierTuning) -> Option<Op> {
         let topic = env.metadata.topic(self.prefix.topic)?;
         // A deposed leader would bring back old settings.
         if self.is_busy

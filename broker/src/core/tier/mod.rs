@@ -30,7 +30,7 @@ pub(crate) use self::bucket::{LISTING_KEYS, Op, Prefix, Reply, TierError, TopicP
 pub(crate) use self::cache::Miss;
 use self::cache::{Cache, Location};
 use self::context::{Backoff, Outputs};
-pub(crate) use self::context::{Deletion, Env, Io, Outcome, Output, Phase, Tuning};
+pub(crate) use self::context::{Deletion, Env, Io, Outcome, Output, Phase};
 use self::describer::Describer;
 use self::jobs::{Job, Jobs, Purpose};
 
@@ -41,6 +41,7 @@ use self::remote_log::{Context, RemoteLog};
 pub(crate) use self::usage::Usage;
 use crate::canary::Mutant;
 use crate::core::metadata::topic::Topic;
+use crate::core::tuning::{Threshold, TierTuning};
 use crate::protocol::native::{MetricValue, TIMESTAMP_EARLIEST, TIMESTAMP_LATEST, TIMESTAMP_NEWEST};
 use crate::settings::tier::TierConfig;
 
@@ -50,13 +51,10 @@ pub(crate) const LATEST_TIERED: i64 = -5;
 pub(crate) const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
 const REVIEW_MS: u64 = 250;
-/// Each multiple of this many partitions adds one interval between two reviews.
-const LOGS_PER_REVIEW: usize = 1_000;
-const JOBS_PER_TURN: usize = 256;
 
 #[derive(Debug)]
 pub(crate) struct Tier {
-    tuning: Tuning,
+    tuning: TierTuning,
     incarnation: Option<u64>,
     logs: BTreeMap<PartitionId, RemoteLog>,
     describers: BTreeMap<TopicId, Describer>,
@@ -74,7 +72,7 @@ pub(crate) struct Tier {
 }
 
 impl Tier {
-    pub(crate) fn new(config: &TierConfig, mut tuning: Tuning, is_first_shard: bool) -> Tier {
+    pub(crate) fn new(config: &TierConfig, mut tuning: TierTuning, is_first_shard: bool) -> Tier {
         let half = config.memory_bytes / 2;
         tuning.object_bytes = tuning.object_bytes.min(half as u64);
         let survey_at = if is_first_shard && config.url.is_some() {
@@ -338,10 +336,12 @@ impl Tier {
         if self.review_at <= env.now.mono {
             self.review(&env);
         }
-        for _ in 0..JOBS_PER_TURN {
+        let tuning = env.metadata.tuning();
+        for _ in 0..tuning.limit(Threshold::TierJobs) {
             let Some(job) = self.jobs.next() else { break };
             self.run(env, job, None);
         }
+        tuning.count_if(Threshold::TierJobs, self.jobs.has_next());
         let indexes = self
             .caches
             .indexes
@@ -370,9 +370,11 @@ impl Tier {
     }
 
     fn review(&mut self, env: &Env<'_>) {
-        self.review_at = env
-            .now
-            .after_ms(REVIEW_MS * (1 + self.logs.len() / LOGS_PER_REVIEW) as u64);
+        let extra = env
+            .metadata
+            .tuning()
+            .multiples(Threshold::LogsPerReview, self.logs.len());
+        self.review_at = env.now.after_ms(REVIEW_MS * (1 + extra));
         self.logs.keys().for_each(|id| self.jobs.queue(Job::Log(*id)));
         self.describers
             .keys()

@@ -3,9 +3,10 @@
 use ringfence_engine::types::Now;
 
 use super::bucket::{LISTING_KEYS, Op, Reply, parse_object};
-use super::context::{Backoff, Tuning};
+use super::context::Backoff;
 use super::reader::Reader;
 use crate::canary::Mutant;
+use crate::core::tuning::TierTuning;
 
 #[derive(Debug, Default)]
 pub(super) struct Orphans {
@@ -35,7 +36,7 @@ impl Orphans {
         reader: &mut Reader<'_>,
         number: u64,
         may_sweep: bool,
-        tuning: Tuning,
+        tuning: TierTuning,
     ) -> Option<Op> {
         if !self.backoff.is_over(reader.now) {
             return None;
@@ -65,7 +66,7 @@ impl Orphans {
         })
     }
 
-    fn next_listing(&mut self, now: Now, tuning: Tuning) -> Option<String> {
+    fn next_listing(&mut self, now: Now, tuning: TierTuning) -> Option<String> {
         if self.after.is_none() && self.sweep_at? <= now.mono {
             self.sweep_at = Some(now.after_ms(tuning.sweep_ms));
             return Some(String::new());

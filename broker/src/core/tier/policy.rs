@@ -3,9 +3,10 @@
 use ringfence_engine::store::PartitionView;
 use ringfence_engine::types::{Offset, PartitionId};
 
-use super::context::{Env, Tuning};
+use super::context::Env;
 use super::manifest::{Entry, Manifest};
 use crate::canary::Mutant;
+use crate::core::tuning::TierTuning;
 use crate::settings::Durability;
 use crate::settings::tier::Retention;
 
@@ -32,7 +33,12 @@ pub(super) struct Policy {
 }
 
 impl Policy {
-    pub(super) fn of(env: &Env<'_>, tuning: Tuning, id: PartitionId, manifest: &Manifest) -> Option<Policy> {
+    pub(super) fn of(
+        env: &Env<'_>,
+        tuning: TierTuning,
+        id: PartitionId,
+        manifest: &Manifest,
+    ) -> Option<Policy> {
         let (topic, view, broker) = (
             env.metadata.topic(id.topic)?,
             env.store.view(id)?,

@@ -8,9 +8,10 @@ use std::mem::replace;
 use ringfence_engine::types::TopicId;
 
 use super::bucket::{Op, Reply, TierError, TopicPrefix};
-use super::context::{Backoff, Env, Tuning};
+use super::context::{Backoff, Env};
 use super::manifest::Descriptor;
 use super::register::{Progress, Register};
+use crate::core::tuning::TierTuning;
 
 #[derive(Debug)]
 enum Step {
@@ -71,7 +72,7 @@ impl Purge {
     pub(super) fn on_result(
         &mut self,
         env: &Env<'_>,
-        tuning: Tuning,
+        tuning: TierTuning,
         result: Result<Reply, TierError>,
     ) -> Option<Op> {
         let step = replace(&mut self.step, Step::Idle);
@@ -91,7 +92,7 @@ impl Purge {
     fn on_reply(
         &mut self,
         env: &Env<'_>,
-        tuning: Tuning,
+        tuning: TierTuning,
         step: Step,
         reply: Reply,
     ) -> Result<Option<Op>, TierError> {
@@ -151,7 +152,7 @@ impl Purge {
     }
 }
 
-fn doomed(env: &Env<'_>, tuning: Tuning, prefix: TopicPrefix, descriptor: &Descriptor) -> Vec<String> {
+fn doomed(env: &Env<'_>, tuning: TierTuning, prefix: TopicPrefix, descriptor: &Descriptor) -> Vec<String> {
     match descriptor.deleted_ms {
         None => Vec::new(),
         Some(at) if env.time.age(at) < tuning.mark_ms => vec![prefix.partitions()],

@@ -10,7 +10,7 @@ use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
 use super::bucket::{Op, Prefix, Reply, TierError};
 use super::cache::Miss;
-use super::context::{Backoff, Deletion, Env, Io, Outcome, Output, Outputs, Phase, Tuning};
+use super::context::{Backoff, Deletion, Env, Io, Outcome, Output, Outputs, Phase};
 use super::manifest::{Descriptor, Entry, Index, Manifest, Writer};
 use super::orphans::Orphans;
 use super::policy::Policy;
@@ -18,10 +18,11 @@ use super::reader::{Caches, Reader};
 use super::register::{Progress, Register};
 use super::upload::{Staged, Upload};
 use crate::canary::Mutant;
+use crate::core::tuning::TierTuning;
 
 pub(super) struct Context<'a> {
     pub(super) env: Env<'a>,
-    pub(super) tuning: Tuning,
+    pub(super) tuning: TierTuning,
     pub(super) caches: &'a mut Caches,
     pub(super) outputs: &'a mut Outputs,
     /// The budget has room for another object.

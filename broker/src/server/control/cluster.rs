@@ -20,6 +20,7 @@ use crate::core::member::{DiskStatus, HeartbeatId, Identity, Member, Timing};
 use crate::core::message::Message;
 use crate::core::metadata::topic_memory::TopicBudget;
 use crate::core::metadata_cache::broker_info;
+use crate::core::tuning::Tuning;
 use crate::core::wire::Update;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{Refusal, Response};
@@ -114,6 +115,7 @@ impl Control {
         let member = Member::new(
             identity,
             timing,
+            Tuning::default(),
             stats,
             &mut self.admin_service,
             self.publisher.settings(),

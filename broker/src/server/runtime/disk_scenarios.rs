@@ -2,6 +2,7 @@
 //!
 //! A small record normally touches only the shared journal, and is read from memory. So while a scenario is armed,
 //! each append first allocates space in its own segment, and a batch that is to be corrupt is read from its file.
+//! A partition's first write then waits for its files too. Under a user's own rules it does not, and meets them later.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -6,16 +6,14 @@ use super::mailbox::{Outgoing, Post};
 use super::net_scenarios::NetScenarios;
 use super::storage::{DriveSetup, set_offline};
 use super::{ServeError, ThreadEvent};
-use crate::core::budget::Budgets;
 use crate::core::command::ShardEvent;
+use crate::core::drives::ShardStore;
 use crate::core::drives::identity::Outage;
 use crate::core::event::{Event, Outbox};
 use crate::core::fault::Plan;
-use crate::core::listener::ConnectionQuota;
 use crate::core::message::{Message, Peer};
 use crate::core::metadata::shutdown::LastShutdown;
-use crate::core::metadata_cache::NodeInfo;
-use crate::core::shard::Shard;
+use crate::core::shard::{NodeResources, Shard};
 use crate::core::space::DiskSpace;
 use crate::core::stats::ShardStats;
 use crate::server::bucket::Transfers;
@@ -26,7 +24,7 @@ use ringfence_engine::config::StoreConfig;
 use ringfence_engine::error::Fatal;
 use ringfence_engine::io::mailbox::Endpoint;
 use ringfence_engine::io::uring::{Injector, IoEvent, Reactor, RingError, now};
-use ringfence_engine::recovery::{RecoveryReport, offline_store};
+use ringfence_engine::recovery::RecoveryReport;
 use ringfence_engine::store::Store;
 use ringfence_engine::types::ShardId;
 use std::sync::Arc;
@@ -43,7 +41,7 @@ const STOP_POLL_NS: u64 = 5_000_000;
 pub(super) struct ShardSetup {
     /// The shards that have not stopped.
     pub(super) running: Arc<AtomicU16>,
-    pub(super) connections: ConnectionQuota,
+    pub(super) resources: NodeResources,
     pub(super) drive: DriveSetup,
     pub(super) gateway: Arc<Gateway>,
     pub(super) id: ShardId,
@@ -51,10 +49,7 @@ pub(super) struct ShardSetup {
     pub(super) cores: Vec<usize>,
     pub(super) io_driver: ringfence_engine::io::uring::Driver,
     pub(super) store: StoreConfig,
-    pub(super) budgets: Budgets,
     pub(super) last_shutdown: Arc<LastShutdown>,
-    pub(super) node: NodeInfo,
-    pub(super) limits: crate::settings::Limits,
     pub(super) endpoint: Endpoint<Post>,
     pub(super) stats: Arc<ShardStats>,
     pub(super) faults: Option<Plan>,
@@ -72,8 +67,11 @@ fn injector(shard: ShardId, plan: &Plan) -> Injector {
 }
 
 /// On one of several drives, a failure leaves the shard without its partitions.
-fn recover(setup: &ShardSetup, reactor: &mut Reactor) -> Result<(Store, RecoveryReport), ServeError> {
-    let (shard, space) = (setup.id, &setup.node.space);
+fn recover(setup: &ShardSetup, reactor: &mut Reactor) -> Result<(ShardStore, RecoveryReport), ServeError> {
+    let (shard, space) = (setup.id, &setup.resources.node.space);
+    if !setup.resources.node.is_owner(shard) {
+        return Ok((ShardStore::Absent(setup.store.clone()), RecoveryReport::default()));
+    }
     if let Some(set) = setup.drive.set {
         let config = StoreConfig {
             generation: set.generation,
@@ -84,10 +82,14 @@ fn recover(setup: &ShardSetup, reactor: &mut Reactor) -> Result<(Store, Recovery
             Err(error) if space.drive_count() > 1 => {
                 set_offline(space, shard, &Outage::Failed(error.to_string()));
             }
-            result => return result.map_err(|source| ServeError::Recover { shard, source }),
+            Err(source) => return Err(ServeError::Recover { shard, source }),
+            Ok((store, report)) => return Ok((store.into(), report)),
         }
     }
-    Ok((offline_store(setup.store.clone()), RecoveryReport::default()))
+    Ok((
+        ShardStore::DriveOffline(setup.store.clone()),
+        RecoveryReport::default(),
+    ))
 }
 
 /// A shard's thread.
@@ -103,36 +105,32 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
         reactor.inject(injector(id, plan));
     }
     let (mut store, report) = recover(&setup, &mut reactor)?;
-    let drive = id.0 % setup.node.space.drive_count();
-    let logs_changed = setup.last_shutdown.has_changed(&store, id, setup.node.shards);
-    store.check_files();
-    store.share_device(setup.drive.queue.clone());
+    let node = &setup.resources.node;
+    let drive = id.0 % node.space.drive_count();
+    let logs_changed = setup.last_shutdown.has_changed(&store, id, node.shards);
+    if let Some(store) = store.recovered() {
+        store.check_files();
+        store.share_device(setup.drive.queue.clone());
+    }
     let shards = setup.endpoint.endpoints() - 1;
     let mut driver = Driver {
         activity: Activity::default(),
         transfers: Transfers::new(
-            BrokerSettings::of(&setup.node.settings).tier,
-            setup.node.shards,
+            BrokerSettings::of(&node.settings).tier,
+            node.shards,
             all_cores,
             setup.endpoint.waker(),
             Arc::clone(&setup.stats),
         ),
         drive: setup.drive,
-        space: Arc::clone(&setup.node.space),
+        space: Arc::clone(&node.space),
         tls: TlsLayer::new(
             setup.gateway,
-            &setup.node.settings,
+            &node.settings,
             setup.endpoint.waker(),
             Arc::clone(&setup.stats),
         ),
-        shard: Shard::with_budgets(
-            id,
-            setup.node,
-            setup.limits,
-            store,
-            Arc::clone(&setup.stats),
-            setup.budgets,
-        ),
+        shard: Shard::new(id, store, Arc::clone(&setup.stats), setup.resources),
         id,
         stats: setup.stats,
         faults_published: 0,
@@ -145,8 +143,6 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
         control: shards,
         out: Outbox::default(),
     };
-    driver.shard.share_connection_quota(setup.connections);
-    driver.shard.set_shard_count(shards as u16);
     driver.publish_faults();
     let failed = driver.shard.failed_replicas();
     if !failed.is_empty() {
@@ -267,9 +263,9 @@ impl Driver {
     }
 
     fn review_drive(&mut self) {
-        // An injected fault of a new partition's files must fail the write that meets it.
-        let is_ample = self.space.is_ample(self.id) && self.reactor.injector().is_none();
-        self.shard.store_mut().set_ample_space(is_ample);
+        self.shard
+            .store_mut()
+            .set_ample_space(self.space.is_ample(self.id));
         if self.id.0 < self.space.drive_count() {
             self.stats.file_system_syncs.set(self.drive.ring.syncs.count());
         }

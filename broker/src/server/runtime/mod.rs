@@ -57,13 +57,13 @@ use super::tls::Gateway;
 use crate::core::budget::Budgets;
 use crate::core::controller;
 use crate::core::fault::{self, Plan};
-use crate::core::listener::ConnectionQuota;
 use crate::core::metadata::MetadataError;
 use crate::core::metadata::boot::{Boot, Start, boot, cluster_id};
 use crate::core::metadata::catalog::Catalog;
 use crate::core::metadata::topic_memory::TopicBudget;
 use crate::core::metadata::validation::TopicLimits;
 use crate::core::metadata_cache::NodeInfo;
+use crate::core::shard::NodeResources;
 use crate::core::stats::ShardStats;
 use crate::protocol::native::{ClusterId, DiskId, NodeId};
 use crate::server::control::settings::{Host, SettingsService};
@@ -199,12 +199,14 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
         source,
     })?;
     let mut machine = Machine::detect();
+    // Several brokers share a developer's machine with the application under test. `--cores` and `--pretend-cores` still apply.
     if is_disposable {
         machine.cpus = 1;
     }
     let drives = config.settings().data_dirs.len().max(1) as u16;
     let plan = CorePlan::of(config, machine, drives)?;
     let shards = plan.shards();
+    // Disposable data may lie on any file system, and needs no tuned host.
     let storage = Storage::open(config, &replacements, |home| match is_disposable {
         true => Ok(()),
         false => check_host(home, config, shards),
@@ -304,12 +306,11 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
     })?;
     limit_memory(usize::try_from(buffers).unwrap_or(usize::MAX));
     let running = Arc::new(AtomicU16::new(shards));
-    let connections = ConnectionQuota::new(config.limits.max_connections);
+    let resources = NodeResources::new(node, config.limits.clone(), shards, budgets);
     for (((cores, endpoint), stats), shard) in cores.into_iter().zip(endpoints).zip(stats).zip(0..) {
         let id = ShardId(shard);
         let setup = ShardSetup {
-            connections: connections.clone(),
-            budgets: budgets.clone(),
+            resources: resources.clone(),
             drive: match shard < owners {
                 true => drive_setups[usize::from(shard % drives)].clone(),
                 false => DriveSetup::none(&ring),
@@ -325,8 +326,6 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
                 ..store_config(config, ShardId(shard / drives))
             },
             last_shutdown: Arc::clone(&last_shutdown),
-            node: node.clone(),
-            limits: config.limits.clone(),
             endpoint,
             stats,
             faults: faults.clone(),

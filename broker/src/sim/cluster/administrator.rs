@@ -16,6 +16,7 @@ use crate::core::security::registry::Mirror;
 use crate::core::security::registry::wire::Proposal;
 use crate::core::security::scram::Hash;
 use crate::protocol::native::{AlterTopic, BrokerInfo, Request};
+use crate::settings::goal::MIN_ISR;
 use crate::sim::Violation;
 use subject::set_or_unset;
 pub(super) use subject::{FOREVER, Subject, Value};
@@ -37,6 +38,8 @@ pub(super) struct Administrator {
     next_at: u64,
     /// The topic setting that limits retention.
     retention: &'static str,
+    /// Some topics inherit their minimum ISR.
+    varies_min_isr: bool,
     pending: Option<Subject>,
     acknowledged: u64,
 }
@@ -53,6 +56,7 @@ impl Administrator {
             } else {
                 "retention.ms"
             },
+            varies_min_isr: plan.has_wide_produces(),
             pending: None,
             acknowledged: 0,
         }
@@ -66,6 +70,7 @@ impl Administrator {
                 *rng.pick(&[FOREVER, RETENTION_BYTES.parse().ok()]),
             ),
             (2 | 3, _) if varies_retention => (Subject::TopicRetention, FOREVER),
+            (4, _) if self.varies_min_isr => (Subject::Setting(MIN_ISR), Some(rng.between(1, 2) as i64)),
             (_, Subject::Acl) => (Subject::Acl, Some(1)),
             (_, subject) => (subject, Some(5_000 + rng.below(4) as i64)),
         };

@@ -9,6 +9,7 @@ use crate::core::member::{DiskStatus, HeartbeatId, Identity, Member, Publisher, 
 use crate::core::security::registry::Mirror;
 use crate::core::security::state::ListenersRecord;
 use crate::core::stats::ShardStats;
+use crate::core::tuning::Tuning;
 use crate::core::wire::Heartbeat;
 
 /// A node sends another heartbeat after this long without a response.
@@ -50,13 +51,14 @@ impl BrokerSession {
         stats: Vec<Arc<ShardStats>>,
         admin: &mut Admin,
         settings: &NodeSettings,
+        tuning: Tuning,
     ) -> BrokerSession {
         admin.join().expect("it wrote the records itself");
         let mirror = Mirror::load(admin.store_mut(), &ListenersRecord::default())
             .expect("it wrote the records itself");
         let settings = Arc::new(settings.live(identity.broker.node));
         BrokerSession {
-            member: Member::new(identity, TIMING, stats, admin, &settings),
+            member: Member::new(identity, TIMING, tuning, stats, admin, &settings),
             publisher: Publisher::new(mirror, settings),
             applied: (0, 0),
             retry_at: 0,
@@ -72,6 +74,7 @@ impl BrokerSession {
         clock: u64,
         admin: &mut Admin,
     ) -> Option<(Sender, Heartbeat)> {
+        // The local store syncs at once. A slow sync is simulated by delaying the commands that follow it.
         if !self.member.poll(admin, &self.publisher, DiskStatus::default()) && now < self.retry_at {
             return None;
         }

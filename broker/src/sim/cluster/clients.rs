@@ -1,4 +1,5 @@
 //! Clients: for each partition a producer, a consumer, and in half of the random runs an administrator who deletes records.
+//! A wide run has its producers and consumers for each node instead.
 //!
 //! A [`Role`] chooses requests and checks responses, a [`Codec`] implements one of the two protocols, and this module
 //! handles connections, leader discovery and timeouts. Kafka clients find leaders by Metadata requests. Native clients
@@ -12,6 +13,7 @@ mod keyed;
 mod native;
 mod producer;
 mod role;
+mod wide;
 
 use std::collections::HashMap;
 
@@ -22,7 +24,7 @@ pub(super) use producer::number;
 
 use super::compaction::Profile;
 use super::network::Arrival;
-use super::{Cluster, MS, Plan, SECOND, Scenario};
+use super::{Cluster, MS, Plan, SECOND, Scenario, side_topics};
 use crate::core::frontend::KAFKA_LISTENER;
 use crate::core::metadata::records::PartitionRecord;
 use crate::sim::Violation;
@@ -34,11 +36,17 @@ use keyed::KeyedRecords;
 use native::Native;
 use producer::{Numbered, Producer};
 use role::{Context, Next, Role, Route};
+use wide::{Accumulator, Sender};
 
 /// A client reconnects after this long without a response.
 const TIMEOUT_NS: u64 = 2 * SECOND;
 /// The backoff of a client that has nothing to send.
 const IDLE_NS: u64 = 20 * MS;
+/// How long the client of a node trusts its list of that node's partitions.
+const METADATA_AGE_NS: u64 = 400 * MS;
+/// The longest pauses between two calls. A wide call does several times the work.
+const PAUSE_MS: u64 = 30;
+const WIDE_PAUSE_MS: u64 = 240;
 /// More records than a run ever writes to one topic.
 const RECORDS: u64 = 1 << 24;
 
@@ -50,6 +58,7 @@ struct Connection {
     inbox: Vec<u8>,
     /// The partitions that the node leads; `None` while a Metadata response is needed.
     leads: Option<Vec<Leader>>,
+    leads_expire_at: u64,
 }
 
 struct Client {
@@ -63,8 +72,22 @@ struct Client {
     next_at: u64,
 }
 
+impl Client {
+    fn new(role: Box<dyn Role>, speaks_kafka: bool) -> Client {
+        Client {
+            role,
+            speaks_kafka,
+            connection: None,
+            redirect: None,
+            is_waiting: false,
+            next_at: 0,
+        }
+    }
+}
+
 pub(super) struct Clients {
     rng: Rng,
+    accumulator: Accumulator,
     all: Vec<Client>,
     /// The latest leader epochs that any client has seen.
     epochs: HashMap<PartitionId, u32>,
@@ -83,12 +106,14 @@ impl Clients {
         let deletes = (may_delete && rng.odds(1, 2)) || plan.scenario == Some(Scenario::StaleStart);
         let mut roles: Vec<Box<dyn Role>> = Vec::new();
         for &at in partitions {
-            let id = plan.plain.then_some(100 + i64::from(at.index));
-            roles.push(match profile {
-                Some(_) => Box::new(Producer::new(at, None, KeyedRecords::default())),
-                None => Box::new(Producer::new(at, id, Numbered::starting_at(first))),
-            });
-            roles.push(Box::new(Consumer::new(at, partitions)));
+            if !plan.has_wide_produces() {
+                let id = plan.plain.then_some(100 + i64::from(at.index));
+                roles.push(match profile {
+                    Some(_) => Box::new(Producer::new(at, None, KeyedRecords::default())),
+                    None => Box::new(Producer::new(at, id, Numbered::starting_at(first))),
+                });
+                roles.push(Box::new(Consumer::new(at, partitions)));
+            }
             if plan.balances() && at.index < 2 {
                 roles.push(Box::new(Consumer::with_rack(at)));
             }
@@ -96,17 +121,14 @@ impl Clients {
                 roles.push(Box::new(Deleter::new(at)));
             }
         }
-        let client = |role: Box<dyn Role>| Client {
-            speaks_kafka: role.has_rack() || (!plan.plain && rng.odds(1, 2)),
-            role,
-            connection: None,
-            redirect: None,
-            is_waiting: false,
-            next_at: 0,
+        let client = |role: Box<dyn Role>| {
+            let speaks_kafka = role.has_rack() || (!plan.plain && rng.odds(1, 2));
+            Client::new(role, speaks_kafka)
         };
         Clients {
             all: roles.into_iter().map(client).collect(),
             rng,
+            accumulator: Accumulator::default(),
             epochs: HashMap::new(),
             finishing: false,
             deleting: false,
@@ -136,14 +158,7 @@ impl Clients {
     /// Replaces all clients with one consumer for each of these partitions, which begins at its start.
     pub(super) fn read_again(&mut self, partitions: impl Iterator<Item = PartitionId>) {
         self.all = partitions
-            .map(|at| Client {
-                role: Box::new(Consumer::new(at, &[at])),
-                speaks_kafka: self.rng.odds(1, 2),
-                connection: None,
-                redirect: None,
-                is_waiting: false,
-                next_at: 0,
-            })
+            .map(|at| Client::new(Box::new(Consumer::new(at, &[at])), self.rng.odds(1, 2)))
             .collect();
     }
 
@@ -157,7 +172,10 @@ impl Clients {
 
     /// Describes a write that is not acknowledged yet, if there is one.
     pub(super) fn unfinished(&self) -> Option<String> {
-        self.all.iter().find_map(|client| client.role.unfinished())
+        self.all
+            .iter()
+            .find_map(|client| client.role.unfinished())
+            .or_else(|| self.accumulator.unfinished())
     }
 }
 
@@ -175,14 +193,31 @@ impl Cluster {
         }
         self.topic.0[0] += 1;
         self.first += RECORDS;
-        let topic = self.topic;
-        let partitions = (0..self.wanted.partitions).map(|index| PartitionId { topic, index });
-        let partitions: Vec<PartitionId> = partitions.collect();
+        let partitions = Vec::from_iter(side_topics::partitions_of((self.topic, &self.wanted)));
         let rng = self.clients.rng.fork();
         self.clients = Clients {
             finishing: self.clients.finishing,
+            accumulator: std::mem::take(&mut self.clients.accumulator),
+            epochs: std::mem::take(&mut self.clients.epochs),
             ..Clients::new(rng, &partitions, self.first, self.plan)
         };
+        self.add_wide_clients();
+    }
+
+    pub(super) fn add_wide_clients(&mut self) {
+        if !self.plan.has_wide_produces() {
+            return;
+        }
+        let partitions = self.partitions();
+        self.clients.accumulator.assign(&partitions, self.first);
+        for node in self.nodes() {
+            let roles: [Box<dyn Role>; 2] = [
+                Box::new(Sender::new(node)),
+                Box::new(Consumer::of_node(node, &partitions)),
+            ];
+            let clients = roles.map(|role| Client::new(role, self.clients.rng.odds(1, 2)));
+            self.clients.all.extend(clients);
+        }
     }
 
     pub(super) fn drive_clients(&mut self) -> Result<(), Violation> {
@@ -235,7 +270,7 @@ impl Cluster {
         let client = &mut self.clients.all[at];
         let (route, speaks_kafka) = (client.role.route(), client.speaks_kafka);
         let node = match (client.redirect.take(), route) {
-            (Some(leader), _) => leader,
+            (Some(node), _) | (_, Route::Node(node)) => node,
             (None, Route::LeaderOf(partition)) if !speaks_kafka => self.guess_leader(partition)?,
             (None, _) => *self.clients.rng.pick(&nodes),
         };
@@ -248,10 +283,11 @@ impl Cluster {
             self.accept(node, conn, KAFKA_LISTENER);
             let has_zstd = self.plan.compaction.is_some();
             let rack = self.clients.all[at].role.has_rack().then(|| self.plan.rack(node));
-            Box::new(
-                Kafka::new(self.clients.rng.fork(), &self.wanted.name, has_zstd)
-                    .in_rack(rack.unwrap_or_default()),
-            )
+            let topics = self
+                .client_topics()
+                .map(|(id, topic)| (id, topic.name.clone()))
+                .collect();
+            Box::new(Kafka::new(self.clients.rng.fork(), topics, has_zstd).in_rack(rack.unwrap_or_default()))
         } else {
             self.accept(node, conn, 0);
             // A Hello that names a shard moves the connection there.
@@ -268,13 +304,14 @@ impl Cluster {
             codec,
             inbox: Vec::new(),
             leads,
+            leads_expire_at: 0,
         })
     }
 
     /// Returns a connected client's role and context; `None` while the connection needs metadata.
     fn role(&mut self, at: usize) -> Option<(&mut dyn Role, Context<'_>)> {
         let epoch = match self.clients.all[at].role.route() {
-            Route::AnyNode => None,
+            Route::AnyNode | Route::Node(_) => None,
             Route::LeaderOf(partition) => {
                 self.visible_record(partition);
                 self.clients.epochs.get(&partition).copied()
@@ -286,6 +323,8 @@ impl Cluster {
             rng: &mut self.clients.rng,
             judge: &mut self.judge,
             summary: &mut self.summary,
+            accumulator: &mut self.clients.accumulator,
+            is_finishing: self.clients.finishing,
             now: self.now,
             plain: self.plan.plain,
             rots: self.rotting.is_some(),
@@ -297,11 +336,40 @@ impl Cluster {
         Some((client.role.as_mut(), cx))
     }
 
+    /// Has the client of a node find out again what that node leads.
+    fn refresh_leads(&mut self, at: usize) {
+        let client = &self.clients.all[at];
+        let expired = client
+            .connection
+            .as_ref()
+            .filter(|it| it.leads_expire_at <= self.now);
+        let Some(Route::Node(node)) = expired.map(|it| it.route) else {
+            return;
+        };
+        let (speaks_kafka, partitions) = (client.speaks_kafka, self.partitions());
+        let leads = Vec::from_iter(partitions.into_iter().filter_map(|partition| {
+            let epoch = self
+                .visible_record(partition)
+                .filter(|it| it.leader == Some(node))?
+                .leader_epoch;
+            Some(Leader {
+                partition,
+                node,
+                epoch,
+            })
+        }));
+        if let Some(connection) = &mut self.clients.all[at].connection {
+            connection.leads = (!speaks_kafka).then_some(leads);
+            connection.leads_expire_at = self.now + METADATA_AGE_NS;
+        }
+    }
+
     fn send_next(&mut self, at: usize) {
         self.clients.all[at].next_at = self.now + IDLE_NS;
         if self.clients.all[at].connection.is_none() {
             self.clients.all[at].connection = self.connect(at);
         }
+        self.refresh_leads(at);
         let call = self
             .role(at)
             .map_or(Some(Call::Metadata), |(role, mut cx)| role.call(&mut cx));
@@ -338,7 +406,11 @@ impl Cluster {
     }
 
     fn on_reply(&mut self, at: usize, reply: Reply) -> Result<(), Violation> {
-        let pause = self.clients.rng.between(0, 30) * MS;
+        let longest = match (self.clients.all[at].role.route(), &reply) {
+            (Route::Node(_), Reply::Produced(_) | Reply::Fetched(_)) => WIDE_PAUSE_MS,
+            _ => PAUSE_MS,
+        };
+        let pause = self.clients.rng.between(0, longest) * MS;
         let _time = tracing::debug_span!("client", us = self.now / 1000).entered();
         let next = match self.role(at) {
             Some((role, mut cx)) => role.on_reply(&mut cx, reply)?,
@@ -356,22 +428,25 @@ impl Cluster {
 
     /// Keeps the connection if its node leads the client's partition, and otherwise redirects the client to the leader.
     fn on_metadata(&mut self, at: usize, reply: Reply) -> Result<Next, Violation> {
-        let client = &mut self.clients.all[at];
-        let (partition, mut leaders) = match (client.role.route(), reply) {
-            (Route::LeaderOf(partition), Reply::Metadata(topic, leaders)) if topic == partition.topic => {
-                (partition, leaders)
-            }
-            (_, Reply::Failed(error)) if !error.retriable() => {
-                return Err(Violation(format!("Metadata fails with {error:?}")));
-            }
-            _ => return Ok(Next::Reconnect),
+        let mut leaders = match reply {
+            Reply::Metadata(leaders) => leaders,
+            other => return Err(Violation(format!("Metadata gets {other:?}"))),
         };
-        let latest = self.clients.epochs.get(&partition).copied().unwrap_or(0);
+        leaders.retain(|it| self.client_topics().any(|(id, _)| id == it.partition.topic));
         // Clients ignore metadata older than what they have seen (KIP-320).
-        let leader = leaders
-            .iter()
-            .find(|leader| leader.index == partition.index && leader.epoch >= latest)
-            .map(|leader| leader.node);
+        let is_current = |it: &Leader| self.clients.epochs.get(&it.partition) <= Some(&it.epoch);
+        let client = &mut self.clients.all[at];
+        let leader = match client.role.route() {
+            Route::LeaderOf(partition) => leaders
+                .iter()
+                .find(|it| it.partition == partition && is_current(it))
+                .map(|it| it.node),
+            Route::Node(node) => {
+                leaders.retain(is_current);
+                Some(node)
+            }
+            Route::AnyNode => None,
+        };
         let Some(connection) = client
             .connection
             .as_mut()

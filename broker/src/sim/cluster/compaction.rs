@@ -142,13 +142,6 @@ impl Cluster {
         self.judge.keyed.as_mut().expect("this run compacts")
     }
 
-    pub(super) fn partitions(&self) -> Vec<PartitionId> {
-        let topic = self.topic;
-        (0..self.wanted.partitions)
-            .map(|index| PartitionId { topic, index })
-            .collect()
-    }
-
     /// Changes topic settings. A controller failover may lose the request, so callers repeat it.
     pub(super) fn alter(&mut self, settings: &[(&str, String)]) {
         let request = Request::AlterTopic(AlterTopic {

@@ -23,6 +23,7 @@ use crate::core::metadata::topic::Topic;
 use crate::core::metadata::{Commit, MetadataError, MetadataStore, Transaction, Version};
 use crate::core::planner;
 use crate::core::security::registry::wire::Proposal;
+use crate::core::tuning::Tuning;
 use crate::core::wire::{Heartbeat, Update};
 use crate::protocol::native::balance::{BalanceRequest, BalanceStatus};
 use crate::protocol::native::{BrokerInfo, ControllerEpoch, NodeId, Request, Response};
@@ -54,6 +55,7 @@ pub(super) enum Outcome {
 }
 
 pub(super) struct Control {
+    tuning: Tuning,
     store: Memory,
     /// The store's topics, decoded on demand while there is no controller.
     stored: OnceCell<Vec<Topic>>,
@@ -88,8 +90,9 @@ fn settings() -> Settings {
 }
 
 impl Control {
-    pub(super) fn new(given: BTreeMap<String, String>) -> Control {
+    pub(super) fn new(tuning: Tuning, given: BTreeMap<String, String>) -> Control {
         Control {
+            tuning,
             given,
             store: Memory::default(),
             stored: OnceCell::new(),
@@ -144,7 +147,8 @@ impl Control {
         (self.store, self.stored) = (backup, OnceCell::new());
     }
 
-    /// Starts a new controller with the epoch after the last one in the store.
+    /// Starts a new controller with the epoch after the last one in the store. It stands in for the server's campaign,
+    /// which needs etcd's leases.
     pub(super) fn take_over(&mut self, now: Now, host: Option<NodeId>) {
         let last =
             fetch::<ControllerEpochRecord>(&self.store, CONTROLLER_EPOCH).expect("the store loses nothing");
@@ -168,7 +172,8 @@ impl Control {
             defaults: self.defaults.clone(),
             ..settings()
         };
-        let controller = Controller::new(settings, self.epoch, records, now, &mut out);
+        let controller =
+            Controller::with_tuning(settings, self.tuning.clone(), self.epoch, records, now, &mut out);
         let mut controller = controller.expect("the store loses nothing");
         controller.set_start_revision(since);
         if let Some(previous) = std::mem::replace(&mut self.host, host).filter(|it| Some(*it) != host) {

@@ -1,4 +1,6 @@
-//! A broker's control thread. It connects the real admin service and member with the shards, as the server does.
+//! A broker's control thread. It connects the real admin service and member with the shards.
+//!
+//! The server's own wiring waits on tokio and sockets, so this repeats it. Decisions belong in the core, where both share them.
 
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::io::sim::Crash;
@@ -10,7 +12,7 @@ use super::persisted::Admin;
 use super::{Cluster, MS, Process, SECOND, SimEvent};
 use crate::core::admin::Commands;
 use crate::core::command::{ControlCommand, ShardEvent};
-use crate::core::member::{Identity, Published};
+use crate::core::member::{Identity, Member, Published};
 use crate::core::message::{Message, SecurityEvent};
 use crate::core::metadata::boot::Boot;
 use crate::core::wire::Update;
@@ -57,11 +59,13 @@ impl Cluster {
             process.shared_stats(),
             &mut process.admin,
             &host.settings,
+            self.tuning.clone(),
         ));
         if !self.plan.reaches_peers() {
             session.member.stop_reaching_peers();
         }
         let damaged = ShardEvent::ReplicasFailed(process.failed_in_recovery.clone());
+        self.command_now(node, Member::first_commands(self.all_shards(node).len() as u16));
         self.on_shard_event(node, ShardId(0), damaged);
     }
 

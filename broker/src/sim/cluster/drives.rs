@@ -5,11 +5,11 @@ pub(super) mod scenario;
 use ringfence_engine::config::StoreConfig;
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::io::sim::{Crash, SimConfig, SimDisk};
-use ringfence_engine::recovery::{RecoverError, offline_store};
-use ringfence_engine::store::Store;
+use ringfence_engine::recovery::RecoverError;
 use ringfence_engine::types::Now;
 
 use super::{Cluster, Plan, process};
+use crate::core::drives::ShardStore;
 use crate::core::drives::identity::{Assignment, Content, Directory, DriveSet};
 use crate::core::space::{DiskSpace, Drive};
 
@@ -45,11 +45,14 @@ impl Bays {
         config: &StoreConfig,
         shards: u16,
         now: Now,
-    ) -> Result<(Vec<Store>, DiskSpace), RecoverError> {
+    ) -> Result<(Vec<ShardStore>, DiskSpace), RecoverError> {
         let count = disks.len() as u16;
         if count == 1 {
             return Ok((
-                process::recover(disks[0], config, shards, (0, 1), now)?,
+                process::recover(disks[0], config, shards, (0, 1), now)?
+                    .into_iter()
+                    .map(ShardStore::from)
+                    .collect(),
                 DiskSpace::default(),
             ));
         }
@@ -62,12 +65,15 @@ impl Bays {
                 id: self.set.id_of(drive.into()),
                 ..Drive::default()
             };
-            let own = match assignment.label {
-                Ok(_) => process::recover(disk, config, shards, (drive, count), now)?,
+            let own: Vec<ShardStore> = match assignment.label {
+                Ok(_) => process::recover(disk, config, shards, (drive, count), now)?
+                    .into_iter()
+                    .map(ShardStore::from)
+                    .collect(),
                 Err(outage) => {
                     state.outage.get_or_init(|| outage.to_string());
                     (0..shards / count)
-                        .map(|_| offline_store(config.clone()))
+                        .map(|_| ShardStore::DriveOffline(config.clone()))
                         .collect()
                 }
             };

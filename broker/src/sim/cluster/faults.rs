@@ -182,7 +182,11 @@ impl Cluster {
     }
 
     fn move_partition(&mut self) {
-        self.move_partition_of(self.wanted.name.clone(), self.wanted.replication_factor);
+        let topic = match self.side_topics.is_empty() || self.rng.odds(1, 2) {
+            true => &self.wanted,
+            false => &self.rng.pick(&self.side_topics).1,
+        };
+        self.move_partition_of(topic.name.clone(), topic.replication_factor);
     }
 
     pub(super) fn move_partition_of(&mut self, topic: String, replication_factor: u16) {

@@ -27,7 +27,7 @@ use members::{Member, Next, Owners};
 pub use scenarios::Transactions;
 pub(super) use transactions::{SMALL_CLEANER_BYTES, first_producer_epoch};
 
-/// The offsets topic has one partition here, so that every fault of its replicas hits every group.
+/// The partition of the offsets topic that faults are aimed at. In most runs it is the only one.
 const OFFSETS: PartitionId = PartitionId {
     topic: TopicId([99; 16]),
     index: 0,
@@ -125,7 +125,7 @@ impl GroupRun<'_> {
 
     fn create_offsets_topic(&mut self) -> Result<(), Violation> {
         let mut topic = coordinator::topic::creation(crate::settings::OFFSETS_TOPIC, 3);
-        topic.partitions = 1;
+        topic.partitions = self.cluster.plan.offsets_partitions();
         self.create_topic(topic, OFFSETS.topic)
     }
 
@@ -146,6 +146,13 @@ impl GroupRun<'_> {
             self.cluster.run_for(100 * MS)?;
         }
         Ok(())
+    }
+
+    fn partition_of(&self, group: &str) -> PartitionId {
+        PartitionId {
+            index: coordinator::topic::index_of(group, self.cluster.plan.offsets_partitions()),
+            ..OFFSETS
+        }
     }
 
     fn leader(&self, partition: PartitionId) -> Option<u32> {
@@ -255,7 +262,10 @@ impl GroupRun<'_> {
     }
 
     fn send(&mut self, number: usize) {
-        let target = self.clients[number].member.target();
+        let member = &self.clients[number].member;
+        let target = member
+            .group()
+            .map_or(member.target(), |group| self.partition_of(&group));
         if std::mem::replace(&mut self.clients[number].target, target) != target {
             self.disconnect(number, 0);
         }

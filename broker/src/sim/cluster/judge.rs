@@ -4,6 +4,7 @@
 mod deletions;
 mod requests;
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::batch::Record;
@@ -219,11 +220,7 @@ impl Cluster {
         self.note_late_joins();
         let mut settings = self.wanted.settings.iter();
         let memory = settings.any(|setting| setting.key == "durability" && setting.value == "memory");
-        for index in 0..self.wanted.partitions {
-            let at = PartitionId {
-                topic: self.topic,
-                index,
-            };
+        for at in self.partitions() {
             let Some(record) = self.record(at) else { continue };
             self.judge.recorded(at, &record)?;
             self.check_joined(at, &record)?;
@@ -266,9 +263,7 @@ impl Cluster {
     }
 
     fn in_any_isr(&self) -> BTreeSet<u32> {
-        let topic = self.topic;
-        let records =
-            (0..self.wanted.partitions).filter_map(|index| self.record(PartitionId { topic, index }));
+        let records = self.partitions().into_iter().filter_map(|at| self.record(at));
         records.flat_map(|record| complete_replicas(&record)).collect()
     }
 
@@ -340,12 +335,13 @@ impl Cluster {
                 .process
                 .as_ref()
                 .and_then(|process| process.view(at));
-            tracing::debug!(us = self.now / 1000, at.index, node, record.leader, ?record.isr, ?view, "replica");
+            tracing::debug!(us = self.now / 1000, %at, node, record.leader, ?record.isr, ?view, "replica");
         }
     }
 
     pub(super) fn check_start(&self, id: PartitionId, node: u32, start: u64) -> Result<(), Violation> {
-        let has_retention = self.plan.retains() || self.judge.requests.allows_expiry();
+        let has_retention =
+            id.topic == self.topic && (self.plan.retains() || self.judge.requests.allows_expiry());
         let checked = self
             .judge
             .deletions
@@ -360,11 +356,8 @@ impl Cluster {
         let is_fit = |cluster: &Cluster, node: &u32| {
             !cluster.data_lost.contains(node) && cluster.rotting != Some(*node)
         };
-        for index in 0..self.wanted.partitions {
-            let id = PartitionId {
-                topic: self.topic,
-                index,
-            };
+        let mut disks = BTreeMap::new();
+        for id in self.partitions() {
             let (committed, record) = (self.judge.committed(id), self.record(id));
             let has_voters = record.as_ref().is_some_and(PartitionRecord::has_voters);
             let in_sync = record.map_or(Vec::new(), |record| record.isr);
@@ -377,9 +370,14 @@ impl Cluster {
                     .filter(|_| host.session.is_some())
                     .map(|process| &process.disk);
                 let Some(disk) = disk else { continue };
-                let mut disk = disk.clone().crash(Crash::Power, self.now);
-                disk.clear_faults();
-                let mut found = Recovered::new(node, host.settings.shards, disk)?;
+                let found = match disks.entry(node) {
+                    Entry::Occupied(known) => known.into_mut(),
+                    Entry::Vacant(entry) => {
+                        let mut disk = disk.clone().crash(Crash::Power, self.now);
+                        disk.clear_faults();
+                        entry.insert(Recovered::new(node, host.settings.shards, disk)?)
+                    }
+                };
                 copies.push((node, found.read_log(id, committed)?));
             }
             self.summary.inspected += copies.len() as u64;
@@ -494,7 +492,8 @@ impl Cluster {
         let numbered = offsets
             .zip(&records)
             .filter(|(_, it)| it.value.is_some() || !self.judge.accepts_unnumbered);
-        for (expected, (offset, record)) in (self.first + start - skipped..).zip(numbered) {
+        let first = if id.topic == self.topic { self.first } else { 0 };
+        for (expected, (offset, record)) in (first + start - skipped..).zip(numbered) {
             let found = record.value.and_then(number);
             self.judge.refusals.check(id, record.value)?;
             // Each record is written once, in order.

@@ -42,9 +42,11 @@ mod scenarios;
 mod settings;
 mod shared_damage;
 mod sickness;
+mod side_topics;
 mod stale;
 mod store;
 mod succession;
+mod thresholds;
 mod tiering;
 mod topology;
 mod two_restored;
@@ -59,7 +61,6 @@ use ringfence_engine::io::rng::Rng;
 use ringfence_engine::io::sim::{Crash, SimConfig, SimDisk};
 use ringfence_engine::io::{ConnId, NetEvent, Socket};
 use ringfence_engine::recovery::RecoverError;
-use ringfence_engine::store::Store;
 use ringfence_engine::types::{Now, PartitionId, ShardId, TopicId};
 
 pub use compaction::{Compaction, EXERCISED};
@@ -86,12 +87,14 @@ use store::StoreOperator;
 
 use crate::client::client_hello;
 use crate::core::controller::Event as ControlEvent;
+use crate::core::drives::ShardStore;
 use crate::core::event::Event;
 use crate::core::metadata::Transaction;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata_cache::NodeInfo;
 use crate::core::stats::TruncationKind;
+use crate::core::tuning::Tuning;
 use crate::core::wire::{Heartbeat, Update};
 use crate::protocol::native::{BrokerInfo, ClusterId, CreateTopic, NodeId, Request};
 use crate::settings::HostPort;
@@ -201,6 +204,8 @@ struct Cluster {
     bucket: tiering::Bucket,
     /// The definition of the clients' topic.
     wanted: CreateTopic,
+    side_topics: Vec<(TopicId, CreateTopic)>,
+    tuning: Tuning,
     /// The topic's current id, whether it existed at the last tick, and the number of its first record.
     topic: TopicId,
     topic_exists: bool,
@@ -242,6 +247,7 @@ pub fn run(plan: Plan) -> Result<Summary, Violation> {
         cluster.run_replication()?;
     }
     cluster.summary.simulated_ns = cluster.now;
+    cluster.summary.crossings = thresholds::crossings(plan, &cluster.tuning);
     Ok(cluster.summary)
 }
 
@@ -287,9 +293,8 @@ impl Cluster {
         let nodes: Vec<u32> = (1..=condition.map_or(count, |it| it.zones.len() as u32)).collect();
         let (mut wanted, environment) = (settings::topic(&mut rng, plan), Environment::new(plan));
         environment.adapt(&mut wanted);
-        let partitions: Vec<PartitionId> = (0..wanted.partitions)
-            .map(|index| PartitionId { topic: TOPIC, index })
-            .collect();
+        let (side_topics, tuning) = (side_topics::draw(plan, &mut wanted), thresholds::draw(plan));
+        let partitions = Vec::from_iter(side_topics::partitions_of((TOPIC, &wanted)));
         let hosts = nodes.iter().map(|node| {
             let host = Host {
                 generation: 0,
@@ -325,6 +330,7 @@ impl Cluster {
             hosts,
             network: Network::new(rng.fork(), condition.map(|it| it.topology())),
             control: Control::new(
+                tuning.clone(),
                 tiering::broker_settings(plan)
                     .map(|(key, value)| (key.to_owned(), value.to_owned()))
                     .collect(),
@@ -334,6 +340,8 @@ impl Cluster {
             sickness: Sickness::new(plan),
             bucket: tiering::Bucket::new(plan),
             wanted,
+            side_topics,
+            tuning,
             topic: TOPIC,
             topic_exists: false,
             first: 0,
@@ -357,6 +365,7 @@ impl Cluster {
             rng,
         };
         cluster.judge.rewinds = plan.is_tiered() && plan.scenario != Some(Scenario::Tiered);
+        cluster.add_wide_clients();
         nodes.iter().for_each(|node| cluster.start(*node));
         cluster.schedule(0, SimEvent::TakeOver);
         cluster.schedule(TICK_NS, SimEvent::Tick);
@@ -403,6 +412,7 @@ impl Cluster {
         self.variety.reconfigure(&mut host.settings);
         let resize_journal = self.environment.limits.apply(node, &mut host.settings);
         host.generation += 1;
+        // The sizes are tiny, so that a short run wraps the journal and rolls segments.
         let config = StoreConfig {
             journal_file_bytes: host.settings.journal_file_bytes,
             journal_files: 8,
@@ -413,7 +423,9 @@ impl Cluster {
             dirty_bytes: 1 << 20,
             write_back_bytes: 16 << 10,
             delete_delay_ms: 100,
+            // The storage simulator has the stalls that last long enough for refusals.
             stall_ns: 0,
+            // It would find nothing without bit rot, and take most of the run's time.
             scrub_bytes_per_second: if self.rotting.is_some() { 16 << 20 } else { 0 },
             scrub_interval_ms: 400,
             mark_ns: if self.plan.has_large_hosts() {
@@ -438,28 +450,14 @@ impl Cluster {
             }
             recovered => recovered.expect("a healthy disk"),
         };
-        // As the server does. Half of the seeds stand for a broker with so many partitions that the check comes too late;
-        // not with compaction, whose judge looks for leftover files.
-        if self.plan.seed.is_multiple_of(2) || self.plan.compaction.is_some() {
-            stores.iter_mut().for_each(Store::check_files);
-        }
-        if let Some(keyed) = &self.judge.keyed {
-            stores
-                .iter_mut()
-                .for_each(|store| store.set_cleaner_memory(keyed.profile.map_bytes));
-        }
-        if self.plan.transactions.is_some() && self.plan.seed % 8 >= 4 {
-            stores
-                .iter_mut()
-                .for_each(|store| store.set_cleaner_memory(groups::SMALL_CLEANER_BYTES));
-        }
+        let mut recovered = Vec::from_iter(stores.iter_mut().map(ShardStore::recovered));
         if self.plan.has_large_hosts() {
-            process::share_drives(&mut stores, self.plan.drives(), self.plan.seed);
+            process::share_drives(&mut recovered, self.plan.drives(), self.plan.seed);
         }
-        stores.extend(
-            (0..host.settings.connection_shards)
-                .map(|_| ringfence_engine::recovery::offline_store(config.clone())),
-        );
+        for store in recovered.into_iter().flatten() {
+            process::prepare(store, self.plan, self.judge.keyed.as_ref());
+        }
+        stores.extend((0..host.settings.connection_shards).map(|_| ShardStore::Absent(config.clone())));
         let info = NodeInfo {
             cluster: ClusterId([3; 16]),
             node: NodeId(node),
@@ -488,11 +486,8 @@ impl Cluster {
             &info,
             config,
             &host.persisted,
+            self.tuning.clone(),
         ));
-        process.tune_tier(tiering::TUNING);
-        if self.plan.slices_requests() {
-            process.slice_requests();
-        }
         process.set_first_producer_epoch(groups::first_producer_epoch(self.plan.seed));
         self.schedule(ready, SimEvent::Up { node, generation });
     }
@@ -577,6 +572,25 @@ impl Cluster {
         self.control.topics(self.now_at(0))
     }
 
+    /// The topics of the producers and consumers, beginning with the main one.
+    fn client_topics(&self) -> impl Iterator<Item = (TopicId, &CreateTopic)> {
+        std::iter::once((self.topic, &self.wanted))
+            .chain(self.side_topics.iter().map(|(id, topic)| (*id, topic)))
+    }
+
+    /// Of those topics.
+    fn partitions(&self) -> Vec<PartitionId> {
+        self.client_topics()
+            .flat_map(side_topics::partitions_of)
+            .collect()
+    }
+
+    /// Those that the controller does not have.
+    fn missing_topics(&self) -> impl Iterator<Item = (TopicId, &CreateTopic)> {
+        self.client_topics()
+            .filter(|&(topic, _)| self.record(PartitionId { topic, index: 0 }).is_none())
+    }
+
     fn record(&self, partition: PartitionId) -> Option<PartitionRecord> {
         self.control.record(self.now_at(0), partition)
     }
@@ -605,7 +619,8 @@ impl Cluster {
         self.flush_controller();
     }
 
-    /// Creates the clients' topic, and recreates it after a deletion.
+    /// Creates the clients' topics, and recreates the main one after a deletion. The judge has to know their ids, so the
+    /// controller does not get to adjust them as it does in the server.
     fn ensure_topic(&mut self, now: Now) {
         let (topic, index) = (self.topic, 0);
         let is_there = self.record(PartitionId { topic, index }).is_some();
@@ -615,9 +630,8 @@ impl Cluster {
             self.judge.requests.on_new_topic();
         }
         self.topic_exists = is_there;
-        if !is_there {
-            let request = Request::CreateTopic(self.wanted.clone());
-            self.control.administer(now, request, self.topic);
+        for (id, topic) in Vec::from_iter(self.missing_topics().map(|(id, topic)| (id, topic.clone()))) {
+            self.control.administer(now, Request::CreateTopic(topic), id);
         }
     }
 
@@ -912,8 +926,7 @@ impl Cluster {
             }
         }
         // With many shards, each partition has connections of its own.
-        let allowed =
-            MAX_IDLE_MESSAGES.max(MAX_IDLE_MESSAGES_PER_PARTITION * u64::from(self.wanted.partitions));
+        let allowed = MAX_IDLE_MESSAGES.max(MAX_IDLE_MESSAGES_PER_PARTITION * self.partitions().len() as u64);
         let shards = self
             .hosts
             .values()
@@ -946,8 +959,11 @@ impl Cluster {
                 })?;
                 Some(format!("partition {problem}: {:?}", topic.partitions[problem]))
             });
-            let problem =
-                problem.or_else(|| self.topics().is_empty().then(|| "there is no topic".to_owned()));
+            let problem = problem.or_else(|| {
+                self.missing_topics()
+                    .next()
+                    .map(|(_, it)| format!("there is no topic {}", it.name))
+            });
             // The partition records look healthy until the controller learns of a restart.
             let absent = self
                 .hosts

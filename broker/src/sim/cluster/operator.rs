@@ -14,7 +14,7 @@ use super::{CONVERGENCE_NS, Cluster, MS};
 use crate::core::controller::Event as ControlEvent;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata_cache::NodeInfo;
-use crate::protocol::native::{BrokerInfo, ElectRequest, ElectionKind, Request};
+use crate::protocol::native::{BrokerInfo, CreateTopic, ElectRequest, ElectionKind, Request};
 use crate::sim::Violation;
 
 /// A copy of a data directory: a snapshot if its broker was running.
@@ -131,9 +131,10 @@ impl Cluster {
 }
 
 fn records(cluster: &Cluster) -> impl Iterator<Item = (PartitionId, PartitionRecord)> {
-    let topic = cluster.topic;
-    let partitions = (0..cluster.wanted.partitions).map(move |index| PartitionId { topic, index });
-    partitions.filter_map(|at| Some((at, cluster.record(at)?)))
+    cluster
+        .partitions()
+        .into_iter()
+        .filter_map(|at| Some((at, cluster.record(at)?)))
 }
 
 /// Whether the backup has no stray partitions, and every partition has a complete, healthy replica elsewhere.
@@ -189,17 +190,19 @@ fn await_recovery(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
 /// Requests unclean elections for partitions without a candidate. A backup from before the last start is known to be
 /// stale, so if its broker was the last ISR member, only an operator can elect a leader.
 fn elect_abandoned(cluster: &mut Cluster) {
-    let abandoned = records(cluster).filter(|(_, record)| record.has_no_candidate());
-    let partitions: Vec<u32> = abandoned.map(|(at, _)| at.index).collect();
-    if !partitions.is_empty() {
-        let request = Request::Elect(ElectRequest {
+    let request = |(id, topic): (TopicId, &CreateTopic)| {
+        let abandoned = records(cluster).filter(|(at, record)| at.topic == id && record.has_no_candidate());
+        let partitions: Vec<u32> = abandoned.map(|(at, _)| at.index).collect();
+        (!partitions.is_empty()).then(|| ElectRequest {
             kind: ElectionKind::Unclean,
-            topic: cluster.wanted.name.clone(),
+            topic: topic.name.clone(),
             partitions,
-        });
+        })
+    };
+    for request in Vec::from_iter(cluster.client_topics().filter_map(request)) {
         cluster
             .control
-            .administer(cluster.now_at(0), request, TopicId::default());
+            .administer(cluster.now_at(0), Request::Elect(request), TopicId::default());
         cluster.flush_controller();
     }
 }
@@ -226,7 +229,13 @@ fn start_clone(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
         host: format!("clone-{node}"),
         ..original.clone()
     };
-    let mut session = BrokerSession::join(identity, Vec::new(), &mut admin, &host.settings);
+    let mut session = BrokerSession::join(
+        identity,
+        Vec::new(),
+        &mut admin,
+        &host.settings,
+        cluster.tuning.clone(),
+    );
     let heartbeat = session.next_heartbeat(cluster.now, 0, &mut admin);
     let (from, heartbeat) = heartbeat.expect("the first heartbeat is due at once");
     cluster.control.on_heartbeat(now, from, heartbeat);

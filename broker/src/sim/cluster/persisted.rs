@@ -3,10 +3,10 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use ringfence_engine::store::Store;
 use ringfence_engine::types::ShardId;
 
 use crate::core::admin::AdminService;
+use crate::core::drives::ShardStore;
 use crate::core::features::incarnation_id;
 use crate::core::metadata::boot::{Boot, Start, boot};
 use crate::core::metadata::catalog::{Catalog, PRODUCER_BLOCK};
@@ -69,7 +69,7 @@ impl PersistedState {
     }
 
     /// Starts the incarnation `node.generation`.
-    pub(super) fn boot(&self, node: &NodeInfo, config: &Config, stores: &[Store]) -> (Boot, Admin) {
+    pub(super) fn boot(&self, node: &NodeInfo, config: &Config, stores: &[ShardStore]) -> (Boot, Admin) {
         let mut store = LocalStore(Rc::clone(&self.store));
         let start = Start {
             fresh_id: node.cluster.0,
@@ -81,6 +81,7 @@ impl PersistedState {
         let defaults = config.topic_defaults.clone();
         let mut catalog = Catalog::new(store, node.node.0, boot.epoch, defaults, TopicLimits::default());
         let last_shutdown = catalog.last_shutdown().expect("memory does not fail");
+        // The server asks the same on each shard's own thread.
         for (shard, store) in (0..).zip(stores) {
             if last_shutdown.has_changed(store, ShardId(shard), node.shards) {
                 catalog.mark_unverified().expect("memory does not fail");

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use ringfence_engine::io::rng::Rng;
+
 use super::conditions::Condition;
 use super::{Compaction, Scenario, Transactions};
 
@@ -36,6 +38,10 @@ pub struct Plan {
     has_hosted_controller: bool,
     has_large_hosts: bool,
     slices_requests: bool,
+    pub(super) has_small_thresholds: bool,
+    /// Every broker has several owners and some connection shards.
+    pub(super) has_server_layout: bool,
+    is_wide: bool,
     pub(super) has_share_group: bool,
     has_tiering: bool,
 }
@@ -62,6 +68,9 @@ impl Plan {
             has_hosted_controller: false,
             has_large_hosts: false,
             slices_requests: false,
+            has_small_thresholds: false,
+            has_server_layout: false,
+            is_wide: false,
             has_share_group: false,
             has_tiering: false,
         }
@@ -173,12 +182,34 @@ impl Plan {
         self
     }
 
+    /// Lets the seed decide, each on its own, whether random faults meet small thresholds (1 of 2), the shards of a real server
+    /// (1 of 3), and several topics with requests that span them (1 of 3).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_scale(mut self) -> Plan {
+        let mut rng = Rng::new(self.seed.rotate_left(37) ^ 0x5ca1e);
+        if self.is_random() && !self.plain {
+            [self.has_small_thresholds, self.has_server_layout, self.is_wide] =
+                [2, 3, 3].map(|it| rng.odds(1, it));
+        }
+        self
+    }
+
+    pub(super) fn has_wide_produces(&self) -> bool {
+        self.is_wide && !self.groups && self.compaction.is_none()
+    }
+
+    /// With one, every fault of its replicas hits every group.
+    pub(super) fn offsets_partitions(&self) -> u32 {
+        1 + u32::from(self.is_wide && self.transactions.is_none())
+    }
+
     pub(super) fn slices_requests(&self) -> bool {
         self.slices_requests
     }
 
     pub(super) fn has_large_hosts(&self) -> bool {
-        self.has_large_hosts || self.scenario == Some(Scenario::ManyShards)
+        self.has_large_hosts || self.has_server_layout || self.scenario == Some(Scenario::ManyShards)
     }
 
     pub(super) fn hosts_controller(&self) -> bool {
@@ -327,6 +358,9 @@ pub struct Summary {
     pub faults: BTreeMap<&'static str, u64>,
     /// Counters of the cleaners and of the resyncs, repairs and scans around them.
     pub cleaning: BTreeMap<&'static str, u64>,
+    /// How often each threshold of the core was crossed. A 0 is listed if seeds of this mode have to cross that one.
+    #[doc(hidden)]
+    pub crossings: BTreeMap<&'static str, u64>,
     /// Simulated nanoseconds.
     pub simulated_ns: u64,
 }

@@ -11,15 +11,20 @@ use ringfence_engine::scheduler::DeviceQueue;
 use ringfence_engine::store::{PartitionView, Store};
 use ringfence_engine::types::{Now, PartitionId, ShardId};
 
+use super::compaction::Keyed;
 use super::persisted::{Admin, PersistedState};
+use super::{Plan, groups};
+use crate::core::budget::Budgets;
+use crate::core::drives::ShardStore;
 use crate::core::event::{Event, Outbox};
 use crate::core::metadata::boot::Boot;
 use crate::core::metadata::drives::DriveIds;
 use crate::core::metadata::shutdown::StoppedLogs;
 use crate::core::metadata_cache::NodeInfo;
-use crate::core::shard::Shard;
+use crate::core::shard::{NodeResources, Shard};
 use crate::core::stats::ShardStats;
-use crate::settings::Config;
+use crate::core::tuning::Tuning;
+use crate::settings::{BrokerSettings, Config};
 use crate::sim::shared_disk::{self, ShardPort};
 
 /// Recovers a store for each of the node's `shards` that is on `drive` of `drives`, however many the disk had before.
@@ -46,14 +51,32 @@ pub(super) fn recover(
     (drive..shards).step_by(drives.into()).map(store).collect()
 }
 
-/// As the server does. The space counts as ample even while a disk is full.
-pub(super) fn share_drives(stores: &mut [Store], drives: u16, seed: u64) {
+/// The server's steps between recovery and serving, with the sizes of this run.
+pub(super) fn prepare(store: &mut Store, plan: Plan, keyed: Option<&Keyed>) {
+    // Half of the seeds stand for a broker with so many partitions that the check comes too late; not with compaction,
+    // whose judge looks for leftover files.
+    if plan.seed.is_multiple_of(2) || plan.compaction.is_some() {
+        store.check_files();
+    }
+    if let Some(keyed) = keyed {
+        store.set_cleaner_memory(keyed.profile.map_bytes);
+    }
+    if plan.transactions.is_some() && plan.seed % 8 >= 4 {
+        store.set_cleaner_memory(groups::SMALL_CLEANER_BYTES);
+    }
+}
+
+/// The server samples the free space, and can be out of date. So here it counts as ample even while a disk is full. Runs
+/// without this stand for a disk with little space, where first writes wait for their files.
+pub(super) fn share_drives(stores: &mut [Option<&mut Store>], drives: u16, seed: u64) {
     let queues = Vec::from_iter((0..drives).map(|_| DeviceQueue::default()));
     let budget = [200, 5_000][seed as usize / 17 % 2] * stores.len() as u64;
     for (store, queue) in stores.iter_mut().zip(queues.iter().cycle()) {
         queue.set_small_writes_per_second(budget);
-        store.share_device(queue.clone());
-        store.set_ample_space(true);
+        if let Some(store) = store {
+            store.share_device(queue.clone());
+            store.set_ample_space(true);
+        }
     }
 }
 
@@ -98,23 +121,20 @@ pub(super) struct Process {
 impl Process {
     pub(super) fn new(
         (disk, other_disks): (SimDisk, Vec<SimDisk>),
-        stores: Vec<Store>,
+        stores: Vec<ShardStore>,
         info: &NodeInfo,
         config: &Config,
         persisted: &PersistedState,
+        tuning: Tuning,
     ) -> Process {
         let (boot, admin) = persisted.boot(info, config, &stores);
-        let failed_in_recovery = stores.iter().flat_map(Store::fenced_partitions).collect();
+        let budgets = Budgets::new(BrokerSettings::of(&info.settings).memory);
+        let resources = NodeResources::new(info.clone(), config.limits.clone(), stores.len() as u16, budgets)
+            .with_tuning(tuning);
         let cores = (0..).zip(stores).map(|(id, store)| {
             let stats = Arc::new(ShardStats::default());
             Core {
-                shard: Shard::new(
-                    ShardId(id),
-                    info.clone(),
-                    config.limits.clone(),
-                    store,
-                    Arc::clone(&stats),
-                ),
+                shard: Shard::new(ShardId(id), store, Arc::clone(&stats), resources.clone()),
                 stats,
                 out: Outbox::default(),
                 message_at: 0,
@@ -123,14 +143,18 @@ impl Process {
                 wake: OnceCell::new(),
             }
         });
+        let cores = Vec::from_iter(cores);
         Process {
             disk,
             other_disks,
             drive_ids: DriveIds::of(&info.space),
             boot,
             admin,
-            failed_in_recovery,
-            cores: cores.collect(),
+            failed_in_recovery: cores
+                .iter()
+                .flat_map(|core| core.shard.failed_replicas())
+                .collect(),
+            cores,
             owners: info.shards,
             connections: 0,
         }
@@ -266,18 +290,6 @@ impl Process {
         self.cores
             .iter_mut()
             .for_each(|core| core.shard.set_first_producer_epoch(epoch));
-    }
-
-    pub(super) fn tune_tier(&mut self, tuning: crate::core::tier::Tuning) {
-        self.cores
-            .iter_mut()
-            .for_each(|core| core.shard.tune_tier(tuning));
-    }
-
-    pub(super) fn slice_requests(&mut self) {
-        self.cores
-            .iter_mut()
-            .for_each(|core| core.shard.set_request_slice(1));
     }
 
     pub(super) fn suspects(&self) -> Vec<PartitionId> {

@@ -1,6 +1,6 @@
 //! Scripted timelines for states that random faults rarely reach. The seed determines the timing between the steps.
 //!
-//! The timelines of `docs/internals/fault-coverage.md` that need no whole cluster drive a single leader, follower or
+//! The timelines of `tests/tests/cluster_canaries.rs` that need no whole cluster drive a single leader, follower or
 //! election (`tests/cluster_canaries.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};

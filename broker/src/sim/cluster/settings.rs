@@ -89,6 +89,7 @@ impl Variety {
             shards = *self.rng.pick(match self.plan.scenario {
                 Some(Scenario::ManyShards) => &[64, 64, 64, 24],
                 Some(Scenario::Drives) => &[1, 1, 1, 2],
+                _ if self.plan.has_server_layout => &[2, 2, 3, 4],
                 _ => &[1, 2, 2, 3],
             });
             journal_blocks = *self.rng.pick(&[65, 129]);
@@ -126,7 +127,9 @@ impl Variety {
         let config = Config::from_layers(&[Layer::flags(flags.collect())]).expect("good settings");
         NodeSettings {
             shards: shards * self.plan.drives(),
-            connection_shards: if self.plan.has_large_hosts() {
+            connection_shards: if self.plan.has_server_layout {
+                *self.rng.pick(&[1, 2, 4])
+            } else if self.plan.has_large_hosts() {
                 *self.rng.pick(&[0, 1, 3])
             } else {
                 0

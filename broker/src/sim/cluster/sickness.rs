@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::io::fault::{Fault, FaultKind, When};
 use ringfence_engine::io::rng::Rng;
-use ringfence_engine::types::{PartitionId, TopicId};
+use ringfence_engine::types::TopicId;
 
 use super::{Cluster, MS, Plan, SECOND};
 use crate::protocol::native::{AlterTopic, Request, Setting};
@@ -160,15 +160,8 @@ fn set_commit_rule(cluster: &mut Cluster, value: Option<&str>) {
 impl Cluster {
     /// Describes a partition whose voters differ, which a full ISR does not rule out.
     pub(super) fn lagging_voter(&self) -> Option<String> {
-        let topic = self.topics().into_iter().find(|topic| topic.id == self.topic)?;
-        let mut with_voters = (0..)
-            .zip(&topic.partitions)
-            .filter(|(_, record)| record.has_voters());
-        with_voters.find_map(|(index, record)| {
-            let at = PartitionId {
-                topic: topic.id,
-                index,
-            };
+        self.partitions().into_iter().find_map(|at| {
+            let record = self.record(at).filter(|it| it.has_voters())?;
             let view = |node: &u32| self.hosts[node].process.as_ref()?.view(at);
             let ends = BTreeSet::from_iter(record.isr.iter().map(|node| {
                 view(node).map(|it| ((it.log_end > it.log_start).then_some(it.epoch), it.durable_end))

@@ -4,7 +4,7 @@
 //! acted. The others may be down, and may know more. The judge allows no loss.
 
 use ringfence_engine::io::rng::Rng;
-use ringfence_engine::types::{PartitionId, TopicId};
+use ringfence_engine::types::TopicId;
 
 use super::environment::Workload;
 use super::{Cluster, Plan, Process};
@@ -98,12 +98,9 @@ pub(super) fn restore(workload: &mut impl Workload, backup: Backup) -> Result<()
     cluster.isolated.clear();
     // No heartbeat is lost meanwhile.
     let healed = std::mem::replace(&mut cluster.healed, true);
-    let at = PartitionId {
-        topic: cluster.topic,
-        index: 0,
-    };
+
     workload.expect("the restore is noticed", |cluster| {
-        let stays = cluster.record(at).is_some() || cluster.plan.groups;
+        let stays = cluster.missing_topics().next().is_none() || cluster.plan.groups;
         stays && cluster.control.live() > 0 && cluster.partition_epochs().min() >= floor
     })?;
     let cluster = workload.cluster();
@@ -152,9 +149,8 @@ impl Cluster {
             topics.iter().all(|topic| known(topic) == Some(recoveries(topic)))
         };
         let witnesses: Vec<bool> = witnesses.map(is_known).collect();
-        let is_settled = self.topic_exists
-            && topics.iter().any(|topic| topic.id == self.topic)
-            && self.control.deletions() == 0;
+        let is_settled =
+            self.topic_exists && self.missing_topics().next().is_none() && self.control.deletions() == 0;
         is_settled && self.data_lost.is_empty() && !witnesses.is_empty() && !witnesses.contains(&false)
     }
 

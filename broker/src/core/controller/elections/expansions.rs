@@ -9,10 +9,9 @@ use ringfence_engine::types::PartitionId;
 
 use super::{ChunkId, Context, IsrChange, IsrRequest, MS, chunk_of};
 use crate::core::metadata::records::CHUNK;
+use crate::core::tuning::Threshold;
 
 const MAX_WAIT_NS: u64 = 2_000 * MS;
-/// A chunk does not wait for this many partitions or fewer.
-const STRAGGLERS: usize = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct Expansions {
@@ -89,5 +88,5 @@ fn should_wait<'a>(
             Some(_) => return false,
         }
     }
-    expected > STRAGGLERS
+    cx.tuning.is_crossed(Threshold::Stragglers, expected)
 }

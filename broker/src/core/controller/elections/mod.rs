@@ -30,6 +30,7 @@ use super::heartbeats::Sessions;
 use super::restored::RestoreState;
 use super::{ChunkId, ControllerMetrics, MS, Settings, StoredTopic, chunk_of};
 use crate::core::metadata::records::PartitionRecord;
+use crate::core::tuning::Tuning;
 use crate::core::wire::{IsrChange, IsrRequest};
 use crate::protocol::native::{ElectionKind, NodeId};
 use crate::settings::TopicSettings;
@@ -41,6 +42,7 @@ pub(super) struct Context<'a> {
     pub(super) term: Term,
     pub(super) term_age_ns: u64,
     pub(super) settings: &'a Settings,
+    pub(super) tuning: &'a Tuning,
     pub(super) topics: &'a BTreeMap<TopicId, StoredTopic>,
     pub(super) restore: &'a RestoreState,
     pub(super) brokers: &'a mut Brokers,

@@ -1,6 +1,7 @@
 //! Controller failover at every step of each operation, and the next controller's takeover.
 
 use super::*;
+use crate::core::tuning::Threshold;
 
 /// An operation on a cluster of four nodes, of which 1 to 3 have the topic `t`.
 struct Story {
@@ -375,7 +376,7 @@ fn slow_loading_does_not_use_up_the_brokers_time() {
 #[test]
 fn a_failover_of_many_topics_is_decided_over_several_steps() {
     let mut rig = Rig::new(3);
-    for number in 0..crate::core::controller::writes::CHUNKS_PER_STEP + 50 {
+    for number in 0..rig.controller.tuning.limit(Threshold::DecidedChunks) + 50 {
         rig.call(create(&format!("t{number}"), 1, &[]));
     }
     rig.run(3);

@@ -39,7 +39,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::ShardId;
 use smallvec::SmallVec;
 
-use self::sliced::{SLICE_BYTES, SlicedResponse};
+use self::sliced::SlicedResponse;
 use super::Context;
 use super::connections::Listener;
 use super::operation::{Operation, OperationResult, ReplyTo};
@@ -48,12 +48,13 @@ use crate::core::call::Seq;
 use crate::core::group::GroupConfig;
 use crate::core::listener::Incoming;
 use crate::core::message::{AdminCall, Message, SecurityCall};
-use crate::core::metadata_cache::NodeInfo;
+use crate::core::metadata_cache::MetadataCache;
 use crate::core::quota::Resource;
 use crate::core::scenario::Armed;
 use crate::core::security::Access;
 use crate::core::table::Table;
 use crate::core::traffic::Account;
+use crate::core::tuning::Threshold;
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::{
     self, DecodedRequest, Request, RequestError, RequestHeader, ResponseEncoder, Spares,
@@ -75,8 +76,6 @@ const ITEM_WITH_RESPONSE_BYTES: usize = 256;
 const MIN_ITEMS: usize = 1 << 15;
 /// The maximum number of operations of one request that the control thread has at a time.
 const MAX_ADMIN_PARTS: usize = 64;
-/// The operations of a request about many groups or transactions that begin in one turn.
-const OPERATIONS_PER_TURN: usize = 256;
 const TIMED_OUT: &str = "the request timed out; it may still take effect";
 
 #[derive(Debug)]
@@ -213,11 +212,21 @@ pub(super) fn max_items(request_memory: usize) -> usize {
 }
 
 impl KafkaApis {
-    pub(super) fn new(id: ShardId, node: &NodeInfo, limits: &Limits, budgets: &Budgets) -> KafkaApis {
+    pub(super) fn new(
+        id: ShardId,
+        metadata: &MetadataCache,
+        limits: &Limits,
+        budgets: &Budgets,
+    ) -> KafkaApis {
+        let node = metadata.node();
         KafkaApis {
             shard: id,
             max_timeout_ms: limits.max_request_timeout_ms,
-            max_items: max_items(limits.max_shard_bytes.saturating_mul(usize::from(node.shards))),
+            max_items: max_items(
+                limits
+                    .max_shard_bytes
+                    .saturating_mul(metadata.shard_count().into()),
+            ),
             groups: BrokerSettings::of(&node.settings).groups,
             sessions: FetchSessions::new(id, node, limits, budgets.fetch_sessions.clone()),
             watchdog: OffsetsWatchdog::default(),
@@ -352,8 +361,11 @@ impl KafkaApis {
                 let submit =
                     |(part, operation)| Output::Submit(operation, ReplyTo::Kafka { conn, request, part });
                 let mut outputs = (0..).zip(operations).map(submit);
-                self.outputs.extend(outputs.by_ref().take(OPERATIONS_PER_TURN));
+                let tuning = cx.metadata.tuning();
+                self.outputs
+                    .extend(outputs.by_ref().take(tuning.limit(Threshold::RequestOperations)));
                 self.deferred.extend(outputs);
+                tuning.count_if(Threshold::RequestOperations, !self.deferred.is_empty());
             }
             Plan::Admin(mut operations, timeout_ms, finish) => {
                 let deadline = cx.now.after_ms(timeout_ms.min(self.max_timeout_ms));
@@ -525,7 +537,13 @@ impl KafkaApis {
         let body = match body {
             Body::Whole(body) => body,
             // A scenario replaces the errors while it encodes them.
-            Body::Sliced(mut response) if response.bytes() <= SLICE_BYTES || origin.scenario.is_some() => {
+            Body::Sliced(mut response)
+                if origin.scenario.is_some()
+                    || !cx
+                        .metadata
+                        .tuning()
+                        .is_crossed(Threshold::ResponseBytes, response.bytes()) =>
+            {
                 response.whole(&origin.handler(cx))
             }
             Body::Sliced(response) => return self.sliced.push_back((origin, response)),
@@ -550,10 +568,9 @@ impl KafkaApis {
 
     #[cold]
     fn resume_deferred(&mut self, cx: &Context<'_>, listener: &Listener) {
-        self.outputs.extend(
-            self.deferred
-                .drain(..self.deferred.len().min(OPERATIONS_PER_TURN)),
-        );
+        let slice = cx.metadata.tuning().slice(Threshold::RequestOperations);
+        self.outputs
+            .extend(self.deferred.drain(..self.deferred.len().min(slice)));
         if let Some((origin, mut response)) = self.sliced.pop_front()
             && listener.peer(origin.conn).is_some()
         {

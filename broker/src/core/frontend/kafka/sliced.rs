@@ -3,10 +3,8 @@
 use std::fmt;
 
 use super::handler::Handler;
+use crate::core::tuning::Threshold;
 use crate::protocol::kafka::wire::{EncodedList, Field, Shape, WithList};
-
-/// A slice ends with the item that takes its estimated size beyond this.
-pub(super) const SLICE_BYTES: usize = 64 << 10;
 
 pub(super) trait SlicedResponse {
     /// The estimated size of what is left.
@@ -42,9 +40,9 @@ where
     }
 
     fn advance(&mut self, handler: &Handler<'_>, shape: Shape) -> Option<Box<dyn Field>> {
-        let mut total = 0;
+        let (mut total, limit) = (0, handler.metadata.tuning().limit(Threshold::ResponseBytes));
         let slice = std::iter::from_fn(|| {
-            let (item, bytes) = (total < SLICE_BYTES).then(|| self.items.next())??;
+            let (item, bytes) = (total < limit).then(|| self.items.next())??;
             total += bytes;
             Some((self.describe)(handler, item))
         });

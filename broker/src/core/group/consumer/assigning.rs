@@ -8,8 +8,6 @@ use super::member::Partitions;
 use crate::core::group::assignor::{Assignor, Subscriptions};
 use crate::core::group::sliced::{Budget, Sliced};
 
-/// The steps of one slice, which takes a few milliseconds.
-const SLICE_STEPS: usize = 20_000;
 /// Storing a member's target takes about as long as this many steps, and one more for each partition.
 const STORE_STEPS: usize = 20;
 
@@ -46,8 +44,8 @@ impl Assigning {
 
     /// Does one slice of work, and passes finished targets to `store`. After the last, returns the group epoch that
     /// the assignment is for.
-    pub(super) fn advance(&mut self, mut store: impl FnMut(String, Partitions)) -> Poll<i32> {
-        self.budget.refill(SLICE_STEPS);
+    pub(super) fn advance(&mut self, steps: usize, mut store: impl FnMut(String, Partitions)) -> Poll<i32> {
+        self.budget.refill(steps);
         loop {
             match &mut self.stage {
                 Stage::Computing(work) => self.stage = Stage::Storing(ready!(work.resume()).into_iter()),

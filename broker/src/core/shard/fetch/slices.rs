@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use super::source::Source;
 use super::{FetchTask, Fetches, Stage, await_epochs};
+use crate::core::tuning::Threshold;
 use crate::core::work::{FetchResult, WorkDone};
 use crate::protocol::native::FetchPartition;
 
@@ -28,7 +29,7 @@ impl Step {
 }
 
 fn slice(source: &Source<'_>, from: usize, width: usize) -> Range<usize> {
-    from..width.min(from + source.slice)
+    from..width.min(from + source.tuning.limit(Threshold::FetchPartitions))
 }
 
 impl Fetches {

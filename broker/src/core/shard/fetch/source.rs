@@ -13,6 +13,7 @@ use crate::core::shard::store_events::StoreCall;
 use crate::core::stats::ShardStats;
 use crate::core::table::Table;
 use crate::core::tier::Tier;
+use crate::core::tuning::Tuning;
 use crate::protocol::error::WireError;
 use crate::protocol::native::FetchPartition;
 use crate::settings::is_internal_topic;
@@ -32,8 +33,7 @@ pub(in crate::core::shard) struct Source<'a> {
     pub(super) stats: &'a ShardStats,
     /// The memory for the records of all fetches.
     pub(super) max_bytes: usize,
-    /// The partitions of a fetch that one turn handles.
-    pub(super) slice: usize,
+    pub(super) tuning: &'a Tuning,
 }
 
 /// The replica that serves a consumer.

@@ -6,7 +6,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::{ConnId, NetOp, Socket};
 use ringfence_engine::types::Now;
 
-use super::{FETCH_BYTES, FEW_CHECKS, LinkId};
+use super::{FETCH_BYTES, LinkId};
 use crate::canary::Mutant;
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
@@ -15,6 +15,7 @@ use crate::core::listener::assembler::Assembler;
 use crate::core::metadata_cache::NodeInfo;
 use crate::core::shard::partitions::Slot;
 use crate::core::shard::peer_reads::{PeerRead, PeerReads};
+use crate::core::tuning::{Threshold, Tuning};
 use crate::core::wire::replication::{BATCHED_READS, Capability, MAX_BATCHED_READS};
 use crate::protocol::Protocol;
 use crate::protocol::native::{
@@ -126,8 +127,8 @@ impl Link {
     }
 
     /// Queues a fetch that may wait. Otherwise each of thousands of truncations would end in a request of its own.
-    pub(super) fn defer(&mut self, now: Now, slot: Slot) {
-        if self.unsettled() <= FEW_CHECKS {
+    pub(super) fn defer(&mut self, now: Now, slot: Slot, tuning: &Tuning) {
+        if !tuning.is_crossed(Threshold::UnsettledPartitions, self.unsettled()) {
             return self.ready.push_back(slot);
         }
         if self.deferred.is_empty() {
@@ -161,8 +162,14 @@ impl Link {
 
     /// Dials, or closes a dead connection. Returns the connection if it takes requests.
     #[inline]
-    pub(super) fn poll(&mut self, now: Now, out: &mut Outbox) -> Option<ConnId> {
-        if !self.deferred.is_empty() && (self.deferred_until <= now.mono || self.unsettled() <= FEW_CHECKS) {
+    pub(super) fn poll(&mut self, now: Now, tuning: &Tuning, out: &mut Outbox) -> Option<ConnId> {
+        if !self.deferred.is_empty()
+            && (self.deferred_until <= now.mono
+                || self.unsettled() <= tuning.limit(Threshold::UnsettledPartitions))
+        {
+            if Mutant::DeferredFetchIsForgotten.is_on() {
+                self.deferred.pop();
+            }
             self.ready.extend(std::mem::take(&mut self.deferred));
         }
         let is_due = self.deadline().is_some_and(|at| at <= now.mono);
@@ -415,8 +422,8 @@ mod tests {
         ] {
             let mut link = Link::new(LinkId::for_ping(ShardId(0), 2, 1));
             link.attached = attached;
-            (0..deferred).for_each(|_| link.defer(at(0), slot));
-            link.poll(at(ms), &mut Outbox::default());
+            (0..deferred).for_each(|_| link.defer(at(0), slot, &Tuning::default()));
+            link.poll(at(ms), &Tuning::default(), &mut Outbox::default());
             assert_eq!(
                 link.ready.len(),
                 expected,

@@ -142,7 +142,7 @@ impl Links {
         if let Some(link) = self.attach(metadata, state)
             && !std::mem::replace(&mut state.attachment.is_ready, true)
         {
-            link.defer(now, state.slot());
+            link.defer(now, state.slot(), metadata.tuning());
         }
     }
 

@@ -45,6 +45,7 @@ use crate::core::metadata_cache::MetadataCache;
 use crate::core::replica::follower::{Follower, Stage};
 use crate::core::stats::ShardStats;
 use crate::core::table::Table;
+use crate::core::tuning::Threshold;
 use crate::core::wire::replication::{FetchPosition, FollowerAck};
 use crate::protocol::native::{Ack, FetchPartition, FetchRequest, FetchedPartition, Isolation, NodeId};
 use crate::protocol::timeline::TruncationCause;
@@ -66,8 +67,7 @@ const MAX_PARTITION_BYTES: u32 = 4 << 20;
 /// Backoff after the store rejected a replicated batch or a truncation.
 const STORE_ERROR_BACKOFF_MS: u64 = 100;
 
-/// With more partitions than this in fork checks, probes and single reads would crowd out the work that they wait for.
-const FEW_CHECKS: usize = 8;
+/// The backoff of a partition whose fork check waits among many.
 const CHECK_PAUSE_MS: u64 = 100;
 
 /// What the fetcher borrows from its shard.
@@ -348,7 +348,7 @@ impl Fetcher {
         for no in self.links.all() {
             let link = self.links.get(no);
             link.has_queued_reads = cx.reads.has_queued() && cx.reads.queued(link.id) > 0;
-            if let Some(conn) = link.poll(cx.now, cx.out) {
+            if let Some(conn) = link.poll(cx.now, cx.metadata.tuning(), cx.out) {
                 self.send_requests(cx, no, conn);
             }
         }
@@ -366,7 +366,12 @@ impl Fetcher {
         };
         let is_reading =
             state.attachment.probing.reads_own_log() || cx.reads.is_pending(Purpose::ForkCheck, state.id());
-        if (is_reading || self.diverged_tails.is_queued(state.id())) && self.links.resting() > FEW_CHECKS {
+        if (is_reading || self.diverged_tails.is_queued(state.id()))
+            && cx
+                .metadata
+                .tuning()
+                .is_crossed(Threshold::RestingPartitions, self.links.resting())
+        {
             self.links.back_off(state, cx.now.after_ms(CHECK_PAUSE_MS));
         } else {
             self.resume(cx, slot);
@@ -399,7 +404,11 @@ impl Fetcher {
         let link = self.links.get(no);
         bufs.extend(link.ping_frame(cx.now, cx.metadata.node()));
         while link.has_queued_reads
-            && !(self.own_reads > FEW_CHECKS && cx.reads.may_linger(cx.now, link.id))
+            && !(cx.reads.may_linger(cx.now, link.id)
+                && cx
+                    .metadata
+                    .tuning()
+                    .is_crossed(Threshold::ForkCheckReads, self.own_reads))
             && let Some(frame) = link.reads_frame(cx.now, cx.metadata.node(), cx.reads)
         {
             bufs.push(frame);

@@ -38,6 +38,7 @@ use crate::core::replica::unknown_producers::UnknownProducers;
 use crate::core::stats::ShardStats;
 use crate::core::table::Table;
 use crate::core::transaction::{Applicant, Participation};
+use crate::core::tuning::{Threshold, Tuning};
 use crate::core::work::{Inspections, ProduceResult, Writer};
 use crate::protocol::error::WireError;
 use crate::protocol::group_error::GroupError;
@@ -201,9 +202,10 @@ impl Produces {
 
     /// Whether a request has to [queue](Self::enqueue). A coordinator's never does: a gate relies on its marker's place in the log.
     #[inline]
-    pub(super) fn must_queue(&self, task: &ProduceTask, batches: &Batches, slice: usize) -> bool {
-        (batches.len() > slice || (!self.queue.is_empty() && self.queue.holds_back(batches)))
-            && matches!(task.writer, Writer::Client | Writer::Transaction(_))
+    pub(super) fn must_queue(&self, task: &ProduceTask, batches: &Batches, tuning: &Tuning) -> bool {
+        matches!(task.writer, Writer::Client | Writer::Transaction(_))
+            && (tuning.is_crossed(Threshold::ProduceBatches, batches.len())
+                || (!self.queue.is_empty() && self.queue.holds_back(batches)))
     }
 
     /// The request cannot expire in the queue, because a later refusal of its batches must still find their producers.

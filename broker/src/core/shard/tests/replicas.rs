@@ -21,6 +21,7 @@ use crate::core::event::{Event, Outbox};
 use crate::core::message::{Message, Peer};
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata_cache::NodeInfo;
+use crate::core::shard::NodeResources;
 use crate::core::shard::Shard;
 use crate::core::stats::{ShardStats, TruncationKind};
 use crate::core::work::{Work, WorkKind, WorkResult};
@@ -536,7 +537,12 @@ fn start(node: u32, generation: u64, mut disk: SimDisk) -> Node {
     };
     Node {
         disk,
-        shard: Shard::new(ShardId(0), info, limits(), store, Arc::clone(&stats)),
+        shard: Shard::new(
+            ShardId(0),
+            store.into(),
+            Arc::clone(&stats),
+            NodeResources::unshared(info, limits()),
+        ),
         stats,
         out: Outbox::default(),
         connections: 0,

@@ -20,8 +20,9 @@ use crate::core::message::{Message, Peer};
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata_cache::NodeInfo;
-use crate::core::shard::Shard;
+use crate::core::shard::{NodeResources, Shard};
 use crate::core::stats::ShardStats;
+use crate::core::tuning::Tuning;
 use crate::protocol::kafka;
 use crate::protocol::kafka::wire::Field;
 use crate::protocol::native::{
@@ -93,8 +94,12 @@ impl Rig {
     }
 
     pub(super) fn with_settings(shards: u16, limits: Limits, settings: &[(&str, &str)]) -> Rig {
+        Rig::tuned(shards, limits, settings, &Tuning::default())
+    }
+
+    pub(super) fn tuned(shards: u16, limits: Limits, settings: &[(&str, &str)], tuning: &Tuning) -> Rig {
         let slots = (0..shards)
-            .map(|shard| slot(ShardId(shard), shards, &limits, settings))
+            .map(|shard| slot(ShardId(shard), shards, &limits, settings, tuning))
             .collect();
         let mut rig = Rig {
             slots,
@@ -553,7 +558,7 @@ impl Rig {
     }
 }
 
-fn slot(id: ShardId, shards: u16, limits: &Limits, settings: &[(&str, &str)]) -> Slot {
+fn slot(id: ShardId, shards: u16, limits: &Limits, settings: &[(&str, &str)], tuning: &Tuning) -> Slot {
     let mut disk = SimDisk::new(u64::from(id.0) + 1, SimConfig::default());
     let config = StoreConfig {
         term: Term(1),
@@ -583,7 +588,12 @@ fn slot(id: ShardId, shards: u16, limits: &Limits, settings: &[(&str, &str)]) ->
     };
     Slot {
         disk,
-        shard: Shard::new(id, node, limits.clone(), store, Arc::clone(&stats)),
+        shard: Shard::new(
+            id,
+            store.into(),
+            Arc::clone(&stats),
+            NodeResources::unshared(node, limits.clone()).with_tuning(tuning.clone()),
+        ),
         stats,
         out: Outbox::default(),
         connections: 0,

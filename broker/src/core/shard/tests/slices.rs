@@ -4,6 +4,7 @@ use ringfence_engine::types::LeaderEpoch;
 
 use super::rig::{MS, Rig, at, batch, fetch, fetched, produce, produced, topic};
 use crate::core::command::{ControlCommand, ShardEvent};
+use crate::core::tuning::{Threshold, Tuning};
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::Api;
 use crate::protocol::kafka::metadata::{MetadataRequest, MetadataResponse};
@@ -129,11 +130,17 @@ fn one_large_topic_yields_and_no_record_is_ahead_of_its_role() {
     }
 }
 
+fn rig_with_slices_of(partitions: usize) -> Rig {
+    let tuning = Tuning::default()
+        .with(Threshold::ProduceBatches, partitions)
+        .with(Threshold::FetchPartitions, partitions);
+    Rig::tuned(1, super::rig::limits(), &[], &tuning)
+}
+
 #[test]
 fn a_wide_produce_yields_to_other_topics_and_keeps_the_order_of_its_own() {
-    let mut rig = Rig::new(1);
+    let mut rig = rig_with_slices_of(3);
     let [wide, second, other] = [(1, 20), (2, 1), (3, 1)].map(|(id, count)| rig.topic(id, count, &[]));
-    rig.shard_mut(0).set_request_slice(3);
     let requests = [
         (Vec::from_iter((0..20).map(|index| at(wide, index))), vec![1; 20]),
         (vec![at(wide, 19), at(second, 0)], vec![2, 1]),
@@ -166,9 +173,8 @@ fn a_wide_produce_yields_to_other_topics_and_keeps_the_order_of_its_own() {
 
 #[test]
 fn a_wide_produce_times_out() {
-    let mut rig = Rig::new(1);
+    let mut rig = rig_with_slices_of(3);
     let (id, client) = (rig.topic(1, 4, &[]), rig.connect(0));
-    rig.shard_mut(0).set_request_slice(3);
     rig.disk(0).add_fault(super::stall_journal(3_000 * MS));
     rig.send(
         client,
@@ -187,9 +193,8 @@ fn a_wide_produce_times_out() {
 #[test]
 fn a_wide_fetch_yields_and_misses_no_record_that_arrives_between_its_turns() {
     for turns in 0..10 {
-        let mut rig = Rig::new(1);
+        let mut rig = rig_with_slices_of(3);
         let id = rig.topic(1, 10, &[("durability", "memory")]);
-        rig.shard_mut(0).set_request_slice(3);
         let (consumer, producer) = (rig.connect(0), rig.connect(0));
         rig.send(
             consumer,

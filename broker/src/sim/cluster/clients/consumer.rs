@@ -1,4 +1,4 @@
-//! A consumer. It follows the leader of its first partition, and also fetches the others of its assignment that this node leads.
+//! A consumer. It follows one partition's leader or stays with one node, and fetches all of its assignment that this node leads.
 
 use std::collections::BTreeMap;
 
@@ -26,29 +26,45 @@ struct Progress {
 }
 
 pub(super) struct Consumer {
-    first: PartitionId,
+    route: Route,
+    /// The partition that it fetches whatever the metadata says.
+    first: Option<PartitionId>,
     assignment: BTreeMap<PartitionId, Progress>,
-    /// A partition whose position was out of range.
-    resetting: Option<PartitionId>,
-    has_rack: bool,
+    /// The partitions whose log start it asks for next.
+    resetting: Vec<PartitionId>,
 }
 
 impl Consumer {
     pub(super) fn new(first: PartitionId, assignment: &[PartitionId]) -> Consumer {
         Consumer {
-            first,
+            route: Route::LeaderOf(first),
+            first: Some(first),
+            ..Consumer::of_node(0, assignment)
+        }
+    }
+
+    pub(super) fn of_node(node: u32, assignment: &[PartitionId]) -> Consumer {
+        Consumer {
+            route: Route::Node(node),
+            first: None,
             assignment: assignment.iter().map(|at| (*at, Progress::default())).collect(),
-            resetting: None,
-            has_rack: false,
+            resetting: Vec::new(),
         }
     }
 
     /// One that reads from any replica.
     pub(super) fn with_rack(at: PartitionId) -> Consumer {
         Consumer {
-            has_rack: true,
+            route: Route::AnyNode,
             ..Consumer::new(at, &[at])
         }
+    }
+
+    fn skip_to(&mut self, cx: &mut Context<'_>, at: PartitionId, start: u64) {
+        let progress = self.assignment.entry(at).or_default();
+        progress.next = progress.next.max(start);
+        let highest = cx.judge.listed_starts.entry(at).or_default();
+        *highest = start.max(*highest);
     }
 
     fn consume(&mut self, cx: &mut Context<'_>, at: PartitionId, fetched: &Fetched) -> Result<(), Violation> {
@@ -78,7 +94,7 @@ impl Consumer {
                 cx.rng.between(0, *furthest)
             };
         }
-        if self.has_rack {
+        if self.has_rack() {
             cx.judge.served(
                 at,
                 records
@@ -135,36 +151,35 @@ impl Progress {
 
 impl Role for Consumer {
     fn route(&self) -> Route {
-        if self.has_rack {
-            Route::AnyNode
-        } else {
-            Route::LeaderOf(self.first)
-        }
+        self.route
     }
 
     fn has_rack(&self) -> bool {
-        self.has_rack
+        self.route == Route::AnyNode
     }
 
     fn call(&mut self, cx: &mut Context<'_>) -> Option<Call> {
-        if let Some(partition) = self.resetting {
-            return Some(Call::LogStart(partition));
+        if self.first.is_none() && (!self.resetting.is_empty() || cx.rng.odds(1, 10)) {
+            self.resetting = cx.leads.iter().map(|led| led.partition).collect();
+        }
+        if !self.resetting.is_empty() {
+            return Some(Call::LogStarts(self.resetting.clone()));
         }
         let positions = self.assignment.iter_mut().filter_map(|(&partition, progress)| {
             let epoch = cx
                 .leads
                 .iter()
-                .find(|led| led.index == partition.index)
+                .find(|led| led.partition == partition)
                 .map(|led| led.epoch);
             progress.requested_at = cx.now;
             progress.deleted = cx.judge.deletions.of(partition).promised();
-            (epoch.is_some() || partition == self.first).then_some(Position {
+            (epoch.is_some() || Some(partition) == self.first).then_some(Position {
                 partition,
                 epoch,
                 offset: progress.next,
             })
         });
-        let positions = positions.collect();
+        let positions = Some(Vec::from_iter(positions)).filter(|it| !it.is_empty())?;
         let (min_bytes, max_bytes) = match cx.plain {
             true => (1, 200_000),
             false => *cx
@@ -180,26 +195,29 @@ impl Role for Consumer {
 
     fn on_reply(&mut self, cx: &mut Context<'_>, reply: Reply) -> Result<Next, Violation> {
         let mut next = Next::Continue;
-        match (reply, self.resetting.take()) {
-            (Reply::Fetched(parts), _) => {
+        let resetting = std::mem::take(&mut self.resetting);
+        match reply {
+            Reply::Fetched(parts) => {
                 for (at, part) in parts {
                     match part {
                         Ok(fetched) => self.consume(cx, at, &fetched)?,
                         // The records were deleted, or a deposed leader lacks the newest ones.
                         Err(WireError::OffsetOutOfRange) => {
-                            (self.resetting, next) = (Some(at), Next::Reconnect);
+                            (self.resetting, next) = (vec![at], Next::Reconnect);
                         }
                         Err(error) => next = retry(cx, "a consumer", at, &Reply::Failed(error))?,
                     }
                 }
             }
-            (Reply::LogStart(start), Some(at)) => {
-                let progress = self.assignment.entry(at).or_default();
-                progress.next = progress.next.max(start);
-                let highest = cx.judge.listed_starts.entry(at).or_default();
-                *highest = start.max(*highest);
+            Reply::LogStarts(starts) => {
+                for (at, start) in resetting.into_iter().zip(starts) {
+                    match start {
+                        Ok(start) => self.skip_to(cx, at, start),
+                        Err(error) => next = retry(cx, "a consumer", at, &Reply::Failed(error))?,
+                    }
+                }
             }
-            (other, _) => next = retry(cx, "a consumer", self.first, &other)?,
+            other => next = retry(cx, "a consumer", self.first.unwrap_or_default(), &other)?,
         }
         Ok(next)
     }

@@ -1,13 +1,15 @@
 //! The native protocol of simulated clients.
 
+use std::collections::BTreeMap;
+
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId};
 
-use super::calls::{Call, Codec, FETCH_WAIT_MS, Fetched, PRODUCE_TIMEOUT_MS, Position, Reply};
+use super::calls::{Append, Call, Codec, FETCH_WAIT_MS, Fetched, PRODUCE_TIMEOUT_MS, Position, Reply};
 use crate::client::client_hello;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
-    Acks, Api, FetchPartition, FetchRequest, FetchedPartition, Frame, Header, Isolation, OffsetLookup,
+    Acks, FetchPartition, FetchRequest, FetchedPartition, Frame, Header, Isolation, OffsetLookup,
     ProduceBatch, ProduceRequest, RecordDeletion, Request, Response, TIMESTAMP_EARLIEST,
 };
 
@@ -15,7 +17,9 @@ const MAX_FRAME: usize = 1 << 30;
 
 pub(super) struct Native {
     correlation: u64,
-    api: Api,
+    /// The requests of the call and their responses, by correlation id.
+    awaited: BTreeMap<u64, Request<BufSlice>>,
+    replies: BTreeMap<u64, Reply>,
 }
 
 impl Native {
@@ -25,7 +29,8 @@ impl Native {
         (
             Native {
                 correlation: 1,
-                api: Api::Hello,
+                awaited: BTreeMap::new(),
+                replies: BTreeMap::new(),
             },
             hello.encode(1).into_vec(),
         )
@@ -34,10 +39,13 @@ impl Native {
 
 impl Codec for Native {
     fn encode(&mut self, call: Call) -> Vec<u8> {
-        let request = request(call, self.correlation % 2);
-        self.correlation += 1;
-        self.api = request.api();
-        request.encode(self.correlation).into_vec()
+        let mut bytes = Vec::new();
+        for request in requests(call, self.correlation % 2) {
+            self.correlation += 1;
+            bytes.extend(request.encode(self.correlation).into_vec());
+            self.awaited.insert(self.correlation, request);
+        }
+        bytes
     }
 
     fn decode(&mut self, inbox: &mut Vec<u8>) -> Result<Option<Reply>, String> {
@@ -45,34 +53,39 @@ impl Codec for Native {
             && header.frame_len() <= inbox.len()
         {
             let bytes = BufSlice::copy_of(inbox.drain(..header.frame_len()).as_slice());
-            if header.correlation == self.correlation && self.api != Api::Hello {
+            if let Some(request) = self.awaited.remove(&header.correlation) {
                 let frame = Frame::open(bytes, MAX_FRAME).map_err(|error| error.to_string())?;
-                let response = Response::decode(self.api, &frame).map_err(|error| error.to_string())?;
-                return reply(response).map(Some);
+                let response = Response::decode(request.api(), &frame).map_err(|error| error.to_string())?;
+                self.replies
+                    .insert(header.correlation, reply(&request, response)?);
             }
         }
-        Ok(None)
+        Ok(match self.awaited.is_empty() {
+            true => Reply::join(std::mem::take(&mut self.replies).into_values()),
+            false => None,
+        })
     }
 }
 
+fn produce(appends: &[Append]) -> Request<BufSlice> {
+    let batch = |it: &Append| ProduceBatch {
+        partition: it.partition,
+        epoch: it.epoch.map(LeaderEpoch),
+        records: BufSlice::copy_of(&it.batch),
+    };
+    Request::Produce(ProduceRequest {
+        acks: Acks::All,
+        timeout_ms: PRODUCE_TIMEOUT_MS,
+        batches: appends.iter().map(batch).collect(),
+    })
+}
+
 /// With `sparse` 1 a consumer gets compacted batches as they are stored; with 0 the broker rewrites them.
-fn request(call: Call, sparse: u64) -> Request<BufSlice> {
-    match call {
+fn requests(call: Call, sparse: u64) -> Vec<Request<BufSlice>> {
+    let request = match call {
         Call::Metadata => unreachable!("native clients take leaders from the controller's records"),
         Call::InitProducer => Request::InitProducer,
-        Call::Produce {
-            partition,
-            epoch,
-            batch,
-        } => Request::Produce(ProduceRequest {
-            acks: Acks::All,
-            timeout_ms: PRODUCE_TIMEOUT_MS,
-            batches: vec![ProduceBatch {
-                partition,
-                epoch: epoch.map(LeaderEpoch),
-                records: BufSlice::copy_of(&batch),
-            }],
-        }),
+        Call::Produce(requests) => return requests.iter().map(|it| produce(it)).collect(),
         Call::Fetch {
             positions,
             min_bytes,
@@ -96,35 +109,48 @@ fn request(call: Call, sparse: u64) -> Request<BufSlice> {
                 partitions: positions.iter().map(part).collect(),
             })
         }
-        Call::LogStart(partition) => Request::ListOffsets(vec![OffsetLookup {
-            partition,
-            current: None,
-            timestamp: TIMESTAMP_EARLIEST,
-        }]),
+        Call::LogStarts(partitions) => {
+            let lookup = |partition| OffsetLookup {
+                partition,
+                current: None,
+                timestamp: TIMESTAMP_EARLIEST,
+            };
+            Request::ListOffsets(partitions.into_iter().map(lookup).collect())
+        }
         Call::DeleteRecords {
             partition, before, ..
         } => Request::DeleteRecords(vec![RecordDeletion {
             partition,
             before: before.map(Offset),
         }]),
-    }
+    };
+    vec![request]
 }
 
 fn number(offset: Option<Offset>) -> u64 {
     offset.map_or(0, |offset| offset.0)
 }
 
-fn reply(response: Response<BufSlice>) -> Result<Reply, String> {
+fn reply(request: &Request<BufSlice>, response: Response<BufSlice>) -> Result<Reply, String> {
+    let offset = |offset, error: Option<WireError>| error.map_or(Ok(number(offset)), Err);
     Ok(match response {
         Response::InitProducer(assigned) => Reply::ProducerId(assigned.producer_id),
-        Response::Produce(response) => {
-            let part = &response.partitions[0];
-            Reply::Produced(number(part.base_offset)).unless(part.error)
-        }
+        Response::Produce(response) => Reply::Produced(
+            response
+                .partitions
+                .iter()
+                .map(|it| offset(it.base_offset, it.error))
+                .collect(),
+        ),
         Response::Fetch(response) => Reply::Fetched(response.partitions.iter().map(fetched).collect()),
-        Response::ListOffsets(parts) => Reply::LogStart(number(parts[0].offset)).unless(parts[0].error),
+        Response::ListOffsets(parts) => {
+            Reply::LogStarts(parts.iter().map(|it| offset(it.offset, it.error)).collect())
+        }
         Response::DeleteRecords(parts) => Reply::Deleted(number(parts[0].log_start)).unless(parts[0].error),
-        Response::Refused(refusal) => Reply::Failed(refusal.error.ok_or(refusal.message)?),
+        Response::Refused(refusal) => match (request, refusal.error.ok_or(refusal.message)?) {
+            (Request::Produce(request), error) => Reply::Produced(vec![Err(error); request.batches.len()]),
+            (_, error) => Reply::Failed(error),
+        },
         other => return Err(format!("{other:?} is no response to a client")),
     })
 }

@@ -3,7 +3,7 @@
 use ringfence_engine::batch::{BatchBuilder, NewRecord, field};
 use ringfence_engine::types::PartitionId;
 
-use super::calls::{Call, Reply};
+use super::calls::{Append, Call, Reply};
 use super::role::{Context, Next, Role, Route, retry};
 use crate::protocol::error::WireError;
 use crate::sim::Violation;
@@ -25,10 +25,24 @@ pub(in crate::sim::cluster) fn number(found: &[u8]) -> Option<u64> {
 }
 
 /// Whether a client of this protocol takes its batch as not stored.
-fn is_refusal(cx: &Context<'_>, error: WireError) -> bool {
+pub(super) fn is_refusal(cx: &Context<'_>, error: WireError) -> bool {
     match cx.speaks_kafka {
         true => refuses_batch(error.code()),
         false => !error.may_follow_append(),
+    }
+}
+
+/// Judges the error of a partition's oldest pending batch.
+pub(super) fn retry_batch(
+    cx: &mut Context<'_>,
+    partition: PartitionId,
+    error: WireError,
+) -> Result<Next, Violation> {
+    // A replica that never had a record of this producer accepts the batch after a delay.
+    let may_be_unknown = cx.judge.deletions.of(partition).may_be_empty() || cx.judge.has_lost_producers;
+    match error {
+        WireError::UnknownProducerId if may_be_unknown => Ok(Next::Reconnect),
+        _ => retry(cx, "the producer", partition, &Reply::Failed(error)),
     }
 }
 
@@ -96,33 +110,30 @@ impl<W: Workload> Role for Producer<W> {
         if self.workload.pending().is_none() && cx.judge.deletions.of(partition).begin_produce() {
             self.workload.begin(cx, &self.session, id);
         }
-        Some(Call::Produce {
+        Some(Call::Produce(vec![vec![Append {
             partition,
             epoch: cx.epoch,
             batch: self.workload.next_attempt()?,
-        })
+        }]]))
     }
 
     fn on_reply(&mut self, cx: &mut Context<'_>, reply: Reply) -> Result<Next, Violation> {
         let partition = self.session.partition;
-        if let Reply::Failed(error) = &reply
-            && is_refusal(cx, *error)
-        {
-            self.workload.refused(cx, partition, error.code());
-        }
         match reply {
             Reply::ProducerId(id) => {
                 cx.judge.producer_id(id)?;
                 (self.session.id, self.session.sequence) = (Some(id), 0);
                 Ok(Next::Continue)
             }
-            Reply::Produced(base) => self.workload.acknowledged(cx, &mut self.session, base),
-            // A replica that never had a record of this producer accepts the batch after a delay.
-            Reply::Failed(WireError::UnknownProducerId)
-                if cx.judge.deletions.of(partition).may_be_empty() || cx.judge.has_lost_producers =>
-            {
-                Ok(Next::Reconnect)
-            }
+            Reply::Produced(results) => match results[0] {
+                Ok(base) => self.workload.acknowledged(cx, &mut self.session, base),
+                Err(error) => {
+                    if is_refusal(cx, error) {
+                        self.workload.refused(cx, partition, error.code());
+                    }
+                    retry_batch(cx, partition, error)
+                }
+            },
             other => retry(cx, "the producer", partition, &other),
         }
     }
@@ -140,11 +151,70 @@ impl<W: Workload> Role for Producer<W> {
     }
 }
 
-struct Batch {
-    count: u64,
+/// Numbered records, and the number of the last attempt to send them.
+#[derive(Clone, Copy)]
+pub(super) struct Batch {
+    pub(super) first: u64,
+    pub(super) count: u64,
     producer_id: i64,
     sequence: i32,
     attempt: u16,
+}
+
+impl Batch {
+    pub(super) fn new(first: u64, count: u64, producer_id: i64, sequence: i32) -> Batch {
+        Batch {
+            first,
+            count,
+            producer_id,
+            sequence,
+            attempt: 0,
+        }
+    }
+
+    pub(super) fn next_attempt(&mut self) -> Vec<u8> {
+        self.attempt += 1;
+        let mut builder = BatchBuilder::new();
+        builder.producer(self.producer_id, 0, self.sequence);
+        for number in self.first..self.first + self.count {
+            let value = value(Label {
+                number,
+                attempt: self.attempt,
+            });
+            let record = NewRecord {
+                timestamp: EPOCH_MS,
+                value: Some(&value),
+                ..NewRecord::default()
+            };
+            builder.push(record).expect("the batch is small");
+        }
+        let mut bytes = builder.finish().expect("it has records");
+        // The leader must overwrite an epoch that a producer states. The CRC does not cover it.
+        bytes[field::LEADER_EPOCH..field::MAGIC].fill(0);
+        bytes
+    }
+
+    pub(super) fn refused(&self, cx: &mut Context<'_>, partition: PartitionId, code: i16) {
+        let label = Label {
+            number: self.first,
+            attempt: self.attempt,
+        };
+        cx.judge.refusals.record(partition, label, code);
+    }
+
+    pub(super) fn acknowledged(
+        &self,
+        cx: &mut Context<'_>,
+        partition: PartitionId,
+        base: u64,
+    ) -> Result<(), Violation> {
+        let Batch { first, count, .. } = *self;
+        tracing::debug!(from = cx.node, %partition, base, first, "acknowledged");
+        cx.judge.acknowledged(partition, base, first, count)?;
+        cx.judge.deletions.of(partition).produced(base + count);
+        cx.summary.acknowledged += count;
+        Ok(())
+    }
 }
 
 /// Records that are numbered in the order of their offsets.
@@ -166,46 +236,18 @@ impl Workload for Numbered {
     }
 
     fn refused(&self, cx: &mut Context<'_>, partition: PartitionId, code: i16) {
-        if let Some(Batch { attempt, .. }) = self.batch {
-            let label = Label {
-                number: self.next,
-                attempt,
-            };
-            cx.judge.refusals.record(partition, label, code);
+        if let Some(batch) = self.batch {
+            batch.refused(cx, partition, code);
         }
     }
 
     fn begin(&mut self, cx: &mut Context<'_>, session: &Session, id: i64) {
         let count = cx.rng.between(1, 4) * (1 + cx.judge.extra_records);
-        self.batch = Some(Batch {
-            count,
-            producer_id: id,
-            sequence: session.sequence,
-            attempt: 0,
-        });
+        self.batch = Some(Batch::new(self.next, count, id, session.sequence));
     }
 
     fn next_attempt(&mut self) -> Option<Vec<u8>> {
-        let batch = self.batch.as_mut()?;
-        batch.attempt += 1;
-        let mut builder = BatchBuilder::new();
-        builder.producer(batch.producer_id, 0, batch.sequence);
-        for number in self.next..self.next + batch.count {
-            let value = value(Label {
-                number,
-                attempt: batch.attempt,
-            });
-            let record = NewRecord {
-                timestamp: EPOCH_MS,
-                value: Some(&value),
-                ..NewRecord::default()
-            };
-            builder.push(record).expect("the batch is small");
-        }
-        let mut bytes = builder.finish().expect("it has records");
-        // The leader must overwrite an epoch that a producer states. The CRC does not cover it.
-        bytes[field::LEADER_EPOCH..field::MAGIC].fill(0);
-        Some(bytes)
+        self.batch.as_mut().map(Batch::next_attempt)
     }
 
     fn acknowledged(
@@ -214,14 +256,10 @@ impl Workload for Numbered {
         session: &mut Session,
         base: u64,
     ) -> Result<Next, Violation> {
-        let count = self.batch.take().expect("it waits for this response").count;
-        let (partition, first) = (session.partition, self.next);
-        tracing::debug!(from = cx.node, %partition, base, first, "acknowledged");
-        cx.judge.acknowledged(partition, base, first, count)?;
-        cx.judge.deletions.of(partition).produced(base + count);
-        cx.summary.acknowledged += count;
-        session.sequence += count as i32;
-        self.next += count;
+        let batch = self.batch.take().expect("it waits for this response");
+        batch.acknowledged(cx, session.partition, base)?;
+        session.sequence += batch.count as i32;
+        self.next += batch.count;
         if !cx.plain && cx.rng.odds(1, 60) {
             session.id = None;
         }

@@ -4,6 +4,7 @@ use ringfence_engine::io::rng::Rng;
 use ringfence_engine::types::PartitionId;
 
 use super::calls::{Call, Leader, Reply};
+use super::wide::Accumulator;
 use crate::protocol::error::WireError;
 use crate::sim::Violation;
 use crate::sim::cluster::Summary;
@@ -13,6 +14,8 @@ use crate::sim::cluster::judge::Judge;
 pub(super) enum Route {
     AnyNode,
     LeaderOf(PartitionId),
+    /// For all the partitions that this node leads.
+    Node(u32),
 }
 
 /// What a client does after a response.
@@ -28,6 +31,9 @@ pub(super) struct Context<'a> {
     pub(super) rng: &'a mut Rng,
     pub(super) judge: &'a mut Judge,
     pub(super) summary: &'a mut Summary,
+    pub(super) accumulator: &'a mut Accumulator,
+    /// Clients start no new writes.
+    pub(super) is_finishing: bool,
     /// Simulated nanoseconds.
     pub(super) now: u64,
     /// See [`crate::sim::cluster::Plan::plain`].
@@ -35,7 +41,7 @@ pub(super) struct Context<'a> {
     /// The run injects bit rot.
     pub(super) rots: bool,
     pub(super) speaks_kafka: bool,
-    /// The connected node, and the partitions that it leads according to its Metadata response, if any.
+    /// The connected node, and the partitions that it leads as far as the client knows.
     pub(super) node: u32,
     pub(super) leads: &'a [Leader],
     /// The latest leader epoch that clients know for the route's partition.
@@ -54,7 +60,7 @@ pub(super) trait Role {
     /// Describes an operation that the client must still finish, if there is one.
     fn unfinished(&self) -> Option<String>;
 
-    /// Returns whether the client changes the log, and so stops when the run winds down.
+    /// Returns whether the client begins changes of the log by itself, and so must be stopped when the run winds down.
     fn writes(&self) -> bool;
 
     /// Whether it claims the rack of the node that it is connected to.

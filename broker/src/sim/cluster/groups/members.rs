@@ -28,6 +28,8 @@ use crate::sim::cluster::refusals::refuses_commit;
 use crate::sim::kafka::{self, text, topic_name};
 
 pub(super) const TOPIC: &str = "simulated";
+pub(super) const CLASSIC_GROUP: &str = "classic";
+pub(super) const CONSUMER_GROUP: &str = "consumer";
 const UNKNOWN_TOPIC: i16 = 3;
 const ILLEGAL_GENERATION: i16 = 22;
 const UNKNOWN_MEMBER: i16 = 25;
@@ -89,7 +91,17 @@ impl Member {
         committers.into_iter().chain(members)
     }
 
-    /// The partition whose leader gets its next request.
+    /// The group whose coordinator gets all its requests.
+    pub(super) fn group(&self) -> Option<String> {
+        match self {
+            Member::Committer(own) => Some(own.group()),
+            Member::Classic(_) => Some(CLASSIC_GROUP.to_owned()),
+            Member::Consumer(_) => Some(CONSUMER_GROUP.to_owned()),
+            _ => None,
+        }
+    }
+
+    /// Otherwise, the partition whose leader gets its next request.
     pub(super) fn target(&self) -> PartitionId {
         match self {
             Member::Writer(own) => own.target(),
@@ -186,8 +198,12 @@ pub(super) struct Committer {
 }
 
 impl Committer {
+    fn group(&self) -> String {
+        format!("up-to-{}", self.last)
+    }
+
     fn request(&mut self, rng: &mut Rng) -> Vec<u8> {
-        let group = text(&format!("up-to-{}", self.last)).into();
+        let group = text(&self.group()).into();
         self.reads |= self.acknowledged == self.last || rng.odds(1, 10);
         if self.reads {
             let topic = OffsetFetchRequestTopic::default()
@@ -264,7 +280,7 @@ pub(super) struct Classic {
 impl Classic {
     fn request(&mut self, rng: &mut Rng) -> Vec<u8> {
         let (group, id, generation) = (
-            text("classic").into(),
+            text(CLASSIC_GROUP).into(),
             self.joined.member_id.clone(),
             self.joined.generation_id,
         );
@@ -371,7 +387,7 @@ impl Consumer {
             (self.epoch, self.owned) = (-1, Vec::new());
         }
         let request = ConsumerGroupHeartbeatRequest::default()
-            .with_group_id(text("consumer").into())
+            .with_group_id(text(CONSUMER_GROUP).into())
             .with_member_id(self.id.clone())
             .with_member_epoch(self.epoch)
             .with_rebalance_timeout_ms(3_000)

@@ -7,6 +7,7 @@ use kafka_protocol::messages::offset_commit_request::{
 use kafka_protocol::messages::{DeleteGroupsRequest, OffsetCommitRequest};
 use ringfence_engine::types::TopicId;
 
+use super::members::{CLASSIC_GROUP, CONSUMER_GROUP};
 use super::{GroupRun, OFFSETS, STEP_NS};
 use crate::protocol::native::{AlterTopic, Request, Setting};
 use crate::sim::Violation;
@@ -32,8 +33,8 @@ impl Workload for GroupRun<'_> {
 impl GroupRun<'_> {
     pub(super) fn begin_environment(&mut self) -> Result<(), Violation> {
         // A group without offsets would expire when it is empty, and count its generations from 1 again.
-        self.commit_once("classic")?;
-        self.commit_once("consumer")?;
+        self.commit_once(CLASSIC_GROUP)?;
+        self.commit_once(CONSUMER_GROUP)?;
         if self.cluster.environment.drill == Some(Drill::LoweredLimits) {
             self.lower_limit()?;
         }
@@ -72,7 +73,7 @@ impl GroupRun<'_> {
         let request = DeleteGroupsRequest::default().with_groups_names(vec![text(group).into()]);
         let frame = kafka::encode(0, 2, &request).expect("the version has these fields");
         while self.cluster.now < CONVERGENCE_NS {
-            let response = self.exchange(frame.clone())?;
+            let response = self.exchange(group, frame.clone())?;
             let response =
                 response.and_then(|frame| kafka::decode::<DeleteGroupsRequest>(2, &frame[4..]).ok());
             if response
@@ -97,7 +98,7 @@ impl GroupRun<'_> {
             .with_topics(vec![topic]);
         let frame = kafka::encode(0, 8, &request).expect("the version has these fields");
         while self.cluster.now < CONVERGENCE_NS {
-            let response = self.exchange(frame.clone())?;
+            let response = self.exchange(group, frame.clone())?;
             let response =
                 response.and_then(|frame| kafka::decode::<OffsetCommitRequest>(8, &frame[4..]).ok());
             if response.is_some_and(|(_, response)| response.topics[0].partitions[0].error_code == 0) {
@@ -111,8 +112,8 @@ impl GroupRun<'_> {
     }
 
     /// Sends one request to the coordinator on a new connection, and waits for the response.
-    fn exchange(&mut self, frame: Vec<u8>) -> Result<Option<Vec<u8>>, Violation> {
-        let Some(wire) = self.connect(OFFSETS) else {
+    fn exchange(&mut self, group: &str, frame: Vec<u8>) -> Result<Option<Vec<u8>>, Violation> {
+        let Some(wire) = self.connect(self.partition_of(group)) else {
             return Ok(None);
         };
         self.cluster

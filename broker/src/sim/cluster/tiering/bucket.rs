@@ -201,13 +201,20 @@ impl Bucket {
         Ok(Vec::from_iter(self.named(id)?.into_iter().rev().map(|(_, records)| records)).concat())
     }
 
-    /// An object that no manifest of the only topic names.
-    pub(super) fn orphan(&self, topic: TopicId, ignores_others: bool) -> Result<Option<String>, Violation> {
-        let (own, mut named) = (topic.to_string(), BTreeSet::new());
-        for id in self.latest.keys().filter(|it| it.topic == topic) {
+    /// An object that no manifest of the existing topics names.
+    pub(super) fn orphan(
+        &self,
+        topics: &[TopicId],
+        ignores_others: bool,
+    ) -> Result<Option<String>, Violation> {
+        let (own, mut named) = (
+            Vec::from_iter(topics.iter().map(TopicId::to_string)),
+            BTreeSet::new(),
+        );
+        for id in self.latest.keys().filter(|it| topics.contains(&it.topic)) {
             named.extend(self.named(*id)?.into_iter().map(|(key, _)| key));
         }
-        let is_orphan = |key: &&String| match key.starts_with(&own) {
+        let is_orphan = |key: &&String| match own.iter().any(|topic| key.starts_with(topic)) {
             true => key.contains("/objects/") && !named.contains(*key),
             false => key.contains("/partitions/") && !ignores_others,
         };

@@ -3,18 +3,19 @@
 mod bucket;
 pub(super) mod scenario;
 
-use ringfence_engine::types::{PartitionId, ShardId};
+use ringfence_engine::types::ShardId;
 
 pub(super) use self::bucket::Bucket;
 use self::bucket::Fate;
 use super::mailbox::Delivery;
 use super::{CONVERGENCE_NS, Cluster, MS, Plan, SECOND, SimEvent};
 use crate::core::message::Message;
-use crate::core::tier::{Op, TierError, Tuning};
+use crate::core::tier::{Op, TierError};
+use crate::core::tuning::TierTuning;
 use crate::settings::tier;
 use crate::sim::{Violation, batch};
 
-pub(super) const TUNING: Tuning = Tuning {
+pub(super) const TUNING: TierTuning = TierTuning {
     chunk_bytes: 12_000,
     object_bytes: 30_000,
     page_entries: 2,
@@ -98,14 +99,9 @@ pub(super) fn complete(
     }
 }
 
-fn partitions(cluster: &Cluster) -> impl Iterator<Item = PartitionId> + use<> {
-    let topic = cluster.topic;
-    (0..cluster.wanted.partitions).map(move |index| PartitionId { topic, index })
-}
-
 /// In the healed cluster, the bucket holds the promised records and nothing else, and consumers can read them all.
 pub(super) fn finish(cluster: &mut Cluster) -> Result<(), Violation> {
-    for id in partitions(cluster) {
+    for id in cluster.partitions() {
         let bytes = cluster.bucket.records(id)?;
         let records = batch::records(&bytes);
         cluster
@@ -114,11 +110,9 @@ pub(super) fn finish(cluster: &mut Cluster) -> Result<(), Violation> {
     }
     read_again(cluster)?;
     let deadline = cluster.now + CONVERGENCE_NS / 3;
+    let topics = Vec::from_iter(cluster.client_topics().map(|(id, _)| id));
     // A restore of the store may have lost a deletion.
-    while let Some(key) = cluster
-        .bucket
-        .orphan(cluster.topic, cluster.judge.expects_strays)?
-    {
+    while let Some(key) = cluster.bucket.orphan(&topics, cluster.judge.expects_strays)? {
         if cluster.now > deadline {
             return Err(Violation(format!("the bucket keeps the orphan {key}")));
         }
@@ -130,8 +124,8 @@ pub(super) fn finish(cluster: &mut Cluster) -> Result<(), Violation> {
 fn read_again(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.judge.rewinds = false;
     cluster.judge.positions.clear();
-    cluster.clients.read_again(partitions(cluster));
-    for id in partitions(cluster) {
+    cluster.clients.read_again(cluster.partitions().into_iter());
+    for id in cluster.partitions() {
         let deleted = cluster.judge.deletions.get(id);
         if !cluster.wait(CONVERGENCE_NS, |it| {
             it.judge.positions.get(&id) >= Some(&deleted.end())

@@ -3,7 +3,6 @@
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::{PartitionId, TopicId};
 
-use super::partitions;
 use crate::protocol::native::{AlterTopic, ElectRequest, ElectionKind, Request, Setting};
 use crate::sim::Violation;
 use crate::sim::cluster::{CONVERGENCE_NS, Cluster, MS, SECOND};
@@ -93,7 +92,7 @@ fn upload_all(cluster: &mut Cluster) -> Result<(), Violation> {
         unset: Vec::new(),
     });
     request_until(cluster, &request, "all records are uploaded", |it| {
-        partitions(it).all(|id| {
+        it.partitions().into_iter().all(|id| {
             it.leader_view(id)
                 .is_some_and(|view| view.log_start == view.log_end)
         })
@@ -155,14 +154,14 @@ fn lose_all_disks(cluster: &mut Cluster) -> Result<(), Violation> {
     let request = Request::Elect(ElectRequest {
         kind: ElectionKind::Unclean,
         topic: cluster.wanted.name.clone(),
-        partitions: partitions(cluster).map(|it| it.index).collect(),
+        partitions: cluster.partitions().into_iter().map(|it| it.index).collect(),
     });
     request_until(
         cluster,
         &request,
         "the logs continue at the end of the bucket",
         |it| {
-            partitions(it).all(|id| {
+            it.partitions().into_iter().all(|id| {
                 it.leader_view(id)
                     .is_some_and(|view| view.log_end.0 == it.judge.deletions.get(id).end())
             })

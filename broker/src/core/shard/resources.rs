@@ -1,0 +1,49 @@
+//! What the shards of one node have in common.
+
+use crate::core::budget::Budgets;
+use crate::core::listener::ConnectionQuota;
+use crate::core::metadata_cache::NodeInfo;
+use crate::core::tuning::Tuning;
+use crate::settings::{BrokerSettings, Limits};
+
+/// Each shard gets a clone, which draws on the same budgets.
+#[derive(Debug, Clone)]
+pub(crate) struct NodeResources {
+    pub(crate) node: NodeInfo,
+    pub(super) limits: Limits,
+    /// The owners and the connection shards.
+    pub(super) shard_count: u16,
+    pub(super) budgets: Budgets,
+    pub(super) connections: ConnectionQuota,
+    pub(super) tuning: Tuning,
+}
+
+impl NodeResources {
+    pub(crate) fn new(node: NodeInfo, limits: Limits, shard_count: u16, budgets: Budgets) -> NodeResources {
+        NodeResources {
+            connections: ConnectionQuota::new(limits.max_connections),
+            tuning: Tuning::default(),
+            node,
+            limits,
+            shard_count,
+            budgets,
+        }
+    }
+
+    /// For a shard that is made apart from the others: it has its own budgets, and an equal share of the connections.
+    pub(crate) fn unshared(node: NodeInfo, limits: Limits) -> NodeResources {
+        let (shards, budgets) = (
+            node.shards,
+            Budgets::new(BrokerSettings::of(&node.settings).memory),
+        );
+        NodeResources {
+            connections: ConnectionQuota::new(limits.max_connections.div_ceil(shards.max(1).into())),
+            ..NodeResources::new(node, limits, shards, budgets)
+        }
+    }
+
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn with_tuning(self, tuning: Tuning) -> NodeResources {
+        NodeResources { tuning, ..self }
+    }
+}
