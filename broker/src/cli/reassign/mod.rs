@@ -18,13 +18,13 @@ use super::cluster;
 use super::output::{self, CliError, Table, line};
 use crate::client::{Client, ClusterView};
 use crate::core::planner::shards::{Planned, Shards, avoidable_imbalance, balance_leaders};
-use crate::core::planner::{Availability, Broker};
+use crate::core::planner::{Availability, Broker, Partition};
 use crate::core::text::joined;
 use crate::protocol::native::balance::BalanceStatus;
 use crate::protocol::native::{Move, NodeId, PartitionStatus};
 use plan::{Assignment, Plan};
 use progress::{Progress, progress};
-use spread::{CurrentAssignment, Racks, spread};
+use spread::{CurrentAssignment, Racks, fixed, spread};
 
 /// Poll interval while waiting for reassignments.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -161,7 +161,8 @@ impl Reassign {
                 names.push(topic);
             }
         }
-        for (planned, replicas) in partitions.iter_mut().zip(spread(&current, &brokers, &limits)) {
+        let assignments = spread(&current, other_partitions(&look, &current), &brokers, &limits);
+        for (planned, replicas) in partitions.iter_mut().zip(assignments) {
             planned.replicas = replicas;
         }
         for topic in partitions.chunk_by_mut(|a, b| a.partition.topic == b.partition.topic) {
@@ -433,6 +434,16 @@ pub(super) fn target(standing: &PartitionStatus) -> Vec<u32> {
         .iter()
         .filter(|node| !standing.removing.contains(node));
     stays.map(|node| node.0).collect()
+}
+
+/// The partitions of the topics that are not being reassigned, by topic.
+fn other_partitions(look: &ClusterView, current: &[CurrentAssignment]) -> Vec<Partition> {
+    let named = BTreeSet::from_iter(current.iter().map(|it| it.topic));
+    let all = look.info.partitions.iter();
+    let others = all.filter(|it| !named.contains(&it.partition.topic));
+    let mut others = Vec::from_iter(others.map(|it| fixed(it.partition, target(it))));
+    others.sort_unstable_by_key(|it| it.id.topic);
+    others
 }
 
 fn unchanged(status: &PartitionStatus) -> Planned {

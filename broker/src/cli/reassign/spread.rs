@@ -19,9 +19,28 @@ pub(super) struct CurrentAssignment {
     pub(super) factor: usize,
 }
 
+/// A partition that only counts as load.
+pub(super) fn fixed(id: PartitionId, replicas: Vec<u32>) -> Partition {
+    Partition {
+        id,
+        factor: replicas.len(),
+        replicas,
+        bytes: 0,
+        is_movable: false,
+    }
+}
+
 /// Returns each partition's new replicas on these brokers, preferred leader first. `current` has whole topics, in the order
 /// of their partitions. Brokers without `limits` take everything. No factor may exceed the number of brokers.
-pub(super) fn spread(current: &[CurrentAssignment], racks: &Racks, limits: &[Broker]) -> Vec<Vec<u32>> {
+///
+/// The partitions of `others` stay. If anything has to be copied, the plan makes up for where they are; otherwise the plans
+/// for one topic after another would all favour the same brokers.
+pub(super) fn spread(
+    current: &[CurrentAssignment],
+    others: Vec<Partition>,
+    racks: &Racks,
+    limits: &[Broker],
+) -> Vec<Vec<u32>> {
     let broker = |(node, rack): (&u32, &String)| {
         let limited = limits.iter().find(|it| it.node == *node);
         Broker {
@@ -44,15 +63,21 @@ pub(super) fn spread(current: &[CurrentAssignment], racks: &Racks, limits: &[Bro
         is_movable: true,
     };
     let topics = current.chunk_by(|a, b| a.topic == b.topic);
-    let layout = Layout {
+    let mut layout = Layout {
         brokers: racks.iter().map(broker).collect(),
         partitions: topics.flat_map(|topic| (0..).zip(topic)).map(partition).collect(),
         scope: Scope::Rebalance,
     };
-    let mut moved = BTreeMap::from_iter(planner::plan(&layout).into_iter().map(|it| (it.partition, it.to)));
+    let mut moves = planner::plan(&layout);
+    if !others.is_empty() && moves.iter().any(|it| it.copies() > 0) {
+        layout.partitions.extend(others);
+        moves = planner::plan(&layout);
+    }
+    let mut moved = BTreeMap::from_iter(moves.into_iter().map(|it| (it.partition, it.to)));
     layout
         .partitions
         .into_iter()
+        .take(current.len())
         .map(|it| moved.remove(&it.id).unwrap_or(it.replicas))
         .collect()
 }
@@ -78,7 +103,22 @@ mod tests {
     }
 
     fn spread(current: &[CurrentAssignment], racks: &Racks) -> Vec<Vec<u32>> {
-        super::spread(current, racks, &[])
+        super::spread(current, Vec::new(), racks, &[])
+    }
+
+    #[test]
+    fn plans_for_one_topic_after_another_add_up_evenly() {
+        let (racks, mut others) = (on_racks(1..=4, 1), Vec::new());
+        let mut held = zero(&racks);
+        for number in 1..=12 {
+            let replicas = super::spread(&all(&[vec![9]], 1), others.clone(), &racks, &[]).remove(0);
+            change(&mut held, replicas[0], 1);
+            let topic = TopicId([number; 16]);
+            others.push(fixed(PartitionId { topic, index: 0 }, replicas));
+        }
+        assert_eq!(range(&held), 0, "{held:?}");
+        others.retain(|it| it.replicas == [1]);
+        assert_eq!(super::spread(&all(&[vec![1]], 1), others, &racks, &[]), [[1]]);
     }
 
     #[test]
@@ -90,7 +130,12 @@ mod tests {
             availability: Availability::Drained,
             outage: Outage::NONE,
         };
-        let assignments = super::spread(&all(&vec![vec![1]; 6], 1), &on_racks(1..=3, 1), &[drained]);
+        let assignments = super::spread(
+            &all(&vec![vec![1]; 6], 1),
+            Vec::new(),
+            &on_racks(1..=3, 1),
+            &[drained],
+        );
         assert!(assignments.contains(&vec![2]) && !assignments.contains(&vec![3]));
     }
 

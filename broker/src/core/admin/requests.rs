@@ -96,7 +96,7 @@ impl<S: MetadataStore> AdminService<S> {
         commands: &mut Commands,
     ) -> Result<(), TopicError> {
         let me = self.node.node.0;
-        let id = self.shard_load()?.topic_id(random, |_| Some(me));
+        let id = self.shard_load()?.topic_id(random, me);
         let settings = request
             .settings
             .iter()

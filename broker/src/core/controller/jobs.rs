@@ -10,6 +10,7 @@ use ringfence_engine::types::{PartitionId, TopicId};
 use super::balancer::Goals;
 use super::changes::Item;
 use super::deletion::Deletion;
+use super::placement::Count;
 use super::writes::{MetadataBatch, Write};
 use super::{Controller, Outbox, StoredTopic, respond};
 use crate::core::metadata::records::{CHUNK, Tombstone, TopicRecord, encode, partitions_key, topic_key};
@@ -106,7 +107,16 @@ impl Controller {
         if let Some(topic) = job.changed_topic() {
             self.raise_weight_bound(topic);
         }
+        self.count_pending(&job, Count::Up);
         self.next_step(job, out);
+    }
+
+    /// The partitions that a job adds count while it is written, because the next topic may be placed meanwhile.
+    fn count_pending(&mut self, job: &Job, by: Count) {
+        if let Some(topic) = job.changed_topic() {
+            let first = self.count_of(topic.id);
+            self.load.count_topic(topic, first, by);
+        }
     }
 
     /// Commits the next transaction of an operation.
@@ -124,6 +134,7 @@ impl Controller {
         if !job.rest.is_empty() {
             return self.next_step(job, out);
         }
+        self.count_pending(&job, Count::Down);
         let Job {
             call,
             written,
@@ -193,6 +204,7 @@ impl Controller {
 
     /// Fails an operation that a full store rejected, and releases what it had reserved.
     pub(super) fn abort_job(&mut self, job: Job, error: &MetadataError, out: &mut Outbox) {
+        self.count_pending(&job, Count::Down);
         let Job { call, finish, .. } = job;
         match &finish {
             Finish::Create(stored) => {
@@ -225,7 +237,7 @@ impl Controller {
         }
     }
 
-    fn count_of(&self, id: TopicId) -> u32 {
+    pub(super) fn count_of(&self, id: TopicId) -> u32 {
         self.topics
             .get(&id)
             .map_or(0, |stored| stored.topic.partitions.len() as u32)
@@ -246,7 +258,6 @@ impl Controller {
             return;
         };
         let first = stored.topic.partitions.len() as u32;
-        self.leader_load.remove_leaders(&stored.topic);
         for (chunk, version) in written {
             self.writes.release((id, chunk));
             match stored.chunks.get_mut(chunk as usize) {
@@ -258,7 +269,7 @@ impl Controller {
             .topic
             .partitions
             .extend(topic.partitions.into_iter().skip(first as usize));
-        self.leader_load.add_leaders(&stored.topic);
+        self.load.count_topic(&stored.topic, first, Count::Up);
         (stored.version, stored.busy) = (version, false);
         let count = stored.topic.partitions.len() as u32;
         self.changes.note(Item::Topic(id));
@@ -275,7 +286,7 @@ impl Controller {
         };
         tracing::info!(topic = %stored.topic.name, %id, "topic deleted");
         self.names.remove(&stored.topic.name);
-        self.leader_load.remove_leaders(&stored.topic);
+        self.load.count_topic(&stored.topic, 0, Count::Down);
         self.changes.forget(Item::Topic(id));
         for index in 0..stored.topic.partitions.len() as u32 {
             self.changes

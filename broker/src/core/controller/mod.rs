@@ -59,7 +59,6 @@ use ringfence_engine::types::{Now, PartitionId, TopicId};
 
 use crate::canary::{self, Canary, Mutant};
 use crate::core::metadata::records::{CHUNK, PartitionRecord};
-use crate::core::metadata::shard_load::ShardLoad;
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::topic_memory::TopicBudget;
 use crate::core::metadata::validation::TopicLimits;
@@ -260,8 +259,8 @@ pub struct Controller {
     /// The revision of the last change, and its monotonic time.
     changed: (u64, u64),
     preferred: PreferredLeaders,
-    /// The preferred leaders of all committed topics, on the brokers that were usable at the last creation.
-    leader_load: ShardLoad,
+    /// All partitions, with those being written, on the brokers that were registered at the last placement.
+    load: placement::Load,
     balancer: Balancer,
     /// They wait for the takeover, and while `is_storing_goals`.
     balance_requests: VecDeque<(u64, BalanceRequest)>,
@@ -333,7 +332,7 @@ impl Controller {
             takeover: Takeover::default(),
             changed: (0, 0),
             preferred: PreferredLeaders::default(),
-            leader_load: ShardLoad::default(),
+            load: placement::Load::default(),
             balancer: Balancer::default(),
             balance_requests: VecDeque::new(),
             is_storing_goals: false,
@@ -370,7 +369,7 @@ impl Controller {
         }
         self.names.insert(stored.topic.name.clone(), id);
         self.raise_weight_bound(&stored.topic);
-        self.leader_load.add_leaders(&stored.topic);
+        self.load.count_topic(&stored.topic, 0, placement::Count::Up);
         self.topics.insert(id, stored);
     }
 

@@ -300,6 +300,8 @@ impl Controller {
         self.takeover.revoke();
         self.restore.phase = Some(Restore::Writing(VecDeque::new()));
         self.writes.abandon();
+        // It includes the partitions of those writes.
+        self.load = Default::default();
         self.begin_recovery(self.epoch, 0);
         let transaction = self.floor_transaction(self.epoch, false);
         self.writes.commit_unmarked(transaction, Write::Reconcile, out);

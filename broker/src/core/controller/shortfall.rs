@@ -4,6 +4,8 @@
 
 use ringfence_engine::types::{PartitionId, TopicId};
 
+use super::placement::Load;
+use super::topics::replica_lists;
 use super::{Controller, MS, Outbox, chunk_of};
 use crate::core::coordinator::topic::missing_settings;
 use crate::core::features::FeatureLevel;
@@ -55,13 +57,22 @@ impl Controller {
         }
         let may_be_short = |topic: &&Topic| topic.config.goal.is_some() || is_internal_topic(&topic.name);
         let topics: Vec<TopicId> = self.topics().filter(may_be_short).map(|topic| topic.id).collect();
+        let mut short = Vec::new();
         for id in topics {
             let stored = &self.topics[&id];
             let config = self.config_due(&stored.topic);
             if config != stored.topic.config {
                 self.store_config(None, id, config, out);
             } else if let Some(goal) = config.goal.filter(|_| !stored.busy) {
-                self.add_replicas(id, goal.replicas.into());
+                short.push((id, usize::from(goal.replicas)));
+            }
+        }
+        if !short.is_empty() {
+            self.refresh_load();
+            // The moves are committed later, but each topic has to make up for those before it.
+            let mut load = self.load.clone();
+            for (id, factor) in short {
+                self.add_replicas(id, factor, &mut load);
             }
         }
     }
@@ -95,22 +106,43 @@ impl Controller {
         config
     }
 
-    fn add_replicas(&mut self, id: TopicId, factor: usize) {
-        let topic = &self.topics[&id].topic;
-        let (mut placement, mut moves) = (self.placement(topic), Vec::new());
-        for (index, record) in (0..).zip(&topic.partitions) {
-            let at = PartitionId { topic: id, index };
+    /// The partitions that have fewer than `factor` replicas, and can get more now.
+    fn short_partitions(&self, topic: &Topic, factor: usize) -> Vec<u32> {
+        let is_short = |&index: &u32| {
+            let at = PartitionId {
+                topic: topic.id,
+                index,
+            };
+            let record = &topic.partitions[index as usize];
             let is_changing = !record.adding.is_empty()
                 || !record.removing.is_empty()
                 || self.elections.is_moving(at)
                 || self.writes.is_writing(chunk_of(at));
-            if is_changing || record.leader.is_none() || record.replicas.len() >= factor {
-                continue;
-            }
-            let mut target = placement.complete(record.replicas.clone(), index, factor);
+            let has_room = || {
+                self.brokers
+                    .live()
+                    .any(|it| !record.replicas.contains(&it.info.node.0))
+            };
+            !is_changing && record.leader.is_some() && record.replicas.len() < factor && has_room()
+        };
+        (0..topic.partitions.len() as u32).filter(is_short).collect()
+    }
+
+    fn add_replicas(&mut self, id: TopicId, factor: usize, load: &mut Load) {
+        let topic = &self.topics[&id].topic;
+        let short = self.short_partitions(topic, factor);
+        if short.is_empty() {
+            return;
+        }
+        let (mut placement, mut moves) = (self.placement(topic), Vec::new());
+        let targets = placement.assign(load, &replica_lists(topic), &short, factor);
+        for (index, mut target) in short.into_iter().zip(targets) {
+            let at = PartitionId { topic: id, index };
+            let record = &topic.partitions[index as usize];
             // An offline broker or drive gets its replica when it is back.
             target.retain(|node| record.replicas.contains(node) || placement.takes(*node, at));
             if target.len() > record.replicas.len() {
+                load.replace(at, &record.replicas, &target);
                 moves.push((at, target));
             }
         }

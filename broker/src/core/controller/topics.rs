@@ -8,7 +8,7 @@ use super::admin::{Outcome, Result, nodes, numbers, refuse};
 use super::elections::unprompted_record;
 use super::jobs::{Finish, put_topic, steps_of};
 use super::move_history::MoveHistory;
-use super::placement::{Candidate, Placement};
+use super::placement::{BrokerShape, Candidate, Count, Load, Placement};
 use super::restored::distinct_epoch;
 use super::writes::Write;
 use super::{ChunkId, Controller, Outbox, StoredTopic, min_isr};
@@ -16,7 +16,6 @@ use crate::canary::Mutant;
 use crate::core::features::{self, FeatureLevel};
 use crate::core::metadata::assignment::{check_added, check_drives, id_on_working_drives, of_new};
 use crate::core::metadata::records::{CHUNK, PartitionRecord, Tombstone, encode, tombstone_key, topic_key};
-use crate::core::metadata::shard_load::ShardLoad;
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::topic_memory::{TopicBudget, TopicShape};
 use crate::core::metadata::validation::{TopicError, authorize_deletion, check_replicas, check_stored_name};
@@ -45,16 +44,36 @@ const AWAITED_KEYS: [&str; 8] = [
 impl Controller {
     /// The placement of further replicas of a topic.
     pub(super) fn placement(&self, topic: &Topic) -> Placement<'_> {
-        let mut placement = Placement::new(
+        Placement::new(
             topic.id,
             &self.candidates(nodes(&self.usable_brokers())),
             self.candidates(self.absent_brokers()),
             topic.settings.min_insync_replicas as usize,
-        );
-        for (index, record) in (0..).zip(&topic.partitions) {
-            placement.count(index, &record.replicas);
+        )
+    }
+
+    /// Counts all partitions anew if the brokers have changed. Otherwise the load has followed each change.
+    pub(super) fn refresh_load(&mut self) {
+        let shape = |node: u32| {
+            let broker = self.brokers.get(node)?;
+            Some(BrokerShape {
+                node,
+                shards: broker.info.shards,
+                drives: broker.drives.count(),
+            })
+        };
+        let shapes = Vec::from_iter(self.brokers.nodes().filter_map(shape));
+        if shapes == self.load.shapes() {
+            return;
         }
-        placement
+        let mut load = Load::new(&shapes);
+        for topic in self.topics() {
+            load.count_topic(topic, 0, Count::Up);
+        }
+        for topic in self.writes.changed_topics() {
+            load.count_topic(topic, self.count_of(topic.id), Count::Up);
+        }
+        self.load = load;
     }
 
     fn candidates(&self, nodes: Vec<u32>) -> Vec<Candidate<'_>> {
@@ -71,24 +90,19 @@ impl Controller {
         nodes.into_iter().filter_map(candidate).collect()
     }
 
-    /// Derives a new topic's id from a random one, so that the topic begins at the shard with the fewest preferred leaders.
-    pub(crate) fn new_topic_id(&mut self, random: TopicId) -> TopicId {
-        let usable = nodes(&self.usable_brokers());
-        let mut load = ShardLoad::new(
-            self.candidates(usable.clone())
-                .iter()
-                .map(|it| (it.node, it.shards)),
-        );
-        if !load.has_same_shards(&self.leader_load) {
-            self.topics().for_each(|topic| load.add_leaders(topic));
-            self.leader_load = load;
+    /// Derives a new topic's id from a random one, so that the topic begins at a shard with little load.
+    pub(crate) fn new_topic_id(&mut self, random: TopicId, request: &CreateTopic) -> TopicId {
+        // The requests that wait for the takeover see the same load, and would all begin at one shard.
+        if !self.has_taken_over() && !self.delayed.is_empty() {
+            return random;
         }
-        let (live, mut leaders) = (self.candidates(usable), self.leader_load.clone());
-        self.writes
-            .new_topics()
-            .for_each(|topic| leaders.add_leaders(topic));
-        let placement = Placement::new(random, &live, Vec::new(), 1);
-        leaders.topic_id(random, |id| placement.first_leader(id))
+        self.refresh_load();
+        let live = self.candidates(nodes(&self.usable_brokers()));
+        let partitions = match request.assignment.len() {
+            0 => self.partition_count(request),
+            listed => listed as u32,
+        };
+        Placement::topic_id(random, partitions, &live, &self.load)
     }
 
     pub(crate) fn set_topic_budget(&mut self, budget: TopicBudget) {
@@ -278,15 +292,18 @@ impl Controller {
     /// The partition count and replication factor from the request, or else the defaults. A configured factor that
     /// cannot be met is refused later, except for the offsets topic, for which no client could choose another.
     fn resolve_size(&self, request: &CreateTopic) -> (u32, u16) {
-        let count = match request.partitions {
-            0 => self.defaults.partitions(self.settings.partitions),
-            count => count,
-        };
         let factor = match request.replication_factor {
             0 => self.factors().initial(&request.name, || self.size()),
             asked => asked,
         };
-        (count, factor)
+        (self.partition_count(request), factor)
+    }
+
+    fn partition_count(&self, request: &CreateTopic) -> u32 {
+        match request.partitions {
+            0 => self.defaults.partitions(self.settings.partitions),
+            count => count,
+        }
     }
 
     /// Stores what follows from changed defaults, members and replicas.
@@ -328,13 +345,15 @@ impl Controller {
 
     /// Adds partitions up to `total` and elects their leaders. Without an `assignment`, each is placed on `factor`
     /// brokers.
-    fn extend(&self, topic: &mut Topic, total: u32, factor: u16, assignment: &[Vec<NodeId>]) {
+    fn extend(&mut self, topic: &mut Topic, total: u32, factor: u16, assignment: &[Vec<NodeId>]) {
         let first = topic.partitions.len() as u32;
-        let mut placement = self.placement(topic);
         let places: Vec<Vec<u32>> = match assignment {
-            [] => (first..total)
-                .map(|index| placement.place(index, factor.into()))
-                .collect(),
+            [] => {
+                self.refresh_load();
+                let new = Vec::from_iter(first..total);
+                self.placement(topic)
+                    .assign(&self.load, &replica_lists(topic), &new, factor.into())
+            }
             chosen => chosen.iter().map(|replicas| numbers(replicas)).collect(),
         };
         let leader_epoch = match first > 0 && !self.brokers.has_heard_all() {
@@ -523,6 +542,10 @@ impl Controller {
         self.begin(call, steps, Finish::Delete { id, tombstone }, out);
         Ok(Outcome::Started)
     }
+}
+
+pub(super) fn replica_lists(topic: &Topic) -> Vec<&[u32]> {
+    topic.partitions.iter().map(|it| it.replicas.as_slice()).collect()
 }
 
 /// Whether a broker that misses the change may lose records that it keeps. The old values do not tell, because the

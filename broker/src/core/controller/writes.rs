@@ -100,6 +100,7 @@ impl Writes {
     }
 
     /// The topics that are being created.
+    #[cfg(any(test, feature = "sim"))]
     pub(super) fn new_topics(&self) -> impl Iterator<Item = &Topic> {
         self.open.values().filter_map(|write| match write {
             Write::Step(job) => job.new_topic(),
@@ -591,7 +592,7 @@ impl Controller {
                 log_election(&stored.topic.name, index, &record, unclean.contains(&at));
             }
             self.preferred.track(self.stepped_at, at, &record);
-            self.leader_load.move_leader(at, &old.replicas, &record.replicas);
+            self.load.replace(at, &old.replicas, &record.replicas);
             *old = record;
             self.changes.note(Item::Partition(at));
         }

@@ -112,22 +112,6 @@ impl ShardLoad {
         preferred_leaders(topic).for_each(|(node, at)| self.remove(node, at));
     }
 
-    /// Follows a change of a partition's replicas.
-    pub(crate) fn move_leader(&mut self, partition: PartitionId, old: &[u32], new: &[u32]) {
-        if old.first() != new.first() {
-            old.iter().take(1).for_each(|node| self.remove(*node, partition));
-            new.iter().take(1).for_each(|node| self.add(*node, partition));
-        }
-    }
-
-    pub(crate) fn has_same_shards(&self, other: &ShardLoad) -> bool {
-        let shards = |(node, load): (&u32, &BrokerLoad)| (*node, load.by_shard.len());
-        self.brokers
-            .iter()
-            .map(shards)
-            .eq(other.brokers.iter().map(shards))
-    }
-
     /// The candidate on which the partition keeps the load most even; the first of equals.
     pub(crate) fn best_broker(&self, candidates: &[u32], partition: PartitionId) -> Option<u32> {
         let load = |node: &u32| Some((*node, self.brokers.get(node)?));
@@ -140,18 +124,32 @@ impl ShardLoad {
             .map(|(node, _)| node)
     }
 
-    /// Varies a random id until the topic's first partition falls on the least loaded shard of the least loaded broker.
-    /// `first_broker` gives that partition's broker for an id.
-    pub(crate) fn topic_id(&self, random: TopicId, first_broker: impl Fn(TopicId) -> Option<u32>) -> TopicId {
-        let Some((node, load)) = self.brokers.iter().min_by_key(|(_, load)| load.total) else {
+    /// Varies a random id until the topic's first partition falls on the least loaded shard of a single node.
+    pub(crate) fn topic_id(&self, random: TopicId, node: u32) -> TopicId {
+        let Some(load) = self.brokers.get(&node) else {
             return random;
         };
-        let shards = load.by_shard.len() as u16;
-        let shard = (0..shards).min_by_key(|shard| load.by_shard[usize::from(*shard)]);
+        let least = load.by_shard.iter().position(|count| *count == load.least);
+        let (shard, shards) = (ShardId(least.unwrap_or(0) as u16), load.by_shard.len() as u16);
+        Start { node, shard, shards }.topic_id(random, |_| Some(node))
+    }
+}
+
+/// Where a new topic's first partition is to be: on this one of a broker's `shards`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Start {
+    pub(crate) node: u32,
+    pub(crate) shard: ShardId,
+    pub(crate) shards: u16,
+}
+
+impl Start {
+    /// Varies a random id until the topic begins here. `first_broker` gives the first partition's broker for an id.
+    pub(crate) fn topic_id(self, random: TopicId, first_broker: impl Fn(TopicId) -> Option<u32>) -> TopicId {
         let vary = |suffix: u16| TopicId((u128::from_be_bytes(random.0) ^ u128::from(suffix)).to_be_bytes());
         let fits = |&topic: &TopicId| {
-            Some(PartitionId { topic, index: 0 }.shard(shards)) == shard.map(ShardId)
-                && first_broker(topic) == Some(*node)
+            PartitionId { topic, index: 0 }.shard(self.shards) == self.shard
+                && first_broker(topic) == Some(self.node)
                 && topic != TopicId::default()
         };
         (0..=u16::MAX).map(vary).find(fits).unwrap_or(random)

@@ -538,8 +538,8 @@ impl Term {
             },
             PortEvent::Request { request, reply } => {
                 let mut fresh = TopicId(random_id()?);
-                if matches!(*request, Request::CreateTopic(_)) {
-                    fresh = self.controller.new_topic_id(fresh);
+                if let Request::CreateTopic(topic) = &*request {
+                    fresh = self.controller.new_topic_id(fresh, topic);
                 }
                 Event::Request {
                     call: self.open_call(Reply::Native(reply)),

@@ -210,9 +210,42 @@ fn new_partitions_may_have_replicas_on_a_broker_that_is_down() {
 }
 
 #[test]
+fn topics_that_are_created_at_once_make_up_for_each_other() {
+    let mut rig = Rig::new(4);
+    rig.create_on("t", &[&[1], &[1], &[1]]);
+    for number in 0..9 {
+        rig.call(create(&format!("t{number}"), 1, &[]));
+    }
+    rig.run(2);
+    let mut led = [0; 4];
+    for record in rig.controller.topics().flat_map(|topic| &topic.partitions) {
+        led[record.replicas[0] as usize - 1] += 1;
+    }
+    assert_eq!(led, [3; 4]);
+}
+
+#[test]
+fn a_topic_that_the_store_refuses_leaves_no_load() {
+    let mut rig = Rig::new(3);
+    rig.create("t", 2, &[]);
+    let before = rig.controller.load.clone();
+    rig.full = true;
+    let call = rig.call(create("refused", 5, &[]));
+    let pending = std::mem::take(&mut rig.controller.load);
+    assert_ne!(pending, before);
+    rig.controller.refresh_load();
+    assert_eq!(rig.controller.load, pending);
+    assert!(matches!(rig.await_response(call), Response::Refused(_)));
+    assert_eq!(rig.controller.load, before);
+}
+
+#[test]
 fn a_new_topics_id_needs_no_pass_over_the_partitions() {
     let (mut rig, random) = (Rig::new(3), TopicId([7; 16]));
-    rig.controller.new_topic_id(random);
+    let Request::CreateTopic(next) = create("next", 1, &[]) else {
+        unreachable!()
+    };
+    rig.controller.new_topic_id(random, &next);
     let id = rig.create_on("t", &[&[1], &[1], &[2]]);
     rig.create("deleted", 7, &[]);
     rig.response(reassign(0, &[3]));
@@ -224,10 +257,10 @@ fn a_new_topics_id_needs_no_pass_over_the_partitions() {
         validate_only: false,
     }));
     rig.response(delete("deleted"));
-    let followed = std::mem::take(&mut rig.controller.leader_load);
-    let counted = rig.controller.new_topic_id(random);
-    assert_eq!(rig.controller.leader_load, followed);
+    let followed = std::mem::take(&mut rig.controller.load);
+    let counted = rig.controller.new_topic_id(random, &next);
+    assert_eq!(rig.controller.load, followed);
     rig.controller.topics.clear();
-    assert_eq!(rig.controller.new_topic_id(random), counted);
-    assert_eq!(rig.controller.leader_load, followed);
+    assert_eq!(rig.controller.new_topic_id(random, &next), counted);
+    assert_eq!(rig.controller.load, followed);
 }

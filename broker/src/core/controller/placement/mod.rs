@@ -1,4 +1,12 @@
 //! Which brokers get the replicas of new partitions.
+//!
+//! A round robin drafts a topic by itself. It would leave every topic of a size uneven in the same way, so a [`revision`]
+//! then weighs the draft against the cluster's [`Load`].
+
+mod load;
+mod revision;
+#[cfg(test)]
+mod totals_tests;
 
 use std::collections::BTreeMap;
 
@@ -6,6 +14,12 @@ use ringfence_engine::types::{PartitionId, TopicId};
 
 use crate::core::metadata::shard_load::ShardLoad;
 use crate::core::planner::Availability;
+pub(super) use load::{BrokerShape, Count, Load};
+use revision::{Draft, Home, Revision};
+
+/// Only this many partitions of a request are revised, or one per broker if that is more. What a draft leaves uneven does
+/// not grow with its size.
+const REVISED_PARTITIONS: usize = 64;
 
 /// A broker that can get replicas.
 #[derive(Debug, Clone, Copy)]
@@ -53,23 +67,110 @@ impl<'a> Placement<'a> {
         }
     }
 
+    /// Varies a random id until the topic begins where the cluster has the least.
+    pub(super) fn topic_id(
+        random: TopicId,
+        partitions: u32,
+        live: &[Candidate<'a>],
+        cluster: &Load,
+    ) -> TopicId {
+        let placement = Placement::new(random, live, Vec::new(), 1);
+        let start = cluster.start(partitions, |node| placement.is_live(node));
+        start.map_or(random, |it| it.topic_id(random, |id| placement.first_leader(id)))
+    }
+
+    /// The replicas of the partitions `indexes`, the preferred leader first: `factor` brokers, or all if there are fewer.
+    /// The topic's `existing` replicas, which `cluster` includes, stay. Call it once.
+    pub(super) fn assign(
+        &mut self,
+        cluster: &Load,
+        existing: &[&[u32]],
+        indexes: &[u32],
+        factor: usize,
+    ) -> Vec<Vec<u32>> {
+        let numbered = || (0..).zip(existing.iter().copied());
+        numbered().for_each(|(index, replicas)| self.count(index, replicas));
+        let mut revision = Revision::new(cluster, numbered().map(|(index, it)| (self.partition(index), it)));
+        let present = |index: u32| existing.get(index as usize).copied().unwrap_or_default();
+        let revised = REVISED_PARTITIONS.max(self.live.len());
+        let (early, late) = indexes.split_at(indexes.len().saturating_sub(revised));
+        let mut places = Vec::with_capacity(indexes.len());
+        for &index in early {
+            let replicas = self.extend(present(index).to_vec(), index, factor, factor);
+            revision.note(self.partition(index), present(index), &replicas);
+            places.push(replicas);
+        }
+        let surplus = self.surplus(cluster);
+        let draft = |&index: &u32| {
+            let at = self.partition(index);
+            Draft::new(
+                at,
+                present(index).to_vec(),
+                self.homes(at, factor, cluster, &surplus),
+            )
+        };
+        let mut drafts = Vec::from_iter(late.iter().map(draft));
+        // The leaders are settled first, because the racks of the followers depend on them.
+        for length in [1, factor] {
+            revision.extend(&mut drafts, |replicas, index| {
+                self.extend(replicas, index, length, factor)
+            });
+        }
+        places.extend(drafts.into_iter().map(Draft::into_replicas));
+        places
+    }
+
+    /// By live broker: its replicas above the mean of those in racks of that size. The rack rule may load others differently.
+    fn surplus(&self, cluster: &Load) -> BTreeMap<u32, i32> {
+        let mut by_rack_size: BTreeMap<usize, Vec<u32>> = BTreeMap::new();
+        for broker in &self.live {
+            let size = self.live.iter().filter(|it| it.rack == broker.rack).count();
+            by_rack_size.entry(size).or_default().push(broker.node);
+        }
+        let above_mean = |nodes: Vec<u32>| {
+            let (count, sum) = (
+                nodes.len() as i32,
+                nodes.iter().map(|it| cluster.replicas_of(*it)).sum::<i32>(),
+            );
+            nodes
+                .into_iter()
+                .map(move |it| (it, (cluster.replicas_of(it) * count - sum) / count))
+        };
+        by_rack_size.into_values().flat_map(above_mean).collect()
+    }
+
+    fn homes(
+        &self,
+        at: PartitionId,
+        factor: usize,
+        cluster: &Load,
+        surplus: &BTreeMap<u32, i32>,
+    ) -> Vec<Home<'a>> {
+        let home = |it: &Candidate<'a>| {
+            Some(Home {
+                node: it.node,
+                rack: it.rack,
+                site: cluster.site(it.node, at)?,
+                handicap: surplus.get(&it.node).map_or(0, |it| handicap(*it, factor)),
+                is_offline: self.is_offline(it, at),
+                is_last_resort: it.availability.is_last_resort(factor),
+            })
+        };
+        self.live.iter().chain(&self.offline).filter_map(home).collect()
+    }
+
     /// Counts an existing partition, so that later ones make up for where it is.
-    pub(super) fn count(&mut self, index: u32, replicas: &[u32]) {
+    fn count(&mut self, index: u32, replicas: &[u32]) {
         for (position, node) in replicas.iter().enumerate() {
             let partition = self.partition(index);
             self.load_at(position).add(*node, partition);
         }
     }
 
-    /// The replicas of a new partition, the preferred leader first.
-    pub(super) fn place(&mut self, index: u32, factor: usize) -> Vec<u32> {
-        self.complete(Vec::new(), index, factor)
-    }
-
-    /// Extends `replicas`, which are counted already, to `factor` brokers, or to all if there are fewer.
-    pub(super) fn complete(&mut self, mut replicas: Vec<u32>, index: u32, factor: usize) -> Vec<u32> {
+    /// Extends `replicas`, which are counted already, to the first `length` of `factor` brokers.
+    fn extend(&mut self, mut replicas: Vec<u32>, index: u32, length: usize, factor: usize) -> Vec<u32> {
         let (candidates, partition) = (self.in_turn(index), self.partition(index));
-        while replicas.len() < factor {
+        while replicas.len() < length {
             let suitable = self.most_suitable(&candidates, partition, &replicas, factor);
             let load = self.load_at(replicas.len());
             let Some(node) = load.best_broker(&suitable, partition) else {
@@ -88,12 +189,16 @@ impl<'a> Placement<'a> {
             .any(|it| it.node == node && !it.availability.excludes(at))
     }
 
+    fn is_offline(&self, candidate: &Candidate<'_>, at: PartitionId) -> bool {
+        self.offline.iter().any(|it| it.node == candidate.node) || candidate.availability.excludes(at)
+    }
+
     fn is_live(&self, node: u32) -> bool {
         self.live.iter().any(|it| it.node == node)
     }
 
     /// The preferred leader that the first partition of a new topic would get.
-    pub(super) fn first_leader(&self, topic: TopicId) -> Option<u32> {
+    fn first_leader(&self, topic: TopicId) -> Option<u32> {
         Some(self.live.get(self.start(topic))?.node)
     }
 
@@ -130,8 +235,7 @@ impl<'a> Placement<'a> {
             .count();
         let needs_live = live + (factor - replicas.len()) <= self.min_isr;
         let rank = |candidate: &Candidate<'_>| {
-            let is_offline = self.offline.iter().any(|it| it.node == candidate.node)
-                || candidate.availability.excludes(at);
+            let is_offline = self.is_offline(candidate, at);
             let on_rack = chosen.iter().filter(|it| it.rack == candidate.rack).count();
             (
                 needs_live && is_offline,
@@ -169,6 +273,15 @@ impl<'a> Placement<'a> {
     }
 }
 
+/// How many leaders a broker is spared for a surplus of replicas. Partitions with few followers cannot even that out otherwise.
+fn handicap(surplus: i32, factor: usize) -> i32 {
+    match factor {
+        1 => surplus.clamp(-4, 4),
+        2 => (surplus / 2).clamp(-2, 2),
+        _ => 0,
+    }
+}
+
 /// Orders brokers so that neighbours are on different racks where possible.
 fn alternate_racks<'a>(brokers: &[Candidate<'a>]) -> Vec<Candidate<'a>> {
     let mut racks: BTreeMap<&str, Vec<Candidate<'a>>> = BTreeMap::new();
@@ -185,6 +298,30 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+
+    impl Placement<'_> {
+        /// Drafts one more partition.
+        fn place(&mut self, index: u32, factor: usize) -> Vec<u32> {
+            self.extend(Vec::new(), index, factor, factor)
+        }
+
+        /// Drafts and revises the partitions of a cluster's first topic.
+        fn place_all(&mut self, range: std::ops::Range<u32>, factor: usize) -> Vec<Vec<u32>> {
+            let load = no_load(&[&self.live[..], &self.offline[..]].concat());
+            self.assign(&load, &[], &Vec::from_iter(range), factor)
+        }
+    }
+
+    fn no_load(brokers: &[Candidate<'_>]) -> Load {
+        let shape = |it: &Candidate<'_>| BrokerShape {
+            node: it.node,
+            shards: it.shards,
+            drives: 1,
+        };
+        let mut shapes = Vec::from_iter(brokers.iter().map(shape));
+        shapes.sort_by_key(|it| it.node);
+        Load::new(&shapes)
+    }
 
     fn topic(start: u8) -> TopicId {
         TopicId(u128::from(start).to_be_bytes())
@@ -257,7 +394,7 @@ mod tests {
 
     fn place(live: &[(u32, &str)], factor: usize, range: std::ops::Range<u32>, start: u8) -> Vec<Vec<u32>> {
         let mut placement = Placement::new(topic(start), &candidates(live), Vec::new(), 1);
-        range.map(|index| placement.place(index, factor)).collect()
+        placement.place_all(range, factor)
     }
 
     /// Brokers from 1 on, each on the rack that its letter names; capitals are offline.
@@ -267,7 +404,7 @@ mod tests {
         let homes = (0..racks.len()).map(|at| (at as u32 + 1, &lower[at..=at]));
         let (live, offline): (Vec<_>, Vec<_>) = homes.partition(|home| rack(&home.0).is_lowercase());
         let mut placement = Placement::new(topic(3), &candidates(&live), candidates(&offline), min_isr);
-        let places: Vec<_> = (0..60).map(|index| placement.place(index, factor)).collect();
+        let places = placement.place_all(0..60, factor);
         let sorted = |place: Vec<u32>| {
             assert!(placement.is_live(place[0]), "{place:?}");
             let mut racks: Vec<char> = place.iter().map(rack).collect();
@@ -363,21 +500,19 @@ mod tests {
         {
             let layout = vec![shards; brokers];
             let live = with_shards(&layout);
-            let mut load = ShardLoad::new(live.iter().map(|it| (it.node, it.shards)));
-            let (any, mut leaders) = (
-                Placement::new(topic(0), &live, Vec::new(), 1),
-                Counts::new(&layout),
-            );
+            let (mut load, mut leaders) = (no_load(&live), Counts::new(&layout));
             for number in 1..=brokers as u128 * u128::from(shards) + 3 {
                 let random = TopicId(
                     number
                         .wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835)
                         .to_be_bytes(),
                 );
-                let topic = load.topic_id(random, |topic| any.first_leader(topic));
+                let topic = Placement::topic_id(random, 1, &live, &load);
                 assert_eq!(topic.0[..14], random.0[..14]);
-                let place = Placement::new(topic, &live, Vec::new(), 1).place(0, 1);
-                load.add(place[0], PartitionId { topic, index: 0 });
+                let place = Placement::new(topic, &live, Vec::new(), 1)
+                    .assign(&load, &[], &[0], 1)
+                    .remove(0);
+                load.replace(PartitionId { topic, index: 0 }, &[], &place);
                 leaders.add(&place, topic, 0);
                 assert!(leaders.spread() <= 1, "{brokers} x {shards}: {:?}", leaders.0);
             }
@@ -403,7 +538,10 @@ mod tests {
         live[0].availability = Availability::Drained;
         for (factor, count) in [(1, 0), (2, 8)] {
             let mut placement = Placement::new(topic(0), &live, Vec::new(), 1);
-            let drained = (0..8).filter(|index| placement.place(*index, factor).contains(&0));
+            let drained = placement
+                .place_all(0..8, factor)
+                .into_iter()
+                .filter(|it| it.contains(&0));
             assert_eq!(drained.count(), count);
         }
     }
