@@ -39,7 +39,7 @@ impl Addresses {
     }
 }
 
-/// Killed when it is dropped.
+/// Killed when it is dropped: its data is removed next, so a controlled shutdown would only take time.
 pub(super) struct Broker(Child);
 
 impl Broker {

@@ -13,10 +13,12 @@ use crate::settings::{Config, Layer, TopicSettings};
 
 pub(super) const IO_DRIVER: &str = "io.driver";
 
-/// In MiB. The journal is the smallest that takes batches of Kafka's default maximum.
+/// In MiB, small for a fast start. The journal is the smallest that takes batches of Kafka's default maximum.
 const SIZES: [(&str, usize); 2] = [("log.journal.bytes", 42), ("log.memory.bytes", 16)];
 const DEFAULTS: [(&str, &str); 2] = [
+    // A test would wait three seconds for each new group.
     ("group.initial.rebalance.delay.ms", "0"),
+    // Nobody recovers a topic here, and the temporary directory may be small.
     ("file.delete.delay.ms", "0"),
 ];
 
@@ -53,8 +55,10 @@ pub(super) fn of(
     if let Some(store) = store {
         settings.extend([
             ("metadata.store", format!("etcd://{store}")),
+            // The store in memory keeps no history.
             ("etcd.compaction", "never".to_owned()),
         ]);
+        // No broker joins later, so topics must not wait for a third replica.
         settings.extend(
             ["default.replication.factor", "offsets.topic.replication.factor"]
                 .map(|key| (key, dev.brokers.min(3).to_string())),
@@ -105,6 +109,7 @@ fn fit_messages(dev: &Dev, settings: &mut BTreeMap<String, String>) -> Result<()
     }
 }
 
+/// Unlike `serve`, falls back by itself, because the containers of tests often forbid io_uring.
 fn working_driver(directory: &Path) -> &'static str {
     let needs = RingConfig {
         recv_buffers: 1,
