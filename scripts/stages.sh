@@ -92,10 +92,10 @@ first_seeds() {
     return "$status"
 }
 
-# other_seeds LAST [MODE]: seeds with 12 faults, then some with 40, where faults overlap far more often.
+# other_seeds LAST [MODE]: seeds with 12 faults, which must cross the thresholds of their mode; then some with 40, where faults overlap far more often.
 other_seeds() {
     local status=0
-    simulate_clusters $((first_cluster_seeds + 1)) "$1" 12 "${@:2}" || status=$?
+    simulate_clusters $((first_cluster_seeds + 1)) "$1" 12 "${@:2}" --require-crossings || status=$?
     simulate_clusters 1001 $((1000 + harsh_seeds)) 40 "${@:2}" && return "$status"
 }
 

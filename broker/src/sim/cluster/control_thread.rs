@@ -65,7 +65,10 @@ impl Cluster {
             session.member.stop_reaching_peers();
         }
         let damaged = ShardEvent::ReplicasFailed(process.failed_in_recovery.clone());
-        self.command_now(node, Member::first_commands(self.all_shards(node).len() as u16));
+        // The other runs leave this out only so that recorded seeds keep their timelines.
+        if self.plan.has_server_layout || self.plan.has_small_thresholds {
+            self.command_now(node, Member::first_commands(self.all_shards(node).len() as u16));
+        }
         self.on_shard_event(node, ShardId(0), damaged);
     }
 
