@@ -391,6 +391,8 @@ pub enum Mutant {
     PagedUpdateSkipsRecord,
     /// One of the deferred partitions of a link is not fetched.
     DeferredFetchIsForgotten,
+    /// A member gets the partitions of its next target while the other members' targets are still being stored.
+    SlicedAssignmentGrantsEarly,
 }
 
 #[cfg(feature = "canary")]

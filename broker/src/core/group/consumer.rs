@@ -24,6 +24,7 @@ use super::protocols::Protocols;
 use super::records::{EpochValue, Key, MemberValue, RecordError, Value};
 use super::stored::Stored;
 use super::{Client, weight};
+use crate::canary::Mutant;
 use crate::core::metadata_cache::MetadataCache;
 use crate::core::tuning::Threshold;
 use crate::protocol::group_error::GroupError;
@@ -65,6 +66,8 @@ pub(super) struct ConsumerGroup {
     /// Changes wait until then, so that one assignment covers many.
     next_assignment_at: u64,
     assigning: Option<Assigning>,
+    /// No target has changed since this coordinator completed an assignment.
+    are_targets_settled: bool,
 }
 
 impl ConsumerGroup {
@@ -271,7 +274,12 @@ impl ConsumerGroup {
         if member.is_reconciled(self.target_epoch) {
             return false;
         }
-        let has_changed = member.reconcile(cx.env, self.target_epoch, owned, &mut self.taken);
+        // Targets are stored over several turns, and a failover can come between. A partition from a target of the next
+        // epoch would get a second owner in this one.
+        let may_gain = self.are_targets_settled
+            || self.epoch == self.target_epoch
+            || Mutant::SlicedAssignmentGrantsEarly.is_on();
+        let has_changed = member.reconcile(cx.env, self.target_epoch, may_gain, owned, &mut self.taken);
         cx.store(Key::Current(id.to_owned()), &member.value());
         has_changed
     }
@@ -453,12 +461,12 @@ impl ConsumerGroup {
         let progress = assigning.advance(tuning.limit(Threshold::AssignmentSteps), |id, target| {
             if let Some(member) = self.members.get_mut(&id).filter(|member| member.target != target) {
                 cx.store(Key::Target(id), &to_assignment(&target));
-                member.target = target;
+                (member.target, self.are_targets_settled) = (target, false);
             }
         });
         tuning.count_if(Threshold::AssignmentSteps, progress.is_pending());
         if let Poll::Ready(epoch) = progress {
-            (self.target_epoch, self.assigning) = (epoch, None);
+            (self.target_epoch, self.assigning, self.are_targets_settled) = (epoch, None, true);
             self.store_target_epoch(cx);
         }
     }

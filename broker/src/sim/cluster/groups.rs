@@ -104,6 +104,10 @@ impl GroupRun<'_> {
             }
             super::store::act(&mut run)?;
             run.inject_random_fault(OFFSETS);
+            // A deletion makes all partitions of the offsets topic sweep their groups at once.
+            if run.cluster.plan.offsets_partitions() > 1 {
+                run.replace_scratch();
+            }
         }
         run.cluster.heal();
         let healed = run.cluster.now;

@@ -156,6 +156,7 @@ impl Member {
         &mut self,
         env: Env<'_>,
         target_epoch: i32,
+        may_gain: bool,
         owned: Option<&Partitions>,
         taken: &mut Partitions,
     ) -> bool {
@@ -176,7 +177,7 @@ impl Member {
         if self.epoch != target_epoch {
             (self.previous_epoch, self.epoch) = (self.epoch, target_epoch);
         }
-        for at in &self.target {
+        for at in self.target.iter().filter(|_| may_gain) {
             if taken.insert(*at) || Mutant::GroupAssignsUnreleased.is_on() {
                 self.assigned.insert(*at, target_epoch);
                 has_changed = true;

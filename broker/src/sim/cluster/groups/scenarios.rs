@@ -229,7 +229,7 @@ impl GroupRun<'_> {
     }
 
     /// Deletes the topic if it exists, and otherwise creates it.
-    fn replace_scratch(&mut self) {
+    pub(super) fn replace_scratch(&mut self) {
         let name = SCRATCH.to_owned();
         let request = match self.cluster.topics().iter().find(|topic| topic.name == name) {
             Some(topic) => {
