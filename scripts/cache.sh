@@ -55,7 +55,8 @@ restore_dependencies() {
     [[ -n ${RINGFENCE_CACHE:-} && ! -e target/debug ]] || return 0
     local archive partial
     archive=$(dependency_archive)
-    [[ -e $archive ]] || return 0
+    # With dependencies from the future, cargo would rebuild our crates on every call.
+    [[ -e $archive && $(stat -c %Y "$archive") -le $(date +%s) ]] || return 0
     partial=target/debug.$BASHPID
     mkdir -p "$partial"
     if ! tar -xf "$archive" -C "$partial" || [[ ! -e $partial/.cached-units ]]; then
@@ -77,8 +78,8 @@ save_dependencies() (
     [[ -n ${RINGFENCE_CACHE:-} && -d target/debug/.fingerprint ]] || return 0
     archive=$(dependency_archive)
     mkdir -p "${archive%/*}" && cd target/debug && exec 7>>.cargo-lock 8>"${archive%/*}/lock" || return
-    flock --wait 30 7 && flock 8 || return
     [[ ! -e $archive ]] || ! dependency_units | cmp -s - .cached-units || return 0
+    flock --wait 30 7 && flock 8 || return
     find "${archive%/*}" -maxdepth 1 \( -name '*.tar.partial' -o -name '*.tar' -mtime "+$cache_days" \) -delete
     dependency_units >.cached-units
     # Cargo compares times, and only this format keeps their nanoseconds. The list comes last, to show that an archive is whole.
