@@ -18,7 +18,7 @@ const B: u64 = BLOCK as u64;
 /// Largest step by which a segment is allocated ahead of need.
 const MAX_STEP: u64 = 16 << 20;
 /// Smallest allocation step.
-const MIN_STEP: u64 = 64 << 10;
+pub(super) const MIN_STEP: u64 = 64 << 10;
 /// The step of a log whose next append has to allocate its own space, even as a first write.
 pub(super) const NO_STEP: u64 = 1;
 /// With ample space, the steps of a segment that is younger than this grow twice as fast. Each delays the journal's flushes.

@@ -48,7 +48,8 @@ impl Store {
             && !self.is_out_of_space()
             && self.logs[no.0 as usize]
                 .as_deref()
-                .filter(|log| log.place_step != allocation::NO_STEP)
+                // `NO_STEP` has doubled if the allocation for this very batch is in flight.
+                .filter(|log| log.place_step >= allocation::MIN_STEP)
                 .is_some_and(|log| self.first_writes.admit(no, log, len as u64, &spare))
     }
 
