@@ -15,7 +15,7 @@ use std::time::Duration;
 use ringfence_engine::types::{PartitionId, TopicId};
 use ringfence_harness::certificates::Authority;
 use ringfence_harness::members::{Members, in_namespace};
-use ringfence_harness::process::{scratch, wait_until};
+use ringfence_harness::process::{Setup, scratch, wait_until};
 use ringfence_harness::relay::Relay;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -151,7 +151,7 @@ fn break_often(
 
 #[test]
 fn killed_and_stopped_nodes_cost_no_record() {
-    let Some(mut cluster) = Members::start("killed_and_stopped_nodes", 3, |setup| setup) else {
+    let Some(mut cluster) = Members::start("killed_and_stopped_nodes", 3, Setup::eight_cores) else {
         return;
     };
     let mut run = Run::start(&cluster);
@@ -171,7 +171,8 @@ fn killed_and_stopped_nodes_cost_no_record() {
 #[test]
 fn a_killed_leader_of_a_secure_cluster_costs_no_record() {
     let ca = Authority::new("tests");
-    let Some(mut cluster) = Members::start("a_secure_cluster", 3, |setup| setup.secure(&ca)) else {
+    let Some(mut cluster) = Members::start("a_secure_cluster", 3, |setup| setup.eight_cores().secure(&ca))
+    else {
         return;
     };
     let mut run = Run::start(&cluster);
@@ -191,7 +192,7 @@ fn cut_links_cost_no_record() {
     if !in_namespace("cut_links_cost_no_record") {
         return;
     }
-    let Some(mut cluster) = Members::linked("cut_links", 3, |setup| setup) else {
+    let Some(mut cluster) = Members::linked("cut_links", 3, Setup::eight_cores) else {
         return;
     };
     let mut run = Run::start(&cluster);
@@ -219,7 +220,7 @@ fn a_controller_that_reaches_only_etcd_is_replaced() {
     if !in_namespace("a_controller_that_reaches_only_etcd_is_replaced") {
         return;
     }
-    let Some(cluster) = Members::linked("controller_alone", 3, |setup| setup) else {
+    let Some(cluster) = Members::linked("controller_alone", 3, Setup::eight_cores) else {
         return;
     };
     let mut run = Run::start(&cluster);
@@ -256,7 +257,9 @@ fn slow_links_cost_no_record() {
         let ways = [setup.native, setup.control].map(Relay::to);
         let [native, control] = ways.each_ref().map(|way| way.address.to_string());
         relays.borrow_mut().push(ways);
-        setup.args(&["--advertised-native", &native, "--advertised-control", &control])
+        setup
+            .eight_cores()
+            .args(&["--advertised-native", &native, "--advertised-control", &control])
     });
     let Some(mut cluster) = cluster else { return };
     let relays = relays.into_inner();

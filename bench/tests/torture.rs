@@ -74,12 +74,13 @@ impl Meeting {
 
 impl Case {
     fn new() -> Case {
-        Case::with_journal("134217728")
+        Case::with_journal("33554432")
     }
 
     fn with_journal(bytes: &str) -> Case {
         Case::with(|setup| {
             setup
+                .eight_cores()
                 .config("log.journal.bytes", bytes)
                 .config("log.memory.bytes", "134217728")
         })
@@ -159,6 +160,7 @@ fn number(report: &Value, name: &str) -> u64 {
 
 #[test]
 fn sixteen_shards_keep_what_they_acknowledged_through_a_kill() {
+    // With `--cores`, all sixteen are owners.
     let mut case = Case::with(|setup| setup.small().cores("16"));
     let meeting = case.meeting("final");
     case.torture(&[

@@ -46,6 +46,7 @@ pub struct Members {
 
 impl Members {
     /// Nodes 1 to `count` on loopback addresses; `None`, and a line that says so, when there is no etcd.
+    /// Each is a [`Setup::small_server`] unless `change` says otherwise.
     ///
     /// # Panics
     /// When one does not become ready.
@@ -62,12 +63,13 @@ impl Members {
     pub fn around(etcd: Etcd, count: u32, change: impl Fn(Setup) -> Setup) -> Members {
         let folders = (0..count).map(|_| scratch()).collect();
         Members::on(etcd, false, program(), folders, |_, setup| {
-            change(tolerant(setup))
+            change(for_tests(setup))
         })
     }
 
     /// The same for a measurement: with a given `ringfence` program, each node with its data below one of `folders`, and an etcd that
     /// syncs. `change` is told the node. Where the program runs [`apart`], each node has a network namespace.
+    /// Nodes have one shard unless `change` says otherwise, because the program may be an old release.
     ///
     /// # Panics
     /// When one does not become ready.
@@ -93,7 +95,7 @@ impl Members {
         let folders = (0..count).map(|_| scratch()).collect();
         let etcd = Etcd::at(hub(), test, "http", &[UNSYNCED])?;
         Some(Members::on(etcd, true, program(), folders, |_, setup| {
-            change(tolerant(setup))
+            change(for_tests(setup))
         }))
     }
 
@@ -109,6 +111,7 @@ impl Members {
             let mut setup = Setup::of(program.to_path_buf(), dir.path())
                 .small()
                 .config("node.id", &node.to_string())
+                // With the default, each ISR shrink would take ten seconds.
                 .config("replica.lag.time.max.ms", "1000")
                 .config("metadata.store", &metadata);
             if linked {
@@ -411,7 +414,9 @@ pub fn apart(what: &str, args: &[&str]) -> bool {
     false
 }
 
-/// On a busy machine, or where a test stalls a broker, an eviction would come between the test and what it is about.
-fn tolerant(setup: Setup) -> Setup {
-    setup.config("slow.broker.eviction.enable", "false")
+fn for_tests(setup: Setup) -> Setup {
+    // On a busy machine, or where a test stalls a broker, an eviction would come between the test and what it is about.
+    setup
+        .small_server()
+        .config("slow.broker.eviction.enable", "false")
 }

@@ -24,6 +24,7 @@ use crate::security::Identity;
 pub const PATIENCE: Duration = Duration::from_secs(300);
 
 const PRETEND_CORES: &str = "--pretend-cores";
+const PRETEND_CORES_KEY: &str = "shard.pretend.cores";
 
 /// How to start a broker.
 #[derive(Debug, Clone)]
@@ -54,6 +55,8 @@ pub struct Setup {
     identity: Identity,
     /// More Kafka listeners, as `NAME://ADDRESS`.
     listeners: Vec<String>,
+    /// Settings that apply unless `cores` or `config` overrides them.
+    layout: &'static [(&'static str, &'static str)],
 }
 
 impl Setup {
@@ -76,6 +79,7 @@ impl Setup {
             admin: SocketAddr::new(ip, port + 1),
             kafka: SocketAddr::new(ip, port + 3),
             control: SocketAddr::new(ip, port + 2),
+            // Independent of the host, and every release accepts it.
             cores: "1".into(),
             // A busy machine is not what tests are about; those of a disk that hangs set their own limit with --set.
             config: vec![
@@ -87,6 +91,7 @@ impl Setup {
             scratch: scratch.to_path_buf(),
             identity: Identity::default(),
             listeners: Vec::new(),
+            layout: &[],
         }
     }
 
@@ -183,7 +188,9 @@ impl Setup {
     pub fn small(self) -> Setup {
         self.config("log.journal.bytes", "16777216")
             .config("log.memory.bytes", "33554432")
+            // Such a journal cannot take batches of the default maximum.
             .config("message.max.bytes", "65536")
+            // Tests wait for the files to go.
             .config("file.delete.delay.ms", "0")
     }
 
@@ -194,10 +201,27 @@ impl Setup {
         self
     }
 
-    /// Another number of shards. If the host has fewer cores, the broker pretends to have that many.
+    /// The cheapest layout that is like a server's: two owners and a connection shard. Needs 0.4.0 or later.
+    #[must_use]
+    pub fn small_server(mut self) -> Setup {
+        self.cores.clear();
+        self.layout = &[(PRETEND_CORES_KEY, "3"), ("shard.owners.per.drive", "2")];
+        self
+    }
+
+    /// The defaults of a host with eight cores: on one drive, four owners and four connection shards. Needs 0.4.0 or later.
+    #[must_use]
+    pub fn eight_cores(mut self) -> Setup {
+        self.cores.clear();
+        self.layout = &[(PRETEND_CORES_KEY, "8")];
+        self
+    }
+
+    /// Another number of shards, all of which are owners. If the host has fewer cores, the broker pretends to have that many.
     #[must_use]
     pub fn cores(mut self, cores: &str) -> Setup {
         self.cores = cores.into();
+        self.layout = &[];
         self
     }
 
@@ -209,7 +233,7 @@ impl Setup {
 
     /// Whether `cores` is a count above the cores that the broker inherits, and none are pretended yet.
     fn lacks_cores(&self) -> io::Result<bool> {
-        let pretends = self.setting("shard.pretend.cores").is_some()
+        let pretends = self.setting(PRETEND_CORES_KEY).is_some()
             || self
                 .args
                 .iter()
@@ -225,6 +249,15 @@ impl Setup {
         self
     }
 
+    fn config_file(&self) -> String {
+        let layout = self.layout.iter().copied();
+        layout
+            .filter(|(key, _)| self.cores.is_empty() && self.setting(key).is_none())
+            .chain(self.config.iter().map(|(key, value)| (&**key, &**value)))
+            .map(|(key, value)| format!("{key} = {value}\n"))
+            .collect()
+    }
+
     /// Starts the process without waiting for anything.
     ///
     /// # Errors
@@ -232,8 +265,7 @@ impl Setup {
     pub fn spawn(&self) -> io::Result<Broker> {
         fs::create_dir_all(&self.scratch)?;
         let config = self.scratch.join("ringfence.toml");
-        let lines: String = self.config.iter().map(|(k, v)| format!("{k} = {v}\n")).collect();
-        fs::write(&config, lines)?;
+        fs::write(&config, self.config_file())?;
         let log = self.scratch.join(format!("broker-{}.log", next_port()));
         let output = File::create(&log)?;
         // setpriv makes the kernel end the broker with the test that started it.

@@ -136,7 +136,11 @@ impl Drop for Run {
 #[test]
 fn one_node_passes_under_kills_pauses_and_disk_faults() {
     let dir = scratch();
-    let mut broker = Setup::new(dir.path()).small().cores("2").args(&INJECTION).start();
+    let mut broker = Setup::new(dir.path())
+        .small()
+        .eight_cores()
+        .args(&INJECTION)
+        .start();
     let run = Run::start(&broker, "");
     for fault in faults() {
         run.mark(&format!("{fault:?}"));
@@ -148,7 +152,9 @@ fn one_node_passes_under_kills_pauses_and_disk_faults() {
 
 #[test]
 fn a_cluster_passes_under_kills_pauses_and_disk_faults() {
-    let Some(mut cluster) = Members::start("transactional torture", 3, |setup| setup.args(&INJECTION)) else {
+    let Some(mut cluster) = Members::start("transactional torture", 3, |setup| {
+        setup.eight_cores().args(&INJECTION)
+    }) else {
         return;
     };
     let run = Run::start(
@@ -172,7 +178,7 @@ fn a_cluster_passes_under_kills_pauses_and_disk_faults() {
 fn a_cluster_passes_beside_an_operator_and_rack_aware_consumers() {
     let in_rack = |setup: Setup| {
         let rack = format!("broker.rack={}", setup.native.port());
-        setup.args(&["--set", &rack])
+        setup.eight_cores().args(&["--set", &rack])
     };
     let Some(mut cluster) = Members::start("torture with an operator", 3, in_rack) else {
         return;

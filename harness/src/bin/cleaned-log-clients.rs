@@ -73,7 +73,7 @@ fn main() -> ExitCode {
         return ExitCode::from(2);
     };
     let dir = scratch();
-    let setup = keyed::eager(Setup::of(ringfence.into(), dir.path()).small().cores("2"));
+    let setup = keyed::eager(Setup::of(ringfence.into(), dir.path()).small().small_server());
     let broker = setup.config("group.initial.rebalance.delay.ms", "0").start();
     let topic = CleanedTopic::create(&broker);
     let bootstrap = broker.setup.kafka.to_string();

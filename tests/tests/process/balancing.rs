@@ -187,7 +187,7 @@ fn continuous_balancing_replaces_a_dead_broker_and_fills_it_when_it_returns() {
 fn impossible_requests_are_refused_before_anything_moves() {
     let folders = vec![scratch(), scratch(), scratch()];
     let Some(mut cluster) = Members::of("impossible_requests", program(), folders, |node, setup| {
-        patient(setup).text("broker.rack", node / 3)
+        patient(setup).small_server().text("broker.rack", node / 3)
     }) else {
         return;
     };

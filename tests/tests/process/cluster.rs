@@ -33,7 +33,7 @@ const TWO_IN_SYNC: [(&str, &str); 1] = [("min.insync.replicas", "2")];
 
 #[test]
 fn every_replica_has_the_same_bytes_and_can_lead() {
-    let Some(mut cluster) = Members::start("every_replica_can_lead", 3, |setup| setup.cores("2")) else {
+    let Some(mut cluster) = Members::start("every_replica_can_lead", 3, Setup::eight_cores) else {
         return;
     };
     let topic = cluster.create("copied", 2, &TWO_IN_SYNC);
@@ -399,7 +399,7 @@ fn a_load_never_fails_while_brokers_restart_and_etcd_is_slow() {
     let Some(etcd) = Etcd::with_own_disk("a_load_never_fails") else {
         return;
     };
-    let mut cluster = Members::around(etcd, 3, |setup| setup);
+    let mut cluster = Members::around(etcd, 3, Setup::eight_cores);
     let topic = cluster.create("busy", 3, &[]);
     let partitions = [0, 1, 2].map(|index| partition(topic, index));
     cluster.wait_in_sync(topic, 3);
@@ -476,7 +476,7 @@ fn without_controlled_shutdown_others_lead_when_a_broker_is_gone() {
 /// The next one does what it left, and one that was frozen undoes nothing when it wakes up.
 #[test]
 fn the_controller_dies_and_freezes_while_it_has_work() {
-    let Some(mut cluster) = Members::start("the_controller_has_work", 3, |setup| setup) else {
+    let Some(mut cluster) = Members::start("the_controller_has_work", 3, Setup::eight_cores) else {
         return;
     };
     let led = cluster.create("led", 3, &[("min.insync.replicas", "1")]);
@@ -573,7 +573,7 @@ fn a_cluster_goes_on_without_etcd_and_decides_when_it_is_back() {
 /// It has forgotten who led since, and who was in sync: the replicas are asked.
 #[test]
 fn an_etcd_from_a_backup_costs_no_record() {
-    let Some(mut cluster) = Members::start("etcd_from_a_backup", 3, |setup| setup) else {
+    let Some(mut cluster) = Members::start("etcd_from_a_backup", 3, Setup::eight_cores) else {
         return;
     };
     let topic = cluster.create("older", 3, &TWO_IN_SYNC);

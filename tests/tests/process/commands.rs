@@ -328,16 +328,7 @@ fn produce_says_why_it_waits() {
         f.broker
             .cli(&["topics", "create", "full", "--partitions", "1"], b""),
     );
-    let full = [
-        "fault",
-        "add",
-        "enospc",
-        "--class",
-        "segment",
-        "--operation",
-        "allocate",
-    ];
-    done(f.broker.cli(&full, b""));
+    f.broker.run("fault scenario disk-full", "");
     let mut produce = Command::new(program())
         .args([
             "produce",

@@ -14,12 +14,12 @@ use super::{Fixture, partition, plain};
 /// Far more than may be in flight, and few enough bytes for a socket's buffer.
 const REQUESTS: u64 = 200;
 
-/// A broker of two shards, and a partition of its second shard.
+/// A broker of two owners, and a partition of the second.
 fn broker() -> (Fixture, PartitionId) {
     let f = Fixture::with(|setup| {
         setup
             .small()
-            .cores("2")
+            .small_server()
             .config("max.in.flight.requests.per.connection", "4")
     });
     let topic = f.connect().create_topic("t", 8, &[]).expect("a valid topic");
@@ -85,7 +85,7 @@ fn a_half_closed_connection_gets_every_response() {
 
 #[test]
 fn one_shard_may_hold_all_connections_and_each_has_keepalive() {
-    let f = Fixture::with(|setup| setup.small().cores("2").config("max.connections", "16"));
+    let f = Fixture::with(|setup| setup.small().small_server().config("max.connections", "16"));
     let address = f.broker.setup.native;
     let _held: Vec<Native> = (0..16).map(|_| f.connect()).collect();
     assert!(Native::connect(address, Some(1)).is_err());

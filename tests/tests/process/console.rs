@@ -12,7 +12,7 @@ use ringfence_harness::process::{Broker, wait_until};
 use ringfence_harness::security::Identity;
 use serde_json::{Value, json};
 
-use crate::{Fixture, partition};
+use crate::{Fixture, OWNERS, partition};
 
 mod topic_records;
 
@@ -46,7 +46,7 @@ fn run(broker: &Broker, command: &str, input: &[u8]) -> String {
 
 #[test]
 fn a_single_node_of_two_shards_shows_topics_records_groups_and_faults() {
-    let f = Fixture::with(|setup| setup.cores("2").args(&["--enable-fault-injection"]));
+    let f = Fixture::with(|setup| setup.small_server().args(&["--enable-fault-injection"]));
     let broker = &f.broker;
     assert_eq!(get_as(broker, broker.setup.identity(), "group?id=nobody").0, 404);
     assert_eq!(
@@ -111,7 +111,7 @@ fn a_single_node_of_two_shards_shows_topics_records_groups_and_faults() {
 
 #[test]
 fn traffic_and_disk_use_are_reported() {
-    let f = Fixture::with(|setup| setup.cores("2"));
+    let f = Fixture::with(|setup| setup.small_server());
     for (topic, bytes) in [("calm", 10), ("noisy", 50_000)] {
         run(&f.broker, &format!("topics create {topic}"), b"");
         run(&f.broker, &format!("produce {topic}"), &vec![b'x'; bytes]);
@@ -315,8 +315,11 @@ fn users_see_what_their_acls_allow() {
         (alice, false),
         (Identity::user(&ca, "admin"), true),
     ] {
-        let native =
-            ringfence_harness::native::Native::connect_as(cluster.node(1).setup.native, Some(0), &identity);
+        let native = ringfence_harness::native::Native::connect_as(
+            cluster.node(1).setup.native,
+            Some(secret.shard(OWNERS).0),
+            &identity,
+        );
         let response = native.expect("a connection").partition_report(secret);
         let is_denied = response
             .as_ref()

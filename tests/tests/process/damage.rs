@@ -4,13 +4,15 @@ use std::os::unix::fs::FileExt;
 
 use serde_json::{Value, json};
 
+use ringfence_engine::types::PartitionId;
 use ringfence_harness::kafka::{Client, LATEST};
+use ringfence_tests::members::Members;
 use ringfence_tests::process::{Broker, CliOutput, cli, wait_until};
 
 use super::faults::{READS, append, create, enabled, fault, forget, forgetful, on_disk, read_each};
 use super::pair::Pair;
 use super::transaction_commands::begin;
-use super::{Fixture, values};
+use super::{Fixture, OWNERS, partition, values};
 
 /// Runs a command that must end with this exit status.
 #[track_caller]
@@ -316,11 +318,23 @@ fn repair_lists_the_transactions_that_cross_the_range() {
     );
 }
 
+/// Writes more than a journal holds to the shard of `at`, so that a start cannot replay its records.
+fn wrap_journal(cluster: &mut Members, through: u32, at: PartitionId) {
+    let ballast = cluster.topic("ballast").expect("it exists");
+    let index = (0..OWNERS.into())
+        .find(|index| partition(ballast, *index).shard(OWNERS) == at.shard(OWNERS))
+        .expect("a partition on each owner");
+    let lines = format!("{}\n", "x".repeat(999)).repeat(20_000);
+    cluster
+        .node(through)
+        .run(&format!("produce ballast --partition {index}"), &lines);
+}
+
 /// Stops both replicas, and returns the leader's first file. Of its offsets 0..20, the follower has 0..10.
 fn half_copied_file(pair: &mut Pair) -> std::path::PathBuf {
     let (leader, follower) = (pair.leader, pair.follower);
     pair.cluster
-        .wait_in_sync(pair.cluster.create("ballast", 1, &[]), 1);
+        .wait_in_sync(pair.cluster.create("ballast", OWNERS.into(), &[]), OWNERS.into());
     assert!(pair.cluster.node(follower).stop().success());
     pair.wait_isr(&[leader]);
     let cluster = &mut pair.cluster;
@@ -329,9 +343,7 @@ fn half_copied_file(pair: &mut Pair) -> std::path::PathBuf {
         .node(leader)
         .run("topics alter t --config segment.ms=1", "");
     cluster.produce(leader, "t", 20..21);
-    // More than the journal holds, so that a start cannot replay the records.
-    let ballast = format!("{}\n", "x".repeat(999)).repeat(20_000);
-    cluster.node(leader).run("produce ballast", &ballast);
+    wrap_journal(cluster, leader, pair.at);
     assert!(cluster.node(leader).stop().success());
     let dir = cluster
         .node(leader)
@@ -410,12 +422,8 @@ fn repair_gives_up_only_what_both_replicas_have_lost() {
         .node(leader)
         .run("topics alter t --config segment.ms=1", "");
     cluster.produce(leader, "t", 30..31);
-    // More than the journals hold, so that a start cannot replay the records.
-    cluster.wait_in_sync(cluster.create("ballast", 1, &[]), 1);
-    cluster.node(leader).run(
-        "produce ballast",
-        &format!("{}\n", "x".repeat(999)).repeat(20_000),
-    );
+    cluster.wait_in_sync(cluster.create("ballast", OWNERS.into(), &[]), OWNERS.into());
+    wrap_journal(cluster, leader, pair.at);
     let [rotten, lost] = [follower, leader].map(|node| {
         assert!(cluster.node(node).stop().success());
         cluster

@@ -27,7 +27,7 @@ fn on(mut setup: Setup, dirs: &[&PathBuf]) -> Setup {
 
 pub(super) fn with_two_drives(setup: Setup) -> Setup {
     let [a, b] = ["a", "b"].map(|name| setup.data.join(name));
-    on(setup.small().cores("2"), &[&a, &b])
+    on(setup.small().small_server(), &[&a, &b])
 }
 
 pub(super) fn drives(setup: &Setup) -> [PathBuf; 2] {

@@ -43,7 +43,10 @@ fn assert_named(broker: &Broker, cause: &str) {
 #[test]
 fn a_full_leader_hands_over_and_a_full_cluster_still_reads_and_deletes() {
     let Some(cluster) = Members::start("a_full_leader_hands_over", 3, |setup| {
-        patient(setup).args(&super::faults::ENABLED)
+        patient(setup)
+            .without("message.max.bytes")
+            .text("log.journal.bytes", "42MiB")
+            .args(&super::faults::ENABLED)
     }) else {
         return;
     };
@@ -53,9 +56,12 @@ fn a_full_leader_hands_over_and_a_full_cluster_still_reads_and_deletes() {
     let full = &cluster.brokers[first as usize - 1];
     let produce = || {
         leader_client(&cluster, at)
-            .produce("t", 0, &plain(&[&[7; 50_000]]))
+            .produce("t", 0, &plain(&[&vec![7; 250_000]]))
             .error_code
     };
+    // A first write would be acknowledged without space. The next batch exceeds what this one allocates.
+    cluster.produce(first, "t", 0..1);
+    super::first_writes::wait_allocated(full, 1);
     fill(full);
     assert_eq!(produce(), WireError::StorageError.code());
     cluster.wait_other_leader(at, first);

@@ -78,7 +78,7 @@ fn assert_kept(found: &[Vec<u8>], written: &[Vec<u8>]) {
     assert!(found == expect, "a record changed");
 }
 
-fn fired(broker: &Broker) -> f64 {
+pub(super) fn fired(broker: &Broker) -> f64 {
     broker.metric("ringfence_faults_fired_total")
 }
 
@@ -157,6 +157,7 @@ fn a_plan_is_seen_in_list_metrics_cluster_and_log() {
     fs::write(&plan, text).expect("the scratch folder is writable");
     let name = plan.to_str().expect("scratch folders have plain names");
     let args = ["--enable-fault-injection", "--fault-plan", name];
+    // Owners only, because the counts below are by shard.
     let f = Fixture::with(|setup| setup.cores("2").args(&args));
     let added = fault(
         &f.broker,
@@ -551,8 +552,11 @@ fn no_space_for_segments_refuses_until_there_is() {
     let p = create(&f, "full");
     let mut native = f.connect();
     let mut written = Vec::new();
-    let error = append(&mut native, p, &mut written, 1).expect_err("there is no place");
+    // First writes are acknowledged until an allocation has failed, but take no more than 1 MiB.
+    let error = append(&mut native, p, &mut written, 53).expect_err("there is no space");
     assert_eq!(error, WireError::DiskFull);
+    let refused = append(&mut native, create(&f, "later"), &mut Vec::new(), 1);
+    assert_eq!(refused, Err(WireError::DiskFull));
     assert!(error.retriable());
     fault(&f.broker, &["clear"]);
     // The broker tries for a place every 100 ms; until then it refuses with the same retriable error.

@@ -40,7 +40,11 @@ fn a_follower_serves_a_record_once_it_is_committed_and_not_before() {
         "a_follower_serves",
         program(),
         vec![scratch(), scratch(), scratch()],
-        |node, setup| super::log_start::patient(setup).text("broker.rack", node),
+        |node, setup| {
+            super::log_start::patient(setup)
+                .small_server()
+                .text("broker.rack", node)
+        },
     ) else {
         return;
     };
@@ -105,7 +109,7 @@ fn a_follower_serves_a_record_once_it_is_committed_and_not_before() {
 fn a_follower_reports_deleted_offsets_and_serves_without_etcd() {
     let folders = vec![scratch(), scratch()];
     let Some(mut cluster) = Members::of("a_follower_reports", program(), folders, |node, setup| {
-        setup.text("broker.rack", node)
+        setup.small_server().text("broker.rack", node)
     }) else {
         return;
     };
@@ -140,7 +144,9 @@ fn a_follower_reports_deleted_offsets_and_serves_without_etcd() {
 fn the_epoch_changes_when_a_follower_that_served_consumers_is_down() {
     let folders = vec![scratch(), scratch(), scratch()];
     let Some(mut cluster) = Members::of("the_epoch_changes", program(), folders, |node, setup| {
-        super::log_start::patient(setup).text("broker.rack", node)
+        super::log_start::patient(setup)
+            .small_server()
+            .text("broker.rack", node)
     }) else {
         return;
     };

@@ -75,7 +75,7 @@ fn join(broker: &Broker, group: &str) -> i32 {
 
 #[test]
 fn a_setting_applies_to_its_group_and_survives_a_restart() {
-    let mut f = Fixture::with(|setup| setup.small().cores("2"));
+    let mut f = Fixture::with(|setup| setup.small().small_server());
     f.broker.run("topics create t", "");
     let name = "a/b \"c\"";
     let changes = vec![
@@ -115,7 +115,7 @@ fn a_setting_applies_to_its_group_and_survives_a_restart() {
 
 #[test]
 fn every_shard_has_a_setting_when_it_is_acknowledged() {
-    let f = Fixture::with(|setup| setup.small().cores("2"));
+    let f = Fixture::with(|setup| setup.small().small_server());
     for round in 0..60 {
         // The coordinators of these groups are on both shards.
         let (group, interval) = (format!("g{}", round % 4), 6_000 + round);

@@ -30,7 +30,12 @@ fn consume(broker: &Broker, group: &str, max: &str) -> String {
 }
 
 fn five_records() -> Fixture {
-    let f = Fixture::with(|setup| setup.small().cores("2").config("group.lag.interval.ms", "100"));
+    let f = Fixture::with(|setup| {
+        setup
+            .small()
+            .small_server()
+            .config("group.lag.interval.ms", "100")
+    });
     run(&f.broker, &["topics", "create", "t"], 0);
     assert_eq!(f.broker.cli(&["produce", "t"], b"a\nb\nc\nd\ne\n").code, 0);
     f

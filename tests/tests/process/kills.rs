@@ -85,10 +85,6 @@ fn connections(f: &Fixture, shards: u16) -> Vec<Native> {
 #[test]
 fn the_number_of_shards_may_change_at_a_restart() {
     const PARTITIONS: u32 = 7;
-    if thread::available_parallelism().is_ok_and(|cores| cores.get() < 2) {
-        ringfence_tests::process::skip("the_number_of_shards_may_change_at_a_restart", "one core only");
-        return;
-    }
     let mut f = Fixture::new();
     let mut all = connections(&f, 1);
     let topic = all[0]

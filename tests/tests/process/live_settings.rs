@@ -31,7 +31,7 @@ fn wait_logged(broker: &Broker, words: &str) {
 #[test]
 fn a_change_is_validated_applied_stored_and_shown_with_its_source() {
     const TOO_LARGE: i16 = 10;
-    let mut f = Fixture::with(|setup| setup.small().cores("2"));
+    let mut f = Fixture::with(|setup| setup.small().small_server());
     f.broker.run("topics create t --partitions 2", "");
     let errors = |broker: &Broker| {
         [0, 1].map(|index| {

@@ -20,6 +20,7 @@ mod drives;
 mod etcd;
 mod exhaustion;
 mod faults;
+mod first_writes;
 mod follower_reads;
 mod gone;
 mod group_settings;
@@ -60,13 +61,18 @@ use ringfence_tests::native::Native;
 use ringfence_tests::process::{Broker, Setup, scratch};
 use tempfile::TempDir;
 
+/// The owners of a [`Setup::small_server`], which is the default in a cluster.
+const OWNERS: u16 = 2;
+
 /// A broker with its folder. The broker goes first when both are dropped.
 struct Fixture {
     broker: Broker,
     dir: TempDir,
 }
 
-/// Settings of all tests: a journal small enough to be made at every start and to wrap in every second test.
+/// A single node with a journal small enough to be made at every start and to wrap in every second test.
+///
+/// It has one shard, so that all partitions and connections share the journal, memory and limits that a test fills or breaks.
 fn setup(dir: &TempDir) -> Setup {
     Setup::new(dir.path())
         .config("log.journal.bytes", "134217728")

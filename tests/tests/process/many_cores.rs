@@ -3,9 +3,12 @@
 use std::time::Instant;
 
 use ringfence_harness::kafka::{Client, produce_request};
+use ringfence_harness::members::Members;
 use ringfence_harness::process::{Broker, Setup, wait_until};
 
-use super::{Fixture, json, plain};
+use super::log_start::patient;
+use super::pair::lines;
+use super::{Fixture, json, partition, plain};
 
 fn large(setup: Setup, cores: &str) -> Setup {
     setup.small().cores("").config("shard.pretend.cores", cores)
@@ -99,4 +102,115 @@ fn sixteen_owners_stay_and_share_their_write_budget_and_syncs() {
         (320.0..=200.0 * began.elapsed().as_secs_f64()).contains(&writes),
         "{writes}"
     );
+}
+
+/// The numbers of owners and of connection shards.
+fn layout(broker: &Broker) -> [u64; 2] {
+    let owners = json(broker, "cluster")["brokers"][0]["shards"].as_u64();
+    [
+        owners.expect("a count"),
+        broker.metric("ringfence_connection_shards") as u64,
+    ]
+}
+
+#[test]
+fn a_cluster_of_the_harness_has_owners_and_connection_shards() {
+    if let Some(cluster) = Members::start("a_cluster_of_the_harness", 1, |setup| setup) {
+        assert_eq!(layout(&cluster.brokers[0]), [2, 1]);
+    }
+}
+
+/// Stops brokers 3, 2 and 1 cleanly. Broker 2 stays down, so an election that compared all logs would never end.
+fn restart_two_of_three(test: &str, commit_rule: &str) {
+    let Some(mut cluster) = Members::start(test, 3, |setup| patient(setup).eight_cores()) else {
+        return;
+    };
+    assert_eq!(layout(cluster.node(1)), [4, 4]);
+    let topic = cluster.create(
+        "t",
+        1,
+        &[("commit.rule", commit_rule), ("min.insync.replicas", "2")],
+    );
+    let at = partition(topic, 0);
+    cluster.wait_in_sync(topic, 1);
+    cluster.produce(1, "t", 0..10);
+    for node in [3, 2] {
+        assert!(cluster.node(node).stop().success());
+        wait_until("an ISR without it", || {
+            cluster.record(at).is_some_and(|it| !it.isr.contains(&node))
+        });
+    }
+    assert!(cluster.node(1).stop().success());
+
+    cluster.restart_together(&[1, 3]);
+    wait_until("an ISR of both", || {
+        let logged = cluster.node(1).output() + &cluster.node(3).output();
+        assert!(!logged.contains("no clean shutdown"), "{logged}");
+        cluster.record(at).is_some_and(|it| it.isr.len() == 2)
+    });
+    cluster.produce(1, "t", 10..11);
+    assert_eq!(lines(&cluster, at), Vec::from_iter(0..11));
+}
+
+#[test]
+fn a_clean_stop_is_no_crash() {
+    restart_two_of_three("a_clean_stop_is_no_crash", "isr");
+}
+
+#[test]
+fn a_clean_stop_is_no_crash_with_quorum_commit() {
+    restart_two_of_three("a_clean_stop_is_no_crash_with_quorum_commit", "quorum");
+}
+
+/// Creates 24 topics of one size on equal brokers, one for each of `racks`.
+fn assert_even_totals(test: &str, racks: &[Option<&str>], partitions: u32) {
+    let Some(cluster) = Members::start(test, racks.len() as u32, |setup| {
+        let node: usize = setup
+            .setting("node.id")
+            .expect("an id")
+            .parse()
+            .expect("a number");
+        // The smallest journal, because no record is written.
+        let setup = patient(setup)
+            .eight_cores()
+            .config("log.journal.bytes", "4194304");
+        match racks[node - 1] {
+            Some(rack) => setup.text("broker.rack", rack),
+            None => setup,
+        }
+    }) else {
+        return;
+    };
+    let (mut replicas, mut leaders) = (vec![0; racks.len()], vec![0; racks.len()]);
+    for number in 0..24 {
+        let topic = cluster.create_copied(&format!("t{number}"), partitions, 3, &[]);
+        for index in 0..partitions {
+            let nodes = cluster
+                .record(partition(topic, index))
+                .expect("a record")
+                .replicas;
+            leaders[nodes[0] as usize - 1] += 1;
+            nodes.iter().for_each(|node| replicas[*node as usize - 1] += 1);
+        }
+    }
+    let is_even = |counts: &[u32]| counts.iter().all(|a| counts.iter().all(|b| 4 * a < 5 * b));
+    assert!(
+        is_even(&replicas) && is_even(&leaders),
+        "replicas {replicas:?}, preferred leaders {leaders:?}"
+    );
+}
+
+#[test]
+fn placement_adds_up_in_three_racks() {
+    assert_even_totals(
+        "placement_adds_up_in_three_racks",
+        &["a", "b", "c", "a", "b", "c"].map(Some),
+        6,
+    );
+}
+
+#[test]
+fn placement_adds_up_without_racks() {
+    assert_even_totals("placement_adds_up_without_racks", &[None; 5], 5);
+    assert_even_totals("placement_adds_up_without_racks", &[None; 4], 6);
 }

@@ -73,7 +73,7 @@ fn a_separate_metadata_directory_guards_a_single_drive() {
 /// The steps of "Add a drive" in `docs/reference/drives.md`.
 #[test]
 fn three_brokers_with_three_replicas_each_get_another_drive() {
-    let Some(mut cluster) = Members::start("another_drive", 3, |setup| patient(setup).cores("2")) else {
+    let Some(mut cluster) = Members::start("another_drive", 3, patient) else {
         return;
     };
     let topic = cluster.create("t", 2, &[]);

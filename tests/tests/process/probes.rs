@@ -64,7 +64,7 @@ fn a_restarted_broker_is_ready_before_it_is_in_sync() {
 
 #[test]
 fn a_killed_cluster_starts_one_broker_at_a_time() {
-    let short_session = |setup: Setup| setup.config("broker.session.timeout.ms", "3000");
+    let short_session = |setup: Setup| setup.eight_cores().config("broker.session.timeout.ms", "3000");
     let Some(mut cluster) = Members::start("one_broker_at_a_time", 3, short_session) else {
         return;
     };

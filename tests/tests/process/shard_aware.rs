@@ -120,7 +120,7 @@ fn hops(broker: &Broker) -> f64 {
 
 fn with_topic(change: impl FnOnce(Setup) -> Setup) -> Fixture {
     // The broker's own requests for the lag of groups would count as hops.
-    let f = Fixture::with(|setup| change(setup.small().cores("2").config("group.lag.interval.ms", "0")));
+    let f = Fixture::with(|setup| change(setup.small().small_server().config("group.lag.interval.ms", "0")));
     let topic = ["topics", "create", "t", "--partitions", "8"];
     assert_eq!(f.broker.cli(&topic, b"").code, 0);
     f
@@ -204,7 +204,7 @@ fn admin_requests_take_shard_ids_and_list_each_item_once() {
 #[test]
 fn clients_follow_a_failover_and_a_changed_shard_count() {
     let Some(mut cluster) = Members::start("clients_follow_a_failover", 3, |setup| {
-        setup.cores("2").shard_aware("PLAINTEXT")
+        setup.shard_aware("PLAINTEXT")
     }) else {
         return;
     };
@@ -237,7 +237,7 @@ fn clients_follow_a_failover_and_a_changed_shard_count() {
 fn impossible_settings_are_refused_with_the_reason() {
     const KEY: &str = "shard.aware.listeners";
     let dir = scratch();
-    let setup = || crate::setup(&dir).cores("2").shard_aware("PLAINTEXT");
+    let setup = || crate::setup(&dir).small_server().shard_aware("PLAINTEXT");
     assert_refused(&setup().text(KEY, "SHRADS"), &["SHRADS", "not a Kafka listener"]);
     assert_refused(&setup().text(KEY, "PLAINTEXT"), &["first Kafka listener"]);
     assert_refused(&setup().config("node.id", "1000000"), &["node.id below 1000000"]);

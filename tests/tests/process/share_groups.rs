@@ -25,7 +25,7 @@ fn queue(topic_options: &str, change: impl FnOnce(Setup) -> Setup) -> Fixture {
         change(
             setup
                 .small()
-                .cores("2")
+                .small_server()
                 .config("log.retention.check.interval.ms", "20"),
         )
     });

@@ -183,7 +183,7 @@ fn a_clone_beside_the_running_original_exits() {
         return;
     };
     let (original, backup) = snapshot_leader(&mut cluster, at);
-    let mut clone = Setup::new(backup.0.path());
+    let mut clone = Setup::new(backup.0.path()).small_server();
     clone.config.clone_from(&cluster.node(original).setup.config);
     let (status, output) = clone.config("broker.session.timeout.ms", "1000").refused();
     assert_eq!(status.code(), Some(73), "{output}");

@@ -11,7 +11,7 @@ use ringfence_harness::process::wait_until;
 use super::{Fixture, assert_refused, json, plain};
 
 fn broker_with_topic() -> Fixture {
-    let f = Fixture::with(|setup| setup.small().cores("2"));
+    let f = Fixture::with(|setup| setup.small().small_server());
     f.broker.run("topics create t --partitions 2", "");
     f
 }
@@ -20,7 +20,7 @@ fn connect(f: &Fixture) -> Client {
     Client::connect(f.broker.setup.kafka).expect("a connection")
 }
 
-/// The throttle time of a produce request on a new connection, which may land on either shard.
+/// The throttle time of a produce request on a new connection, which may land on any shard.
 fn produce(f: &Fixture, bytes: usize) -> i32 {
     let response = connect(f)
         .call(

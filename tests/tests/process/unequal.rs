@@ -14,7 +14,9 @@ fn pair(test: &str, settings: [&[(&str, &str)]; 2]) -> Option<Members> {
     Members::of(test, program(), vec![scratch(), scratch()], |node, setup| {
         settings[node as usize - 1]
             .iter()
-            .fold(patient(setup), |setup, (key, value)| setup.config(key, value))
+            .fold(patient(setup).small_server(), |setup, (key, value)| {
+                setup.config(key, value)
+            })
     })
 }
 

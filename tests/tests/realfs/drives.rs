@@ -51,7 +51,7 @@ fn power_cuts_of_one_drive_and_of_all_lose_nothing_acknowledged() {
     let mut volumes = [0, 1].map(|drive| Volume::new(kinds[drive], dirs[drive].path(), 1024));
     let mut setup = Setup::new(dirs[2].path())
         .small()
-        .cores("2")
+        .small_server()
         .text("metadata.log.dir", dirs[2].path().display());
     setup.data = format!("{},{}", volumes[0].path().display(), volumes[1].path().display()).into();
     let mut broker = setup.start();

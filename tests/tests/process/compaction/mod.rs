@@ -112,6 +112,7 @@ fn an_altered_topic_is_cleaned_and_stays_so_across_restarts() {
         f.broker.metric("ringfence_cleaner_removed_records_total") >= removed
             && f.broker.metric("ringfence_cleaner_backlog_bytes") == 0.0
     });
+    // `--cores` changes the number of owners at each start.
     for cores in ["1", "2"] {
         f.broker.kill();
         f.broker = f.broker.setup.clone().cores(cores).start();

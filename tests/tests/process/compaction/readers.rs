@@ -16,7 +16,7 @@ use crate::{Fixture, console};
 
 #[test]
 fn every_reader_gets_the_survivors() {
-    let mut f = Fixture::with(|setup| keyed::eager(setup.small().cores("2")));
+    let mut f = Fixture::with(|setup| keyed::eager(setup.small().small_server()));
     let topic = CleanedTopic::create(&f.broker);
     for start in &topic.starts {
         executor::run(rust_client(&f.broker, &topic, *start)).expect("a runtime");

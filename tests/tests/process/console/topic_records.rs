@@ -37,7 +37,7 @@ fn produce(broker: &Broker, partition: u32, records: impl Iterator<Item = String
 
 #[test]
 fn pages_hold_every_record_once_in_the_order_of_time() {
-    let f = Fixture::with(|setup| setup.cores("2"));
+    let f = Fixture::with(|setup| setup.small_server());
     run(&f.broker, "topics create t --partitions 4", b"");
     for round in 0..9 {
         // Some batches are larger than a fetch.

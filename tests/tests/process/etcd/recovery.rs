@@ -68,7 +68,7 @@ fn assert_refused(setup: &Setup, advice: &str) {
 #[test]
 fn a_lost_etcd_is_rebuilt_from_the_brokers() {
     let ca = Authority::new("tests");
-    let Some(mut cluster) = Members::start("lost_etcd", 3, |setup| setup.secure(&ca)) else {
+    let Some(mut cluster) = Members::start("lost_etcd", 3, |setup| setup.eight_cores().secure(&ca)) else {
         return;
     };
     let alice = populate(&cluster.brokers, &ca, 2);

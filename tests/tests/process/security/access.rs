@@ -24,7 +24,7 @@ const TOPICS: [&str; 3] = ["shop-a", "shop-b", "shop-c"];
 
 /// Each topic has one record.
 fn shop() -> (Authority, Fixture, [PartitionId; 3]) {
-    let (ca, f) = secured(|setup| setup.cores("2"));
+    let (ca, f) = secured(|setup| setup.small_server());
     f.broker.add_user(ALICE);
     superuser(&f.broker).create_acls(&[
         allow(ALICE, Operation::All, Resource::TopicPrefix("shop-")),

@@ -46,8 +46,8 @@ fn wait_closed(mut socket: &TcpStream) {
 
 #[test]
 fn connections_are_limited_across_shards_and_ports() {
-    let by_default = Fixture::with(|setup| setup.small().cores("2").config("max.connections", "16"));
-    let (_ca, by_setting) = secured(|setup| setup.cores("2").config("max.connections.per.ip", "8"));
+    let by_default = Fixture::with(|setup| setup.small().small_server().config("max.connections", "16"));
+    let (_ca, by_setting) = secured(|setup| setup.small_server().config("max.connections.per.ip", "8"));
     for f in [&by_default, &by_setting] {
         let setup = &f.broker.setup;
         let native = |shard| {

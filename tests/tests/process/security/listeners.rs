@@ -115,7 +115,7 @@ fn each_listener_of_a_cluster_has_its_addresses_and_all_share_users() {
 fn large_batches_cross_shards_under_tls() {
     let (_ca, f) = secured(|setup| {
         setup
-            .cores("2")
+            .small_server()
             .config("message.max.bytes", "1048588")
             .config("log.journal.bytes", "134217728")
             .config("log.memory.bytes", "134217728")

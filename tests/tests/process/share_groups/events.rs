@@ -16,7 +16,7 @@ fn three_partitions() -> Fixture {
     let f = Fixture::with(|setup| {
         setup
             .small()
-            .cores("2")
+            .small_server()
             .config("group.share.min.session.timeout.ms", "1")
             .config("group.share.min.heartbeat.interval.ms", "1")
     });

@@ -23,7 +23,11 @@ fn a_decommission_copies_only_the_tail_and_followers_refer_to_the_leader() {
         "a_decommission_copies_only_the_tail",
         program(),
         vec![scratch(), scratch(), scratch()],
-        |node, setup| in_directory(patient(setup), bucket.path()).text("broker.rack", node),
+        |node, setup| {
+            in_directory(patient(setup), bucket.path())
+                .small_server()
+                .text("broker.rack", node)
+        },
     ) else {
         return;
     };

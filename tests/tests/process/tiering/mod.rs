@@ -149,7 +149,7 @@ fn doctor(url: &str, options: &str) -> Value {
 #[test]
 fn remote_records_are_found_by_offset_and_by_time_after_a_kill() {
     let bucket = scratch();
-    let (mut f, _) = filled(bucket.path(), 50, |setup| setup.cores("2"));
+    let (mut f, _) = filled(bucket.path(), 50, |setup| setup.small_server());
     f.broker
         .run("topics alter t --config remote.log.copy.disable=true", "");
     f.broker.kill_and_restart();

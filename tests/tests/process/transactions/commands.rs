@@ -43,7 +43,7 @@ fn the_commands_do_not_create_the_transactions_topic() {
 
 #[test]
 fn list_describe_and_abort() {
-    let f = start(|setup| setup.cores("2"));
+    let f = start(|setup| setup.small_server());
     let (broker, mut open) = (&f.broker, write_history(&f.broker));
     let listed = broker.run("transactions list", "");
     let rows = listed
@@ -87,7 +87,7 @@ fn list_describe_and_abort() {
 #[test]
 fn an_abort_in_one_partition_aborts_the_whole_transaction() {
     for protocol in PROTOCOLS {
-        let f = start(|setup| setup.cores("2"));
+        let f = start(|setup| setup.small_server());
         let mut open = begin(&f.broker, "open", protocol);
         assert_eq!(abort_in_partition(&f.broker, &open, 0), 0);
         assert_eq!(open.commit(), Err(Error::Broker(ProducerFenced)));

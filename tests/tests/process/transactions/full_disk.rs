@@ -4,7 +4,11 @@ use kafka_protocol::ResponseError::{InvalidTxnState, KafkaStorageError};
 use ringfence_harness::transactions::Error;
 
 use super::*;
+use crate::first_writes::wait_allocated;
 use crate::plain;
+
+/// Both of the topic, and one of the coordinator.
+const USED_PARTITIONS: usize = 3;
 
 /// With each protocol, space returns while the broker runs, or with a restart.
 fn for_each_case(test: impl Fn(&mut Broker, Protocol, fn(&mut Broker))) {
@@ -19,6 +23,7 @@ fn for_each_case(test: impl Fn(&mut Broker, Protocol, fn(&mut Broker))) {
 
 /// Uses up the space of partition 1 with records of zeros, until not even the smallest fits.
 fn fill(broker: &Broker) {
+    wait_allocated(broker, USED_PARTITIONS);
     broker.run(
         "fault add enospc --operation allocate --topic orders --partition 1",
         "",
@@ -118,6 +123,7 @@ fn a_decision_without_space_is_neither_visible_nor_reported_as_an_abort() {
         let [mut producer, mut filler] =
             ["Aa", "BB"].map(|id| producer(broker, &id.repeat(10_000), protocol));
         send_to_both(&mut producer, "whole");
+        wait_allocated(broker, USED_PARTITIONS);
         broker.run("fault add enospc --operation allocate --class segment", "");
         assert!((0..1_000).any(|_| without_retries(&mut filler, |it| it.init(TIMEOUT)).is_err()));
         assert_outcome_is_unknown(&mut producer);

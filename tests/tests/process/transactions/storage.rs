@@ -10,6 +10,7 @@ fn a_changed_shard_count_keeps_open_and_aborted_transactions() {
     let mut to_commit = PROTOCOLS.map(|it| begin(&f.broker, &format!("commit {it:?}"), it));
     let mut to_abort = PROTOCOLS.map(|it| begin(&f.broker, &format!("abort {it:?}"), it));
     wait_for_markers(&f.broker);
+    // `--cores` changes the number of owners at each start.
     for (cores, is_clean) in [("2", false), ("1", true), ("2", true), ("1", false)] {
         for producer in &mut to_abort {
             send_to_both(producer, "more");
