@@ -20,6 +20,7 @@ const NEW_SETTING: &str = "slow.broker.eviction.enable";
 /// Shared and copied bodies alternate, so that their order in a frame differs from that of their records.
 pub(super) fn replay_journal(release: Release) {
     let dir = scratch();
+    // One shard, so that all partitions share a frame.
     let mut setup = Setup::new(dir.path()).small().cores("1");
     let mut new = setup.start();
     new.run(
@@ -64,8 +65,10 @@ pub(super) fn replay_journal(release: Release) {
 
 /// The snapshot of a stopped replica has a mark among its append times. Replica 3 stops because both others are restored.
 pub(super) fn open_stopped_replica(release: Release) {
-    let mut members =
-        Members::start("compat", 3, |setup| setup.without(NEW_SETTING)).expect("etcd is installed");
+    let mut members = Members::start("compat", 3, |setup| {
+        release.server_or_cores(setup, "1").without(NEW_SETTING)
+    })
+    .expect("etcd is installed");
     let topic = members.create("kept", 1, &[("min.insync.replicas", "2")]);
     let (at, dir) = (PartitionId { topic, index: 0 }, scratch());
     members.produce(1, "kept", 0..10);
@@ -126,8 +129,13 @@ pub(super) fn open_stopped_replica(release: Release) {
 /// A deletion of ACLs stores its filter while broker 2 has missed a restore of etcd.
 pub(super) fn ignore_revocations(release: Release) {
     let ca = Authority::new("compat");
-    let mut members = Members::start("compat", 2, |setup| setup.without(NEW_SETTING).secure(&ca))
-        .expect("etcd is installed");
+    let mut members = Members::start("compat", 2, |setup| {
+        release
+            .server_or_cores(setup, "1")
+            .without(NEW_SETTING)
+            .secure(&ca)
+    })
+    .expect("etcd is installed");
     let acl =
         |verb: &str, user: &str| format!("acls {verb} --allow User:{user} --operation read --topic kept");
     members.node(1).run(&acl("add", "alice"), "");

@@ -35,10 +35,17 @@ enum Release {
     Second,
     Third,
     Fourth,
+    Fifth,
 }
 
 impl Release {
-    const ALL: [Release; 4] = [Release::First, Release::Second, Release::Third, Release::Fourth];
+    const ALL: [Release; 5] = [
+        Release::First,
+        Release::Second,
+        Release::Third,
+        Release::Fourth,
+        Release::Fifth,
+    ];
 
     fn commit(self) -> &'static str {
         match self {
@@ -46,12 +53,21 @@ impl Release {
             Release::Second => "e5757be",
             Release::Third => "2f88c1d",
             Release::Fourth => "3e29998",
+            Release::Fifth => "80b86ff",
         }
     }
 
     fn program(self) -> PathBuf {
         let home = std::env::var_os("RINGFENCE_RELEASES").expect("run this test with scripts/compat");
         Path::new(&home).join(self.commit()).join("ringfence")
+    }
+
+    /// Releases before the fifth have neither connection shards nor pretended cores, and get `--cores`.
+    fn server_or_cores(self, setup: Setup, cores: &str) -> Setup {
+        match self >= Release::Fifth {
+            true => setup.small_server(),
+            false => setup.cores(cores),
+        }
     }
 
     fn with_all_features(self, setup: Setup, ca: &Authority) -> Setup {
@@ -84,10 +100,10 @@ macro_rules! for_releases {
 }
 
 for_releases! {
-    [first: First, second: Second, third: Third, fourth: Fourth]
-    a_stopped_node_opens_whole: |release| upgrade_single_node(release, |old| assert!(old.stop().success()), "2");
-    a_killed_node_opens_whole: |release| upgrade_single_node(release, Broker::kill, "2");
-    a_killed_node_opens_whole_on_fewer_shards: |release| upgrade_single_node(release, Broker::kill, "1");
+    [first: First, second: Second, third: Third, fourth: Fourth, fifth: Fifth]
+    a_stopped_node_opens_whole: |release| upgrade_single_node(release, |old| assert!(old.stop().success()), Setup::small_server);
+    a_killed_node_opens_whole: |release| upgrade_single_node(release, Broker::kill, Setup::small_server);
+    a_killed_node_opens_whole_on_fewer_shards: |release| upgrade_single_node(release, Broker::kill, |setup| setup.cores("1"));
     a_killed_cluster_and_its_etcd_records_open_whole: upgrade_killed_cluster;
     a_cluster_upgrades_one_broker_at_a_time_under_load: upgrade_under_load;
     the_current_consumer_reads_from_a_released_broker: consume_from;
@@ -95,7 +111,7 @@ for_releases! {
 }
 
 for_releases! {
-    [third: Third, fourth: Fourth]
+    [third: Third, fourth: Fourth, fifth: Fifth]
     an_upgrade_keeps_settings_users_and_acls_throughout: registry::upgrade_cluster;
     a_release_replays_the_current_journal: downgrade::replay_journal;
     a_release_opens_a_stopped_replica: downgrade::open_stopped_replica;
@@ -110,6 +126,7 @@ for_releases! {
     share_groups_end_the_way_back: shares::upgrade_node;
 }
 
+// This release lacks tiered storage.
 for_releases! {
     [fourth: Fourth]
     tiering_begins_after_the_last_upgrade: tiering::upgrade_cluster;
@@ -279,16 +296,16 @@ fn fill(broker: &Broker, release: Release) -> (i64, Vec<u8>) {
     (id, last)
 }
 
-fn upgrade_single_node(release: Release, stop: impl Fn(&mut Broker), cores: &str) {
+fn upgrade_single_node(release: Release, stop: impl Fn(&mut Broker), layout: fn(Setup) -> Setup) {
     let (dir, ca) = (scratch(), Authority::new("compat"));
-    let setup = Setup::of(release.program(), dir.path()).small().cores("2");
+    let setup = release.server_or_cores(Setup::of(release.program(), dir.path()).small(), "2");
     let mut old = release.with_all_features(setup, &ca).start();
     let (producer, last) = fill(&old, release);
     let additions = release.additions(std::slice::from_ref(&old), &ca);
     let before = contents(&old);
     stop(&mut old);
 
-    let mut setup = old.setup.clone().cores(cores);
+    let mut setup = layout(old.setup.clone());
     setup.program = program().to_owned();
     let mut new = setup.start();
     assert!(contents(&new) == before);
@@ -311,7 +328,7 @@ fn upgrade_single_node(release: Release, stop: impl Fn(&mut Broker), cores: &str
 #[test]
 fn the_first_releases_consumer_reads_a_cleaned_log() {
     let dir = scratch();
-    let broker = keyed::eager(Setup::new(dir.path()).small().cores("2")).start();
+    let broker = keyed::eager(Setup::new(dir.path()).small().small_server()).start();
     let (topic, bootstrap) = (CleanedTopic::create(&broker), broker.setup.native.to_string());
     for start in &topic.starts {
         let command = format!(
@@ -345,8 +362,16 @@ fn consume_from(release: Release) {
 
 /// Three released brokers with 1,000 records in topic `kept`.
 fn released_cluster(release: Release, ca: &Authority) -> (Members, TopicId) {
+    released_cluster_with(release, ca, |setup| release.server_or_cores(setup, "1"))
+}
+
+fn released_cluster_with(
+    release: Release,
+    ca: &Authority,
+    layout: impl Fn(Setup) -> Setup,
+) -> (Members, TopicId) {
     let folders = (0..3).map(|_| scratch()).collect();
-    let change = |_, setup| release.with_all_features(setup, ca);
+    let change = |_, setup| release.with_all_features(layout(setup), ca);
     let members = Members::of("compat", &release.program(), folders, change).expect("etcd is installed");
     let topic = members.create("kept", PARTITIONS, &[("min.insync.replicas", "2")]);
     members.wait_in_sync(topic, PARTITIONS);
@@ -476,7 +501,10 @@ impl Drop for Load {
 
 fn upgrade_under_load(release: Release) {
     let ca = Authority::new("compat");
-    let (mut members, topic) = released_cluster(release, &ca);
+    let (mut members, topic) = match release >= Release::Fifth {
+        true => released_cluster_with(release, &ca, Setup::eight_cores),
+        false => released_cluster(release, &ca),
+    };
     let mut additions = release.additions(&members.brokers, &ca);
     let dir = scratch();
     let load = Load::start(&members, dir.path());

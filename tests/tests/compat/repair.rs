@@ -9,6 +9,7 @@ use super::Release;
 /// Of the lost offsets 0..20, broker 2 has ten and broker 3 has five. The rewrite gives an uncompacted log a horizon.
 pub(super) fn copy_rewritten_segment(release: Release) {
     let folders = (0..3).map(|_| scratch()).collect();
+    // One shard each, so that the ballast wraps the journal of `t`.
     let mut members =
         Members::of("compat", &release.program(), folders, |_, setup| setup).expect("etcd is installed");
     let [topic, ballast] =

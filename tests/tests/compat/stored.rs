@@ -2,6 +2,8 @@
 //!
 //! `STORE_RELEASE=COMMIT scripts/compat data` has a new release write its archives. They never change afterwards.
 
+mod tiered;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -15,8 +17,10 @@ use tempfile::TempDir;
 
 use super::{PARTITIONS, Release, fill, kafka, native, output, partitions};
 
+const CLEANUP_DEFAULT_FORMAT: u32 = 4;
+
 /// The first release that has the feature, a command, and its input.
-const CHANGES: [(Release, &str, &str); 10] = [
+const CHANGES: [(Release, &str, &str); 11] = [
     (
         Release::First,
         "topics create queue --partitions 1 --config retention.ms=-1 --config segment.bytes=7654321",
@@ -43,10 +47,11 @@ const CHANGES: [(Release, &str, &str); 10] = [
         "",
     ),
     (Release::Fourth, "produce jobs", "a\nb\nc\n"),
+    (Release::Fifth, "config set log.cleanup.policy=delete", ""),
 ];
 
 /// The first release that has the feature, a command, and a part of its output.
-const EXPECTED: [(Release, &str, &str); 9] = [
+const EXPECTED: [(Release, &str, &str); 10] = [
     (Release::First, "topics describe queue", "7654321"),
     (Release::First, "consume queue --from beginning", "0\n1\n2\n"),
     (
@@ -64,6 +69,11 @@ const EXPECTED: [(Release, &str, &str); 9] = [
     ),
     (Release::Fourth, "topics describe jobs", "quorum"),
     (Release::Fourth, "consume jobs", "a\nb\nc\n"),
+    (
+        Release::Fifth,
+        "config list log.cleanup.policy --json",
+        r#""source":"cluster""#,
+    ),
 ];
 
 /// The files of a node or a cluster, unpacked.
@@ -102,6 +112,25 @@ impl Archive {
             replace(&broker.setup.data, &self.path(node));
         }
         self
+    }
+
+    /// Starts three current brokers and an etcd on its files.
+    fn start_cluster(&self, change: impl Fn(Setup) -> Setup) -> Members {
+        let mut members = Members::start("compat", 3, change).expect("etcd is installed");
+        for (broker, node) in members.brokers.iter_mut().zip(1..) {
+            broker.kill();
+            replace(&self.path(node), &broker.setup.data);
+        }
+        members.etcd.restore(&self.0);
+        members.restart_together(&[1, 2, 3]);
+        members
+    }
+
+    /// Checks that the `cluster` record of node 1 has the format that the archive is there to cover.
+    fn assert_format(&self, format: u32) {
+        let file = fs::read(self.path("1/metadata.redb")).expect("readable");
+        let record = format!(r#"{{"format":{format},"cluster_id""#);
+        assert!(String::from_utf8_lossy(&file).contains(&record), "{record}");
     }
 
     fn assert_digest(&self, digest: &str) {
@@ -145,19 +174,7 @@ fn change(release: Release, brokers: &[Broker]) {
         brokers[0].run(command, input);
     }
     if release >= Release::Third {
-        let mut producer = Producer::new(Router::to(brokers), "t", Protocol::V2);
-        producer
-            .init(std::time::Duration::from_secs(900))
-            .expect("an epoch");
-        producer.send("ledger", 0, "aborted").expect("an offset");
-        producer.abort().expect("an abort");
-        producer.send("ledger", 0, "committed").expect("an offset");
-        producer.commit().expect("a commit");
-        wait_until("the last marker", || {
-            brokers[0]
-                .run("consume ledger --isolation committed", "")
-                .contains("committed")
-        });
+        abort_and_commit(brokers);
     }
     if release >= Release::Fourth {
         share::configure(&brokers[0], "share.auto.offset.reset", "earliest");
@@ -165,6 +182,23 @@ fn change(release: Release, brokers: &[Broker]) {
         assert_eq!(jobs, [0, 1, 2]);
         assert_eq!(consumer.acknowledge(1..=1, share::ACCEPT), 0);
     }
+}
+
+/// Writes two transactions to `ledger`.
+fn abort_and_commit(brokers: &[Broker]) {
+    let mut producer = Producer::new(Router::to(brokers), "t", Protocol::V2);
+    producer
+        .init(std::time::Duration::from_secs(900))
+        .expect("an epoch");
+    producer.send("ledger", 0, "aborted").expect("an offset");
+    producer.abort().expect("an abort");
+    producer.send("ledger", 0, "committed").expect("an offset");
+    producer.commit().expect("a commit");
+    wait_until("the last marker", || {
+        brokers[0]
+            .run("consume ledger --isolation committed", "")
+            .contains("committed")
+    });
 }
 
 /// A share consumer at the leader of `jobs`, and the offsets that it has acquired.
@@ -208,7 +242,7 @@ fn on_drives(mut setup: Setup) -> Setup {
 
 fn store_node(release: Release, layout: fn(Setup) -> Setup) -> Archive {
     let dir = scratch();
-    let setup = Setup::of(release.program(), dir.path()).small().cores("2");
+    let setup = release.server_or_cores(Setup::of(release.program(), dir.path()).small(), "2");
     let mut brokers = [layout(setup.clone()).start()];
     fill(&brokers[0], release);
     change(release, &brokers);
@@ -219,8 +253,10 @@ fn store_node(release: Release, layout: fn(Setup) -> Setup) -> Archive {
 
 fn store_cluster(release: Release) -> Archive {
     let folders = (0..3).map(|_| scratch()).collect();
-    let mut members =
-        Members::of("compat", &release.program(), folders, |_, setup| setup).expect("etcd is installed");
+    let mut members = Members::of("compat", &release.program(), folders, |_, setup| {
+        release.server_or_cores(setup, "1")
+    })
+    .expect("etcd is installed");
     members.wait_in_sync(members.create("kept", PARTITIONS, &[]), PARTITIONS);
     members.produce(1, "kept", 0..1_000);
     change(release, &members.brokers);
@@ -236,7 +272,10 @@ fn a_node_of_every_release_opens_whole() {
             Archive::open(release, "node", |it| store_node(it, |setup| setup)),
             scratch(),
         );
-        let setup = ageless(Setup::new(dir.path()).small().cores("2"));
+        if release >= Release::Fifth {
+            archive.assert_format(CLEANUP_DEFAULT_FORMAT);
+        }
+        let setup = ageless(Setup::new(dir.path()).small().small_server());
         replace(&archive.path(1), &setup.data);
         let mut broker = setup.start();
         archive.assert_digest(&node_digest(&broker));
@@ -254,7 +293,7 @@ fn the_drives_of_every_release_open_whole() {
             Archive::open(release, "drives", |it| store_node(it, on_drives)),
             scratch(),
         );
-        let setup = ageless(Setup::new(dir.path()).small().cores("2"));
+        let setup = ageless(Setup::new(dir.path()).small().small_server());
         replace(&archive.path(1), &setup.data);
         let brokers = [on_drives(setup).start()];
         archive.assert_digest(&node_digest(&brokers[0]));
@@ -266,13 +305,10 @@ fn the_drives_of_every_release_open_whole() {
 fn a_cluster_of_every_release_opens_whole() {
     for release in Release::ALL {
         let archive = Archive::open(release, "cluster", store_cluster);
-        let mut members = Members::start("compat", 3, ageless).expect("etcd is installed");
-        for (broker, node) in members.brokers.iter_mut().zip(1..) {
-            broker.kill();
-            replace(&archive.path(node), &broker.setup.data);
+        if release >= Release::Fifth {
+            archive.assert_format(CLEANUP_DEFAULT_FORMAT);
         }
-        members.etcd.restore(&archive.0);
-        members.restart_together(&[1, 2, 3]);
+        let members = archive.start_cluster(|setup| release.server_or_cores(ageless(setup), "1"));
         archive.assert_digest(&cluster_digest(&members));
         assert_changed(release, &members.brokers);
         members.produce(3, "kept", 1_000..1_100);
