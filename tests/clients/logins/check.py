@@ -168,6 +168,18 @@ def check_clients(provider):
         check("franz-go", done.returncode == 0, done.stderr)
 
 
+def check_proxy(provider):
+    """The provider also stands in for the proxy, because it ignores the target of a request."""
+    login = LOGIN | {f"{OAUTH}.client.id": "app", f"{OAUTH}.client.secret": "secret"}
+    for name, url, proxy in [
+        ("proxy", "http://provider.localhost:1/oauth", f"127.0.0.1:{provider.server_port}"),
+        ("no-proxy-for-loopback", provider.url, KAFKA),
+    ]:
+        file = properties("client", login | {f"{OAUTH}.token.endpoint.url": url})
+        done = run("env", "-i", f"HTTP_PROXY=http://{proxy}", RINGFENCE, "topics", "list", "--bootstrap", NATIVE, "--command-config", file)
+        check(f"cli/{name}", done.returncode == 0, done.stderr)
+
+
 def check_certificates():
     def topics(name):
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -201,6 +213,7 @@ def main():
             assert b"ready" in broker.stdout.readline()
             check_tokens(key, foreign)
             check_clients(Provider([key]))
+            check_proxy(Provider([key]))
             check_certificates()
             check_rotation(keys, foreign)
         finally:
