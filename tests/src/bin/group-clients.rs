@@ -238,7 +238,6 @@ fn main() {
     let cluster = Members::start("group-clients", 3, |mut setup| {
         setup.program = ringfence.clone().into();
         setup
-            .cores("2")
             .shard_aware("PLAINTEXT")
             .config("replica.lag.time.max.ms", "10000")
             .config("group.consumer.session.timeout.ms", "10000")

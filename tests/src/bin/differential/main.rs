@@ -148,7 +148,7 @@ fn setup(program: &Path, scratch: &Path) -> Setup {
 /// The settings of `tests/differential/server.properties`.
 fn like_kafka(setup: Setup) -> Setup {
     setup
-        .cores("2")
+        .small_server()
         .config("group.consumer.max.session.timeout.ms", "600000")
         .config("num.partitions", "2")
         .config("group.share.max.record.lock.duration.ms", "600000")
