@@ -6,6 +6,7 @@ use ringfence_engine::io::NetOp;
 
 use super::*;
 use crate::core::budget::Budgets;
+use crate::core::metadata_cache::NodeInfo;
 use crate::core::shard::tests::rig::{limits, topic};
 use crate::protocol::kafka::metadata::{MetadataRequest, MetadataResponse};
 use crate::protocol::kafka::{Api, RequestHeader};
