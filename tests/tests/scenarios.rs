@@ -450,3 +450,12 @@ fn an_isolated_leader_yields() {
 fn a_skipped_follower_costs_no_record() {
     told(Scenario::QuorumFailover, 10);
 }
+
+/// After the metadata was lost, an update takes several pages, and the old leader commits until the last one.
+#[test]
+fn logs_are_compared_only_once_their_brokers_have_the_whole_update() {
+    let plan = Plan::new(7_000_198, 40)
+        .with_sick_brokers()
+        .with_hosted_controller();
+    run(plan.with_large_hosts().with_scale()).expect("no violation");
+}

@@ -354,10 +354,11 @@ impl<S: MetadataStore> AdminService<S> {
         update: Update,
         commands: &mut Commands,
     ) -> Result<(), MetadataError> {
-        let wanted = update.log_requests;
+        let (wanted, is_complete) = (update.log_requests, update.metadata.is_last);
         self.apply_records(controller, update.metadata, commands)?;
-        // After the records: a shard reports only on partitions that it knows.
-        if !wanted.is_empty() {
+        // After the records, which stop the logs from growing. The shards get none from an incomplete update, so the controller
+        // has to ask again.
+        if is_complete && !wanted.is_empty() {
             commands.extend(
                 self.shards()
                     .map(|shard| (shard, ControlCommand::ReportLogEnds(wanted.clone()))),

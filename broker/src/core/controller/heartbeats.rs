@@ -88,6 +88,13 @@ impl Sessions {
         self.asked.remove(&(node, at));
     }
 
+    /// Makes these requests due again.
+    fn mark_unsent(&mut self, node: u32, requests: &[LogRequest]) {
+        for request in requests {
+            self.asked.insert((node, request.partition), (0, request.start));
+        }
+    }
+
     /// The report requests that are due for a broker.
     fn due_report_requests(&mut self, node: u32, now: u64) -> Vec<LogRequest> {
         let first = PartitionId {
@@ -203,10 +210,7 @@ impl Controller {
             let is_behind = known != Some(self.changes.last()) || self.registrar.has_changes_for(node);
             let has_changes = is_behind && !self.writes.is_group_incomplete(now);
             let response = match admitted && (has_changes || !asked.is_empty()) {
-                true => Update {
-                    log_requests: asked,
-                    ..self.next_page(node, known)
-                },
+                true => self.next_update(node, known, asked),
                 false if now >= until => self.empty_response(known),
                 false => continue,
             };
@@ -245,6 +249,16 @@ impl Controller {
             prevailing: self.defaults.prevailing_over(node),
             ..MetadataPage::default()
         }
+    }
+
+    /// Only the last page carries log requests. Until then the broker keeps its old roles, and a log could outgrow its report.
+    fn next_update(&mut self, node: u32, known: Option<u64>, asked: Vec<LogRequest>) -> Update {
+        let mut update = self.next_page(node, known);
+        match update.metadata.is_last {
+            true => update.log_requests = asked,
+            false => self.sessions.mark_unsent(node, &asked),
+        }
+        update
     }
 
     /// One page of the changes since `known`.
