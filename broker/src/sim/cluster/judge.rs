@@ -195,6 +195,13 @@ impl Judge {
         Ok(())
     }
 
+    /// Whether the node was the partition's leader at the last check of the records.
+    pub(super) fn is_leader(&self, partition: PartitionId, node: u32) -> bool {
+        self.epochs
+            .get(&partition)
+            .is_some_and(|(_, _, leader)| *leader == Some(node))
+    }
+
     /// Checks that no producer id is issued twice.
     pub(super) fn producer_id(&mut self, id: i64) -> Result<(), Violation> {
         match self.producer_ids.insert(id) {

@@ -146,7 +146,11 @@ impl Cluster {
                     .find(|own| own.id == topic.id)
                     .map(|own| recoveries(own))
             };
-            topics.iter().all(|topic| known(topic) == Some(recoveries(topic)))
+            // The copy lacks a topic until the last page of its update has arrived.
+            let is_copied = |topic: &Topic| process.admin.copy().topics().any(|(id, _)| id == topic.id);
+            topics
+                .iter()
+                .all(|topic| known(topic) == Some(recoveries(topic)) && is_copied(topic))
         };
         let witnesses: Vec<bool> = witnesses.map(is_known).collect();
         let is_settled =

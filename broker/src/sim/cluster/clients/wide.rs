@@ -104,6 +104,8 @@ fn settle(
             Ok(())
         }
         Ok(base) => cx.judge.acknowledged(at, base, batch.first, batch.count),
+        // Unlike Kafka's, each sender has its own metadata. It may go on at a deposed leader, which lacks the batch before.
+        Err(WireError::OutOfOrderSequenceNumber) if !cx.judge.is_leader(at, cx.node) => Ok(()),
         Err(error) if is_oldest && !follows_error => retry_batch(cx, at, error).map(drop),
         Err(_) => Ok(()),
     }
