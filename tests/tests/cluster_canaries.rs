@@ -1170,20 +1170,3 @@ fn bugs_in_the_code_of_large_clusters_are_caught() {
         );
     }
 }
-
-#[test]
-fn a_partition_from_a_half_stored_assignment_is_caught() {
-    let canary = Canary::Mutant(Mutant::SlicedAssignmentGrantsEarly);
-    assert_plans_catch(
-        canary,
-        |seed| {
-            GROUPS
-                .with_seed(seed)
-                .with_sick_brokers()
-                .with_hosted_controller()
-                .with_large_hosts()
-                .with_scale()
-        },
-        "two owners",
-    );
-}

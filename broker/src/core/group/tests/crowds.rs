@@ -6,6 +6,7 @@ use super::*;
 use crate::core::metadata::Versioned;
 use crate::core::security::SecurityState;
 use crate::core::security::group_settings::GroupChange;
+use crate::core::tuning::Tuning;
 use crate::protocol::native::Setting;
 
 fn allocations(work: impl FnOnce()) -> u64 {
@@ -121,6 +122,47 @@ fn a_large_assignment_runs_in_slices_and_survives_a_failover_after_any() {
         if is_done {
             return assert!(slices > 1, "it took one step");
         }
+    }
+}
+
+/// Whether a member gets a partition in the epoch in which a leaver had it, so many turns into the next assignment.
+fn gains_early(turns: usize) -> bool {
+    let (mut rig, mut members) = (Rig::new(&[]), vec![(0, Vec::new()); 4]);
+    rig.metadata.put_topic(rig::topic(1, 12, &[]));
+    converge(&mut rig, &mut members, 12);
+    let (epoch, owned) = rig.beat("0", members[0].0, &members[0].1).unwrap();
+    let tuning = Tuning::default().with(Threshold::AssignmentSteps, 1);
+    rig.metadata = MetadataCache::with_shards(NodeInfo::default(), 1, tuning);
+    rig.metadata.put_topic(rig::topic(1, 12, &[]));
+    rig.run(2_000);
+    for (member, member_epoch) in [("3", -1), ("0", epoch)] {
+        let heartbeat = ConsumerHeartbeatRequest {
+            member: member.into(),
+            member_epoch,
+            ..Default::default()
+        };
+        rig.send("g", 1, GroupRequest::ConsumerHeartbeat(Box::new(heartbeat)));
+    }
+    for _ in 0..turns {
+        for (term, operation) in rig.coordinator.poll(rig.now, &rig.metadata) {
+            let result = rig.execute(operation).unwrap();
+            rig.coordinator.complete(rig.now, &rig.metadata, term, result);
+        }
+    }
+    let (new_epoch, now_owned) = rig.beat("0", epoch, &owned).unwrap();
+    new_epoch == epoch && now_owned.len() > owned.len()
+}
+
+#[test]
+fn no_partition_is_granted_from_a_half_stored_assignment() {
+    assert!(!(0..150).any(gains_early));
+    #[cfg(feature = "canary")]
+    {
+        use crate::canary::Mutant;
+        Mutant::set(Some(Mutant::SlicedAssignmentGrantsEarly));
+        let is_caught = (0..150).any(gains_early);
+        Mutant::set(None);
+        assert!(is_caught, "no heartbeat came between two stored targets");
     }
 }
 
