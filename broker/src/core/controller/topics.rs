@@ -52,7 +52,7 @@ impl Controller {
         )
     }
 
-    /// Counts all partitions anew if the brokers have changed. Otherwise the load has followed each change.
+    /// Recounts all partitions if the brokers have changed. Otherwise the load has followed each change.
     pub(super) fn refresh_load(&mut self) {
         let shape = |node: u32| {
             let broker = self.brokers.get(node)?;
