@@ -18,7 +18,8 @@ use std::time::Duration;
 use ringfence_engine::io::blocks;
 use ringfence_engine::meta::{MetaError, NodeMeta};
 use ringfence_engine::recovery::JOURNAL_SET;
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate, open, statvfs};
+use rustix::io::Errno;
 use thiserror::Error;
 
 /// A process that was just killed holds its lock until the kernel has cleaned it up.
@@ -73,7 +74,7 @@ fn hint(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::PermissionDenied => "; give the user that runs ringfence read and write access",
         io::ErrorKind::ReadOnlyFilesystem => "; mount the file system writable",
-        io::ErrorKind::StorageFull => "; free space first",
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "; free space first",
         _ => "",
     }
 }
@@ -109,17 +110,35 @@ impl DataDir {
         Ok(data)
     }
 
-    /// Frees the reserve for startup if the disk is full.
+    /// Frees the reserve for startup if blocks, inodes or quota have run out.
     fn release_reserve(&self) {
-        let free = statvfs(&self.path).map_or(0, |stat| stat.f_bavail.saturating_mul(stat.f_frsize));
-        let Ok(file) = File::options().write(true).open(self.path.join(RESERVE)) else {
+        let path = self.path.join(RESERVE);
+        let Ok(file) = File::options().write(true).open(&path) else {
             return; // A new directory, or one that never had room for it.
         };
-        if free >= RESERVE_BYTES || !(self.has_identity() || self.path.join(drives::LABEL).exists()) {
+        if !(self.has_identity() || self.path.join(drives::LABEL).exists()) {
             return;
         }
-        // Truncate rather than remove: XFS frees the blocks of a removed file only later.
-        match file.set_len(0).and_then(|()| file.sync_all()) {
+        // `statvfs` does not show a user's quota, so try it out.
+        let scratch = open(
+            &self.path,
+            OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC,
+            Mode::RUSR,
+        );
+        let lacks_inode = matches!(scratch, Err(Errno::NOSPC | Errno::DQUOT));
+        let free = statvfs(&self.path).map_or(0, |stat| stat.f_bavail.saturating_mul(stat.f_frsize));
+        if !lacks_inode && free >= RESERVE_BYTES && !scratch.is_ok_and(|it| lacks_quota(&it.into())) {
+            return;
+        }
+        // Truncate first: XFS frees the blocks of a removed file only later.
+        let emptied = file.set_len(0).and_then(|()| file.sync_all());
+        match emptied.and_then(|()| {
+            if lacks_inode {
+                fs::remove_file(&path)
+            } else {
+                Ok(())
+            }
+        }) {
             Ok(()) => {
                 tracing::warn!(free, "the disk is full; using the reserved space to start");
             }
@@ -144,7 +163,7 @@ impl DataDir {
             loop {
                 match fallocate(&file, FallocateFlags::empty(), 0, wanted) {
                     Ok(()) => break,
-                    Err(rustix::io::Errno::NOSPC) if wanted > MIN_RESERVE => wanted /= 2,
+                    Err(Errno::NOSPC | Errno::DQUOT) if wanted > MIN_RESERVE => wanted /= 2,
                     Err(error) => return Err(error.into()),
                 }
             }
@@ -272,6 +291,14 @@ impl DataDir {
             Err(source) => Err(DataDirError::Damaged { path, source }),
         }
     }
+}
+
+/// Whether a quota keeps a scratch file from growing to the size of the reserve.
+fn lacks_quota(scratch: &File) -> bool {
+    let grown = fallocate(scratch, FallocateFlags::empty(), 0, RESERVE_BYTES);
+    // If this fails, closing the file frees the blocks.
+    let _ = scratch.set_len(0);
+    grown == Err(Errno::DQUOT)
 }
 
 /// Replaces a file atomically: write a temporary file, fsync, rename, fsync the directory.

@@ -46,9 +46,38 @@ impl BlockSizes {
 /// Block sizes of the file system and device that hold `dir`.
 ///
 /// # Errors
-/// When no file can be made in `dir`.
+/// When no file can be made in `dir`, unless the file system is full and `dir` already has one.
 pub fn block_sizes(dir: &Path) -> io::Result<BlockSizes> {
-    block_sizes_of(&scratch_file(dir, 0)?)
+    block_sizes_of(&sample_file(dir)?)
+}
+
+/// Whether blocks, inodes or quota have run out. A broker must still start, so that topics can be deleted.
+fn is_full(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+    )
+}
+
+/// A scratch file or, on a full file system, any regular file in `dir`, opened read-only.
+fn sample_file(dir: &Path) -> io::Result<File> {
+    match scratch_file(dir, 0) {
+        Err(error) if is_full(&error) => std::fs::read_dir(dir)?
+            .flatten()
+            .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()))
+            .find_map(|entry| File::open(entry.path()).ok())
+            .ok_or(error),
+        result => result,
+    }
+}
+
+/// The journal is preallocated, so a full disk only makes the broker refuse new records.
+fn not_tried(name: &'static str) -> Finding {
+    Finding::warn(
+        name,
+        "not tried: the file system is full, or out of inodes or quota".to_owned(),
+        "free space; until then new records are refused".to_owned(),
+    )
 }
 
 /// The grain of the file system that holds `dir`. Creates no file, so it works on a full disk.
@@ -149,12 +178,12 @@ fn physical_block(major: u32, minor: u32) -> u64 {
 
 /// Runs all storage checks on `dir`.
 pub(super) fn findings(dir: &Path) -> Vec<Finding> {
-    let file = match scratch_file(dir, 0) {
+    let file = match sample_file(dir) {
         Ok(file) => file,
         Err(error) => {
-            let fix = match error.kind() {
-                io::ErrorKind::StorageFull => format!("free some space on the disk of {}", dir.display()),
-                _ => format!("create {} and give this user write permission", dir.display()),
+            let fix = match is_full(&error) {
+                true => format!("free some space on the disk of {}", dir.display()),
+                false => format!("create {} and give this user write permission", dir.display()),
             };
             return vec![Finding::fail("data directory", error.to_string(), fix)];
         }
@@ -332,6 +361,7 @@ fn direct_io(dir: &Path, grain: usize) -> Finding {
                 fix.to_owned(),
             );
         }
+        Err(error) if is_full(&error) => return not_tried(NAME),
         Err(error) => return Finding::fail(NAME, error.to_string(), format!("needs {what}")),
     };
     match synced_writes(&file, grain) {
@@ -342,12 +372,7 @@ fn direct_io(dir: &Path, grain: usize) -> Finding {
                 median / 1000
             ),
         ),
-        // The journal is preallocated, so a full disk only makes the broker refuse new records.
-        Err(error) if error.kind() == io::ErrorKind::StorageFull => Finding::warn(
-            NAME,
-            "not tried: the file system is full".to_owned(),
-            "free space; until then new records are refused".to_owned(),
-        ),
+        Err(error) if is_full(&error) => not_tried(NAME),
         Err(error) => Finding::fail(
             NAME,
             error.to_string(),
