@@ -27,7 +27,11 @@ pub(crate) enum SmallKind {
     /// A segment's `.producers`.
     Producers { segment: Offset },
     /// A `.diverged` file, for the command with this token.
-    Diverged { token: u64, partition: PartitionId },
+    Diverged {
+        token: u64,
+        partition: PartitionId,
+        had_directory: bool,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -210,12 +214,23 @@ impl Store {
                     log.epochs_dirty = true;
                 }
             }
-            (SmallKind::Diverged { token, partition }, failed) => {
+            (
+                SmallKind::Diverged {
+                    token,
+                    partition,
+                    had_directory,
+                },
+                failed,
+            ) => {
                 if failed == Some(DiskError::NotFound) {
-                    // A power cut has undone the directory. The retry needs it.
+                    // First writes have no directory yet, or a power cut has undone it. The retry needs it.
                     self.advance_active_allocation(now, write.log, out);
                 }
-                let result = failed.map_or(Ok(()), |error| Err(CommandError::Disk(error)));
+                let result = match failed {
+                    Some(DiskError::NotFound) if !had_directory => Err(CommandError::Busy),
+                    Some(error) => Err(CommandError::Disk(error)),
+                    None => Ok(()),
+                };
                 out.events.push(StoreEvent::Done {
                     token,
                     partition,

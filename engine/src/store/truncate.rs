@@ -16,7 +16,7 @@ use crate::journal::commit::{Commit, Effect};
 use crate::journal::{Body, Record};
 use crate::limits::BLOCK;
 use crate::names::{DIVERGED, SegmentName};
-use crate::partition::log::{Log, LogState, Reach};
+use crate::partition::log::{DirState, Log, LogState, Reach};
 use crate::partition::segment::IndexState;
 use crate::store::read::TruncationPoint;
 use crate::store::small_files::SmallKind;
@@ -173,7 +173,7 @@ impl Store {
 
     /// Writes batches that the leader of `epoch` lacks to a `.diverged` file in the partition's directory; `Done` when it
     /// is durable. The file is deleted with the partition, or when the log start passes it. Expiry across a restart needs
-    /// [`Store::check_files`].
+    /// [`Store::check_files`]. Repeat the call after [`CommandError::Busy`]: the directory may not exist yet.
     pub fn save_diverged(
         &mut self,
         token: u64,
@@ -198,7 +198,11 @@ impl Store {
             let name = SegmentName::cleaned(&(first.base_offset..read.next), epoch.0.max(1).into());
             log.note_diverged(name);
             let (kind, path) = (
-                SmallKind::Diverged { token, partition },
+                SmallKind::Diverged {
+                    token,
+                    partition,
+                    had_directory: log.dir == DirState::Made,
+                },
                 log.path_of(name, DIVERGED),
             );
             self.small.write(

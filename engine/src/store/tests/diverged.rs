@@ -78,3 +78,17 @@ fn a_save_is_retried_after_a_full_disk_but_not_after_a_failed_sync() {
         );
     }
 }
+
+#[test]
+fn first_writes_without_a_directory_are_saved_without_a_disk_error() {
+    let mut rig = Rig::new();
+    rig.store.set_ample_space(true);
+    (0..5).for_each(|_| rig.append(b"first"));
+    while rig.view(P).durable_end < Offset(5) {
+        rig.turn();
+    }
+    let mut rig = rig.restart(Crash::Kill);
+    assert_eq!(save(&mut rig), Err(CommandError::Busy));
+    rig.settle();
+    assert_eq!(Some(save(&mut rig).unwrap()), rig.disk.peek(&path()));
+}

@@ -222,7 +222,7 @@ impl DivergedTails {
             return;
         };
         if let Err(error) = result {
-            if !std::mem::replace(&mut save.has_warned, true) {
+            if *error != CommandError::Busy && !std::mem::replace(&mut save.has_warned, true) {
                 tracing::warn!(partition = %id, %error, "cannot save diverged records, so the replica waits and retries; check its disk");
             }
             self.idle.insert(id, save);
