@@ -165,6 +165,10 @@ pub enum Mutant {
     RetentionIgnoresInterval,
     /// New partitions accept more bytes without segment space than a snapshot can carry.
     FirstWritesOutgrowSnapshot,
+    /// Files are removed only after their rename and two checkpoints, even if the disk is too full for those.
+    RemovalNeedsSpace,
+    /// Snapshots carry the bytes that lack a file only if the disk is full.
+    CarriesOnlyOnFullDisk,
 }
 
 #[cfg(any(test, feature = "canary"))]

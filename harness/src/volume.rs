@@ -177,6 +177,23 @@ impl Volume {
         );
     }
 
+    /// Takes all inodes that are left, with empty files in a new directory of this name.
+    ///
+    /// # Panics
+    /// When a file cannot be created for another reason.
+    pub fn take_inodes(&self, name: &str) {
+        if self.kind == FileSystem::Xfs {
+            run("xfs_growfs", &["-m", "1", text(&self.mount)]).expect("XFS limits its inodes");
+        }
+        let dir = self.mount.join(name);
+        let create = |number: u32| File::create(dir.join(number.to_string())).map(drop);
+        let filled = fs::create_dir(&dir).and_then(|()| (0..u32::MAX).try_for_each(create));
+        assert_eq!(
+            filled.map_err(|error| error.kind()),
+            Err(std::io::ErrorKind::StorageFull)
+        );
+    }
+
     /// Mounts it read-only or writable again while it is in use.
     ///
     /// # Errors

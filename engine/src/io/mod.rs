@@ -160,11 +160,15 @@ impl DiskError {
     /// The file to open is a link whose target is missing, perhaps only until its disk is mounted.
     pub(crate) const DANGLING_LINK: DiskError = DiskError::Io(libc::ENOLINK);
 
+    /// Whether a resource has run out, which deleting or closing files can free.
+    pub(crate) fn is_exhaustion(self) -> bool {
+        matches!(self, DiskError::NoSpace | DiskError::TooManyFiles)
+    }
+
     /// Whether this error of a synced write counts as a failed sync. The kernel does not say whether the write or its
     /// flush failed, and a failed flush may drop what any file had in the device's cache.
     pub(crate) fn may_be_failed_flush(self) -> bool {
-        !matches!(self, DiskError::NoSpace | DiskError::TooManyFiles)
-            && !crate::canary::Mutant::SyncedWriteFailsAlone.is_on()
+        !self.is_exhaustion() && !crate::canary::Mutant::SyncedWriteFailsAlone.is_on()
     }
 }
 

@@ -150,6 +150,8 @@ pub struct SimDisk {
     /// with a file sync that is submitted after `since`.
     cached: Vec<(Device, u64, u64)>,
     mounts: Mounts,
+    /// The free bytes that a rename to a longer name needs.
+    rename_bytes: u64,
     /// The blocks read since [`SimDisk::watch_reads`], if it was called.
     reads: Option<BTreeSet<(Inode, u64)>>,
 }
@@ -181,6 +183,7 @@ impl SimDisk {
             cache_dropped: false,
             cached: Vec::new(),
             mounts: Mounts::default(),
+            rename_bytes: 0,
             reads: None,
         }
     }
@@ -188,6 +191,11 @@ impl SimDisk {
     /// Puts the journal, `logs/` and most partitions on file systems of their own. To be called while the disk is empty.
     pub fn spread_over_file_systems(&mut self) {
         self.mounts.spread();
+    }
+
+    /// Makes a rename to a longer name fail on a nearly full disk, as on ext4 and XFS when the directory has to grow.
+    pub fn require_space_for_renames(&mut self) {
+        self.rename_bytes = 16 * BLOCK as u64;
     }
 
     /// Adds a fault to the plan.
@@ -697,7 +705,13 @@ impl SimDisk {
 
     fn name(&mut self, seq: u64, upto: u64, op: DiskOp) -> Result<Done, DiskError> {
         match op {
-            DiskOp::Rename { from, to } => self.tree.rename(seq, &from, &to)?,
+            DiskOp::Rename { from, to } => {
+                let exists = |path| self.tree.find(path).is_some() || self.tree.dir_exists(path).is_ok();
+                if to.len() > from.len() && exists(&from) && !exists(&to) {
+                    self.take_bytes(self.rename_bytes)?;
+                }
+                self.tree.rename(seq, &from, &to)?;
+            }
             DiskOp::Unlink { path } => self.tree.unlink(seq, &path)?,
             DiskOp::MakeDir { path } => {
                 let full = self

@@ -4,9 +4,14 @@
 //! have completed, so that no snapshot that recovery could use still refers to it. Files are removed one at a time, and
 //! large ones in steps, because freeing gigabytes at once stalls the journal (see `docs/internals/storage.md`). The new
 //! name is unique, so a file created later under the old name is never affected.
+//!
+//! Freeing space must not need space. If the disk has none for the new name, or for the checkpoints, the files are
+//! unlinked without them. Recovery never reads a `-delete` name, so to it an unlink is the same as a rename. Such files
+//! are not shrunk first: a crash could leave a part of one under its old name.
 
 use std::collections::{HashMap, VecDeque};
 
+use crate::canary::Mutant;
 use crate::io::{DirEntry, DiskError, DiskOp, Done, FileClass, FileId, FileIds, OpenHow};
 pub use crate::names::DELETE_SUFFIX;
 use crate::names::is_partition_file;
@@ -60,6 +65,43 @@ impl Rename {
     }
 }
 
+/// A rename that found the disk full: a directory may need a block for the new name.
+#[derive(Debug)]
+struct Retry {
+    due: u64,
+    log: LogNo,
+    rename: Rename,
+    /// Unset after a failed removal, so that the next one waits for the retry.
+    may_remove: bool,
+}
+
+/// How the names on the stack are removed.
+#[derive(Debug, Default)]
+enum Mode {
+    /// The rename is durable, so large files can shrink in steps.
+    #[default]
+    Gradual,
+    /// The rename, before which `begun` checkpoints had begun, may not be durable.
+    AtOnce { begun: u64 },
+    /// At once and under the old name, instead of this rename.
+    InPlace(LogNo, Rename),
+}
+
+/// The progress of a shard's checkpoints.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Checkpoints {
+    pub(crate) completed: u64,
+    /// The next one cannot complete until something is freed.
+    pub(crate) are_blocked: bool,
+}
+
+/// What follows a step of a removal.
+pub(crate) enum Next {
+    Disk(DiskOp),
+    /// The removal that replaced this rename has ended.
+    EndRename(LogNo, Rename, Result<(), DiskError>),
+}
+
 /// What removal needs next.
 pub(crate) enum Need {
     Disk(DiskOp),
@@ -72,6 +114,7 @@ pub(crate) struct Removal {
     waiting: VecDeque<PendingRemoval>,
     /// The name being removed, on top of the directories that contain it.
     stack: Vec<(String, bool)>,
+    mode: Mode,
     step: Option<Step>,
     unique: u64,
     /// Durable drops that wait for their turn, and the directories that are being renamed.
@@ -79,8 +122,7 @@ pub(crate) struct Removal {
     directories: usize,
     /// Names that are being renamed. A partition that is dropped again has more than one waiter.
     renames: HashMap<String, Vec<Waiter>>,
-    /// Renames that found the disk full (a directory may need a block for the new name), with the time to try them again.
-    retries: VecDeque<(u64, LogNo, Rename)>,
+    retries: VecDeque<Retry>,
 }
 
 impl Removal {
@@ -108,6 +150,10 @@ impl Removal {
         self.renames.len()
     }
 
+    pub(crate) fn is_renaming(&self, path: &str) -> bool {
+        self.renames.contains_key(path)
+    }
+
     /// Whether renames, and the next checkpoint with them, wait for space on the disk.
     pub(crate) fn is_full(&self) -> bool {
         !self.retries.is_empty()
@@ -121,7 +167,7 @@ impl Removal {
             .front()
             .filter(|pending| idle && !pending.checkpoints_requested)
             .map(|pending| pending.not_before);
-        let retries = self.retries.front().map(|(due, ..)| *due);
+        let retries = self.retries.front().map(|retry| retry.due);
         removal.into_iter().chain(retries).min()
     }
 
@@ -145,14 +191,24 @@ impl Removal {
         Some(Rename { from, to, is_dir })
     }
 
-    /// Schedules the retry of a rename that found the disk full. Its waiters keep waiting.
-    pub(crate) fn retry_later(&mut self, now: Now, no: LogNo, rename: Rename) {
-        self.retries.push_back((now.after_ms(RETRY_MS), no, rename));
+    /// Takes a rename that found the disk full. It is retried until it is its turn to be removed in place. Its waiters
+    /// keep waiting.
+    pub(crate) fn rename_refused(&mut self, now: Now, log: LogNo, rename: Rename) {
+        self.retry_later(now, log, rename, !Mutant::RemovalNeedsSpace.is_on());
+    }
+
+    fn retry_later(&mut self, now: Now, log: LogNo, rename: Rename, may_remove: bool) {
+        self.retries.push_back(Retry {
+            due: now.after_ms(RETRY_MS),
+            log,
+            rename,
+            may_remove,
+        });
     }
 
     pub(crate) fn next_retry(&mut self, now: Now) -> Option<(LogNo, Rename)> {
-        self.retries.front().filter(|(due, ..)| *due <= now.mono)?;
-        self.retries.pop_front().map(|(_, no, rename)| (no, rename))
+        self.retries.front().filter(|retry| retry.due <= now.mono)?;
+        self.retries.pop_front().map(|retry| (retry.log, retry.rename))
     }
 
     /// Completes a rename. Returns the drops that waited for it, the new name, and whether it is a directory.
@@ -176,20 +232,31 @@ impl Removal {
         });
     }
 
-    /// Starts the next removal that is due, given the number of completed `checkpoints`.
-    pub(crate) fn poll(&mut self, now: Now, checkpoints: u64, files: &mut FileIds) -> Option<Need> {
+    /// Starts the next removal that is due.
+    pub(crate) fn poll(&mut self, now: Now, checkpoints: Checkpoints, files: &mut FileIds) -> Option<Need> {
         if self.step.is_some() {
             return None;
+        }
+        if self.stack.is_empty()
+            && let Some(at) = self.retries.iter().position(|retry| retry.may_remove)
+        {
+            let Retry { log, rename, .. } = self.retries.remove(at)?;
+            self.stack.push((rename.from.clone(), rename.is_dir));
+            self.mode = Mode::InPlace(log, rename);
         }
         if self.stack.is_empty() {
             let pending = self
                 .waiting
                 .front_mut()
                 .filter(|pending| now.mono >= pending.not_before)?;
-            if checkpoints < pending.begun + 2 {
+            self.mode = if checkpoints.completed >= pending.begun + 2 {
+                Mode::Gradual
+            } else if checkpoints.are_blocked && !Mutant::RemovalNeedsSpace.is_on() {
+                Mode::AtOnce { begun: pending.begun }
+            } else {
                 pending.checkpoints_requested = true;
                 return Some(Need::Checkpoint);
-            }
+            };
             let pending = self.waiting.pop_front()?;
             self.stack.push((pending.path, pending.is_dir));
         }
@@ -206,6 +273,9 @@ impl Removal {
         if is_dir {
             return Some(self.begin(Step::List, DiskOp::List { path }));
         }
+        if !matches!(self.mode, Mode::Gradual) {
+            return self.unlink_top();
+        }
         let file = files.take();
         let how = OpenHow {
             class: FileClass::Segment,
@@ -215,16 +285,15 @@ impl Removal {
         Some(self.begin(Step::Open { file }, DiskOp::Open { file, path, how }))
     }
 
-    /// Handles a completed step and returns the next. A failure leaves the file behind, until the next listing of its
-    /// directory finds it.
+    /// Handles a completed step.
     pub(crate) fn completed(
         &mut self,
         now: Now,
         result: Result<Done, DiskError>,
         shrink_by: u64,
         files: &mut FileIds,
-    ) -> Option<DiskOp> {
-        match (self.step.take()?, result) {
+    ) -> Option<Next> {
+        let op = match (self.step.take()?, result) {
             (Step::Open { file }, Ok(Done::Opened { len })) | (Step::Shrink { file, len }, Ok(_)) => {
                 Some(match len.checked_sub(shrink_by) {
                     Some(len @ 1..) => self.begin(Step::Shrink { file, len }, DiskOp::Resize { file, len }),
@@ -239,22 +308,37 @@ impl Removal {
                 self.unlink_top()
             }
             (Step::List, Ok(Done::Listed(entries))) => self.empty_top(entries, files),
-            // Retry, so that the space does not stay in use until the next restart.
-            (Step::List, Err(DiskError::TooManyFiles)) => {
-                let (path, is_dir) = self.stack.drain(..).next()?;
-                self.queue_removal(path, is_dir, now.after_ms(RETRY_MS), 0);
-                None
-            }
             // The directory is a symbolic link.
             (Step::RemoveDir, Err(DiskError::Io(libc::ENOTDIR))) => self.unlink_top(),
-            (Step::Unlink | Step::RemoveDir, Ok(_)) => {
+            // A directory stays if it holds foreign files, or is a mount point.
+            (Step::RemoveDir, Err(DiskError::Exists | DiskError::Io(libc::EBUSY)))
+            | (Step::Unlink | Step::RemoveDir | Step::List, Ok(_) | Err(DiskError::NotFound)) => {
                 self.stack.pop();
-                None
+                return self.stack.is_empty().then(|| self.end(Ok(())))?;
             }
-            (Step::Unlink | Step::RemoveDir | Step::List, _) => {
-                self.stack.clear();
-                None
-            }
+            (Step::Unlink | Step::RemoveDir | Step::List, Err(error)) => return self.failed(now, error),
+        };
+        op.map(Next::Disk)
+    }
+
+    /// Retries after a shortage. Another error leaves the file behind, until the next listing of its directory finds it.
+    fn failed(&mut self, now: Now, error: DiskError) -> Option<Next> {
+        let (path, is_dir) = self.stack.drain(..).next()?;
+        if !error.is_exhaustion() {
+            return self.end(Err(error));
+        }
+        match std::mem::take(&mut self.mode) {
+            Mode::InPlace(log, rename) => self.retry_later(now, log, rename, false),
+            Mode::Gradual => self.queue_removal(path, is_dir, now.after_ms(RETRY_MS), 0),
+            Mode::AtOnce { begun } => self.queue_removal(path, is_dir, now.after_ms(RETRY_MS), begun),
+        }
+        None
+    }
+
+    fn end(&mut self, result: Result<(), DiskError>) -> Option<Next> {
+        match std::mem::take(&mut self.mode) {
+            Mode::InPlace(log, rename) => Some(Next::EndRename(log, rename, result)),
+            Mode::Gradual | Mode::AtOnce { .. } => None,
         }
     }
 

@@ -207,8 +207,7 @@ pub struct Log {
     pub place_retry_at: u64,
     /// The error of the last failed allocation. Appends fail with it until the retry.
     pub place_error: DiskError,
-    /// The disk is too full for bytes that were accepted before the restart, or whose block a copy shares. Snapshots
-    /// hold those bytes.
+    /// Accepted bytes failed to get their directory, file or space, whatever the error. Snapshots hold those bytes.
     pub is_displaced: bool,
     /// Bytes of the next allocation.
     pub place_step: u64,

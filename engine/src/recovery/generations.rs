@@ -1,9 +1,10 @@
-//! Finds and deletes the files of journal generations. Other files in their directories stay, and so do those directories.
+//! Finds and deletes the files of journal generations and deleted partitions. Other files in their directories stay, and
+//! so do those directories.
 
 use super::{Files, RecoverError};
 use crate::io::{DirEntry, DiskError, DiskOp, Done};
 use crate::names::SNAPSHOT_FILES;
-use crate::names::{self, JOURNAL};
+use crate::names::{self, JOURNAL, LOGS};
 
 /// Whether any generation has a journal file or snapshot.
 pub(super) fn any_exists(files: &mut Files<'_>) -> Result<bool, RecoverError> {
@@ -60,6 +61,26 @@ pub(super) fn remove_shard_files(
     Ok(())
 }
 
+/// Durably deletes the directory of a deleted partition, on a disk that is too full to rename it.
+pub(super) fn remove_partition(files: &mut Files<'_>, dir: String) -> Result<(), RecoverError> {
+    let entries = list(files, &dir)?;
+    let ours = entries
+        .iter()
+        .filter(|entry| !entry.is_dir && names::is_partition_file(&entry.name));
+    for path in ours.map(|entry| format!("{dir}/{}", entry.name)) {
+        files.one(&path, DiskOp::Unlink { path: path.clone() })?;
+    }
+    remove_if_empty(files, dir)?;
+    files
+        .one(
+            LOGS,
+            DiskOp::SyncDir {
+                path: LOGS.to_owned(),
+            },
+        )
+        .map(drop)
+}
+
 fn is_shard_file(entry: &DirEntry) -> bool {
     !entry.is_dir && names::is_shard_file(&entry.name)
 }
@@ -71,12 +92,13 @@ fn remove_if_empty(files: &mut Files<'_>, path: String) -> Result<(), RecoverErr
             error: DiskError::Exists | DiskError::Io(libc::ENOTDIR | libc::EBUSY),
             ..
         }) => {
-            tracing::info!(
-                path,
-                "this directory no longer holds a journal and may be removed"
-            );
+            tracing::info!(path, "this directory is no longer used and may be removed");
             Ok(())
         }
+        Err(RecoverError::Disk {
+            error: DiskError::NotFound,
+            ..
+        }) => Ok(()),
         result => result.map(drop),
     }
 }

@@ -464,6 +464,10 @@ fn set_dropped_aside(
         };
         match files.disk.run(vec![rename])?.pop() {
             Some(Err(DiskError::NotFound)) | None => {}
+            Some(Err(DiskError::NoSpace)) => generations::remove_partition(files, from)?,
+            Some(Err(error @ DiskError::Denied(_))) => {
+                tracing::warn!(path = from, %error, "cannot remove a deleted partition's directory; check the permissions of logs/");
+            }
             Some(Err(error)) => return Err(RecoverError::Disk { path: from, error }),
             Some(Ok(_)) => to_delete.push(to),
         }

@@ -5,6 +5,7 @@
 //! calls it again. A full disk therefore rejects new appends and never strands acknowledged bytes
 //! (`docs/internals/storage.md`).
 
+use crate::canary::Mutant;
 use crate::formats::index::{Resync, Stretch};
 use crate::io::{DiskError, DiskOp, FileClass, FileId, OpenHow};
 use crate::limits::{BLOCK, MAX_SEGMENT_BYTES};
@@ -57,8 +58,8 @@ impl Allocator {
         log.place_retry_at = now.after_ms(RETRY_MS);
         log.place_error = error;
         log.place_step = MIN_STEP;
-        if error == DiskError::NoSpace {
-            log.is_displaced = log.lacks_allocated_space();
+        if error == DiskError::NoSpace || !Mutant::CarriesOnlyOnFullDisk.is_on() {
+            log.is_displaced = lacks_storage(log);
         }
         self.failed.push(no);
     }
@@ -146,6 +147,16 @@ pub(super) fn allocate_ahead(
         out.ops
             .push((ops.id(Pending::Allocate { log: no, base, to }), op));
     }
+}
+
+/// Whether write-back needs a file or space that the log does not have.
+pub(super) fn lacks_storage(log: &Log) -> bool {
+    let mut unsealed = log
+        .segments
+        .iter()
+        .rev()
+        .take_while(|s| s.state() != SegmentState::Sealed);
+    log.lacks_allocated_space() || unsealed.any(|s| !s.is_written() && !matches!(s.file, FileState::Open(_)))
 }
 
 pub(super) fn has_unwritten(log: &Log) -> bool {

@@ -277,10 +277,10 @@ impl Store {
     }
 
     /// Whether the dirty bytes are below their limit. Each log's last block is exempt, because it is written only when
-    /// full. Otherwise enough logs with partial blocks would block all appends forever.
+    /// full. Otherwise enough logs with partial blocks would block all appends forever. So would displaced bytes.
     pub(crate) fn has_dirty_room(&self) -> bool {
-        let last_blocks = (self.logs.len() * BLOCK) as u64;
-        self.write_back.dirty() < self.cfg.dirty_bytes.saturating_add(last_blocks)
+        let exempt = (self.logs.len() * BLOCK) as u64 + self.checkpoint.displaced_bytes();
+        self.write_back.dirty() < self.cfg.dirty_bytes.saturating_add(exempt)
     }
 
     #[inline(always)]

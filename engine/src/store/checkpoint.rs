@@ -113,6 +113,10 @@ pub struct Checkpointer {
     refused: bool,
     /// The last checkpoint was abandoned because the disk was full.
     full: bool,
+    /// The running checkpoint waits for displaced bytes that its snapshot cannot carry.
+    awaits_displaced: bool,
+    /// Bytes of displaced logs in the latest capture.
+    displaced_bytes: u64,
     submitted: usize,
     /// Bytes for replay ([`crate::journal::commit::Commit::volume`]) when the last checkpoint began.
     began_at: u64,
@@ -165,6 +169,8 @@ impl Checkpointer {
             tight: false,
             refused: false,
             full: false,
+            awaits_displaced: false,
+            displaced_bytes: 0,
             submitted: 0,
             began_at: 0,
             due_at: None,
@@ -184,8 +190,10 @@ impl Checkpointer {
             self.phase
         );
         self.phase = phase;
-        self.preparing
-            .take_if(|_| !matches!(phase, Phase::Capturing { .. } | Phase::Draining));
+        if !matches!(phase, Phase::Capturing { .. } | Phase::Draining) {
+            self.preparing = None;
+            self.awaits_displaced = false;
+        }
     }
 
     /// The size of a snapshot that needs no new space.
@@ -213,11 +221,26 @@ impl Checkpointer {
         }
     }
 
-    /// Whether the log's dirty bytes lack segment space, and fit into the snapshot instead.
+    /// Whether the log's dirty bytes cannot go to their segments, and go into the snapshot instead. While a resource is
+    /// exhausted that may be true of every log, so the snapshot must then not grow much.
     fn can_carry(&self, log: &Log) -> bool {
-        let with_it =
-            (BLOCK + self.body.len() + self.append_times.len() + self.compaction.len()) as u64 + log.dirty();
-        log.is_displaced && with_it < self.allocated[self.target()]
+        if !log.is_displaced {
+            return false;
+        }
+        let captured = (BLOCK + self.body.len() + self.append_times.len() + self.compaction.len()) as u64;
+        let allocated = self.allocated[self.target()];
+        !log.place_error.is_exhaustion()
+            || captured + log.dirty() < allocated
+            || self.displaced_bytes + log.dirty() <= allocated / 2
+    }
+
+    pub(super) fn displaced_bytes(&self) -> u64 {
+        self.displaced_bytes
+    }
+
+    /// Whether no checkpoint can complete until something is freed.
+    pub(super) fn is_blocked(&self) -> bool {
+        self.full || self.awaits_displaced
     }
 
     /// Handles an extension that failed for lack of space. The snapshot is written even if its own file could not be
@@ -307,6 +330,7 @@ impl Checkpointer {
         self.append_times.clear();
         self.compaction.clear();
         self.count = 0;
+        self.displaced_bytes = 0;
         self.lsn = lsn;
         self.applied = lsn;
         self.pinned = 0;
@@ -331,9 +355,11 @@ impl Checkpointer {
             // replayed.
             return;
         }
-        // The snapshot carries a fenced partition's dirty bytes, so that they never pin the journal. It also carries
-        // bytes without segment space on a full disk, because freeing space takes two checkpoints.
+        // The snapshot carries the bytes that cannot be written back, so that they never pin the journal.
         let carry = log.fenced.is_some() || self.can_carry(log);
+        if carry {
+            self.displaced_bytes += log.counted_dirty();
+        }
         let number = self.number + 1;
         let seed = entry_seed(cfg, cfg.term, number);
         let includes_dirty = carry && !(log.is_displaced && cfg.has(Canary::DisplacedLeftOut));
@@ -425,11 +451,12 @@ impl Checkpointer {
         self.set_phase(Phase::Idle);
     }
 
-    /// Restarts the running checkpoint if it waits for a log that got no segment space, and the snapshot can carry that
-    /// log's dirty bytes.
-    pub(crate) fn carry_unallocated_bytes(&mut self, no: LogNo, logs: &mut [Option<Box<Log>>]) {
-        if log_in(logs, no).is_some_and(|log| log.pin.is_some() && self.can_carry(log)) {
-            self.restart(logs);
+    /// Restarts the running checkpoint if it waits for a displaced log, and the snapshot can carry that log's dirty bytes.
+    pub(crate) fn carry_displaced(&mut self, no: LogNo, logs: &mut [Option<Box<Log>>]) {
+        match log_in(logs, no).filter(|log| log.pin.is_some() && log.is_displaced) {
+            Some(log) if self.can_carry(log) => self.restart(logs),
+            Some(_) => self.awaits_displaced = true,
+            None => {}
         }
     }
 

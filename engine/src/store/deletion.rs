@@ -8,7 +8,7 @@ use crate::canary::Mutant;
 use crate::error::{FenceReason, ReadError};
 use crate::io::scheduler::IoClass;
 use crate::io::{DiskError, Done};
-use crate::maintenance::removal::{Need, Rename};
+use crate::maintenance::removal::{Checkpoints, Need, Next, Rename};
 use crate::names::SegmentName;
 use crate::partition::log::LogState;
 use crate::partition::segment::{FileState, Segment};
@@ -41,7 +41,8 @@ impl PendingRemovals {
 }
 
 impl Store {
-    /// Handles a completed rename. `NotFound` means that the file never existed, or that an earlier run renamed it.
+    /// Handles a completed rename. `NotFound` means that nothing is left to remove: the file never existed, an earlier
+    /// run renamed it, or it was removed in place.
     pub(crate) fn was_set_aside(
         &mut self,
         now: Now,
@@ -56,6 +57,9 @@ impl Store {
         }
         match result {
             Ok(_) | Err(DiskError::NotFound) => {}
+            Err(error) if is_dir => {
+                tracing::warn!(path, %error, "cannot give a deleted partition's directory this name, so its files stay; check the permissions of logs/")
+            }
             // Under its old name, the file could be mistaken for a live segment once a later segment exists.
             Err(_) => self.fence_partition(no, FenceReason::SegmentFailed, out),
         }
@@ -66,6 +70,16 @@ impl Store {
         self.advance_open_segments(now, no, out);
         if result.is_ok() {
             self.queue_removal(path, is_dir, now.after_ms(self.cfg.delete_delay_ms));
+        }
+        for (_, partition) in &waiters {
+            // It was created again meanwhile, and may wait for its directory.
+            if let Some(no) = self.find_no(*partition)
+                && self
+                    .log(no)
+                    .is_some_and(|log| !log.waiting.is_empty() || log.dirty() > 0)
+            {
+                self.advance_open_segments(now, no, out);
+            }
         }
         out.events
             .extend(waiters.into_iter().map(|(token, partition)| StoreEvent::Done {
@@ -88,10 +102,11 @@ impl Store {
         while let Some((no, rename)) = self.removal.next_retry(now) {
             self.files().submit_rename(no, rename, out);
         }
-        match self
-            .removal
-            .poll(now, self.checkpoint.completed(), &mut self.ops.files)
-        {
+        let checkpoints = Checkpoints {
+            completed: self.checkpoint.completed(),
+            are_blocked: self.checkpoint.is_blocked(),
+        };
+        match self.removal.poll(now, checkpoints, &mut self.ops.files) {
             Some(Need::Disk(op)) => self.schedule(IoClass::Deletion, Pending::Remove, op, out),
             Some(Need::Checkpoint) if self.checkpoint.phase() == Phase::Idle => self.request_checkpoint(),
             Some(Need::Checkpoint) | None => {}
@@ -99,11 +114,16 @@ impl Store {
     }
 
     pub(crate) fn removal_step(&mut self, now: Now, result: Result<Done, DiskError>, out: &mut Outbox) {
-        if let Some(op) = self
+        match self
             .removal
             .completed(now, result, self.io.shrink_bytes(), &mut self.ops.files)
         {
-            self.schedule(IoClass::Deletion, Pending::Remove, op, out);
+            Some(Next::Disk(op)) => self.schedule(IoClass::Deletion, Pending::Remove, op, out),
+            Some(Next::EndRename(no, rename, removed)) => {
+                self.was_set_aside(now, no, rename, removed.and(Err(DiskError::NotFound)), out);
+                self.resume_after_io(now, no, out);
+            }
+            None => {}
         }
     }
 

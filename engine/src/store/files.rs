@@ -13,7 +13,7 @@ use crate::names::SegmentName;
 use crate::partition::log::{Listing, Log};
 use crate::partition::segment::{FileState, NameState, Segment, SegmentState};
 use crate::stats::StoreStats;
-use crate::store::read::open_files::OpenFiles;
+use crate::store::read::open_files::{CROWDED_OPEN_SEALED, MAX_OPEN_SEALED, OpenFiles};
 use crate::store::small_files::SmallFiles;
 use crate::store::{Ops, Outbox, Pending, Store, allocation, log_in};
 use crate::types::{LogNo, Offset};
@@ -82,9 +82,25 @@ impl LogFiles<'_> {
         }
     }
 
+    /// Whether most of the shard's descriptors are in use.
+    pub(super) fn is_crowded(&self) -> bool {
+        self.ops.files.in_use() >= self.cfg.open_files / 4 * 3
+    }
+
     /// Registers a sealed segment's open file, and closes the oldest ones beyond the limit.
     pub(super) fn note_sealed_open(&mut self, no: LogNo, base: Offset, out: &mut Outbox) {
-        for file in self.open_files.note_opened(no, base, self.logs) {
+        self.open_files.note_opened(no, base);
+        let limit = if self.is_crowded() {
+            CROWDED_OPEN_SEALED
+        } else {
+            MAX_OPEN_SEALED
+        };
+        self.close_sealed_beyond(limit, out);
+    }
+
+    /// Closes files that are only kept for further reads.
+    pub(super) fn close_sealed_beyond(&mut self, limit: usize, out: &mut Outbox) {
+        for file in self.open_files.shrink_to(limit, self.logs) {
             self.close_file(file, out);
         }
     }

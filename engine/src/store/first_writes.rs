@@ -1,7 +1,7 @@
 //! Accepts the first batches of a partition before it has files, and then has those created, a few at a time.
 //!
-//! Invariant: all such bytes together fit into a snapshot's preallocated space. If the disk turns out to be full, checkpoints carry
-//! them, so deletions can still free space.
+//! Invariant: all such bytes together fit into a snapshot's preallocated space. If their files cannot be created, checkpoints
+//! carry them, even on a full disk.
 
 use std::collections::VecDeque;
 

@@ -577,7 +577,7 @@ impl Store {
         let result = completion.result;
         let pending = match (pending, &result) {
             (Pending::SetAside { log, rename }, Err(DiskError::NoSpace)) => {
-                return self.removal.retry_later(now, log, rename);
+                return self.removal.rename_refused(now, log, rename);
             }
             (pending, _) => pending,
         };

@@ -71,6 +71,8 @@ impl Store {
         }
         let may_open = self.ops.files.in_use() < self.cfg.open_files;
         match allocation::need(log, base, may_open, self.shortages.is_probing(no)) {
+            // The directory is still that of a deleted log of this partition.
+            Need::Directory if self.removal.is_renaming(&log.dir()) => {}
             Need::Directory => {
                 log.dir = DirState::Making;
                 let op = self.ops.id(Pending::MakeDir { log: no });
@@ -195,6 +197,9 @@ impl Store {
                 }
                 if segment.state() == SegmentState::Sealed {
                     self.files().note_sealed_open(no, base, out);
+                }
+                if let Some(log) = self.log_mut(no).filter(|log| log.is_displaced) {
+                    log.is_displaced = allocation::lacks_storage(log);
                 }
                 self.advance_allocation(now, no, base, out);
                 self.file_became_ready(now, no, base, out);
@@ -327,7 +332,7 @@ impl Store {
         if let Some(error) = error {
             self.allocation_failed(now, no, error, out);
         } else {
-            log.is_displaced &= log.lacks_allocated_space();
+            log.is_displaced &= allocation::lacks_storage(log);
             self.write_back.set_full(false);
             self.shortages.log_recovered(no);
         }
@@ -365,18 +370,16 @@ impl Store {
             return;
         };
         self.allocator.back_off(now, no, log, error);
-        if error == DiskError::NoSpace {
-            if allocation::has_unwritten(log) {
-                self.write_back.set_full(true);
-            }
-            self.checkpoint.carry_unallocated_bytes(no, &mut self.logs);
+        if error == DiskError::NoSpace && allocation::has_unwritten(log) {
+            self.write_back.set_full(true);
         }
+        self.checkpoint.carry_displaced(no, &mut self.logs);
         self.refuse_waiting(no, &AppendError::of_allocation(error), out);
     }
 
     /// The next append or disk read opens it again. A checkpoint's `syncfs` covers closed files too.
     pub(super) fn close_idle_file(&mut self, time: WallTime, no: LogNo, out: &mut Outbox) {
-        let is_crowded = self.ops.files.in_use() >= self.cfg.open_files / 4 * 3;
+        let is_crowded = self.files().is_crowded();
         let is_idle = |log: &Log| {
             matches!(log.active().file, FileState::Open(_))
                 && time.age(log.active().last_append_ms) >= if is_crowded { CROWDED_IDLE_MS } else { IDLE_MS }
@@ -562,7 +565,7 @@ impl Store {
         if let Some(log) = self.log_mut(no) {
             log.is_displaced = true;
         }
-        self.checkpoint.carry_unallocated_bytes(no, &mut self.logs);
+        self.checkpoint.carry_displaced(no, &mut self.logs);
     }
 
     /// Continues after a segment's written position has advanced from `before`.

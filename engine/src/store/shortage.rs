@@ -63,6 +63,7 @@ pub(crate) struct ShortageWatch {
     failed: BTreeSet<LogNo>,
     probing: Option<LogNo>,
     probe_at: u64,
+    free_at: u64,
     failed_at: u64,
     hold: u64,
     ended_at: Option<u64>,
@@ -111,6 +112,15 @@ impl ShortageWatch {
         self.probing == Some(no)
     }
 
+    /// Whether it is time to free descriptors. Unlike a probe, further failures do not postpone that.
+    fn frees_descriptors(&mut self, now: u64) -> bool {
+        let is_due = self.current == Some(Shortage::Descriptors) && now >= self.free_at;
+        if is_due {
+            self.free_at = now + PROBE_NS;
+        }
+        is_due
+    }
+
     /// Picks the next log to probe. Probes run one at a time, because thousands would fail for the same reason.
     fn next_probe(&mut self, now: u64) -> Option<LogNo> {
         let no = self.failed.first().copied().filter(|_| now >= self.probe_at)?;
@@ -152,6 +162,14 @@ impl Store {
         self.fenced.is_none() && !self.stop.has_begun()
     }
 
+    /// Closes the files of sealed segments. Those that were just written need a checkpoint first.
+    fn free_descriptors(&mut self, out: &mut Outbox) {
+        self.files().close_sealed_beyond(0, out);
+        if !self.checkpoint.sealed.is_empty() {
+            self.request_checkpoint();
+        }
+    }
+
     /// Updates the shortage and issues probes; called once per turn.
     pub(super) fn watch_shortages(&mut self, now: Now, out: &mut Outbox) {
         if !self.watches_shortages() {
@@ -164,6 +182,9 @@ impl Store {
         }
         if self.shortages.current.is_none() {
             return;
+        }
+        if self.shortages.frees_descriptors(now.mono) && self.files().is_crowded() {
+            self.free_descriptors(out);
         }
         while let Some(no) = self.shortages.next_probe(now.mono) {
             match self

@@ -71,6 +71,12 @@ fn can_finish(log: &Log) -> bool {
     log.state == LogState::Open && log.fenced.is_none() && log.waiting.is_empty() && active.next > active.base
 }
 
+/// Whether the log is sealing and can get its files. Descriptors become free as other logs finish.
+fn is_worth_waiting_for(log: &Log) -> bool {
+    let is_refused = log.is_displaced && !log.place_error.is_exhaustion();
+    log.is_sealing() && log.fenced.is_none() && !is_refused
+}
+
 impl Store {
     /// Advances a clean shutdown.
     pub(crate) fn pump_stop(&mut self, now: Now, out: &mut Outbox) {
@@ -110,7 +116,7 @@ impl Store {
         }
         for no in std::mem::take(&mut finishing.open) {
             match self.log(no) {
-                Some(log) if log.is_sealing() && log.fenced.is_none() => finishing.open.push_back(no),
+                Some(log) if is_worth_waiting_for(log) => finishing.open.push_back(no),
                 _ => self.files().close_segments(no, out),
             }
         }

@@ -12,6 +12,7 @@ mod extents;
 mod faults;
 mod first_writes;
 mod following;
+mod freeing;
 mod giving_up;
 mod handles;
 mod layout;

@@ -182,6 +182,9 @@ impl Runner {
         if plan.is_spread() {
             disk.spread_over_file_systems();
         }
+        if plan.seed % 8 >= 4 {
+            disk.require_space_for_renames();
+        }
         disk.stop_at(plan.crash_at.map(|(at, _)| at));
         let (config, shards) = match plan.script {
             Some(script) => (script::store_config(script), 1),

@@ -10,6 +10,7 @@ use ringfence_engine::types::PartitionId;
 use ringfence_tests::batch::{self, Producer};
 use ringfence_tests::stream::Stop;
 use ringfence_tests::volume::FileSystem;
+use rustix::fs::{FallocateFlags, fallocate};
 
 use super::{Fixture, can_have};
 
@@ -43,7 +44,22 @@ impl Fixture {
 
 /// Takes all space that is left.
 pub(super) fn fill(path: &Path) {
-    let mut file = File::create(path).expect("the volume is writable");
+    File::create(path).expect("the volume is writable");
+    top_up(path);
+}
+
+/// The same without giving back what the file already has.
+pub(super) fn top_up(path: &Path) {
+    let mut file = File::options()
+        .create(true)
+        .append(true)
+        .open(path)
+        .expect("the volume is writable");
+    // Much quicker than writing.
+    while file
+        .metadata()
+        .is_ok_and(|it| fallocate(&file, FallocateFlags::empty(), it.len(), 8 << 20).is_ok())
+    {}
     for size in [1 << 20, 4096, 1] {
         let chunk = vec![0xba; size];
         while file.write_all(&chunk).is_ok() {}

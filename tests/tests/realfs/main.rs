@@ -5,6 +5,7 @@
 mod cleaning;
 mod drives;
 mod faults;
+mod freeing;
 mod full_volume;
 mod layout;
 mod metadata_file;

@@ -534,17 +534,18 @@ fn a_journal_of_zeros_is_refused_while_there_are_partitions() {
 #[test]
 fn a_rename_that_finds_the_disk_full_is_tried_again_and_nobody_waits_for_it() {
     let mut rig = fill(settings(), 25);
-    let full = Fault::new(FaultKind::Error(DiskError::NoSpace), When::From(0)).kind(OpKind::Rename);
-    rig.disk.add_fault(full);
-    rig.store.set_high_watermark(P, Offset(25));
-    rig.call(|store, now, out| store.set_log_start(now, 51, P, Offset(13), out));
-    assert_eq!(rig.done(51), Ok(()));
+    let full = Fault::new(FaultKind::Error(DiskError::NoSpace), When::From(0));
+    rig.disk.add_fault(full.kind(OpKind::Rename));
+    // Otherwise the directory would be removed in place.
+    let unlisted = Fault::new(FaultKind::Error(DiskError::TooManyFiles), When::From(0));
+    rig.disk.add_fault(unlisted.kind(OpKind::List));
+    rig.call(|store, now, out| store.drop_partition(now, 51, P, out));
     while rig.turn() {}
     assert!(rig.store.is_out_of_space(), "appends without room are refused");
-    assert_eq!(files(&rig.disk, P, "-delete"), 0);
+    assert_eq!(files(&rig.disk, P, ".log"), 3);
     rig.disk.clear_faults();
     rig.pass(1_000);
     assert!(!rig.store.is_out_of_space());
-    assert!(files(&rig.disk, P, "-delete") >= 1);
-    assert_eq!(rig.view(P).fenced, None);
+    assert_eq!(rig.done(51), Ok(()));
+    assert_eq!(files(&rig.disk, P, ".log"), 0);
 }

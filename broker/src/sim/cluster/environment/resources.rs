@@ -53,6 +53,9 @@ impl Cluster {
             }
             _ => {
                 process.disk.set_capacity(Some(process.disk.used() + room));
+                if room == 0 {
+                    process.disk.require_space_for_renames();
+                }
                 "full disk"
             }
         };
