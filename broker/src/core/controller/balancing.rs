@@ -28,19 +28,6 @@ impl Controller {
         }
     }
 
-    #[cfg(feature = "sim")]
-    pub(crate) fn has_exhausted_replica(&self) -> bool {
-        self.topics.iter().any(|(&topic, stored)| {
-            (0..).zip(&stored.topic.partitions).any(|(index, record)| {
-                let at = PartitionId { topic, index };
-                record
-                    .replicas
-                    .iter()
-                    .any(|node| self.brokers.is_exhausted(*node, at))
-            })
-        })
-    }
-
     /// The input of a plan that is due. The driver adds the sizes, and returns the plan as [`Event::Planned`](super::Event::Planned).
     pub(crate) fn take_layout(&mut self) -> Option<Layout> {
         self.balancer.take_layout()

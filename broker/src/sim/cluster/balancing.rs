@@ -155,15 +155,16 @@ impl BalancingOperator<'_> {
             self.cancel_all();
             self.cluster.run_for(200 * MS)?;
         }
-        self.cluster.converge()
+        self.cluster.converge()?;
+        // A shortage outlasts a full disk. It closes a broker to new replicas even if its shard has none.
+        self.expect_status("every shortage has ended", |status| {
+            let mut live = status.brokers.iter().filter(|it| it.live);
+            live.all(|it| it.takes_replicas && it.excluded_drives.is_empty())
+        })
     }
 
     fn drain(&mut self, node: u32) -> Result<(), Violation> {
-        // A shortage outlasts a full disk, and the controller refuses to drain onto such a replica.
-        self.expect("every shortage has ended", |cluster| {
-            !cluster.control.has_exhausted_replica()
-        })?;
-        // The same goes for a slow broker's probation.
+        // The controller refuses to drain onto a slow broker during its probation.
         let probation = self.cluster.sickness.max_probation();
         self.cluster
             .wait(probation, |cluster| cluster.slow_broker().is_none())?;

@@ -264,12 +264,6 @@ impl Control {
         }
     }
 
-    pub(super) fn has_exhausted_replica(&self) -> bool {
-        self.controller
-            .as_ref()
-            .is_some_and(|it| it.has_exhausted_replica())
-    }
-
     /// Sends a request to the balancer and ignores the response.
     pub(super) fn balance(&mut self, now: Now, request: BalanceRequest) {
         self.next_call += 1;
