@@ -389,6 +389,10 @@ pub enum Mutant {
     SlicedUpdateEndsEarly,
     /// The next page of an update begins after the record that did not fit.
     PagedUpdateSkipsRecord,
+    /// A broker reports its logs at an early page of an update, while it still has its old roles.
+    EarlyPageReportsLogs,
+    /// Any response renews an expired session, although the broker still has its old roles.
+    SessionResumesWithOldRoles,
     /// One of the deferred partitions of a link is not fetched.
     DeferredFetchIsForgotten,
     /// A member gets the partitions of its next target while the other members' targets are still being stored.

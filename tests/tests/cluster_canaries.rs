@@ -1125,6 +1125,11 @@ fn breaking_a_rule_of_the_session_is_caught() {
             "may still lead",
         ),
         (
+            Mutant::SessionResumesWithOldRoles,
+            Scenario::DeposedController,
+            "with its old roles",
+        ),
+        (
             Mutant::TopicsPrecedeProfile,
             Scenario::OverruledDefault,
             "overrule",
@@ -1161,6 +1166,7 @@ fn bugs_in_the_code_of_large_clusters_are_caught() {
         (Mutant::SlicedProduceIsOvertaken, "OutOfOrderSequence"),
         (Mutant::SlicedUpdateEndsEarly, "does not come together"),
         (Mutant::PagedUpdateSkipsRecord, "does not come together"),
+        (Mutant::EarlyPageReportsLogs, "can still grow"),
         (Mutant::DeferredFetchIsForgotten, "does not come together"),
     ] {
         assert_plans_catch(

@@ -16,6 +16,7 @@ use ringfence_engine::types::{LeaderEpoch, PartitionId, ShardId, TopicId};
 
 use self::relay::Relay;
 pub(crate) use self::relay::TopicChange;
+use crate::canary::Mutant;
 use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::metadata::catalog::Catalog;
 use crate::core::metadata::copy::MetadataCopy;
@@ -358,7 +359,7 @@ impl<S: MetadataStore> AdminService<S> {
         self.apply_records(controller, update.metadata, commands)?;
         // After the records, which stop the logs from growing. The shards get none from an incomplete update, so the controller
         // has to ask again.
-        if is_complete && !wanted.is_empty() {
+        if (is_complete || Mutant::EarlyPageReportsLogs.is_on()) && !wanted.is_empty() {
             commands.extend(
                 self.shards()
                     .map(|shard| (shard, ControlCommand::ReportLogEnds(wanted.clone()))),

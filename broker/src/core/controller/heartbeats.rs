@@ -211,7 +211,8 @@ impl Controller {
             let has_changes = is_behind && !self.writes.is_group_incomplete(now);
             let response = match admitted && (has_changes || !asked.is_empty()) {
                 true => self.next_update(node, known, asked),
-                false if now >= until => self.empty_response(known),
+                // With its revision, the response would tell a broker that is behind, such as a fenced one, that it is current.
+                false if now >= until => self.empty_response(known.filter(|it| *it == self.changes.last())),
                 false => continue,
             };
             if let Some(heartbeat) = self.sessions.parked.remove(&node) {
@@ -254,7 +255,7 @@ impl Controller {
     /// Only the last page carries log requests. Until then the broker keeps its old roles, and a log could outgrow its report.
     fn next_update(&mut self, node: u32, known: Option<u64>, asked: Vec<LogRequest>) -> Update {
         let mut update = self.next_page(node, known);
-        match update.metadata.is_last {
+        match update.metadata.is_last || Mutant::EarlyPageReportsLogs.is_on() {
             true => update.log_requests = asked,
             false => self.sessions.mark_unsent(node, &asked),
         }

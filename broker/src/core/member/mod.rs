@@ -263,6 +263,7 @@ impl Member {
     /// When this process has resumed a snapshot. It must exit without a clean shutdown.
     pub(crate) fn on_response(
         &mut self,
+        now: u64,
         id: HeartbeatId,
         mut update: Update,
     ) -> Result<Accepted, RolledBack> {
@@ -270,13 +271,17 @@ impl Member {
             rollback.on_response(std::mem::take(&mut update.counts))?;
         }
         self.reports.confirm(id);
-        let progress = self.session.on_response(id, &update);
-        let extend = |until| to_all(self.stats.len() as u16, || ControlCommand::InSession { until });
+        let progress = self.session.on_response(now, id, &update);
         Ok(Accepted {
-            commands: progress.deadline.map(extend).unwrap_or_default(),
+            commands: self.renewal(progress.deadline),
             update: progress.is_news.then_some(update),
             current_as_of: progress.current_as_of,
         })
+    }
+
+    fn renewal(&self, deadline: Option<u64>) -> Commands {
+        let extend = |until| to_all(self.stats.len() as u16, || ControlCommand::InSession { until });
+        deadline.map(extend).unwrap_or_default()
     }
 
     /// Applies an accepted update. The shards must get what it publishes before its commands.
@@ -310,7 +315,13 @@ impl Member {
             contacts.on_update(self.identity.broker.node, &update.metadata.unreached);
         }
         let mut commands = Commands::new();
+        let is_complete = update.metadata.is_last;
         admin.on_metadata_update(controller, update, &mut commands)?;
+        if is_complete {
+            // The shards take their commands in order, so the new roles apply first.
+            let deadline = self.session.resume();
+            commands.extend(self.renewal(deadline));
+        }
         if self.rejoins_until != Some(0) && !self.awaits_topics && admin.is_in_sync() {
             self.rejoins_until = Some(0);
         }

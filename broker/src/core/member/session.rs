@@ -44,6 +44,8 @@ pub(super) struct Session {
     /// The responses up to this one precede the request for a full update.
     outdated_until: HeartbeatId,
     deadline: u64,
+    /// While the session is expired: when the heartbeat was sent whose response is being applied.
+    resumes_from: Option<u64>,
     followed: FollowedRecord,
     known: Revision,
     /// The last page on this connection. A restored etcd issues epochs again, so another connection may go back.
@@ -59,6 +61,7 @@ impl Session {
             in_flight: BTreeMap::new(),
             outdated_until: HeartbeatId::default(),
             deadline: 0,
+            resumes_from: None,
             followed,
             known: Revision::default(),
             newest: Revision::default(),
@@ -107,10 +110,14 @@ impl Session {
         self.last_sent
     }
 
-    pub(super) fn on_response(&mut self, id: HeartbeatId, update: &Update) -> Progress {
+    pub(super) fn on_response(&mut self, now: u64, id: HeartbeatId, update: &Update) -> Progress {
         let sent_at = self.in_flight.get(&id).copied();
         self.in_flight.retain(|other, _| sent_at.is_none() || *other > id);
-        let (page, deadline) = (&update.metadata, sent_at.and_then(|at| self.extend(at)));
+        // Others may have been elected since, so the session resumes only with current roles. Before the first one, there are no roles.
+        let is_expired = (1..now).contains(&self.deadline) && !Mutant::SessionResumesWithOldRoles.is_on();
+        self.resumes_from = sent_at.filter(|_| is_expired);
+        let mut deadline = sent_at.filter(|_| !is_expired).and_then(|at| self.extend(at));
+        let page = &update.metadata;
         let (epoch, revision) = (page.controller_epoch, (page.controller_epoch, page.revision));
         // Epoch 0 only acknowledges the heartbeat.
         if epoch == ControllerEpoch(0) || epoch < self.newest.0 || id <= self.outdated_until {
@@ -134,11 +141,19 @@ impl Session {
         }
         // A later heartbeat ends this one even if there are changes.
         let is_current = page.is_last || (update.is_empty() && self.is_idle());
+        if is_expired && is_current && update.is_empty() {
+            deadline = self.resume();
+        }
         Progress {
             deadline,
             is_news,
             current_as_of: sent_at.filter(|_| is_current),
         }
+    }
+
+    /// The last response has made the broker's roles current. Returns the new deadline of an expired session.
+    pub(super) fn resume(&mut self) -> Option<u64> {
+        self.resumes_from.take().and_then(|at| self.extend(at))
     }
 
     /// The session counts from when the heartbeat was sent, so it expires here no later than at the controller.
@@ -184,7 +199,21 @@ mod tests {
 
     fn exchange(session: &mut Session, sent_at: u64, update: &Update) -> Progress {
         let id = session.on_send(sent_at);
-        session.on_response(id, update)
+        session.on_response(sent_at, id, update)
+    }
+
+    #[test]
+    fn an_expired_session_resumes_only_with_current_roles() {
+        let mut session = session();
+        let mut renews = |ms, update| exchange(&mut session, ms * MS, &update).deadline.is_some();
+        assert!(renews(0, update(1, 1, Some(true))));
+        assert!(renews(2_000, update(1, 2, Some(false))), "it has not expired");
+        assert!(!renews(6_000, Update::default()));
+        assert!(!renews(6_001, update(1, 3, Some(false))));
+        assert!(!renews(6_002, update(1, 4, Some(true))), "it is not applied yet");
+        assert_eq!(session.resume(), Some(9_002 * MS));
+        let unchanged = exchange(&mut session, 10_000 * MS, &update(1, 4, None));
+        assert_eq!(unchanged.deadline, Some(13_000 * MS));
     }
 
     #[test]
@@ -215,7 +244,7 @@ mod tests {
                 session.on_send(8);
             }
             assert_eq!(
-                session.on_response(id, &update(1, 1, is_last)).current_as_of,
+                session.on_response(9, id, &update(1, 1, is_last)).current_as_of,
                 expected
             );
         }
@@ -246,7 +275,7 @@ mod tests {
         exchange(&mut session, 0, &page);
         let earlier = session.on_send(0);
         session.request_full_update();
-        assert!(!session.on_response(earlier, &page).is_news);
+        assert!(!session.on_response(0, earlier, &page).is_news);
         assert_eq!(
             (session.known(), session.followed().epoch),
             (Revision::default(), 2)

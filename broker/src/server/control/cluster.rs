@@ -156,7 +156,7 @@ impl Control {
     }
 
     fn on_heartbeat_response(&mut self, id: HeartbeatId, update: Update) -> Result<(), ServeError> {
-        let Ok(accepted) = self.joined().member.on_response(id, update) else {
+        let Ok(accepted) = self.joined().member.on_response(now().mono, id, update) else {
             self.is_rolled_back = true;
             self.stop_shards();
             return Ok(());

@@ -18,6 +18,7 @@ use crate::core::metadata::boot::Boot;
 use crate::core::wire::Update;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{DiskId, Refusal, Response};
+use crate::sim::Violation;
 
 /// The delay of a command to a shard. It is constant, so commands stay in order.
 const COMMAND_DELAY_NS: u64 = 10_000;
@@ -175,17 +176,17 @@ impl Cluster {
         }
     }
 
-    pub(super) fn on_heartbeat_response(&mut self, to: Sender, update: Update) {
-        let node = to.node;
+    pub(super) fn on_heartbeat_response(&mut self, to: Sender, update: Update) -> Result<(), Violation> {
+        let (node, clock) = (to.node, self.now_at(to.node).mono);
         let Some((session, _)) = self.joined(node).filter(|(it, _)| it.connection == to.connection) else {
-            return;
+            return Ok(());
         };
         session.retry_at = 0;
-        match session.member.on_response(to.heartbeat, update) {
+        match session.member.on_response(clock, to.heartbeat, update) {
             Ok(accepted) => {
                 self.send_commands(node, accepted.commands);
                 if let Some(update) = accepted.update {
-                    self.apply_update(node, update);
+                    self.apply_update(node, update)?;
                 }
             }
             Err(error) => {
@@ -195,9 +196,11 @@ impl Cluster {
                 self.start(node);
             }
         }
+        Ok(())
     }
 
-    fn apply_update(&mut self, node: u32, update: Update) {
+    fn apply_update(&mut self, node: u32, update: Update) -> Result<(), Violation> {
+        let is_complete = update.metadata.is_last;
         let applied = (update.metadata.store_revision, self.store_operator.restores());
         let controller = self.control.host();
         let (session, admin) = self.joined(node).expect("it has a response");
@@ -205,6 +208,12 @@ impl Cluster {
             .member
             .apply(controller, update, admin, &mut session.publisher)
             .expect("memory does not fail");
+        let is_report = |(_, it): &(_, ControlCommand)| matches!(it, ControlCommand::ReportLogEnds(_));
+        if !is_complete && commands.iter().any(is_report) {
+            return Err(Violation(format!(
+                "node {node} reports logs that can still grow under its old roles"
+            )));
+        }
         // Incomplete updates are held back, and stale controllers ignored.
         if commands
             .iter()
@@ -216,6 +225,7 @@ impl Cluster {
         self.send_published(node, &published);
         self.summary.renewed += count_resyncs(node, &commands);
         self.send_commands(node, commands);
+        Ok(())
     }
 
     fn send_published(&mut self, node: u32, published: &Published) {

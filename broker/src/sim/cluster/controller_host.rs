@@ -44,16 +44,31 @@ pub(super) fn depose(cluster: &mut Cluster) -> Result<(), Violation> {
         let host = cluster.control.host().0;
         cluster.isolated.insert(host);
         cluster.expect("the others go on", |cluster| cluster.has_in_sync(2))?;
-        let now = cluster.now_at(host).mono;
-        if cluster
-            .joined(host)
-            .is_some_and(|(session, _)| now <= session.member.deadline())
-        {
+        if is_in_session(cluster, host) {
             return Err(Violation(format!(
                 "node {host} may still lead, but the next controller has replaced it"
             )));
         }
-        cluster.isolated.clear();
+        rejoin(cluster, host)?;
     }
     Ok(())
+}
+
+fn is_in_session(cluster: &Cluster, node: u32) -> bool {
+    let session = cluster.hosts[&node].session.as_ref();
+    session.is_some_and(|it| cluster.now_at(node).mono <= it.member.deadline())
+}
+
+/// Ends the isolation of a broker that has been replaced. Its update takes several pages.
+fn rejoin(cluster: &mut Cluster, node: u32) -> Result<(), Violation> {
+    let applied = |cluster: &Cluster| cluster.hosts[&node].session.as_ref().map(|it| it.applied);
+    let outdated = applied(cluster);
+    cluster.isolated.clear();
+    cluster.expect("the session resumes", |cluster| is_in_session(cluster, node))?;
+    match applied(cluster) == outdated {
+        true => Err(Violation(format!(
+            "node {node} is in session again with its old roles"
+        ))),
+        false => Ok(()),
+    }
 }

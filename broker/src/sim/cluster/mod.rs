@@ -692,7 +692,7 @@ impl Cluster {
         self.flush_controller();
     }
 
-    fn on_event(&mut self, event: SimEvent) {
+    fn on_event(&mut self, event: SimEvent) -> Result<(), Violation> {
         if let SimEvent::Message { node, .. }
         | SimEvent::Response {
             to: Sender { node, .. },
@@ -700,7 +700,8 @@ impl Cluster {
         } = event
             && let Some(wait @ 1..) = self.sickness.resumes_at(node).checked_sub(self.now)
         {
-            return self.schedule(wait, event);
+            self.schedule(wait, event);
+            return Ok(());
         }
         match event {
             SimEvent::Up { node, generation } => {
@@ -726,7 +727,7 @@ impl Cluster {
             }
             SimEvent::Response { to, response } => {
                 if !self.isolated.contains(&to.node) && self.is_running(to.node, to.generation) {
-                    self.on_heartbeat_response(to, *response);
+                    self.on_heartbeat_response(to, *response)?;
                 }
             }
             SimEvent::Commit {
@@ -755,6 +756,7 @@ impl Cluster {
                 }
             }
         }
+        Ok(())
     }
 
     /// Opens a connection from a node's shard to another node.
@@ -871,7 +873,7 @@ impl Cluster {
             let key = *key;
             if let Some(event) = self.queue.remove(&key) {
                 let is_commit = matches!(event, SimEvent::Commit { .. });
-                self.on_event(event);
+                self.on_event(event)?;
                 self.invariants.after_event(self.now, &self.control, is_commit)?;
             }
         }

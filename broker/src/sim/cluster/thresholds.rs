@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ringfence_engine::io::rng::Rng;
 
-use super::{Plan, tiering};
+use super::{Plan, Scenario, tiering};
 use crate::core::tuning::{Threshold, Tuning};
 
 /// It has its own generator, so that it does not affect which faults a seed draws.
@@ -15,6 +15,9 @@ pub(super) fn draw(plan: Plan) -> Tuning {
         tuning = tuning
             .with(Threshold::ProduceBatches, 1)
             .with(Threshold::FetchPartitions, 1);
+    }
+    if plan.scenario == Some(Scenario::DeposedController) {
+        tuning = tuning.with(Threshold::PageRecords, 1);
     }
     if plan.has_small_thresholds {
         for threshold in Threshold::ALL {
