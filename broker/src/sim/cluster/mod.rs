@@ -266,6 +266,7 @@ impl Cluster {
             Some(scenario) => self.run_scenario(scenario)?,
             None => self.run_random_faults(self.plan.faults)?,
         }
+        thresholds::overlap_fork_checks(self)?;
         if self.plan.balances() {
             balancing::BalancingOperator::run(self, self.plan.faults.max(12) / 2)?;
         }

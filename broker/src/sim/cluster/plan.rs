@@ -199,9 +199,13 @@ impl Plan {
         self.is_wide && !self.groups && self.compaction.is_none()
     }
 
-    /// With one, every fault of its replicas hits every group.
+    /// With one, every fault of its replicas hits every group. With eight, several share a shard and its sweeps.
     pub(super) fn offsets_partitions(&self) -> u32 {
-        1 + u32::from(self.is_wide && self.transactions.is_none())
+        match self.is_wide && self.transactions.is_none() {
+            true if self.has_small_thresholds => 8,
+            true => 2,
+            false => 1,
+        }
     }
 
     pub(super) fn slices_requests(&self) -> bool {

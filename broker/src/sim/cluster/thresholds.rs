@@ -3,9 +3,12 @@
 use std::collections::BTreeMap;
 
 use ringfence_engine::io::rng::Rng;
+use ringfence_engine::io::sim::Crash;
+use ringfence_engine::types::PartitionId;
 
-use super::{Plan, Scenario, tiering};
+use super::{Cluster, MS, Plan, SECOND, SESSION_MS, Scenario, tiering};
 use crate::core::tuning::{Threshold, Tuning};
+use crate::sim::Violation;
 
 /// It has its own generator, so that it does not affect which faults a seed draws.
 pub(super) fn draw(plan: Plan) -> Tuning {
@@ -25,6 +28,41 @@ pub(super) fn draw(plan: Plan) -> Tuning {
         }
     }
     tuning
+}
+
+/// Has a broker return that was left behind, so that all its fork checks read from its disk at once. After random faults, nearly
+/// all of them read from the cache.
+pub(super) fn overlap_fork_checks(cluster: &mut Cluster) -> Result<(), Violation> {
+    if !cluster.plan.has_wide_produces() || cluster.tuning.limit(Threshold::ForkCheckReads) > 0 {
+        return Ok(());
+    }
+    cluster.heal();
+    cluster.run_for(SECOND)?;
+    let mut others = cluster.nodes();
+    let node = others.swap_remove(0);
+    cluster.count("left behind without a cache");
+    cluster.isolated.insert(node);
+    for other in others {
+        cluster.network.fail_link(node, other);
+        cluster.network.fail_link(other, node);
+    }
+    cluster.run_for(SESSION_MS * MS)?;
+    let sizes = Vec::from_iter(
+        cluster
+            .topics()
+            .iter()
+            .map(|it| (it.id, it.partitions.len() as u32)),
+    );
+    if let Some(process) = cluster.process(node) {
+        for (topic, count) in sizes {
+            (0..count).for_each(|index| process.roll_and_checkpoint(PartitionId { topic, index }));
+        }
+    }
+    cluster.run_for(500 * MS)?;
+    cluster.crash(node, Crash::Kill);
+    cluster.heal();
+    cluster.healed = false;
+    Ok(())
 }
 
 /// Whether the plan's mode is the one whose seeds must cross this threshold.
