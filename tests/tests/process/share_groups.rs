@@ -294,17 +294,34 @@ fn progress_follows_a_reassignment_and_needs_no_etcd() {
 
 #[test]
 fn offsets_that_an_unclean_election_reuses_are_delivered() {
-    let Some(mut cluster) = Members::start("share_unclean", 3, |setup| setup) else {
+    assert_reused_offsets_are_delivered("share_unclean", |cluster, leader| {
+        let mut a = consumer(cluster.node(leader), "a");
+        assert_eq!((a.fetch(), a.acknowledge(0..=19, ACCEPT)), (vec![(0..=19, 1)], 0));
+    });
+}
+
+#[test]
+fn offsets_that_an_unclean_election_reuses_are_delivered_after_a_reset() {
+    assert_reused_offsets_are_delivered("share_unclean_reset", |cluster, leader| {
+        cluster
+            .node(leader)
+            .run("groups reset-offsets queue --to 20 --execute", "");
+    });
+}
+
+/// `pass` takes the group past 20 records, of which only the given leader has the last 10.
+fn assert_reused_offsets_are_delivered(test: &str, pass: fn(&mut Members, u32)) {
+    let Some(mut cluster) = Members::start(test, 3, |setup| setup) else {
         return;
     };
     let [leader, follower] = join_cluster(&cluster, 2)[..] else {
         panic!("two replicas")
     };
     let at = partition(cluster.topic("t").expect("it exists"), 0);
+    assert_eq!(heartbeat(&cluster.brokers, "m", -1, "t").error_code, 0);
     cluster.node(follower).kill();
     cluster.produce(leader, "t", 10..20);
-    let mut a = consumer(cluster.node(leader), "a");
-    assert_eq!((a.fetch(), a.acknowledge(0..=19, ACCEPT)), (vec![(0..=19, 1)], 0));
+    pass(&mut cluster, leader);
     cluster.node(leader).kill();
     wait_until("nobody leads", || cluster.leader(at).is_none());
     cluster.restart(follower);
@@ -313,4 +330,47 @@ fn offsets_that_an_unclean_election_reuses_are_delivered() {
         .run("elect --type unclean --topic t --confirm", "");
     cluster.produce(follower, "t", 20..35);
     assert_eq!(consumer(cluster.node(follower), "b").fetch(), [(10..=24, 1)]);
+}
+
+#[test]
+fn a_reset_and_later_progress_outlast_new_epochs() {
+    let mut f = kept(|setup| setup);
+    assert_eq!(heartbeat([&f.broker], "m", -1, "t").error_code, 0);
+    for offsets in [0..5, 5..10] {
+        produce(&f.broker, offsets);
+        f.broker.kill_and_restart();
+    }
+    f.broker.run("groups reset-offsets queue --to 7 --execute", "");
+    for first in [7, 8] {
+        f.broker.kill_and_restart();
+        let mut a = consumer(&f.broker, "a");
+        assert_eq!(a.fetch(), [(first..=9, 1)]);
+        assert_eq!(a.acknowledge(first..=first, ACCEPT), 0);
+    }
+}
+
+#[test]
+fn a_new_leader_below_the_minimum_isr_delivers_what_is_committed() {
+    let Some(mut cluster) = Members::start("share_below_min_isr", 3, |setup| setup) else {
+        return;
+    };
+    let [leader, follower] = join_cluster(&cluster, 2)[..] else {
+        panic!("two replicas")
+    };
+    let at = partition(cluster.topic("t").expect("it exists"), 0);
+    cluster
+        .node(leader)
+        .run("topics alter t --config min.insync.replicas=2", "");
+    // The follower learns with this batch that the first is committed.
+    cluster.produce(leader, "t", 10..20);
+    cluster.node(leader).kill();
+    assert_eq!(cluster.wait_other_leader(at, leader), follower);
+    let broker = &*cluster.node(follower);
+    // Of all starts that need no end of the log, this takes the most lookups.
+    configure(broker, "share.auto.offset.reset", "by_duration:PT1H");
+    let delivered = consumer(broker, "a").fetch();
+    assert!(
+        delivered == [(0..=9, 1)] || delivered == [(0..=19, 1)],
+        "{delivered:?}"
+    );
 }

@@ -55,7 +55,7 @@ impl Logs for LedLogs<'_> {
             epoch: state.assigned_epoch(),
             start,
             end,
-            is_current: is_served && leader.is_high_watermark_current(),
+            is_served,
         })
     }
 

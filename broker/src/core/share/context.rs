@@ -26,8 +26,8 @@ pub(crate) struct LogView {
     pub(crate) start: Offset,
     /// The high watermark, or for a committed read the last stable offset.
     pub(crate) end: Offset,
-    /// No earlier leader has committed more.
-    pub(crate) is_current: bool,
+    /// The leader's epoch is durable, so it serves reads and lookups.
+    pub(crate) is_served: bool,
 }
 
 pub(crate) trait Logs {

@@ -125,6 +125,7 @@ impl Queue {
         self.identity.epoch = log.epoch;
         if self.storage.is_loaded() {
             self.window.advance_to(log.start.0);
+            self.window.assume_epoch(log.epoch.0.cast_signed());
         }
         if self.window.next_expiry().is_some_and(|at| at <= cx.now.mono) {
             self.release_where(|lock| lock.deadline <= cx.now.mono);
@@ -174,7 +175,7 @@ impl Queue {
         }
         match self.storage.next_wake(&self.window) {
             Some(due) if due > cx.now.mono => {}
-            Some(_) if log.is_current || self.storage.is_loaded() => {
+            Some(_) if log.is_served || self.storage.is_loaded() => {
                 let call = self
                     .storage
                     .next_call(cx.now, &self.identity, &self.settings, &self.window);

@@ -10,7 +10,7 @@ use super::acknowledgements::{Acknowledgements, Verdict};
 use crate::canary::Mutant;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::share::DeliveryCounts;
-use crate::protocol::native::share::{Progress, Run};
+use crate::protocol::native::share::{ASSUMED_EPOCH, Progress, Run};
 
 const FINISHED: i8 = -1;
 const PAST_END: GroupError = GroupError::INVALID_REQUEST.because("these offsets have not been delivered yet");
@@ -162,8 +162,16 @@ impl Window {
 
     /// Notes the epoch of a batch before it is acquired or skipped.
     pub(super) fn note_epoch(&mut self, epoch: i32, base_offset: u64) {
-        if epoch > self.epoch.0 {
+        if epoch > self.epoch.0 || self.epoch.1 == ASSUMED_EPOCH.cast_unsigned() {
             self.epoch = (epoch, base_offset);
+        }
+    }
+
+    /// Gives a start without an epoch that of the leader, so that a successor can [truncate](Self::truncate) it.
+    pub(super) fn assume_epoch(&mut self, epoch: i32) {
+        if self.epoch.0 < 0 && self.start > 0 {
+            self.epoch = (epoch, ASSUMED_EPOCH.cast_unsigned());
+            self.version += 1;
         }
     }
 

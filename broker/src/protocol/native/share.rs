@@ -18,6 +18,9 @@ pub(crate) const API: ApiVersions = ApiVersions {
 /// The sequence number of a store that only proposes a start offset. A coordinator without proposals refuses it as too low.
 pub(crate) const PROPOSAL: i64 = -1;
 
+/// The `epoch_offset` of a start that was not reached by delivery. Its `epoch` is that of the leader at the time.
+pub(crate) const ASSUMED_EPOCH: i64 = i64::MAX;
+
 messages! {
     /// With a group, it goes to the coordinator, and loads or stores. Without, it asks the leader for its high watermark.
     struct StateRequest {

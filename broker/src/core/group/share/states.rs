@@ -14,7 +14,7 @@ use crate::core::metadata::topic::Topic;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::TopicPartitions;
 use crate::protocol::kafka::share::{ShareOffset, TopicShareOffsets};
-use crate::protocol::native::share::{PROPOSAL, Progress, ShareState, StateRequest};
+use crate::protocol::native::share::{ASSUMED_EPOCH, PROPOSAL, Progress, ShareState, StateRequest};
 use crate::protocol::native::transaction::Stamp;
 
 /// A state with so few runs is stored whatever the budget says, so that its group goes on.
@@ -100,14 +100,21 @@ pub(super) fn load_or_store(cx: &mut Context<'_>, request: StateRequest) -> Grou
 
 /// With a negative `start`, the leader applies `share.auto.offset.reset`.
 pub(super) fn reset(cx: &mut Context<'_>, at: PartitionId, start: i64) {
+    let leader_epoch = get(cx, &key(at)).map_or(0, |old| old.leader_epoch);
+    let mut progress = Progress {
+        start: start.max(-1),
+        ..Progress::default()
+    };
+    // An unclean election may reuse the skipped offsets before any leader has loaded this.
+    if let Some(record) = cx.env.metadata.partition(at).filter(|_| start > 0) {
+        progress.epoch = leader_epoch.max(record.leader_epoch.cast_signed());
+        progress.epoch_offset = ASSUMED_EPOCH;
+    }
     let state = ShareState {
-        leader_epoch: get(cx, &key(at)).map_or(0, |old| old.leader_epoch),
+        leader_epoch,
         token: cx.new_token(),
         sequence: 0,
-        progress: Progress {
-            start: start.max(-1),
-            ..Progress::default()
-        },
+        progress,
     };
     cx.store(key(at), &state);
 }

@@ -28,8 +28,8 @@ enum Stage {
     Loading,
     /// Looks up where a new group begins.
     Locating,
-    /// The same by time, with the end of the log in case that no record is recent enough.
-    LocatingByTime(Box<StateResponse>),
+    /// The same by time, with the end of the log in case that no record is recent enough. A new leader may not know its end yet.
+    LocatingByTime(Option<Box<StateResponse>>),
     /// Looks up the end of this epoch, that of the window's last record.
     Comparing(LeaderEpoch),
     Loaded,
@@ -154,6 +154,13 @@ impl Storage {
         window: &mut Window,
     ) -> Result<(), Fenced> {
         let (sent_at, version) = self.call.take().expect("each call has one result");
+        if matches!(
+            (&self.stage, reset),
+            (Stage::Locating, OffsetReset::ByDuration(_))
+        ) {
+            self.stage = Stage::LocatingByTime((response.error == 0).then(|| Box::new(response)));
+            return Ok(());
+        }
         if response.error != 0 {
             return self.on_error(now, sent_at, response.error);
         }
@@ -161,10 +168,11 @@ impl Storage {
             Stage::Loading | Stage::Refused(_) => {
                 self.on_loaded(sent_at, &response.state.0.unwrap_or_default(), window);
             }
-            Stage::Locating if matches!(reset, OffsetReset::ByDuration(_)) => {
-                self.stage = Stage::LocatingByTime(Box::new(response));
+            Stage::LocatingByTime(None) if response.offset < 0 => {
+                self.stage = Stage::Locating;
+                self.postpone(now);
             }
-            Stage::LocatingByTime(end) if response.offset < 0 => *window = starting_at(&end),
+            Stage::LocatingByTime(Some(end)) if response.offset < 0 => *window = starting_at(&end),
             Stage::Locating | Stage::LocatingByTime(_) => *window = starting_at(&response),
             Stage::Comparing(_) => {
                 window.truncate(response.leader_epoch, response.offset.max(0).cast_unsigned());

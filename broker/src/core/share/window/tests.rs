@@ -99,6 +99,25 @@ fn truncation_forgets_what_another_leader_has_replaced() {
 }
 
 #[test]
+fn a_start_that_deletions_have_moved_is_truncated_like_a_delivered_one() {
+    // The leader of epoch 5 has deleted everything below 20. It may have written nothing itself.
+    for (epoch, end, expected) in [(5, 30, 20), (5, 15, 15), (3, 7, 7), (3, 20, 20)] {
+        let mut window = Window::restore(&Progress {
+            start: 0,
+            ..Progress::default()
+        });
+        window.advance_to(20);
+        window.assume_epoch(5);
+        let mut loaded = Window::restore(&window.progress());
+        loaded.truncate(epoch, end);
+        assert_eq!(loaded.start(), expected);
+        window.note_epoch(3, 20);
+        window.assume_epoch(5);
+        assert_eq!(window.epoch, (3, 20));
+    }
+}
+
+#[test]
 fn malformed_acknowledgements_are_refused() {
     let batch = |first, last, types: &[i8]| AcknowledgementBatch {
         first,
