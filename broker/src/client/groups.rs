@@ -24,7 +24,7 @@ use crate::protocol::kafka::metadata::{
 use crate::protocol::kafka::offsets::{ListOffsetsRequest, ListOffsetsResponse, PartitionTime, TopicTimes};
 use crate::protocol::kafka::wire::Field;
 use crate::protocol::kafka::{Api, RequestHeader};
-use crate::protocol::native::{Isolation, TIMESTAMP_LATEST};
+use crate::protocol::native::{Isolation, TIMESTAMP_EARLIEST, TIMESTAMP_LATEST};
 use crate::settings::HostPort;
 pub(crate) use shares::{Deliveries, QueueState, SHARE};
 pub(crate) use stored::StoredPartition;
@@ -106,8 +106,25 @@ pub(crate) struct GroupLag {
     pub(crate) deliveries: BTreeMap<String, Deliveries>,
 }
 
-pub(crate) fn lag(committed: i64, end: i64) -> i64 {
-    end.saturating_sub(committed).max(0)
+/// Where logs start and end, as far as their leaders have responded.
+pub(crate) struct LogBounds {
+    starts: Positions,
+    ends: Positions,
+}
+
+impl LogBounds {
+    fn start(&self, at: &TopicPartition) -> i64 {
+        self.starts.get(at).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn end(&self, at: &TopicPartition) -> Option<i64> {
+        self.ends.get(at).copied()
+    }
+
+    /// The offsets from `position` on that have not been deleted.
+    pub(crate) fn lag(&self, at: &TopicPartition, position: i64) -> Option<i64> {
+        Some(self.end(at)?.saturating_sub(position.max(self.start(at))).max(0))
+    }
 }
 
 #[derive(Debug)]
@@ -173,10 +190,12 @@ impl GroupClient {
             groups.extend(retry(async || self.groups_of(&broker).await).await?);
         }
         groups.sort_by(|(a, _), (b, _)| a.group.cmp(&b.group));
-        let ends = self
-            .offsets_at(
-                groups.iter().flat_map(|(_, committed)| committed.keys()),
-                TIMESTAMP_LATEST,
+        let logs = self
+            .log_bounds(
+                groups
+                    .iter()
+                    .flat_map(|(_, committed)| committed.keys())
+                    .collect(),
             )
             .await?;
         let mut lags = Vec::new();
@@ -187,11 +206,9 @@ impl GroupClient {
             }
             let mut topics = BTreeMap::new();
             for (at, offset) in committed {
-                let end = ends.get(&at);
+                let lag = logs.lag(&at, offset);
                 let total = topics.entry(at.0).or_insert(Some(0i64));
-                *total = total
-                    .zip(end)
-                    .map(|(total, end)| total.saturating_add(lag(offset, *end)));
+                *total = total.zip(lag).map(|(total, lag)| total.saturating_add(lag));
             }
             lags.push(GroupLag {
                 group,
@@ -221,6 +238,21 @@ impl GroupClient {
             }
         }
         Ok(groups)
+    }
+
+    pub(crate) async fn log_bounds(&mut self, mut partitions: Vec<&TopicPartition>) -> Result<LogBounds> {
+        let ends = self
+            .offsets_at(partitions.iter().copied(), TIMESTAMP_LATEST)
+            .await?;
+        partitions.retain(|at| ends.contains_key(*at));
+        let starts = match partitions.is_empty() {
+            true => Positions::new(),
+            false => {
+                self.offsets_at(partitions.iter().copied(), TIMESTAMP_EARLIEST)
+                    .await?
+            }
+        };
+        Ok(LogBounds { starts, ends })
     }
 
     /// The offset of each partition for a ListOffsets timestamp; those whose leader does not respond are left out.

@@ -100,6 +100,35 @@ fn lag_is_a_metric_and_a_group_id_stays_text() {
 }
 
 #[test]
+fn deleted_records_are_no_lag() {
+    let f = five_records();
+    let groups = ["consumer", "share"];
+    for kind in groups {
+        f.broker.run(
+            &format!("groups reset-offsets {kind} --type {kind} --topic t --to 1 --execute"),
+            "",
+        );
+    }
+    for (start, lag) in [(3, 2), (5, 0)] {
+        f.broker
+            .run(&format!("topics trim t --before {start} --execute"), "");
+        for (row, group) in groups.into_iter().enumerate() {
+            assert_eq!(json(&f.broker, &["groups", "list"])[row]["lag"], lag);
+            assert_eq!(
+                json(&f.broker, &["groups", "describe", group])["partitions"][0]["lag"],
+                lag
+            );
+            wait_until("the console", || {
+                let page = f.broker.admin(&format!("/api/v1/group?id={group}"));
+                serde_json::from_str::<Value>(&page).expect("JSON")["partitions"][0]["lag"] == lag
+            });
+            let line = format!("group_lag_records{{group=\"{group}\",topic=\"t\"}} {lag}\n");
+            wait_until("the metric", || f.broker.admin("/metrics").contains(&line));
+        }
+    }
+}
+
+#[test]
 fn clients_cannot_change_the_offsets_topic() {
     let f = five_records();
     run(&f.broker, &["topics", "create", OFFSETS], 1);

@@ -12,9 +12,8 @@ use serde_json::{Value, json};
 use super::Remote;
 use super::output::{self, CliError, Table, or_dash};
 use crate::client::Client;
-use crate::client::groups::{Description, GroupClient, GroupClientError, SHARE, TopicPartition, lag};
+use crate::client::groups::{Description, GroupClient, GroupClientError, SHARE, TopicPartition};
 use crate::core::text::joined;
-use crate::protocol::native::TIMESTAMP_LATEST;
 use config::Config;
 use delete_offsets::DeleteOffsets;
 use reset::Reset;
@@ -184,14 +183,12 @@ async fn offsets(
         .flat_map(|member| member.partitions.iter().map(move |at| (at, member)))
         .collect();
     let partitions: BTreeSet<&TopicPartition> = committed.keys().chain(owners.keys().copied()).collect();
-    let ends = groups
-        .offsets_at(partitions.iter().copied(), TIMESTAMP_LATEST)
-        .await?;
+    let logs = groups.log_bounds(partitions.iter().copied().collect()).await?;
     let mut table = Table::new(&["TOPIC", "PARTITION", "OFFSET", "END", "LAG", "MEMBER", "HOST"]);
     let mut objects = Vec::new();
     for at @ (topic, index) in partitions {
-        let (offset, end) = (committed.get(at), ends.get(at));
-        let lag = offset.zip(end).map(|(offset, end)| lag(*offset, *end));
+        let (offset, end) = (committed.get(at), logs.end(at));
+        let lag = offset.and_then(|offset| logs.lag(at, *offset));
         let (member, host) = owners.get(at).map(|member| (&*member.id, &member.host)).unzip();
         objects.push(json!({"topic": topic, "partition": index, "offset": offset, "end": end, "lag": lag, "member": member}));
         table.row(vec![

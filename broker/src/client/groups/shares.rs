@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Description, GroupClient, GroupLag, Member, Positions, Result, TopicPartition, check, flatten, lag, retry,
+    Description, GroupClient, GroupLag, Member, Positions, Result, TopicPartition, check, flatten, retry,
 };
 use crate::protocol::kafka::Api;
 use crate::protocol::kafka::groups::{
@@ -15,7 +15,6 @@ use crate::protocol::kafka::share::{
     ShareDescribeResponse, ShareOffsetsQuery, ShareTopicName, TopicStarts,
 };
 use crate::protocol::kafka::topics::{ConfigResource, DescribeConfigsRequest, DescribeConfigsResponse};
-use crate::protocol::native::{TIMESTAMP_EARLIEST, TIMESTAMP_LATEST};
 use crate::settings::describe::Origin;
 
 const GROUP_RESOURCE: i8 = 32;
@@ -139,12 +138,28 @@ impl GroupClient {
                 }
             }));
         }
+        self.discount_deleted(&mut queues).await?;
         let added = self
             .added_queues(queues.iter().map(QueueState::at).collect())
             .await?;
         queues.extend(added);
         queues.sort_by_cached_key(QueueState::at);
         Ok(queues)
+    }
+
+    /// The stored start follows deletions only while the group fetches.
+    async fn discount_deleted(&mut self, queues: &mut [QueueState]) -> Result<()> {
+        let behind = Vec::from_iter(queues.iter().filter(|it| it.lag > Some(0)).map(QueueState::at));
+        if behind.is_empty() {
+            return Ok(());
+        }
+        let logs = self.log_bounds(behind.iter().collect()).await?;
+        for queue in queues {
+            if let Some(retained) = logs.lag(&queue.at(), 0) {
+                queue.lag = queue.lag.map(|lag| lag.min(retained));
+            }
+        }
+        Ok(())
     }
 
     /// The partitions that were added while no member subscribed. They have no state yet, but all their records wait.
@@ -162,13 +177,12 @@ impl GroupClient {
         if added.is_empty() {
             return Ok(Vec::new());
         }
-        let starts = self.offsets_at(added.iter(), TIMESTAMP_EARLIEST).await?;
-        let ends = self.offsets_at(added.iter(), TIMESTAMP_LATEST).await?;
+        let logs = self.log_bounds(added.iter().collect()).await?;
         let queues = added.into_iter().map(|at| {
-            let start = starts.get(&at).copied().unwrap_or(0);
+            let start = logs.start(&at);
             QueueState {
                 offset: Some(start),
-                lag: ends.get(&at).map(|end| lag(start, *end)),
+                lag: logs.lag(&at, start),
                 topic: at.0,
                 partition: at.1,
                 deliveries: Deliveries::default(),

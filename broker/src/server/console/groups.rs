@@ -6,10 +6,9 @@ use serde_json::{Value, json};
 
 use super::api::{ApiError, Query};
 use super::cluster::Cluster;
-use crate::client::groups::{Description, GroupClient, GroupLag, Member, SHARE, TopicPartition, lag};
+use crate::client::groups::{Description, GroupClient, GroupLag, Member, SHARE, TopicPartition};
 use crate::core::security::Access;
 use crate::protocol::acl::{AclOperation, ResourceType};
-use crate::protocol::native::TIMESTAMP_LATEST;
 
 pub(super) async fn list(cluster: &Cluster, access: &Access, query: &Query) -> Result<Value, ApiError> {
     let all = cluster.groups().await?;
@@ -102,12 +101,12 @@ async fn offsets(
         owners.extend(member.partitions.iter().map(|at| (at, Some(member.id.as_str()))));
     }
     let partitions: Vec<_> = owners.into_iter().filter(|(at, _)| access.sees(&at.0)).collect();
-    let ends = client
-        .offsets_at(query.page(&partitions)?.map(|(at, _)| *at), TIMESTAMP_LATEST)
+    let logs = client
+        .log_bounds(query.page(&partitions)?.map(|(at, _)| *at).collect())
         .await?;
     let page = query.page(&partitions)?.map(|(at, member)| {
-        let (committed, end) = (committed.get(*at), ends.get(*at));
-        let lag = committed.zip(end).map(|(committed, end)| lag(*committed, *end));
+        let (committed, end) = (committed.get(*at), logs.end(at));
+        let lag = committed.and_then(|committed| logs.lag(at, *committed));
         json!({"topic": at.0, "partition": at.1, "committed": committed, "end": end, "lag": lag, "member": member})
     });
     Ok((partitions.len(), page.collect()))
