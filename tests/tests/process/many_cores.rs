@@ -2,7 +2,8 @@
 
 use std::time::Instant;
 
-use ringfence_harness::kafka::{Client, produce_request};
+use kafka_protocol::messages::ListGroupsRequest;
+use ringfence_harness::kafka::{Client, produce_request, text};
 use ringfence_harness::members::Members;
 use ringfence_harness::process::{Broker, Setup, wait_until};
 
@@ -213,4 +214,21 @@ fn placement_adds_up_in_three_racks() {
 fn placement_adds_up_without_racks() {
     assert_even_totals("placement_adds_up_without_racks", &[None; 5], 5);
     assert_even_totals("placement_adds_up_without_racks", &[None; 4], 6);
+}
+
+#[test]
+fn the_limit_on_list_items_counts_connection_shards_too() {
+    // That allows 32,768 items for each of two owners and one connection shard.
+    let f = Fixture::with(|setup| {
+        setup
+            .small()
+            .small_server()
+            .config("queued.max.request.bytes", "8388608")
+    });
+    let is_served = |items| {
+        let request = ListGroupsRequest::default().with_states_filter(vec![text("Empty"); items]);
+        let mut client = Client::connect(f.broker.setup.kafka).expect("a connection");
+        client.call(4, &request).is_ok()
+    };
+    assert_eq!([3 * 32_768, 3 * 32_768 + 1].map(is_served), [true, false]);
 }
