@@ -204,7 +204,7 @@ pub const KEYS: &[Key] = &[
     key("default.replication.factor", Int, Some("0"),
         "Default replication factor; 0 means three, of which those that lack a broker are added when it joins.",
         Field(|s, v| put_number(&mut s.replication_factor, v, 0, 100)))
-        .agreed(104, |s| s.replication_factor.into()),
+        .agreed(104, |s| s.replication_factor.into()).live(),
     key("delete.topic.enable", Boolean, Some("true"),
         "Whether topics can be deleted.",
         Public(|d, v| put(&mut d.config.cluster.deletion, truth(v)?))),
@@ -478,7 +478,7 @@ pub const KEYS: &[Key] = &[
     key("offsets.topic.replication.factor", Int, Some("0"),
         "Replicas of __consumer_offsets; 0 means three, or default.replication.factor if that is higher, as far as there are brokers.",
         Field(|s, v| put_number(&mut s.groups.replication_factor, v, 0, 100)))
-        .agreed(105, |s| s.groups.replication_factor.into()),
+        .agreed(105, |s| s.groups.replication_factor.into()).live(),
     key("max.incremental.fetch.session.partitions", Int, Some("500000"),
         "Most partitions in the fetch sessions of one shard; beyond it consumers get full fetches.",
         Field(|s, v| put_number(&mut s.max_fetch_session_partitions, v, 0, INT_MAX))),

@@ -173,6 +173,7 @@ fn overlay(base: &Config, overrides: &Overrides) -> Config {
     };
     (draft.settings.topic.settings, draft.settings.num_partitions) =
         (base.topic_defaults.clone(), base.num_partitions);
+    draft.settings.replication_factor = base.cluster.replication_factor;
     for (key, value) in rows(overrides) {
         // A later release may have stored a value that this one refuses.
         if key.set(&mut draft, value).is_ok() {
@@ -181,6 +182,7 @@ fn overlay(base: &Config, overrides: &Overrides) -> Config {
             draft.config.given.insert(key.name.to_owned(), value.clone());
         }
     }
+    draft.config.cluster.replication_factor = draft.settings.replication_factor;
     Config {
         topic_defaults: draft.settings.topic.settings,
         num_partitions: draft.settings.num_partitions,

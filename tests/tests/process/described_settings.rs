@@ -127,6 +127,14 @@ fn the_described_factors_are_those_of_new_topics() {
             .replication_factor,
         2
     );
+    cluster.node(1).run("config set default.replication.factor=1", "");
+    assert_eq!(
+        connect(cluster.node(1))
+            .create_topic("u", 1, -1, &[])
+            .replication_factor,
+        1
+    );
+    cluster.node(1).run("config unset default.replication.factor", "");
     cluster.node(2).stop();
     assert!(has_two(cluster.node(1)));
 }

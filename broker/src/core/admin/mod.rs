@@ -229,6 +229,7 @@ impl<S: MetadataStore> AdminService<S> {
     /// Adopts the settings that can change at run time, except for the topic defaults.
     pub(crate) fn configure(&mut self, live: &LiveSettings) {
         self.default_partitions = live.config().num_partitions;
+        self.factors = Factors::new(live.values());
         self.catalog.set_tier_support(TierSupport::of(live.values()));
         self.node.settings = Arc::new(live.config().given.clone());
         // An earlier release would apply the retention of its file instead.

@@ -134,6 +134,7 @@ impl Settings {
     fn as_live(&self, given: &BTreeMap<String, String>) -> LiveSettings {
         let mut config = LiveSettings::of_given(0, given).config().clone();
         (config.topic_defaults, config.num_partitions) = (self.defaults.clone(), self.partitions);
+        config.cluster.replication_factor = self.replication_factor;
         LiveSettings::new(config, Default::default(), usize::MAX)
     }
 }
@@ -385,6 +386,7 @@ impl Controller {
         }
         let live = self.live.insert(live);
         self.settings.partitions = live.config().num_partitions;
+        self.settings.replication_factor = live.config().cluster.replication_factor;
         if self.defaults.configure(live) {
             self.refresh_topic_settings();
         }

@@ -4,7 +4,6 @@ use super::handler::{Handler, outcome};
 use super::plan::{Plan, finish};
 use crate::core::coordinator::topic;
 use crate::core::frontend::operation::Operation;
-use crate::core::group::GroupConfig;
 use crate::core::transaction;
 use crate::protocol::acl::{AclOperation, ResourceType};
 use crate::protocol::error::WireError;
@@ -54,12 +53,7 @@ impl Kind {
 }
 
 impl Handler<'_> {
-    pub(super) fn find_coordinator(
-        &self,
-        right: AclOperation,
-        request: FindCoordinatorRequest,
-        config: &GroupConfig,
-    ) -> Plan {
+    pub(super) fn find_coordinator(&self, right: AclOperation, request: FindCoordinatorRequest) -> Plan {
         let keys = if self.version < BATCHED {
             std::slice::from_ref(&request.key)
         } else {
@@ -86,7 +80,7 @@ impl Handler<'_> {
             return Plan::Admin(
                 vec![Operation::CreateInternalTopic(
                     kind.topic,
-                    config.replication_factor,
+                    self.metadata.group_config().replication_factor,
                 )],
                 CREATION_TIMEOUT_MS,
                 respond,

@@ -78,7 +78,7 @@ impl Handler<'_> {
             Request::IncrementalAlterConfigs(body) => self.incremental_alter_configs(AlterConfigs, body),
 
             // A right on each group. The handlers also check the topics that a request or response names.
-            Request::FindCoordinator(body) => self.find_coordinator(Describe, body, groups),
+            Request::FindCoordinator(body) => self.find_coordinator(Describe, body),
             Request::JoinGroup(body) => group(Read).join(body),
             Request::SyncGroup(body) => group(Read).sync(body),
             Request::Heartbeat(body) => group(Read).heartbeat(body),
