@@ -361,6 +361,8 @@ pub enum Mutant {
     DialingOutProvesReach,
     /// Each broker applies its own `log.cleanup.policy`.
     CleanupDefaultIsLocal,
+    /// One broker's `log.cleanup.policy=compact` applies to all.
+    CompactOutranksDelete,
     /// A manifest counts as confirmed without a look at its neighbours.
     ManifestSkipsListing,
     /// A leader writes to the bucket after its successor has.

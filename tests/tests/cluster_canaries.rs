@@ -635,6 +635,16 @@ fn a_copy_that_outlasts_its_tombstones_is_caught() {
 }
 
 #[test]
+fn compaction_that_only_one_broker_asks_for_is_caught() {
+    let canary = Canary::Mutant(Mutant::CompactOutranksDelete);
+    assert_compaction_catches(
+        canary,
+        Compaction::DefaultPolicy,
+        &["not all brokers have that policy"],
+    );
+}
+
+#[test]
 fn a_cleanup_policy_that_only_one_broker_applies_is_caught() {
     let canary = Canary::Mutant(Mutant::CleanupDefaultIsLocal);
     assert_compaction_catches(canary, Compaction::DefaultPolicy, &["nobody deleted"]);

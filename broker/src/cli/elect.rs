@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use super::Remote;
 use super::cluster;
+use super::confirmation::{Confirmation, ask};
 use super::output::{self, CliError, Table, line, or_dash};
 use crate::client::{Client, ClientError, ClusterView, Topic};
 use crate::protocol::error::WireError;
@@ -36,6 +37,8 @@ pub(super) struct Elect {
     #[arg(long)]
     confirm: bool,
     #[command(flatten)]
+    confirmation: Confirmation,
+    #[command(flatten)]
     remote: Remote,
 }
 
@@ -64,12 +67,18 @@ impl Elect {
         }
         let look = cluster::look(&client).await?;
         let before = self.chosen(&look, &topic);
-        if self.kind == Kind::Unclean && !self.confirm {
+        let asks =
+            self.confirmation.is_needed(self.remote.json) && before.iter().any(|it| it.leader.is_none());
+        if self.kind == Kind::Unclean && (!self.confirm || asks) {
             let settings = client.describe_topic(self.topic()).await?.settings;
             let has_quorum = settings
                 .iter()
                 .any(|it| it.key == COMMIT_RULE && it.value == "quorum");
-            return self.report_unclean_cost(&look, &before, has_quorum);
+            self.report_unclean_cost(&look, &before, has_quorum)?;
+            if !self.confirm {
+                return Ok(());
+            }
+            ask("An unknown number of records would be deleted. Hold the election?")?;
         }
         self.elect(&client, &before).await
     }
@@ -250,7 +259,10 @@ impl Elect {
                  longest log.",
             )?;
         }
-        line("Nothing was changed; --confirm does it.")
+        match self.confirm {
+            true => Ok(()),
+            false => line("Nothing was changed; --confirm does it."),
+        }
     }
 }
 

@@ -7,6 +7,7 @@ mod acls;
 mod cluster;
 mod completions;
 mod config;
+mod confirmation;
 mod consume;
 mod damage;
 mod deletions;

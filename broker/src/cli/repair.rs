@@ -12,6 +12,7 @@ use ringfence_engine::types::Offset;
 use serde_json::{Value, json};
 
 use super::Remote;
+use super::confirmation::{Confirmation, ask};
 use super::damage::{loss_object, time};
 use super::output::{self, CliError, line};
 use crate::client::{Client, ClientError};
@@ -52,6 +53,8 @@ pub(super) struct Repair {
     /// Only report; the default
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
     #[command(flatten)]
     remote: Remote,
 }
@@ -103,6 +106,10 @@ impl Repair {
             }
         }
         if self.confirm {
+            if !lost.is_empty() && self.confirmation.is_needed(self.remote.json) {
+                self.print_losses(&response, &survey)?;
+                ask("Give up these records?")?;
+            }
             response = send(&client, command(true)).await?;
             survey.note_unexamined(ranges(&response).filter(|range| !lost.contains(range)));
         }
@@ -138,6 +145,14 @@ impl Repair {
     }
 
     fn print(&self, response: &Repaired, survey: &Survey) -> Result<(), CliError> {
+        self.print_losses(response, survey)?;
+        line(match response.done {
+            true => "Done: this is given up permanently.",
+            false => "Nothing was changed; --confirm gives it up permanently.",
+        })
+    }
+
+    fn print_losses(&self, response: &Repaired, survey: &Survey) -> Result<(), CliError> {
         let (topic, partition) = (&self.topic, self.partition);
         if self.accept_loss {
             line(&format!(
@@ -155,11 +170,7 @@ impl Repair {
                 line(&format!("Kept: {}.", response.message))?;
             }
         }
-        transactions::print(survey)?;
-        line(match response.done {
-            true => "Done: this is given up permanently.",
-            false => "Nothing was changed; --confirm gives it up permanently.",
-        })
+        transactions::print(survey)
     }
 }
 

@@ -7,9 +7,10 @@ use ringfence_engine::types::TopicId;
 use serde_json::{Value, json};
 
 use super::cluster::{self, state};
+use super::confirmation::Confirmation;
 use super::damage::{self, Named};
 use super::output::{CliError, Table, line, or_dash};
-use super::preview::{Endpoint, Preview, Resource, source};
+use super::preview::{Endpoint, Preview, Resource, confirm_deletion, source};
 use super::{Remote, deletions, key_value, output};
 use crate::client::{Client, ClientError, ClusterView, NewTopic};
 use crate::core::text::joined;
@@ -138,6 +139,8 @@ struct Delete {
     /// Succeed when there is no such topic
     #[arg(long)]
     if_exists: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
     #[command(flatten)]
     remote: Remote,
 }
@@ -507,6 +510,9 @@ impl Delete {
     async fn run(self) -> Result<(), CliError> {
         let client = self.remote.connect().await?;
         let name = &self.name;
+        if self.confirmation.is_needed(self.remote.json) {
+            confirm_deletion(&client, name).await?;
+        }
         match client.delete_topic(name).await {
             Ok(()) => {
                 let object = json!({"name": name, "deleted": true});

@@ -7,9 +7,11 @@ use ringfence_engine::types::{Offset, PartitionId};
 use serde_json::json;
 
 use super::Remote;
+use super::confirmation::{Confirmation, ask};
 use super::consume::choose_partitions;
 use super::output::{self, CliError, Table, or_dash};
 use super::position::Position;
+use super::preview::is_protected;
 use crate::client::{Client, ClientError, Lookups, StartAt};
 use crate::settings::is_internal_topic;
 
@@ -32,6 +34,8 @@ pub(super) struct Trim {
     #[arg(long)]
     execute: bool,
     #[command(flatten)]
+    confirmation: Confirmation,
+    #[command(flatten)]
     remote: Remote,
 }
 
@@ -50,6 +54,7 @@ impl Trim {
         self.check_topic(&client).await?;
         let mut changes = self.plan(&client).await?;
         if self.execute {
+            self.confirm(&changes)?;
             apply(&client, &mut changes).await;
         }
         let printed = self.print(&changes);
@@ -64,6 +69,24 @@ impl Trim {
         }
     }
 
+    fn confirm(&self, changes: &Changes) -> Result<(), CliError> {
+        let count = |below: fn(&Change) -> Offset| {
+            changes
+                .values()
+                .map(|it| below(it).0 - it.old_start.0)
+                .sum::<u64>()
+        };
+        let (records, all) = (count(|it| it.new_start), count(|it| it.end));
+        if records == 0 || !self.confirmation.is_needed(self.remote.json) {
+            return Ok(());
+        }
+        eprintln!(
+            "Up to {records} records of {all} in {} partition(s) would be deleted.",
+            changes.len()
+        );
+        ask(&format!("Trim topic {}?", self.name))
+    }
+
     /// Refuses what the brokers would, so that a preview does not promise it.
     async fn check_topic(&self, client: &Client) -> Result<(), CliError> {
         let name = &self.name;
@@ -72,14 +95,20 @@ impl Trim {
                 "topic '{name}' is internal, and only the brokers delete its records"
             )));
         }
-        let settings = client.describe_topic(name).await?.settings;
-        if settings
+        let topic = client.describe_topic(name).await?;
+        if topic
+            .settings
             .iter()
             .any(|it| it.key == "cleanup.policy" && it.value == "compact")
         {
             return Err(CliError::failed(format!(
                 "topic '{name}' is only compacted; delete its keys with tombstones, or add delete to its cleanup.policy"
             )));
+        }
+        if is_protected(&topic) {
+            eprintln!(
+                "note: topic '{name}' has deletion.protection, which keeps the topic but not its records"
+            );
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! The settings that all brokers of a cluster must use alike: the rows that are marked `agreed`.
 //!
-//! Each is a number of which the largest wins, at a position in the profile that a broker reports to the controller.
+//! Each is a number at a position in the profile that a broker reports to the controller, which [combines](combine) them.
 //! Positions are part of the protocol: never change one, and give a new row the next after the last [`Extra`].
 
 use std::sync::LazyLock;
@@ -8,6 +8,7 @@ use std::sync::LazyLock;
 use super::compaction::POLICY;
 use super::topic::{Ranking, TOPIC_KEYS, TopicKey};
 use super::{BrokerSettings, KEYS, TopicConfig, TopicValues};
+use crate::canary::Mutant;
 
 /// In the order of their positions.
 pub(crate) static RULES: LazyLock<Vec<Rule>> =
@@ -37,6 +38,21 @@ pub(crate) static EXTRAS: LazyLock<Vec<Extra>> = LazyLock::new(|| {
 /// The rule for the default of a topic setting.
 pub(crate) fn rule(key: &str) -> Option<Rule> {
     topic_rules().find(|rule| rule.key == key)
+}
+
+/// The rank that applies among these: it keeps every record that any of them keeps. That is the largest, except for the
+/// cleanup policy. Retention and compaction delete different records, so each runs only if all ranks have it.
+pub(crate) fn combine(key: &str, ranks: impl IntoIterator<Item = u64>) -> Option<u64> {
+    let is_set = key == POLICY && !Mutant::CompactOutranksDelete.is_on();
+    ranks
+        .into_iter()
+        .reduce(|all, rank| if is_set { all | rank } else { all.max(rank) })
+}
+
+/// The least rank that `other` must be combined with to keep all that `rank` keeps; `None` if it does so alone.
+pub(crate) fn excess(key: &str, rank: u64, other: u64) -> Option<u64> {
+    let excess = if key == POLICY { rank & !other } else { rank };
+    (combine(key, [rank, other]) != Some(other)).then_some(excess)
 }
 
 fn topic_rules() -> impl Iterator<Item = Rule> {

@@ -38,6 +38,10 @@ impl Candidate {
             ValueSource::Static(it) => (Origin::Broker, format!("static on broker {}", it.node)),
             ValueSource::Broker(it) => (Origin::DynamicBroker, format!("broker {}", it.node)),
             ValueSource::Kept(it) => (Origin::Broker, format!("kept from broker {}", it.node)),
+            ValueSource::Disputed(it) => (
+                Origin::Broker,
+                format!("brokers differ, compact on broker {}", it.node),
+            ),
             ValueSource::ReplicationFactor => (Origin::Default, "replication factor".to_owned()),
             ValueSource::Journal => (Origin::Broker, "smallest journal".to_owned()),
             ValueSource::InternalTopic => (Origin::Default, "built in".to_owned()),

@@ -1,21 +1,14 @@
 //! What a change of settings would do, worked out from what the brokers describe.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::agreement::{self, Rule};
-use super::goal::MIN_ISR;
+use super::compaction::POLICY;
+use super::deletion::Tightening;
+use super::goal::{DEFAULT_FACTOR, MIN_ISR};
 use super::live::{self, Overrides};
 use super::topic::{InertKey, TopicKey};
-use super::{BrokerSettings, Key, TopicConfig, TopicOptions, TopicSettings, units};
-
-/// The topic settings that decide which records are deleted.
-pub(crate) const DELETING: [&str; 5] = [
-    "retention.ms",
-    "retention.bytes",
-    "cleanup.policy",
-    "min.compaction.lag.ms",
-    "delete.retention.ms",
-];
+use super::{BrokerSettings, Key, TopicConfig, units};
 
 /// The name of the topic setting that a broker setting is the default of, or else its own.
 pub(crate) fn meaning(name: &str) -> &str {
@@ -94,7 +87,7 @@ impl BrokerLayers {
 }
 
 fn agreed(brokers: &[BrokerLayers], rule: &Rule) -> u64 {
-    brokers.iter().map(|broker| broker.rank(rule)).max().unwrap_or(0)
+    agreement::combine(rule.key, brokers.iter().map(|broker| broker.rank(rule))).unwrap_or(0)
 }
 
 /// A user's topic, with the values that apply to it.
@@ -106,44 +99,6 @@ pub(crate) struct TopicView {
     pub(crate) chosen: BTreeSet<String>,
     /// For chosen settings, the prevailing default of another broker, which may be down or gone.
     pub(crate) fallbacks: Overrides,
-}
-
-/// The limits of a topic that a change tightens.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Tightening {
-    pub(crate) topic: String,
-    pub(crate) retention_ms: Option<u64>,
-    pub(crate) retention_bytes: Option<u64>,
-    /// Compaction may remove records or tombstones that it had to keep.
-    pub(crate) compacts: bool,
-}
-
-impl Tightening {
-    fn between(before: &TopicView, after: &TopicView) -> Option<Tightening> {
-        let limits = |topic: &TopicView| {
-            let pairs = DELETING
-                .into_iter()
-                .filter_map(|key| Some((key, &**topic.values.get(key)?)));
-            let config = TopicConfig::new(pairs).ok()?;
-            Some((
-                config.log(&config.over(&TopicSettings::default()), TopicOptions::built_in()),
-                config.compaction(*TopicOptions::built_in()),
-            ))
-        };
-        let ((old, old_policy), (new, new_policy)) = (limits(before)?, limits(after)?);
-        let lower = |old: Option<u64>, new: Option<u64>| new.filter(|new| old.is_none_or(|old| *new < old));
-        let it = Tightening {
-            topic: before.name.clone(),
-            retention_ms: lower(old.retention_ms, new.retention_ms),
-            retention_bytes: lower(old.retention_bytes, new.retention_bytes),
-            compacts: new_policy.is_some_and(|new| {
-                old_policy.is_none_or(|old| {
-                    new.min_lag_ms < old.min_lag_ms || new.delete_retention_ms < old.delete_retention_ms
-                })
-            }),
-        };
-        (it.retention_ms.is_some() || it.retention_bytes.is_some() || it.compacts).then_some(it)
-    }
 }
 
 /// The value that applies before and after; `None` is a default that is not a constant.
@@ -159,7 +114,8 @@ pub(crate) struct Forecast {
     pub(crate) changes: Vec<ValueChange>,
     /// Where the effect is not what the command suggests.
     pub(crate) notes: Vec<String>,
-    pub(crate) tightenings: Vec<Tightening>,
+    /// By topic.
+    pub(crate) tightenings: BTreeMap<String, Tightening>,
 }
 
 impl Forecast {
@@ -197,7 +153,7 @@ impl Forecast {
             );
         }
         forecast.notes.extend(Forecast::of_new_topic(&edit.set).notes);
-        forecast.tightenings.extend(Tightening::between(topic, &after));
+        forecast.compare(topic, &after)?;
         Ok(forecast)
     }
 
@@ -228,12 +184,19 @@ impl Forecast {
             };
             let running = agreed(before, &rule);
             // Topics show the default of a broker that is down or gone. Only a value for the cluster replaces it.
-            let absent = followed_rank(topics, &rule).filter(|rank| *rank > running);
+            let absent =
+                followed_rank(topics, &rule).and_then(|rank| agreement::excess(setting, rank, running));
             let floor = absent.filter(|_| node.is_some() || !edit.sets(setting));
-            let new = agreed(&after, &rule).max(floor.unwrap_or(0));
+            let with = |rank: u64, other: Option<u64>| {
+                agreement::combine(setting, [rank, other.unwrap_or(rank)]).unwrap_or(rank)
+            };
+            let new = with(agreed(&after, &rule), floor);
             let name = Key::defaults_of(setting).next().map_or(setting, |key| key.name);
             let value = rule.show_rank(new);
-            if new != after[target].rank(&rule) {
+            let is_overruled = new != after[target].rank(&rule);
+            if is_overruled && setting == POLICY {
+                forecast.notes.push(format!("brokers differ in {name}, so topics use only what all have in common: '{value}'; set it for the cluster"));
+            } else if is_overruled {
                 forecast.notes.push(format!(
                     "topics use {name} = {}, because another broker's default prevails; `ringfence topics describe` names it",
                     units::readable(name, &value)
@@ -243,11 +206,11 @@ impl Forecast {
             for topic in changed.iter_mut().filter(|topic| !topic.chosen.contains(setting)) {
                 topic.values.insert(setting.to_owned(), value.clone());
             }
-            forecast.change(name, Some(rule.show_rank(absent.unwrap_or(running))), Some(value));
+            forecast.change(name, Some(rule.show_rank(with(running, absent))), Some(value));
         }
         edit.set
             .iter()
-            .for_each(|(key, _)| forecast.note_set(key, node, &after));
+            .for_each(|(key, value)| forecast.note_set(key, value, node, &after));
         let stored = if node.is_some() {
             &after[target].own
         } else {
@@ -258,11 +221,16 @@ impl Forecast {
                 .notes
                 .push(format!("{other} is stored too, and stays in effect"));
         }
-        let pairs = topics.iter().zip(&changed);
-        forecast.tightenings = pairs
-            .filter_map(|(old, new)| Tightening::between(old, new))
-            .collect();
+        for (old, new) in topics.iter().zip(&changed) {
+            forecast.compare(old, new)?;
+        }
         Ok(forecast)
+    }
+
+    fn compare(&mut self, before: &TopicView, after: &TopicView) -> Result<(), String> {
+        let found = Tightening::between(&before.values, &after.values).map_err(|error| error.to_string())?;
+        self.tightenings.extend(found.map(|it| (before.name.clone(), it)));
+        Ok(())
     }
 
     fn change(&mut self, key: &str, old: Option<String>, new: Option<String>) {
@@ -292,7 +260,13 @@ impl Forecast {
         ));
     }
 
-    fn note_set(&mut self, key: &str, node: Option<u32>, brokers: &[BrokerLayers]) {
+    fn note_set(&mut self, key: &str, value: &str, node: Option<u32>, brokers: &[BrokerLayers]) {
+        if key == DEFAULT_FACTOR && value.parse().is_ok_and(|factor: usize| factor > brokers.len()) {
+            self.notes.push(format!(
+                "{key}={value} needs as many brokers, and {} responded",
+                brokers.len()
+            ));
+        }
         if !live::is_live(key) {
             self.notes
                 .extend(node.map(|_| format!("{key} applies to all brokers")));
@@ -303,7 +277,7 @@ impl Forecast {
                 self.notes.push(format!(
                     "{key} applies only while broker {node} is the controller"
                 ));
-            } else if key == "num.partitions" && brokers.len() > 1 {
+            } else if ["num.partitions", DEFAULT_FACTOR].contains(&key) && brokers.len() > 1 {
                 self.notes
                     .push(format!("new topics get the largest {key} of any broker"));
             }
@@ -443,7 +417,7 @@ mod tests {
             let found =
                 Forecast::of_brokers(&edit(change), node, &brokers(cluster, own_of_2), &topics).unwrap();
             assert_eq!(
-                found.tightenings.first().map(|it| it.retention_ms),
+                found.tightenings.get("t").map(|it| it.retention_ms),
                 retention_ms.map(Some),
                 "{change}"
             );
@@ -451,6 +425,30 @@ mod tests {
             assert!(
                 note.map_or(notes.is_empty(), |note| notes.contains(note)),
                 "{change}: {notes}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_end_of_a_disagreement_on_the_policy_starts_a_deletion() {
+        const COMPACT: &str = "log.cleanup.policy=compact";
+        for (followed, own_of_2, change, node, expected) in [
+            ("delete", "", COMPACT, Some(2), None),
+            ("", COMPACT, COMPACT, Some(1), Some((None, true))),
+            ("", COMPACT, "log.cleanup.policy", Some(2), Some((Some(5), false))),
+            // The broker with the other policy is absent.
+            ("", "", "log.cleanup.policy=delete", Some(1), None),
+            ("", "", "log.cleanup.policy=delete", None, Some((Some(5), false))),
+        ] {
+            let topics = [topic(&format!("cleanup.policy={followed}"), "retention.ms=5")];
+            let found = Forecast::of_brokers(&edit(change), node, &brokers("", own_of_2), &topics).unwrap();
+            assert_eq!(
+                found
+                    .tightenings
+                    .get("t")
+                    .map(|it| (it.retention_ms, it.compacts)),
+                expected,
+                "{change} on {node:?}"
             );
         }
     }
@@ -483,7 +481,7 @@ mod tests {
                     .unwrap();
             let limits = found
                 .tightenings
-                .first()
+                .get("t")
                 .map(|it| (it.retention_ms, it.retention_bytes, it.compacts));
             assert_eq!(limits, expected, "{own}: {change}");
         }

@@ -11,6 +11,7 @@ mod broker;
 pub(crate) mod compaction;
 mod config;
 mod conflicts;
+pub(crate) mod deletion;
 pub(crate) mod describe;
 mod draft;
 mod environment;

@@ -343,6 +343,12 @@ fn an_unclean_election_is_a_persons_choice() {
     wait_until("nobody leads", || cluster.leader(p).is_none());
     cluster.restart(follower);
     let elect = ["elect", "--type", "unclean", "--topic", "risky"];
+    for command in [
+        "elect --type unclean --topic risky --confirm",
+        "topics alter risky --config unclean.leader.election.enable=true",
+    ] {
+        super::setting_effects::assert_asks(cluster.node(follower), command, "An unknown number of records");
+    }
     let asked = cluster.brokers[follower as usize - 1].cli(&elect, b"");
     assert!(
         cluster.leader(p).is_none(),

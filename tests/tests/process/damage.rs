@@ -106,6 +106,8 @@ fn a_flipped_bit_is_found_shown_given_up_and_passed() {
             "{told}"
         );
     }
+    let command = format!("repair orders --partition 0 --skip-range {range} --confirm");
+    super::setting_effects::assert_asks(&f.broker, &command, &format!("at most {} record(s)", to - from));
     run(&f.broker, &["consume", "orders"], 1);
     verify(&f.broker, 1);
     let told = String::from_utf8(repair(&range, &["--confirm"], 0).stdout).expect("text");

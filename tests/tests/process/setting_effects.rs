@@ -32,6 +32,38 @@ pub(super) fn on_terminal(broker: &Broker, command: &str, typed: &str) -> (i32, 
     )
 }
 
+/// Runs a command on a terminal, and declines.
+#[track_caller]
+pub(super) fn assert_asks(broker: &Broker, command: &str, words: &str) {
+    let (code, shown) = on_terminal(broker, command, "\n");
+    assert!(
+        code == 1 && shown.contains(words) && shown.contains("[y/N]"),
+        "{shown}"
+    );
+}
+
+#[test]
+fn trimming_and_deleting_a_topic_ask_on_a_terminal() {
+    let f = Fixture::with(|setup| setup.small());
+    let broker = &f.broker;
+    broker.run("topics create t --config deletion.protection=true", "");
+    broker.run("produce t", "a\nb\nc\nd\n");
+    for words in ["Up to 3 records of 4", "deletion.protection"] {
+        assert_asks(broker, "topics trim t --before 3 --execute", words);
+    }
+    let (code, refusal) = on_terminal(broker, "topics delete t", "");
+    assert!(code == 1 && refusal.contains("is protected"), "{refusal}");
+    broker.run("topics alter t --config deletion.protection=false", "");
+    assert_asks(broker, "topics delete t", "Up to 4 records");
+    assert_eq!(
+        on_terminal(broker, "topics trim t --before 1 --execute --yes", "").0,
+        0
+    );
+    assert_eq!(broker.run("consume t", ""), "b\nc\nd\n");
+    assert_eq!(on_terminal(broker, "topics delete t", "y\n").0, 0);
+    assert_eq!(on_terminal(broker, "topics delete t --if-exists", "").0, 0);
+}
+
 #[test]
 fn a_change_that_deletes_records_is_shown_and_confirmed() {
     let f = Fixture::with(|setup| {

@@ -9,8 +9,9 @@ use crate::protocol::kafka::topics::{
     AlterConfigsResponse, ConfigResource, DescribeConfigsRequest, DescribeConfigsResponse,
     IncrementalAlterConfigsRequest, ResourceToAlter, SettingChange, SettingDescribed,
 };
+use crate::settings::deletion::deleting_keys;
 use crate::settings::describe::{Origin, remark};
-use crate::settings::forecast::{BrokerLayers, DELETING, Edit, TopicView, meaning};
+use crate::settings::forecast::{BrokerLayers, Edit, TopicView, meaning};
 
 /// Kafka's numbers for the operations.
 const SET: i8 = 0;
@@ -193,8 +194,8 @@ impl Endpoint {
         let keys = edit
             .keys()
             .map(meaning)
-            .chain(DELETING)
             .map(str::to_owned)
+            .chain(deleting_keys().map(str::to_owned))
             .collect();
         let resources = Vec::from_iter(topics.iter().map(|topic| Resource::Topic(&topic.name)));
         let described = self.describe(&resources, Some(keys)).await?;

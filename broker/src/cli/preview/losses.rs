@@ -1,33 +1,102 @@
-//! Estimates how much of each topic lies beyond tightened limits.
+//! Counts the records of each topic that a change would delete.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use ringfence_engine::types::{PartitionId, TopicId};
+use ringfence_engine::types::PartitionId;
 use serde::Serialize;
 
 use crate::cli::cluster::REQUEST_TIMEOUT;
 use crate::cli::output::CliError;
-use crate::client::{Client, Lookups};
-use crate::core::tier::Usage;
-use crate::protocol::native::ClusterInfo;
-use crate::settings::forecast::Tightening;
+use crate::client::{Client, ClientError, ClusterView, Lookups};
+use crate::core::tier::{EARLIEST_LOCAL, Usage};
+use crate::protocol::native::PartitionStatus;
+use crate::settings::deletion::Tightening;
 
 /// A partition that has not been searched by then counts in full.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_LOOKUPS: usize = 64;
+/// Records that arrive during the search are not dated further ahead than this.
+const FUTURE_MS: i64 = 60_000;
 
 /// What one topic may lose. Records are counted by their offsets, and bytes for one replica.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Loss {
     pub(super) topic: String,
+    /// An estimate where it is below `at_most`.
     pub(super) records: u64,
+    pub(super) at_most: u64,
     pub(super) of_records: u64,
     pub(super) bytes: u64,
     /// All records are counted, because only the cleaner knows which of them are superseded.
-    pub(super) by_compaction: bool,
-    /// Their size is unknown.
-    pub(super) offline_partitions: u32,
+    by_compaction: bool,
+    pub(super) causes: BTreeSet<&'static str>,
+    /// No count includes these. They are offline, or their leader cannot tell what the bucket holds.
+    pub(super) unknown_partitions: u32,
+    offline_partitions: u32,
+}
+
+/// A partition as its leader reports it.
+#[derive(Debug, Clone, Copy, Default)]
+struct Log {
+    start: u64,
+    records: u64,
+    bytes: u64,
+    /// Above `bytes` where that is an estimate.
+    max_bytes: u64,
+}
+
+impl Log {
+    fn of(view: &ClusterView, status: &PartitionStatus) -> Option<Log> {
+        // Only the leader knows of the records in the bucket.
+        let leader = view
+            .replica(status.partition, status.leader?)
+            .filter(|it| it.leader == status.leader)?;
+        let bytes = view.bytes(
+            status.partition,
+            &Vec::from_iter(status.replicas.iter().map(|node| node.0)),
+        );
+        let start = leader.log_start?.0;
+        Some(Log {
+            start,
+            records: leader.log_end?.0.saturating_sub(start),
+            bytes,
+            max_bytes: bytes,
+        })
+    }
+
+    /// Brokers report the bytes in the bucket only for a whole topic, and with a delay.
+    fn with_bucket(self, usage: Usage, topic_records: u64) -> Log {
+        let is_measured = usage.remote_bytes > 0 && usage.failing_partitions == 0;
+        Log {
+            bytes: share(
+                usage.remote_bytes + usage.upload_lag_bytes,
+                self.records,
+                topic_records,
+            )
+            .max(self.bytes),
+            max_bytes: if is_measured {
+                self.bytes + usage.remote_bytes + usage.upload_lag_bytes
+            } else {
+                u64::MAX
+            },
+            ..self
+        }
+    }
+
+    /// All records if the offset is unknown.
+    fn records_below(self, offset: Option<u64>) -> u64 {
+        offset.map_or(self.records, |it| it.saturating_sub(self.start).min(self.records))
+    }
+}
+
+/// The offsets that were looked up in a partition.
+#[derive(Debug, Clone, Copy, Default)]
+struct Found {
+    first_retained: Option<u64>,
+    /// Such records expire by the time of their arrival, which no request tells.
+    has_future_records: bool,
+    first_local: Option<u64>,
 }
 
 /// `part` in `whole` of `amount`, rounded up.
@@ -35,104 +104,169 @@ fn share(amount: u64, part: u64, whole: u64) -> u64 {
     (u128::from(amount) * u128::from(part)).div_ceil(whole.max(1).into()) as u64
 }
 
-pub(super) async fn estimate(client: &Client, tightenings: &[Tightening]) -> Result<Vec<Loss>, CliError> {
-    if tightenings.is_empty() {
+/// Each cause that applies to a partition, with the estimate and the upper bound of the records that it deletes.
+fn causes(
+    change: &Tightening,
+    is_offline: bool,
+    log: Log,
+    found: Found,
+) -> impl Iterator<Item = (&'static str, u64, u64)> + use<> {
+    let Tightening {
+        retention_ms,
+        retention_bytes,
+        compacts,
+        empties_bucket,
+        elects_unclean,
+        deletes_topic,
+        is_tiered: _,
+    } = *change;
+    let (all, expired, remote) = (
+        log.records,
+        log.records_below(found.first_retained),
+        log.records_below(found.first_local),
+    );
+    // Records differ in size, so nearly all of them may lie in the excess.
+    let by_size = |limit: u64| {
+        let excess = share(all, log.bytes.saturating_sub(limit), log.bytes);
+        ("retention", excess, if log.max_bytes > limit { all } else { 0 })
+    };
+    [
+        retention_ms.map(|_| {
+            (
+                "retention",
+                expired,
+                if found.has_future_records { all } else { expired },
+            )
+        }),
+        retention_bytes.map(by_size),
+        compacts.then_some(("compaction", all, all)),
+        empties_bucket.then_some(("end of tiering", remote, remote)),
+        (elects_unclean && is_offline).then_some(("unclean election", all, all)),
+        deletes_topic.then_some(("topic deletion", all, all)),
+    ]
+    .into_iter()
+    .flatten()
+}
+
+impl Loss {
+    fn add(&mut self, change: &Tightening, status: &PartitionStatus, log: Option<Log>, found: Found) {
+        let (is_offline, known) = (status.leader.is_none(), log.unwrap_or_default());
+        let (mut records, mut at_most, mut is_affected) = (0, 0, false);
+        for (cause, estimate, bound) in causes(change, is_offline, known, found) {
+            (records, at_most, is_affected) = (records.max(estimate), at_most.max(bound), true);
+            self.causes.extend((bound > 0 || log.is_none()).then_some(cause));
+        }
+        self.records += records;
+        self.at_most += at_most;
+        self.of_records += known.records;
+        self.bytes += share(known.bytes, records, known.records);
+        self.unknown_partitions += u32::from(is_affected && log.is_none());
+        self.offline_partitions += u32::from(is_offline);
+    }
+}
+
+/// The topics that may lose records. `changes` are by topic.
+pub(super) async fn estimate(
+    client: &Client,
+    changes: &BTreeMap<String, Tightening>,
+) -> Result<Vec<Loss>, CliError> {
+    if changes.is_empty() {
         return Ok(Vec::new());
     }
-    let names = Vec::from_iter(tightenings.iter().map(|it| it.topic.clone()));
-    client.refresh_topology(0, &names).await?;
+    client
+        .refresh_topology(0, &Vec::from_iter(changes.keys().cloned()))
+        .await?;
     let view = client.look(REQUEST_TIMEOUT).await?;
-    let by_name = BTreeMap::from_iter(tightenings.iter().map(|it| (&it.topic, it)));
-    let by_id = BTreeMap::from_iter(
-        view.info
-            .topics
-            .iter()
-            .filter_map(|it| Some((it.id, *by_name.get(&it.name)?))),
-    );
-    let partitions = view
-        .info
-        .partitions
-        .iter()
-        .filter_map(|it| Some((it, *by_id.get(&it.partition.topic)?)));
-    let filled = partitions
-        .clone()
-        .filter(|(it, _)| it.leader.is_some() && it.log_start < it.log_end);
-    let kept = first_kept(
-        client,
-        filled.filter_map(|(it, limits)| Some((it.partition, limits.retention_ms?))),
-    )
-    .await;
-    let mut losses = BTreeMap::new();
-    let mut tiered = BTreeMap::new();
-    for (status, limits) in partitions {
-        let loss = losses.entry(&limits.topic).or_insert_with(|| Loss {
-            topic: limits.topic.clone(),
-            by_compaction: limits.compacts,
-            ..Loss::default()
-        });
-        let Some((start, end)) = status.log_start.zip(status.log_end) else {
-            loss.offline_partitions += 1;
-            continue;
-        };
-        let all = end.0.saturating_sub(start.0);
-        let bytes = view.bytes(
-            status.partition,
-            &Vec::from_iter(status.replicas.iter().map(|node| node.0)),
-        );
-        let topic = status.partition.topic;
-        let bytes = tiered
-            .entry(topic)
-            .or_insert_with(|| tiered_size(&view.info, topic))
-            .map_or(bytes, |(total, records)| share(total, all, records).max(bytes));
-        let expired = kept
-            .get(&status.partition)
-            .map_or(all, |first| first.saturating_sub(start.0).min(all));
-        let by_age = limits.retention_ms.map_or(0, |_| expired);
-        let by_size = limits
-            .retention_bytes
-            .map_or(0, |most| share(all, bytes.saturating_sub(most), bytes));
-        let records = if limits.compacts { all } else { by_age.max(by_size) };
-        loss.records += records;
-        loss.of_records += all;
-        loss.bytes += share(bytes, records, all);
+    let names = BTreeMap::from_iter(view.info.topics.iter().map(|it| (it.id, &it.name)));
+    let (mut topics, mut wanted) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+    for status in &view.info.partitions {
+        if let Some((name, change)) = names
+            .get(&status.partition.topic)
+            .and_then(|it| changes.get_key_value(*it))
+        {
+            let log = Log::of(&view, status);
+            wanted.extend(
+                log.filter(|it| it.records > 0)
+                    .map(|_| (status.partition, change)),
+            );
+            topics.entry(name).or_default().push((status, log));
+        }
     }
-    Ok(losses
-        .into_values()
-        .filter(|it| it.records > 0 || it.offline_partitions > 0)
-        .collect())
+    let (found, mut losses) = (search_all(client, wanted).await, Vec::new());
+    for (name, change) in changes {
+        let partitions = topics.get(name).ok_or_else(|| {
+            CliError::failed(format!(
+                "no broker reports the partitions of topic '{name}'; see `ringfence cluster`"
+            ))
+        })?;
+        let usage = change
+            .is_tiered
+            .then(|| Usage::of(&view.info, partitions[0].0.partition.topic).unwrap_or_default());
+        let records = partitions
+            .iter()
+            .filter_map(|(_, log)| log.map(|it| it.records))
+            .sum();
+        let mut loss = Loss {
+            topic: name.clone(),
+            by_compaction: change.compacts,
+            ..Loss::default()
+        };
+        for (status, log) in partitions {
+            let log = log.map(|log| usage.map_or(log, |usage| log.with_bucket(usage, records)));
+            loss.add(
+                change,
+                status,
+                log,
+                found.get(&status.partition).copied().unwrap_or_default(),
+            );
+        }
+        losses.extend((!loss.causes.is_empty()).then_some(loss));
+    }
+    Ok(losses)
 }
 
-/// The bytes and records of a tiered topic. Brokers do not report what each partition has in the bucket.
-fn tiered_size(info: &ClusterInfo, topic: TopicId) -> Option<(u64, u64)> {
-    let usage = Usage::of(info, topic)?;
-    let records = info
-        .partitions
-        .iter()
-        .filter(|it| it.partition.topic == topic)
-        .filter_map(|it| it.log_end?.0.checked_sub(it.log_start?.0));
-    Some((usage.remote_bytes + usage.upload_lag_bytes, records.sum()))
-}
-
-/// The first offset within the retention of each partition, if one is found.
-async fn first_kept(
+async fn search_all(
     client: &Client,
-    mut wanted: impl Iterator<Item = (PartitionId, u64)>,
-) -> BTreeMap<PartitionId, u64> {
+    wanted: Vec<(PartitionId, &Tightening)>,
+) -> BTreeMap<PartitionId, Found> {
+    let deadline = tokio::time::Instant::now() + LOOKUP_TIMEOUT;
+    let (mut wanted, mut lookups, mut found) = (wanted.into_iter(), Lookups::new(), BTreeMap::new());
+    loop {
+        let room = MAX_LOOKUPS - lookups.pending().len();
+        for (at, change) in wanted.by_ref().take(room) {
+            lookups.begin(
+                at,
+                search(client.clone(), at, change.retention_ms, change.empties_bucket),
+            );
+        }
+        match tokio::time::timeout_at(deadline, lookups.next()).await {
+            Ok(Some((at, result))) => found.extend(result.ok().map(|it| (at, it))),
+            Ok(None) | Err(_) => return found,
+        }
+    }
+}
+
+async fn search(
+    client: Client,
+    at: PartitionId,
+    retention_ms: Option<u64>,
+    empties_bucket: bool,
+) -> Result<Found, ClientError> {
     let now_ms = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default()
         .as_millis() as u64;
-    let deadline = tokio::time::Instant::now() + LOOKUP_TIMEOUT;
-    let (mut lookups, mut found) = (Lookups::new(), BTreeMap::new());
-    loop {
-        let room = MAX_LOOKUPS - lookups.pending().len();
-        for (at, retention_ms) in wanted.by_ref().take(room) {
-            let (client, since) = (client.clone(), now_ms.saturating_sub(retention_ms).cast_signed());
-            lookups.begin(at, async move { client.offset_for(at, since).await });
-        }
-        match tokio::time::timeout_at(deadline, lookups.next()).await {
-            Ok(Some((at, result))) => found.extend(result.ok().flatten().map(|offset| (at, offset.0))),
-            Ok(None) | Err(_) => return found,
-        }
+    let mut found = Found::default();
+    if let Some(retention_ms) = retention_ms {
+        let since = now_ms.saturating_sub(retention_ms).cast_signed();
+        found.first_retained = client.offset_for(at, since).await?.map(|it| it.0);
+        found.has_future_records = client
+            .offset_for(at, now_ms.cast_signed() + FUTURE_MS)
+            .await?
+            .is_some();
     }
+    if empties_bucket {
+        found.first_local = client.offset_for(at, EARLIEST_LOCAL).await?.map(|it| it.0);
+    }
+    Ok(found)
 }

@@ -1,19 +1,23 @@
-//! Shows what a change of settings would do, and on a terminal asks before one that deletes records.
+//! Shows what a change of settings or the deletion of a topic would do, and on a terminal asks before one that deletes records.
 
 mod described;
 mod losses;
 
-use std::io::{IsTerminal, stderr, stdin};
 use std::time::Duration;
 
 use clap::Args;
 use indicatif::HumanBytes;
 use serde_json::json;
 
+use super::confirmation::{Confirmation, ask};
 use super::groups::printable;
 use super::output::{self, CliError, Table};
-use crate::settings::forecast::{DELETING, Edit, Forecast, TopicView, meaning};
-use crate::settings::{is_internal_topic, live, units};
+use crate::client::Client;
+use crate::protocol::error::WireError;
+use crate::protocol::native::TopicDescription;
+use crate::settings::deletion::{Tightening, deleting_keys, limit_keys};
+use crate::settings::forecast::{Edit, Forecast, TopicView, meaning};
+use crate::settings::{is_internal_topic, live, tier, units};
 pub(super) use described::{Endpoint, Resource, source};
 use losses::Loss;
 
@@ -23,11 +27,10 @@ const NOTES_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Args)]
 pub(super) struct Preview {
     /// Show the old and new values and the records that would be deleted; change nothing
-    #[arg(long)]
+    #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
-    /// Do not ask before deleting records. Only a terminal is ever asked
-    #[arg(long, short = 'y', conflicts_with = "dry_run")]
-    yes: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
 }
 
 impl Preview {
@@ -45,11 +48,12 @@ impl Preview {
             endpoint.validate(resource, edit).await?;
             return Report::of(endpoint, resource, edit).await?.print(as_json);
         }
-        let may_delete = edit.keys().any(|key| DELETING.contains(&meaning(key)));
-        let notes = if may_delete && !self.yes && !as_json && stdin().is_terminal() && stderr().is_terminal()
-        {
+        let may_delete = edit
+            .keys()
+            .any(|key| deleting_keys().any(|it| it == meaning(key)));
+        let notes = if may_delete && self.confirmation.is_needed(as_json) {
             endpoint.validate(resource, edit).await?;
-            confirm(Report::of(endpoint, resource, edit).await)?
+            confirm(Report::of(endpoint, resource, edit).await, "Apply this change?")?
         } else {
             // The right to change settings does not include the right to read them.
             let forecast = tokio::time::timeout(NOTES_TIMEOUT, forecast(endpoint, resource, edit)).await;
@@ -61,12 +65,44 @@ impl Preview {
     }
 }
 
+/// Whether a topic has a flag set.
+fn has_flag(topic: &TopicDescription, key: &str) -> bool {
+    topic
+        .settings
+        .iter()
+        .any(|it| it.key == key && it.value == "true")
+}
+
+pub(super) fn is_protected(topic: &TopicDescription) -> bool {
+    has_flag(topic, "deletion.protection")
+}
+
+/// Shows what a topic holds and asks, unless it is empty or the brokers will refuse to delete it.
+pub(super) async fn confirm_deletion(client: &Client, name: &str) -> Result<(), CliError> {
+    let report = match client.describe_topic(name).await {
+        Ok(topic) if is_protected(&topic) => return Ok(()),
+        Err(error) if error.wire() == Some(WireError::UnknownTopicOrPartition) => return Ok(()),
+        Err(error) => Err(error.into()),
+        Ok(topic) => {
+            let mut forecast = Forecast::default();
+            let all = Tightening {
+                deletes_topic: true,
+                is_tiered: has_flag(&topic, tier::ENABLE),
+                ..Tightening::default()
+            };
+            forecast.tightenings.insert(topic.name, all);
+            Report::count(client, forecast).await
+        }
+    };
+    confirm(report, &format!("Delete topic {name}?")).map(drop)
+}
+
 /// The order of arguments must not decide whether records are deleted.
 fn check_unambiguous(edit: &Edit) -> Result<(), CliError> {
     for (key, value) in edit
         .set
         .iter()
-        .filter(|(key, _)| DELETING.contains(&meaning(key)))
+        .filter(|(key, _)| limit_keys().any(|it| it == meaning(key)))
     {
         if edit.unset.contains(key) || edit.set.iter().any(|other| other.0 == *key && other.1 != *value) {
             return Err(CliError::Usage(format!(
@@ -110,7 +146,7 @@ async fn forecast(endpoint: &Endpoint, resource: Resource<'_>, edit: &Edit) -> R
 }
 
 /// Asks unless it is known that no record would go. Returns the notes that were not shown.
-fn confirm(report: Result<Report, CliError>) -> Result<Vec<String>, CliError> {
+fn confirm(report: Result<Report, CliError>, question: &str) -> Result<Vec<String>, CliError> {
     match report {
         Ok(report) if report.losses.is_empty() => {
             eprint!("{}", report.changes());
@@ -122,12 +158,7 @@ fn confirm(report: Result<Report, CliError>) -> Result<Vec<String>, CliError> {
         }
         Err(other) => return Err(other),
     }
-    eprint!("Apply this change? [y/N] ");
-    let mut answer = String::new();
-    match stdin().read_line(&mut answer).is_ok() && matches!(&*answer.trim().to_lowercase(), "y" | "yes") {
-        true => Ok(Vec::new()),
-        false => Err(CliError::failed("nothing was changed; answer y, or pass --yes")),
-    }
+    ask(question).map(|()| Vec::new())
 }
 
 struct Report {
@@ -137,8 +168,11 @@ struct Report {
 
 impl Report {
     async fn of(endpoint: &Endpoint, resource: Resource<'_>, edit: &Edit) -> Result<Report, CliError> {
-        let forecast = forecast(endpoint, resource, edit).await?;
-        let losses = losses::estimate(&endpoint.client, &forecast.tightenings).await?;
+        Report::count(&endpoint.client, forecast(endpoint, resource, edit).await?).await
+    }
+
+    async fn count(client: &Client, forecast: Forecast) -> Result<Report, CliError> {
+        let losses = losses::estimate(client, &forecast.tightenings).await?;
         Ok(Report { forecast, losses })
     }
 
@@ -173,29 +207,37 @@ impl Report {
         }
         let mut table = Table::new(&["TOPIC", "RECORDS", "OF", "SIZE", "BY"]);
         for loss in &self.losses {
-            let cause = if loss.by_compaction {
-                "compaction"
-            } else {
-                "retention"
-            };
-            let cause = match loss.offline_partitions {
-                0 => cause.to_owned(),
-                count => format!("{cause}; {count} offline partition(s) not counted"),
-            };
-            let size = HumanBytes(loss.bytes).to_string();
-            table.row(vec![
-                loss.topic.clone(),
+            let counts = [
                 loss.records.to_string(),
                 loss.of_records.to_string(),
-                size,
-                cause,
-            ]);
+                HumanBytes(loss.bytes).to_string(),
+            ];
+            let [records, all, size] = counts.map(|count| match (loss.unknown_partitions, loss.of_records) {
+                (0, _) => count,
+                (_, 0) => "unknown".to_owned(),
+                _ => format!("{count} + unknown"),
+            });
+            let causes = Vec::from_iter(loss.causes.iter().copied()).join(", ");
+            table.row(vec![loss.topic.clone(), records, all, size, causes]);
         }
+        format!("{text}{}{}\n", table.text(), self.summary())
+    }
+
+    fn summary(&self) -> String {
         let total = |of: fn(&Loss) -> u64| self.losses.iter().map(of).sum::<u64>();
-        let (records, size) = (total(|it| it.records), HumanBytes(total(|it| it.bytes)));
-        format!(
-            "{text}{}Up to {records} records ({size}) would be deleted.\n",
-            table.text()
-        )
+        let (records, at_most, size) = (
+            total(|it| it.records),
+            total(|it| it.at_most),
+            HumanBytes(total(|it| it.bytes)),
+        );
+        match total(|it| it.unknown_partitions.into()) {
+            0 if records == at_most => format!("Up to {records} records ({size}) would be deleted."),
+            0 => format!(
+                "About {records} records ({size}) would be deleted. The exact number is unknown, and at most {at_most}."
+            ),
+            count => format!(
+                "An unknown number of records would be deleted: {count} partition(s) are offline or cannot read the bucket."
+            ),
+        }
     }
 }

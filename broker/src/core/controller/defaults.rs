@@ -5,10 +5,13 @@
 //! whose own default lost is sent the winner with each topic, as an inherited value. Profiles are stored, so a broker counts while it is down. When it
 //! leaves, its retention and durability are [kept](super::kept_defaults).
 //!
+//! Cleanup policies have no such order, so only what all of them have in common applies.
+//!
 //! Brokers of an early release report no profile, and keep their own defaults.
 
 use std::collections::BTreeMap;
 
+use ringfence_engine::batch::TimestampType;
 use serde::Serialize;
 
 use super::kept_defaults::{KEPT_DEFAULTS, Kept, KeptDefaults, kept_keys};
@@ -20,9 +23,9 @@ use crate::core::metadata::prevailing::PrevailingDefaults;
 use crate::core::metadata::records::encode;
 use crate::core::metadata::topic::Topic;
 use crate::core::wire::Profile;
-use crate::settings::agreement::{self, EXTRAS, Extra, RULES, Rule};
+use crate::settings::agreement::{self, EXTRAS, Extra, RULES, Rule, combine};
 use crate::settings::compaction::POLICY;
-use crate::settings::forecast::DELETING;
+use crate::settings::deletion::limit_keys;
 use crate::settings::goal::{DEFAULT_FACTOR, DEFAULT_REPLICAS, Factors, MIN_ISR, OFFSETS_FACTOR};
 use crate::settings::live::{LiveSettings, Scope};
 use crate::settings::min_isr::MinIsrDefault;
@@ -32,8 +35,21 @@ use crate::settings::{
 
 const DIFFERENT: &str = "brokers differ in a topic default, and all use this value; configure them alike";
 const PARTITIONS: &str = "num.partitions";
+const TIMESTAMP_TYPE: &str = "message.timestamp.type";
+
+fn policy_rank(policy: &str) -> Option<u64> {
+    agreement::rule(POLICY)?.rank_of(policy)
+}
 
 impl Profile {
+    /// A broker before 0.4.0 reports no cleanup policy, and has `delete`.
+    fn rank(&self, key: &str) -> Option<u64> {
+        match self.get(key) {
+            None if key == POLICY && self.get("delete.retention.ms").is_some() => policy_rank("delete"),
+            rank => rank,
+        }
+    }
+
     fn is_overruled(&self, rule: &Rule, agreed: &TopicValues) -> bool {
         self.get(rule.key).is_some_and(|own| own != rule.get(agreed))
     }
@@ -123,7 +139,7 @@ impl ClusterDefaults {
     pub(super) fn remove(&mut self, node: u32) -> bool {
         for key in kept_keys() {
             let own = self.ranks(key).filter(|(other, _)| *other == node);
-            if let Some(rank) = own.map(|(_, rank)| rank).max() {
+            if let Some(rank) = combine(key, own.map(|(_, rank)| rank)) {
                 let holder = Holder {
                     node,
                     over: self.of_cluster(key),
@@ -183,7 +199,7 @@ impl ClusterDefaults {
         let profile = self.profiles.get(&node).filter(|_| self.knows_sources(node));
         let ranks = kept_keys().filter_map(|key| {
             let own = profile?.get(key)?;
-            let rank = self.largest(key).filter(|rank| *rank != own)?;
+            let rank = self.prevailing(key).filter(|rank| *rank != own)?;
             Some((key.to_owned(), (rank, self.source(key, Some(rank)).holder()?)))
         });
         PrevailingDefaults {
@@ -202,8 +218,8 @@ impl ClusterDefaults {
             self.remove(*node);
         }
         for key in kept_keys() {
-            let (cluster, strongest) = (self.of_cluster(key), self.ranks(key).map(|(_, rank)| rank).max());
-            self.kept.release(key, cluster, strongest);
+            let cluster = self.of_cluster(key);
+            self.kept.release(key, cluster, self.of_members(key));
             if let Some((kept, rule)) = self.kept.get(key, cluster).zip(agreement::rule(key)) {
                 tracing::warn!(
                     setting = key,
@@ -215,6 +231,12 @@ impl ClusterDefaults {
         }
         self.is_settled = true;
         !gone.is_empty()
+    }
+
+    /// Records that topics rely on the agreed defaults.
+    pub(super) fn note_use(&mut self, has_topics: bool) {
+        self.kept.uses_append_time =
+            has_topics && self.agreed().timestamp_type == TimestampType::LogAppendTime;
     }
 
     /// The write that is due, if any. Its result goes to [`ClusterDefaults::on_written`].
@@ -243,12 +265,18 @@ impl ClusterDefaults {
     fn agree(&mut self) -> bool {
         let mut agreed = self.own.clone();
         for rule in RULES.iter() {
-            if let Some(largest) = self.largest(rule.key).filter(|rank| *rank > rule.get(&agreed)) {
-                rule.set(&mut agreed, largest);
+            if let Some(rank) = self.prevailing(rule.key).filter(|rank| *rank > rule.get(&agreed)) {
+                rule.set(&mut agreed, rank);
             }
         }
-        if let Some((rule, rank)) = agreement::rule(POLICY).zip(self.largest(POLICY)) {
-            rule.set(&mut agreed, rank);
+        // Here a larger rank of the controller's own does not win.
+        for key in [POLICY]
+            .into_iter()
+            .chain(self.kept.uses_append_time.then_some(TIMESTAMP_TYPE))
+        {
+            if let Some((rule, rank)) = agreement::rule(key).zip(self.prevailing(key)) {
+                rule.set(&mut agreed, rank);
+            }
         }
         self.is_settled = false;
         std::mem::replace(&mut self.agreed, agreed) != self.agreed
@@ -263,7 +291,7 @@ impl ClusterDefaults {
         let reported = self
             .profiles
             .iter()
-            .map(move |(node, profile)| (*node, profile.get(key)));
+            .map(move |(node, profile)| (*node, profile.rank(key)));
         let recorded = self.kept.ranks(key).map(|(node, rank)| (node, Some(rank)));
         reported.chain(recorded).filter_map(move |(node, rank)| {
             let stored = self.stored.get(&(Scope::Broker(node), key)).copied();
@@ -271,23 +299,39 @@ impl ClusterDefaults {
         })
     }
 
-    fn largest(&self, key: &'static str) -> Option<u64> {
+    fn of_members(&self, key: &'static str) -> Option<u64> {
+        let ranks = self.ranks(key).map(|(_, rank)| rank);
+        match key == TIMESTAMP_TYPE && self.kept.uses_append_time {
+            true => ranks.min(),
+            false => combine(key, ranks),
+        }
+    }
+
+    fn prevailing(&self, key: &'static str) -> Option<u64> {
         if Mutant::CleanupDefaultIsLocal.is_on() && key == POLICY {
             return None;
         }
         let kept = self.kept.get(key, self.of_cluster(key)).map(|kept| kept.rank);
-        self.ranks(key).map(|(_, rank)| rank).chain(kept).max()
+        combine(key, self.of_members(key).into_iter().chain(kept))
     }
 
     /// Where the agreed default of this rank comes from.
     fn source(&self, key: &'static str, rank: Option<u64>) -> ValueSource {
         let over = self.of_cluster(key);
         let member = self.ranks(key).find(|(_, own)| Some(*own) == rank);
-        let kept = self.kept.get(key, over).filter(|kept| Some(kept.rank) == rank);
+        let kept = self.kept.get(key, over).filter(|_| self.prevailing(key) == rank);
         match member.map(|(node, _)| Holder { node, over }) {
             _ if over == rank => ValueSource::Cluster,
             Some(it) if self.stored.contains_key(&(Scope::Broker(it.node), key)) => ValueSource::Broker(it),
             Some(it) => ValueSource::Static(it),
+            None if key == POLICY && self.of_members(key) == rank => {
+                let compacting = self
+                    .ranks(key)
+                    .find(|(_, own)| Some(*own) == policy_rank("compact"));
+                compacting.map_or(ValueSource::Default, |(node, _)| {
+                    ValueSource::Disputed(Holder { node, over })
+                })
+            }
             None => kept.map_or(ValueSource::Default, |kept| ValueSource::Kept(kept.holder)),
         }
     }
@@ -301,13 +345,7 @@ impl ClusterDefaults {
 
     /// The agreed value of one of the [`EXTRAS`], if this profile has another.
     fn overruling(&self, profile: &Profile, extra: &Extra) -> Option<String> {
-        // A broker before 0.4.0 has no such default, and would expire what the others keep.
-        let implied = || {
-            agreement::rule(extra.key)
-                .filter(|it| it.key == POLICY && profile.get("delete.retention.ms").is_some())?
-                .rank_of("delete")
-        };
-        let (own, agreed) = (profile.get(extra.key).or_else(implied)?, self.largest(extra.key)?);
+        let (own, agreed) = (profile.rank(extra.key)?, self.prevailing(extra.key)?);
         (own != agreed).then(|| extra.show(agreed))
     }
 
@@ -315,11 +353,11 @@ impl ClusterDefaults {
     /// default. A kept factor applies as far as there are `brokers`, so that a smaller cluster can still create topics.
     pub(super) fn factors(&self, own: u16, brokers: impl Fn() -> u16) -> Factors {
         let agreed = |key: &'static str| {
-            let members = self.ranks(key).map(|(_, rank)| rank).max().unwrap_or(0) as u16;
+            let members = self.of_members(key).unwrap_or(0) as u16;
             let replicas = if members == 0 { DEFAULT_REPLICAS } else { members };
             let kept = self
                 .kept
-                .get(key, None)
+                .get(key, self.of_cluster(key))
                 .map(|kept| brokers().min(kept.rank as u16));
             kept.filter(|kept| *kept > replicas).unwrap_or(members)
         };
@@ -331,11 +369,17 @@ impl ClusterDefaults {
 
     /// The same for `num.partitions`.
     pub(super) fn partitions(&self, own: u32) -> u32 {
-        own.max(self.largest(PARTITIONS).unwrap_or(0) as u32)
+        own.max(self.prevailing(PARTITIONS).unwrap_or(0) as u32)
     }
 
     /// Logs the brokers whose defaults are overruled.
     pub(super) fn warn_of_differences(&self) {
+        if let ValueSource::Disputed(holder) = self.source(POLICY, self.prevailing(POLICY)) {
+            tracing::warn!(
+                compact_on = holder.node,
+                "brokers differ in log.cleanup.policy, so topics without a policy of their own neither expire nor are compacted; choose one with `ringfence config set`"
+            );
+        }
         for (node, profile) in &self.profiles {
             for (setting, value) in EXTRAS
                 .iter()
@@ -376,7 +420,7 @@ impl ClusterDefaults {
         if self.knows_sources(node) {
             update.set_settings(config.overrides());
             update.inherited = config.inherited().clone().into_iter().collect();
-            let chosen = DELETING.into_iter().filter(|key| config.is_chosen(key));
+            let chosen = limit_keys().filter(|key| config.is_chosen(key));
             update.fallbacks = chosen
                 .filter_map(|key| Some((key.to_owned(), self.fallback(profile, key)?)))
                 .collect();
@@ -390,7 +434,7 @@ impl ClusterDefaults {
     /// The agreed default of a setting, if this profile has another.
     fn fallback(&self, profile: &Profile, key: &'static str) -> Option<Inherited> {
         let own = profile.get(key)?;
-        let rank = self.largest(key).filter(|rank| *rank != own)?;
+        let rank = self.prevailing(key).filter(|rank| *rank != own)?;
         Some(Inherited {
             value: agreement::rule(key)?.show_rank(rank),
             source: self.source(key, Some(rank)),
@@ -414,7 +458,11 @@ impl ClusterDefaults {
                 .overruling(profile, extra)
                 .filter(|_| !config.is_chosen(extra.key))
             {
-                config.inherit(extra.key, value, self.source(extra.key, self.largest(extra.key)));
+                config.inherit(
+                    extra.key,
+                    value,
+                    self.source(extra.key, self.prevailing(extra.key)),
+                );
             }
         }
         // The value in the topic's record is in force, whatever the default is by now.

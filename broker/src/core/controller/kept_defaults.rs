@@ -13,29 +13,25 @@ use serde::{Deserialize, Serialize};
 
 use crate::canary::Mutant;
 use crate::settings::Holder;
-use crate::settings::compaction::POLICY;
-use crate::settings::goal::{DEFAULT_FACTOR, OFFSETS_FACTOR};
+use crate::settings::agreement::{combine, excess};
+use crate::settings::deletion::limit_keys;
+use crate::settings::goal::{DEFAULT_FACTOR, MIN_ISR, OFFSETS_FACTOR};
 
 /// Key of [`KeptDefaults`].
 pub(super) const KEPT_DEFAULTS: &str = "defaults";
 
-/// The topic settings whose lower ranks can cost records.
-pub(super) const GUARDED: [&str; 8] = [
-    "retention.ms",
-    "retention.bytes",
-    "min.compaction.lag.ms",
-    "max.compaction.lag.ms",
-    "delete.retention.ms",
-    "min.insync.replicas",
+/// The settings whose lower ranks can cost records when brokers fail.
+const DURABILITY: [&str; 5] = [
+    MIN_ISR,
     "unclean.leader.election.enable",
     "durability",
+    DEFAULT_FACTOR,
+    OFFSETS_FACTOR,
 ];
 
 /// All settings that are kept.
 pub(super) fn kept_keys() -> impl Iterator<Item = &'static str> {
-    GUARDED
-        .into_iter()
-        .chain([POLICY, DEFAULT_FACTOR, OFFSETS_FACTOR])
+    limit_keys().chain(DURABILITY)
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,6 +54,10 @@ pub(super) struct KeptDefaults {
     /// What each broker reported last. Its own record has only what it reported when it started.
     members: BTreeMap<u32, Member>,
     kept: BTreeMap<String, Kept>,
+    /// Topics follow a default of `LogAppendTime`. It stays while any member has it, because by their producers' clocks
+    /// new records might expire at once.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) uses_append_time: bool,
 }
 
 impl KeptDefaults {
@@ -65,6 +65,7 @@ impl KeptDefaults {
     pub(super) fn load(&mut self, stored: KeptDefaults) {
         self.members.extend(stored.members);
         self.kept = stored.kept;
+        self.uses_append_time = stored.uses_append_time;
     }
 
     pub(super) fn members(&self) -> impl Iterator<Item = u32> {
@@ -108,11 +109,15 @@ impl KeptDefaults {
         self.kept.get(key).copied().filter(applies)
     }
 
-    pub(super) fn keep(&mut self, key: &str, kept: Kept) {
-        let is_stronger = self
-            .get(key, kept.holder.over)
-            .is_none_or(|known| known.rank < kept.rank);
-        if is_stronger && kept_keys().any(|other| other == key) && !Mutant::DefaultsLeaveWithBroker.is_on() {
+    pub(super) fn keep(&mut self, key: &str, mut kept: Kept) {
+        if let Some(known) = self.get(key, kept.holder.over) {
+            let Some(rank) = combine(key, [known.rank, kept.rank]).filter(|rank| *rank != known.rank) else {
+                return;
+            };
+            kept.is_recovered &= rank == kept.rank || known.is_recovered;
+            kept.rank = rank;
+        }
+        if kept_keys().any(|other| other == key) && !Mutant::DefaultsLeaveWithBroker.is_on() {
             self.kept.insert(key.to_owned(), kept);
         }
     }
@@ -122,9 +127,10 @@ impl KeptDefaults {
             .retain(|_, kept| !kept.is_recovered && !Mutant::LateCopyDropsKeptDefaults.is_on());
     }
 
-    /// Drops a value that the `cluster`'s stored default has replaced, or that the `strongest` member has too.
-    pub(super) fn release(&mut self, key: &str, cluster: Option<u64>, strongest: Option<u64>) {
-        match self.get(key, cluster).filter(|kept| Some(kept.rank) > strongest) {
+    /// Drops a value that the `cluster`'s stored default has replaced, or that adds nothing to that of the `members`.
+    pub(super) fn release(&mut self, key: &str, cluster: Option<u64>, members: Option<u64>) {
+        let adds = |kept: &Kept| members.is_none_or(|rank| excess(key, kept.rank, rank).is_some());
+        match self.get(key, cluster).filter(adds) {
             Some(mut kept) => {
                 kept.holder.over = cluster;
                 self.kept.insert(key.to_owned(), kept)

@@ -316,6 +316,7 @@ impl Controller {
         if may_weaken && self.defaults.settle(|node| self.brokers.get(node).is_some()) {
             self.refresh_topic_settings();
         }
+        self.defaults.note_use(!self.topics.is_empty());
         self.review_min_isr(may_weaken, out);
         if let Some(transaction) = self.defaults.poll_write() {
             self.writes.commit(transaction, Write::Defaults, out);

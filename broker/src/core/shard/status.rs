@@ -244,10 +244,10 @@ impl Shard {
             unclean: record.is_some_and(|record| record.unclean),
             adding: of_record(|record| &record.adding),
             removing: of_record(|record| &record.removing),
-            log_start: view.map(|view| {
-                state
-                    .visible_start(&self.tier, view.log_start)
-                    .unwrap_or(view.log_start)
+            // A leader speaks for the whole log, so its local start must not stand in for an unknown one.
+            log_start: view.and_then(|view| {
+                let local = leader.is_none().then_some(view.log_start);
+                state.visible_start(&self.tier, view.log_start).or(local)
             }),
             high_watermark: leader.map(|leader| leader.high_watermark()),
             durable_end: view.map(|view| view.durable_end),

@@ -38,6 +38,8 @@ pub(crate) enum ValueSource {
     Broker(Holder),
     /// The default of a broker that was removed or rebuilt.
     Kept(Holder),
+    /// What the cleanup policies of all brokers have in common. The holder is one that has `compact`.
+    Disputed(Holder),
     ReplicationFactor,
     /// The largest batch that every replica's journal takes.
     Journal,
@@ -59,7 +61,10 @@ pub(crate) struct Holder {
 impl ValueSource {
     pub(crate) fn holder(self) -> Option<Holder> {
         match self {
-            ValueSource::Static(it) | ValueSource::Broker(it) | ValueSource::Kept(it) => Some(it),
+            ValueSource::Static(it)
+            | ValueSource::Broker(it)
+            | ValueSource::Kept(it)
+            | ValueSource::Disputed(it) => Some(it),
             _ => None,
         }
     }

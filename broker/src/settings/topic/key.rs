@@ -1,6 +1,7 @@
 //! The row of a topic setting.
 
 use super::{TOPIC_KEYS, TopicValues};
+use crate::settings::deletion::Deletes;
 use crate::settings::key::ValueType;
 
 /// One setting of a topic.
@@ -9,6 +10,7 @@ pub(in crate::settings) struct TopicKey {
     pub(in crate::settings) name: &'static str,
     pub(in crate::settings) value_type: ValueType,
     pub(in crate::settings) default: &'static str,
+    pub(in crate::settings) deletes: Deletes,
     pub(in crate::settings) doc: &'static str,
     pub(in crate::settings) field: Field,
     /// A compaction setting. Its default is sent only for compacted topics, and it is described as it was stored.
@@ -67,6 +69,7 @@ pub(super) const fn key(
     name: &'static str,
     value_type: ValueType,
     default: &'static str,
+    deletes: Deletes,
     doc: &'static str,
     field: Field,
 ) -> TopicKey {
@@ -74,6 +77,7 @@ pub(super) const fn key(
         name,
         value_type,
         default,
+        deletes,
         doc,
         field,
         is_of_compaction: false,

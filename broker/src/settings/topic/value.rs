@@ -250,7 +250,7 @@ impl Show for Cleanup {
     }
 }
 
-/// `compact` ranks above `delete`, so that a broker without the setting expires no key's only record.
+/// A bit for each way of deleting that is off. These ranks have no order: see [`crate::settings::agreement::combine`].
 impl Rank for Cleanup {
     fn rank(&self) -> u64 {
         u64::from(!self.deletes) << 1 | u64::from(!self.compacts)

@@ -185,6 +185,23 @@ impl Cluster {
         }
     }
 
+    /// Runs for `duration`, of which the first half lets the settings and the metrics arrive.
+    pub(super) fn expect_no_compaction(&mut self, duration: u64) -> Result<(), Violation> {
+        let removed = |cluster: &Cluster| {
+            let processes = cluster.hosts.values().filter_map(|host| host.process.as_ref());
+            processes.map(|process| metric(process, REMOVED)).sum::<u64>()
+        };
+        self.run_for(duration / 2)?;
+        let before = removed(self);
+        self.run_for(duration / 2)?;
+        match removed(self).saturating_sub(before) {
+            0 => Ok(()),
+            count => Err(Violation(format!(
+                "{count} records are compacted away, though not all brokers have that policy"
+            ))),
+        }
+    }
+
     /// Waits until consumers have read each cleaned partition from its start.
     fn await_scans(&mut self) -> Result<(), Violation> {
         let (now, partitions) = (self.now, self.partitions());

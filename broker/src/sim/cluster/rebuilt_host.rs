@@ -93,12 +93,12 @@ pub(super) fn run_with_cleanup_policy(cluster: &mut Cluster, holder: u32) -> Res
     restart_with(cluster, "compact")?;
     leave_to_defaults(cluster, &["cleanup.policy"])?;
     cluster.alter(&[("retention.ms", "1000".to_owned())]);
-    cluster.run_for(3 * SECOND)?;
+    cluster.expect_no_compaction(3 * SECOND)?;
     cluster.crash(holder, Crash::Kill);
     cluster.wipe(holder);
     restart_with(cluster, "delete")?;
     cluster.control.kill();
-    cluster.run_for(3 * SECOND)
+    cluster.expect_no_compaction(3 * SECOND)
 }
 
 fn restart(cluster: &mut Cluster, node: u32, file: TopicSettings) -> Result<(), Violation> {

@@ -1,6 +1,7 @@
 //! Tiered storage on a single broker, with a directory as its bucket.
 
 mod cluster;
+mod previews;
 mod s3;
 
 use std::fs;

@@ -15,8 +15,19 @@ use crate::settings::goal::MIN_ISR;
 use crate::settings::live::Overrides;
 
 const WEAK: &str = "log.retention.ms=5 log.retention.bytes=5 log.durability=memory unclean.leader.election.enable=true \
-    log.cleaner.delete.retention.ms=5 log.cleaner.max.compaction.lag.ms=5";
+    log.cleaner.delete.retention.ms=5 log.cleaner.max.compaction.lag.ms=5 log.cleaner.min.cleanable.ratio=0.1";
 const STRONG: &str = "log.retention.ms=-1 min.insync.replicas=2 log.cleaner.min.compaction.lag.ms=9";
+const GUARDED: [&str; 9] = [
+    "retention.ms",
+    "retention.bytes",
+    "min.compaction.lag.ms",
+    "max.compaction.lag.ms",
+    "min.cleanable.dirty.ratio",
+    "delete.retention.ms",
+    MIN_ISR,
+    "unclean.leader.election.enable",
+    "durability",
+];
 
 fn given(text: &str) -> Overrides {
     let pairs = text.split_whitespace().map(|pair| pair.split_once('=').unwrap());
@@ -113,7 +124,7 @@ fn retention_and_durability_outlast_their_broker() {
         topic.assignment = assignment(&[&[1, 2]]);
         rig.response(Request::CreateTopic(topic));
         reload(&mut rig, 3, STRONG);
-        let all = |rig: &Rig| kept_defaults::GUARDED.map(|key| shown(rig, key));
+        let all = |rig: &Rig| GUARDED.map(|key| shown(rig, key));
         assert!(
             all(&rig).iter().all(|it| it.ends_with("static on broker 3")),
             "{:?}",
@@ -301,11 +312,68 @@ fn a_redirected_move_is_cancelled_to_its_origin_after_a_recovery() {
 }
 
 #[test]
-fn a_default_of_compact_prevails_and_outlives_its_broker() {
-    let mut rig = brokers("");
+fn one_command_lowers_the_default_factors() {
+    let high = "default.replication.factor=5 offsets.topic.replication.factor=5";
+    for is_forgotten in [false, true] {
+        let mut rig = brokers(&high.replace('5', "1"));
+        reload(&mut rig, 3, high);
+        match is_forgotten {
+            true => forget(&mut rig),
+            false => rig.settings.replication_factor = 5,
+        }
+        rig.take_over();
+        assert!(rig.controller.factors().default > 1);
+        store(&mut rig, &[(None, &high.replace('5', "1"))]);
+        let id = rig.create("t", 1, &[]);
+        assert_eq!(
+            (rig.record(id, 0).replicas.len(), rig.controller.factors().offsets),
+            (1, 1)
+        );
+    }
+}
+
+#[test]
+fn a_broker_with_another_policy_starts_no_deletion_when_it_comes_or_goes() {
+    let file = |policy| format!("log.cleanup.policy={policy}");
+    for (others, own, common) in [
+        ("delete", "compact", ""),
+        ("compact", "delete", ""),
+        ("compact,delete", "compact", "compact"),
+        ("compact,delete", "delete", "delete"),
+    ] {
+        let mut rig = brokers(&file(others));
+        rig.create_on("t", &[&[1, 2]]);
+        reload(&mut rig, 3, &file(own));
+        let source = match others {
+            "delete" => "brokers differ, compact on broker 3",
+            "compact" => "brokers differ, compact on broker 1",
+            _ => "static on broker 3",
+        };
+        assert_eq!(shown(&rig, "cleanup.policy"), format!("{common}, {source}"));
+        forget(&mut rig);
+        let kept = format!("{common}, kept from broker 3");
+        assert_eq!(shown(&rig, "cleanup.policy"), kept);
+        restore(&mut rig, Memory::default());
+        assert_eq!(shown(&rig, "cleanup.policy"), kept);
+        rig.run(80);
+        store(&mut rig, &[(None, &file(own))]);
+        assert_eq!(shown(&rig, "cleanup.policy"), format!("{own}, cluster"));
+    }
+}
+
+#[test]
+fn a_joining_broker_does_not_hand_retention_to_the_producers_clocks() {
+    let mut rig = brokers("log.message.timestamp.type=LogAppendTime");
     rig.create_on("t", &[&[1, 2]]);
-    reload(&mut rig, 3, "log.cleanup.policy=compact");
-    assert_eq!(shown(&rig, "cleanup.policy"), "compact, static on broker 3");
-    forget(&mut rig);
-    assert_eq!(shown(&rig, "cleanup.policy"), "compact, kept from broker 3");
+    start(&mut rig, 4, 4, "");
+    reload(&mut rig, 1, "");
+    rig.settings.defaults = TopicSettings::default();
+    rig.take_over();
+    assert_eq!(
+        shown(&rig, "message.timestamp.type"),
+        "LogAppendTime, static on broker 2"
+    );
+    (2..=3).for_each(|node| reload(&mut rig, node, ""));
+    reload(&mut rig, 4, "log.message.timestamp.type=LogAppendTime");
+    assert_eq!(shown(&rig, "message.timestamp.type"), "CreateTime, Default");
 }

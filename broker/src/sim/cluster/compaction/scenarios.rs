@@ -47,6 +47,7 @@ pub enum Compaction {
     /// A deposed leader resumes old memory, and writes other records at offsets that its successor has compacted.
     CompactedFork,
     /// Only one broker's `log.cleanup.policy` keeps retention away from the topic, and then that broker is rebuilt without it.
+    /// The other brokers' policy keeps compaction away.
     DefaultPolicy,
 }
 
