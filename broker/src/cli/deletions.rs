@@ -24,7 +24,7 @@ pub(super) async fn all(client: &Client) -> Vec<TopicDeletion> {
 
 /// What a deletion waits for.
 pub(super) fn state(deletion: &TopicDeletion) -> String {
-    let away = deletion.away.iter().map(|node| format!("{node} (away)"));
+    let away = deletion.away.iter().map(|node| format!("{node} (down)"));
     let at_it = deletion.deleting.iter().map(NodeId::to_string);
     let brokers: Vec<String> = away.chain(at_it).collect();
     format!("is being deleted, waits for {}", joined(&brokers))
@@ -80,7 +80,7 @@ mod tests {
         };
         assert_eq!(
             state(&deletion),
-            "is being deleted, waits for 3 (away),4 (away),1"
+            "is being deleted, waits for 3 (down),4 (down),1"
         );
         let object = object(&deletion);
         assert_eq!(object["deleting"]["away"], json!([3, 4]));

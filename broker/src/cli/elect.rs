@@ -227,7 +227,7 @@ impl Elect {
                 table.row(vec![
                     standing.partition.index.to_string(),
                     node.to_string(),
-                    if replica.is_live { "lives" } else { "away" }.to_owned(),
+                    if replica.is_live { "lives" } else { "down" }.to_owned(),
                     if replica.is_complete { "yes" } else { "no" }.to_owned(),
                     or_dash(replica.end),
                 ]);

@@ -87,7 +87,7 @@ fn a_deletion_waits_for_offline_brokers_but_not_for_forgotten_ones() {
     assert_eq!(told["id"], json!(new.to_string()));
     let text = run(&cluster, &["topics", "describe", "orders"], "");
     assert!(
-        text.contains("waits for 3 (away)") && text.contains(&old.to_string()),
+        text.contains("waits for 3 (down)") && text.contains(&old.to_string()),
         "{text}"
     );
     // Back again it sets the files aside, and removes them when their time has come.

@@ -129,7 +129,7 @@ impl fmt::Display for Progress {
 impl fmt::Display for Copying {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.is_live, self.ends) {
-            (false, _) => write!(f, "{} (away)", self.node),
+            (false, _) => write!(f, "{} (down)", self.node),
             (true, None) => write!(f, "{}", self.node),
             (true, Some((end, leaders))) => write!(f, "{} (at offset {end} of {leaders})", self.node),
         }
