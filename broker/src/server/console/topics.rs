@@ -1,7 +1,8 @@
 //! Topics, their partitions, and a partition's epoch timeline.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use ringfence_engine::types::{ShardId, TopicId};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -15,14 +16,48 @@ use crate::protocol::acl::{AclOperation, ResourceType};
 use crate::protocol::native::{NodeId, PartitionStatus};
 use crate::server::partition_state::{State, observed_state};
 
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Clone, Default, Serialize)]
 struct Summary<'a> {
+    #[serde(skip)]
+    id: TopicId,
     name: &'a str,
     partitions: u32,
     replicas: usize,
     records: u64,
     bytes: u64,
     unhealthy: u32,
+}
+
+impl Summary<'_> {
+    /// Counts the records in the bucket too, and those with a local copy once.
+    fn with_bucket(mut self, snapshot: &Snapshot) -> Self {
+        if let Some(tier) = Usage::of(&snapshot.look.info, self.id) {
+            self.bytes = self.bytes.max(tier.remote_bytes + tier.upload_lag_bytes);
+        }
+        self
+    }
+}
+
+/// Where the bucket fails. Shards report that by topic.
+struct BucketErrors(BTreeSet<(NodeId, ShardId, TopicId)>);
+
+impl BucketErrors {
+    fn of(snapshot: &Snapshot) -> BucketErrors {
+        let failing = snapshot.look.info.shards.iter().flat_map(|shard| {
+            let raised = shard.figures.iter().filter(|it| it.value > 0);
+            let topics =
+                raised.filter_map(|it| TopicId::parse(it.name.strip_prefix("tier_failing_partitions/")?));
+            topics.map(|topic| (shard.node, shard.shard, topic))
+        });
+        BucketErrors(failing.collect())
+    }
+
+    fn affect(&self, snapshot: &Snapshot, standing: &PartitionStatus) -> bool {
+        standing.leader.is_some_and(|node| {
+            let leader = snapshot.look.replica(standing.partition, node);
+            leader.is_some_and(|it| self.0.contains(&(node, it.shard, it.partition.topic)))
+        })
+    }
 }
 
 pub(super) fn ids(nodes: &[NodeId]) -> Vec<u32> {
@@ -39,10 +74,11 @@ fn bytes(snapshot: &Snapshot, standing: &PartitionStatus) -> u64 {
 
 pub(super) fn list(snapshot: &Snapshot, access: &Access, query: &Query) -> Result<Value, ApiError> {
     let mut topics: BTreeMap<&str, Summary<'_>> = BTreeMap::new();
+    let errors = BucketErrors::of(snapshot);
     for (name, standing) in snapshot.partitions() {
         let topic = topics.entry(name).or_default();
         let offsets = standing.high_watermark.zip(standing.log_start);
-        topic.name = name;
+        (topic.id, topic.name) = (standing.partition.topic, name);
         topic.partitions += 1;
         topic.replicas = topic
             .replicas
@@ -54,7 +90,8 @@ pub(super) fn list(snapshot: &Snapshot, access: &Access, query: &Query) -> Resul
                 standing,
                 &snapshot.look.live,
                 &snapshot.look.silent,
-            )) != Severity::Ok,
+            )) != Severity::Ok
+                || errors.affect(snapshot, standing),
         );
     }
     let mut topics: Vec<_> = topics
@@ -62,7 +99,8 @@ pub(super) fn list(snapshot: &Snapshot, access: &Access, query: &Query) -> Resul
         .filter(|topic| query.matches(topic.name) && access.sees(topic.name))
         .collect();
     topics.sort_by_key(|topic| topic.unhealthy == 0);
-    Ok(json!({"total": topics.len(), "topics": query.page(&topics)?.collect::<Vec<_>>()}))
+    let page = query.page(&topics)?.map(|it| it.clone().with_bucket(snapshot));
+    Ok(json!({"total": topics.len(), "topics": page.collect::<Vec<_>>()}))
 }
 
 pub(super) async fn get(
@@ -82,12 +120,14 @@ pub(super) async fn get(
         .collect();
     partitions.sort_by_key(|(state, standing)| (state.rank(), standing.partition.index));
     let stable = snapshot.stable_offsets(name).await;
+    let errors = BucketErrors::of(snapshot);
     let page: Vec<Value> = query
         .page(&partitions)?
         .map(|(state, standing)| {
             partition(
                 snapshot,
                 state,
+                &errors,
                 standing,
                 stable_offset(stable.as_deref(), name, standing),
             )
@@ -117,7 +157,19 @@ fn stable_offset(offsets: Option<&Positions>, topic: &str, standing: &PartitionS
     Some(stable.cast_unsigned().min(high_watermark))
 }
 
-fn partition(snapshot: &Snapshot, state: &State, standing: &PartitionStatus, stable: Option<u64>) -> Value {
+fn partition(
+    snapshot: &Snapshot,
+    state: &State,
+    errors: &BucketErrors,
+    standing: &PartitionStatus,
+    stable: Option<u64>,
+) -> Value {
+    let (severity, state) = match Severity::of(state) {
+        Severity::Ok if errors.affect(snapshot, standing) => {
+            (Severity::Warning, "bucket errors on its shard".to_owned())
+        }
+        severity => (severity, state.to_string()),
+    };
     json!({
         "partition": standing.partition.index,
         "leader": standing.leader.map(|node| node.0),
@@ -129,8 +181,8 @@ fn partition(snapshot: &Snapshot, state: &State, standing: &PartitionStatus, sta
         "high_watermark": standing.high_watermark.map(|offset| offset.0),
         "log_end": standing.log_end.map(|offset| offset.0),
         "bytes": bytes(snapshot, standing),
-        "severity": Severity::of(state),
-        "state": state.to_string(),
+        "severity": severity,
+        "state": state,
     })
 }
 

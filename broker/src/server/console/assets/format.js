@@ -65,3 +65,9 @@ export function range(start, end) {
   if (end <= start) return `empty at ${count(start)}`;
   return end - start === 1 ? count(start) : `${count(start)}–${count(end - 1)}`;
 }
+
+/** Whether an epoch has no records on the disk, but may have had some that were deleted or moved to the bucket.
+ * @param {{end: number}} epoch @param {{log_start: number}} log */
+export function hasLeftDisk({ end }, { log_start: start }) {
+  return start > 0 && end <= start;
+}

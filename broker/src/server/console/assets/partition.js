@@ -2,7 +2,7 @@
 
 import { get } from './api.js';
 import { find, h } from './dom.js';
-import { UNKNOWN, count, ids, range, time } from './format.js';
+import { UNKNOWN, count, hasLeftDisk, ids, range, time } from './format.js';
 import { recordViewer } from './records.js';
 import { href } from './route.js';
 import { timeline } from './timeline.js';
@@ -47,7 +47,8 @@ function events(data) {
 function epochList({ log, error }) {
   if (!log) return error;
   const list = h('ul', { class: 'chips' },
-    log.epochs.map(({ epoch, start, end }) => h('li', {}, h('b', {}, `${epoch}: `), range(start, end))));
+    log.epochs.map(({ epoch, start, end }) => h('li', {}, h('b', {}, `${epoch}: `),
+      start === end && hasLeftDisk({ end }, log) ? `no local records, up to ${count(end)}` : range(start, end))));
   return log.epochs.length <= EPOCHS_LISTED ? list : h('details', {}, h('summary', {}, `${count(log.epochs.length)} epochs`), list);
 }
 

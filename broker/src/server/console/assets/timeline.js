@@ -2,11 +2,11 @@
 
 import { Axis, placeLabels } from './axis.js';
 import { h, svg } from './dom.js';
-import { count, plural, range } from './format.js';
+import { count, hasLeftDisk, plural, range } from './format.js';
 
 /**
  * @typedef {import('./api.js').Log} Log @typedef {import('./api.js').Truncation} Truncation
- * @typedef {import('./api.js').Epoch & {older?: boolean}} Block an epoch, or all those before the ones shown
+ * @typedef {import('./api.js').Epoch & {older?: boolean, gone?: boolean}} Block an epoch, or all those before the ones shown
  * @typedef {import('./api.js').Replica & {blocks: Block[], truncations: Truncation[]}} Lane
  */
 
@@ -31,7 +31,7 @@ const colour = (epoch) => `epoch-${Math.abs(epoch) % COLOURS}`;
 /** @param {Log} log @param {number} oldest the first epoch with a block of its own @returns {Block[]} */
 function blocks(log, oldest) {
   const shown = log.epochs.filter(({ epoch, end }) => epoch >= oldest && end >= log.log_start)
-    .map((epoch) => ({ ...epoch, start: Math.max(epoch.start, log.log_start) }));
+    .map((epoch) => ({ ...epoch, start: Math.max(epoch.start, log.log_start), gone: hasLeftDisk(epoch, log) }));
   const end = shown[0]?.start ?? log.log_end;
   return end > log.log_start ? [{ epoch: -1, start: log.log_start, end, older: true }, ...shown] : shown;
 }
@@ -59,14 +59,15 @@ function significant(lanes) {
 }
 
 /** @param {Axis} axis @param {Block} block */
-function drawBlock(axis, { epoch, start, end, older }) {
+function drawBlock(axis, { epoch, start, end, older, gone }) {
   const { x, width } = axis.span(start, end, epoch);
   const name = older ? 'Older epochs' : `Epoch ${epoch}`;
   const short = older ? ['Older', '…'] : [`e${epoch}`, `${epoch}`];
-  const label = fitting(width, [`${name} · ${end > start ? plural(end - start, 'record') : 'empty'}`, name, ...short]);
+  const none = gone ? 'no local records' : 'empty';
+  const label = fitting(width, [`${name} · ${end > start ? plural(end - start, 'record') : none}`, name, ...short]);
   const kind = older ? 'older' : `${colour(epoch)}${end > start ? '' : ' vacant'}`;
   return svg('g', { class: `block ${kind}`, 'data-epoch': older ? null : epoch },
-    svg('title', {}, `${name}: ${range(start, end)}`),
+    svg('title', {}, `${name}: ${gone ? none : range(start, end)}`),
     svg('rect', { x: x + 0.5, width: Math.max(1, width - 1), height: BAR, rx: 4 }),
     svg('text', { x: x + width / 2, y: BAR / 2 + 4.5, 'text-anchor': 'middle' }, label));
 }
@@ -148,7 +149,7 @@ function legend(hasEmpty) {
     item('Durable end', svg('path', { class: 'durable', d: 'M9 2l-6 9h12z' })),
     item('Not committed yet', svg('rect', { class: 'uncommitted', y: 4, width: 18, height: 5 })),
     item('Truncated', svg('g', { class: 'removed' }, svg('rect', { x: 1, y: 1, width: 16, height: 10, fill: 'url(#hatch)' }))),
-    hasEmpty && item('Empty epoch', svg('g', { class: 'older vacant' }, svg('rect', { x: 1, y: 1, width: 16, height: 10 }))),
+    hasEmpty && item('Epoch without local records', svg('g', { class: 'older vacant' }, svg('rect', { x: 1, y: 1, width: 16, height: 10 }))),
     h('li', {}, 'The offset axis is not to scale'));
 }
 

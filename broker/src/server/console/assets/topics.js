@@ -83,7 +83,8 @@ export async function topicPage(route, signal) {
       ['Local', bytes(tier.local_bytes)],
       ['In the bucket', bytes(tier.remote_bytes)],
       ['Not uploaded yet', bytes(tier.upload_lag_bytes)],
-      ['Partitions with bucket errors', count(tier.failing_partitions)],
+      ['Partitions with bucket errors', tier.failing_partitions > 0
+        ? h('a', { href: href('') }, badge('warning', `${count(tier.failing_partitions)}, see the cause`)) : count(0)],
     ]),
     card('Consumers', groups),
     card('Partitions',
@@ -98,7 +99,7 @@ export async function topicPage(route, signal) {
         ...(partitions.some(lags) ? [LAST_STABLE] : []),
         ['High watermark', (row) => count(row.high_watermark), 'number'],
         ['Log end', (row) => count(row.log_end), 'number'],
-        ['Size', (row) => bytes(row.bytes), 'number'],
+        [tier ? 'Local size' : 'Size', (row) => bytes(row.bytes), 'number'],
       ]),
       pager(route, total)),
     card('Settings', table(settings, (setting) => setting.key, 'No settings to show.', [
