@@ -184,6 +184,12 @@ impl Restore {
         if existing.is_some() {
             topic.descriptor.check_owner(cluster)?;
         }
+        let (had, brokers) = (topic.descriptor.replication_factor, view.live.len());
+        if existing.is_none() && self.replication_factor.is_none() && usize::from(had) > brokers {
+            eprintln!(
+                "warning: {name} had {had} replicas, but gets {brokers}, and at most that {MIN_ISR}; start more brokers first, or raise both afterwards"
+            );
+        }
         if restores {
             // Before the old cluster loses the topic.
             client.check_topic(self.definition(view, topic, 0)).await?;
