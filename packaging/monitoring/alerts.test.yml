@@ -432,3 +432,16 @@ tests:
         exp_samples:
           - { labels: '{alertname="RingfenceBudgetNearlyFull", job="a", instance="1"}', value: 1 }
           - { labels: '{alertname="RingfenceBudgetRefusing", job="a", instance="1"}', value: 1 }
+
+  - name: brokers list problems, one of them only briefly
+    interval: 1m
+    input_series:
+      - { series: 'ringfence_problems{job="a", instance="1", subject="token_keys", severity="critical"}', values: 1x20 }
+      - { series: 'ringfence_problems{job="a", instance="2", subject="token_keys", severity="critical"}', values: 0x14 1 0x4 }
+      - { series: 'ringfence_problems{job="a", instance="3", subject="bucket", severity="warning"}', values: 1x20 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="RingfenceBrokerProblem", job="a", instance="1", subject="token_keys"}', value: 1 }
+          - { labels: '{alertname="RingfenceBucketFailing", job="a", instance="3"}', value: 1 }

@@ -240,7 +240,9 @@ groups:
           runbook_url: docs/reference/alerts.md#ringfencecompactionblocked
 
       - alert: RingfenceBucketFailing
-        expr: min_over_time(ringfence_remote_failing_partitions[1m]) > 0 or increase(ringfence_remote_errors_total[2m]) > 5
+        expr: >-
+          min_over_time(ringfence_remote_failing_partitions[1m]) > 0 or increase(ringfence_remote_errors_total[2m]) > 5
+          or sum without (subject, severity) (ringfence_problems{subject="bucket"}) > 0
         for: 5m
         labels:
           severity: warning
@@ -301,6 +303,14 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot load its changed certificate files'
           runbook_url: docs/reference/alerts.md#ringfencecertificatereloadfailed
+
+      # The metric supplies the severity. Rules above cover etcd and the bucket.
+      - alert: RingfenceBrokerProblem
+        expr: ringfence_problems{subject!~"etcd|bucket"} > 0
+        for: 5m
+        annotations:
+          summary: '{{ $labels.instance }} has a problem with its {{ $labels.subject }}'
+          runbook_url: docs/reference/alerts.md#ringfencebrokerproblem
 
       - alert: RingfenceBudgetNearlyFull
         expr: ringfence_budget_used_percent > 65

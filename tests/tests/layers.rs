@@ -63,6 +63,7 @@ const BROKER_CORE: Layers = Layers {
         "features",
         "drives",
         "space",
+        "health",
         "budget",
         "fault",
         "scenario",

@@ -1,9 +1,11 @@
 //! What is wrong with a broker. The commands and the console's pages all take it from here.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::fmt;
 
 use super::ClusterView;
+use crate::core::health::{Impact, Problem, Subject};
 use crate::core::metadata::slowness::SlowBroker;
 use crate::protocol::native::{ClusterInfo, NodeId, ShardStatus};
 
@@ -16,6 +18,8 @@ pub(crate) enum BrokerProblem {
     FailedDrive(u64),
     /// For another reason than a failed drive.
     RefusesWrites,
+    /// From its own list.
+    Listed(Subject, Impact),
     Slow(SlowBroker),
 }
 
@@ -26,6 +30,7 @@ impl fmt::Display for BrokerProblem {
             BrokerProblem::Unresponsive => f.write_str("does not respond"),
             BrokerProblem::FailedDrive(drive) => write!(f, "drive {drive} failed"),
             BrokerProblem::RefusesWrites => f.write_str("refuses writes"),
+            BrokerProblem::Listed(subject, _) => f.write_str(subject.summary()),
             BrokerProblem::Slow(slow) => write!(f, "slow {}", slow.part.name()),
         }
     }
@@ -33,6 +38,10 @@ impl fmt::Display for BrokerProblem {
 
 pub(crate) fn metric(shard: &ShardStatus, name: &str) -> Option<u64> {
     shard.figures.iter().find(|it| it.name == name).map(|it| it.value)
+}
+
+fn listed(shard: &ShardStatus) -> impl Iterator<Item = Problem> {
+    shard.figures.iter().filter_map(Problem::of_figure)
 }
 
 fn failed_drive(shard: &ShardStatus) -> Option<u64> {
@@ -67,6 +76,24 @@ impl ClusterView {
             .collect()
     }
 
+    /// The lists of problems of all brokers that responded.
+    pub(crate) fn listed_problems(&self) -> impl Iterator<Item = (NodeId, Problem)> {
+        self.info
+            .shards
+            .iter()
+            .flat_map(|shard| listed(shard).map(|it| (shard.node, it)))
+    }
+
+    /// Whether the broker's shards give this as their reason to refuse writes, which all releases report.
+    pub(crate) fn is_shown_by_shard(&self, node: NodeId, problem: &Problem) -> bool {
+        problem.subject == Subject::Drive
+            && self
+                .info
+                .shards
+                .iter()
+                .any(|it| it.node == node && !it.fenced.is_empty())
+    }
+
     /// The most severe first.
     pub(crate) fn broker_problems(&self, node: NodeId) -> Vec<BrokerProblem> {
         if self.info.brokers.iter().all(|it| it.node != node) {
@@ -78,6 +105,15 @@ impl ClusterView {
         problems.extend(drives.into_iter().map(BrokerProblem::FailedDrive));
         let refuses = shards().any(|it| !it.fenced.is_empty() && failed_drive(it).is_none());
         problems.extend(refuses.then_some(BrokerProblem::RefusesWrites));
+        // etcd is a problem of the whole cluster.
+        let is_own = |it: &Problem| it.subject != Subject::Etcd && !self.is_shown_by_shard(node, it);
+        let (mut own, mut seen) = (
+            Vec::from_iter(shards().flat_map(listed).filter(is_own)),
+            BTreeSet::new(),
+        );
+        own.sort_by_key(|it| Reverse(it.impact));
+        own.retain(|it| seen.insert(it.subject));
+        problems.extend(own.iter().map(|it| BrokerProblem::Listed(it.subject, it.impact)));
         problems.extend(
             self.slow_broker()
                 .filter(|it| it.node == node.0)

@@ -12,6 +12,7 @@ pub(crate) mod fault;
 pub(crate) mod features;
 pub(crate) mod frontend;
 pub(crate) mod group;
+pub(crate) mod health;
 pub(crate) mod in_doubt;
 #[cfg(any(test, feature = "sim"))]
 pub(crate) mod invariants;

@@ -5,7 +5,7 @@ mod console;
 pub(crate) mod control;
 pub(crate) mod datadir;
 pub(crate) mod http;
-mod oauth;
+pub(crate) mod oauth;
 pub(crate) mod partition_state;
 mod recovery;
 pub(crate) mod runtime;

@@ -7,7 +7,7 @@ use super::etcd::{EtcdTls, EtcdUser};
 use super::memory::MIN_REQUEST_MEMORY;
 use super::{
     BrokerSettings, Config, ConfigError, HostPort, KEYS, Key, Layer, MetadataChoice, Source, conflicts,
-    foreign, is_loopback, layering, listeners, security, units,
+    durability, foreign, is_loopback, layering, listeners, security, units,
 };
 
 impl Config {
@@ -146,6 +146,9 @@ impl Draft {
         match foreign::is_ignorable(name, value.trim()) {
             Ok(true) => {
                 self.history.ignore(name, value);
+                if durability::is_request(name) {
+                    self.config.given.insert(name.to_owned(), value.trim().to_owned());
+                }
                 Ok(())
             }
             Ok(false) => Err(ConfigError::UnknownKey {

@@ -14,6 +14,7 @@ mod conflicts;
 pub(crate) mod deletion;
 pub(crate) mod describe;
 mod draft;
+pub(crate) mod durability;
 mod environment;
 mod error;
 pub(crate) mod etcd;

@@ -319,6 +319,15 @@ impl Material {
             .min()
     }
 
+    /// Whether a certificate of the chain is in its last two weeks. A short-lived one must also be in the last tenth of its life.
+    pub(crate) fn expires_soon(&self) -> bool {
+        const NOTICE_SECONDS: u64 = 14 * 86_400;
+        self.chain.iter().filter_map(parse).any(|it| {
+            let [from, until] = [it.validity.not_before, it.validity.not_after].map(seconds);
+            until < UnixTime::now().as_secs() + NOTICE_SECONDS.min(until.saturating_sub(from) / 10)
+        })
+    }
+
     pub(crate) fn is_expired(&self) -> bool {
         self.expiry()
             .is_some_and(|expiry| expiry < UnixTime::now().as_secs())

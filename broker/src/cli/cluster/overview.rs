@@ -60,6 +60,8 @@ fn problems(look: &ClusterView, rows: &[Row<'_>]) -> String {
         };
         lines += &format!("{} partition(s) {what}\n", alike.len());
     }
+    lines += &text::shortfall(info);
+    lines += &text::listed_problems(look);
     lines += &text::metadata_problems(info);
     lines.extend(look.slow_broker().map(|slow| slow.describe() + "\n"));
     lines += &text::fenced_shards(info);

@@ -1,9 +1,13 @@
 //! The text output of `ringfence cluster`.
 
+use std::collections::BTreeMap;
+
 use super::super::followers;
 use super::super::output::{Table, or_dash};
 use super::{metric_total, names};
 use crate::client::ClusterView;
+use crate::client::broker_state::BrokerProblem;
+use crate::core::health::Subject;
 use crate::core::metadata::view::UNRECONCILED;
 use crate::core::text::joined;
 use crate::protocol::native::{ClusterInfo, NodeId, PartitionStatus, ShardStatus};
@@ -13,10 +17,12 @@ use crate::server::partition_state::{State, is_moving, is_under_replicated, obse
 pub(super) fn cluster(look: &ClusterView, figures: bool) -> String {
     let info = &look.info;
     let mut text = headline(info);
+    text += &listed_problems(look);
     text += &metadata_problems(info);
     text += &brokers(look);
     text.extend(look.slow_broker().map(|slow| slow.describe() + "\n"));
     text += &notices(info);
+    text += &shortfall(info);
     text += &followers::text(info);
     if figures {
         text += &shards(&info.shards);
@@ -54,10 +60,32 @@ pub(super) fn notices(info: &ClusterInfo) -> String {
             metric_total(info, "faults_fired").unwrap_or(0)
         );
     }
-    if let Some(short @ 1..) = metric_total(info, "partitions_below_default_factor") {
-        text += &format!(
+    text
+}
+
+pub(super) fn shortfall(info: &ClusterInfo) -> String {
+    match metric_total(info, "partitions_below_default_factor") {
+        Some(short @ 1..) => format!(
             "{short} partition(s) have fewer replicas than the default replication factor; replicas are added as brokers join\n"
-        );
+        ),
+        _ => String::new(),
+    }
+}
+
+/// A line for each cause in the brokers' lists of problems.
+pub(super) fn listed_problems(look: &ClusterView) -> String {
+    let mut brokers = BTreeMap::<_, Vec<NodeId>>::new();
+    for (node, problem) in look
+        .listed_problems()
+        .filter(|(node, it)| !look.is_shown_by_shard(*node, it))
+    {
+        brokers.entry(problem).or_default().push(node);
+    }
+    let has_blockers = brokers.keys().any(|it| it.subject == Subject::Etcd);
+    let mut text = Blocker::describe(|metric| !has_blockers && metric_total(&look.info, metric).is_some());
+    for (problem, mut nodes) in brokers {
+        nodes.sort_unstable();
+        text += &format!("broker {}: {problem}\n", joined(&nodes));
     }
     text
 }
@@ -73,9 +101,9 @@ pub(super) fn fenced_shards(info: &ClusterInfo) -> String {
     text
 }
 
-/// Lines about failover blockers, an etcd restore and offline partitions.
+/// Lines about an etcd restore and offline partitions.
 pub(super) fn metadata_problems(info: &ClusterInfo) -> String {
-    let mut text = Blocker::describe(|metric| metric_total(info, metric).is_some());
+    let mut text = String::new();
     let figures = info.shards.iter().flat_map(|shard| &shard.figures);
     let counts = figures
         .filter(|metric| metric.name == UNRECONCILED)
@@ -122,7 +150,12 @@ pub(super) fn brokers(look: &ClusterView) -> String {
     };
     for node in look.nodes() {
         let Some(broker) = info.brokers.iter().find(|it| it.node == node) else {
-            row(node, "-".to_owned(), "-".to_owned(), "away");
+            row(
+                node,
+                "-".to_owned(),
+                "-".to_owned(),
+                &BrokerProblem::Down.to_string(),
+            );
             continue;
         };
         let problems = look.broker_problem_names(node).join(", ");

@@ -6,6 +6,7 @@ use super::super::damage::{self, Named};
 use super::super::followers;
 use super::{metric_total, names};
 use crate::client::ClusterView;
+use crate::core::health::Problem;
 use crate::protocol::native::{BrokerInfo, Inspected, NodeId, PartitionStatus, ShardStatus};
 use crate::server::partition_state::{is_moving, is_under_replicated};
 
@@ -21,6 +22,7 @@ pub(super) fn cluster(look: &ClusterView, found: &[(Named, Inspected)]) -> Value
         "moving": partitions.iter().filter(|standing| is_moving(standing)).count(),
         "throttle": (info.throttle > 0).then_some(info.throttle),
         "followers": followers::objects(&info.shards),
+        "problems": look.listed_problems().map(|(node, it)| problem_object(node, &it)).collect::<Vec<_>>(),
         "damage": damage::objects(found),
         "fault_injection": {
             "enabled": metric_total(info, "fault_injection").is_some_and(|shards| shards > 0),
@@ -32,6 +34,15 @@ pub(super) fn cluster(look: &ClusterView, found: &[(Named, Inspected)]) -> Value
             .iter()
             .map(|standing| partition_object(standing, names.get(&standing.partition.topic).copied(), look))
             .collect::<Vec<_>>(),
+    })
+}
+
+fn problem_object(node: NodeId, problem: &Problem) -> Value {
+    json!({
+        "node": node.0,
+        "subject": problem.subject.label(),
+        "severity": problem.impact.severity(),
+        "cause": problem.to_string(),
     })
 }
 

@@ -9,6 +9,7 @@ use super::{REQUEST_TIMEOUT, names};
 use crate::cli::Remote;
 use crate::cli::output::{self, CliError, line};
 use crate::client::{Client, ClientError, ClusterView};
+use crate::core::health::Impact;
 use crate::core::metadata::unreached::UnreachedBrokers;
 use crate::protocol::native::{NodeId, PartitionStatus};
 use crate::server::http::Blocker;
@@ -142,6 +143,12 @@ fn broker_obstacle(view: &ClusterView, node: NodeId) -> Option<String> {
             "shard {} of broker {node}: {}",
             shard.shard, shard.fenced
         ));
+    }
+    if let Some((_, problem)) = view
+        .listed_problems()
+        .find(|(of, it)| *of == node && it.impact >= Impact::StopsRollout)
+    {
+        return Some(format!("broker {node}: {problem}"));
     }
     let blockers = Blocker::describe(|name| {
         shards()

@@ -5,6 +5,7 @@ mod bucket;
 mod cgroups;
 mod configuration;
 mod cpus;
+mod dependencies;
 mod devices;
 mod drives;
 mod host;
@@ -50,7 +51,7 @@ pub(super) struct Doctor {
     /// Also check a directory that the journal is to move to; it must exist
     #[arg(long, value_name = "DIR")]
     journal_dir: Option<PathBuf>,
-    /// Check the settings, directories, listeners, certificates and bucket of the broker with this configuration file
+    /// Check the settings, directories, listeners, certificates, etcd, bucket and token keys of the broker with this configuration file
     #[arg(long, value_name = "FILE", env = "RINGFENCE_CONFIG")]
     config: Option<PathBuf>,
     /// Check the cgroup limits and CPU affinity of this running broker instead of this command's own
@@ -90,11 +91,12 @@ impl Doctor {
         let config = checked(&mut findings, || configuration::read(self));
         findings.extend(self.examine_machine(&host, config.as_ref(), dirs));
         if let Some(config) = &config {
-            findings.extend(bucket::examine(&config.settings().tier));
-            findings
-                .extend(self.examine_security(config).unwrap_or_else(|error| {
-                    vec![finding("configuration", Verdict::Fail, error.to_string())]
-                }));
+            let certificates = Certificates::load(config);
+            findings.extend(dependencies::examine(config, certificates.as_ref().ok()));
+            match certificates {
+                Ok(certificates) => findings.extend(self.examine_security(config, &certificates)),
+                Err(error) => findings.push(finding("configuration", Verdict::Fail, error.to_string())),
+            }
         }
         if self.json {
             output::json(&findings.iter().map(object).collect::<Vec<_>>())?;
@@ -170,8 +172,7 @@ impl Doctor {
         findings
     }
 
-    fn examine_security(&self, config: &Config) -> Result<Vec<Finding>, Box<dyn std::error::Error>> {
-        let certificates = Certificates::load(config)?;
+    fn examine_security(&self, config: &Config, certificates: &Certificates) -> Vec<Finding> {
         let (verdict, found, fix) = match config.plaintext_warning() {
             _ if certificates.has_expired() => (
                 Verdict::Fail,
@@ -198,9 +199,7 @@ impl Doctor {
             fix,
             ..finding("exposure", Verdict::Warn, found)
         });
-        let expired = certificates.warnings().into_iter();
-        let expired = expired.map(|found| finding("certificate", Verdict::Warn, found));
-        Ok(summary.into_iter().chain(exposures).chain(expired).collect())
+        summary.into_iter().chain(exposures).collect()
     }
 }
 

@@ -35,8 +35,8 @@ use crate::core::replica::failed::FailedReplicas;
 use crate::core::wire::Update;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
-    ControllerEpoch, FailedReplica, NodeId, PartitionStatus, PartitionsDropped, Refusal, Response,
-    ShardStatus,
+    ControllerEpoch, FailedReplica, MetricValue, NodeId, PartitionStatus, PartitionsDropped, Refusal,
+    Response, ShardStatus,
 };
 use crate::settings::TRANSACTIONS_TOPIC;
 use crate::settings::goal::Factors;
@@ -108,8 +108,8 @@ pub(crate) struct AdminService<S> {
     /// The stored controller epoch and store revision that this data directory last followed.
     followed: FollowedRecord,
     copy: MetadataCopy,
-    /// Metrics that name why the cluster cannot fail over.
-    blockers: Vec<String>,
+    /// This broker's problems, as figures of its report.
+    problems: Vec<MetricValue>,
     /// Deleted replicas that the controller must be told of.
     dropped: Vec<PartitionsDropped>,
     suspects: FailedReplicas,
@@ -153,7 +153,7 @@ impl<S: MetadataStore> AdminService<S> {
             controller: None,
             followed: FollowedRecord::default(),
             copy: MetadataCopy::default(),
-            blockers: Vec::new(),
+            problems: Vec::new(),
             dropped: Vec::new(),
             suspects: FailedReplicas::default(),
             is_verified: false,
@@ -308,8 +308,8 @@ impl<S: MetadataStore> AdminService<S> {
         &self.copy
     }
 
-    pub(crate) fn set_blockers(&mut self, metrics: Vec<String>) {
-        self.blockers = metrics;
+    pub(crate) fn set_problems(&mut self, figures: Vec<MetricValue>) {
+        self.problems = figures;
     }
 
     /// Switches to cluster mode.

@@ -100,20 +100,16 @@ impl<S: MetadataStore> AdminService<S> {
         partitions.extend(self.elsewhere(&topics, &partitions));
         shards.sort_unstable_by_key(|standing| standing.shard);
         partitions.sort_unstable_by_key(|standing| standing.partition);
+        let mut problems = self.problems.clone();
         if let Some(records) = &self.records {
             partitions.retain(|standing| records.topic(standing.partition.topic).is_some());
-            let unreconciled = (UNRECONCILED.to_owned(), u64::from(records.unreconciled()));
-            let problems = self
-                .blockers
-                .iter()
-                .map(|name| (name.clone(), 1))
-                .chain([unreconciled]);
-            let metrics = problems
-                .filter(|(_, value)| *value > 0)
-                .map(|(name, value)| MetricValue { name, value });
-            if let Some(first) = shards.first_mut() {
-                first.figures.extend(metrics);
-            }
+            problems.extend((records.unreconciled() > 0).then(|| MetricValue {
+                name: UNRECONCILED.to_owned(),
+                value: records.unreconciled().into(),
+            }));
+        }
+        if let Some(first) = shards.first_mut() {
+            first.figures.extend(problems);
         }
         Response::ClusterInfo(ClusterInfo {
             cluster: self.node.cluster,

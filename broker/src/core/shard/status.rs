@@ -101,6 +101,7 @@ impl Shard {
         self.stats.journal_write_mean_us.set(mean / 1000);
         self.stats.journal_write_p99_us.set(p99 / 1000);
         self.recent_stages.update(now.mono, &self.stats.produce_stages);
+        self.stats.bucket.set_tier_problem(self.tier.problem(now));
         self.stats.publish_store(&self.store, &gauges);
         self.publish_disk_health(now);
     }

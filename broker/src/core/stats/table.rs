@@ -33,6 +33,7 @@ macro_rules! define_metrics {
             /// The name of each topic with replicas on this shard, and their bytes.
             pub(crate) topic_sizes: Mutex<Arc<BTreeMap<TopicId, (String, u64)>>>,
             pub(super) busiest_partitions: Mutex<Vec<crate::protocol::native::traffic::PartitionLoad>>,
+            pub(crate) bucket: crate::core::health::BucketHealth,
             pub(super) shortage: Mutex<Option<Shortage>>,
             pub(super) latencies: Mutex<crate::core::metadata::slowness::Latencies>,
         }

@@ -536,6 +536,25 @@ impl Tier {
         topics
     }
 
+    /// What fails at present, with the next step, for the broker's list of problems.
+    pub(crate) fn problem(&self, now: Now) -> Option<String> {
+        // Only clients repeat a read, so its failure counts for half a minute.
+        let earlier = Now {
+            mono: now.mono.saturating_sub(30_000_000_000),
+            ..now
+        };
+        let what = if self.logs.values().any(RemoteLog::has_failed)
+            || self.describers.values().any(Describer::has_failed)
+        {
+            "uploads to the bucket fail, so records stay on the disks"
+        } else if !self.download_failures.is_over(earlier) {
+            "records in the bucket cannot be read"
+        } else {
+            return None;
+        };
+        Some(format!("{what}; see the broker's log"))
+    }
+
     pub(crate) fn figures(&self) -> impl Iterator<Item = MetricValue> {
         self.by_topic()
             .into_iter()

@@ -5,6 +5,7 @@ use std::time::Duration;
 use std::{io, thread};
 
 use ringfence_engine::io::mailbox::Waker;
+use ringfence_engine::io::uring::now;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{OnceCell, watch};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
@@ -150,12 +151,24 @@ impl Shared {
         }
         // In a task of its own, so that a panic of the library becomes a result too.
         let mut request = tokio::spawn(Arc::clone(&self).execute(op));
+        let mut is_overdue = false;
         loop {
             if let Ok(result) = timeout(SLOW_AFTER, &mut request).await {
-                return self.respond(
-                    token,
-                    result.unwrap_or_else(|error| Err(TierError::Bucket(error.to_string()))),
-                );
+                let result = result.unwrap_or_else(|error| Err(TierError::Bucket(error.to_string())));
+                // Only the tier knows whether another error, such as a missing object, is a problem.
+                let error = result.as_ref().err().filter(|it| {
+                    matches!(
+                        it,
+                        TierError::Bucket(_) | TierError::Settings(_) | TierError::Unsuitable(_)
+                    )
+                });
+                self.stats
+                    .bucket
+                    .on_response(now().mono, is_overdue, error.map(TierError::to_string));
+                return self.respond(token, result);
+            }
+            if !std::mem::replace(&mut is_overdue, true) {
+                self.stats.bucket.on_overdue();
             }
             self.stats.remote_slow_requests.add(1);
             if self.stats.remote_slow_requests.get().is_power_of_two() {

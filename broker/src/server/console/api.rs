@@ -11,6 +11,7 @@ use super::{
 };
 use crate::client::ClientError;
 use crate::client::groups::GroupClientError;
+use crate::core::health::Problem;
 use crate::core::security::Access;
 use crate::protocol::acl::{AclOperation, ResourceType};
 use crate::protocol::error::WireError;
@@ -27,9 +28,9 @@ pub(crate) struct ApiRequest {
     pub(crate) access: Access,
     /// Authenticated, or on loopback while no data listener authenticates.
     pub(crate) may_view_records: bool,
-    /// Local state: why this broker is not ready, and why the cluster cannot fail over.
+    /// Local state: why this broker is not ready, and its problems.
     pub(crate) not_ready: Option<String>,
-    pub(crate) failover_blockers: String,
+    pub(crate) problems: Vec<Problem>,
 }
 
 #[derive(Debug, Error)]

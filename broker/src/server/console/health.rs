@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::api::ApiRequest;
 use super::cluster::{Cluster, Snapshot};
 use crate::client::broker_state::BrokerProblem;
+use crate::core::health::{self, Impact, Subject};
 use crate::core::security::Access;
 use crate::core::text::joined;
 use crate::protocol::native::NodeId;
@@ -29,8 +30,17 @@ pub(super) enum Severity {
 }
 
 impl Severity {
+    fn of_impact(impact: Impact) -> Severity {
+        if impact == Impact::Warning {
+            Severity::Warning
+        } else {
+            Severity::Critical
+        }
+    }
+
     pub(super) fn of_broker(problem: BrokerProblem) -> Severity {
         match problem {
+            BrokerProblem::Listed(_, impact) => Severity::of_impact(impact),
             BrokerProblem::Down | BrokerProblem::Slow(_) => Severity::Warning,
             BrokerProblem::Unresponsive | BrokerProblem::FailedDrive(_) | BrokerProblem::RefusesWrites => {
                 Severity::Critical
@@ -78,11 +88,8 @@ pub(super) async fn get(cluster: &Cluster, request: &ApiRequest) -> Value {
             why.trim(),
         )
     });
-    let blockers = request
-        .failover_blockers
-        .lines()
-        .map(|why| problem(Severity::Critical, "The cluster cannot fail over", why));
-    let mut problems: Vec<Problem> = not_ready.chain(blockers).collect();
+    let mut problems: Vec<Problem> = not_ready.collect();
+    problems.extend(of_lists(NodeId(node), request, snapshot.as_deref().ok()));
     match &snapshot {
         Ok(snapshot) => {
             problems.extend(of_brokers(snapshot));
@@ -110,6 +117,35 @@ pub(super) async fn get(cluster: &Cluster, request: &ApiRequest) -> Value {
         "counts": info.map(|info| json!({"brokers": info.brokers.len(), "topics": info.topics.len(), "partitions": info.partitions.len()})),
         "problems": problems,
     })
+}
+
+/// This broker's own list needs no snapshot.
+fn of_lists(own: NodeId, request: &ApiRequest, snapshot: Option<&Snapshot>) -> Vec<Problem> {
+    // What makes this broker unready has been named as the reason for that.
+    let local = request.problems.iter().filter(|it| it.impact != Impact::Unready);
+    let mut listed = Vec::from_iter(local.map(|it| (own, it.clone())));
+    if let Some(Snapshot { look, .. }) = snapshot {
+        listed.extend(look.listed_problems().filter(|(node, _)| *node != own));
+        listed.retain(|(node, it)| !look.is_shown_by_shard(*node, it));
+    }
+    // The brokers share etcd, so one speaks for all.
+    let witness = listed
+        .iter()
+        .find(|(_, it)| it.subject == Subject::Etcd)
+        .map(|(node, _)| *node);
+    let describe = |(node, found): (NodeId, health::Problem)| {
+        let title = match found.subject {
+            Subject::Etcd if witness != Some(node) => return None,
+            Subject::Etcd if node == own => "The cluster cannot fail over".to_owned(),
+            subject => format!("Broker {node} {}", subject.summary()),
+        };
+        Some(problem(
+            Severity::of_impact(found.impact),
+            title,
+            found.to_string(),
+        ))
+    };
+    listed.into_iter().filter_map(describe).collect()
 }
 
 fn of_brokers(snapshot: &Snapshot) -> impl Iterator<Item = Problem> {
@@ -149,8 +185,8 @@ fn of_broker(snapshot: &Snapshot, node: NodeId, found: BrokerProblem) -> Option<
                 slow.suspects()
             ),
         ),
-        // Each shard is listed with its reason.
-        BrokerProblem::RefusesWrites => return None,
+        // These are shown with their causes.
+        BrokerProblem::RefusesWrites | BrokerProblem::Listed(..) => return None,
     })
 }
 

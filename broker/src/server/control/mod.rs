@@ -240,8 +240,12 @@ impl Control {
         let certificates = &setup.gateway.certificates;
         tokio::task::spawn_local(Arc::clone(certificates).keep_fresh());
         let health = Rc::new(
-            Health::new(setup.stats.clone(), Arc::clone(&setup.node.space))
-                .with_collector(Arc::clone(certificates)),
+            Health::new(
+                setup.stats.clone(),
+                Arc::clone(&setup.node.space),
+                Arc::clone(&setup.gateway),
+            )
+            .with_collector(Arc::clone(certificates)),
         );
         let guard = Rc::new(http::Guard::new(&setup.node.settings, Arc::clone(&setup.gateway)));
         let (to_loop, mut tasks) = unbounded_channel();
@@ -490,8 +494,7 @@ impl Control {
                     source,
                 })?;
                 if matches!(event, ShardEvent::Report { .. }) {
-                    self.admin_service
-                        .set_blockers(self.health.metadata.blocker_metrics());
+                    self.admin_service.set_problems(self.health.figures());
                 }
                 self.admin_service
                     .on_shard_event(shard, event, id, now().wall_ms, commands);
@@ -583,6 +586,7 @@ impl Control {
             self.send_message(shard, Message::Settings(Arc::clone(&live)));
         }
         self.gateway.configure(&live);
+        self.health.problems.configure(live.config());
         self.admin_service.configure(&live);
         if let Some(joined) = &mut self.joined {
             joined.member.configure(&live, &mut self.admin_service);

@@ -16,6 +16,7 @@ use thiserror::Error;
 use super::{DataDirError, NODE_META, layout, replace};
 use crate::core::drives::identity::{Content, Directory, DriveSet, Label, Mismatch, Outage};
 use crate::core::metadata::records::{decode, encode};
+use crate::settings::Config;
 
 pub(crate) const LABEL: &str = "drive.json";
 pub(super) const HOME: &str = "metadata";
@@ -82,6 +83,18 @@ fn content(dir: &Path) -> Content {
         Err(_) if dir.join(JOURNAL_SET).exists() || layout::holds_records(dir) => Content::Unlabelled,
         Err(_) => Content::Empty,
     }
+}
+
+/// Whether a broker has been started on these directories before.
+pub(crate) fn has_run(config: &Config) -> bool {
+    let settings = config.settings();
+    let dirs = settings.data_dirs.into_iter().chain(settings.metadata_dir);
+    let has_identity =
+        |dir: PathBuf| move || [dir.join(HOME), dir].iter().any(|it| it.join(NODE_META).exists());
+    within_deadline(dirs.map(has_identity))
+        .into_iter()
+        .flatten()
+        .any(|found| found)
 }
 
 /// Refuses to serve one of several drives, its mount point or their home as a whole broker.

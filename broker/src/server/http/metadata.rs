@@ -53,7 +53,7 @@ impl Blocker {
         format!("failover_blocked_{}", self.label())
     }
 
-    /// A line for each blocker whose metric a broker reports.
+    /// A line for each blocker whose metric a broker reports. Brokers before 0.5.0 have no list of problems.
     pub(crate) fn describe(is_reported: impl Fn(&str) -> bool) -> String {
         let blockers = Blocker::ALL
             .into_iter()
@@ -136,17 +136,17 @@ impl MetadataHealth {
         self.state().compactions += 1;
     }
 
-    /// A line for `/readyz` while the node's own store has failed; else empty.
-    pub(super) fn local_failure(&self) -> String {
-        let line = |error| format!("{error}; it recovers by itself once the data directory takes writes\n");
-        self.state().local_failure.clone().map(line).unwrap_or_default()
+    /// Why the node's own store has failed.
+    pub(super) fn local_failure(&self) -> Option<String> {
+        let line = |error| format!("{error}; it recovers by itself once the data directory takes writes");
+        self.state().local_failure.clone().map(line)
     }
 
-    /// A line for `/readyz` per blocker.
-    pub(super) fn warnings(&self) -> String {
+    /// Each blocker with its cause and the next step.
+    pub(super) fn blockers(&self) -> Vec<String> {
         let line = |(blocker, detail): (&Blocker, &String)| {
             format!(
-                "cannot fail over ({}): {detail}; {}\n",
+                "cannot fail over ({}): {detail}; {}",
                 blocker.label(),
                 blocker.advice()
             )

@@ -10,6 +10,7 @@ mod hosts;
 mod in_sync;
 mod isr_changes;
 mod metadata;
+mod problems;
 mod request_latency;
 mod server;
 mod shard_metrics;
@@ -27,12 +28,13 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
-use ringfence_engine::store::Shortage;
 use ringfence_engine::types::ShardId;
 
-use crate::core::space::{DiskSpace, UNREADABLE};
+use crate::core::health::{Impact, Problem};
+use crate::core::space::DiskSpace;
 use crate::core::stats::ShardStats;
-use crate::protocol::error::WireError;
+use crate::protocol::native::MetricValue;
+use crate::server::tls::Gateway;
 use controller::ControllerCollector;
 pub(crate) use controller::ControllerStatus;
 use disk_space::SpaceMetrics;
@@ -41,6 +43,7 @@ pub(crate) use guard::Guard;
 use in_sync::IsrMembership;
 use metadata::MetadataHealth;
 pub(crate) use metadata::{Blocker, Blockers};
+use problems::Problems;
 pub(crate) use server::serve;
 use shard_metrics::ShardMetrics;
 pub(crate) use site::Site;
@@ -62,11 +65,12 @@ pub(crate) struct Health {
     pub(crate) controller: Arc<ControllerStatus>,
     pub(crate) metadata: MetadataHealth,
     pub(crate) isr: IsrMembership,
+    pub(crate) problems: Arc<Problems>,
 }
 
 impl Health {
     /// The node starts as not ready.
-    pub(crate) fn new(stats: Vec<Arc<ShardStats>>, space: Arc<DiskSpace>) -> Health {
+    pub(crate) fn new(stats: Vec<Arc<ShardStats>>, space: Arc<DiskSpace>, gateway: Arc<Gateway>) -> Health {
         let mut registry = Registry::with_prefix("ringfence");
         registry.register(
             "build",
@@ -84,7 +88,15 @@ impl Health {
         registry.register_collector(Box::new(metadata.clone()));
         let group_lags = GroupLags::default();
         registry.register_collector(Box::new(group_lags.clone()));
+        let problems = Arc::new(Problems::new(
+            stats.clone(),
+            Arc::clone(&space),
+            metadata.clone(),
+            gateway,
+        ));
+        registry.register_collector(Box::new(Arc::clone(&problems)));
         Health {
+            problems,
             group_lags,
             not_ready: std::cell::RefCell::new("starting".to_owned()),
             stats,
@@ -128,44 +140,19 @@ impl Health {
         stalled.map(|(shard, _)| ShardId(shard))
     }
 
-    /// A line for each shard whose disk is stalled.
-    fn stalled(&self) -> String {
-        let now = ringfence_engine::io::uring::now().mono;
-        let line = |(shard, stats): (usize, &Arc<ShardStats>)| {
-            let since = Some(stats.stalled_since.get()).filter(|since| *since > 0)?;
-            let seconds = now.saturating_sub(since) as f64 / 1e9;
-            let error = WireError::DiskStalled.name();
-            Some(format!(
-                "shard {shard} refuses new records ({error}): its disk has been stalled for {seconds:.1} s\n"
-            ))
-        };
-        self.stats.iter().enumerate().filter_map(line).collect()
-    }
-
-    /// A line for each drive that cannot be read.
-    fn unreadable(&self) -> String {
-        let drives = (0..self.space.drive_count()).map(ShardId);
-        let unreadable = drives.filter(|first| self.space.is_unreadable(*first));
-        unreadable
-            .map(|first| self.space.on_drive(first, format!("{UNREADABLE}\n")))
+    /// The problems, for this broker's cluster report. Earlier releases read only the blockers.
+    pub(crate) fn figures(&self) -> Vec<MetricValue> {
+        let blockers = self
+            .metadata
+            .blocker_metrics()
+            .into_iter()
+            .map(|name| MetricValue { name, value: 1 });
+        self.problems
+            .list()
+            .iter()
+            .map(Problem::figure)
+            .chain(blockers)
             .collect()
-    }
-
-    /// A line for each shard that lacks a resource. The node stays ready: it still serves reads, and deletions that
-    /// free space.
-    fn shortages(&self) -> String {
-        let line = |(shard, stats): (usize, &Arc<ShardStats>)| {
-            let shortage = stats.shortage()?;
-            let error = match shortage {
-                Shortage::Space | Shortage::JournalSpace => WireError::DiskFull,
-                Shortage::Descriptors => WireError::Overloaded,
-                _ => WireError::StorageError,
-            };
-            let (error, id) = (error.name(), ShardId(shard as u16));
-            let cause = self.space.on_drive(id, self.space.explain(id, shortage));
-            Some(format!("shard {shard} refuses new records ({error}): {cause}\n"))
-        };
-        self.stats.iter().enumerate().filter_map(line).collect()
     }
 
     pub(crate) fn with_collector(mut self, collector: impl Collector) -> Health {
@@ -183,7 +170,7 @@ impl Health {
 
     fn readiness(&self) -> (u16, String) {
         match (self.not_ready.borrow().as_str(), self.stuck()) {
-            ("", None) => match self.stalled() + &self.unreadable() + &self.metadata.local_failure() {
+            ("", None) => match self.problems.for_probe(&[Impact::Unready]) {
                 lines if lines.is_empty() => (200, "ok\n".to_owned()),
                 lines => (503, lines),
             },
@@ -197,7 +184,7 @@ impl Health {
     fn in_sync(&self) -> (u16, String) {
         match (
             self.readiness(),
-            self.isr.lagging(&self.stats) + &self.metadata.warnings(),
+            self.isr.lagging(&self.stats) + &self.problems.for_probe(&[Impact::StopsRollout]),
         ) {
             ((200, _), lines) if !lines.is_empty() => (503, lines),
             (readiness, _) => readiness,
@@ -212,7 +199,8 @@ impl Health {
             },
             "/readyz" => {
                 let (status, text) = self.readiness();
-                (status, TEXT, text + &self.shortages() + &self.metadata.warnings())
+                let others = self.problems.for_probe(&[Impact::Critical, Impact::StopsRollout]);
+                (status, TEXT, text + &others)
             }
             "/readyz/in-sync" => {
                 let (status, text) = self.in_sync();

@@ -123,7 +123,7 @@ mod tests {
     /// Sends a request with this first line, checks the status, and returns head and body.
     #[track_caller]
     fn check(line: &str, status: &str) -> (String, String) {
-        let health = Health::new(Vec::new(), Arc::default());
+        let health = Health::new(Vec::new(), Arc::default(), Arc::default());
         health.ready();
         let site = Site {
             scenarios: None,

@@ -149,7 +149,7 @@ impl Site {
             access,
             may_view_records,
             not_ready: (status != 200).then_some(why),
-            failover_blockers: self.health.metadata.warnings(),
+            problems: self.health.problems.list(),
         };
         match self.console.call(request).await {
             Ok(body) => (200, JSON, body),

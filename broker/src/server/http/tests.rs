@@ -2,10 +2,12 @@
 
 use ringfence_engine::io::FileClass;
 use ringfence_engine::io::fault::Effect;
+use ringfence_engine::store::Shortage;
 
 use super::*;
 use crate::core::controller::{ControllerMetrics, ElectionCause};
 use crate::core::stats::FollowerLag;
+use crate::protocol::error::WireError;
 
 #[test]
 fn metrics_are_summed_over_shards() {
@@ -17,7 +19,7 @@ fn metrics_are_summed_over_shards() {
     stats[1].journal_write_latency.record(20_000);
     stats.iter().for_each(|it| it.produce_stages.on_sent(0, 5));
     stats[1].disk_stalled.set(1);
-    let health = Health::new(stats, Arc::default());
+    let health = Health::new(stats, Arc::default(), Arc::default());
     let (status, _, text) = health.page("/metrics");
     assert_eq!(status, 200);
     for line in [
@@ -53,7 +55,9 @@ fn followers_are_reported_by_node_over_all_shards() {
     };
     stats[0].followers.set([lag(2, 30, 100), lag(3, 0, 0)]);
     stats[1].followers.set([lag(2, 20, 50)]);
-    let text = Health::new(stats, Arc::default()).page("/metrics").2;
+    let text = Health::new(stats, Arc::default(), Arc::default())
+        .page("/metrics")
+        .2;
     for line in [
         "ringfence_follower_lag_bytes{node=\"2\"} 150",
         "ringfence_follower_max_lag_ms{node=\"2\"} 30",
@@ -68,7 +72,7 @@ fn followers_are_reported_by_node_over_all_shards() {
 
 #[test]
 fn controller_metrics_appear_only_on_the_active_controller() {
-    let health = Health::new(Vec::new(), Arc::default());
+    let health = Health::new(Vec::new(), Arc::default(), Arc::default());
     let check = |lines: &[&str]| {
         let text = health.page("/metrics").2;
         for line in lines {
@@ -114,7 +118,9 @@ fn faults_are_reported_by_class_and_effect_when_there_is_a_plan() {
     use ringfence_engine::io::uring::Injector;
 
     let stats: Vec<Arc<ShardStats>> = (0..2).map(|_| Arc::default()).collect();
-    let text = Health::new(stats.clone(), Arc::default()).page("/metrics").2;
+    let text = Health::new(stats.clone(), Arc::default(), Arc::default())
+        .page("/metrics")
+        .2;
     assert!(text.contains("ringfence_fault_injection 0") && !text.contains("ringfence_fault_hits"));
     stats
         .iter()
@@ -128,7 +134,9 @@ fn faults_are_reported_by_class_and_effect_when_there_is_a_plan() {
     stats[0].fault_hits[row(FileClass::Index) * columns + stall].set(3);
     stats[1].fault_hits[row(FileClass::Index) * columns + stall].set(4);
     stats[1].fault_hits[FileClass::ALL.len() * columns].set(1);
-    let text = Health::new(stats, Arc::default()).page("/metrics").2;
+    let text = Health::new(stats, Arc::default(), Arc::default())
+        .page("/metrics")
+        .2;
     for line in [
         "ringfence_fault_injection 2",
         "ringfence_fault_hits_total{class=\"index\",effect=\"stall\"} 7",
@@ -144,7 +152,7 @@ fn faults_are_reported_by_class_and_effect_when_there_is_a_plan() {
 
 #[test]
 fn readiness_says_why_not() {
-    let health = Health::new(Vec::new(), Arc::default());
+    let health = Health::new(Vec::new(), Arc::default(), Arc::default());
     assert_eq!(health.page("/readyz").0, 503);
     health.ready();
     assert_eq!(health.page("/readyz").0, 200);
@@ -157,7 +165,7 @@ fn readiness_says_why_not() {
 #[test]
 fn a_disk_that_hangs_is_reported_by_shard_until_it_recovers() {
     let stats: Vec<Arc<ShardStats>> = (0..2).map(|_| Arc::default()).collect();
-    let health = Health::new(stats.clone(), Arc::default());
+    let health = Health::new(stats.clone(), Arc::default(), Arc::default());
     health.ready();
     stats[1].stalled_since.set(1);
     let (status, _, why) = health.page("/readyz");

@@ -46,6 +46,7 @@ use super::bucket::Bucket;
 use super::control::entry::{OnEmptyEtcd, create_or_join_cluster};
 use super::control::faults::numbered;
 use super::control::{self, Membership, random_id};
+use super::datadir::drives::has_run;
 use super::datadir::layout::Journals;
 use super::datadir::{DataDir, DataDirError};
 use super::http::EarlyProbes;
@@ -69,7 +70,7 @@ use crate::protocol::native::{ClusterId, DiskId, NodeId};
 use crate::server::control::settings::{Host, SettingsService};
 use crate::server::store::embedded::Embedded;
 use crate::settings::live::{LiveSettings, StoredSettings};
-use crate::settings::{Config, MetadataChoice, is_loopback};
+use crate::settings::{Config, MetadataChoice, durability, is_loopback};
 
 /// Nice value of the control thread: it gets nine times a shard's CPU share when they compete for a core.
 const CONTROL_NICE: i32 = -10;
@@ -186,6 +187,10 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
         host,
         is_disposable,
     } = options;
+    // Earlier releases ran with such a file, and their records must stay accessible.
+    if let Some(why) = durability::refusal(config).filter(|_| !is_disposable && !has_run(config)) {
+        return Err(ServeError::Cluster(why));
+    }
     let mut restart = SelfRestart::new(faults.is_some() && host.is_some());
     let faults = faults.map(|plan| restart.plan(plan));
     restart.let_cluster_fail_over(config);

@@ -10,6 +10,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
 use rustls::{ClientConfig, ServerConfig};
 
+use crate::core::health::{Impact, Problem, Subject};
 use crate::server::secrets;
 use crate::settings::etcd::EtcdTls;
 use crate::settings::listeners::{CONTROLLER, NATIVE};
@@ -69,6 +70,7 @@ impl Purpose {
             Purpose::Etcd(_) => (None, Some(material.client()?)),
         };
         Ok(Loaded {
+            was_expired: material.is_expired(),
             deadlines: material.deadlines()?,
             material,
             server,
@@ -83,6 +85,8 @@ struct Loaded {
     server: Option<Arc<ServerConfig>>,
     client: Option<Arc<ClientConfig>>,
     deadlines: Vec<Deadline>,
+    /// Already when it was loaded.
+    was_expired: bool,
     reload_error: Option<String>,
 }
 
@@ -104,6 +108,30 @@ impl Entry {
 
     fn loaded(&self) -> MutexGuard<'_, Loaded> {
         self.loaded.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn problems(&self) -> Vec<Problem> {
+        let (loaded, name) = (self.loaded(), self.purpose.name());
+        let impact = match loaded.material.is_expired() {
+            true if loaded.was_expired => Impact::StopsRollout,
+            // Certificates often expire together, and running brokers still serve their connections.
+            true => Impact::Critical,
+            false => Impact::Warning,
+        };
+        let passed = loaded.deadlines.iter().filter(|it| it.has_passed());
+        let mut causes = Vec::from_iter(passed.map(|it| it.warning.clone()));
+        if impact == Impact::Warning && loaded.material.expires_soon() {
+            causes.push(format!("the certificate for {name} expires soon; replace it"));
+        }
+        if let Some(error) = &loaded.reload_error {
+            causes.push(format!(
+                "the certificates for {name} cannot be reloaded, so the old ones stay in use: {error}"
+            ));
+        }
+        causes
+            .iter()
+            .map(|it| Problem::new(Subject::Certificate, impact, it))
+            .collect()
     }
 
     fn reload(&self) -> Result<(), TlsError> {
@@ -167,8 +195,12 @@ impl Certificates {
         Ok(certificates)
     }
 
+    pub(crate) fn problems(&self) -> Vec<Problem> {
+        Vec::from_iter(BTreeSet::from_iter(self.entries.iter().flat_map(Entry::problems)))
+    }
+
     /// A warning for each deadline that has passed.
-    pub(crate) fn warnings(&self) -> BTreeSet<String> {
+    fn warnings(&self) -> BTreeSet<String> {
         let mut warnings = BTreeSet::new();
         for loaded in self.entries.iter().map(Entry::loaded) {
             let passed = loaded.deadlines.iter().filter(|deadline| deadline.has_passed());

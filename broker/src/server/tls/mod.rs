@@ -25,6 +25,7 @@ use worker::Worker;
 use super::oauth::TokenValidators;
 use crate::client::Credentials;
 use crate::client::channel::{Stream, secure};
+use crate::core::health::Problem;
 use crate::core::listener::address::{PerAddress, Share};
 use crate::core::security::sasl::{Check, SaslError, Verified};
 use crate::core::security::{Identity, LogBudget};
@@ -80,6 +81,10 @@ impl Gateway {
                 .collect(),
             ..Gateway::default()
         })
+    }
+
+    pub(crate) fn token_problems(&self) -> Vec<Problem> {
+        self.tokens.problems()
     }
 
     /// Keeps the workers off the shards' cores, if the process has others.

@@ -16,6 +16,7 @@ use serde_json::Value;
 
 use super::dev::Sandbox;
 use super::drives::{drives, with_two_drives};
+use super::health::{assert_rollout_goes_on, await_healthy, await_problem};
 use super::{Fixture, assert_refused, json};
 
 const OFFSET_OUT_OF_RANGE: i16 = 1;
@@ -262,6 +263,32 @@ fn retention_by_size_keeps_enough_while_uploads_are_paused() {
     produce(&mut client, 207..215);
     wait_until("an empty bucket", || files(bucket.path(), "/objects/").is_empty());
     assert_reads(&mut client, 211..215);
+}
+
+#[test]
+fn the_console_knows_the_records_and_the_failures_of_the_bucket() {
+    let bucket = scratch();
+    let (f, mut client) = filled(bucket.path(), 10, |setup| setup);
+    let api = |route| -> Value { serde_json::from_str(&f.broker.admin(route)).expect("JSON") };
+    await_healthy(&f.broker);
+    let bytes = api("/api/v1/topics")["topics"][0]["bytes"].as_u64();
+    assert_eq!(bytes.map(|it| it / VALUE_BYTES as u64), Some(10));
+
+    f.broker.run("fault scenario failing-bucket", "");
+    produce(&mut client, 10..20);
+    await_problem(
+        &f.broker,
+        "bucket",
+        "warning",
+        "check the bucket and its credentials",
+    );
+    assert_rollout_goes_on(&f.broker);
+    wait_until("an unhealthy partition", || {
+        api("/api/v1/topics")["topics"][0]["unhealthy"] == 1
+            && api("/api/v1/topic?name=t")["partitions"][0]["severity"] == "warning"
+    });
+    f.broker.run("fault clear", "");
+    await_healthy(&f.broker);
 }
 
 #[test]

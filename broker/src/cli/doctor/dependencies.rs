@@ -1,0 +1,89 @@
+//! Tries each subject of a broker's [list of problems](crate::core::health), as a broker that started now would find it.
+
+use std::error::Error;
+
+use ringfence_engine::io::probe::{Finding, Verdict};
+
+use super::{bucket, finding};
+use crate::client::executor;
+use crate::core::health::{Impact, Problem, Subject};
+use crate::server::datadir::drives::has_run;
+use crate::server::oauth;
+use crate::server::store::etcd::Etcd;
+use crate::server::tls::Certificates;
+use crate::settings::etcd::EtcdConfig;
+use crate::settings::{Config, MetadataChoice, durability};
+
+/// `certificates` is `None` if they cannot be loaded, which has its own finding.
+pub(super) fn examine(config: &Config, certificates: Option<&Certificates>) -> Vec<Finding> {
+    let check = |subject| match subject {
+        Subject::Etcd => Vec::from_iter(etcd(config)),
+        // They are examined with the host, which needs no valid settings.
+        Subject::Drive => Vec::new(),
+        Subject::Bucket => Vec::from_iter(bucket::examine(&config.settings().tier)),
+        Subject::TokenKeys => token_keys(config),
+        Subject::Certificate => certificates
+            .into_iter()
+            .flat_map(Certificates::problems)
+            .map(|it| of_problem(&it))
+            .collect(),
+        Subject::Durability => unmet_durability(config),
+    };
+    Subject::ALL.into_iter().flat_map(check).collect()
+}
+
+fn of_problem(problem: &Problem) -> Finding {
+    let verdict = match problem.impact {
+        Impact::Warning => Verdict::Warn,
+        Impact::Critical | Impact::StopsRollout | Impact::Unready => Verdict::Fail,
+    };
+    finding(problem.subject.label(), verdict, problem.to_string())
+}
+
+/// A failure is only a warning, because hosts are often checked before their etcd runs.
+fn etcd(config: &Config) -> Option<Finding> {
+    let MetadataChoice::Etcd(etcd) = &config.metadata else {
+        return None;
+    };
+    let (name, members) = (Subject::Etcd.label(), etcd.endpoints.join(","));
+    Some(
+        match executor::run(probe(etcd)).unwrap_or_else(|error| Err(error.into())) {
+            Ok(()) => finding(name, Verdict::Ok, format!("{members} takes reads and writes")),
+            Err(error) => Finding {
+                fix: "check that etcd runs, and the settings metadata.store and etcd.*".to_owned(),
+                ..finding(name, Verdict::Warn, format!("{members}: {error}"))
+            },
+        },
+    )
+}
+
+async fn probe(config: &EtcdConfig) -> Result<(), Box<dyn Error>> {
+    let store = Etcd::connect(config).await?;
+    store.probe_write().await.map_err(|failure| failure.to_string())?;
+    Ok(())
+}
+
+fn token_keys(config: &Config) -> Vec<Finding> {
+    let policies = config.policies().into_iter();
+    let mut endpoints = Vec::from_iter(policies.filter_map(|(it, _)| Some(it.tokens()?.ok()?.keys)));
+    endpoints.dedup();
+    let check = |endpoint| match oauth::probe(endpoint) {
+        Ok(()) => finding(
+            Subject::TokenKeys.label(),
+            Verdict::Ok,
+            format!("{endpoint} has keys for signatures"),
+        ),
+        Err(problem) => of_problem(&problem),
+    };
+    endpoints.iter().map(check).collect()
+}
+
+fn unmet_durability(config: &Config) -> Vec<Finding> {
+    let refusal = durability::refusal(config).filter(|_| !has_run(config));
+    let check = |cause| {
+        let is_refused = refusal.as_ref() == Some(&cause);
+        let verdict = if is_refused { Verdict::Fail } else { Verdict::Warn };
+        finding(Subject::Durability.label(), verdict, cause)
+    };
+    durability::unmet(config).into_iter().map(check).collect()
+}

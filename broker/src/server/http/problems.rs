@@ -1,0 +1,166 @@
+//! Gathers this broker's [list of problems](crate::core::health) from what it depends on, and exports it as a metric.
+
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::DescriptorEncoder;
+use prometheus_client::metrics::MetricType;
+use ringfence_engine::io::uring::now;
+use ringfence_engine::store::Shortage;
+use ringfence_engine::types::ShardId;
+
+use super::encoding::encode_value;
+use super::metadata::MetadataHealth;
+use crate::core::health::{Impact, Problem, Subject};
+use crate::core::space::{DiskSpace, UNREADABLE};
+use crate::core::stats::{Kind, ShardStats};
+use crate::protocol::error::WireError;
+use crate::server::tls::Gateway;
+use crate::settings::{Config, durability};
+
+#[derive(Debug)]
+pub(crate) struct Problems {
+    stats: Vec<Arc<ShardStats>>,
+    space: Arc<DiskSpace>,
+    metadata: MetadataHealth,
+    gateway: Arc<Gateway>,
+    unmet_durability: Mutex<Vec<String>>,
+}
+
+impl Problems {
+    pub(super) fn new(
+        stats: Vec<Arc<ShardStats>>,
+        space: Arc<DiskSpace>,
+        metadata: MetadataHealth,
+        gateway: Arc<Gateway>,
+    ) -> Problems {
+        Problems {
+            stats,
+            space,
+            metadata,
+            gateway,
+            unmet_durability: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn configure(&self, config: &Config) {
+        let (unmet, mut known) = (durability::unmet(config), self.unmet_durability());
+        for cause in unmet.iter().filter(|it| !known.contains(it)) {
+            tracing::warn!("{cause}");
+        }
+        *known = unmet;
+    }
+
+    pub(crate) fn list(&self) -> Vec<Problem> {
+        Subject::ALL.into_iter().flat_map(|it| self.of(it)).collect()
+    }
+
+    /// A line for each problem with one of these impacts. Probes need no login, so most causes are withheld.
+    pub(super) fn for_probe(&self, impacts: &[Impact]) -> String {
+        let line = |problem: &Problem| match problem.subject {
+            Subject::Etcd | Subject::Drive => format!("{problem}\n"),
+            other => format!(
+                "this broker {}; `ringfence cluster` and its log have the cause\n",
+                other.summary()
+            ),
+        };
+        let mut lines = Vec::from_iter(
+            self.list()
+                .iter()
+                .filter(|it| impacts.contains(&it.impact))
+                .map(line),
+        );
+        lines.dedup();
+        lines.concat()
+    }
+
+    fn of(&self, subject: Subject) -> Vec<Problem> {
+        let each = |impact, causes: &[String]| {
+            Vec::from_iter(causes.iter().map(|it| Problem::new(subject, impact, it)))
+        };
+        match subject {
+            Subject::Etcd => each(Impact::StopsRollout, &self.metadata.blockers()),
+            Subject::Drive => [
+                each(Impact::Unready, &self.by_shard(Problems::failure)),
+                each(Impact::Unready, self.metadata.local_failure().as_slice()),
+                // The broker still serves reads, and deletions that free space.
+                each(Impact::Critical, &self.by_shard(Problems::shortage)),
+            ]
+            .concat(),
+            Subject::Bucket => {
+                // The shards share the bucket, so one speaks for all.
+                let first = self.stats.iter().find_map(|it| it.bucket.problem(now().mono));
+                each(Impact::Warning, first.as_slice())
+            }
+            Subject::TokenKeys => self.gateway.token_problems(),
+            Subject::Certificate => self.gateway.certificates.problems(),
+            Subject::Durability => each(Impact::Warning, &self.unmet_durability()),
+        }
+    }
+
+    fn by_shard(&self, cause: fn(&Problems, ShardId, &ShardStats) -> Option<String>) -> Vec<String> {
+        let owners = (0..)
+            .zip(&self.stats)
+            .filter(|(_, it)| it.connection_shards.get() == 0);
+        owners
+            .filter_map(|(shard, stats)| cause(self, ShardId(shard), stats))
+            .collect()
+    }
+
+    fn failure(&self, shard: ShardId, stats: &ShardStats) -> Option<String> {
+        let on_drive = |problem: &str| self.space.on_drive(shard, problem.to_owned());
+        if stats.shard_fenced.get() > 0 {
+            let cause = on_drive("it refuses writes until the process restarts");
+            return Some(format!("shard {shard} is fenced: {cause}"));
+        }
+        if let since @ 1.. = stats.stalled_since.get() {
+            let seconds = now().mono.saturating_sub(since) as f64 / 1e9;
+            let error = WireError::DiskStalled.name();
+            return Some(format!(
+                "shard {shard} refuses new records ({error}): its disk has been stalled for {seconds:.1} s"
+            ));
+        }
+        let is_first_of_drive = shard.0 < self.space.drive_count();
+        (is_first_of_drive && self.space.is_unreadable(shard)).then(|| on_drive(UNREADABLE))
+    }
+
+    fn shortage(&self, shard: ShardId, stats: &ShardStats) -> Option<String> {
+        let shortage = stats.shortage()?;
+        let error = match shortage {
+            Shortage::Space | Shortage::JournalSpace => WireError::DiskFull,
+            Shortage::Descriptors => WireError::Overloaded,
+            _ => WireError::StorageError,
+        };
+        let cause = self.space.on_drive(shard, self.space.explain(shard, shortage));
+        Some(format!(
+            "shard {shard} refuses new records ({}): {cause}",
+            error.name()
+        ))
+    }
+
+    fn unmet_durability(&self) -> MutexGuard<'_, Vec<String>> {
+        self.unmet_durability
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Collector for Problems {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let help = "Entries in this broker's list of problems";
+        let mut family = encoder.encode_descriptor("problems", help, None, MetricType::Gauge)?;
+        for subject in Subject::ALL {
+            let problems = self.of(subject);
+            for severity in [Impact::Warning, Impact::Critical].map(Impact::severity) {
+                let count = problems
+                    .iter()
+                    .filter(|it| it.impact.severity() == severity)
+                    .count();
+                let labels = [("subject", subject.label()), ("severity", severity)];
+                encode_value(Kind::Gauge, count as u64, family.encode_family(&labels)?)?;
+            }
+        }
+        Ok(())
+    }
+}
