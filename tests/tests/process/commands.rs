@@ -241,6 +241,31 @@ fn dump_verifies_files_and_finds_a_flipped_bit() {
 }
 
 #[test]
+fn dump_names_the_records_that_are_only_in_the_journal() {
+    let mut f = Fixture::new();
+    done(
+        f.broker
+            .cli(&["topics", "create", "fresh", "--partitions", "1"], b""),
+    );
+    done(f.broker.cli(&["produce", "fresh"], b"a\nb\nc\n"));
+    let data = f.broker.setup.data.clone();
+    let dump = || {
+        String::from_utf8(cli(program(), &["dump", "--records", data.to_str().unwrap()], b"").stdout).unwrap()
+    };
+    let running = dump();
+    assert!(
+        running.contains("base_offset=0 next_offset=3 cause=these records are only in the journal"),
+        "{running}"
+    );
+    assert!(f.broker.stop().success());
+    let stopped = dump();
+    assert!(
+        stopped.contains("value=c") && !stopped.contains("left out"),
+        "{stopped}"
+    );
+}
+
+#[test]
 fn dump_and_scrub_miss_what_was_deleted() {
     let mut f = Fixture::new();
     let create = [

@@ -1,7 +1,7 @@
 //! Offsets that the broker no longer serves, because they were deleted or given up. Bad bytes there do not count as
-//! damage.
+//! damage. The same pass over the journal finds the offsets that it holds.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -15,6 +15,7 @@ use super::{Kind, collect, journal, small};
 pub(super) struct Discarded {
     data_dir: PathBuf,
     ranges: HashMap<PartitionId, Vec<Range<u64>>>,
+    held: BTreeMap<PartitionId, Range<u64>>,
 }
 
 impl Discarded {
@@ -45,10 +46,19 @@ impl Discarded {
         }
     }
 
+    /// For each partition, the last offsets, whose records may not be in their segments yet.
+    pub(super) fn held(&mut self, data_dir: &Path) -> BTreeMap<PartitionId, Range<u64>> {
+        if self.data_dir != data_dir {
+            self.load(data_dir);
+        }
+        self.held.clone()
+    }
+
     /// An unreadable file contributes no ranges; its own check reports it.
     fn load(&mut self, data_dir: &Path) {
         self.data_dir = data_dir.to_owned();
         self.ranges.clear();
+        self.held.clear();
         let files = collect(&data_dir.join("journal")).unwrap_or_default();
         for shard in files.chunk_by(|a, b| a.0.parent() == b.0.parent()) {
             let of_kind = |kind| {
@@ -61,6 +71,10 @@ impl Discarded {
             let snapshots = of_kind(Kind::Snapshot).filter_map(small::good_snapshot);
             let (header, entries) = snapshots.max_by_key(|(header, _)| header.number).unzip();
             for entry in entries.into_iter().flatten() {
+                if let (Some(first), Some(last)) = (entry.segments.first(), entry.segments.last()) {
+                    self.held
+                        .insert(entry.id, first.base.max(entry.log_start).0..last.next.0);
+                }
                 let given_up = entry.given_up.into_iter().map(|range| range.offsets);
                 self.ranges
                     .insert(entry.id, given_up.chain(Some(0..entry.log_start.0)).collect());
@@ -79,9 +93,21 @@ impl Discarded {
                             .or(header.map(|header| header.lsn))
                 {
                     apply(self.ranges.entry(partition).or_default(), &record);
+                    follow(self.held.entry(partition).or_default(), &record);
                 }
             }
         }
+    }
+}
+
+fn follow(held: &mut Range<u64>, record: &Record) {
+    match record {
+        Record::Append { batch } | Record::Extent { batch } => held.end = batch.next.0,
+        Record::LogStart { offset, .. } => held.start = held.start.max(offset.0),
+        Record::Truncate { offset, .. } => *held = held.start.min(offset.0)..offset.0,
+        Record::StartAt { offset, .. } => *held = offset.0..offset.0,
+        Record::Drop { .. } => *held = 0..0,
+        _ => {}
     }
 }
 

@@ -1,5 +1,6 @@
 //! Journal files: the header, then frames up to the first that is not of the file's current incarnation.
 
+use std::collections::HashMap;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -70,7 +71,7 @@ pub(super) fn dump(report: &mut Report, path: &Path) -> Result<(), DumpError> {
     )
 }
 
-/// The records of a file other than appends, up to its first bad frame.
+/// The records of a file up to its first bad frame. Consecutive appends to a partition become one with all their offsets.
 pub(super) fn changes(path: &Path) -> std::io::Result<Vec<(Lsn, Record)>> {
     let file = File::open(path)?;
     let mut head = vec![0; FILE_HEADER_BYTES];
@@ -81,17 +82,27 @@ pub(super) fn changes(path: &Path) -> std::io::Result<Vec<(Lsn, Record)>> {
         len: file.metadata()?.len(),
         header,
     };
-    let (mut at, mut term, mut found) = (u64::from(frames.header.grain), Term(0), Vec::new());
+    let (mut at, mut term, mut found) = (
+        u64::from(frames.header.grain),
+        Term(0),
+        Vec::<(Lsn, Record)>::new(),
+    );
+    let mut latest = HashMap::new();
     while let Some(header) = frames.header_at(at, term)?.filter(|header| header.frame_len > 0)
-        && let Ok(mut records) = frames.frame_at(at, header)?
+        && let Ok(records) = frames.frame_at(at, header)?
     {
-        records.retain(|record| {
-            !matches!(
-                record,
-                Record::Append { .. } | Record::Extent { .. } | Record::Mark
-            )
-        });
-        found.extend(records.into_iter().map(|record| (header.lsn, record)));
+        for record in records {
+            let Some(id) = record.partition() else { continue };
+            if let Record::Append { batch } | Record::Extent { batch } = &record
+                && let Some((lsn, Record::Append { batch: run } | Record::Extent { batch: run })) =
+                    latest.get(&id).and_then(|at: &usize| found.get_mut(*at))
+            {
+                (*lsn, run.next) = (header.lsn, batch.next);
+            } else {
+                latest.insert(id, found.len());
+                found.push((header.lsn, record));
+            }
+        }
         (at, term) = (at + u64::from(header.frame_len), header.term);
     }
     Ok(found)

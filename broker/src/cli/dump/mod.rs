@@ -11,6 +11,7 @@ mod segment;
 mod small;
 #[cfg(test)]
 mod tests;
+mod unwritten;
 mod walk;
 
 use std::fs;
@@ -27,11 +28,14 @@ use serde_json::{Map, Value, json};
 
 use super::output::CliError;
 use discarded::{Discarded, Ranges};
+use unwritten::SegmentEnds;
 use walk::{collect, mark_deleted};
 
 /// How often, and after what pause, a running broker's file is checked again when it looks damaged.
 const RECHECKS: usize = 5;
 const RECHECK_PAUSE: Duration = Duration::from_millis(300);
+const ONLY_IN_JOURNAL: &str =
+    "these records are only in the journal; consume them, or dump again after a clean stop of the broker";
 
 /// Decode and verify the files of a data directory
 #[derive(Debug, Args)]
@@ -52,7 +56,7 @@ pub(super) struct Dump {
     /// Check everything, print one line per file, exit with 1 when something is damaged
     #[arg(long)]
     verify: bool,
-    /// Print the records of segments too
+    /// Print the records of segments too, and name those that are only in the journal
     #[arg(long, conflicts_with = "verify")]
     records: bool,
     /// Print one JSON object per line
@@ -163,6 +167,7 @@ impl Dump {
             files: 0,
             findings: Vec::new(),
             discarded: Discarded::default(),
+            ends: SegmentEnds::default(),
         };
         for path in &self.paths {
             let found = collect(path)
@@ -223,6 +228,7 @@ struct Report {
     /// With --verify: the problems of this file, until its check is over.
     findings: Vec<String>,
     discarded: Discarded,
+    ends: SegmentEnds,
 }
 
 impl Report {
@@ -230,7 +236,23 @@ impl Report {
         if self.verify {
             mark_deleted(named, &mut found);
         }
-        found.iter().try_for_each(|(path, kind)| self.file(path, *kind))
+        found.iter().try_for_each(|(path, kind)| self.file(path, *kind))?;
+        let ends = std::mem::take(&mut self.ends);
+        if !self.records {
+            return Ok(());
+        }
+        for (dir, offsets) in ends.left_out(named, &mut self.discarded) {
+            let name = dir.file_name().unwrap_or_default().to_string_lossy();
+            let fields = vec![
+                ("partition", json!(name)),
+                ("base_offset", json!(offsets.start)),
+                ("next_offset", json!(offsets.end)),
+                ("cause", json!(ONLY_IN_JOURNAL)),
+            ];
+            self.path = dir;
+            self.write("left out", fields)?;
+        }
+        Ok(())
     }
 
     fn file(&mut self, path: &Path, kind: Kind) -> Result<(), CliError> {

@@ -44,8 +44,12 @@ pub(super) fn dump(report: &mut Report, path: &Path, base: Offset) -> Result<(),
             ("file_bytes", json!(len)),
         ],
     )?;
+    let problems = report.problems;
     if let Some(fault) = fault {
         classify_tail(report, &walk, sealed, &fault)?;
+    }
+    if report.problems == problems {
+        report.ends.insert(path, next.0);
     }
     if sealed.is_none() {
         compare_name(report, path, next)?;

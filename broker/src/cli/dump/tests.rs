@@ -33,6 +33,7 @@ fn problems(path: &Path) -> u64 {
         files: 0,
         findings: Vec::new(),
         discarded: Discarded::default(),
+        ends: SegmentEnds::default(),
     };
     report.files_of(path, collect(path).unwrap()).unwrap();
     report.problems
