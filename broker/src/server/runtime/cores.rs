@@ -1,7 +1,7 @@
 //! Chooses the number of shards, how many of them own partitions, and their cores.
 
 use super::ServeError;
-use crate::server::sizing::{Machine, default_shards};
+use crate::server::sizing::{JournalDisk, Machine, default_shards, fitting_owners};
 use crate::settings::{Config, Cores};
 
 /// A request with keys costs a journal write and two wake-ups per owner, and this many outrun a drive.
@@ -102,8 +102,23 @@ impl CorePlan {
         self.shards
     }
 
-    /// How many of the shards own partitions. A data directory keeps its `existing` ones while the host has the cores.
-    pub(super) fn owners(&self, config: &Config, stripe_width: u64, existing: Option<u16>) -> u16 {
+    /// How many of the shards own partitions. Only a number that was configured can exceed what `disk` has space for.
+    pub(super) fn owners_on(&self, config: &Config, machine: Machine, disk: &JournalDisk) -> u16 {
+        let wanted = self.owners(config, disk.stripe_width(), disk.existing_owners());
+        if config.cores != Cores::All || config.settings().owners_per_drive.is_some() {
+            return wanted;
+        }
+        let owners = fitting_owners(config, machine, wanted, self.drives, disk);
+        if owners < wanted {
+            tracing::warn!(
+                "only {owners} of {wanted} shards own partitions, because the disk lacks space for more journals; to use all, free space or lower --journal-bytes, and restart"
+            );
+        }
+        owners
+    }
+
+    /// The owners if space is ample. A data directory keeps its `existing` ones while the host has the cores.
+    fn owners(&self, config: &Config, stripe_width: u64, existing: Option<u16>) -> u16 {
         let per_drive = match (&config.cores, config.settings().owners_per_drive) {
             (Cores::All, Some(count)) => count,
             (Cores::All, None) => u16::try_from(OWNERS_PER_DRIVE * stripe_width)

@@ -217,11 +217,7 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
         false => check_host(home, config, shards),
     })?;
     let (data, journal_disk) = (storage.home(), storage.journal_disk()?);
-    let owners = plan.owners(
-        config,
-        journal_disk.stripe_width(),
-        journal_disk.existing_owners(),
-    );
+    let owners = plan.owners_on(config, machine, &journal_disk);
     let cores = plan.assign(storage.nearness());
     gateway.avoid_cores(&cores.concat());
     let sizes = choose_sizes(config, machine, owners, &journal_disk)?;
@@ -467,7 +463,7 @@ pub(crate) fn check_sizes(config: &Config, machine: Machine, dirs: &[PathBuf]) -
         if let Some(dir) = config.settings().journal_dir {
             disk = disk.moved_to(dir, &dirs[0]);
         }
-        let owners = plan.owners(config, disk.stripe_width(), disk.existing_owners());
+        let owners = plan.owners_on(config, machine, &disk);
         let bytes = choose_sizes(config, machine, owners, &disk)?.journal;
         let layout = JournalLayout::of(bytes, config.topic_defaults.max_message_bytes);
         warn_of_small_journals(config, largest_batch(layout.file_bytes));

@@ -158,7 +158,7 @@ impl Sizes {
         let needed = journal::bytes_for(batch);
         let may_grow = config.journal_bytes.is_none()
             && config.given.contains_key("message.max.bytes")
-            // Recovery may hold most of the journal in memory.
+            // Recovery is fastest if most of the journal fits into memory.
             && needed <= config.memory_bytes.unwrap_or(share)
             && needed <= disk.share(shards).max(existing.unwrap_or(0));
         let journal = if may_grow && takes(journal) < batch {
@@ -176,6 +176,27 @@ impl Sizes {
             resize_journal: config.journal_bytes.is_some() || existing != Some(journal) || has_short_files,
         })
     }
+}
+
+/// The most owners, up to `wanted` and equally many on each of `drives`, whose journals fit.
+pub(crate) fn fitting_owners(
+    config: &Config,
+    machine: Machine,
+    wanted: u16,
+    drives: u16,
+    disk: &JournalDisk,
+) -> u16 {
+    let fits = |owners: &u16| {
+        let may_fill = !disk.holds_segments || Some(*owners) <= disk.existing_owners();
+        // More journals are optional, and must leave room for records.
+        Sizes::choose(config, machine, *owners, disk)
+            .is_ok_and(|sizes| may_fill || u64::from(*owners) * sizes.journal <= disk.free / 2)
+    };
+    (1..=wanted / drives)
+        .rev()
+        .map(|each| each * drives)
+        .find(fits)
+        .unwrap_or(drives)
 }
 
 /// The limits of each shard. By default, the requests and responses of all shards take at most 1/16 of the memory.
@@ -248,7 +269,7 @@ pub(crate) fn memory_for_shards(cpus: usize) -> u64 {
     2 * MIN_MEMORY * cpus as u64
 }
 
-/// The default journal size. Recovery holds in memory what is not in segments yet: up to three quarters of the journal.
+/// The default journal size. Recovery is fastest if it can hold what is not in segments yet: up to three quarters of the journal.
 pub(crate) fn journal_for(memory: Option<u64>) -> u64 {
     memory.map_or(FULL_JOURNAL, |bytes| (bytes / 2).clamp(MIN_JOURNAL, FULL_JOURNAL))
 }
@@ -368,6 +389,42 @@ mod tests {
         for existing in [None, Some((1, 64 * MIB))] {
             let error = choose(&[], 64 * GIB, 111 * MIB, existing).unwrap_err();
             assert!(error.to_string().contains("need 140 MiB"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_larger_host_gets_the_owners_whose_journals_fit() {
+        let (config, machine) = (
+            config_with("node.id", "1"),
+            Machine {
+                cpus: 8,
+                memory: 64 * GIB,
+            },
+        );
+        for (drives, existing, free, owners) in [
+            (1, Some(1), 100 * GIB, 4),
+            (1, Some(1), 5 * GIB, 2),
+            (1, Some(1), 0, 1),
+            (1, Some(3), GIB, 3),
+            (1, Some(4), 0, 4),
+            (1, Some(8), 5 * GIB, 4),
+            (2, Some(2), 7 * GIB, 2),
+            (1, None, GIB, 4),
+            (1, None, 200 * MIB, 1),
+        ] {
+            let disk = JournalDisk {
+                path: "data".into(),
+                free,
+                holds_segments: true,
+                existing: existing.map(|count| (count, GIB)),
+                file_bytes: None,
+            };
+            assert_eq!(
+                fitting_owners(&config, machine, 4, drives, &disk),
+                owners,
+                "{disk:?}"
+            );
+            assert!(Sizes::choose(&config, machine, owners, &disk).is_ok());
         }
     }
 
