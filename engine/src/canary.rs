@@ -169,6 +169,10 @@ pub enum Mutant {
     RemovalNeedsSpace,
     /// Snapshots carry the bytes that lack a file only if the disk is full.
     CarriesOnlyOnFullDisk,
+    /// A replay that lacks memory also writes the batches that a later record truncates.
+    ReplayWritesTruncatedBytes,
+    /// What a replay has written is not synced before new journals replace the old ones.
+    ReplayWritesNotSynced,
 }
 
 #[cfg(any(test, feature = "canary"))]

@@ -2,6 +2,7 @@
 
 pub(crate) mod cleaner;
 pub(crate) mod inventory;
+pub(crate) mod prerequisites;
 pub mod removal;
 pub mod retention;
 pub mod scrub;

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use super::prerequisites::Missing;
 use crate::canary::Mutant;
 use crate::clock::WallTime;
 use crate::config::StoreConfig;
@@ -32,7 +33,7 @@ pub(crate) struct Retention {
 }
 
 /// How far a round goes with expired segments.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Step {
     /// Only finds them.
     Find,
@@ -114,9 +115,6 @@ impl Retention {
     }
 }
 
-/// The age of this segment is unknown until its index is loaded.
-pub(crate) struct NeedsIndex(pub(crate) Offset);
-
 /// A log to which retention applies now.
 pub(crate) struct RetainedLog<'a>(&'a Log);
 
@@ -133,10 +131,10 @@ impl<'a> RetainedLog<'a> {
     }
 
     /// After a restart, the active segment's index is loaded on demand. Returns it if retention needs it.
-    pub(crate) fn needs_active_index(&self, time: WallTime) -> Option<NeedsIndex> {
+    pub(crate) fn needs_active_index(&self, time: WallTime) -> Option<Missing> {
         self.0
             .active_age_is_unknown(time)
-            .then(|| NeedsIndex(self.0.active().base))
+            .then(|| Missing::Index(self.0.active().base))
     }
 
     /// Whether the active segment has expired. It must be rolled, because only sealed segments are removed.
@@ -144,10 +142,11 @@ impl<'a> RetainedLog<'a> {
         self.0.is_active_expired(time) && self.0.high_watermark == self.0.log_end()
     }
 
-    /// The new log start, if retention asks for one. It never passes the high watermark.
-    pub(crate) fn new_start(&self, time: WallTime) -> Result<Option<Offset>, NeedsIndex> {
+    /// The new log start, if retention asks for one. It never passes the high watermark. It may rise further once what is
+    /// missing has been loaded.
+    pub(crate) fn new_start(&self, time: WallTime) -> (Option<Offset>, Option<Missing>) {
         let log = self.0;
-        let mut start = log.log_start;
+        let (mut start, mut missing) = (log.log_start, None);
         let mut total: u64 = log.segments.iter().map(|s| s.end().0).sum();
         for segment in log
             .segments
@@ -156,16 +155,22 @@ impl<'a> RetainedLog<'a> {
         {
             let rest = total.saturating_sub(segment.end().0);
             let too_much = log.settings.retention_bytes.is_some_and(|most| rest >= most);
-            if !(too_much || self.is_expired(segment.base, time)?) || segment.next > log.high_watermark {
+            let is_due = if too_much {
+                Ok(true)
+            } else {
+                self.is_expired(segment.base, time)
+            };
+            missing = is_due.err();
+            if !is_due.unwrap_or(false) || segment.next > log.high_watermark {
                 break;
             }
             total = rest;
             start = start.max(segment.next);
         }
-        Ok((start > log.log_start).then_some(start))
+        ((start > log.log_start).then_some(start), missing)
     }
 
-    fn is_expired(&self, base: Offset, time: WallTime) -> Result<bool, NeedsIndex> {
+    fn is_expired(&self, base: Offset, time: WallTime) -> Result<bool, Missing> {
         let log = self.0;
         let Some(keep) = log.settings.retention_ms else {
             return Ok(false);
@@ -177,7 +182,7 @@ impl<'a> RetainedLog<'a> {
             .segments
             .range(log.segments.partition_point(|s| s.base < base)..)
         {
-            let stated = segment.max_timestamp().ok_or(NeedsIndex(segment.base))?;
+            let stated = segment.max_timestamp().ok_or(Missing::Index(segment.base))?;
             if log.has_known_age(segment, time) {
                 return Ok(time.has_outlived(newest.max(stated), keep));
             }

@@ -20,7 +20,7 @@ use crate::io::{DiskOp, FileId};
 use crate::limits::BLOCK;
 use crate::partition::damage::{Cause, Damage};
 use crate::partition::log::Log;
-use crate::partition::segment::{FileState, IndexState, Segment, SegmentState};
+use crate::partition::segment::{FileState, Segment, SegmentState};
 use crate::partition::task::{Purpose, Task};
 use crate::types::{LogNo, Now, Offset, Pos};
 use scan::{Action, Scan, next_action, on_disk};
@@ -290,6 +290,7 @@ impl Scrub {
         let (no, base) = (scan.log, scan.segment);
         let (opened, loaded) = (scan.opened.take(), std::mem::take(&mut scan.loaded));
         self.rescanning = None;
+        let has_losses = cx.log(no).is_some_and(Log::has_losses);
         let waited_for = cx.log(no).is_some_and(|log| !log.waiting.is_empty());
         let Some(segment) = cx
             .segment_mut(no, base)
@@ -298,9 +299,9 @@ impl Scrub {
             return;
         };
         if loaded && segment.state() == SegmentState::Sealed && segment.index_sealed {
-            segment.index = IndexState::Unloaded;
-            segment.index_sealed = false;
-            segment.index_blocks = 0;
+            segment.evict_index();
+            // A repair may change the timestamps.
+            segment.summary.take_if(|_| has_losses);
         }
         // Keep the file open if it was written, because it must be synced first, or if appends rely on its allocated
         // space.

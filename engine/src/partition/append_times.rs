@@ -109,7 +109,16 @@ impl AppendTimes {
 
     /// Whether retention uses the segment's largest timestamp rather than the time of its last append.
     pub(crate) fn has_known_age(&self, segment: &Segment, wall_ms: i64) -> bool {
-        segment.has_known_age(wall_ms) && !self.of(segment).has_untimed_batch
+        segment.has_known_age(wall_ms) && !self.has_untimed_batch(segment)
+    }
+
+    /// Keeps the largest timestamp of a segment whose index is about to be evicted.
+    pub(crate) fn remember(&mut self, segment: &Segment) {
+        self.0.insert(segment.base, self.of(segment));
+    }
+
+    pub(crate) fn has_untimed_batch(&self, segment: &Segment) -> bool {
+        self.of(segment).has_untimed_batch
     }
 
     /// A lower bound of the segment's largest timestamp.

@@ -191,7 +191,7 @@ impl IndexLoader<'_> {
         let (base, walked) = (segment.base, self.load.walked);
         segment.index = IndexState::Ready(self.load.builder);
         segment.index_distrusted = false;
-        segment.summary = None;
+        (segment.summary, segment.excerpt) = (None, None);
         segment.index_salvages = false;
         segment.index_hint = None;
         let since_ms = self

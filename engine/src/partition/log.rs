@@ -650,7 +650,9 @@ impl Log {
     pub(crate) fn active_age_is_unknown(&self, time: WallTime) -> bool {
         let active = self.active();
         let may_be_past = |keep| time.has_outlived(self.append_times.known_max_timestamp(active), keep);
-        matches!(active.index, IndexState::Unloaded) && self.settings.retention_ms.is_some_and(may_be_past)
+        matches!(active.index, IndexState::Unloaded)
+            && self.settings.retention_ms.is_some_and(may_be_past)
+            && !self.append_times.has_untimed_batch(active)
     }
 
     /// The offset below which every transaction is decided; `None` until the transaction table is rebuilt.

@@ -5,6 +5,7 @@ pub(crate) mod append_times;
 pub(crate) mod checks;
 pub(crate) mod compaction;
 pub mod damage;
+pub(crate) mod excerpt;
 pub(crate) mod held;
 pub(crate) mod index_load;
 pub mod log;

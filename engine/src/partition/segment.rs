@@ -14,6 +14,7 @@ use crate::io::FileId;
 use crate::io::buf::{AppendBuf, BufSlice, CACHE_LINE, prefetch};
 use crate::limits::BLOCK;
 use crate::names::SegmentName;
+use crate::partition::excerpt::Excerpt;
 use crate::partition::index_load::Load;
 use crate::types::{Offset, PartitionId, Pos};
 
@@ -268,6 +269,14 @@ impl Tail {
         freed
     }
 
+    /// Frees all blocks before the one that holds `pos`, and copies the rest.
+    pub(crate) fn keep_from(&mut self, pos: Pos) {
+        let keep = pos.floor(B);
+        if keep > self.start() {
+            *self = Tail::new(keep, &self.copy_of(keep, self.end));
+        }
+    }
+
     /// Frees everything, and returns the bytes of memory freed. No append may follow.
     pub(crate) fn release(&mut self) -> u64 {
         self.chunks = VecDeque::new();
@@ -427,6 +436,10 @@ pub struct Segment {
     pub index: IndexState,
     /// Stands in for a sealed segment's index while that is not in memory.
     pub(crate) summary: Option<TimeSummary>,
+    /// Exists only between an eviction of the index and its next load or change.
+    pub(crate) excerpt: Option<Box<Excerpt>>,
+    /// Where the last read from the file began.
+    pub(crate) last_read: Option<Pos>,
     /// Full index blocks in the index file.
     pub index_blocks: usize,
     /// The index file ends with its seal.
@@ -494,6 +507,8 @@ impl Segment {
             last_append_ms: 0,
             index,
             summary: None,
+            excerpt: None,
+            last_read: None,
             index_blocks: 0,
             index_sealed: false,
             index_distrusted: false,
@@ -588,7 +603,7 @@ impl Segment {
     /// Truncates the index. Unless it then ends exactly at `pos`, the rest is scanned on demand. The index file is
     /// rewritten.
     fn truncate_index(&mut self, partition: PartitionId, pos: Pos, next: Offset) {
-        self.summary = None;
+        (self.summary, self.excerpt) = (None, None);
         self.index_sealed = false;
         self.index_blocks = 0;
         let kept = self.index_kept.take();
@@ -634,7 +649,9 @@ impl Segment {
     pub(crate) fn index_memory(&self) -> u64 {
         match &self.index {
             IndexState::Ready(builder) => builder.index().memory(),
-            IndexState::Unloaded | IndexState::Loading(_) => 0,
+            IndexState::Unloaded | IndexState::Loading(_) => {
+                self.excerpt.as_ref().map_or(0, |it| it.memory())
+            }
         }
     }
 
@@ -642,6 +659,10 @@ impl Segment {
         let IndexState::Ready(builder) = &self.index else {
             return;
         };
+        self.excerpt = self
+            .last_read
+            .take()
+            .and_then(|from| Excerpt::of(builder.index(), from, self.tail.start()));
         let summary = TimeSummary {
             max_timestamp: builder.max_timestamp(),
             is_untimed: Some(self.is_untimed()),

@@ -3,7 +3,7 @@
 //! The steps (see `docs/internals/storage.md`):
 //!
 //! 1. Sync every journal file and snapshot before reading it, so that no decision depends on a device cache.
-//! 2. Load the newest valid snapshot, and replay the frames from its LSN into memory.
+//! 2. Load the newest valid snapshot, and replay the frames from its LSN into memory, or into the segments if they exceed the budget.
 //! 3. Compare a bad frame with the highest `durable_lsn` of later frames. At or above it, the frame is a torn tail and
 //!    is discarded. Below it, the frame is damage, which is confined to the affected offsets where they are known.
 //! 4. Make a `Start` frame of the new term durable at the journal's end before serving.
@@ -17,6 +17,7 @@ mod offline;
 mod replay;
 mod ring;
 mod set;
+mod spill;
 mod unproven;
 
 use std::collections::HashMap;
@@ -356,7 +357,8 @@ impl Store {
             ops: Ops::default(),
         };
         prepare_shard(&mut files, &cfg)?;
-        let (cfg, replayed, snapshots) = replay_shard(&mut files, cfg, grain, now)?;
+        let budget = cfg.buffer_bytes();
+        let (cfg, replayed, snapshots) = replay_shard(&mut files, cfg, grain, budget, now)?;
         let Replayed {
             logs,
             dropped,
@@ -524,11 +526,13 @@ fn prepare_shard(files: &mut Files<'_>, cfg: &StoreConfig) -> Result<bool, Recov
     Ok(!is_missing)
 }
 
-/// Replays a prepared shard's snapshot and journal into memory. Creates the journal if there is none.
+/// Replays a prepared shard's snapshot and journal. Creates the journal if there is none. If the replayed bytes take more memory
+/// than `budget`, they are durable in their segments afterwards.
 fn replay_shard(
     files: &mut Files<'_>,
     cfg: StoreConfig,
     grain: usize,
+    budget: u64,
     now: Now,
 ) -> Result<(StoreConfig, Replayed, Snapshots), RecoverError> {
     let dir = journal_dir(cfg.generation, cfg.shard.0);
@@ -538,8 +542,8 @@ fn replay_shard(
     if !cfg.has(Canary::NoDirectorySync) {
         files.one(&dir, DiskOp::SyncDir { path: dir.clone() })?;
     }
-    let entries = std::mem::take(&mut snapshots.entries);
-    let replayed = replay::run(files, &cfg, grain, ring, &snapshots, entries, now)?;
+    let replayed = replay::run(files, &cfg, grain, ring, &snapshots, budget, now)?;
+    snapshots.entries = Vec::new();
     // Every startup writes a frame before it serves, so a journal that was in use is never empty.
     if snapshots.number == 0 && replayed.report.frames == 0 {
         refuse_a_lost_journal(files, &cfg, &dir, "holds no record")?;

@@ -8,6 +8,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 
 use super::extents::{ExtentFiles, Found, FrameBytes};
 use super::ring::{Rebuilt, Ring};
+use super::spill::Spill;
 use super::unproven::Unproven;
 use super::{Files, RecoverError, RecoveryReport, Snapshots, incarnation};
 use crate::canary::Mutant;
@@ -23,10 +24,10 @@ use crate::journal::{
     Directory, FRAME_HEADER_BYTES, FileHeader, Frame, FrameHeader, PlacedBatch, Record, frame_time,
     watermarks,
 };
+use crate::names;
 use crate::partition::damage::{Cause, Damage};
 use crate::partition::log::Log;
 use crate::partition::segment::{Segment, SegmentState};
-use crate::partition::snapshot::Entry;
 use crate::types::{Lsn, Now, Offset, PartitionId, Pos, Term};
 
 /// The size of one read, and the number of concurrent reads.
@@ -150,6 +151,7 @@ struct Replay<'a> {
     window: Window,
     extents: ExtentFiles,
     state: State,
+    spill: &'a mut Spill,
     unproven: Unproven,
     report: RecoveryReport,
 }
@@ -231,13 +233,55 @@ fn begin(
     Ok(cursor)
 }
 
+/// Replays the journal, twice if its bytes exceed `budget`; see [`Spill`].
 pub(super) fn run(
+    files: &mut Files<'_>,
+    cfg: &StoreConfig,
+    grain: usize,
+    ring: Ring,
+    snapshots: &Snapshots,
+    budget: u64,
+    now: Now,
+) -> Result<Replayed, RecoverError> {
+    let mut spill = Spill::new(cfg, budget);
+    let first = run_once(files, cfg, grain, ring.clone(), snapshots, &mut spill, now)?;
+    if !spill.has_dropped_bytes() {
+        return Ok(first);
+    }
+    tracing::info!(
+        budget,
+        "the journal holds more than fits into memory; replaying it into the segments"
+    );
+    let report = first.report.clone();
+    spill.begin_writing(first, cfg.buffer_bytes());
+    let mut second = run_once(files, cfg, grain, ring, snapshots, &mut spill, now)?;
+    if second.report != report {
+        let what = "two reads of it gave different results; check the disk, and start again".to_owned();
+        return Err(RecoverError::Damaged {
+            shard: cfg.shard.0,
+            what,
+        });
+    }
+    spill.write(files, second.logs.iter_mut().collect())?;
+    second.logs.iter_mut().for_each(note_written);
+    if !Mutant::ReplayWritesNotSynced.is_on() {
+        files.one(names::LOGS, DiskOp::SyncAll)?;
+    }
+    Ok(second)
+}
+
+fn note_written(log: &mut Log) {
+    log.segments.iter_mut().for_each(Segment::pass_extents);
+    log.expects_dir |= log.segments.iter().any(|s| s.written > Pos(0));
+}
+
+fn run_once(
     files: &mut Files<'_>,
     cfg: &StoreConfig,
     grain: usize,
     mut ring: Ring,
     snapshots: &Snapshots,
-    entries: Vec<Entry>,
+    spill: &mut Spill,
     now: Now,
 ) -> Result<Replayed, RecoverError> {
     let headers = ring.files.iter().filter_map(|found| found.header);
@@ -250,7 +294,12 @@ pub(super) fn run(
     };
     report.snapshot = snapshots.number;
     report.older_snapshot = snapshots.older_used;
-    let applied = entries.iter().map(|e| e.applied).max().unwrap_or(snapshots.lsn);
+    let applied = snapshots
+        .entries
+        .iter()
+        .map(|e| e.applied)
+        .max()
+        .unwrap_or(snapshots.lsn);
     let mut replay = Replay {
         cfg,
         grain: grain as u64,
@@ -264,7 +313,8 @@ pub(super) fn run(
         directory: Directory::default(),
         cursor,
         extents: ExtentFiles::default(),
-        state: State::new(cfg, entries, snapshots, now),
+        state: State::new(cfg, snapshots, now),
+        spill,
         unproven: Unproven::new(applied),
         report,
     };
@@ -424,7 +474,10 @@ impl Replay<'_> {
         for record in records {
             let found = match self.state.is_applied(lsn, record) {
                 true => Found::default(),
-                false => self.extents.find(files, record, frame)?,
+                false => {
+                    self.spill.observe(record);
+                    self.extents.find(files, record, frame)?
+                }
             };
             if let Record::Append { batch } | Record::Extent { batch } = record
                 && let Some(header) = found.bytes.as_deref().and_then(peek)
@@ -432,6 +485,10 @@ impl Replay<'_> {
                 self.fill_gap_from_segments(files, batch, &header)?;
             }
             self.state.apply(lsn, record, found, wall_ms);
+            if self.spill.is_due() {
+                let logs = self.state.logs.values_mut().map(|(log, _)| log);
+                self.spill.enforce(files, logs.collect())?;
+            }
             if matches!(record, Record::Mark) && frame.whole && !Mutant::ReplayForgetsWatermarks.is_on() {
                 for (id, offset, is_stopped) in watermarks::decode(frame.bytes) {
                     self.state.raise_high_watermark(lsn, id, offset);
@@ -760,11 +817,12 @@ struct State {
 }
 
 impl State {
-    fn new(cfg: &StoreConfig, entries: Vec<Entry>, snapshots: &Snapshots, now: Now) -> State {
-        let logs = entries
-            .into_iter()
+    fn new(cfg: &StoreConfig, snapshots: &Snapshots, now: Now) -> State {
+        let logs = snapshots
+            .entries
+            .iter()
             .map(|entry| {
-                let mut log = Log::restored(&entry);
+                let mut log = Log::restored(entry);
                 log.is_stopped = snapshots.stopped.contains(&entry.id);
                 log.append_times = snapshots.append_times.get(&entry.id).cloned().unwrap_or_default();
                 log.restore_append_times();
@@ -916,8 +974,7 @@ impl State {
         let mut logs: Vec<Log> = logs.into_values().map(|(log, _)| log).collect();
         logs.sort_by_key(|log| log.id);
         for log in &mut logs {
-            log.segments.iter_mut().for_each(Segment::pass_extents);
-            log.expects_dir |= log.segments.iter().any(|s| s.written > Pos(0));
+            note_written(log);
             let end = log.log_end();
             log.epochs.drop_above(end);
             log.durable_end = end;

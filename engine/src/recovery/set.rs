@@ -27,6 +27,8 @@ pub const JOURNAL_SET: &str = "journal-set";
 /// A spare file of the same size. The next set overwrites it, so that a node can start on a full disk.
 const SPARE: &str = "journal-set.spare";
 const PIECE: usize = 1 << 20;
+/// Bytes that a new snapshot carries are in memory this many times while it is written and verified.
+const SNAPSHOT_COPIES: u64 = 4;
 /// Number of the first of the two snapshots that a new generation begins with.
 const FIRST_NUMBER: u64 = 1;
 
@@ -200,7 +202,7 @@ fn write_set(files: &mut Files<'_>, set: &JournalSet) -> Result<(), RecoverError
 }
 
 /// Writes a small file over whatever is there, and syncs it; not atomic.
-fn write_whole(files: &mut Files<'_>, path: &str, bytes: &[u8]) -> Result<(), RecoverError> {
+pub(super) fn write_whole(files: &mut Files<'_>, path: &str, bytes: &[u8]) -> Result<(), RecoverError> {
     let how = OpenHow {
         class: FileClass::Meta,
         create: true,
@@ -247,6 +249,7 @@ fn make_generation(
         ..template.clone()
     };
     let mut parts: Vec<Vec<Log>> = (0..shards).map(|_| Vec::new()).collect();
+    let budget = template.buffer_bytes() / SNAPSHOT_COPIES * u64::from(shards) / u64::from(old.shards.max(1));
     let mut is_unfinished = false;
     for shard in 0..old.shards {
         // Later generations are complete before they become current.
@@ -254,7 +257,7 @@ fn make_generation(
             is_unfinished = true;
             continue;
         }
-        let (_, replayed, snapshots) = replay_shard(files, config(old, shard), old_grain, now)?;
+        let (_, replayed, snapshots) = replay_shard(files, config(old, shard), old_grain, budget, now)?;
         let open = replayed
             .resume
             .files

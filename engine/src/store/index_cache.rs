@@ -25,15 +25,23 @@ struct Size {
     bytes: u64,
     /// The part that grows with appends.
     growing: u64,
+    /// The part that is left of evicted indexes.
+    excerpts: u64,
 }
 
 impl Size {
     fn of(segment: &Segment) -> Size {
         let (bytes, is_active) = (segment.index_memory(), segment.state() == SegmentState::Active);
         match is_active && bytes < MIN_ACTIVE_BYTES {
+            _ if segment.excerpt.is_some() => Size {
+                bytes,
+                growing: 0,
+                excerpts: bytes,
+            },
             true => Size::default(),
             false => Size {
                 bytes,
+                excerpts: 0,
                 growing: if is_active && segment.allocated > Pos(0) {
                     bytes
                 } else {
@@ -106,6 +114,7 @@ impl IndexCache {
         self.total = Size {
             bytes: self.total.bytes - old.bytes + new.bytes,
             growing: self.total.growing - old.growing + new.growing,
+            excerpts: self.total.excerpts - old.excerpts + new.excerpts,
         };
     }
 
@@ -154,10 +163,18 @@ impl IndexCache {
             .iter()
             .chain(&log.unreadable)
             .all(|it| it.segment != key.1);
+        if let Some(active) = log.segments.back().filter(|it| it.base == key.1) {
+            // Retention would otherwise load the index again in each round.
+            log.append_times.remember(active);
+        }
         let segment = log
             .segment_mut(key.1)
             .filter(|it| is_intact && it.readers == 0 && it.file != FileState::Opening)?;
         match segment.state() {
+            // Excerpts have the quarter that active segments leave.
+            _ if segment.excerpt.is_some() => {
+                _ = segment.excerpt.take_if(|_| self.total.excerpts > self.budget / 4)
+            }
             SegmentState::Sealing => {}
             SegmentState::Sealed if !segment.index_sealed => return Some(Need::Seal(key)),
             SegmentState::Active if segment.allocated > Pos(0) => {

@@ -35,6 +35,7 @@ impl Store {
                 if log.leftovers && error != DiskError::TooManyFiles {
                     self.fence_partition(no, FenceReason::SegmentFailed, out);
                 }
+                self.prerequisites.listing_ended(no, false);
                 self.allocation_failed(now, no, error, out);
                 self.resume_listing_reads(now, no, Some(error), out);
                 return;
@@ -68,6 +69,7 @@ impl Store {
         if let Some(missing) = missing {
             self.note_damage(now, no, missing);
         }
+        self.prerequisites.listing_ended(no, true);
         self.files().write_epochs(no, out);
         self.advance_open_segments(now, no, out);
         self.resume_listing_reads(now, no, None, out);

@@ -6,7 +6,8 @@ use crate::io::buf::BufSlice;
 use crate::io::scheduler::IoClass;
 use crate::io::{DiskError, Done};
 use crate::maintenance::cleaner::Cleaner;
-use crate::maintenance::retention::{NeedsIndex, RetainedLog, Step};
+use crate::maintenance::prerequisites::{Examination, Missing};
+use crate::maintenance::retention::{RetainedLog, Step};
 use crate::maintenance::scrub::{Scrub, ScrubView};
 use crate::maintenance::{Conditions, Context};
 use crate::partition::compaction::Horizon;
@@ -18,8 +19,6 @@ use crate::store::writeback::Usage;
 use crate::store::{Outbox, Pending, Store, StoreEvent, report_failure};
 use crate::types::{LogNo, Now, Offset, PartitionId};
 
-/// Indexes of active segments that one slice of retention starts to load.
-const LOADS_PER_SLICE: usize = 16;
 const MAX_WRITE_BYTES: u64 = 2 << 20;
 
 impl Store {
@@ -176,21 +175,62 @@ impl Store {
             if slice.expires_producers {
                 self.expire_producers(now, no, out);
             }
-            self.apply_retention(now, no, step, out);
+            self.apply_retention(now, Examination::new(no, step), out);
             self.maintain_transactions(now, no, out);
             self.close_idle_file(time, no, out);
             self.release_sealed_tails(time, no);
         }
         self.sweep_indexes(out);
         self.reads.expire_shared();
+        let examinations = Vec::from_iter(logs.map(|no| Examination::new(no, step)));
+        self.finish_examinations(now, &examinations, out);
+    }
+
+    #[cold]
+    pub(super) fn resume_examinations(&mut self, now: Now, out: &mut Outbox) {
+        while self.fenced.is_none()
+            && !self.stop.has_begun()
+            && let Some(examination) = self.prerequisites.next_ready(&self.logs)
+        {
+            self.apply_retention(now, examination, out);
+            self.finish_examinations(now, &[examination], out);
+        }
+    }
+
+    /// Shows the logs to the cleaner, and finds out the ages of their active segments.
+    fn finish_examinations(&mut self, now: Now, examinations: &[Examination], out: &mut Outbox) {
+        let (time, mut needs) = (self.wall_time(now), Vec::new());
         if self.retention.may_delete(now) {
             self.with_cleaner(now, out, |cleaner, cx| {
-                logs.clone().for_each(|no| cleaner.examine(now, no, cx));
+                needs.extend(
+                    examinations
+                        .iter()
+                        .filter_map(|it| Some((*it, cleaner.examine(now, it.log, cx)?))),
+                );
             });
         }
-        let unloaded = logs.filter_map(|no| Some((no, self.retained(no)?.needs_active_index(time)?)));
-        for (no, NeedsIndex(base)) in unloaded.take(LOADS_PER_SLICE).collect::<Vec<_>>() {
-            self.files().load_index(no, base, out);
+        let rolling = examinations.iter().filter(|it| it.step != Step::Find);
+        needs.extend(rolling.filter_map(|it| Some((*it, self.retained(it.log)?.needs_active_index(time)?))));
+        for (examination, missing) in needs {
+            self.load_prerequisite(examination, missing, out);
+        }
+    }
+
+    fn load_prerequisite(&mut self, examination: Examination, missing: Missing, out: &mut Outbox) {
+        let no = examination.log;
+        let Some(log) = self.logs[no.0 as usize].as_deref() else {
+            return;
+        };
+        match missing {
+            Missing::Listing => {
+                self.prerequisites.await_listing(examination);
+                self.files().list_segments(no, out);
+            }
+            Missing::Index(needed) => {
+                for base in self.prerequisites.await_index(examination, log, needed) {
+                    self.files().load_index(no, base, out);
+                }
+            }
         }
     }
 
@@ -218,8 +258,8 @@ impl Store {
         }
     }
 
-    fn apply_retention(&mut self, now: Now, no: LogNo, step: Step, out: &mut Outbox) {
-        let time = self.wall_time(now);
+    fn apply_retention(&mut self, now: Now, examination: Examination, out: &mut Outbox) {
+        let (no, step, time) = (examination.log, examination.step, self.wall_time(now));
         let Some(log) = self.log_mut(no) else { return };
         log.complete_append_times(time);
         // Only sealed segments are removed, and the deleted records in the active one may be the only space that can be
@@ -229,19 +269,24 @@ impl Store {
         }
         let Some(log) = self.retained(no) else { return };
         if log.needs_listing() {
-            return self.files().list_segments(no, out);
+            return self.load_prerequisite(examination, Missing::Listing, out);
         }
         if step != Step::Find && log.needs_roll(time) {
             self.roll(no, out);
         }
-        match self.retained(no).map(|log| log.new_start(time)) {
-            Some(Err(NeedsIndex(base))) => self.files().load_index(no, base, out),
-            _ if step != Step::Delete => {}
-            Some(Ok(Some(start))) if self.retention.may_delete(now) && self.commit.has_command_room() => {
+        let (start, missing) = self
+            .retained(no)
+            .map(|log| log.new_start(time))
+            .unwrap_or_default();
+        match start.filter(|_| step == Step::Delete) {
+            Some(start) if self.retention.may_delete(now) && self.commit.has_command_room() => {
                 self.raise_log_start(now, no, start, None);
             }
-            Some(Ok(Some(_))) => self.retention.retry_deletion(now),
-            _ => {}
+            Some(_) => self.retention.retry_deletion(now),
+            None => {}
+        }
+        if let Some(missing) = missing {
+            self.load_prerequisite(examination, missing, out);
         }
     }
 

@@ -49,6 +49,7 @@ use crate::journal::commit::{Commit, Effect};
 use crate::journal::{Body, Record};
 use crate::maintenance::cleaner::Cleaner;
 use crate::maintenance::inventory::Inventory;
+use crate::maintenance::prerequisites::Prerequisites;
 use crate::maintenance::removal::Removal;
 use crate::maintenance::retention::Retention;
 use crate::maintenance::scrub::Scrub;
@@ -181,6 +182,7 @@ pub struct Store {
     pub(crate) removal: Removal,
     pub(crate) pending_removals: PendingRemovals,
     pub(crate) retention: Retention,
+    prerequisites: Prerequisites,
     pub(crate) scrub: Scrub,
     pub(crate) cleaner: Cleaner,
     pub(crate) inventory: Inventory,
@@ -212,6 +214,7 @@ impl Store {
             clock: None,
             last_reading: None,
             retention: Retention::default(),
+            prerequisites: Prerequisites::default(),
             stalls: Stalls::new(cfg.stall_ns),
             reads: Reads::new(cfg.memory_bytes),
             cleaner: Cleaner::new(cfg.cleaner_bytes(), secret),
@@ -747,6 +750,9 @@ impl Store {
     pub fn turn_end(&mut self, now: Now, out: &mut Outbox) {
         self.io.advance(now.mono, self.write_back_share());
         self.pump_reads(now, out);
+        if self.prerequisites.has_work() {
+            self.resume_examinations(now, out);
+        }
         if self.indexes.has_work() {
             self.pump_indexes(now, out);
         }

@@ -13,6 +13,7 @@ use std::task::{Poll, ready};
 use thiserror::Error;
 
 use super::Context;
+use super::prerequisites::Missing;
 use crate::canary::Mutant;
 use crate::error::{CommandError, ReadError};
 use crate::formats::batch::scheduler::Budget;
@@ -26,7 +27,7 @@ use crate::partition::task::{Job, Task};
 use crate::types::{LogNo, Now, Offset};
 use keys::Secret;
 use pass::{Outcome, Pass};
-use plan::{CompactedLog, Missing, Plan};
+use plan::{CompactedLog, Plan};
 use splice::Splice;
 
 /// Backoff after a failed pass, doubled with each consecutive failure.
@@ -187,14 +188,14 @@ impl Cleaner {
         stats
     }
 
-    /// Queues a pass over a log, if one is due.
-    pub(crate) fn examine(&mut self, now: Now, no: LogNo, cx: &mut Context<'_>) {
+    /// Queues a pass over a log, if one is due. Returns what must be loaded to decide that.
+    pub(crate) fn examine(&mut self, now: Now, no: LogNo, cx: &mut Context<'_>) -> Option<Missing> {
         let Some(log) = cx
             .log(no)
             .filter(|log| log.compaction.policy.is_some() || plan::is_requested(log))
         else {
             self.history.remove(&no);
-            return;
+            return None;
         };
         let is_splicing = self.is_splicing(no);
         let history = self.history.entry(no).or_default();
@@ -207,10 +208,7 @@ impl Cleaner {
         }
         let is_idle =
             !history.is_queued && !is_splicing && history.retry_at <= now.mono && !cx.store.is_halted;
-        let Some(compacted) = CompactedLog::of(log, cx.store.time).filter(|_| is_idle && !history.is_damaged)
-        else {
-            return;
-        };
+        let compacted = CompactedLog::of(log, cx.store.time).filter(|_| is_idle && !history.is_damaged)?;
         let (revision, purged) = history.purged;
         let purged = if revision == log.compaction.revision {
             purged
@@ -219,16 +217,16 @@ impl Cleaner {
         };
         let (needs_roll, plan) = (compacted.needs_roll(), compacted.plan(purged, history.is_behind));
         match plan {
-            Err(Missing::Listing) => return cx.push(no, Task::ListSegments),
-            Err(Missing::Index(base)) => cx.push(no, Task::LoadIndex(base)),
+            Err(Missing::Listing) => return Some(Missing::Listing),
             Ok(Some(plan)) if cx.store.has_journal_room => self.enqueue(no, plan, cx),
-            Ok(Some(_)) => {}
+            Ok(Some(_)) | Err(Missing::Index(_)) => {}
             // What a pass failed on may have been deleted or repaired, and then no retry comes to clear the failure.
             Ok(None) => history.failures = 0,
         }
         if needs_roll {
             cx.push(no, Task::Roll);
         }
+        plan.err()
     }
 
     fn enqueue(&mut self, log: LogNo, plan: Plan, cx: &mut Context<'_>) {

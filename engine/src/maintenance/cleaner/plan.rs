@@ -4,6 +4,7 @@ use std::ops::Range;
 use crate::canary::Mutant;
 use crate::clock::WallTime;
 use crate::formats::index::SegmentKey;
+use crate::maintenance::prerequisites::Missing;
 use crate::partition::compaction::CompactionPolicy;
 use crate::partition::log::{Listing, Log, LogState};
 use crate::partition::segment::{Segment, SegmentState};
@@ -62,12 +63,6 @@ pub(super) fn is_writable(log: &Log) -> bool {
 /// Whether another replica's repair waits for a pass.
 pub(super) fn is_requested(log: &Log) -> bool {
     first_dirty(log) < log.compaction.requested
-}
-
-/// What has to happen before a log can be judged.
-pub(super) enum Missing {
-    Listing,
-    Index(Offset),
 }
 
 /// A log to which compaction applies now.

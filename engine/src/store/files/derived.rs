@@ -42,10 +42,11 @@ impl LogFiles<'_> {
 
     /// Discards an index that disagrees with valid batches. The next load scans the segment from its start.
     pub(crate) fn drop_index(&mut self, no: LogNo, base: Offset) {
-        let segment = self.log_mut(no).and_then(|log| log.segment_mut(base));
-        if let Some(segment) = segment
-            && let IndexState::Ready(builder) = &segment.index
-        {
+        let Some(segment) = self.log_mut(no).and_then(|log| log.segment_mut(base)) else {
+            return;
+        };
+        segment.excerpt = None;
+        if let IndexState::Ready(builder) = &segment.index {
             segment.index_hint = Some(builder.index().clone());
             segment.index = IndexState::Unloaded;
             segment.index_distrusted = true;

@@ -100,6 +100,23 @@ impl Job {
         Step::DropIndex(segment)
     }
 
+    /// Locates a read without loading the segment's evicted index, if an excerpt of it is enough.
+    fn plan_by_excerpt(&self, log: &Log, segment: Offset) -> Option<Next> {
+        let request = self
+            .kind
+            .request()
+            .filter(|_| !self.reindexed && !log.has_losses())?;
+        let ReadSize::About(bytes) = self.wanted(request.max_bytes) else {
+            return None;
+        };
+        let (from, to) = log
+            .segment(segment)?
+            .excerpt
+            .as_ref()?
+            .range(request.offset, bytes)?;
+        Some(Next::Range { segment, from, to })
+    }
+
     fn plan(&self, log: &Log) -> Next {
         let next = match &self.kind {
             // The log start may pass the cleaner, which reads a segment to its end.
@@ -128,6 +145,7 @@ impl Job {
             {
                 Next::Wait(Blocked::Swap)
             }
+            Next::Wait(Blocked::Index(segment)) => self.plan_by_excerpt(log, segment).unwrap_or(next),
             next => next,
         }
     }
@@ -294,6 +312,12 @@ impl Reads {
         let Some(job) = self.jobs.get_mut(&id) else {
             return Step::Idle;
         };
+        if let Some(read) = log
+            .segment_mut(segment)
+            .filter(|_| !matches!(job.kind, JobKind::Ahead(_)))
+        {
+            read.last_read = Some(from);
+        }
         if let JobKind::Bytes(request) = &job.kind
             && let Some(bytes) = self.ahead.get(job.log, request.offset).or_else(|| {
                 self.shared
@@ -391,7 +415,13 @@ impl Reads {
         let Some(job) = self.jobs.get_mut(&id) else {
             return Step::Idle;
         };
-        let good = match check_bytes(log, segment, from, bytes) {
+        let checked = match log.segment(segment).and_then(|it| it.excerpt.as_ref()) {
+            Some(excerpt) if excerpt.verify(from, bytes) => Checked::Good(bytes.len()),
+            // Only the whole index can tell what is wrong.
+            Some(_) => return Step::DropIndex(segment),
+            None => check_bytes(log, segment, from, bytes),
+        };
+        let good = match checked {
             Checked::Good(len) => len,
             // An index from before a truncation can make valid bytes look corrupt, so rescan the segment first.
             Checked::StaleIndex | Checked::Bad(_) if !job.reindexed => return job.reindex(segment),

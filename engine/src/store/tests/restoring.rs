@@ -641,8 +641,8 @@ fn an_unreadable_segment_before_a_missing_one_is_repaired() {
     let mut rig = rig.reopen(|disk| {
         unlink(disk, gone.0);
         disk.lose_file(&file(bad.0, "index"));
+        bad_sector(disk, bad.0);
     });
-    bad_sector(&mut rig.disk, bad.0);
     rig.scrub_round();
     let range = rig
         .store

@@ -2,6 +2,8 @@
 
 use super::timestamps::found;
 use super::*;
+use crate::io::FileClass;
+use crate::io::sim::{Fault, FaultKind, OpKind, When};
 use crate::partition::segment::{FileState, SegmentState};
 
 /// Each batch has its offset as its timestamp.
@@ -53,6 +55,42 @@ fn a_lookup_by_time_skips_a_large_segment_by_its_seal() {
     assert_eq!(rig.store.index_bytes(), 0);
     look_up(&mut rig, 5);
     assert!(rig.store.index_bytes() > 0);
+}
+
+#[test]
+fn a_sequential_reader_seldom_reloads_an_index_that_exceeds_the_budget() {
+    let mut rig = filled(20 << 20, 650).restart(Crash::Power);
+    rig.store.indexes.set_budget(16 << 10);
+    let counter = Fault::new(FaultKind::Stall(1), When::From(0));
+    rig.disk
+        .add_fault(counter.kind(OpKind::Read).class(FileClass::Index));
+    let mut offset = Offset(0);
+    while offset < Offset(600) {
+        offset = rig.read(P, offset).unwrap().next;
+        rig.settle();
+        assert!(rig.store.index_bytes() <= 16 << 10);
+    }
+    let loads: u64 = rig.disk.fired().values().sum();
+    assert!((2..=15).contains(&loads), "{loads} loads for 200 reads");
+
+    // What an excerpt locates is verified too.
+    rig.read(P, Offset(0)).unwrap();
+    rig.settle();
+    let log = rig.store.find(P).unwrap();
+    let (pos, _) = log.segments[0]
+        .excerpt
+        .as_ref()
+        .unwrap()
+        .range(Offset(40), 1)
+        .unwrap();
+    assert!(rig.disk.flip_bit(&log.path(Offset(0), "log"), pos.0 + 500, 0));
+    assert_eq!(
+        rig.read(P, Offset(40)).unwrap_err(),
+        ReadError::Damaged {
+            from: Offset(40),
+            to: Offset(41)
+        }
+    );
 }
 
 #[test]
