@@ -322,6 +322,7 @@ fn one_command_lowers_the_default_factors() {
             false => rig.settings.replication_factor = 5,
         }
         rig.take_over();
+        rig.run(80);
         assert!(rig.controller.factors().default > 1);
         store(&mut rig, &[(None, &high.replace('5', "1"))]);
         let id = rig.create("t", 1, &[]);
