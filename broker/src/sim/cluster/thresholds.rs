@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use ringfence_engine::io::FileClass;
+use ringfence_engine::io::fault::{Fault, FaultKind, OpKind, When};
 use ringfence_engine::io::rng::Rng;
 use ringfence_engine::io::sim::Crash;
 use ringfence_engine::types::PartitionId;
 
-use super::{Cluster, MS, Plan, SECOND, SESSION_MS, Scenario, tiering};
+use super::{Cluster, MS, Plan, SECOND, Scenario, tiering};
 use crate::core::tuning::{Threshold, Tuning};
 use crate::sim::Violation;
 
@@ -46,7 +48,7 @@ pub(super) fn overlap_fork_checks(cluster: &mut Cluster) -> Result<(), Violation
         cluster.network.fail_link(node, other);
         cluster.network.fail_link(other, node);
     }
-    cluster.run_for(SESSION_MS * MS)?;
+    cluster.run_for(50 * MS)?;
     let sizes = Vec::from_iter(
         cluster
             .topics()
@@ -58,9 +60,13 @@ pub(super) fn overlap_fork_checks(cluster: &mut Cluster) -> Result<(), Violation
             (0..count).for_each(|index| process.roll_and_checkpoint(PartitionId { topic, index }));
         }
     }
-    cluster.run_for(500 * MS)?;
+    cluster.run_for(300 * MS)?;
     cluster.crash(node, Crash::Kill);
+    // Only the logs that have grown meanwhile are compared.
+    cluster.run_for(4 * SECOND)?;
     cluster.heal();
+    let stall = Fault::new(FaultKind::Stall(100 * MS), When::From(0)).at_most(3);
+    cluster.inject_fault(node, stall.class(FileClass::Segment).kind(OpKind::Read));
     cluster.healed = false;
     Ok(())
 }
