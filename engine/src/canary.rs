@@ -123,6 +123,8 @@ pub enum Mutant {
     TruncatesBelowHorizon,
     /// Repair mixes batches from replicas regardless of which tombstones they have purged.
     SpliceIgnoresHorizon,
+    /// Retention deletes local records of a tiered log, and leaves its start below them.
+    RetentionLeavesGap,
     /// A follower refuses a batch that is larger than its journal's frames.
     JournalLimitsCopies,
     /// Timers follow the host's clock, even when it steps.

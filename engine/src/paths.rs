@@ -49,6 +49,11 @@ pub mod stall {
     pub use crate::store::stall::{StallCause, StallChange, StallWatch, Wait};
 }
 
+/// Tiered storage: see [`crate::store::Store::set_tiered`].
+pub mod tiering {
+    pub use crate::partition::remote_span::RemoteSpan;
+}
+
 /// What a partition knows of Kafka's transactions: see [`crate::store::Store::stable_offset`].
 pub mod transactions {
     pub use crate::formats::batch::marker::Marker;

@@ -221,7 +221,7 @@ pub enum Record {
         start: Offset,
     },
     /// The log is truncated to `offset`, which is at `pos` of `segment`. `prefix` repeats the bytes of that block
-    /// before `pos`.
+    /// before `pos`. With the highest possible offset, it holds the remote span of a tiered log instead.
     Truncate {
         partition: PartitionId,
         offset: Offset,
@@ -251,6 +251,9 @@ pub enum Record {
     Mark,
 }
 
+/// [`Record`] can get no further variant, so a remote span is the prefix of a truncation to this offset.
+pub(crate) const SPAN_CARRIER: Offset = Offset(u64::MAX);
+
 const KIND_APPEND: u8 = 1;
 const KIND_EPOCH: u8 = 2;
 const KIND_TRUNCATE: u8 = 3;
@@ -262,6 +265,7 @@ const KIND_EXTENT: u8 = 8;
 const KIND_GIVE_UP: u8 = 9;
 const KIND_ACCEPT_LOSS: u8 = 10;
 const KIND_START_AT: u8 = 11;
+const KIND_REMOTE_SPAN: u8 = 12;
 
 impl Record {
     /// The partition the record is about.
@@ -293,6 +297,9 @@ impl Record {
             Record::Append { .. } => KIND_APPEND,
             Record::Extent { .. } => KIND_EXTENT,
             Record::EpochStart { .. } => KIND_EPOCH,
+            Record::Truncate {
+                offset: SPAN_CARRIER, ..
+            } => KIND_REMOTE_SPAN,
             Record::Truncate { .. } => KIND_TRUNCATE,
             Record::LogStart { .. } => KIND_LOG_START,
             Record::Drop { .. } => KIND_DROP,
@@ -384,7 +391,7 @@ impl Record {
                 epoch: LeaderEpoch(reader.u32()?),
                 start: Offset(reader.u64()?),
             },
-            KIND_TRUNCATE => Record::Truncate {
+            KIND_TRUNCATE | KIND_REMOTE_SPAN => Record::Truncate {
                 partition,
                 offset: Offset(reader.u64()?),
                 segment: Offset(reader.u64()?),

@@ -175,6 +175,13 @@ impl<'a> RetainedLog<'a> {
         let Some(keep) = log.settings.retention_ms else {
             return Ok(false);
         };
+        if log
+            .tiering
+            .span()
+            .is_some_and(|it| it.holds_back(log.log_start, keep, time))
+        {
+            return Ok(false);
+        }
         // If a timestamp is missing, or lies in the future because of a client's clock, the time of the last append
         // decides. If that is unknown too, the segment expires with the next one, which is newer.
         let mut newest = -1;

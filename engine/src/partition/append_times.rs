@@ -14,11 +14,14 @@ use crate::clock::Correction;
 use crate::formats::codec::{Put, Reader};
 use crate::partition::compaction::SECTION;
 use crate::partition::log::Log;
+use crate::partition::remote_span::RemoteSpan;
 use crate::partition::segment::Segment;
 use crate::partition::snapshot::SnapshotHeader;
 use crate::types::{Offset, PartitionId, TopicId};
 
 const SEGMENT_BYTES: usize = 33;
+/// In the place of the number of segments: a [`RemoteSpan`] follows.
+const SPAN: u32 = u32::MAX;
 
 /// All in milliseconds since 1970; 0 is unknown.
 #[derive(Debug, Clone, Copy, Default)]
@@ -135,6 +138,12 @@ pub(crate) fn encode(log: &Log, out: &mut Vec<u8>) {
         out.put_u32(log.id.index);
         out.put_u32(0);
     }
+    if let Some(span) = &log.tiering.recorded {
+        out.put(log.id.topic.0);
+        out.put_u32(log.id.index);
+        out.put_u32(SPAN);
+        span.encode(out);
+    }
     let saved = &log.append_times;
     let unlisted = saved
         .0
@@ -166,15 +175,32 @@ pub(crate) fn encode(log: &Log, out: &mut Vec<u8>) {
 pub(crate) fn decode<'a>(
     header: &SnapshotHeader,
     body: &'a [u8],
+    spans: &mut HashMap<PartitionId, RemoteSpan>,
 ) -> (HashMap<PartitionId, AppendTimes>, Vec<PartitionId>, &'a [u8]) {
     let section = (0..header.count).try_fold(body, |rest, _| rest.get(Reader::new(rest).u32()? as usize..));
     let mut reader = Reader::new(section.unwrap_or_default());
-    let times = std::iter::from_fn(|| decode_partition(&mut reader));
+    let times = std::iter::from_fn(|| {
+        spans.extend(std::iter::from_fn(|| decode_span(&mut reader)));
+        decode_partition(&mut reader)
+    });
     let (marks, times): (Vec<_>, Vec<_>) = times
         .take_while(|(id, _)| *id != SECTION)
         .partition(|(_, times)| times.0.is_empty());
     let stopped = marks.into_iter().map(|(id, _)| id).collect();
     (times.into_iter().collect(), stopped, reader.rest())
+}
+
+/// Consumes nothing unless a span comes next.
+fn decode_span(reader: &mut Reader<'_>) -> Option<(PartitionId, RemoteSpan)> {
+    let mut ahead = Reader::new(reader.rest());
+    let id = PartitionId {
+        topic: TopicId(ahead.array()?),
+        index: ahead.u32()?,
+    };
+    ahead.u32().filter(|it| *it == SPAN)?;
+    let span = RemoteSpan::decode(&mut ahead)?;
+    *reader = ahead;
+    Some((id, span))
 }
 
 fn decode_partition(reader: &mut Reader<'_>) -> Option<(PartitionId, AppendTimes)> {

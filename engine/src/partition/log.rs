@@ -23,6 +23,7 @@ use crate::partition::compaction::Compaction;
 use crate::partition::damage::{Damage, GivenUp};
 use crate::partition::held::Held;
 use crate::partition::producer_rebuild::Rebuild;
+use crate::partition::remote_span::Tiering;
 use crate::partition::repair::in_place::Restoring;
 use crate::partition::repair::new_file::Refill;
 use crate::partition::requests::Waiting;
@@ -123,6 +124,7 @@ pub struct Log {
     pub(crate) takes_any_batch: bool,
     /// See [`crate::store::Store::set_stopped`].
     pub(crate) is_stopped: bool,
+    pub(crate) tiering: Tiering,
     /// Its high watermark waits to be journaled.
     pub(crate) has_new_watermark: bool,
     pub(crate) append_times: AppendTimes,
@@ -239,6 +241,7 @@ impl Log {
             is_catching_up: false,
             takes_any_batch: false,
             is_stopped: false,
+            tiering: Tiering::default(),
             has_new_watermark: false,
             append_times: AppendTimes::default(),
             compaction: Compaction::default(),

@@ -11,6 +11,7 @@ pub(crate) mod index_load;
 pub mod log;
 pub(crate) mod old_epochs;
 pub(crate) mod producer_rebuild;
+pub(crate) mod remote_span;
 pub(crate) mod repair;
 pub(crate) mod requests;
 mod salvage;

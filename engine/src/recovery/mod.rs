@@ -36,6 +36,7 @@ use crate::names::SNAPSHOT_FILES;
 use crate::partition::append_times::{self, AppendTimes};
 use crate::partition::compaction::Progress;
 use crate::partition::log::Log;
+use crate::partition::remote_span::RemoteSpan;
 use crate::partition::snapshot::{Entry, SnapshotHeader, decode_body};
 use crate::store::checkpoint::{Checkpointer, INITIAL_SNAPSHOT_BYTES};
 use crate::store::{Ops, Pending, Store};
@@ -251,6 +252,7 @@ pub(crate) struct Snapshots {
     pub(crate) append_times: HashMap<PartitionId, AppendTimes>,
     pub(crate) compaction: HashMap<PartitionId, Progress>,
     pub(crate) stopped: Vec<PartitionId>,
+    pub(crate) spans: HashMap<PartitionId, RemoteSpan>,
     pub(crate) older_used: bool,
 }
 
@@ -273,6 +275,7 @@ fn open_snapshots(files: &mut Files<'_>, cfg: &StoreConfig) -> Result<Snapshots,
         append_times: HashMap::new(),
         compaction: HashMap::new(),
         stopped: Vec::new(),
+        spans: HashMap::new(),
         older_used: false,
     };
     let mut headers = Vec::new();
@@ -308,7 +311,7 @@ fn open_snapshots(files: &mut Files<'_>, cfg: &StoreConfig) -> Result<Snapshots,
                 snapshots.term = header.term;
                 snapshots.keep = lsns.get(at + 1).copied().unwrap_or(header.lsn).min(header.lsn);
                 snapshots.entries = entries;
-                let (times, stopped, compaction) = append_times::decode(&header, &body);
+                let (times, stopped, compaction) = append_times::decode(&header, &body, &mut snapshots.spans);
                 snapshots.stopped = stopped;
                 (snapshots.append_times, snapshots.compaction) = (times, Progress::decode_all(compaction));
                 return Ok(snapshots);

@@ -27,6 +27,7 @@ use crate::journal::{
 use crate::names;
 use crate::partition::damage::{Cause, Damage};
 use crate::partition::log::Log;
+use crate::partition::remote_span::RemoteSpan;
 use crate::partition::segment::{Segment, SegmentState};
 use crate::types::{Lsn, Now, Offset, PartitionId, Pos, Term};
 
@@ -825,6 +826,7 @@ impl State {
                 let mut log = Log::restored(entry);
                 log.is_stopped = snapshots.stopped.contains(&entry.id);
                 log.append_times = snapshots.append_times.get(&entry.id).cloned().unwrap_or_default();
+                log.tiering.recorded = snapshots.spans.get(&entry.id).copied().map(Box::new);
                 log.restore_append_times();
                 log.compaction.progress = snapshots.compaction.get(&entry.id).cloned().unwrap_or_default();
                 (entry.id, (log, entry.applied))
@@ -887,6 +889,10 @@ impl State {
             self.logs.remove(&id);
             self.suspect.remove(&id);
             self.dropped.push(id);
+            return;
+        }
+        if let Some(span) = RemoteSpan::of(record) {
+            self.log(id).0.tiering.recorded = Some(Box::new(span));
             return;
         }
         let suspect = self.suspect.remove(&id);

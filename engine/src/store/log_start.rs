@@ -1,14 +1,68 @@
 //! Raising the log start, for retention or a command. Its record is durable before a file is set aside.
 
+use crate::canary::Mutant;
+use crate::error::CommandError;
 use crate::journal::commit::Effect;
 use crate::journal::{Body, Record};
 use crate::partition::log::Log;
+use crate::partition::remote_span::RemoteSpan;
 use crate::partition::segment::{FileState, SegmentState};
 use crate::store::writeback::Usage;
 use crate::store::{Outbox, Store, StoreEvent};
-use crate::types::{LogNo, Now, Offset};
+use crate::types::{LogNo, Now, Offset, PartitionId};
 
 impl Store {
+    /// Says whether a partition is tiered, and in which generation. Like the settings, that is not persisted.
+    pub fn set_tiered(&mut self, partition: PartitionId, generation: Option<u32>) {
+        if let Some(log) = self.find_no(partition).and_then(|no| self.log_mut(no)) {
+            log.tiering.generation = generation;
+        }
+    }
+
+    /// `None` unless the partition is tiered.
+    #[must_use]
+    pub fn remote_span(&self, partition: PartitionId) -> Option<RemoteSpan> {
+        self.log(self.find_no(partition)?)?.tiering.span()
+    }
+
+    /// Journals a span. It is durable once a later command on the partition is, such as [`Store::set_log_start`].
+    ///
+    /// # Errors
+    /// If the partition accepts no commands now.
+    pub fn set_remote_span(
+        &mut self,
+        now: Now,
+        partition: PartitionId,
+        span: RemoteSpan,
+    ) -> Result<(), CommandError> {
+        let no = self.command_target(partition)?;
+        if self.remote_span(partition) != Some(span) {
+            self.check_command_room()?;
+            self.record_span(now, no, span);
+        }
+        Ok(())
+    }
+
+    fn record_span(&mut self, now: Now, no: LogNo, span: RemoteSpan) {
+        let Some(log) = self.log_mut(no) else { return };
+        log.tiering.recorded = Some(Box::new(span));
+        let record = span.record(log.id);
+        self.journal(now, no, record, Body::None, Effect::None);
+    }
+
+    /// Retention deletes the earlier records in the bucket too.
+    pub(crate) fn expire_below(&mut self, now: Now, no: LogNo, start: Offset) {
+        if let Some(mut span) = self
+            .log(no)
+            .and_then(|log| log.tiering.span())
+            .filter(|_| !Mutant::RetentionLeavesGap.is_on())
+        {
+            span.start = span.start.max(start);
+            self.record_span(now, no, span);
+        }
+        self.raise_log_start(now, no, start, None);
+    }
+
     /// Raises the log start in memory and in the journal; files follow when the record is durable.
     pub(crate) fn raise_log_start(&mut self, now: Now, no: LogNo, start: Offset, token: Option<u64>) {
         let Some(log) = self.log_mut(no) else { return };

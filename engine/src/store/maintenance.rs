@@ -263,8 +263,8 @@ impl Store {
         let Some(log) = self.log_mut(no) else { return };
         log.complete_append_times(time);
         // Only sealed segments are removed, and the deleted records in the active one may be the only space that can be
-        // freed.
-        if log.is_all_deleted() && self.is_disk_full() {
+        // freed. Nor would a quiet tiered log ever leave the disk.
+        if log.is_all_deleted() && (log.tiering.generation.is_some() || self.is_disk_full()) {
             self.roll(no, out);
         }
         let Some(log) = self.retained(no) else { return };
@@ -280,7 +280,7 @@ impl Store {
             .unwrap_or_default();
         match start.filter(|_| step == Step::Delete) {
             Some(start) if self.retention.may_delete(now) && self.commit.has_command_room() => {
-                self.raise_log_start(now, no, start, None);
+                self.expire_below(now, no, start);
             }
             Some(_) => self.retention.retry_deletion(now),
             None => {}

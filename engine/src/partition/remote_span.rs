@@ -1,0 +1,99 @@
+//! What a replica remembers of its partition's records in a bucket.
+
+use crate::clock::WallTime;
+use crate::formats::codec::{Put, Reader};
+use crate::journal::{Record, SPAN_CARRIER};
+use crate::types::{Offset, PartitionId, Pos};
+
+/// The part of a tiered log that its bucket must hold. The store keeps it durable, and its retention raises `start`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RemoteSpan {
+    /// How often the topic's tiering was disabled.
+    pub generation: u32,
+    /// Records below this are deleted. Those from here to the store's log start are only in the bucket.
+    pub start: Offset,
+    /// The end of the confirmed uploads; 0 if none is known.
+    pub end: Offset,
+    /// Their size.
+    pub bytes: u64,
+    /// None of them is newer, by its timestamp or for retention.
+    pub newest_ms: i64,
+    /// Identifies the data directory in which this was recorded, so that a copy of it is noticed; 0 if unknown.
+    pub directory: u64,
+}
+
+impl RemoteSpan {
+    /// The span in a journal record, if it is one.
+    #[must_use]
+    pub fn of(record: &Record) -> Option<RemoteSpan> {
+        match record {
+            Record::Truncate {
+                offset: SPAN_CARRIER,
+                prefix,
+                ..
+            } => RemoteSpan::decode(&mut Reader::new(prefix)),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn record(self, partition: PartitionId) -> Record {
+        let mut prefix = Vec::new();
+        self.encode(&mut prefix);
+        Record::Truncate {
+            partition,
+            offset: SPAN_CARRIER,
+            segment: Offset(0),
+            pos: Pos(0),
+            prefix,
+        }
+    }
+
+    pub(crate) fn encode(self, out: &mut Vec<u8>) {
+        out.put_u32(self.generation);
+        for field in [
+            self.start.0,
+            self.end.0,
+            self.bytes,
+            self.newest_ms.cast_unsigned(),
+            self.directory,
+        ] {
+            out.put_u64(field);
+        }
+    }
+
+    pub(crate) fn decode(reader: &mut Reader<'_>) -> Option<RemoteSpan> {
+        Some(RemoteSpan {
+            generation: reader.u32()?,
+            start: Offset(reader.u64()?),
+            end: Offset(reader.u64()?),
+            bytes: reader.u64()?,
+            newest_ms: reader.i64()?,
+            directory: reader.u64()?,
+        })
+    }
+
+    /// Retention by time stops at the first record that is too young, which may be in the bucket.
+    pub(crate) fn holds_back(self, local_start: Offset, keep_ms: u64, time: WallTime) -> bool {
+        self.start < local_start && (self.end < local_start || !time.has_outlived(self.newest_ms, keep_ms))
+    }
+}
+
+/// A log's recorded span, and whether its topic is tiered now.
+#[derive(Debug, Default)]
+pub(crate) struct Tiering {
+    pub(crate) generation: Option<u32>,
+    pub(crate) recorded: Option<Box<RemoteSpan>>,
+}
+
+impl Tiering {
+    #[inline]
+    pub(crate) fn span(&self) -> Option<RemoteSpan> {
+        let generation = self.generation?;
+        let recorded = self.recorded.as_deref().filter(|it| it.generation == generation);
+        Some(recorded.copied().unwrap_or(RemoteSpan {
+            generation,
+            ..RemoteSpan::default()
+        }))
+    }
+}
