@@ -381,6 +381,18 @@ pub enum Mutant {
     TailLacksProducers,
     /// Every new leader waits for the bucket.
     LeaderAwaitsBucket,
+    /// A new topic is tiered in whatever bucket its leader sees.
+    AnyBucketIsTrusted,
+    /// A follower drops records without a look at its own broker's bucket.
+    FollowerTrustsLeadersBucket,
+    /// A partition without a manifest counts as having no history.
+    AbsenceIsEmptyHistory,
+    /// A leader uploads to a copy of the bucket that lacks confirmed objects.
+    ConfirmedEndIsForgotten,
+    /// A log is compared with the bucket by its epochs alone.
+    EqualEpochsProveEqualLogs,
+    /// A broker from a backup takes writes without a look at the bucket.
+    RestoredLeaderSkipsBucket,
     /// The winner of an unclean election reuses offsets that the bucket has.
     UncleanLeaderSkipsBucket,
     /// Retention by size counts an object's own bytes among those that remain.

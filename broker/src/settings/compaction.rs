@@ -89,8 +89,8 @@ impl TopicConfig {
     /// The engine's part of `settings`: retention applies only with the policy `delete`.
     pub(crate) fn log(&self, settings: &TopicSettings, defaults: &TopicOptions) -> LogSettings {
         let mut log = settings.log();
-        let awaits_upload = self.is_tiered() && !self.tier().is_copy_disabled;
-        if !self.cleanup(defaults).deletes || self.is_suspended || awaits_upload {
+
+        if !self.cleanup(defaults).deletes || self.is_suspended {
             (log.retention_ms, log.retention_bytes) = (None, None);
         }
         log

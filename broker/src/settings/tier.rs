@@ -129,6 +129,22 @@ pub(crate) struct Retention {
     pub(crate) bytes: Option<u64>,
 }
 
+/// A bucket's identity, which its copies share. It is the random id of the first topic that was tiered in it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct BucketId(pub(crate) TopicId);
+
+impl BucketId {
+    pub(crate) fn parse(text: &str) -> Option<BucketId> {
+        TopicId::parse(text).map(BucketId)
+    }
+}
+
+impl fmt::Display for BucketId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
 /// What the metadata knows about a topic's place in the bucket.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct TierState {
@@ -138,12 +154,15 @@ pub(crate) struct TierState {
     pub(crate) is_created: bool,
     /// The id of a topic that came from the bucket, and a leader epoch above all that it had before.
     pub(crate) restored: Option<(TopicId, u32)>,
+    /// It follows the second `@` in the text, where 0.4.0 does not look.
+    pub(crate) bucket: Option<BucketId>,
 }
 
 impl TierState {
     pub(super) fn parse(text: &str) -> Option<TierState> {
         let mut fields = text.split('@').next()?.split(':');
         let state = TierState {
+            bucket: text.split('@').nth(2).and_then(BucketId::parse),
             generation: fields.next()?.parse::<u16>().ok()?.into(),
             is_created: fields.next()?.parse().ok()?,
             restored: match fields.next() {
@@ -159,13 +178,27 @@ impl TierState {
 
     /// The value by which a leader reports the descriptor. The id keeps a late report from another topic of the same name.
     pub(crate) fn report(self, id: TopicId) -> String {
-        format!(
-            "{}@{id}",
-            TierState {
-                is_created: true,
-                ..self
-            }
-        )
+        let known = TierState {
+            is_created: true,
+            bucket: None,
+            ..self
+        };
+        match self.bucket {
+            Some(bucket) => format!("{known}@{id}@{bucket}"),
+            None => format!("{known}@{id}"),
+        }
+    }
+
+    /// A report only adds to what is known.
+    fn apply_report(&mut self, id: TopicId, text: &str) {
+        let is_own = text.split('@').nth(1).and_then(TopicId::parse) == Some(id);
+        if let Some(report) = TierState::parse(text).filter(|it| is_own && it.generation == self.generation) {
+            self.is_created |= report.is_created;
+            self.bucket = self.bucket.or(report.bucket);
+            self.restored = self
+                .restored
+                .max(report.restored.filter(|(topic, _)| *topic == id));
+        }
     }
 
     pub(crate) fn first_epoch(self) -> u32 {
@@ -177,7 +210,8 @@ impl fmt::Display for TierState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.generation, self.is_created)?;
         self.restored
-            .map_or(Ok(()), |(id, epoch)| write!(f, ":{id}:{epoch}"))
+            .map_or(Ok(()), |(id, epoch)| write!(f, ":{id}:{epoch}"))?;
+        self.bucket.map_or(Ok(()), |bucket| write!(f, "@@{bucket}"))
     }
 }
 
@@ -221,12 +255,16 @@ impl TopicConfig {
         }
     }
 
-    /// Checks a change from `before`, and derives the state. A request can only report that the descriptor exists, because
+    /// Checks a change from `before`, and derives the state. A request can only carry a report, because
     /// AlterConfigs removes every setting that it does not name.
     fn follow_tier_change(&mut self, id: TopicId, before: &TopicConfig) -> Result<(), TopicConfigError> {
         let mut state = before.tier_state();
-        let report = state.report(id);
-        state.is_created |= before.tier().is_enabled && self.overrides().any(|pair| pair == (STATE, &report));
+        if let Some((_, report)) = self
+            .overrides()
+            .find(|(key, _)| *key == STATE && before.tier().is_enabled)
+        {
+            state.apply_report(id, report);
+        }
         if before.tier().is_enabled && !self.tier().is_enabled {
             if !self.tier().deletes_on_disable {
                 return refused(
@@ -235,7 +273,7 @@ impl TopicConfig {
                     "this deletes the records in the bucket; confirm it with remote.log.delete.on.disable=true, or only stop uploads with remote.log.copy.disable=true",
                 );
             }
-            (state.generation, state.is_created) = (state.generation + 1, false);
+            (state.generation, state.is_created, state.bucket) = (state.generation + 1, false, None);
         }
         match state == TierState::default() {
             true => self.unset(STATE).map(drop),
@@ -342,6 +380,7 @@ mod tests {
 
     #[test]
     fn no_request_loses_or_forges_the_state() {
+        const RECORDED: &str = "2:true@@02020202020202020202020202020202";
         let config = |pairs: &[(&str, &str)]| TopicConfig::new(pairs.iter().copied()).unwrap();
         let (on, deletes) = ((ENABLE, "true"), ("remote.log.delete.on.disable", "true"));
         for (before, after, expected) in [
@@ -357,6 +396,29 @@ mod tests {
             ),
             ("2:true", &[on, (STATE, "9:true")], Some("2:true")),
             ("2:true", &[on], Some("2:true")),
+            (
+                "2:true",
+                &[
+                    on,
+                    (
+                        STATE,
+                        "2:true@00000000000000000000000000000000@02020202020202020202020202020202",
+                    ),
+                ],
+                Some(RECORDED),
+            ),
+            (
+                RECORDED,
+                &[
+                    on,
+                    (
+                        STATE,
+                        "2:true@00000000000000000000000000000000@03030303030303030303030303030303",
+                    ),
+                ],
+                Some(RECORDED),
+            ),
+            (RECORDED, &[deletes], Some("3:false")),
             ("2:true", &[], None),
             ("2:true", &[deletes], Some("3:false")),
         ] {

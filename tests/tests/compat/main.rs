@@ -132,6 +132,11 @@ for_releases! {
     tiering_begins_after_the_last_upgrade: tiering::upgrade_cluster;
 }
 
+for_releases! {
+    [fifth: Fifth]
+    a_tiered_cluster_upgrades_one_broker_at_a_time: tiering::upgrade_tiered_cluster;
+}
+
 // These releases lack what the tests are about.
 for_releases! {
     [first: First, second: Second]

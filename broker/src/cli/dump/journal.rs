@@ -9,6 +9,7 @@ use ringfence_engine::journal::{
     FILE_HEADER_BYTES, FRAME_HEADER_BYTES, FileHeader, Frame, FrameHeader, PlacedBatch, Record,
 };
 use ringfence_engine::limits::BLOCK;
+use ringfence_engine::tiering::RemoteSpan;
 use ringfence_engine::types::{Lsn, Term};
 use serde_json::{Value, json};
 
@@ -234,6 +235,16 @@ fn place(batch: &PlacedBatch) -> Vec<(&'static str, Value)> {
 }
 
 fn describe(record: &Record) -> (&'static str, Vec<(&'static str, Value)>) {
+    if let Some(span) = RemoteSpan::of(record) {
+        return (
+            "remote span",
+            vec![
+                ("start_offset", json!(span.start.0)),
+                ("end_offset", json!(span.end.0)),
+                ("bytes", json!(span.bytes)),
+            ],
+        );
+    }
     match record {
         Record::Append { batch } => ("append", place(batch)),
         Record::Extent { batch } => ("extent", place(batch)),

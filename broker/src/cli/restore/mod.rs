@@ -230,6 +230,7 @@ impl Restore {
         let state = TierState {
             generation: prefix.generation,
             is_created: true,
+            bucket: None,
             restored: Some((prefix.topic, last_epoch + EPOCH_MARGIN)),
         };
         let mut settings = descriptor.settings.clone();

@@ -208,6 +208,7 @@ impl<S: MetadataStore> AdminService<S> {
     pub(crate) fn start(&mut self, commands: &mut Commands) -> Result<(), MetadataError> {
         let mut topics = self.catalog.topics()?;
         topics.iter_mut().for_each(|topic| self.migrate(topic));
+        Self::note_tiering(&mut self.catalog, &topics);
         let tombstones = self.catalog.tombstones()?;
         tracing::info!(
             topics = topics.len(),
@@ -259,6 +260,12 @@ impl<S: MetadataStore> AdminService<S> {
                     tracing::error!(%error, "cannot apply the new defaults to topics; restart the broker");
                 }
             }
+        }
+    }
+
+    fn note_tiering(catalog: &mut Catalog<S>, topics: &[Arc<Topic>]) {
+        if let Err(error) = topics.iter().try_for_each(|it| catalog.note_tiering(&it.config)) {
+            tracing::warn!(%error, "cannot mark the data directory as holding tiered topics; do not downgrade this broker");
         }
     }
 
@@ -423,13 +430,7 @@ impl<S: MetadataStore> AdminService<S> {
         {
             tracing::warn!(%error, "cannot mark the data directory as holding share groups; do not downgrade this broker");
         }
-        if let Err(error) = update
-            .topics
-            .iter()
-            .try_for_each(|it| self.catalog.note_tiering(&it.config))
-        {
-            tracing::warn!(%error, "cannot mark the data directory as holding tiered topics; do not downgrade this broker");
-        }
+        Self::note_tiering(&mut self.catalog, &update.topics);
         if !self.is_verified && records.are_replicas_verified(self.node.node.0) {
             self.catalog.mark_verified()?;
             self.is_verified = true;

@@ -2,13 +2,15 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use super::Impact;
+
 /// A failed request that is not repeated says nothing about the bucket after this long.
 const ERROR_LIFETIME_NS: u64 = 60_000_000_000;
 const OVERDUE: &str = "the bucket is slow to respond; check it with `ringfence doctor --config FILE`";
 
 #[derive(Debug, Default)]
 struct State {
-    tier_problem: Option<String>,
+    tier_problem: Option<(Impact, String)>,
     /// With its time.
     last_error: Option<(u64, String)>,
     has_succeeded_since: bool,
@@ -19,7 +21,7 @@ struct State {
 pub(crate) struct BucketHealth(Mutex<State>);
 
 impl BucketHealth {
-    pub(crate) fn set_tier_problem(&self, problem: Option<String>) {
+    pub(crate) fn set_tier_problem(&self, problem: Option<(Impact, String)>) {
         self.state().tier_problem = problem;
     }
 
@@ -37,19 +39,16 @@ impl BucketHealth {
         }
     }
 
-    pub(crate) fn problem(&self, now: u64) -> Option<String> {
+    pub(crate) fn problem(&self, now: u64) -> Option<(Impact, String)> {
         let state = self.state();
         let error = state
             .last_error
             .as_ref()
             .filter(|(at, _)| now.saturating_sub(*at) < ERROR_LIFETIME_NS);
         match (&state.tier_problem, error) {
-            (Some(problem), Some((_, error))) if !problem.contains(error) => {
-                Some(format!("{problem}; the last error: {error}"))
-            }
             (Some(problem), _) => Some(problem.clone()),
-            (None, Some((_, error))) if !state.has_succeeded_since => Some(error.clone()),
-            (None, _) => (state.overdue_requests > 0).then(|| OVERDUE.to_owned()),
+            (None, Some((_, error))) if !state.has_succeeded_since => Some((Impact::Warning, error.clone())),
+            (None, _) => (state.overdue_requests > 0).then(|| (Impact::Warning, OVERDUE.to_owned())),
         }
     }
 
@@ -68,13 +67,13 @@ mod tests {
         assert_eq!(health.problem(0), None);
         health.on_overdue();
         health.on_response(0, false, None);
-        assert_eq!(health.problem(0).unwrap(), OVERDUE);
+        assert_eq!(health.problem(0).unwrap().1, OVERDUE);
         health.on_response(0, true, Some("denied".to_owned()));
-        assert_eq!(health.problem(0).unwrap(), "denied");
+        assert_eq!(health.problem(0).unwrap().1, "denied");
         assert_eq!(health.problem(ERROR_LIFETIME_NS), None);
         health.on_response(0, false, None);
         assert_eq!(health.problem(0), None);
-        health.set_tier_problem(Some("uploads fail".to_owned()));
-        assert_eq!(health.problem(0).unwrap(), "uploads fail; the last error: denied");
+        health.set_tier_problem(Some((Impact::Critical, "uploads fail: denied".to_owned())));
+        assert_eq!(health.problem(0).unwrap().1, "uploads fail: denied");
     }
 }

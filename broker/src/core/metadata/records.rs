@@ -425,8 +425,8 @@ pub(crate) const UPGRADED_FORMAT: u32 = 2;
 pub(crate) const SHARE_GROUPS_FORMAT: u32 = 3;
 /// The same once `log.cleanup.policy` is stored. An earlier release would ignore that, and apply retention.
 pub(crate) const CLEANUP_DEFAULT_FORMAT: u32 = 4;
-/// The same once a topic is tiered. An earlier release would take the local log for the whole.
-pub(crate) const TIERING_FORMAT: u32 = 5;
+/// The same once a topic is tiered. 0.4.0, which wrote 5 for that, cannot read the remote spans in the journal.
+pub(crate) const TIERING_FORMAT: u32 = 6;
 
 /// The bytes of a record.
 #[must_use]

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use ringfence_engine::batch::BatchHeader;
 use ringfence_engine::io::ConnId;
+use ringfence_engine::tiering::RemoteSpan;
 use ringfence_engine::types::Offset;
 
 use super::leader::FollowerIdentity;
@@ -56,6 +57,9 @@ struct FollowerStart {
     implied: Offset,
     /// Fetches in a row that did not continue the leader's log.
     refusals: u8,
+    /// Of a tiered log: the span that it was last sent, and the start that it has reported.
+    span: Option<Box<RemoteSpan>>,
+    remote_start: Offset,
 }
 
 /// The leader's view of its followers' log start offsets.
@@ -83,6 +87,31 @@ impl LogStarts {
         if let Some(known) = self.entry(follower_id) {
             (known.start, known.highest) = (start, known.highest.max(start));
         }
+    }
+
+    pub(crate) fn reported_remote(&mut self, follower_id: FollowerIdentity, start: Offset) {
+        if let Some(known) = self.entry(follower_id) {
+            known.remote_start = start;
+        }
+    }
+
+    pub(crate) fn lacks_span(&self, node: u32, span: RemoteSpan) -> bool {
+        self.followers
+            .get(&node)
+            .is_none_or(|known| known.span.as_deref() != Some(&span) || known.remote_start < span.start)
+    }
+
+    pub(crate) fn sent_span(&mut self, follower_id: FollowerIdentity, span: RemoteSpan) {
+        if let Some(known) = self.entry(follower_id) {
+            known.span = Some(Box::new(span));
+        }
+    }
+
+    /// The start of a follower's tiered log, and its session.
+    pub(crate) fn remote_of(&self, node: u32) -> Option<(Offset, u64)> {
+        self.followers
+            .get(&node)
+            .map(|known| (known.remote_start, known.session))
     }
 
     /// Records that a follower that sends no reports was sent a response that moves its log start to `start`.

@@ -11,7 +11,7 @@ use super::{Shard, StoreCall, Task};
 use crate::canary::Mutant;
 use crate::core::call::CallRef;
 use crate::core::event::Outbox;
-use crate::core::tier::Deletion;
+
 use crate::core::work::{ProducersResult, WorkResult};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{PartitionProducers, ProducerStatus, RecordDeletion, RecordsDeleted};
@@ -65,40 +65,38 @@ impl Shard {
         self.deadlines.insert((deadline, task));
         for (part, ((_, deletion), target)) in (0u32..).zip(deletions.into_iter().zip(targets)) {
             match target {
-                Ok(before) => {
-                    let (id, deletion) = (
-                        deletion.partition,
-                        Deletion {
-                            waiter: (task, part),
-                            before,
-                            deadline,
-                        },
-                    );
-                    // The bucket goes first, or a later leader would serve the records from there.
-                    let is_in_range = self
-                        .store
-                        .view(id)
-                        .is_some_and(|view| before <= view.high_watermark);
-                    if !(is_in_range && self.tier.delete(now, id, deletion)) {
-                        self.delete_local_records(now, id, deletion, out);
-                    }
-                }
+                Ok(before) => self.raise_starts(now, (task, part), deletion.partition, before, out),
                 Err(error) => self.settle_deletion(now, task, part, Err(error), out),
             }
         }
     }
 
-    pub(super) fn delete_local_records(
+    /// Raises the start of a tiered log's span, and the local one.
+    fn raise_starts(
         &mut self,
         now: Now,
+        (task, part): (u64, u32),
         id: PartitionId,
-        deletion: Deletion,
+        before: Offset,
         out: &mut Outbox,
     ) {
-        let (task, part) = deletion.waiter;
+        if let Some(mut span) = self
+            .store
+            .remote_span(id)
+            .filter(|_| !Mutant::DeletionSkipsBucket.is_on())
+            && self
+                .store
+                .view(id)
+                .is_some_and(|view| before <= view.high_watermark)
+        {
+            span.start = span.start.max(before);
+            if let Err(error) = self.store.set_remote_span(now, id, span) {
+                return self.on_records_deleted(now, (task, part), Err(error), out);
+            }
+            self.tier.hurry(now, id);
+        }
         let token = self.store_calls.insert(StoreCall::DeleteRecords { task, part });
-        self.store
-            .set_log_start(now, token, id, deletion.before, &mut out.disk);
+        self.store.set_log_start(now, token, id, before, &mut out.disk);
     }
 
     fn deletion_target(&self, deletion: &RecordDeletion) -> Result<Offset, WireError> {
@@ -201,8 +199,22 @@ impl Shard {
             .replicas
             .iter()
             .filter(|node| **node != self.metadata.node().node.0);
-        let starts = followers.filter_map(start_of);
-        Ok(starts.fold(own, Offset::min))
+        let local = followers.clone().filter_map(start_of).fold(own, Offset::min);
+        // The manifest must have it too: a restore and a leader of 0.4.0 know nothing else.
+        let Some(stored) = self
+            .tier
+            .stored_start(id)
+            .filter(|_| !Mutant::DeletionSkipsBucket.is_on())
+        else {
+            return Ok(local);
+        };
+        let reports = followers
+            .filter(|node| start_of(node).is_some())
+            .filter_map(|node| leader.log_starts.remote_of(*node));
+        let remote = reports.filter(|(_, session)| !self.follower_sessions.ignores_spans(*session));
+        Ok(remote
+            .map(|(start, _)| start)
+            .fold(local.min(stored), Offset::min))
     }
 
     pub(super) fn settle_deletion(
@@ -223,7 +235,7 @@ impl Shard {
         let visible = |local| {
             self.partitions
                 .get(&result.partition)?
-                .visible_start(&self.tier, local)
+                .visible_start(&self.tier, &self.store, local)
         };
         let start = low.ok().or(own).and_then(visible).or(low.ok().map(|_| *target));
         (result.error, result.log_start) = (low.err(), start);

@@ -132,6 +132,10 @@ impl Shard {
                     self.follower_sessions.wake(slot);
                     self.wake_deletions(now, ack.partition, out);
                 }
+                FollowerAck::RemoteStart(start) => {
+                    leader.log_starts.reported_remote(follower_id, start);
+                    self.wake_deletions(now, ack.partition, out);
+                }
                 FollowerAck::Synced { epoch, end } => {
                     if leader.acked(now.mono, follower_id, epoch, end) {
                         self.complete_parked(now, slot, true, out);

@@ -24,17 +24,19 @@ fn positions(
     id: PartitionId,
     last_epoch: Option<LeaderEpoch>,
     depth: usize,
+    deferred_start: Offset,
 ) -> Option<Vec<LogPosition>> {
     let view = store.view(id).filter(|view| {
         view.durable_end >= view.log_end && store.durable_log_start(id) >= Some(view.log_start)
     })?;
+    let start = view.log_start.max(deferred_start);
     let previous = |(epoch, _): &LogPosition| {
         let before = LeaderEpoch((*epoch)?.0.checked_sub(1)?);
         let (epoch, end) = store.end_offset_for(id, before).ok()??;
-        (end > view.log_start).then_some((Some(epoch), end))
+        (end > start).then_some((Some(epoch), end))
     };
     let ends = std::iter::successors(Some((last_epoch, view.log_end)), previous);
-    let mut positions = Vec::from_iter(ends.take(depth + 1).chain([(None, view.log_start)]));
+    let mut positions = Vec::from_iter(ends.take(depth + 1).chain([(None, start)]));
     positions.reverse();
     Some(positions)
 }
@@ -61,6 +63,13 @@ impl Shard {
             && self.store.view(id).is_some_and(|view| view.log_start < start)
         {
             self.store.set_high_watermark(id, start);
+            // Only its manifest can tell the next leader which of these records are deleted, and which are in the bucket.
+            if let Some(state) = self.partitions.get_mut(&id).filter(|it| it.is_tiered())
+                && self.store.view(id).is_some_and(|view| start <= view.log_end)
+            {
+                state.tier.deferred_start = start;
+                return;
+            }
             let token = self.store_calls.insert(StoreCall::AdoptStart);
             self.store.set_log_start(now, token, id, start, &mut out.disk);
         }
@@ -97,7 +106,15 @@ impl Shard {
         let follower = self.partitions.get(&id).and_then(Partition::follower);
         Some(LogReport {
             partition: id,
-            positions: positions(&self.store, id, last_epoch, depth)?,
+            positions: positions(
+                &self.store,
+                id,
+                last_epoch,
+                depth,
+                self.partitions
+                    .get(&id)
+                    .map_or(Offset(0), |it| it.tier.deferred_start),
+            )?,
             accepted: Some(self.store.accepted_epoch(id).unwrap_or_default()),
             fenced_in: follower
                 .filter(|it| has_voters && it.leader().is_none())

@@ -186,6 +186,7 @@ impl Shard {
             budgets,
             connections,
             tuning,
+            directory,
         } = resources;
         let (kind, mut store) = store.into_parts();
         let is_owner = kind != ShardKind::Connections;
@@ -215,7 +216,7 @@ impl Shard {
                 budgets.transactions.clone(),
             )),
             shares: Shares::new(&budgets),
-            tier: Tier::new(&settings.tier, metadata.tuning().tier, id.0 == 0),
+            tier: Tier::new(&settings.tier, metadata.tuning().tier, id.0 == 0, directory),
             peers: Peers::default(),
             watches: Watches::default(),
             roles_changed: false,
@@ -487,6 +488,7 @@ impl Shard {
     ) -> T {
         let mut cx = fetcher::Context {
             now,
+            tier: &mut self.tier,
             in_controlled_shutdown: self.in_controlled_shutdown,
             store: &mut self.store,
             store_calls: &mut self.store_calls,

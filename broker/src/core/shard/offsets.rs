@@ -219,9 +219,15 @@ impl Shard {
     }
 
     /// Whether the bucket may have a better result than the local log, which began at `searched`. Adapts the lookup to find it.
-    fn is_superseded(&mut self, (key, part): (u64, u32), searched: Offset, found: Option<i64>) -> bool {
+    fn is_superseded(
+        &mut self,
+        now: Now,
+        (key, part): (u64, u32),
+        searched: Offset,
+        found: Option<i64>,
+    ) -> Result<bool, Miss> {
         let Some(Task::Lookup(task)) = self.tasks.get_mut(key) else {
-            return false;
+            return Ok(false);
         };
         let OffsetLookup {
             partition, timestamp, ..
@@ -231,14 +237,17 @@ impl Shard {
             .view(*partition)
             .is_some_and(|view| view.log_start != searched)
         {
-            return true;
+            return Ok(true);
+        }
+        if *timestamp != TIMESTAMP_NEWEST {
+            return Ok(false);
         }
         let newest = self
             .tier
-            .max_timestamp(*partition, searched)
-            .filter(|it| *timestamp == TIMESTAMP_NEWEST && Some(*it) >= found);
+            .history(now, &self.store, *partition, searched)
+            .max_timestamp(found)?;
         *timestamp = newest.unwrap_or(*timestamp);
-        newest.is_some()
+        Ok(newest.is_some())
     }
 
     fn begin_part_lookup(
@@ -266,7 +275,11 @@ impl Shard {
             Err(error) => self.settle_lookup(now, task, part, Err(error), None, out),
             Ok((epoch, end, log_start)) => {
                 if self.partitions.get(&id).is_some_and(Partition::is_tiered) {
-                    match self.tier.look_up(now, id, lookup.timestamp, log_start) {
+                    match self
+                        .tier
+                        .history(now, &self.store, id, log_start)
+                        .look_up(lookup.timestamp)
+                    {
                         Ok(None) => {}
                         Ok(found) => return self.settle_lookup(now, task, part, Ok(found), Some(epoch), out),
                         Err(miss) => return self.await_bucket(now, (task, part), miss, out),
@@ -319,10 +332,12 @@ impl Shard {
         let found = result
             .as_ref()
             .map_or(Some(i64::MAX), |it| it.map(|(_, timestamp)| timestamp));
-        if self.partitions.get(&partition).is_some_and(Partition::is_tiered)
-            && self.is_superseded((task, part), log_start, found)
-        {
-            return self.repeat_lookup(now, (task, part), out);
+        if self.partitions.get(&partition).is_some_and(Partition::is_tiered) {
+            match self.is_superseded(now, (task, part), log_start, found) {
+                Ok(false) => {}
+                Ok(true) => return self.repeat_lookup(now, (task, part), out),
+                Err(miss) => return self.await_bucket(now, (task, part), miss, out),
+            }
         }
         let leader = self.partitions.get(&partition).and_then(|state| state.leader());
         let epoch = leader.map(|leader| leader.epoch());

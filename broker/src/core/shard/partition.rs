@@ -6,6 +6,8 @@ mod invariants;
 use std::cell::{Cell, RefCell};
 
 use ringfence_engine::store::LogHandle;
+use ringfence_engine::store::Store;
+use ringfence_engine::tiering::RemoteSpan;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 
 use super::fetcher::Attachment;
@@ -17,6 +19,19 @@ use crate::core::replica::leader::Leader;
 use crate::core::replica::log_start::LastReport;
 use crate::core::tier::Tier;
 use crate::protocol::error::WireError;
+
+/// What a replica of a tiered partition has learnt in its role.
+#[derive(Debug, Default)]
+pub(super) struct TierProgress {
+    /// A follower has received it, and not recorded it yet.
+    pub(super) leader_span: Option<RemoteSpan>,
+    /// A follower reports this local start, and adopts it once it has found the earlier records in the bucket.
+    pub(super) deferred_start: Offset,
+    /// Of the start in its span.
+    pub(super) last_report: LastReport,
+    /// A leader takes no writes, because the bucket has other records at their offsets.
+    pub(super) is_behind: bool,
+}
 
 /// The shard's role for a partition. Only [`Partition::enter`] changes it.
 ///
@@ -67,6 +82,7 @@ pub(super) struct Partition {
     pub(super) attachment: Attachment,
     /// The log start last reported to the leader.
     pub(super) last_report: LastReport,
+    pub(super) tier: TierProgress,
     /// The backoff after the next rejected fetch.
     backoff_ms: u64,
     pub(super) parked: Parked,
@@ -95,6 +111,7 @@ impl Partition {
             truncation_unreadable: false,
             attachment: Attachment::default(),
             last_report: LastReport::default(),
+            tier: TierProgress::default(),
             backoff_ms: MIN_BACKOFF_MS,
             parked: Parked::default(),
             serving_followers: RefCell::default(),
@@ -131,13 +148,14 @@ impl Partition {
 
     pub(super) fn set_tiered(&mut self, is_tiered: bool) {
         self.is_tiered = is_tiered;
+        self.tier.is_behind &= is_tiered;
     }
 
-    /// The log start that clients see. Of a tiered partition, only a leader that has reached the bucket knows it.
+    /// The log start that clients see. A replica that was tiered by 0.4.0 may not know it yet.
     #[inline]
-    pub(super) fn visible_start(&self, tier: &Tier, local_start: Offset) -> Option<Offset> {
+    pub(super) fn visible_start(&self, tier: &Tier, store: &Store, local_start: Offset) -> Option<Offset> {
         match self.is_tiered {
-            true => tier.start(self.id, local_start).ok(),
+            true => tier.start(store, self.id, local_start).ok(),
             false => Some(local_start),
         }
     }
@@ -213,6 +231,7 @@ impl Partition {
             leader.mark_log_as_copied();
         }
         self.led_epoch = Some(leader.epoch());
+        self.tier.deferred_start = Offset(0);
         self.leader = Some(leader);
         self.follower = None;
         self.serving_followers.take();
@@ -231,11 +250,26 @@ impl Partition {
     /// Becomes a follower, possibly without a leader.
     pub(super) fn follow(&mut self, follower: Follower) {
         self.enter(Role::Following);
+        let is_same_epoch = self.assigned_epoch == follower.epoch();
         self.assigned_epoch = follower.epoch();
         self.leader = None;
         self.follower = Some(follower);
-        self.last_report.invalidate();
+        self.invalidate_reports();
+        (self.tier.leader_span, self.tier.is_behind) =
+            (self.tier.leader_span.filter(|_| is_same_epoch), false);
         self.backoff_ms = MIN_BACKOFF_MS;
+    }
+
+    /// The leader may have dropped them, and the log may be about to get a lower start.
+    pub(super) fn invalidate_reports(&mut self) {
+        self.last_report.invalidate();
+        self.tier.last_report.invalidate();
+        self.tier.deferred_start = Offset(0);
+    }
+
+    /// Whether this process has led the log, or has seen it match a leader's.
+    pub(super) fn has_served(&self) -> bool {
+        self.is_log_copied || self.led_epoch.is_some()
     }
 
     /// Returns the backoff in milliseconds after a rejected fetch, and doubles the next one.

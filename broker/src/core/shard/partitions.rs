@@ -6,6 +6,7 @@ use super::partition::Partition;
 use crate::core::metadata_cache::MetadataCache;
 use crate::core::table::{Map, Table};
 use crate::protocol::error::WireError;
+use crate::settings::TopicConfig;
 
 /// The handle of a replica. After the replica's deletion it finds nothing, even if the partition is assigned again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -60,10 +61,10 @@ impl Partitions {
             .or_insert_with(|| Slot(self.states.insert_with(open)))
     }
 
-    pub(super) fn set_tiered(&mut self, id: PartitionId, is_tiered: bool) {
-        self.has_had_tiered |= is_tiered;
+    pub(super) fn set_tiered(&mut self, id: PartitionId, config: &TopicConfig) {
+        self.has_had_tiered |= config.tier().is_enabled;
         if let Some(state) = self.get_mut(&id) {
-            state.set_tiered(is_tiered);
+            state.set_tiered(config.is_tiered());
         }
     }
 

@@ -16,6 +16,8 @@ pub(crate) struct NodeResources {
     pub(super) budgets: Budgets,
     pub(super) connections: ConnectionQuota,
     pub(super) tuning: Tuning,
+    /// Differs between a data directory and a copy of it; 0 if it is unknown.
+    pub(super) directory: u64,
 }
 
 impl NodeResources {
@@ -23,6 +25,7 @@ impl NodeResources {
         NodeResources {
             connections: ConnectionQuota::new(limits.max_connections),
             tuning: Tuning::default(),
+            directory: 0,
             node,
             limits,
             shard_count,
@@ -40,6 +43,10 @@ impl NodeResources {
             connections: ConnectionQuota::new(limits.max_connections.div_ceil(shards.max(1).into())),
             ..NodeResources::new(node, limits, shards, budgets)
         }
+    }
+
+    pub(crate) fn in_directory(self, directory: u64) -> NodeResources {
+        NodeResources { directory, ..self }
     }
 
     #[cfg(any(test, feature = "sim"))]

@@ -17,6 +17,7 @@ use crate::core::in_doubt::InDoubt;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata::topic::Topic;
 use crate::core::replica::leader::Leader;
+use crate::core::tier::Doubt;
 use crate::core::tuning::Threshold;
 use crate::protocol::error::WireError;
 use crate::protocol::native::Acks;
@@ -115,7 +116,7 @@ impl Shard {
             (&it.name, &it.settings, &it.config) == (&after.name, &after.settings, &after.config)
         });
         if known.is_none_or(|it| it.partitions.len() != after.partitions.len()) {
-            self.tier.on_topic_changed(after.id);
+            self.tier.on_topic_changed(&after);
         }
         let changed = self
             .owned(after.id, 0..after.partitions.len() as u32)
@@ -235,7 +236,7 @@ impl Shard {
             Some((Role::Deleting, _)) => return,
             Some((Role::Leading, assigned_epoch)) if assigned_epoch == epoch => {
                 self.configure_log(id, topic);
-                self.tier.lead(now, topic, id, epoch, false);
+                self.tier.lead(now, topic, id, epoch, None);
                 self.update_leader(now, id, record, topic, out);
                 return;
             }
@@ -275,22 +276,29 @@ impl Shard {
             self.make_follower(now, id, record, out);
             return;
         }
-        let may_lack_records = topic.config.is_tiered() && self.may_lack_uploads(id, epoch, topic);
-        if may_lack_records && self.partitions.get(&id).is_some_and(|it| it.leader().is_some()) {
+        let doubt = topic
+            .config
+            .is_tiered()
+            .then(|| self.doubt(id, epoch, topic))
+            .flatten();
+        if doubt.is_some() && self.partitions.get(&id).is_some_and(|it| it.leader().is_some()) {
             self.step_down(now, id, out);
         }
         self.with_fetcher(now, out, |it, cx| it.detach(cx, id));
         if let Some(state) = self.partitions.get_mut(&id) {
             state.begin_become_leader(epoch);
         }
-        if !self.tier.lead(now, topic, id, epoch, may_lack_records) {
+        if !self.tier.lead(now, topic, id, epoch, doubt) {
             self.commands.add_effect(token);
             self.begin_epoch(now, token, id, epoch, out);
+        } else if !self.metadata.is_clustered() && self.tier.hold(id, token) {
+            // A single node serves its partitions when it says that it is ready.
+            self.commands.add_effect(token);
         }
     }
 
-    /// Whether the bucket may have records that the leader of `epoch` lacks. No other leader waits for the bucket.
-    fn may_lack_uploads(&self, id: PartitionId, epoch: LeaderEpoch, topic: &Topic) -> bool {
+    /// Why the bucket may have records that the leader of `epoch` lacks. No other leader waits for the bucket.
+    fn doubt(&self, id: PartitionId, epoch: LeaderEpoch, topic: &Topic) -> Option<Doubt> {
         let record = &topic.partitions[id.index as usize];
         let succeeds_itself = self
             .partitions
@@ -301,7 +309,16 @@ impl Shard {
             && self.store.epoch_starts(id).next().is_none();
         let may_be_replaced = record.replicas.len() == 1 || topic.config.tier_state().restored.is_some();
         let is_unclean = record.unclean && !Mutant::UncleanLeaderSkipsBucket.is_on();
-        !succeeds_itself && (is_unclean || (is_new && may_be_replaced) || Mutant::LeaderAwaitsBucket.is_on())
+        if !succeeds_itself
+            && (is_unclean || (is_new && may_be_replaced) || Mutant::LeaderAwaitsBucket.is_on())
+        {
+            return Some(Doubt::Election);
+        }
+        if is_new || self.partitions.get(&id)?.has_served() || Mutant::RestoredLeaderSkipsBucket.is_on() {
+            return None;
+        }
+        let is_copy = ![0, self.tier.directory()].contains(&self.store.remote_span(id)?.directory);
+        Some(if is_copy { Doubt::Backup } else { Doubt::Restart })
     }
 
     pub(super) fn begin_verified_epoch(
@@ -309,9 +326,10 @@ impl Shard {
         now: Now,
         id: PartitionId,
         epoch: LeaderEpoch,
+        command: Option<u64>,
         out: &mut Outbox,
     ) {
-        self.begin_epoch(now, NO_COMMAND, id, epoch, out);
+        self.begin_epoch(now, command.unwrap_or(NO_COMMAND), id, epoch, out);
     }
 
     fn begin_epoch(&mut self, now: Now, command: u64, id: PartitionId, epoch: LeaderEpoch, out: &mut Outbox) {
@@ -405,7 +423,15 @@ impl Shard {
         if let Some(state) = self.partitions.get_mut(&id) {
             state.set_log(self.store.handle_of(id));
         }
-        self.partitions.set_tiered(id, topic.config.is_tiered());
+        self.partitions.set_tiered(id, &topic.config);
+        self.store.set_tiered(
+            id,
+            topic
+                .config
+                .tier()
+                .is_enabled
+                .then(|| topic.config.tier_state().generation),
+        );
         self.store
             .set_compaction(id, topic.config.compaction(self.topic_defaults));
         if crate::core::coordinator::topic::limits_itself(topic) {

@@ -42,7 +42,9 @@ impl Logs for LedLogs<'_> {
         };
         // A leader that succeeds itself keeps its locks, but reads nothing until the new epoch is durable.
         let is_served = state.role() == Role::Leading;
-        let start = state.visible_start(self.tier, view.log_start).unwrap_or_default();
+        let start = state
+            .visible_start(self.tier, self.store, view.log_start)
+            .unwrap_or_default();
         let end = match reads_committed {
             _ if !is_served => start,
             true => self

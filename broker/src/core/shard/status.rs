@@ -248,7 +248,9 @@ impl Shard {
             // A leader speaks for the whole log, so its local start must not stand in for an unknown one.
             log_start: view.and_then(|view| {
                 let local = leader.is_none().then_some(view.log_start);
-                state.visible_start(&self.tier, view.log_start).or(local)
+                state
+                    .visible_start(&self.tier, &self.store, view.log_start)
+                    .or(local)
             }),
             high_watermark: leader.map(|leader| leader.high_watermark()),
             durable_end: view.map(|view| view.durable_end),

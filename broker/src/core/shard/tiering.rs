@@ -2,19 +2,55 @@
 
 use ringfence_engine::scheduler::IoClass;
 use ringfence_engine::store::ReadRequest;
-use ringfence_engine::types::Now;
+use ringfence_engine::types::{Now, Offset, PartitionId};
 
-use super::partition::Role;
+use super::partition::{Partition, Role};
+use super::partitions::Partitions;
 use super::{Shard, StoreCall};
 use crate::core::command::ShardEvent;
 use crate::core::event::Outbox;
 use crate::core::message::Message;
-use crate::core::tier::{Env, Io, Outcome, Output, Phase, Tier, TierError};
-use crate::protocol::error::WireError;
+use crate::core::metadata_cache::MetadataCache;
+use crate::core::tier::{Env, Io, Outcome, Output, Phase, Replicas, Tier, TierError};
 use crate::protocol::native::Request;
 
 /// Of a request whose response nobody waits for.
 const NO_CALL: u64 = u64::MAX;
+
+struct ShardReplicas<'a> {
+    partitions: &'a Partitions,
+    metadata: &'a MetadataCache,
+}
+
+impl Replicas for ShardReplicas<'_> {
+    fn phase(&self, id: PartitionId) -> Phase {
+        match self.partitions.get(&id).map(|it| (it.role(), it.pending)) {
+            Some((Role::Leading, _)) => Phase::Serving,
+            Some((Role::BecomingLeader, 0)) => Phase::Waiting,
+            Some((Role::Following, _)) => Phase::Following,
+            _ => Phase::Busy,
+        }
+    }
+
+    fn replicated_start(&self, id: PartitionId) -> Offset {
+        let Some((leader, record)) = self
+            .partitions
+            .get(&id)
+            .and_then(Partition::leader)
+            .zip(self.metadata.partition(id))
+        else {
+            return Offset(0);
+        };
+        let followers = record
+            .replicas
+            .iter()
+            .filter(|it| **it != self.metadata.node().node.0);
+        let candidates = followers.filter(|it| leader.waits_for(**it) || record.eligible.contains(it));
+        candidates
+            .map(|it| leader.log_starts.remote_of(*it).unwrap_or_default().0)
+            .fold(Offset(u64::MAX), Offset::min)
+    }
+}
 
 impl Shard {
     /// A shutdown abandons all transfers.
@@ -23,11 +59,11 @@ impl Shard {
         if self.is_stopping() {
             self.tier.abandon();
         } else {
-            let phase = &|id| match self.partitions.get(&id).map(|it| (it.role(), it.pending)) {
-                Some((Role::Leading, _)) => Phase::Serving,
-                Some((Role::BecomingLeader, 0)) => Phase::Waiting,
-                _ => Phase::Busy,
+            let replicas = &ShardReplicas {
+                partitions: &self.partitions,
+                metadata: &self.metadata,
             };
+            let directory = self.tier.directory();
             call(
                 &mut self.tier,
                 Env {
@@ -36,7 +72,8 @@ impl Shard {
                     metadata: &self.metadata,
                     store: &self.store,
                     stats: &self.stats,
-                    phase,
+                    replicas,
+                    directory,
                 },
             );
         }
@@ -65,22 +102,20 @@ impl Shard {
                     self.watches.touch(id);
                     self.shares.touch(Some(id));
                 }
+                self.wake_deletions(now, id, out);
             }
-            Output::Verified(id, epoch) => self.begin_verified_epoch(now, id, epoch, out),
-            Output::Deleted(id, deletion, true) => self.delete_local_records(now, id, deletion, out),
-            Output::Deleted(_, deletion, false) => self.settle_deletion(
-                now,
-                deletion.waiter.0,
-                deletion.waiter.1,
-                Err(WireError::NotLeaderOrFollower),
-                out,
-            ),
+            Output::Verified(id, epoch, command) => self.begin_verified_epoch(now, id, epoch, command, out),
+            Output::Behind(id) => self
+                .partitions
+                .get_mut(&id)
+                .into_iter()
+                .for_each(|it| it.tier.is_behind = true),
             Output::Alter(change) => out.send_event(ShardEvent::AdminRequest {
                 deadline: None,
                 call: NO_CALL,
                 request: Box::new(Request::AlterTopic(change)),
             }),
-            Output::Purged(command) => self.commands.on_applied(command, out),
+            Output::Applied(command) => self.commands.on_applied(command, out),
         }
     }
 
@@ -96,7 +131,10 @@ impl Shard {
                     &mut out.disk,
                 );
             }
-            Io::RaiseStart(id, start) => {
+            Io::Record(id, span, start) => {
+                if let Some(Err(error)) = span.map(|it| self.store.set_remote_span(now, id, it)) {
+                    return self.on_tier_store_result(now, token, Err(error), out);
+                }
                 let token = self.store_calls.insert(StoreCall::Tier(token));
                 self.store.set_log_start(now, token, id, start, &mut out.disk);
             }

@@ -97,7 +97,7 @@ impl Shard {
                     let start = self
                         .partitions
                         .get(&at)
-                        .and_then(|it| it.visible_start(&self.tier, view.log_start));
+                        .and_then(|it| it.visible_start(&self.tier, &self.store, view.log_start));
                     [Some(high_watermark), start].map(|offset| offset.map_or(-1, |it| it.0.cast_signed()))
                         == [seen.high_watermark, seen.log_start]
                 })

@@ -5,6 +5,10 @@ use std::ops::Range;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::{PartitionId, TopicId};
 
+use crate::core::health::Impact;
+use crate::protocol::native::{ClusterId, NodeId};
+use crate::settings::tier::BucketId;
+
 /// The most keys in one listing.
 pub(crate) const LISTING_KEYS: usize = 1_000;
 
@@ -68,23 +72,72 @@ pub(crate) enum TierError {
     #[error("the topic's objects were deleted; disable remote.storage.enable, and enable it again")]
     Deleted,
     #[error(
-        "a later leader, of epoch {0}, has written to the bucket; if this broker came from a backup, use `ringfence topics restore` on an empty one"
+        "a later leader, of epoch {0}, has written to the bucket; if this single broker came from a backup, restart it; if a whole cluster did, use `ringfence topics restore` on an empty one"
     )]
     Fenced(u32),
     #[error(
-        "the bucket has records below offset {0} that this log never had; if it came from a backup, use `ringfence topics restore` on an empty cluster"
+        "the bucket has other records below offset {0} than this log, so both are kept; copy the local records out, and use `ringfence topics restore` on an empty cluster"
     )]
     Diverged(u64),
+    #[error("the bucket lacks offsets {} to {} in {}, which it had; check remote.storage.url, and complete a copied bucket. Otherwise run `ringfence topics rebuild`, or give up these and all earlier records with `ringfence topics trim`", .1.start, .1.end - 1, .0)]
+    Lacks(String, Range<u64>),
+    #[error("the bucket has {0}, but lacks their manifest; run `ringfence topics rebuild`")]
+    Unlisted(String),
     #[error(
-        "offsets {0} to {1} are neither in the bucket nor on this broker; restore the bucket, or give up all earlier records with `ringfence topics trim`"
+        "this broker's bucket lacks the identity {0}, so it is not the cluster's; check remote.storage.url, and that a directory is mounted"
     )]
-    Gap(u64, u64),
+    WrongBucket(BucketId),
+    #[error(
+        "brokers {0:?} have not written to this broker's bucket; give all brokers the same remote.storage.url and release, and check that a directory is shared and mounted"
+    )]
+    Unshared(Vec<u32>),
     #[error(
         "the brokers' default is durability=memory, so records could change after their upload; set durability=sync on the topic"
     )]
     NotDurable,
     #[error("the local log cannot be used: {0}; see `ringfence cluster`")]
     Local(String),
+}
+
+impl TierError {
+    pub(super) fn impact(&self) -> Impact {
+        match self {
+            // The next broker would get the same wrong settings.
+            TierError::WrongBucket(_) | TierError::Settings(_) => Impact::StopsRollout,
+            TierError::Lacks(..)
+            | TierError::Unlisted(_)
+            | TierError::Missing(_)
+            | TierError::Diverged(_)
+            | TierError::Foreign(_) => Impact::Critical,
+            _ => Impact::Warning,
+        }
+    }
+
+    /// The bucket has not served a request, which says nothing about its content.
+    pub(crate) fn is_outage(&self) -> bool {
+        matches!(
+            self,
+            TierError::Bucket(_) | TierError::Settings(_) | TierError::Unsuitable(_)
+        )
+    }
+}
+
+/// The directory in which a cluster marks its bucket.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ClusterPrefix(pub(crate) ClusterId);
+
+impl ClusterPrefix {
+    pub(crate) fn directory(self) -> String {
+        format!("clusters/{}", self.0)
+    }
+
+    pub(super) fn identity(self, id: BucketId) -> String {
+        format!("{}/identity-{id}", self.directory())
+    }
+
+    pub(super) fn broker(self, node: NodeId) -> String {
+        format!("{}/broker-{}", self.directory(), node.0)
+    }
 }
 
 /// A topic's directory, for as long as its tiering stays enabled.
@@ -138,7 +191,7 @@ impl Prefix {
 }
 
 /// The first offset and the number in an object's key.
-pub(super) fn parse_object(key: &str) -> Option<(u64, u64)> {
+pub(crate) fn parse_object(key: &str) -> Option<(u64, u64)> {
     let (first, number) = key.rsplit('/').next()?.split_once('-')?;
     Some((first.parse().ok()?, number.parse().ok()?))
 }

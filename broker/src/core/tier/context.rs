@@ -5,23 +5,42 @@ use std::fmt::Display;
 
 use ringfence_engine::clock::WallTime;
 use ringfence_engine::store::{ReadBytes, ReadRequest, Store};
+use ringfence_engine::tiering::RemoteSpan;
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
 
-use super::bucket::{Op, Reply, TierError};
+use super::bucket::{Op, Prefix, Reply, TierError};
+use super::gate::Gates;
+use super::identity::Identity;
+use super::manifest::Manifest;
+use super::reader::{Caches, Reader};
+use crate::core::metadata::topic::Topic;
 use crate::core::metadata_cache::MetadataCache;
 use crate::core::stats::ShardStats;
-use crate::protocol::native::AlterTopic;
+use crate::core::tuning::TierTuning;
+use crate::protocol::native::{AlterTopic, Setting};
+use crate::settings::tier::{STATE, TierState};
 
 const MIN_BACKOFF_MS: u64 = 100;
 const MAX_BACKOFF_MS: u64 = 5_000;
+const MAX_STRETCH_MS: u64 = 120_000;
+const PAUSE_MS: u64 = 200;
 
-/// How far the shard is with leading a partition.
+/// The shard's part in a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Phase {
     Serving,
     /// Its epoch has not begun, and nothing else changes its log.
     Waiting,
+    Following,
     Busy,
+}
+
+/// The shard's partitions.
+pub(crate) trait Replicas {
+    fn phase(&self, id: PartitionId) -> Phase;
+
+    /// All replicas that could be elected know that the records below this are deleted.
+    fn replicated_start(&self, id: PartitionId) -> Offset;
 }
 
 #[derive(Clone, Copy)]
@@ -31,7 +50,36 @@ pub(crate) struct Env<'a> {
     pub(crate) metadata: &'a MetadataCache,
     pub(crate) store: &'a Store,
     pub(crate) stats: &'a ShardStats,
-    pub(crate) phase: &'a dyn Fn(PartitionId) -> Phase,
+    pub(crate) replicas: &'a dyn Replicas,
+    /// Differs between a data directory and a copy of it.
+    pub(crate) directory: u64,
+}
+
+/// What the jobs of a shard share.
+pub(super) struct Context<'a> {
+    pub(super) env: Env<'a>,
+    pub(super) tuning: TierTuning,
+    pub(super) caches: &'a mut Caches,
+    pub(super) gates: &'a mut Gates,
+    pub(super) identity: &'a mut Identity,
+    pub(super) outputs: &'a mut Outputs,
+    /// The number of tiered partitions.
+    pub(super) partitions: usize,
+    /// The budget has room for another object.
+    pub(super) may_upload: bool,
+    /// No partition is searching for orphans.
+    pub(super) may_sweep: bool,
+}
+
+impl Context<'_> {
+    pub(super) fn reader<'a>(&'a mut self, prefix: Prefix, manifest: &'a Manifest) -> Reader<'a> {
+        Reader {
+            now: self.env.now,
+            prefix,
+            manifest,
+            caches: self.caches,
+        }
+    }
 }
 
 /// Each gets exactly one [`Outcome`] or error.
@@ -39,7 +87,8 @@ pub(crate) struct Env<'a> {
 pub(crate) enum Io {
     Bucket(Op),
     Read(ReadRequest),
-    RaiseStart(PartitionId, Offset),
+    /// Records a span, and then raises the local start.
+    Record(PartitionId, Option<RemoteSpan>, Offset),
     /// Empties the local log, and restarts it at the offset if that lies outside it.
     Restart(PartitionId, Offset),
 }
@@ -52,6 +101,13 @@ pub(crate) enum Outcome {
 }
 
 impl Outcome {
+    pub(super) fn into_read(self) -> ReadBytes {
+        match self {
+            Outcome::Read(read) => read,
+            other => unreachable!("{other:?} from a read"),
+        }
+    }
+
     pub(super) fn into_reply(self) -> Reply {
         match self {
             Outcome::Bucket(reply) => reply,
@@ -60,26 +116,32 @@ impl Outcome {
     }
 }
 
-/// A part of a DeleteRecords request.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Deletion {
-    pub(crate) waiter: (u64, u32),
-    pub(crate) before: Offset,
-    pub(crate) deadline: u64,
-}
-
 #[derive(Debug)]
 pub(crate) enum Output {
     Io(u64, Io),
     /// Readers of the partition may get further.
     Wake(PartitionId),
-    /// The local log continues the bucket, so the epoch may begin.
-    Verified(PartitionId, LeaderEpoch),
-    /// With whether the bucket has the new start. Otherwise the leadership has ended.
-    Deleted(PartitionId, Deletion, bool),
+    /// The epoch may begin. With the control command that waits for it.
+    Verified(PartitionId, LeaderEpoch, Option<u64>),
+    /// The bucket has records at the offsets that this leader would assign next.
+    Behind(PartitionId),
     Alter(AlterTopic),
-    /// For the control command with this token.
-    Purged(u64),
+    /// The control command with this token need not wait any longer.
+    Applied(u64),
+}
+
+impl Output {
+    pub(super) fn report(topic: &Topic, state: TierState) -> Output {
+        let set = vec![Setting {
+            key: STATE.to_owned(),
+            value: state.report(topic.id),
+        }];
+        Output::Alter(AlterTopic {
+            name: topic.name.clone(),
+            set,
+            unset: Vec::new(),
+        })
+    }
 }
 
 pub(super) type Outputs = VecDeque<Output>;
@@ -89,6 +151,7 @@ pub(super) type Outputs = VecDeque<Output>;
 pub(super) struct Backoff {
     failures: u32,
     until: u64,
+    error: Option<Box<TierError>>,
 }
 
 impl Backoff {
@@ -101,21 +164,58 @@ impl Backoff {
     }
 
     pub(super) fn has_failed(&self) -> bool {
-        self.failures > 0
+        self.error.is_some()
+    }
+
+    pub(super) fn error(&self) -> Option<&TierError> {
+        self.error.as_deref()
+    }
+
+    pub(super) fn failures(&self) -> u32 {
+        self.failures
+    }
+
+    /// Waits a little, without a failure.
+    pub(super) fn pause(&mut self, now: Now) {
+        self.until = now.after_ms(PAUSE_MS);
+    }
+
+    /// The job is held back because others have failed.
+    pub(super) fn share(&mut self, cause: &TierError) {
+        self.error.get_or_insert_with(|| Box::new(cause.clone()));
+    }
+
+    /// No gate spaces the looks at a damaged bucket, which needs an operator.
+    pub(super) fn stretch(&mut self, cx: &Context<'_>, error: &TierError) {
+        if !error.is_outage() && self.failures > 1 {
+            self.until = self.until.max(
+                cx.env
+                    .now
+                    .after_ms((MIN_BACKOFF_MS * cx.partitions as u64).min(MAX_STRETCH_MS)),
+            );
+        }
     }
 
     /// Logs ever more rarely.
-    pub(super) fn on_failure(&mut self, env: &Env<'_>, topic: TopicId, job: impl Display, error: &TierError) {
+    pub(super) fn on_failure(
+        &mut self,
+        env: &Env<'_>,
+        topic: Option<TopicId>,
+        job: impl Display,
+        error: &TierError,
+    ) {
         self.until = env
             .now
             .after_ms((MIN_BACKOFF_MS << self.failures.min(10)).min(MAX_BACKOFF_MS));
         self.failures = self.failures.saturating_add(1);
+        self.error = Some(Box::new(error.clone()));
         env.stats.remote_errors.add(1);
         if self.failures.is_power_of_two() {
-            let topic = env
-                .metadata
-                .topic(topic)
-                .map_or_else(|| topic.to_string(), |it| it.name.clone());
+            let topic = topic.map(|id| {
+                env.metadata
+                    .topic(id)
+                    .map_or_else(|| id.to_string(), |it| it.name.clone())
+            });
             tracing::warn!(
                 topic,
                 failures = self.failures,

@@ -12,7 +12,9 @@ const MAX_RUNNING: usize = 64;
 /// Each has at most one operation in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Job {
+    Identify,
     Log(PartitionId),
+    Follow(PartitionId),
     Describe(TopicId),
     Purge(TopicId),
 }

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use ringfence_engine::tiering::RemoteSpan;
 use ringfence_engine::types::{LeaderEpoch, Offset};
 use serde::{Deserialize, Serialize};
 
-use super::bucket::TierError;
+use super::bucket::{Prefix, TierError};
 use crate::protocol::native::ClusterId;
 
 /// A topic, and the cluster that owns it.
@@ -105,9 +106,41 @@ pub(crate) struct Manifest {
     pub(crate) entries: Vec<Entry>,
     /// Each leader epoch with its first offset.
     pub(super) epochs: Vec<(u32, u64)>,
+    /// An operator had it made from the objects. Its start then deletes nothing, and its end may be lower than a confirmed one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_rebuilt: bool,
 }
 
 impl Manifest {
+    /// Fails if it lacks one of these offsets that it does not show as deleted.
+    pub(super) fn check_holds(&self, prefix: Prefix, offsets: Range<Offset>) -> Result<(), TierError> {
+        let (start, end) = (offsets.start.0, offsets.end.0);
+        let missing = match self.is_rebuilt && start < self.start {
+            true => start..self.start.min(end),
+            false => start.max(self.end())..end,
+        };
+        match missing.is_empty() {
+            true => Ok(()),
+            false => Err(TierError::Lacks(prefix.manifests(), missing)),
+        }
+    }
+
+    /// What a replica that knew `span` remembers of it.
+    pub(super) fn span(&self, mut span: RemoteSpan) -> RemoteSpan {
+        (span.start, span.end, span.bytes) = (
+            span.start.max(Offset(self.start)),
+            Offset(self.end()),
+            self.bytes(),
+        );
+        span.newest_ms = self
+            .entries
+            .iter()
+            .map(|it| it.time.max(it.max_timestamp))
+            .max()
+            .unwrap_or(0);
+        span
+    }
+
     /// The next offset to upload.
     pub(crate) fn end(&self) -> u64 {
         self.entries.last().map_or(0, |last| last.next).max(self.start)

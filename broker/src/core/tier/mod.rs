@@ -1,12 +1,19 @@
 //! Tiered storage: leaders copy their committed records to a bucket, and serve them from there once the local copy is deleted.
 //!
-//! The store's log start remains the local one, so replication knows nothing of the bucket. See `docs/internals/tiering.md`.
+//! The store's log start is the local one. Each replica also records a [`RemoteSpan`], which says what the bucket must hold.
+//! See `docs/internals/tiering.md`.
 
 mod bucket;
 mod cache;
+mod comparison;
 mod context;
 mod describer;
+mod follower;
+mod gate;
+mod history;
+mod identity;
 mod jobs;
+mod load;
 mod manifest;
 #[cfg(any(test, feature = "sim"))]
 pub(crate) mod memory;
@@ -18,37 +25,44 @@ mod purge;
 mod reader;
 pub(crate) mod register;
 mod remote_log;
+mod retention;
 mod upload;
 mod usage;
+mod wait;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ringfence_engine::store::Store;
+use ringfence_engine::tiering::RemoteSpan;
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId, TopicId};
 
 pub(crate) use self::bucket::{LISTING_KEYS, Op, Prefix, Reply, TierError, TopicPrefix};
 pub(crate) use self::cache::Miss;
 use self::cache::{Cache, Location};
-use self::context::{Backoff, Outputs};
-pub(crate) use self::context::{Deletion, Env, Io, Outcome, Output, Phase};
+use self::context::{Backoff, Context, Outputs};
+pub(crate) use self::context::{Env, Io, Outcome, Output, Phase, Replicas};
 use self::describer::Describer;
+use self::follower::Follower;
+use self::gate::Gates;
+use self::history::History;
+pub(crate) use self::history::{EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST_TIERED};
+use self::identity::Identity;
 use self::jobs::{Job, Jobs, Purpose};
+pub(crate) use self::wait::Doubt;
 
 pub(crate) use self::manifest::{Descriptor, Entry, Index, Manifest};
 use self::purge::Purge;
-use self::reader::{Caches, Reader, RemoteRead};
-use self::remote_log::{Context, RemoteLog};
+use self::reader::{Caches, RemoteRead};
+use self::remote_log::RemoteLog;
 pub(crate) use self::usage::Usage;
 use crate::canary::Mutant;
+use crate::core::health::Impact;
 use crate::core::metadata::topic::Topic;
 use crate::core::tuning::{Threshold, TierTuning};
-use crate::protocol::native::{MetricValue, TIMESTAMP_EARLIEST, TIMESTAMP_LATEST, TIMESTAMP_NEWEST};
+use crate::protocol::native::MetricValue;
 use crate::settings::tier::TierConfig;
-
-/// Kafka's special timestamps in ListOffsets.
-pub(crate) const EARLIEST_LOCAL: i64 = -4;
-pub(crate) const LATEST_TIERED: i64 = -5;
-pub(crate) const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
 const REVIEW_MS: u64 = 250;
 
@@ -56,6 +70,14 @@ const REVIEW_MS: u64 = 250;
 pub(crate) struct Tier {
     tuning: TierTuning,
     incarnation: Option<u64>,
+    /// See [`Env::directory`].
+    directory: u64,
+    identity: Identity,
+    gates: Gates,
+    followers: BTreeMap<PartitionId, Follower>,
+    sweeper: Option<PartitionId>,
+    /// The log that last began an operation. A review begins after it, so that all get their turn at a gate.
+    last_served: PartitionId,
     logs: BTreeMap<PartitionId, RemoteLog>,
     describers: BTreeMap<TopicId, Describer>,
     purges: BTreeMap<TopicId, Purge>,
@@ -72,7 +94,12 @@ pub(crate) struct Tier {
 }
 
 impl Tier {
-    pub(crate) fn new(config: &TierConfig, mut tuning: TierTuning, is_first_shard: bool) -> Tier {
+    pub(crate) fn new(
+        config: &TierConfig,
+        mut tuning: TierTuning,
+        is_first_shard: bool,
+        directory: u64,
+    ) -> Tier {
         let half = config.memory_bytes / 2;
         tuning.object_bytes = tuning.object_bytes.min(half as u64);
         let survey_at = if is_first_shard && config.url.is_some() {
@@ -83,13 +110,19 @@ impl Tier {
         Tier {
             tuning,
             incarnation: None,
+            directory,
+            identity: Identity::new(is_first_shard),
+            gates: Gates::new(tuning),
+            followers: BTreeMap::new(),
+            sweeper: None,
+            last_served: PartitionId::default(),
             logs: BTreeMap::new(),
             describers: BTreeMap::new(),
             purges: BTreeMap::new(),
             jobs: Jobs::new(half / tuning.object_bytes as usize),
             caches: Caches {
                 indexes: Cache::new(half / 8),
-                chunks: Cache::new(half - half / 8),
+                chunks: Cache::new((half - half / 8).saturating_sub(orphans::SWEEP_BYTES)),
             },
             download_failures: Backoff::default(),
             outputs: Outputs::new(),
@@ -130,8 +163,9 @@ impl Tier {
         topic: &Topic,
         id: PartitionId,
         epoch: LeaderEpoch,
-        may_lack_records: bool,
+        doubt: Option<Doubt>,
     ) -> bool {
+        self.unfollow(id);
         if !topic.config.needs_tiering() {
             self.resign(id);
             return false;
@@ -149,14 +183,54 @@ impl Tier {
             .then_some((prefix.partition(id.index), epoch));
         if self.logs.get(&id).map(RemoteLog::term) != term {
             self.close(id);
-            if let Some((prefix, epoch)) = term {
+            if let Some(term) = term {
                 let incarnation = *self.incarnation.get_or_insert(now.mono);
                 self.logs
-                    .insert(id, RemoteLog::new(prefix, epoch, incarnation, may_lack_records));
+                    .insert(id, RemoteLog::new(now, term, incarnation, doubt, self.tuning));
                 self.queue(Job::Log(id));
             }
         }
-        self.logs.get(&id).is_some_and(RemoteLog::is_unverified)
+        self.logs
+            .get_mut(&id)
+            .is_some_and(|it| it.wait().doubt().is_some())
+    }
+
+    /// Has a control command wait briefly for [`Output::Verified`]. Returns whether it does.
+    pub(crate) fn hold(&mut self, id: PartitionId, command: u64) -> bool {
+        self.logs.get_mut(&id).is_some_and(|it| it.wait().hold(command))
+    }
+
+    pub(crate) fn directory(&self) -> u64 {
+        self.directory
+    }
+
+    /// A follower should drop its records below `start`. Returns how far it may at once.
+    pub(crate) fn follow(&mut self, now: Now, id: PartitionId, generation: u32, start: Offset) -> Offset {
+        let prefix = TopicPrefix {
+            topic: id.topic,
+            generation,
+        }
+        .partition(id.index);
+        if self.followers.get(&id).map(Follower::prefix) != Some(prefix) {
+            self.unfollow(id);
+            self.queue(Job::Follow(id));
+        }
+        self.followers
+            .entry(id)
+            .or_insert_with(|| Follower::new(prefix))
+            .want(now, start)
+    }
+
+    pub(crate) fn has_waited_in_vain(&self, now: Now, id: PartitionId) -> bool {
+        self.followers
+            .get(&id)
+            .is_some_and(|it| it.has_waited_in_vain(now))
+    }
+
+    pub(crate) fn unfollow(&mut self, id: PartitionId) {
+        if self.followers.remove(&id).is_some() {
+            self.jobs.abandon(Job::Follow(id));
+        }
     }
 
     fn describe(&mut self, prefix: TopicPrefix, is_enabled: bool) {
@@ -174,9 +248,12 @@ impl Tier {
     }
 
     /// Its settings or its number of partitions have changed.
-    pub(crate) fn on_topic_changed(&mut self, topic: TopicId) {
+    pub(crate) fn on_topic_changed(&mut self, topic: &Topic) {
+        if self.identity.on_topic(topic) {
+            self.queue(Job::Identify);
+        }
         self.describers
-            .entry(topic)
+            .entry(topic.id)
             .and_modify(Describer::on_topic_changed);
     }
 
@@ -186,6 +263,7 @@ impl Tier {
     }
 
     pub(crate) fn resign(&mut self, id: PartitionId) {
+        self.unfollow(id);
         self.close(id);
         if id.index == 0 {
             self.stop_describing(id.topic);
@@ -193,6 +271,7 @@ impl Tier {
     }
 
     pub(crate) fn forget_topic(&mut self, topic: TopicId) {
+        self.identity.forget_topic(topic);
         let [first, last] = [0, u32::MAX].map(|index| PartitionId { topic, index });
         for id in Vec::from_iter(self.logs.range(first..=last).map(|(id, _)| *id).chain([first])) {
             self.resign(id);
@@ -204,6 +283,7 @@ impl Tier {
             log.close(&mut self.outputs);
             self.jobs.abandon(Job::Log(id));
             self.usage.remove(&id);
+            self.sweeper.take_if(|it| *it == id);
             self.wake_at = 0;
         }
     }
@@ -217,37 +297,40 @@ impl Tier {
         self.queue(Job::Purge(topic));
     }
 
-    /// Returns false if the partition is not tiered. Otherwise [`Output::Deleted`] follows, unless the deadline passes.
-    pub(crate) fn delete(&mut self, now: Now, id: PartitionId, deletion: Deletion) -> bool {
-        let Some(log) = self
-            .logs
-            .get_mut(&id)
-            .filter(|_| !Mutant::DeletionSkipsBucket.is_on())
-        else {
-            return false;
-        };
-        log.delete(now, deletion);
-        self.queue(Job::Log(id));
-        true
+    /// A client waits until the manifest has the log's new start.
+    pub(crate) fn hurry(&mut self, now: Now, id: PartitionId) {
+        if let Some(log) = self.logs.get_mut(&id) {
+            log.hurry(now);
+            self.queue(Job::Log(id));
+        }
+    }
+
+    /// The start in the manifest, if this shard keeps one for the partition.
+    pub(crate) fn stored_start(&self, id: PartitionId) -> Option<Offset> {
+        Some(Offset(self.logs.get(&id)?.accepted().map_or(0, |it| it.start)))
     }
 
     /// Of a tiered partition that this shard leads.
-    pub(crate) fn manifest(&self, id: PartitionId) -> Result<&Manifest, Miss> {
-        self.logs.get(&id).ok_or(Miss::Failed)?.manifest()
+    fn manifest(&self, id: PartitionId) -> Result<&Manifest, Miss> {
+        self.logs.get(&id).ok_or(Miss::Failed)?.accepted()
+    }
+
+    fn span(&self, store: &Store, id: PartitionId, local_start: Offset) -> Result<RemoteSpan, Miss> {
+        history::known_span(
+            self.logs.get(&id),
+            store.remote_span(id).ok_or(Miss::Failed)?,
+            local_start,
+        )
     }
 
     /// The first offset of a tiered partition that clients can read.
-    pub(crate) fn start(&self, id: PartitionId, local_start: Offset) -> Result<Offset, Miss> {
-        match local_start {
-            Offset(0) => Ok(local_start),
-            _ => self.manifest(id).map(|it| {
-                if it.entries.is_empty() {
-                    local_start
-                } else {
-                    local_start.min(Offset(it.start))
-                }
-            }),
-        }
+    pub(crate) fn start(&self, store: &Store, id: PartitionId, local_start: Offset) -> Result<Offset, Miss> {
+        let recorded = store.remote_span(id).ok_or(Miss::Failed)?;
+        let start = match self.manifest(id) {
+            Ok(manifest) => recorded.start.max(Offset(manifest.start)),
+            Err(_) => self.span(store, id, local_start)?.start,
+        };
+        Ok(start.min(local_start))
     }
 
     pub(crate) fn epoch_at(&self, id: PartitionId, offset: Offset) -> Option<LeaderEpoch> {
@@ -258,13 +341,22 @@ impl Tier {
         self.manifest(id).ok()?.epoch_end(epoch)
     }
 
-    fn reader(&mut self, now: Now, id: PartitionId) -> Result<Reader<'_>, Miss> {
+    pub(crate) fn history(
+        &mut self,
+        now: Now,
+        store: &Store,
+        id: PartitionId,
+        local_start: Offset,
+    ) -> History<'_> {
         // It may want downloads.
         self.wake_at = 0;
-        self.logs
-            .get(&id)
-            .ok_or(Miss::Failed)?
-            .reader(now, &mut self.caches)
+        History {
+            now,
+            span: self.span(store, id, local_start),
+            log: self.logs.get(&id),
+            caches: &mut self.caches,
+            local_start,
+        }
     }
 
     pub(crate) fn read(
@@ -274,41 +366,13 @@ impl Tier {
         offsets: std::ops::Range<Offset>,
         max_bytes: usize,
     ) -> Result<RemoteRead, Miss> {
-        let read = self
-            .reader(now, id)?
+        self.wake_at = 0;
+        let log = self.logs.get(&id).ok_or(Miss::Failed)?;
+        let read = log
+            .reader(now, &mut self.caches)?
             .read(offsets.start, max_bytes, offsets.end)?;
         self.wake_starved();
         Ok(read)
-    }
-
-    /// The offset and timestamp for ListOffsets, or `None` if the local log decides.
-    pub(crate) fn look_up(
-        &mut self,
-        now: Now,
-        id: PartitionId,
-        timestamp: i64,
-        local_start: Offset,
-    ) -> Result<Option<(Offset, i64)>, Miss> {
-        let offset = match timestamp {
-            TIMESTAMP_LATEST | EARLIEST_LOCAL => None,
-            LATEST_TIERED => self.manifest(id)?.entries.last().map(|it| Offset(it.next - 1)),
-            EARLIEST_PENDING_UPLOAD => self.manifest(id)?.entries.last().map(|it| Offset(it.next)),
-            TIMESTAMP_EARLIEST => Some(self.start(id, local_start)?),
-            _ if self.start(id, local_start)? == local_start || timestamp == TIMESTAMP_NEWEST => None,
-            _ => return self.reader(now, id)?.find_time(timestamp, local_start),
-        };
-        Ok(offset.map(|offset| (offset, -1)))
-    }
-
-    /// The largest timestamp in the objects that begin below the local start.
-    pub(crate) fn max_timestamp(&self, id: PartitionId, local_start: Offset) -> Option<i64> {
-        let entries = self
-            .manifest(id)
-            .ok()?
-            .entries
-            .iter()
-            .filter(|it| it.first < local_start.0);
-        entries.map(|it| it.max_timestamp).max().filter(|it| *it >= 0)
     }
 
     /// An estimate of the size of these records in the bucket.
@@ -358,27 +422,38 @@ impl Tier {
             self.outputs
                 .push_back(Output::Io(self.jobs.begin(purpose), Io::Bucket(at.download())));
         }
-        let is_idle = self.logs.is_empty() && self.describers.is_empty() && self.purges.is_empty();
+        let is_idle = self.is_idle();
         if is_idle {
             self.publish(&env);
         }
         self.wake_at = match self.jobs.has_next() {
             true => 0,
-            false if is_idle => self.survey_at.max(self.review_at),
+            false if is_idle => self
+                .survey_at
+                .min(self.identity.wake_at(&env))
+                .max(self.review_at),
             false => self.review_at,
         };
+    }
+
+    fn is_idle(&self) -> bool {
+        self.logs.is_empty()
+            && self.followers.is_empty()
+            && self.describers.is_empty()
+            && self.purges.is_empty()
     }
 
     fn review(&mut self, env: &Env<'_>) {
         let extra = env
             .metadata
             .tuning()
-            .multiples(Threshold::LogsPerReview, self.logs.len());
+            .multiples(Threshold::LogsPerReview, self.logs.len() + self.followers.len());
         self.review_at = env.now.after_ms(REVIEW_MS * (1 + extra));
-        self.logs.keys().for_each(|id| self.jobs.queue(Job::Log(*id)));
-        self.describers
-            .keys()
-            .for_each(|id| self.jobs.queue(Job::Describe(*id)));
+        self.logs
+            .values_mut()
+            .for_each(|it| it.review_wait(env.now, &mut self.outputs));
+        self.jobs.queue(Job::Identify);
+        self.queue_dependents();
         self.purges.keys().for_each(|id| self.jobs.queue(Job::Purge(*id)));
         if self.survey_at <= env.now.mono {
             self.survey_at = env.now.after_ms(self.tuning.purge_ms);
@@ -399,61 +474,103 @@ impl Tier {
         self.publish(env);
     }
 
+    /// The jobs that may be waiting for the bucket's identity or at a gate.
+    fn queue_dependents(&mut self) {
+        let later = self.logs.keys().filter(|it| **it > self.last_served);
+        let logs = later.chain(self.logs.keys()).copied().map(Job::Log);
+        let describers = self.describers.keys().copied().map(Job::Describe);
+        logs.chain(describers)
+            .chain(self.followers.keys().copied().map(Job::Follow))
+            .for_each(|job| self.jobs.queue(job));
+    }
+
     /// Gives a job its result, or else lets it begin what is due.
     fn run(&mut self, env: Env<'_>, job: Job, result: Option<Result<Outcome, TierError>>) -> Option<()> {
-        let (io, is_upload) = match job {
-            Job::Log(id) => self.run_log(env, id, result)?,
-            Job::Describe(id) => {
-                let describer = self.describers.get_mut(&id)?;
-                let op = match result {
-                    Some(result) => {
-                        describer.on_result(&env, result.map(Outcome::into_reply), &mut self.outputs)
-                    }
-                    None => describer.poll(&env, self.tuning),
-                };
-                (Io::Bucket(op?), false)
-            }
-            Job::Purge(id) => {
-                let purge = self.purges.get_mut(&id)?;
-                let op = match result {
-                    Some(result) => purge.on_result(&env, self.tuning, result.map(Outcome::into_reply)),
-                    None => purge.poll(&env),
-                };
-                if let Some(commands) = purge.finished() {
-                    self.outputs.extend(commands.iter().map(|it| Output::Purged(*it)));
-                    self.purges.remove(&id);
-                }
-                (Io::Bucket(op?), false)
-            }
+        let io = match job {
+            Job::Identify => Io::Bucket(self.run_identity(&env, result)?),
+            Job::Purge(id) => Io::Bucket(self.run_purge(&env, id, result)?),
+            _ => self.run_in_context(env, job, result)?,
         };
+        let is_upload =
+            matches!(job, Job::Log(id) if self.logs.get(&id).is_some_and(RemoteLog::is_uploading));
         self.outputs
             .push_back(Output::Io(self.jobs.begin(Purpose::Job { job, is_upload }), io));
         Some(())
     }
 
-    fn run_log(
+    fn run_identity(&mut self, env: &Env<'_>, result: Option<Result<Outcome, TierError>>) -> Option<Op> {
+        match result {
+            Some(result) => {
+                self.queue_dependents();
+                self.identity.on_result(env, result.map(Outcome::into_reply))
+            }
+            None if self.is_idle() && self.identity.wake_at(env) == u64::MAX => None,
+            None => self.identity.poll(env, self.tuning),
+        }
+    }
+
+    fn run_purge(
+        &mut self,
+        env: &Env<'_>,
+        id: TopicId,
+        result: Option<Result<Outcome, TierError>>,
+    ) -> Option<Op> {
+        let purge = self.purges.get_mut(&id)?;
+        let op = match result {
+            Some(result) => purge.on_result(env, self.tuning, result.map(Outcome::into_reply)),
+            None => purge.poll(env),
+        };
+        if let Some(commands) = purge.finished() {
+            self.outputs.extend(commands.iter().copied().map(Output::Applied));
+            self.purges.remove(&id);
+        }
+        op
+    }
+
+    fn run_in_context(
         &mut self,
         env: Env<'_>,
-        id: PartitionId,
+        job: Job,
         result: Option<Result<Outcome, TierError>>,
-    ) -> Option<(Io, bool)> {
-        let log = self.logs.get_mut(&id)?;
-        let mut cx = Context {
+    ) -> Option<Io> {
+        let cx = &mut Context {
             env,
             tuning: self.tuning,
             caches: &mut self.caches,
+            gates: &mut self.gates,
+            identity: &mut self.identity,
             outputs: &mut self.outputs,
+            partitions: self.logs.len() + self.followers.len(),
             may_upload: self.jobs.may_upload(),
+            may_sweep: self.sweeper.is_none(),
         };
-        let io = match result {
-            Some(result) => log.on_result(&mut cx, result),
-            None => log.poll(&mut cx),
-        };
-        if log.take_awaits_room() {
-            self.jobs.await_room(Job::Log(id));
+        match (job, result) {
+            (Job::Follow(id), None) => self.followers.get_mut(&id)?.poll(cx),
+            (Job::Follow(id), Some(result)) => self.followers.get_mut(&id)?.on_result(cx, result),
+            (Job::Describe(id), None) => self.describers.get_mut(&id)?.poll(cx).map(Io::Bucket),
+            (Job::Describe(id), Some(result)) => self
+                .describers
+                .get_mut(&id)?
+                .on_result(cx, result.map(Outcome::into_reply))
+                .map(Io::Bucket),
+            (Job::Log(id), result) => {
+                let log = self.logs.get_mut(&id)?;
+                let io = match result {
+                    Some(result) => log.on_result(cx, result),
+                    None => log.poll(cx),
+                };
+                if log.take_awaits_room() {
+                    self.jobs.await_room(job);
+                }
+                self.sweeper = self
+                    .sweeper
+                    .filter(|it| *it != id)
+                    .or(log.is_sweeping().then_some(id));
+                self.usage.extend(measure(&env, id, log).map(|usage| (id, usage)));
+                io.inspect(|_| self.last_served = id)
+            }
+            (Job::Identify | Job::Purge(_), _) => unreachable!("{job:?} has no context"),
         }
-        self.usage.extend(measure(&env, id, log).map(|usage| (id, usage)));
-        Some((io?, log.is_uploading()))
     }
 
     pub(crate) fn on_result(&mut self, env: Env<'_>, token: u64, result: Result<Outcome, TierError>) {
@@ -475,6 +592,7 @@ impl Tier {
             Some(Purpose::Chunk(at)) => {
                 let bytes = self.check_download(&env, at, result);
                 self.caches.chunks.on_downloaded(env.now, at, bytes);
+                self.jobs.queue(Job::Log(at.prefix.id()));
             }
             Some(Purpose::Survey) => self.on_surveyed(&env, result),
             None => {}
@@ -517,8 +635,11 @@ impl Tier {
             Ok(_) => TierError::Corrupt(at.key()),
             Err(error) => error,
         };
+        if let (TierError::Missing(_), Some(log)) = (&error, self.logs.get_mut(&at.prefix.id())) {
+            log.on_missing_object(env.now, self.tuning);
+        }
         self.download_failures
-            .on_failure(env, at.prefix.id().topic, "read", &error);
+            .on_failure(env, Some(at.prefix.id().topic), "read", &error);
         None
     }
 
@@ -529,7 +650,7 @@ impl Tier {
             .for_each(|(id, usage)| topics.entry(id.topic).or_default().add(*usage));
         for (id, describer) in &self.describers {
             topics.entry(*id).or_insert(Usage {
-                failing_partitions: describer.has_failed().into(),
+                failing_partitions: describer.backoff().has_failed().into(),
                 ..Usage::default()
             });
         }
@@ -537,22 +658,37 @@ impl Tier {
     }
 
     /// What fails at present, with the next step, for the broker's list of problems.
-    pub(crate) fn problem(&self, now: Now) -> Option<String> {
+    pub(crate) fn problem(&self, now: Now) -> Option<(Impact, String)> {
         // Only clients repeat a read, so its failure counts for half a minute.
         let earlier = Now {
             mono: now.mono.saturating_sub(30_000_000_000),
             ..now
         };
-        let what = if self.logs.values().any(RemoteLog::has_failed)
-            || self.describers.values().any(Describer::has_failed)
-        {
-            "uploads to the bucket fail, so records stay on the disks"
-        } else if !self.download_failures.is_over(earlier) {
-            "records in the bucket cannot be read"
-        } else {
-            return None;
-        };
-        Some(format!("{what}; see the broker's log"))
+        let logs = self.logs.values().map(RemoteLog::backoffs);
+        let uploads = logs
+            .clone()
+            .map(|[it, _]| it)
+            .chain(self.describers.values().map(Describer::backoff));
+        let deletions = logs
+            .map(|[_, it]| it)
+            .chain(self.purges.values().map(Purge::backoff));
+        let all = uploads
+            .map(|it| ("uploads to the bucket fail, so records stay on the disks", it))
+            .chain([("the bucket cannot be used", self.identity.backoff())])
+            .chain(
+                self.followers
+                    .values()
+                    .map(|it| ("uploaded records stay on this broker's disks", it.backoff())),
+            )
+            .chain(
+                Some(("records in the bucket cannot be read", &self.download_failures))
+                    .filter(|(_, it)| !it.is_over(earlier)),
+            )
+            .chain(deletions.map(|it| ("deleted records stay in the bucket", it)));
+        let (what, error) = all
+            .filter_map(|(what, it)| Some((what, it.error()?)))
+            .min_by_key(|(_, it)| Reverse(it.impact()))?;
+        Some((error.impact(), format!("{what}: {error}")))
     }
 
     pub(crate) fn figures(&self) -> impl Iterator<Item = MetricValue> {
@@ -568,7 +704,9 @@ impl Tier {
         stats.remote_local_bytes.set(all.local_bytes);
         stats.remote_upload_lag_bytes.set(all.upload_lag_bytes);
         stats.remote_failing_partitions.set(all.failing_partitions);
-        let cached = self.caches.indexes.bytes() + self.caches.chunks.bytes();
+        let cached = self.caches.indexes.bytes()
+            + self.caches.chunks.bytes()
+            + self.sweeper.map_or(0, |_| orphans::SWEEP_BYTES);
         stats
             .remote_memory_bytes
             .set(cached as u64 + self.jobs.uploads() as u64 * self.tuning.object_bytes);
@@ -576,11 +714,11 @@ impl Tier {
 }
 
 fn measure(env: &Env<'_>, id: PartitionId, log: &RemoteLog) -> Option<Usage> {
-    let (view, manifest) = (env.store.view(id)?, log.manifest().ok());
-    let uploaded = Offset(manifest.map_or(0, Manifest::end)).max(view.log_start);
+    let (view, span) = (env.store.view(id)?, env.store.remote_span(id)?);
+    let uploaded = span.end.max(view.log_start);
     Some(Usage {
         local_bytes: env.store.bytes_between(id, view.log_start, view.log_end),
-        remote_bytes: manifest.map_or(0, Manifest::bytes),
+        remote_bytes: span.bytes,
         upload_lag_bytes: env.store.bytes_between(id, uploaded, view.high_watermark),
         failing_partitions: log.has_failed().into(),
     })

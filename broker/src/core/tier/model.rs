@@ -5,7 +5,7 @@ use std::collections::HashSet;
 
 use super::Op;
 use super::memory::MemoryBucket;
-use super::register::{Progress, Register, decode};
+use super::register::{Progress, Register, decode, key};
 
 /// The epoch of each write so far.
 type History = Vec<usize>;
@@ -16,20 +16,39 @@ struct Leader {
     next: Option<Op>,
     writes_left: u8,
     confirmed: History,
+    /// The length of the history that it had heard of when its load began.
+    remembered: usize,
 }
 
 #[derive(Debug, Clone)]
 struct World {
     bucket: MemoryBucket,
     leaders: [Leader; 3],
-    garbage: Vec<String>,
+    garbage: Vec<u64>,
+    /// Whether leaders compare the bucket with what they remember.
+    remembers: bool,
+    /// The bucket that the last leader sees in the place of the right one.
+    copy: Option<MemoryBucket>,
+    is_damage_seen: bool,
 }
 
 impl World {
     fn step(mut self, epoch: usize) -> Option<World> {
+        let known = self.leaders.iter().map(|it| it.confirmed.len()).max()?;
         let leader = &mut self.leaders[epoch];
-        let history = match self
-            .bucket
+        if self.remembers && matches!(&leader.next, Some(Op::List { after, .. }) if after.is_empty()) {
+            leader.remembered = known;
+        }
+        // A copy that lacks nothing cannot be told from its original. Followers guard against that.
+        if epoch == 2 && self.copy.is_some() && known == 0 {
+            return None;
+        }
+        let bucket = self
+            .copy
+            .as_mut()
+            .filter(|_| epoch == 2)
+            .unwrap_or(&mut self.bucket);
+        let history = match bucket
             .apply(&leader.next.take()?)
             .and_then(|reply| leader.register.on_reply(reply))
         {
@@ -42,7 +61,14 @@ impl World {
                 None
             }
             Ok(Progress::Loaded(found)) => {
-                Some(found.unwrap_or_default()).filter(|it| it.last() <= Some(&epoch))
+                // Replicas drop records by a version that they have only loaded.
+                let found = found.unwrap_or_default();
+                let is_whole = found.len() >= leader.remembered || !self.remembers;
+                self.is_damage_seen |= !is_whole;
+                if is_whole && found.len() >= leader.confirmed.len() {
+                    leader.confirmed = found.clone();
+                }
+                Some(found).filter(|it| is_whole && it.last() <= Some(&epoch))
             }
             Ok(Progress::Confirmed(history, obsolete)) => {
                 (leader.confirmed, self.garbage) = (history.clone(), obsolete);
@@ -57,7 +83,9 @@ impl World {
     }
 
     fn collect_garbage(mut self) -> Option<World> {
-        self.bucket.apply(&Op::Delete(vec![self.garbage.pop()?])).unwrap();
+        self.bucket
+            .apply(&Op::Delete(vec![key("m", self.garbage.pop()?)]))
+            .unwrap();
         Some(self)
     }
 
@@ -73,14 +101,15 @@ impl World {
 }
 
 /// The number of states, unless one has lost a confirmed write.
-fn explore() -> Option<usize> {
-    let leaders = [2, 5, 1].map(|writes_left| {
+fn explore(writes: [u8; 3], copy: Option<MemoryBucket>, remembers: bool) -> Option<usize> {
+    let leaders = writes.map(|writes_left| {
         let mut register = Register::new("m".to_owned());
         Leader {
             next: Some(register.load()),
             register,
             writes_left,
             confirmed: History::new(),
+            remembered: 0,
         }
     });
     let (mut seen, mut open) = (
@@ -89,12 +118,16 @@ fn explore() -> Option<usize> {
             bucket: MemoryBucket::default(),
             leaders,
             garbage: Vec::new(),
+            remembers,
+            copy,
+            is_damage_seen: false,
         }],
     );
     while let Some(world) = open.pop() {
         if world.has_lost_a_write() {
             return None;
         }
+        assert!(world.copy.is_some() || !world.is_damage_seen, "a false alarm");
         let next = (0..3)
             .filter_map(|epoch| world.clone().step(epoch))
             .chain(world.clone().collect_garbage());
@@ -105,7 +138,14 @@ fn explore() -> Option<usize> {
 
 #[test]
 fn no_interleaving_loses_a_confirmed_write() {
-    assert!(explore() > Some(1_000));
+    assert!(explore([2, 5, 1], None, false) > Some(1_000));
+}
+
+#[test]
+fn a_remembered_end_exposes_a_stale_bucket_and_no_other() {
+    assert!(explore([1, 2, 1], None, true) > Some(100));
+    assert!(explore([1, 2, 1], Some(MemoryBucket::default()), true) > Some(100));
+    assert_eq!(explore([1, 2, 1], Some(MemoryBucket::default()), false), None);
 }
 
 #[cfg(feature = "canary")]
@@ -113,6 +153,6 @@ fn no_interleaving_loses_a_confirmed_write() {
 fn without_the_listing_one_does() {
     use crate::canary::Mutant;
     Mutant::set(Some(Mutant::ManifestSkipsListing));
-    assert_eq!(explore(), None);
+    assert_eq!(explore([2, 5, 1], None, false), None);
     Mutant::set(None);
 }

@@ -1,83 +1,186 @@
 //! Deletes a partition's objects that no manifest can ever name again.
 
+use std::mem::take;
+
 use ringfence_engine::types::Now;
 
-use super::bucket::{LISTING_KEYS, Op, Reply, parse_object};
-use super::context::Backoff;
+use super::bucket::{LISTING_KEYS, Op, Prefix, Reply, TierError, parse_object};
+use super::context::{Backoff, Context};
+use super::manifest::Entry;
 use super::reader::Reader;
 use crate::canary::Mutant;
 use crate::core::tuning::TierTuning;
 
+/// A sweep finds the garbage that there is no room for.
+const MAX_GARBAGE: usize = 128;
+/// While uploads go on, garbage waits until there is so much.
+const BATCH: usize = 16;
+
+/// An object's first offset and number.
+type Name = (u64, u64);
+
+/// A shard runs one sweep at a time, which holds one listing.
+pub(super) const SWEEP_BYTES: usize = LISTING_KEYS * size_of::<Name>();
+
 #[derive(Debug, Default)]
 pub(super) struct Orphans {
-    garbage: Vec<String>,
-    /// Listed keys that are yet to be looked up.
-    listed: Vec<String>,
-    /// Where the listing continues.
+    garbage: Vec<Name>,
+    /// The numbers of obsolete manifests.
+    versions: Vec<u64>,
+    /// Objects that are yet to be looked up: listed ones, or that of a failed upload.
+    suspects: Vec<Name>,
+    /// Where the sweep continues.
     after: Option<String>,
-    sweep_at: Option<u64>,
-    pub(super) backoff: Backoff,
+    is_sweeping: bool,
+    sweep_at: u64,
+    /// Deleted records below this have left the bucket ahead of their manifest.
+    freed: u64,
+    backoff: Backoff,
 }
 
 impl Orphans {
-    /// Keys that a confirmed manifest has dropped. A sweep finds those that there is no room for.
-    pub(super) fn add(&mut self, keys: Vec<String>) {
-        self.garbage.extend(keys);
-        self.garbage.truncate(2 * LISTING_KEYS);
-    }
-
-    pub(super) fn sweep_by(&mut self, at: u64) {
-        self.sweep_at = Some(self.sweep_at.map_or(at, |other| other.min(at)));
-    }
-
-    /// The reader's manifest must be confirmed as `number`. Objects with a higher one belong to a later leader.
-    pub(super) fn poll(
-        &mut self,
-        reader: &mut Reader<'_>,
-        number: u64,
-        may_sweep: bool,
-        tuning: TierTuning,
-    ) -> Option<Op> {
-        if !self.backoff.is_over(reader.now) {
-            return None;
+    /// The first sweeps are spread over most of a period, so that a failover causes none.
+    pub(super) fn new(now: Now, prefix: Prefix, tuning: TierTuning) -> Orphans {
+        let draw = u64::from(crc32fast::hash(
+            format!("{}{}", prefix.objects(), now.mono).as_bytes(),
+        ));
+        let least = tuning.sweep_ms / 24;
+        Orphans {
+            sweep_at: now.after_ms(least + draw % (tuning.sweep_ms - least)),
+            ..Orphans::default()
         }
-        while let Some(key) = self.listed.last().filter(|_| may_sweep) {
-            let is_orphan = match parse_object(key).filter(|(_, own)| *own <= number) {
-                None => false,
-                Some((first, own)) => match reader.entry(first, |it| it.number == own) {
-                    Ok(entry) => entry.is_none_or(|it| it.number != own),
-                    Err(_) => break,
+    }
+
+    pub(super) fn backoff(&self) -> &Backoff {
+        &self.backoff
+    }
+
+    /// What a confirmed manifest has dropped.
+    pub(super) fn add(&mut self, dropped: &[Entry], versions: Vec<u64>) {
+        self.versions = versions;
+        match self.garbage.len() < MAX_GARBAGE {
+            true => self
+                .garbage
+                .extend(dropped.iter().map(|it| (it.first, it.number))),
+            false if dropped.is_empty() => {}
+            false => self.sweep_at = 0,
+        }
+    }
+
+    pub(super) fn suspect(&mut self, entry: &Entry) {
+        self.suspects
+            .extend((self.suspects.len() < BATCH).then_some((entry.first, entry.number)));
+    }
+
+    pub(super) fn is_sweeping(&self) -> bool {
+        self.is_sweeping
+    }
+
+    pub(super) fn is_sweep_due(&self, now: Now) -> bool {
+        !self.is_sweeping && self.sweep_at <= now.mono && self.garbage.is_empty() && self.backoff.is_over(now)
+    }
+
+    pub(super) fn begin_sweep(&mut self, now: Now, tuning: TierTuning) {
+        (self.is_sweeping, self.after, self.sweep_at) =
+            (true, Some(String::new()), now.after_ms(tuning.sweep_ms));
+    }
+
+    /// Leaves the shard's sweep to another partition.
+    pub(super) fn abandon_sweep(&mut self, now: Now, tuning: TierTuning) {
+        if take(&mut self.is_sweeping) {
+            (self.suspects, self.after, self.sweep_at) =
+                (Vec::new(), None, now.after_ms(tuning.sweep_ms / 24));
+        }
+    }
+
+    /// The first object that the manifest names and that has only records below `start`.
+    pub(super) fn freeable(&self, reader: &mut Reader<'_>, start: u64) -> Option<Entry> {
+        let found = (self.freed < start && self.garbage.len() < MAX_GARBAGE)
+            .then(|| reader.entry(self.freed, |_| false))?;
+        found.ok()?.filter(|it| it.next <= start)
+    }
+
+    /// A full bucket takes no manifest until these are gone. Their pages stay, because the manifest needs them to get shorter.
+    pub(super) fn free(&mut self, reader: &mut Reader<'_>, start: u64) {
+        while let Some(entry) = self.freeable(reader, start) {
+            self.garbage.push((entry.first, entry.number));
+            self.freed = entry.next;
+        }
+    }
+
+    /// The reader's manifest must be stored as `number`. Objects with a higher one may yet be added, and those beyond its end
+    /// may be all that is left of their records.
+    pub(super) fn look_up(&mut self, reader: &mut Reader<'_>, number: u64) {
+        let (manifest, is_sweeping) = (reader.manifest, self.is_sweeping);
+        let oldest = manifest.entries.first().map_or(manifest.start, |it| it.first);
+        while let Some(&(first, own)) = self.suspects.last().filter(|_| self.garbage.len() < MAX_GARBAGE) {
+            let is_orphan = match first < manifest.end() && (own <= number || first < oldest) {
+                false if is_sweeping => false,
+                false => return,
+                true => match reader.entry(first, |it| it.number == own || first < it.first) {
+                    Ok(entry) => entry.is_none_or(|it| (it.first, it.number) != (first, own)),
+                    Err(super::Miss::Failed) => false,
+                    Err(super::Miss::Pending) => return,
                 },
             };
             self.garbage.extend(
-                self.listed
+                self.suspects
                     .pop()
                     .filter(|_| is_orphan && !Mutant::OrphansStay.is_on()),
             );
         }
-        if !self.garbage.is_empty() {
-            return Some(Op::Delete(std::mem::take(&mut self.garbage)));
+    }
+
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>, prefix: Prefix, is_uploading: bool) -> Option<Op> {
+        if !self.backoff.is_over(cx.env.now) {
+            return None;
         }
-        let after =
-            (may_sweep && self.listed.is_empty()).then(|| self.next_listing(reader.now, tuning))??;
+        let least = if is_uploading { BATCH } else { 1 };
+        if self.garbage.len() >= least || self.versions.len() >= BATCH {
+            cx.gates.deletions.admit(cx.env.now).ok()?;
+            let objects = self
+                .garbage
+                .iter()
+                .map(|(first, number)| prefix.object(*first, *number));
+            let versions = self
+                .versions
+                .iter()
+                .map(|it| super::register::key(&prefix.manifests(), *it));
+            return Some(Op::Delete(objects.chain(versions).collect()));
+        }
+        if !self.suspects.is_empty() {
+            return None;
+        }
+        (self.suspects, self.is_sweeping) = (Vec::new(), self.after.is_some());
         Some(Op::List {
-            directory: reader.prefix.objects(),
-            after,
+            directory: prefix.objects(),
+            after: self.after.take()?,
         })
     }
 
-    fn next_listing(&mut self, now: Now, tuning: TierTuning) -> Option<String> {
-        if self.after.is_none() && self.sweep_at? <= now.mono {
-            self.sweep_at = Some(now.after_ms(tuning.sweep_ms));
-            return Some(String::new());
-        }
-        self.after.take()
-    }
-
-    pub(super) fn on_reply(&mut self, reply: Reply) {
-        match reply {
-            Reply::Names(keys) => (self.after, self.listed) = (keys.get(LISTING_KEYS - 1).cloned(), keys),
-            _ => self.backoff = Backoff::default(),
+    /// Uploads go on without the right to delete.
+    pub(super) fn on_result(
+        &mut self,
+        cx: &mut Context<'_>,
+        prefix: Prefix,
+        result: Result<Reply, TierError>,
+    ) {
+        match result {
+            Ok(Reply::Names(keys)) => {
+                self.after = keys.get(LISTING_KEYS - 1).cloned();
+                self.suspects = keys.iter().filter_map(|it| parse_object(it)).collect();
+                self.backoff = Backoff::default();
+            }
+            Ok(_) => {
+                (self.garbage, self.versions, self.backoff) = Default::default();
+                cx.gates.deletions.on_success();
+            }
+            Err(error) => {
+                self.backoff
+                    .on_failure(&cx.env, Some(prefix.id().topic), "delete old objects", &error);
+                cx.gates.deletions.on_failure(cx.env.now, &error);
+                self.abandon_sweep(cx.env.now, cx.tuning);
+            }
         }
     }
 }

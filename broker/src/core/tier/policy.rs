@@ -1,8 +1,10 @@
 //! What a topic's settings ask of one partition now.
 
 use ringfence_engine::store::PartitionView;
+use ringfence_engine::tiering::RemoteSpan;
 use ringfence_engine::types::{Offset, PartitionId};
 
+use super::bucket::{Prefix, TierError};
 use super::context::Env;
 use super::manifest::{Entry, Manifest};
 use crate::canary::Mutant;
@@ -17,6 +19,9 @@ const MAX_SKEW_MS: i64 = 3_600_000;
 
 pub(super) struct Policy {
     pub(super) view: PartitionView,
+    pub(super) span: RemoteSpan,
+    /// See [`Env::directory`].
+    pub(super) directory: u64,
     /// Records below this are committed, synced, and in no open transaction.
     pub(super) stable_end: Offset,
     pub(super) object_bytes: u64,
@@ -61,13 +66,12 @@ impl Policy {
             true => Some(view.high_watermark),
             false => env.store.stable_offset(id, view.high_watermark),
         };
-        // Records that will be uploaded count once they are. The others count as in the store's own retention.
-        let never_uploaded = match uploads {
-            true => 0,
-            false => env.store.segment_bytes_from(id, Offset(manifest.end())),
-        };
+        // These count as in the store's own retention.
+        let only_local = env.store.segment_bytes_from(id, Offset(manifest.end()));
         Some(Policy {
             view,
+            span: env.store.remote_span(id)?,
+            directory: env.directory,
             stable_end: stable.unwrap_or_default().min(view.durable_end),
             object_bytes: tuning.object_bytes.min(settings.segment_bytes),
             max_wait_ms: settings
@@ -86,9 +90,28 @@ impl Policy {
                 + env
                     .store
                     .bytes_between(id, Offset(manifest.end()), view.high_watermark),
-            least_end_position: manifest.end_position() + never_uploaded,
+            least_end_position: manifest.end_position() + only_local,
             now_ms: env.time.earliest(),
         })
+    }
+
+    /// The bucket must have all that has left the disk, and all that a leader has confirmed.
+    pub(super) fn check_holds(&self, prefix: Prefix, manifest: &Manifest) -> Result<(), TierError> {
+        let confirmed = if manifest.is_rebuilt || Mutant::ConfirmedEndIsForgotten.is_on() {
+            Offset(0)
+        } else {
+            self.span.end
+        };
+        // A replica that knows of no upload does not know the start either.
+        let start = if self.span.end == Offset(0) {
+            self.span.start.max(Offset(manifest.start))
+        } else {
+            self.span.start
+        };
+        manifest.check_holds(
+            prefix,
+            start..confirmed.max(self.view.log_start).max(Offset(manifest.start)),
+        )
     }
 
     pub(super) fn has_expired(&self, entry: &Entry) -> bool {
@@ -101,13 +124,23 @@ impl Policy {
     }
 
     pub(super) fn has_expired_locally(&self, entry: &Entry) -> bool {
-        exceeds(entry, self.local, self.end_position, self.now_ms)
+        // Leaving the disk early loses nothing.
+        exceeds(
+            &Entry {
+                max_timestamp: entry.time,
+                ..*entry
+            },
+            self.local,
+            self.end_position,
+            self.now_ms,
+        )
     }
 }
 
 fn exceeds(entry: &Entry, retention: Retention, end_position: u64, now_ms: i64) -> bool {
-    // The uploader's clock may have been behind, so its time counts only while the records are still far in the future.
-    let time = match entry.max_timestamp > now_ms.saturating_add(MAX_SKEW_MS) {
+    // As on a disk, records from the future age from their arrival. A long way between the two may be the uploader's wrong clock instead.
+    let is_plausible = entry.max_timestamp.saturating_sub(entry.time) <= MAX_SKEW_MS;
+    let time = match entry.max_timestamp > now_ms.saturating_add(if is_plausible { 0 } else { MAX_SKEW_MS }) {
         true => entry.time,
         false => entry.time.max(entry.max_timestamp),
     };
@@ -115,7 +148,7 @@ fn exceeds(entry: &Entry, retention: Retention, end_position: u64, now_ms: i64) 
     retention.ms.is_some_and(|most| age > most)
         || retention
             .bytes
-            .is_some_and(|most| end_position - entry.position - entry.bytes >= most)
+            .is_some_and(|most| end_position.saturating_sub(entry.position + entry.bytes) >= most)
 }
 
 #[cfg(test)]

@@ -31,6 +31,8 @@ pub(super) struct Purge {
     commands: Vec<u64>,
     step: Step,
     generations: Vec<u32>,
+    /// The mark in flight is for this generation, which belongs to this cluster.
+    marking: Option<TopicPrefix>,
     /// When the next pass begins; `None` unless one is needed.
     due: Option<u64>,
     backoff: Backoff,
@@ -44,9 +46,14 @@ impl Purge {
             commands: Vec::new(),
             step: Step::Idle,
             generations: Vec::new(),
+            marking: None,
             due: Some(0),
             backoff: Backoff::default(),
         }
+    }
+
+    pub(super) fn backoff(&self) -> &Backoff {
+        &self.backoff
     }
 
     pub(super) fn extend(&mut self, below: u32, command: Option<u64>) {
@@ -82,10 +89,15 @@ impl Purge {
                 // All brokers race to set the mark.
                 if error != TierError::Conflict {
                     self.backoff
-                        .on_failure(env, self.topic, "remove what was deleted", &error);
+                        .on_failure(env, Some(self.topic), "remove what was deleted", &error);
                 }
                 self.due = Some(env.now.after_ms(tuning.settle_ms));
-                None
+                // A full bucket takes the mark only once the objects are gone.
+                let prefix = self
+                    .marking
+                    .take()
+                    .filter(|_| error.is_outage() && self.backoff.failures() > 1)?;
+                self.empty(vec![prefix.partitions()])
             })
     }
 
@@ -108,12 +120,14 @@ impl Purge {
                         if it.check_owner(env.metadata.node().cluster).is_ok()
                             && prefix.generation < self.below =>
                     {
+                        self.marking = Some(prefix);
                         register.write(Descriptor {
                             deleted_ms: Some(env.time.stamp()),
                             ..it
                         })
                     }
                     Progress::Loaded(Some(it)) | Progress::Confirmed(it, _) => {
+                        self.marking = None;
                         return Ok(self.empty(doomed(env, tuning, prefix, &it)));
                     }
                     Progress::Loaded(None) => return Ok(self.empty(Vec::new())),

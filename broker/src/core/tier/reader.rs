@@ -1,5 +1,6 @@
 //! Finds records in the bucket, by offset and by time. A lookup that misses the cache starts over when its download has ended.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use ringfence_engine::batch::{self, BatchHeader};
@@ -14,6 +15,7 @@ use super::manifest::{Chunk, Entry, Index, Manifest};
 
 /// Chunks ahead of a reader. Together they hide the bucket's latency.
 const READ_AHEAD: usize = 24;
+const SMALL_OBJECT_BYTES: u64 = 1 << 20;
 /// A search by time decompresses no more of one batch.
 const MAX_SEARCHED_BYTES: usize = 16 << 20;
 
@@ -63,7 +65,10 @@ impl Reader<'_> {
     }
 
     fn chunk(&mut self, offset: u64) -> Result<(Chunk, Location, Arc<Index>), Miss> {
-        let entry = self.entry(offset, |_| false)?.ok_or(Miss::Failed)?;
+        let entry = self
+            .entry(offset, |_| false)?
+            .filter(|it| it.first <= offset)
+            .ok_or(Miss::Failed)?;
         let index = self.index(&entry)?;
         let Index::Trailer(trailer) = &*index else {
             return Err(Miss::Failed);
@@ -138,21 +143,52 @@ impl Reader<'_> {
         for _ in 0..READ_AHEAD {
             match (offset < local_start.0).then(|| self.chunk(offset)) {
                 Some(Ok((chunk, at, _))) if self.caches.chunks.prefetch(self.now, at) => offset = chunk.next,
+                // The trailers of small objects are downloaded side by side.
+                Some(Err(Miss::Pending)) => match self.entry(offset, |_| false) {
+                    Ok(Some(entry)) if entry.bytes <= SMALL_OBJECT_BYTES => offset = entry.next,
+                    _ => return,
+                },
                 _ => return,
             }
         }
+    }
+
+    /// The largest timestamp of the objects with these offsets, without their records below the start.
+    pub(super) fn max_timestamp(&mut self, offsets: Range<Offset>) -> Result<i64, Miss> {
+        let (mut from, mut max) = (offsets.start.0, -1);
+        while from < offsets.end.0 {
+            let entry = self.entry(from, |it| it.first == from)?.ok_or(Miss::Failed)?;
+            if entry.first == from {
+                (from, max) = (entry.next, max.max(entry.max_timestamp));
+                continue;
+            }
+            let (chunk, at, _) = self.chunk(from)?;
+            if from == offsets.start.0 {
+                let bytes = self.caches.chunks.get(self.now, at)?;
+                self.caches.chunks.release(at);
+                let batches = batch::batches(&bytes).map_while(Result::ok);
+                max = batches
+                    .filter_map(|(header, batch)| newest(&header, batch, offsets.start))
+                    .fold(max, i64::max);
+            } else {
+                max = max.max(chunk.max_timestamp);
+            }
+            from = chunk.next;
+        }
+        Ok(max)
     }
 
     /// The first record at or after `timestamp`, unless the local log is enough to find it.
     pub(super) fn find_time(
         &mut self,
         timestamp: i64,
-        local_start: Offset,
+        offsets: Range<Offset>,
     ) -> Result<Option<(Offset, i64)>, Miss> {
-        let mut from = self.manifest.start;
-        while from < local_start.0 {
+        let mut from = offsets.start.0;
+        while from < offsets.end.0 {
             let entry = self
                 .entry(from, |it| it.max_timestamp < timestamp)?
+                .filter(|it| it.first <= from)
                 .ok_or(Miss::Failed)?;
             if entry.max_timestamp < timestamp {
                 from = entry.next;
@@ -172,6 +208,23 @@ impl Reader<'_> {
             from = chunk.next;
         }
         Ok(None)
+    }
+}
+
+fn newest(header: &BatchHeader, bytes: &[u8], from: Offset) -> Option<i64> {
+    if header.count == 0 || header.next_offset() <= from {
+        return None;
+    }
+    let plain = (header.base_offset < from)
+        .then(|| batch::plain(bytes, MAX_SEARCHED_BYTES).ok())
+        .flatten();
+    match plain.as_deref().map(batch::records) {
+        Some(Ok(records)) => records
+            .map_while(Result::ok)
+            .filter(|it| it.offset >= from)
+            .map(|it| it.timestamp)
+            .max(),
+        _ => Some(header.max_timestamp),
     }
 }
 

@@ -13,6 +13,7 @@ use crate::canary::Mutant;
 const FORMAT: &str = "1";
 /// With several versions, a listing that runs beside a write still finds a recent one.
 const KEPT_VERSIONS: u64 = 3;
+const MAX_OBSOLETE: usize = 128;
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -28,8 +29,8 @@ enum Step {
 pub(crate) enum Progress<T> {
     Next(Op),
     Loaded(Option<T>),
-    /// With the keys of obsolete versions.
-    Confirmed(T, Vec<String>),
+    /// With the numbers of some obsolete versions.
+    Confirmed(T, Vec<u64>),
 }
 
 /// After an error it must be loaded again.
@@ -39,7 +40,9 @@ pub(crate) struct Register<T> {
     number: u64,
     step: Step,
     written: Option<T>,
-    obsolete: Vec<String>,
+    obsolete: Vec<u64>,
+    /// The lowest number in the last listing. On a versioned bucket, one that begins below it would cross all delete markers.
+    lowest: u64,
     has_predecessor: bool,
 }
 
@@ -51,6 +54,7 @@ impl<T: Serialize + DeserializeOwned + PartialEq> Register<T> {
             step: Step::Idle,
             written: None,
             obsolete: Vec::new(),
+            lowest: 0,
             has_predecessor: false,
         }
     }
@@ -61,11 +65,12 @@ impl<T: Serialize + DeserializeOwned + PartialEq> Register<T> {
     }
 
     fn key(&self) -> String {
-        format!("{}/{:020}", self.directory, self.number)
+        key(&self.directory, self.number)
     }
 
     pub(crate) fn load(&mut self) -> Op {
         (self.number, self.step, self.written) = (0, Step::Finding, None);
+        self.lowest = u64::MAX;
         Op::list(self.directory.clone())
     }
 
@@ -93,7 +98,17 @@ impl<T: Serialize + DeserializeOwned + PartialEq> Register<T> {
             {
                 return Err(TierError::Conflict);
             }
-            (Step::Verifying, _) => (Step::Confirming, Op::list(self.directory.clone())),
+            (Step::Verifying, _) => {
+                let lowest = std::mem::replace(&mut self.lowest, u64::MAX).min(self.number);
+                let after = key(&self.directory, lowest.saturating_sub(1));
+                (
+                    Step::Confirming,
+                    Op::List {
+                        directory: self.directory.clone(),
+                        after,
+                    },
+                )
+            }
             (step, reply) => unreachable!("{reply:?} in {step:?}"),
         };
         self.step = step;
@@ -101,17 +116,18 @@ impl<T: Serialize + DeserializeOwned + PartialEq> Register<T> {
     }
 
     fn on_listed(&mut self, keys: &[String]) -> Result<Progress<T>, TierError> {
-        for (key, number) in keys
+        for number in keys
             .iter()
-            .filter_map(|key| Some((key, key.rsplit('/').next()?.parse::<u64>().ok()?)))
+            .filter_map(|key| key.rsplit('/').next()?.parse::<u64>().ok())
         {
+            self.lowest = self.lowest.min(number);
             self.has_predecessor |= number == self.number.wrapping_sub(1);
             if self.written.is_none() {
                 self.number = self.number.max(number);
             } else if number > self.number && !Mutant::ManifestSkipsListing.is_on() {
                 return Err(TierError::Conflict);
-            } else if number + KEPT_VERSIONS <= self.number && self.obsolete.len() < LISTING_KEYS {
-                self.obsolete.push(key.clone());
+            } else if number + KEPT_VERSIONS <= self.number && self.obsolete.len() < MAX_OBSOLETE {
+                self.obsolete.push(number);
             }
         }
         if let Some(last) = keys.get(LISTING_KEYS - 1) {
@@ -131,6 +147,10 @@ impl<T: Serialize + DeserializeOwned + PartialEq> Register<T> {
             }
         })
     }
+}
+
+pub(super) fn key(directory: &str, number: u64) -> String {
+    format!("{directory}/{number:020}")
 }
 
 fn checksum(key: &str, body: &str) -> String {

@@ -1,44 +1,52 @@
 //! A leader's work on its partition in the bucket, one operation at a time.
 //!
-//! Invariant: records are served or deleted, here or in the bucket, only by a manifest that this leader has confirmed. It begins by
-//! writing the manifest that it has found once more, which fences all earlier leaders. After an error it begins again.
+//! Invariant: nothing is uploaded or deleted, here or in the bucket, unless the manifest is *accepted*. It then has all that the replica
+//! remembers of the bucket, the local log continues it, and no later leader has written it. Reading needs only a loaded one.
 
 use std::mem::{replace, take};
+use std::ops::ControlFlow;
 
 use ringfence_engine::store::{ReadBytes, ReadRequest};
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
 use super::bucket::{Op, Prefix, Reply, TierError};
 use super::cache::Miss;
-use super::context::{Backoff, Deletion, Env, Io, Outcome, Output, Outputs, Phase};
-use super::manifest::{Descriptor, Entry, Index, Manifest, Writer};
+use super::comparison::{Comparison, Verdict};
+use super::context::{Backoff, Context, Io, Outcome, Output, Outputs, Phase};
+use super::load::{Load, Loaded};
+use super::manifest::{Entry, Manifest, Writer};
 use super::orphans::Orphans;
 use super::policy::Policy;
 use super::reader::{Caches, Reader};
 use super::register::{Progress, Register};
+use super::retention::{self, Expiry};
 use super::upload::{Staged, Upload};
+use super::wait::{Doubt, Wait};
 use crate::canary::Mutant;
 use crate::core::tuning::TierTuning;
-
-pub(super) struct Context<'a> {
-    pub(super) env: Env<'a>,
-    pub(super) tuning: TierTuning,
-    pub(super) caches: &'a mut Caches,
-    pub(super) outputs: &'a mut Outputs,
-    /// The budget has room for another object.
-    pub(super) may_upload: bool,
-}
+use crate::settings::tier::TierState;
 
 #[derive(Debug)]
 enum Step {
     Idle,
-    Describing(Box<Register<Descriptor>>),
-    /// The manifest is loaded or written. The one that is written drops these objects.
-    Registering(Vec<Entry>),
+    Loading(Box<Load>),
+    Comparing(Offset),
+    /// A manifest is written.
+    Registering,
     Reading(Box<Upload>),
     Storing(Box<Staged>),
     ChangingLog,
     Sweeping,
+}
+
+/// What must precede the next write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Prelude {
+    None,
+    /// The last one failed, but may have taken effect.
+    Load,
+    /// The same manifest is written again. No request that is still on its way can then take effect, and object names are fresh.
+    Fence,
 }
 
 type Next = Result<Option<(Step, Io)>, TierError>;
@@ -48,29 +56,36 @@ pub(super) struct RemoteLog {
     prefix: Prefix,
     writer: Writer,
     register: Register<Manifest>,
-    /// The last one that this leader has confirmed.
+    /// The last one that was loaded or confirmed.
     manifest: Option<Manifest>,
-    /// No write has failed since.
-    is_current: bool,
-    /// The local log may lack what the bucket has, so the leader serves nothing yet.
-    is_unverified: bool,
+    is_accepted: bool,
+    /// `None` if it must be loaded again.
+    loaded_at: Option<Now>,
+    prelude: Prelude,
+    /// The shard's gate has admitted the next write.
+    has_turn: bool,
+    wait: Wait,
     step: Step,
     backoff: Backoff,
+    comparison: Comparison,
+    expiry: Expiry,
     orphans: Orphans,
-    deletions: Vec<Deletion>,
-    /// The object at the local start, which may be on a page.
-    oldest_local: Option<Entry>,
+    /// What the manifest in preparation no longer names.
+    dropped: Vec<Entry>,
     /// Since when records wait for their upload.
     waiting_since: Option<Now>,
+    /// Until then another upload is likely, whose manifest can carry a new start.
+    streaming_until: u64,
     awaits_room: bool,
 }
 
 impl RemoteLog {
     pub(super) fn new(
-        prefix: Prefix,
-        epoch: LeaderEpoch,
+        now: Now,
+        (prefix, epoch): (Prefix, LeaderEpoch),
         incarnation: u64,
-        is_unverified: bool,
+        doubt: Option<Doubt>,
+        tuning: TierTuning,
     ) -> RemoteLog {
         RemoteLog {
             prefix,
@@ -81,14 +96,23 @@ impl RemoteLog {
             },
             register: Register::new(prefix.manifests()),
             manifest: None,
-            is_current: false,
-            is_unverified,
+            is_accepted: false,
+            loaded_at: None,
+            prelude: if doubt == Some(Doubt::Election) {
+                Prelude::Fence
+            } else {
+                Prelude::None
+            },
+            has_turn: false,
+            wait: Wait::new(now, (prefix.id(), epoch), doubt),
             step: Step::Idle,
             backoff: Backoff::default(),
-            orphans: Orphans::default(),
-            deletions: Vec::new(),
-            oldest_local: None,
+            comparison: Comparison::default(),
+            expiry: Expiry::default(),
+            orphans: Orphans::new(now, prefix, tuning),
+            dropped: Vec::new(),
             waiting_since: None,
+            streaming_until: 0,
             awaits_room: false,
         }
     }
@@ -101,12 +125,23 @@ impl RemoteLog {
         (self.prefix, LeaderEpoch(self.writer.epoch))
     }
 
-    pub(super) fn manifest(&self) -> Result<&Manifest, Miss> {
-        self.manifest.as_ref().ok_or(if self.backoff.has_failed() {
+    fn miss(&self) -> Miss {
+        if self.backoff.has_failed() {
             Miss::Failed
         } else {
             Miss::Pending
-        })
+        }
+    }
+
+    pub(super) fn manifest(&self) -> Result<&Manifest, Miss> {
+        self.manifest.as_ref().ok_or(self.miss())
+    }
+
+    pub(super) fn accepted(&self) -> Result<&Manifest, Miss> {
+        self.manifest
+            .as_ref()
+            .filter(|_| self.is_accepted)
+            .ok_or(self.miss())
     }
 
     pub(super) fn reader<'a>(&'a self, now: Now, caches: &'a mut Caches) -> Result<Reader<'a>, Miss> {
@@ -118,8 +153,16 @@ impl RemoteLog {
         })
     }
 
-    pub(super) fn is_unverified(&self) -> bool {
-        self.is_unverified
+    pub(super) fn wait(&mut self) -> &mut Wait {
+        &mut self.wait
+    }
+
+    pub(super) fn review_wait(&mut self, now: Now, outputs: &mut Outputs) {
+        self.wait.review(now, self.backoff.has_failed(), outputs);
+    }
+
+    pub(super) fn backoffs(&self) -> [&Backoff; 2] {
+        [&self.backoff, self.orphans.backoff()]
     }
 
     pub(super) fn has_failed(&self) -> bool {
@@ -131,39 +174,46 @@ impl RemoteLog {
         matches!(self.step, Step::Reading(_) | Step::Storing(_))
     }
 
+    pub(super) fn is_sweeping(&self) -> bool {
+        self.orphans.is_sweeping()
+    }
+
     pub(super) fn take_awaits_room(&mut self) -> bool {
         take(&mut self.awaits_room)
     }
 
-    pub(super) fn delete(&mut self, now: Now, deletion: Deletion) {
-        self.deletions.retain(|it| now.mono < it.deadline);
-        self.deletions.push(deletion);
-        // Its client should not wait out a long backoff.
+    /// A client waits for a manifest with the new start.
+    pub(super) fn hurry(&mut self, now: Now) {
+        (self.streaming_until, self.has_turn) = (0, true);
         self.backoff.hurry(now);
     }
 
-    pub(super) fn close(self, outputs: &mut Outputs) {
-        outputs.extend(
-            self.deletions
-                .iter()
-                .map(|it| Output::Deleted(self.id(), *it, false)),
-        );
+    /// An earlier leader may have deleted it after the manifest was loaded.
+    pub(super) fn on_missing_object(&mut self, now: Now, tuning: TierTuning) {
+        self.loaded_at
+            .take_if(|it| it.after_ms(tuning.settle_ms) <= now.mono);
+    }
+
+    pub(super) fn close(mut self, outputs: &mut Outputs) {
+        self.wait.release(outputs);
         outputs.push_back(Output::Wake(self.id()));
     }
 
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Option<Io> {
-        let phase = if self.is_unverified {
+        let phase = if self.wait.doubt().is_some() {
             Phase::Waiting
         } else {
             Phase::Serving
         };
         if !matches!(self.step, Step::Idle)
             || !self.backoff.is_over(cx.env.now)
-            || (cx.env.phase)(self.id()) != phase
+            || cx.env.replicas.phase(self.id()) != phase
         {
             return None;
         }
-        let next = self.plan(cx);
+        let manifest = self.manifest.take();
+        let next = self.plan(cx, manifest.as_ref());
+        self.manifest = manifest;
         self.enter(cx, next)
     }
 
@@ -172,28 +222,48 @@ impl RemoteLog {
         cx: &mut Context<'_>,
         result: Result<Outcome, TierError>,
     ) -> Option<Io> {
-        let next = match (replace(&mut self.step, Step::Idle), result) {
-            // Uploads go on without the right to delete.
-            (Step::Sweeping, Err(error)) => {
+        let now = cx.env.now;
+        let next = match replace(&mut self.step, Step::Idle) {
+            Step::Idle => unreachable!("no operation is in flight"),
+            Step::Loading(load) => result
+                .and_then(|it| self.on_loading(cx, load, it.into_reply()))
+                .inspect_err(|it| cx.gates.loads.on_failure(now, it)),
+            Step::Registering => result
+                .and_then(|it| self.on_registering(cx, it.into_reply()))
+                .inspect_err(|it| self.on_write_failed(cx, it)),
+            Step::Storing(staged) => {
+                let entry = staged.entry;
+                result
+                    .and_then(|it| self.on_stored(cx, staged, &it.into_reply()))
+                    .inspect_err(|it| {
+                        self.orphans.suspect(&entry);
+                        self.on_write_failed(cx, it);
+                    })
+            }
+            Step::Reading(upload) => match result {
+                // Retention or a client has deleted the records meanwhile.
+                Err(_)
+                    if cx
+                        .env
+                        .store
+                        .view(self.id())
+                        .is_some_and(|it| upload.offsets().start < it.log_start.0) =>
+                {
+                    Ok(None)
+                }
+                result => result.and_then(|it| self.on_read(cx, upload, &it.into_read())),
+            },
+            Step::Comparing(offset) => {
+                self.comparison
+                    .on_read(offset, result.ok().map(Outcome::into_read).as_ref());
+                Ok(None)
+            }
+            Step::Sweeping => {
                 self.orphans
-                    .backoff
-                    .on_failure(&cx.env, self.id().topic, "delete old objects", &error);
-                self.orphans.sweep_by(cx.env.now.after_ms(cx.tuning.settle_ms));
+                    .on_result(cx, self.prefix, result.map(Outcome::into_reply));
                 Ok(None)
             }
-            (_, Err(error)) => Err(error),
-            (Step::Describing(register), Ok(Outcome::Bucket(reply))) => {
-                self.on_descriptor(cx, register, reply)
-            }
-            (Step::Registering(dropped), Ok(Outcome::Bucket(reply))) => self.on_manifest(cx, dropped, reply),
-            (Step::Reading(upload), Ok(Outcome::Read(read))) => self.on_read(cx, upload, &read),
-            (Step::Storing(staged), Ok(Outcome::Bucket(reply))) => self.on_stored(cx, staged, &reply),
-            (Step::Sweeping, Ok(Outcome::Bucket(reply))) => {
-                self.orphans.on_reply(reply);
-                Ok(None)
-            }
-            (Step::ChangingLog, Ok(Outcome::Done)) => Ok(None),
-            (step, Ok(outcome)) => unreachable!("{outcome:?} in {step:?}"),
+            Step::ChangingLog => result.map(|_| None),
         };
         self.enter(cx, next)
     }
@@ -204,232 +274,296 @@ impl RemoteLog {
         Some(io)
     }
 
+    fn on_write_failed(&mut self, cx: &mut Context<'_>, error: &TierError) {
+        self.prelude = Prelude::Load;
+        cx.gates.writes.on_failure(cx.env.now, error);
+    }
+
     fn on_error(&mut self, cx: &mut Context<'_>, error: &TierError) {
         let PartitionId { topic, index } = self.id();
-        self.is_current &= matches!(
-            error,
-            TierError::Local(_) | TierError::Gap(..) | TierError::NotDurable
-        );
-        self.backoff
-            .on_failure(&cx.env, topic, format_args!("work on partition {index}"), error);
+        if !error.is_outage() && !matches!(error, TierError::Local(_) | TierError::NotDurable) {
+            (self.is_accepted, self.loaded_at) = (false, None);
+        }
+        self.has_turn = false;
+        self.orphans.abandon_sweep(cx.env.now, cx.tuning);
+        match error {
+            // The previous leader's last requests have taken effect.
+            TierError::Conflict if self.manifest.as_ref().is_some_and(|it| it.writer != self.writer) => {
+                self.backoff.pause(cx.env.now)
+            }
+            _ => self.backoff.on_failure(
+                &cx.env,
+                Some(topic),
+                format_args!("work on partition {index}"),
+                error,
+            ),
+        }
+        self.backoff.stretch(cx, error);
+        self.review_wait(cx.env.now, cx.outputs);
         cx.outputs.push_back(Output::Wake(self.id()));
     }
 
-    fn plan(&mut self, cx: &mut Context<'_>) -> Next {
-        let Some(manifest) = self.manifest.take_if(|_| self.is_current) else {
-            let mut register = Box::new(Register::new(self.prefix.topic.descriptors()));
-            let op = register.load();
-            return Ok(Some((Step::Describing(register), Io::Bucket(op))));
+    fn plan(&mut self, cx: &mut Context<'_>, manifest: Option<&Manifest>) -> Next {
+        let is_own_bucket = cx.identity.admits(self.id().topic)?;
+        let Some(manifest) = manifest.filter(|_| self.is_accepted || self.loaded_at.is_some()) else {
+            return Ok(self.load(cx));
         };
-        let next = match Policy::of(&cx.env, cx.tuning, self.id(), &manifest) {
-            None => Ok(None),
-            Some(_) if self.is_unverified => Ok(self.verify(cx, &manifest)),
-            Some(policy) => self.plan_with(cx, &policy, &manifest),
+        let Some(policy) = Policy::of(&cx.env, cx.tuning, self.id(), manifest) else {
+            return Ok(None);
         };
-        self.manifest = Some(manifest);
-        next
-    }
-
-    fn plan_with(&mut self, cx: &mut Context<'_>, policy: &Policy, manifest: &Manifest) -> Next {
-        let (id, number) = (self.id(), self.register.number());
-        let deleted = self.deletions.extract_if(.., |it| it.before.0 <= manifest.start);
-        cx.outputs.extend(deleted.map(|it| Output::Deleted(id, it, true)));
-        let mut reader = Reader {
-            now: cx.env.now,
-            prefix: self.prefix,
-            manifest,
-            caches: cx.caches,
-        };
-        // The objects beyond a gap may be all that is left of it.
-        let has_gap = manifest.end() < policy.view.log_start.0;
-        if let Some(op) = self.orphans.poll(&mut reader, number, !has_gap, cx.tuning) {
-            return Ok(Some((Step::Sweeping, Io::Bucket(op))));
+        if !self.is_accepted {
+            let next = self.judge(cx, &policy, manifest)?;
+            if !self.is_accepted {
+                return Ok(next);
+            }
         }
-        if let Some((next, dropped)) = self.shortened(policy, &mut reader) {
-            return Ok(Some(self.write(next, dropped)));
-        }
-        if let Some(start) = self.new_local_start(policy, &mut reader) {
-            return Ok(Some((Step::ChangingLog, Io::RaiseStart(id, start))));
-        }
-        if has_gap {
-            return Err(TierError::Gap(manifest.end(), policy.view.log_start.0));
-        }
-        // Deleted entries leave first, which may need their page.
-        if manifest
-            .entries
-            .first()
-            .is_some_and(|it| it.next <= manifest.start)
-        {
+        if self.wait.doubt().is_some() {
+            self.wait.end(cx.outputs);
             return Ok(None);
         }
-        self.plan_upload(cx, policy, manifest)
+        if !is_own_bucket {
+            return Ok(None);
+        }
+        policy.check_holds(self.prefix, manifest)?;
+        if let Some(io) = self
+            .expiry
+            .next_record(&policy, &mut cx.reader(self.prefix, manifest))
+        {
+            return Ok(Some((Step::ChangingLog, io)));
+        }
+        match self.plan_deletion(cx, &policy, manifest) {
+            Some(op) => Ok(Some((Step::Sweeping, Io::Bucket(op)))),
+            None if self.loaded_at.is_none() => Ok(self.load(cx)),
+            None => self.plan_write(cx, &policy, manifest),
+        }
     }
 
-    fn plan_upload(&mut self, cx: &Context<'_>, policy: &Policy, manifest: &Manifest) -> Next {
-        let (now, end) = (cx.env.now, Offset(manifest.end()));
-        self.waiting_since =
-            (policy.uploads && end < policy.stable_end).then(|| self.waiting_since.unwrap_or(now));
-        let is_due = self.waiting_since.is_some_and(|since| {
-            since.after_ms(policy.max_wait_ms) <= now.mono
-                || cx.env.store.bytes_between(self.id(), end, policy.stable_end) >= policy.object_bytes
-        });
-        match manifest.surplus(cx.tuning.page_entries) {
-            None if !is_due => self.backoff = Backoff::default(),
-            _ if !policy.is_durable => return Err(TierError::NotDurable),
-            _ if !cx.may_upload => self.awaits_room = true,
-            Some(moved) => {
-                return Ok(Some(self.store(Staged::page(
-                    manifest,
-                    moved,
-                    self.register.number() + 1,
-                ))));
-            }
-            None => return Ok(Some(self.read(cx, policy, Box::new(Upload::after(manifest))))),
+    fn load(&mut self, cx: &mut Context<'_>) -> Option<(Step, Io)> {
+        self.loaded_at = None;
+        cx.gates
+            .loads
+            .admit(cx.env.now)
+            .map_err(|cause| self.backoff.share(cause))
+            .ok()?;
+        let (load, op) = Load::begin(self.prefix);
+        Some((Step::Loading(load), Io::Bucket(op)))
+    }
+
+    fn on_loading(&mut self, cx: &mut Context<'_>, mut load: Box<Load>, reply: Reply) -> Next {
+        let Loaded {
+            manifest,
+            restores,
+            is_new,
+            missing,
+        } = match load.on_reply(&cx.env, &mut self.register, reply)? {
+            ControlFlow::Continue(op) => return Ok(Some((Step::Loading(load), Io::Bucket(op)))),
+            ControlFlow::Break(loaded) => loaded,
+        };
+        cx.gates.loads.on_success();
+        if is_new || self.prelude == Prelude::Load {
+            self.prelude = Prelude::Fence;
         }
+        self.is_accepted &= self.manifest.as_ref() == Some(&manifest);
+        (self.manifest, self.loaded_at, self.writer.restores) = (Some(manifest), Some(cx.env.now), restores);
+        cx.outputs.push_back(Output::Wake(self.id()));
+        missing.map_or(Ok(None), |it| {
+            Err(TierError::Lacks(self.prefix.objects(), it.first..it.next))
+        })
+    }
+
+    /// Accepts a loaded manifest, or works towards that.
+    fn judge(&mut self, cx: &mut Context<'_>, policy: &Policy, manifest: &Manifest) -> Next {
+        policy.check_holds(self.prefix, manifest)?;
+        let is_fenced = self.register.number() > 0
+            && !self.writer.may_succeed(manifest.writer)
+            && !Mutant::DeposedLeaderUploads.is_on();
+        let (is_short, env) = (policy.view.log_end.0 < manifest.end(), cx.env);
+        match self.wait.doubt() {
+            Some(Doubt::Election) if is_fenced && env.metadata.is_clustered() => {
+                return Err(TierError::Fenced(manifest.writer.epoch));
+            }
+            Some(_) if is_fenced || is_short => self.wait.on_outdated(),
+            None if is_short => cx.outputs.push_back(Output::Behind(self.id())),
+            _ => {}
+        }
+        // The log is about to depend on the bucket's end, which an earlier leader must no longer move.
+        if self.wait.doubt() == Some(Doubt::Election) && !is_fenced && self.prelude != Prelude::None {
+            return Ok(self
+                .take_turn(cx)
+                .then(|| self.begin_prelude(cx, manifest))
+                .flatten());
+        }
+        match self.comparison.judge(&env, &mut cx.reader(self.prefix, manifest)) {
+            Err(Miss::Pending) => Ok(None),
+            Err(Miss::Failed) => Err(TierError::Bucket(
+                "the newest object cannot be compared with the log".to_owned(),
+            )),
+            Ok(Verdict::Read(request)) => Ok(Some((Step::Comparing(request.offset), Io::Read(request)))),
+            Ok(Verdict::Same) if !is_short && !is_fenced => {
+                self.is_accepted = true;
+                cx.outputs.push_back(Output::Wake(self.id()));
+                Ok(None)
+            }
+            Ok(verdict) => self.reconcile(cx, manifest, matches!(verdict, Verdict::Same), is_short),
+        }
+    }
+
+    /// The bucket has gone on without this log. Records that only the log has are given up after an unclean election alone.
+    fn reconcile(
+        &mut self,
+        cx: &mut Context<'_>,
+        manifest: &Manifest,
+        is_same: bool,
+        is_short: bool,
+    ) -> Next {
+        let (id, end, later) = (self.id(), manifest.end(), manifest.writer.epoch);
+        let may_continue = match self.wait.doubt() {
+            Some(Doubt::Election) => true,
+            doubt => doubt.is_some() && is_same && !cx.env.metadata.is_clustered(),
+        };
+        if !may_continue {
+            cx.outputs.extend(is_short.then_some(Output::Behind(id)));
+            self.wait.end(cx.outputs);
+            return Err(if is_same {
+                TierError::Fenced(later)
+            } else {
+                TierError::Diverged(end)
+            });
+        }
+        if is_short || !is_same {
+            tracing::warn!(partition = %id, offset = end, "the log lacks records that the bucket has; restarting it at the bucket's end");
+            return Ok(Some((Step::ChangingLog, Io::Restart(id, Offset(end)))));
+        }
+        // A single node counts its starts, and the backup has set that count back.
+        let report = cx.env.metadata.topic(id.topic).map(|topic| {
+            Output::report(
+                topic,
+                TierState {
+                    restored: Some((id.topic, later)),
+                    ..topic.config.tier_state()
+                },
+            )
+        });
+        cx.outputs.extend(report);
+        self.backoff.pause(cx.env.now);
         Ok(None)
     }
 
-    /// Whether the local log has, or has had, the records that the bucket ends with.
-    fn continues(&self, env: &Env<'_>, manifest: &Manifest) -> bool {
-        let (Some(view), Some(last)) = (
-            env.store.view(self.id()),
-            manifest.end().checked_sub(1).map(Offset),
-        ) else {
-            return true;
+    /// Returns nothing if it needs the manifest to be loaded again first.
+    fn plan_deletion(&mut self, cx: &mut Context<'_>, policy: &Policy, manifest: &Manifest) -> Option<Op> {
+        let (env, tuning, now) = (cx.env, cx.tuning, cx.env.now);
+        // The load has shown that the topic still belongs to this cluster.
+        let is_recent = now.mono < self.loaded_at?.after_ms(tuning.settle_ms);
+        let begins_sweep = cx.may_sweep && self.orphans.is_sweep_due(now);
+        let start = match cx.gates.writes.is_closed(now) {
+            true => policy.span.start.min(env.replicas.replicated_start(self.id())).0,
+            false => 0,
         };
-        let own = env
-            .store
-            .epoch_at(self.id(), last)
-            .filter(|_| last >= view.log_start);
-        // Offsets that were given up have lost their epoch.
-        let is_lost = env
-            .store
-            .handle_of(self.id())
-            .is_some_and(|log| env.store.is_lost_at(log, last));
-        last < view.log_end
-            && (is_lost
-                || own
-                    .zip(manifest.epoch_at(last.0))
-                    .is_none_or(|(own, remote)| own == remote))
-    }
-
-    /// The bucket wins over a log that an unclean election or a restore has left.
-    fn verify(&mut self, cx: &mut Context<'_>, manifest: &Manifest) -> Option<(Step, Io)> {
-        if self.continues(&cx.env, manifest) {
-            self.is_unverified = false;
-            cx.outputs.push_back(Output::Verified(self.id(), self.term().1));
+        let mut reader = cx.reader(self.prefix, manifest);
+        if begins_sweep {
+            self.orphans.begin_sweep(now, tuning);
+        }
+        if !is_recent && (begins_sweep || self.orphans.freeable(&mut reader, start).is_some()) {
+            self.loaded_at = None;
             return None;
         }
-        tracing::warn!(partition = %self.id(), offset = manifest.end(), "the log lacks records that the bucket has; restarting it at the bucket's end");
-        Some((Step::ChangingLog, Io::Restart(self.id(), Offset(manifest.end()))))
+        self.orphans.free(&mut reader, start);
+        if self.prelude != Prelude::Load {
+            self.orphans.look_up(&mut reader, self.register.number());
+        }
+        self.orphans
+            .poll(cx, self.prefix, now.mono < self.streaming_until)
     }
 
-    /// The next manifest that retention or a deletion asks for, and the objects that it drops.
-    fn shortened(&self, policy: &Policy, reader: &mut Reader<'_>) -> Option<(Manifest, Vec<Entry>)> {
-        let (manifest, first) = (reader.manifest, reader.manifest.entries.first());
-        let expired = manifest
-            .entries
-            .iter()
-            .take_while(|it| policy.has_expired(it))
-            .map(|it| it.next);
-        let requested = self.deletions.iter().map(|it| it.before.0);
-        let start = expired
-            .chain(requested)
-            .chain(first.is_none().then_some(policy.view.log_start.0))
-            .fold(manifest.start, u64::max);
-        let page = first
-            .filter(|it| it.level > 0)
-            .and_then(|it| reader.index(it).ok());
-        if start == manifest.start && page.is_none() {
-            return None;
-        }
-        let (mut next, mut dropped) = (manifest.clone(), Vec::new());
-        if let Some(Index::Page(entries)) = page.as_deref() {
-            dropped.extend(next.entries.splice(..1, entries.iter().copied()));
-        }
-        dropped.extend(next.raise_start(start));
-        Some((next, dropped))
+    fn take_turn(&mut self, cx: &mut Context<'_>) -> bool {
+        self.has_turn = self.has_turn
+            || cx
+                .gates
+                .writes
+                .admit(cx.env.now)
+                .map_err(|cause| self.backoff.share(cause))
+                .is_ok();
+        self.has_turn
     }
 
-    fn new_local_start(&mut self, policy: &Policy, reader: &mut Reader<'_>) -> Option<Offset> {
-        let (view, has_expired) = (policy.view, |it: &Entry| policy.has_expired_locally(it));
-        let mut start = view.log_start.0.max(reader.manifest.start);
-        loop {
-            self.oldest_local = self
-                .oldest_local
-                .filter(|it| it.level == 0 && start < it.next)
-                .or_else(|| reader.entry(start, has_expired).ok()?);
-            match self
-                .oldest_local
-                .filter(|it| has_expired(it) && it.next <= view.high_watermark.0)
-            {
-                Some(entry) => start = entry.next,
-                None => {
-                    return Some(Offset(start))
-                        .filter(|it| view.log_start < *it && *it <= view.high_watermark);
-                }
+    fn begin_prelude(&mut self, cx: &mut Context<'_>, manifest: &Manifest) -> Option<(Step, Io)> {
+        self.dropped.clear();
+        match self.prelude {
+            Prelude::Load => self.load(cx),
+            _ => Some(self.write(manifest.clone())),
+        }
+    }
+
+    fn is_upload_due(&mut self, cx: &Context<'_>, policy: &Policy, end: Offset) -> bool {
+        let now = cx.env.now;
+        self.waiting_since =
+            (policy.uploads && end < policy.stable_end).then(|| self.waiting_since.unwrap_or(now));
+        self.waiting_since.is_some_and(|since| {
+            since.after_ms(policy.max_wait_ms) <= now.mono
+                || cx.env.store.bytes_between(self.id(), end, policy.stable_end) >= policy.object_bytes
+        })
+    }
+
+    fn plan_write(&mut self, cx: &mut Context<'_>, policy: &Policy, manifest: &Manifest) -> Next {
+        let (shorter, dropped) =
+            retention::shorten(&mut cx.reader(self.prefix, manifest), policy.span.start).unzip();
+        let next = shorter.as_ref().unwrap_or(manifest);
+        // Deleted entries leave first, which may need their page.
+        let is_tidy = next.entries.first().is_none_or(|it| next.start < it.next);
+        let shortens = shorter.is_some() && (!is_tidy || self.streaming_until <= cx.env.now.mono);
+        let surplus = next.surplus(cx.tuning.page_entries);
+        let uploads = (self.is_upload_due(cx, policy, Offset(next.end())) || surplus.is_some()) && is_tidy;
+        if !shortens && !uploads && self.prelude == Prelude::None {
+            (self.backoff, self.has_turn) = (Backoff::default(), false);
+            return Ok(None);
+        }
+        if !self.take_turn(cx) {
+            return Ok(None);
+        }
+        self.dropped = dropped.unwrap_or_default();
+        Ok(match surplus {
+            _ if self.prelude != Prelude::None => self.begin_prelude(cx, manifest),
+            _ if shortens => Some(self.write(next.clone())),
+            _ if !policy.is_durable => return Err(TierError::NotDurable),
+            _ if !cx.may_upload => {
+                (self.awaits_room, self.has_turn) = (true, false);
+                None
             }
-        }
+            Some(moved) => Some(self.store(Staged::page(next, moved, self.register.number() + 1))),
+            None => Some(self.read(cx, policy, Box::new(Upload::after(next)))),
+        })
     }
 
-    fn write(&mut self, manifest: Manifest, dropped: Vec<Entry>) -> (Step, Io) {
+    fn write(&mut self, manifest: Manifest) -> (Step, Io) {
+        let is_rebuilt = manifest.is_rebuilt && self.prelude != Prelude::None;
         (
-            Step::Registering(dropped),
+            Step::Registering,
             Io::Bucket(self.register.write(Manifest {
                 writer: self.writer,
+                is_rebuilt,
                 ..manifest
             })),
         )
     }
 
-    fn on_descriptor(
-        &mut self,
-        cx: &Context<'_>,
-        mut register: Box<Register<Descriptor>>,
-        reply: Reply,
-    ) -> Next {
-        let name = cx.env.metadata.topic(self.id().topic).map(|it| &it.name);
-        match register.on_reply(reply)? {
-            Progress::Next(op) => Ok(Some((Step::Describing(register), Io::Bucket(op)))),
-            Progress::Loaded(Some(descriptor)) if Some(&descriptor.name) == name => {
-                descriptor.check_owner(cx.env.metadata.node().cluster)?;
-                self.writer.restores = descriptor.restores;
-                Ok(Some((
-                    Step::Registering(Vec::new()),
-                    Io::Bucket(self.register.load()),
-                )))
-            }
-            _ => Err(TierError::Missing(self.prefix.topic.descriptors())),
+    fn on_registering(&mut self, cx: &mut Context<'_>, reply: Reply) -> Next {
+        let (manifest, obsolete) = match self.register.on_reply(reply)? {
+            Progress::Next(op) => return Ok(Some((Step::Registering, Io::Bucket(op)))),
+            Progress::Confirmed(manifest, obsolete) => (manifest, obsolete),
+            Progress::Loaded(_) => unreachable!("it was written"),
+        };
+        self.orphans.add(&take(&mut self.dropped), obsolete);
+        // A bucket that is nearly full takes a fence, but not the upload after it.
+        if replace(&mut self.prelude, Prelude::None) == Prelude::None || self.waiting_since.is_none() {
+            (self.backoff, self.has_turn) = (Backoff::default(), false);
+            cx.gates.writes.on_success();
         }
-    }
-
-    fn on_manifest(&mut self, cx: &mut Context<'_>, dropped: Vec<Entry>, reply: Reply) -> Next {
-        match self.register.on_reply(reply)? {
-            Progress::Next(op) => Ok(Some((Step::Registering(dropped), Io::Bucket(op)))),
-            Progress::Loaded(Some(found))
-                if !self.writer.may_succeed(found.writer) && !Mutant::DeposedLeaderUploads.is_on() =>
-            {
-                Err(TierError::Fenced(found.writer.epoch))
-            }
-            Progress::Loaded(Some(found)) if !self.is_unverified && !self.continues(&cx.env, &found) => {
-                Err(TierError::Diverged(found.end()))
-            }
-            Progress::Loaded(found) => Ok(Some(self.write(found.unwrap_or_default(), dropped))),
-            Progress::Confirmed(manifest, mut obsolete) => {
-                obsolete.extend(dropped.iter().map(|it| self.prefix.object(it.first, it.number)));
-                self.orphans.add(obsolete);
-                match replace(&mut self.is_current, true) {
-                    true => self.backoff = Backoff::default(),
-                    false => self.orphans.sweep_by(cx.env.now.after_ms(cx.tuning.settle_ms)),
-                }
-                if self.manifest.as_ref().map(Manifest::end) < Some(manifest.end()) {
-                    self.waiting_since = None;
-                }
-                self.manifest = Some(manifest);
-                cx.outputs.push_back(Output::Wake(self.id()));
-                Ok(None)
-            }
+        if self.manifest.as_ref().map(Manifest::end) < Some(manifest.end()) {
+            (self.waiting_since, self.streaming_until) = (None, cx.env.now.after_ms(cx.tuning.settle_ms / 3));
         }
+        self.manifest = Some(manifest);
+        cx.outputs.push_back(Output::Wake(self.id()));
+        Ok(None)
     }
 
     fn read(&self, cx: &Context<'_>, policy: &Policy, upload: Box<Upload>) -> (Step, Io) {
@@ -501,7 +635,7 @@ impl RemoteLog {
                     .stats
                     .remote_uploaded_bytes
                     .add(staged.entry.index_range().end);
-                Ok(Some(self.write(staged.manifest, Vec::new())))
+                Ok(Some(self.write(staged.manifest)))
             }
             _ => Ok(Some((Step::Storing(staged), Io::Bucket(Op::Checksum(key))))),
         }

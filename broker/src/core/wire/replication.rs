@@ -1,6 +1,7 @@
 //! The messages between replicas. Protocol version 1 carries them as fetches and acknowledgements, in the fields shown here.
 
 use ringfence_engine::compaction::Horizon;
+use ringfence_engine::tiering::RemoteSpan;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 
 use crate::protocol::error::WireError;
@@ -10,6 +11,12 @@ use crate::protocol::native::{Ack, ApiVersions, FetchPartition, FetchedPartition
 const PROBE_OFFSET: Offset = Offset(i64::MAX as u64);
 /// A leader of the first release ignores it like any epoch but its own.
 const REPORT_EPOCH: LeaderEpoch = LeaderEpoch(i32::MAX as u32);
+/// The same, for what concerns the bucket.
+const SPAN_EPOCH: LeaderEpoch = LeaderEpoch(i32::MAX as u32 - 1);
+const SPAN_ANNOUNCEMENT: Ack = Ack {
+    epoch: SPAN_EPOCH,
+    ..ANNOUNCEMENT
+};
 /// Such a leader ignores it as an unknown partition.
 const ANNOUNCEMENT: Ack = Ack {
     partition: PartitionId {
@@ -77,8 +84,13 @@ impl FetchPosition {
 /// What a follower says about one partition between its fetches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FollowerAck {
-    Synced { epoch: LeaderEpoch, end: Offset },
+    Synced {
+        epoch: LeaderEpoch,
+        end: Offset,
+    },
     LogStart(Offset),
+    /// Of a tiered log, with its records in the bucket.
+    RemoteStart(Offset),
 }
 
 impl FollowerAck {
@@ -86,6 +98,7 @@ impl FollowerAck {
     pub(crate) fn of(ack: &Ack) -> FollowerAck {
         match ack.epoch {
             REPORT_EPOCH => FollowerAck::LogStart(ack.durable_end),
+            SPAN_EPOCH => FollowerAck::RemoteStart(ack.durable_end),
             epoch => FollowerAck::Synced {
                 epoch,
                 end: ack.durable_end,
@@ -98,6 +111,7 @@ impl FollowerAck {
         let (epoch, durable_end) = match self {
             FollowerAck::Synced { epoch, end } => (epoch, end),
             FollowerAck::LogStart(start) => (REPORT_EPOCH, start),
+            FollowerAck::RemoteStart(start) => (SPAN_EPOCH, start),
         };
         Ack {
             partition,
@@ -112,6 +126,7 @@ impl FollowerAck {
 pub(crate) enum Capability {
     ReportsLogStarts,
     AcceptsEpochs,
+    KeepsSpans,
 }
 
 impl Capability {
@@ -120,12 +135,46 @@ impl Capability {
         match acks {
             [] => Some(Capability::ReportsLogStarts),
             [only] if *only == ANNOUNCEMENT => Some(Capability::AcceptsEpochs),
+            [only] if *only == SPAN_ANNOUNCEMENT => Some(Capability::KeepsSpans),
             _ => None,
         }
     }
 
     pub(crate) fn encode(self) -> Vec<Ack> {
-        Vec::from_iter((self == Capability::AcceptsEpochs).then_some(ANNOUNCEMENT))
+        match self {
+            Capability::ReportsLogStarts => Vec::new(),
+            Capability::AcceptsEpochs => vec![ANNOUNCEMENT],
+            Capability::KeepsSpans => vec![SPAN_ANNOUNCEMENT],
+        }
+    }
+}
+
+/// A part of a response that answers no fetch. It precedes the part whose log start it explains.
+pub(crate) struct SpanUpdate(pub(crate) RemoteSpan);
+
+impl SpanUpdate {
+    #[inline]
+    pub(crate) fn of<B>(part: &FetchedPartition<B>) -> Option<SpanUpdate> {
+        part.epoch.filter(|it| *it == SPAN_EPOCH)?;
+        let mut span = RemoteSpan::default();
+        (span.generation, span.start, span.end) = (part.diverging_epoch?.0, part.log_start?, part.log_end?);
+        (span.bytes, span.newest_ms) = (part.high_watermark?.0, part.diverging_end?.0.cast_signed());
+        Some(SpanUpdate(span))
+    }
+
+    pub(crate) fn encode<B>(self, partition: PartitionId) -> FetchedPartition<B> {
+        let SpanUpdate(span) = self;
+        FetchedPartition {
+            partition,
+            error: None,
+            epoch: Some(SPAN_EPOCH),
+            high_watermark: Some(Offset(span.bytes)),
+            log_start: Some(span.start),
+            log_end: Some(span.end),
+            diverging_epoch: Some(LeaderEpoch(span.generation)),
+            diverging_end: Some(Offset(span.newest_ms.max(0).cast_unsigned())),
+            records: Vec::new(),
+        }
     }
 }
 

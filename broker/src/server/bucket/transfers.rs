@@ -156,12 +156,7 @@ impl Shared {
             if let Ok(result) = timeout(SLOW_AFTER, &mut request).await {
                 let result = result.unwrap_or_else(|error| Err(TierError::Bucket(error.to_string())));
                 // Only the tier knows whether another error, such as a missing object, is a problem.
-                let error = result.as_ref().err().filter(|it| {
-                    matches!(
-                        it,
-                        TierError::Bucket(_) | TierError::Settings(_) | TierError::Unsuitable(_)
-                    )
-                });
+                let error = result.as_ref().err().filter(|it| it.is_outage());
                 self.stats
                     .bucket
                     .on_response(now().mono, is_overdue, error.map(TierError::to_string));

@@ -187,6 +187,20 @@ impl DataDir {
         &self.path
     }
 
+    /// Differs between this directory and a copy of its files, but not a snapshot of its device. 0 if it is unknown.
+    pub(crate) fn fingerprint(&self) -> u64 {
+        // Every start changes this file, so a restore replaces it.
+        self.metadata().metadata().map_or(0, |file| {
+            let born = file
+                .created()
+                .ok()
+                .and_then(|it| it.duration_since(std::time::UNIX_EPOCH).ok());
+            born.map_or(std::os::unix::fs::MetadataExt::ino(&file), |it| {
+                it.as_nanos() as u64
+            })
+        })
+    }
+
     /// The embedded metadata store's file.
     #[must_use]
     pub fn metadata(&self) -> PathBuf {

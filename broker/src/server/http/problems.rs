@@ -90,8 +90,12 @@ impl Problems {
             .concat(),
             Subject::Bucket => {
                 // The shards share the bucket, so one speaks for all.
-                let first = self.stats.iter().find_map(|it| it.bucket.problem(now().mono));
-                each(Impact::Warning, first.as_slice())
+                let worst = self
+                    .stats
+                    .iter()
+                    .filter_map(|it| it.bucket.problem(now().mono))
+                    .max();
+                Vec::from_iter(worst.map(|(impact, cause)| Problem::new(subject, impact, &cause)))
             }
             Subject::TokenKeys => self.gateway.token_problems(),
             Subject::Certificate => self.gateway.certificates.problems(),

@@ -307,7 +307,8 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
     })?;
     limit_memory(usize::try_from(buffers).unwrap_or(usize::MAX));
     let running = Arc::new(AtomicU16::new(shards));
-    let resources = NodeResources::new(node, config.limits.clone(), shards, budgets);
+    let resources =
+        NodeResources::new(node, config.limits.clone(), shards, budgets).in_directory(data.fingerprint());
     for (((cores, endpoint), stats), shard) in cores.into_iter().zip(endpoints).zip(stats).zip(0..) {
         let id = ShardId(shard);
         let setup = ShardSetup {

@@ -3,6 +3,7 @@
 mod cluster;
 mod previews;
 mod s3;
+mod trust;
 
 use std::fs;
 use std::ops::Range;

@@ -427,7 +427,7 @@ impl Part {
         if self.replica == Replica::Follower
             || source
                 .tier
-                .start(partition, local_start)
+                .start(source.store, partition, local_start)
                 .is_ok_and(|start| next < start)
         {
             return Err(WireError::OffsetOutOfRange);
@@ -548,7 +548,7 @@ impl Part {
         };
         native.log_start = native
             .log_start
-            .and_then(|local| state.visible_start(source.tier, local));
+            .and_then(|local| state.visible_start(source.tier, source.store, local));
         if self.replica == Replica::Follower && native.error == Some(WireError::OffsetOutOfRange) {
             native.error = None;
             native.high_watermark = source.follower_watermark(Some(state), self.fetch.epoch).ok();

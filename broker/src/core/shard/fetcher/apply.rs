@@ -13,7 +13,7 @@ use ringfence_engine::validation::Checked;
 
 use super::diverged_tails::{self, DivergedTails, Tail};
 use super::probe::Probed;
-use super::{Context, Fetcher, STORE_ERROR_BACKOFF_MS};
+use super::{Context, Fetcher, STORE_ERROR_BACKOFF_MS, tiered};
 use crate::canary::Mutant;
 use crate::core::command::ShardEvent;
 use crate::core::message::{Message, Peer};
@@ -87,6 +87,7 @@ impl Fetcher {
             return;
         };
         let (id, epoch) = (part.partition, follower.epoch());
+        let has_span = state.tier.leader_span.is_some();
         if let Some(committed) = part.high_watermark.filter(|_| !follower.is_in_sync()) {
             cx.latency_probe
                 .backlog
@@ -146,6 +147,14 @@ impl Fetcher {
                 tails.ensure_saved(cx, id, Tail { epoch, offsets })
             })
         {
+            step = Step::Rest;
+        }
+        if let Step::StartAt(_) = step {
+            match (part.error.is_none() || tiered::may_restart(cx, id)) && tiered::adopt_span(cx, id, true) {
+                true => cx.tier.unfollow(id),
+                false => step = Step::Rest,
+            }
+        } else if has_span && step == Step::Take && !tiered::adopt_span(cx, id, false) {
             step = Step::Rest;
         }
         if step == Step::Take && !part.records.is_empty() {
@@ -250,7 +259,7 @@ impl Fetcher {
             },
         );
         if let Some(state) = cx.partitions.get_mut(&id) {
-            state.last_report.invalidate();
+            state.invalidate_reports();
             state
                 .follower_mut()
                 .into_iter()
@@ -267,7 +276,7 @@ impl Fetcher {
             return;
         };
         if step != Step::Take {
-            state.last_report.invalidate();
+            state.invalidate_reports();
         }
         let Some(follower) = state.follower_mut() else {
             return;
@@ -400,8 +409,11 @@ impl Fetcher {
             return Some(base);
         }
         if let Some(start) = part.log_start
-            && start > cx.store.durable_log_start_at(fetched.log)?
+            && let durable = cx.store.durable_log_start_at(fetched.log)?
+            && start > durable
             && start <= view.high_watermark
+            && let start = tiered::droppable(cx, id, start)
+            && start > durable
         {
             let token = cx.begin_log_change(id);
             cx.store.set_log_start(cx.now, token, id, start, &mut cx.out.disk);

@@ -21,6 +21,7 @@ use crate::protocol::Protocol;
 use crate::protocol::native::{
     self, Ack, Api, FetchAck, FetchRequest, Frame, HelloRequest, NodeId, Request, Response,
 };
+use crate::settings::tier;
 
 /// Maximum fetches in flight per link.
 pub(super) const MAX_IN_FLIGHT: usize = 3;
@@ -238,6 +239,11 @@ impl Link {
             bufs.extend(
                 (!Mutant::FollowersSkipEmptyEpochs.is_on())
                     .then(|| self.ack_frame(me, Capability::AcceptsEpochs.encode())),
+            );
+            bufs.extend(
+                me.settings
+                    .contains_key(tier::URL)
+                    .then(|| self.ack_frame(me, Capability::KeepsSpans.encode())),
             );
         }
         out.net.push(NetOp::Send { conn, bufs });

@@ -19,6 +19,7 @@ mod link;
 
 mod links;
 mod probe;
+mod tiered;
 
 use ringfence_engine::compaction::Horizon;
 use ringfence_engine::epochs::EpochOf;
@@ -45,8 +46,9 @@ use crate::core::metadata_cache::MetadataCache;
 use crate::core::replica::follower::{Follower, Stage};
 use crate::core::stats::ShardStats;
 use crate::core::table::Table;
+use crate::core::tier::Tier;
 use crate::core::tuning::Threshold;
-use crate::core::wire::replication::{FetchPosition, FollowerAck};
+use crate::core::wire::replication::{FetchPosition, FollowerAck, SpanUpdate};
 use crate::protocol::native::{Ack, FetchPartition, FetchRequest, FetchedPartition, Isolation, NodeId};
 use crate::protocol::timeline::TruncationCause;
 use crate::settings::Limits;
@@ -80,6 +82,7 @@ pub(super) struct Context<'a> {
     pub(super) reads: &'a mut PeerReads,
     pub(super) fetches: &'a mut Fetches,
     pub(super) watches: &'a mut Watches,
+    pub(super) tier: &'a mut Tier,
     pub(super) latency_probe: &'a mut LatencyProbe,
     pub(super) metadata: &'a MetadataCache,
     pub(super) limits: &'a Limits,
@@ -428,15 +431,25 @@ impl Fetcher {
         let count = link.ready.len().min(link.max_partitions);
         let max_bytes = (FETCH_BYTES / count.max(1) as u32).clamp(MIN_PARTITION_BYTES, MAX_PARTITION_BYTES);
         let (mut partitions, mut starts) = (Vec::with_capacity(count), Vec::new());
+        let has_tiered = cx.partitions.has_had_tiered();
         for _ in 0..count {
             if let Some(slot) = self.links.next_ready(no, cx.partitions)
                 && let Some(part) = self.begin_fetching(cx, slot, max_bytes)
                 && let Some(state) = cx.partitions.get_mut(slot)
             {
                 self.links.register(state);
-                let start = state.log().and_then(|log| cx.store.durable_log_start_at(log));
+                let start = state
+                    .log()
+                    .and_then(|log| cx.store.durable_log_start_at(log))
+                    .map(|it| it.max(state.tier.deferred_start));
                 if let Some(start) = start.filter(|start| state.last_report.update(conn, *start)) {
                     starts.push(FollowerAck::LogStart(start).encode(part.partition));
+                }
+                if (has_tiered || state.tier.leader_span.is_some())
+                    && let Some(span) = tiered::reported_span(cx.store, state)
+                    && state.tier.last_report.update(conn, span.start)
+                {
+                    starts.push(FollowerAck::RemoteStart(span.start).encode(part.partition));
                 }
                 partitions.push(part);
             }
@@ -585,6 +598,12 @@ impl Fetcher {
                     let Some(state) = cx.partitions.get_mut(&part.partition) else {
                         continue;
                     };
+                    if let Some(SpanUpdate(span)) = SpanUpdate::of(part) {
+                        if state.follower().is_some_and(|it| it.leader() == Some(node)) {
+                            state.tier.leader_span = Some(span);
+                        }
+                        continue;
+                    }
                     let slot = state.slot();
                     match self.links.unregister(no, state) {
                         true => self.on_fetched(cx, slot, node, part),

@@ -55,6 +55,7 @@ pub(super) struct Session {
     pub(super) buffered: BufferedBytes,
     /// The follower reports its log starts; see [`crate::core::replica::log_start`].
     pub(super) reports_starts: bool,
+    pub(super) keeps_spans: bool,
     /// See [`crate::core::replica::acceptance`].
     pub(super) accepts_epochs: bool,
     /// The connection is closed.
@@ -73,6 +74,7 @@ impl Session {
             no_room: Vec::new(),
             buffered: BufferedBytes::default(),
             reports_starts: false,
+            keeps_spans: false,
             accepts_epochs: false,
             closed: false,
         }

@@ -9,6 +9,7 @@ use ringfence_engine::error::ReadError;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::scheduler::IoClass;
 use ringfence_engine::store::{LogHandle, ReadBytes, ReadRequest, Store};
+use ringfence_engine::tiering::RemoteSpan;
 use ringfence_engine::types::{Now, Offset, PartitionId};
 
 use super::parked::{FetchKey, FetchState, ParkedFetch, ParkedFetches, Queues};
@@ -27,7 +28,7 @@ use crate::core::shard::epochs::EpochLookupWaiter;
 use crate::core::shard::fetch::{FetchPart, expected_bytes};
 use crate::core::shard::partition::Partition;
 use crate::core::shard::partitions::{Slot, not_hosted};
-use crate::core::wire::replication::{Capability, FetchOutcome, FetchPosition};
+use crate::core::wire::replication::{Capability, FetchOutcome, FetchPosition, SpanUpdate};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{FetchPartition, FetchedPartition};
 
@@ -173,6 +174,12 @@ impl FollowerSessions {
         let at = self.open(follower_id);
         self.sessions[at].reports_starts = true;
         self.sessions[at].accepts_epochs |= capability == Capability::AcceptsEpochs;
+        self.sessions[at].keeps_spans |= capability == Capability::KeepsSpans;
+    }
+
+    /// Whether the session is that of a follower of 0.4.0.
+    pub(in crate::core::shard) fn ignores_spans(&self, id: u64) -> bool {
+        position(&self.sessions, id).is_some_and(|at| !self.sessions[at].keeps_spans)
     }
 
     pub(super) fn on_request(&mut self, now: Now, follower_id: FollowerIdentity, pending: PendingRequest) {
@@ -303,7 +310,12 @@ impl FollowerSessions {
             false => leader.high_watermark(),
         };
         if limit <= fetch.part.next {
-            let state = state_at_end(cx, (leader, log), follower_id, fetch.state());
+            let state = match cx.partitions.has_had_tiered()
+                && owed_span(cx.store, leader, session, fetch.part.partition).is_some()
+            {
+                true => FetchState::Ready,
+                false => state_at_end(cx, (leader, log), follower_id, fetch.state()),
+            };
             return fetch.enter(state, session, queues);
         }
         let outside_isr = !leader.waits_for(follower_id.node);
@@ -455,12 +467,40 @@ impl FollowerSessions {
                 self.parked.remove(key);
             }
         }
+        if cx.partitions.has_had_tiered() {
+            add_spans(cx, session, &mut parts);
+        }
         if !session.requests.is_empty() {
             self.parked.make_room(session, &mut self.queues);
         }
         self.remove_if_ended(at);
         Some((pending.call, parts))
     }
+}
+
+fn owed_span(store: &Store, leader: &Leader, session: &Session, id: PartitionId) -> Option<RemoteSpan> {
+    let span = store
+        .remote_span(id)
+        .filter(|_| session.keeps_spans && leader.has_replica(session.follower_id))?;
+    leader
+        .log_starts
+        .lacks_span(session.follower_id.node, span)
+        .then_some(span)
+}
+
+/// Puts the spans that the follower lacks in front of a response.
+#[inline(never)]
+fn add_spans(cx: &mut Context<'_>, session: &Session, parts: &mut Vec<FetchedPartition<BufSlice>>) {
+    let answered = parts
+        .iter()
+        .filter(|it| matches!(it.error, None | Some(WireError::OffsetOutOfRange)));
+    let spans = Vec::from_iter(answered.filter_map(|part| {
+        let leader = cx.partitions.get_mut(&part.partition)?.leader_mut()?;
+        let span = owed_span(cx.store, leader, session, part.partition)?;
+        leader.log_starts.sent_span(session.follower_id, span);
+        Some(SpanUpdate(span).encode(part.partition))
+    }));
+    parts.splice(..0, spans);
 }
 
 fn len_of(pieces: &[BufSlice]) -> usize {

@@ -653,6 +653,13 @@ fn admit(
             SESSION_EXPIRED,
         ));
     }
+    if state.tier.is_behind {
+        return Err(refusal::because(
+            at,
+            WireError::NotLeaderOrFollower,
+            refusal::BEHIND_BUCKET,
+        ));
+    }
     let Some(log) = state.log() else {
         return Err(refusal::by_store(cx, at, &AppendError::UnknownPartition(at)));
     };

@@ -12,6 +12,9 @@ use crate::protocol::group_error::GroupError;
 pub(super) const AWAITS_REPAIR: &str =
     "the sequence cannot be checked until damaged records are repaired; try again, and start all replicas";
 
+pub(super) const BEHIND_BUCKET: &str =
+    "the bucket has later records than this broker, which may come from a backup; see `ringfence cluster`";
+
 /// Boxed, so that the results of the checks stay small.
 pub(super) type Refusal = Box<ProduceResult>;
 
