@@ -17,7 +17,7 @@ pub(super) enum Deletes {
     ByCompaction,
     /// A lower value seals the active segment, which retention and compaction have spared.
     ByRolling,
-    /// It decides whether retention waits for uploads.
+    /// It decides whether new records expire by the object or by the segment.
     ByUploading,
     /// The same, and turning it off empties the bucket.
     ByTiering,

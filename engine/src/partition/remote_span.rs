@@ -43,7 +43,8 @@ impl RemoteSpan {
         Record::Truncate {
             partition,
             offset: SPAN_CARRIER,
-            segment: Offset(0),
+            // Code that takes it for a truncation then finds nothing to remove.
+            segment: SPAN_CARRIER,
             pos: Pos(0),
             prefix,
         }

@@ -13,7 +13,7 @@ use std::collections::{HashMap, VecDeque};
 use super::{Files, RecoverError, Replayed};
 use crate::canary::Mutant;
 use crate::config::StoreConfig;
-use crate::journal::Record;
+use crate::journal::{Record, SPAN_CARRIER};
 use crate::limits::BLOCK;
 use crate::partition::log::Log;
 use crate::partition::segment::Segment;
@@ -77,6 +77,9 @@ impl Spill {
                 self.unmeasured = self.unmeasured.saturating_add(batch.len.into());
                 return;
             }
+            Record::Truncate {
+                offset: SPAN_CARRIER, ..
+            } => return,
             Record::Truncate {
                 partition,
                 segment,
