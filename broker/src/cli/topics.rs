@@ -1,4 +1,4 @@
-//! `ringfence topics`: create, list, describe, alter, add-partitions, trim, delete, restore.
+//! `ringfence topics`: create, list, describe, alter, add-partitions, trim, delete, restore, rebuild.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ use crate::protocol::native::{
 use crate::settings::MAX_MESSAGE_BYTES;
 use crate::settings::forecast::{Edit, Forecast};
 
-/// Create, list, describe, change, trim, delete and restore topics
+/// Create, list, describe, change, trim, delete, restore and rebuild topics
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence topics create events --partitions 8 --config retention.ms=3600000
@@ -49,6 +49,7 @@ enum Action {
     Trim(super::trim::Trim),
     Delete(Delete),
     Restore(super::restore::Restore),
+    Rebuild(super::restore::Rebuild),
 }
 
 /// Brokers of one partition.
@@ -156,6 +157,7 @@ impl Topics {
             Action::Trim(trim) => trim.run().await,
             Action::Delete(delete) => delete.run().await,
             Action::Restore(restore) => restore.run().await,
+            Action::Rebuild(rebuild) => rebuild.run().await,
         }
     }
 }

@@ -1,111 +1,135 @@
-//! The topics in a bucket, and their move to another cluster.
+//! The topics in a bucket.
 
-use std::collections::BTreeSet;
-use std::ops::Range;
+use std::path::PathBuf;
 
+use clap::Args;
+use futures_util::future::join_all;
 use ringfence_engine::types::TopicId;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
-use crate::core::tier::register::{Progress, Register};
-use crate::core::tier::{
-    Descriptor, Entry, Index, LISTING_KEYS, Manifest, Op, Prefix, TierError, TopicPrefix,
-};
+use super::requests::Requests;
+use crate::cli::output::CliError;
+use crate::core::tier::register::Register;
+use crate::core::tier::{Descriptor, Op, TierError, TopicPrefix};
 use crate::protocol::native::ClusterId;
 use crate::server::bucket::Bucket;
+use crate::settings::Layer;
+use crate::settings::tier::{self, BucketUrl};
 
-/// A leader of the old cluster may write at the same time.
-const ATTEMPTS: usize = 10;
+pub(super) const TOPICS_AT_ONCE: usize = 64;
+
+#[derive(Debug, Args)]
+pub(super) struct Source {
+    /// The topics [default: all]
+    #[arg(value_name = "NAME|ID")]
+    pub(super) names: Vec<String>,
+    /// A broker's configuration file, for remote.storage.url and remote.storage.options
+    #[arg(long, value_name = "FILE", env = "RINGFENCE_CONFIG")]
+    broker_config: Option<PathBuf>,
+    /// The brokers' remote.storage.url; credentials then come from the environment
+    #[arg(long)]
+    url: Option<String>,
+}
 
 pub(super) struct ArchivedTopic {
     pub(super) prefix: TopicPrefix,
     pub(super) descriptor: Descriptor,
 }
 
-#[derive(Serialize)]
-pub(super) struct ArchivedPartition {
-    pub(super) partition: u32,
-    pub(super) start: u64,
-    pub(super) end: u64,
-    pub(super) bytes: u64,
-    pub(super) max_timestamp: Option<i64>,
-    /// Offsets whose objects are gone.
-    pub(super) missing: Vec<Range<u64>>,
-    #[serde(skip)]
-    pub(super) epoch: u32,
+pub(super) struct Archive {
+    pub(super) url: BucketUrl,
+    pub(super) requests: Requests,
 }
 
-pub(super) struct Archive(pub(super) Bucket);
+impl From<TierError> for CliError {
+    fn from(error: TierError) -> CliError {
+        CliError::failed(error.to_string())
+    }
+}
 
 impl Archive {
-    async fn complete<T: Serialize + DeserializeOwned + PartialEq>(
-        &self,
-        register: &mut Register<T>,
-        mut op: Op,
-    ) -> Result<Option<T>, TierError> {
-        loop {
-            match register.on_reply(self.0.execute(op).await?)? {
-                Progress::Next(next) => op = next,
-                Progress::Loaded(found) => return Ok(found),
-                Progress::Confirmed(value, _) => return Ok(Some(value)),
-            }
+    pub(super) fn open(source: &Source) -> Result<Archive, CliError> {
+        let flags = source
+            .url
+            .iter()
+            .map(|url| (tier::URL.to_owned(), url.clone()))
+            .chain([("log.dirs".to_owned(), "unused".to_owned())]);
+        let config =
+            crate::cli::serve::read_settings(source.broker_config.as_deref(), Layer::flags(flags.collect()))
+                .map_err(|error| CliError::Usage(error.to_string()))?
+                .settings()
+                .tier;
+        match config.url.clone() {
+            Some(url) => Ok(Archive {
+                url,
+                requests: Requests::new(Bucket::open(&config)?),
+            }),
+            None => Err(CliError::Usage(
+                "name the bucket with --url, or a file that has remote.storage.url with --broker-config"
+                    .to_owned(),
+            )),
         }
     }
 
-    async fn load<T: Serialize + DeserializeOwned + PartialEq>(
+    /// In the order of their names.
+    pub(super) async fn select(
         &self,
-        register: &mut Register<T>,
-    ) -> Result<Option<T>, TierError> {
-        let op = register.load();
-        self.complete(register, op).await
-    }
-
-    async fn change<T: Serialize + DeserializeOwned + PartialEq + Default>(
-        &self,
-        directory: String,
-        edit: impl Fn(&mut T),
-    ) -> Result<T, TierError> {
-        let mut register = Register::new(directory);
-        for _ in 0..ATTEMPTS {
-            let mut value = self.load(&mut register).await?.unwrap_or_default();
-            edit(&mut value);
-            let op = register.write(value);
-            match self.complete(&mut register, op).await {
-                Err(TierError::Conflict) => {}
-                result => return result.map(Option::unwrap_or_default),
+        names: &[String],
+        problems: &mut Vec<String>,
+    ) -> Result<Vec<ArchivedTopic>, TierError> {
+        let directories = self.requests.names(Op::Directories(String::new())).await?;
+        let mut topics = Vec::new();
+        for ids in
+            Vec::from_iter(directories.iter().filter_map(|it| TopicId::parse(it))).chunks(TOPICS_AT_ONCE)
+        {
+            for (id, found) in ids
+                .iter()
+                .zip(join_all(ids.iter().map(|id| self.topic(*id))).await)
+            {
+                match found {
+                    Ok(topic) => topics.extend(topic),
+                    Err(error) => problems.push(format!("{id}: {error}")),
+                }
             }
         }
-        Err(TierError::Conflict)
+        let is_named = |topic: &ArchivedTopic, name: &String| {
+            topic.descriptor.name == *name || topic.prefix.topic.to_string() == *name
+        };
+        let absent = names
+            .iter()
+            .filter(|name| !topics.iter().any(|it| is_named(it, name)));
+        problems.extend(
+            absent.map(|name| format!("{name} is not in the bucket; run this without names to see what is")),
+        );
+        topics.retain(|it| names.is_empty() || names.iter().any(|name| is_named(it, name)));
+        topics.sort_by(|a, b| a.descriptor.name.cmp(&b.descriptor.name));
+        if topics.is_empty() && problems.is_empty() {
+            problems.push("the bucket has no topics; check the prefix in its URL".to_owned());
+        }
+        Ok(topics)
     }
 
-    async fn highest(&self, directory: &str) -> Result<Option<u32>, TierError> {
-        Ok(self
-            .0
-            .directories(directory)
-            .await?
-            .iter()
-            .filter_map(|it| it.parse().ok())
-            .max())
-    }
-
-    pub(super) async fn topic_ids(&self) -> Result<Vec<TopicId>, TierError> {
-        Ok(self
-            .0
-            .directories("")
-            .await?
-            .iter()
-            .filter_map(|it| TopicId::parse(it))
-            .collect())
+    async fn highest(&self, directory: String) -> Result<Option<u32>, TierError> {
+        let names = self.requests.names(Op::Directories(directory)).await?;
+        Ok(names.iter().filter_map(|it| it.parse().ok()).max())
     }
 
     /// `None` if it was deleted.
-    pub(super) async fn topic(&self, topic: TopicId) -> Result<Option<ArchivedTopic>, TierError> {
-        let Some(generation) = self.highest(&topic.to_string()).await? else {
+    async fn topic(&self, topic: TopicId) -> Result<Option<ArchivedTopic>, TierError> {
+        let Some(generation) = self.highest(topic.to_string()).await? else {
             return Ok(None);
         };
         let prefix = TopicPrefix { topic, generation };
-        let found: Option<Descriptor> = self.load(&mut Register::new(prefix.descriptors())).await?;
-        if found.is_none() && !self.0.list(&prefix.partitions(), "").await?.is_empty() {
+        let found: Option<Descriptor> = self
+            .requests
+            .load(&mut Register::new(prefix.descriptors()))
+            .await?;
+        if found.is_none()
+            && !self
+                .requests
+                .names(Op::list(prefix.partitions()))
+                .await?
+                .is_empty()
+        {
             return Err(TierError::Missing(prefix.descriptors()));
         }
         let Some(mut descriptor) = found.filter(|it| it.deleted_ms.is_none()) else {
@@ -113,102 +137,21 @@ impl Archive {
         };
         // A new partition can upload before the descriptor has it.
         let used = self
-            .highest(&prefix.partitions())
+            .highest(prefix.partitions())
             .await?
             .map_or(0, |it| it.saturating_add(1));
         descriptor.partitions = descriptor.partitions.max(used);
         Ok(Some(ArchivedTopic { prefix, descriptor }))
     }
 
-    /// Afterwards the old cluster can neither add nor delete objects. It may be repeated.
-    pub(super) async fn take_over(&self, topic: &ArchivedTopic, cluster: ClusterId) -> Result<(), TierError> {
-        let owned = self
-            .change(topic.prefix.descriptors(), |it: &mut Descriptor| {
-                (it.cluster, it.restores) = (cluster.to_string(), it.restores + 1);
-            })
-            .await?;
-        owned.check_owner(cluster)?;
-        for index in 0..topic.descriptor.partitions {
-            self.change(topic.prefix.partition(index).manifests(), |it: &mut Manifest| {
-                it.writer.restores = owned.restores;
-            })
-            .await?;
-        }
-        Ok(())
-    }
-
-    pub(super) async fn partitions(
+    /// Returns how often the topic has moved now.
+    pub(super) async fn set_owner(
         &self,
         topic: &ArchivedTopic,
-    ) -> Result<Vec<ArchivedPartition>, TierError> {
-        let mut all = Vec::new();
-        for partition in 0..topic.descriptor.partitions {
-            let prefix = topic.prefix.partition(partition);
-            let manifest: Manifest = self
-                .load(&mut Register::new(prefix.manifests()))
-                .await?
-                .unwrap_or_default();
-            all.push(ArchivedPartition {
-                partition,
-                start: manifest.start,
-                end: manifest.end(),
-                bytes: manifest.bytes(),
-                max_timestamp: manifest.entries.iter().map(|it| it.max_timestamp).max(),
-                epoch: manifest.writer.epoch,
-                missing: self.missing(prefix, manifest).await?,
-            });
-        }
-        Ok(all)
-    }
-
-    async fn missing(
-        &self,
-        prefix: Prefix,
-        Manifest {
-            start, mut entries, ..
-        }: Manifest,
-    ) -> Result<Vec<Range<u64>>, TierError> {
-        let (keys, mut missing) = (self.keys(&prefix.objects()).await?, Vec::<Range<u64>>::new());
-        while let Some(entry) = entries.pop().filter(|it| it.next > start) {
-            let key = prefix.object(entry.first, entry.number);
-            let is_there = keys.contains(&key)
-                && (entry.level == 0
-                    || self
-                        .page(&key, &entry)
-                        .await?
-                        .map(|page| entries.extend(page))
-                        .is_some());
-            if !is_there {
-                let end = missing
-                    .pop_if(|later| later.start == entry.next)
-                    .map_or(entry.next, |later| later.end);
-                missing.push(entry.first.max(start)..end);
-            }
-        }
-        missing.reverse();
-        Ok(missing)
-    }
-
-    async fn page(&self, key: &str, entry: &Entry) -> Result<Option<Vec<Entry>>, TierError> {
-        let bytes = self.0.get(key, None).await?;
-        Ok(match serde_json::from_slice(&bytes) {
-            Ok(Index::Page(entries)) if crc32fast::hash(&bytes) == entry.index_crc => Some(entries),
-            _ => None,
-        })
-    }
-
-    async fn keys(&self, directory: &str) -> Result<BTreeSet<String>, TierError> {
-        let mut keys = BTreeSet::new();
-        loop {
-            let more = self
-                .0
-                .list(directory, keys.last().map_or("", String::as_str))
-                .await?;
-            let is_last = more.len() < LISTING_KEYS;
-            keys.extend(more);
-            if is_last {
-                return Ok(keys);
-            }
-        }
+        cluster: ClusterId,
+    ) -> Result<u32, TierError> {
+        let edit = |it: &mut Descriptor| (it.cluster, it.restores) = (cluster.to_string(), it.restores + 1);
+        let owned = self.requests.change(topic.prefix.descriptors(), &edit).await?;
+        owned.check_owner(cluster).map(|()| owned.restores)
     }
 }

@@ -42,10 +42,23 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
+    /// A command, which the leader of this epoch may succeed.
+    pub(crate) fn operator(restores: u32, epoch: u32) -> Writer {
+        Writer {
+            restores,
+            epoch,
+            incarnation: u64::MAX,
+        }
+    }
+
     pub(super) fn may_succeed(self, earlier: Writer) -> bool {
-        self == earlier || (self.restores, self.epoch) > (earlier.restores, earlier.epoch)
+        [self, Writer::operator(self.restores, self.epoch)].contains(&earlier)
+            || (self.restores, self.epoch) > (earlier.restores, earlier.epoch)
     }
 }
+
+/// An object's first offset and number.
+pub(crate) type Name = (u64, u64);
 
 /// An object: records with their [`Trailer`] at level 0, and above that a page of entries of the level below.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,6 +78,25 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
+    /// Stands for missing objects that nothing describes. No object has its name, so readers get an error. It expires with the next one.
+    pub(super) fn gap(first: u64, next: &Entry) -> Entry {
+        Entry {
+            number: 0,
+            first,
+            next: next.first,
+            bytes: 0,
+            ..*next
+        }
+    }
+
+    pub(super) fn is_gap(&self) -> bool {
+        self.number == 0
+    }
+
+    pub(super) fn name(&self) -> Name {
+        (self.first, self.number)
+    }
+
     /// Where the object has its [`Index`].
     pub(crate) fn index_range(&self) -> Range<u64> {
         let start = if self.level == 0 { self.bytes } else { 0 };
@@ -84,6 +116,44 @@ pub(crate) struct Trailer {
     pub(super) chunks: Vec<Chunk>,
     /// The producer, first offset and marker of each aborted transaction that overlaps the object.
     pub(super) aborted: Vec<(i64, u64, u64)>,
+    /// Objects of 0.4.0 have none.
+    pub(super) origin: Option<Origin>,
+}
+
+impl Trailer {
+    /// Without its position, and without the trailer's length and CRC.
+    pub(super) fn entry(&self, (first, number): Name, uploaded_ms: i64) -> Entry {
+        let max_timestamp = self.chunks.iter().map(|it| it.max_timestamp).max().unwrap_or(-1);
+        let last = self.chunks.last().copied().unwrap_or_default();
+        Entry {
+            number,
+            first,
+            next: last.next,
+            bytes: last.position.saturating_add(last.bytes),
+            max_timestamp,
+            time: if (0..=uploaded_ms).contains(&max_timestamp) {
+                max_timestamp
+            } else {
+                uploaded_ms
+            },
+            ..Entry::default()
+        }
+    }
+
+    pub(super) fn checksum(&self, origin: Origin) -> u32 {
+        let covered = (&self.chunks, &self.aborted, origin.start, origin.uploaded_ms);
+        crc32fast::hash(&serde_json::to_vec(&covered).expect("it has no maps"))
+    }
+}
+
+/// What a rebuild cannot learn from an object's records.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Origin {
+    /// The log start at the upload.
+    pub(super) start: u64,
+    pub(super) uploaded_ms: i64,
+    /// See [`Trailer::checksum`].
+    pub(super) crc: u32,
 }
 
 /// Whole batches that are downloaded and checked together.
@@ -109,6 +179,14 @@ pub(crate) struct Manifest {
     /// An operator had it made from the objects. Its start then deletes nothing, and its end may be lower than a confirmed one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_rebuilt: bool,
+    /// In a rebuilt one, the records from here to the start may only be missing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) deleted_below: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) uploaded_ms: Option<i64>,
+    /// The clusters that it was taken from, and the offset up to which it is still their history.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) former_owners: BTreeMap<String, u64>,
 }
 
 impl Manifest {
@@ -144,6 +222,30 @@ impl Manifest {
     /// The next offset to upload.
     pub(crate) fn end(&self) -> u64 {
         self.entries.last().map_or(0, |last| last.next).max(self.start)
+    }
+
+    /// Where the history of a former owner ends, whose leader has this epoch. 0.4.0 records no owners, but each restore raises the epochs.
+    pub(crate) fn end_for(&self, cluster: &str, epoch: u32) -> u64 {
+        let foreign = self
+            .epochs
+            .iter()
+            .find(|(it, _)| *it > epoch)
+            .map(|(_, first)| first);
+        self.former_owners
+            .get(cluster)
+            .or(foreign)
+            .copied()
+            .unwrap_or(self.end())
+    }
+
+    /// For a manifest of 0.4.0 this is the time of the newest object's records, which precedes their upload.
+    pub(crate) fn last_upload_ms(&self) -> Option<i64> {
+        self.uploaded_ms.or(self.entries.last().map(|it| it.time))
+    }
+
+    /// Makes it an empty history.
+    pub(crate) fn restart_at(&mut self, start: u64) {
+        (self.start, self.entries, self.epochs, self.deleted_below) = (start, Vec::new(), Vec::new(), None);
     }
 
     pub(super) fn end_position(&self) -> u64 {

@@ -6,7 +6,7 @@ use ringfence_engine::types::Now;
 
 use super::bucket::{LISTING_KEYS, Op, Prefix, Reply, TierError, parse_object};
 use super::context::{Backoff, Context};
-use super::manifest::Entry;
+use super::manifest::{Entry, Name};
 use super::reader::Reader;
 use crate::canary::Mutant;
 use crate::core::tuning::TierTuning;
@@ -15,9 +15,6 @@ use crate::core::tuning::TierTuning;
 const MAX_GARBAGE: usize = 128;
 /// While uploads go on, garbage waits until there is so much.
 const BATCH: usize = 16;
-
-/// An object's first offset and number.
-type Name = (u64, u64);
 
 /// A shard runs one sweep at a time, which holds one listing.
 pub(super) const SWEEP_BYTES: usize = LISTING_KEYS * size_of::<Name>();
@@ -59,9 +56,7 @@ impl Orphans {
     pub(super) fn add(&mut self, dropped: &[Entry], versions: Vec<u64>) {
         self.versions = versions;
         match self.garbage.len() < MAX_GARBAGE {
-            true => self
-                .garbage
-                .extend(dropped.iter().map(|it| (it.first, it.number))),
+            true => self.garbage.extend(dropped.iter().map(Entry::name)),
             false if dropped.is_empty() => {}
             false => self.sweep_at = 0,
         }
@@ -69,7 +64,7 @@ impl Orphans {
 
     pub(super) fn suspect(&mut self, entry: &Entry) {
         self.suspects
-            .extend((self.suspects.len() < BATCH).then_some((entry.first, entry.number)));
+            .extend((self.suspects.len() < BATCH).then_some(entry.name()));
     }
 
     pub(super) fn is_sweeping(&self) -> bool {
@@ -103,7 +98,7 @@ impl Orphans {
     /// A full bucket takes no manifest until these are gone. Their pages stay, because the manifest needs them to get shorter.
     pub(super) fn free(&mut self, reader: &mut Reader<'_>, start: u64) {
         while let Some(entry) = self.freeable(reader, start) {
-            self.garbage.push((entry.first, entry.number));
+            self.garbage.push(entry.name());
             self.freed = entry.next;
         }
     }
@@ -114,11 +109,16 @@ impl Orphans {
         let (manifest, is_sweeping) = (reader.manifest, self.is_sweeping);
         let oldest = manifest.entries.first().map_or(manifest.start, |it| it.first);
         while let Some(&(first, own)) = self.suspects.last().filter(|_| self.garbage.len() < MAX_GARBAGE) {
-            let is_orphan = match first < manifest.end() && (own <= number || first < oldest) {
+            let is_orphan = match first < manifest.end()
+                && if first < oldest {
+                    !manifest.is_rebuilt
+                } else {
+                    own <= number
+                } {
                 false if is_sweeping => false,
                 false => return,
                 true => match reader.entry(first, |it| it.number == own || first < it.first) {
-                    Ok(entry) => entry.is_none_or(|it| (it.first, it.number) != (first, own)),
+                    Ok(entry) => entry.is_none_or(|it| !it.is_gap() && it.name() != (first, own)),
                     Err(super::Miss::Failed) => false,
                     Err(super::Miss::Pending) => return,
                 },

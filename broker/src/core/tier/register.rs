@@ -3,6 +3,8 @@
 //! Each version is an object with the next number. A write is *confirmed* once it was read back and a listing shows its predecessor
 //! but no higher number. A writer that was paused can create a number again that has been deleted since, and a directory can be unmounted.
 
+use std::ops::Range;
+
 use ringfence_engine::io::buf::BufSlice;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -44,6 +46,8 @@ pub(crate) struct Register<T> {
     /// The lowest number in the last listing. On a versioned bucket, one that begins below it would cross all delete markers.
     lowest: u64,
     has_predecessor: bool,
+    /// The numbers that a write has passed over. A version among them is from another writer.
+    skipped: Range<u64>,
 }
 
 impl<T: Serialize + DeserializeOwned + PartialEq> Register<T> {
@@ -56,6 +60,7 @@ impl<T: Serialize + DeserializeOwned + PartialEq> Register<T> {
             obsolete: Vec::new(),
             lowest: 0,
             has_predecessor: false,
+            skipped: 0..0,
         }
     }
 
@@ -82,6 +87,15 @@ impl<T: Serialize + DeserializeOwned + PartialEq> Register<T> {
         let key = self.key();
         let bytes = encode(&key, self.written.insert(value));
         Op::Create(key, vec![BufSlice::copy_of(&bytes)])
+    }
+
+    /// Writes a version with a chosen number, in a new register whose highest version is known.
+    pub(crate) fn skip_to(&mut self, highest: u64, number: u64, value: T) -> Op {
+        debug_assert!(highest < number);
+        self.number = number - 1;
+        let op = self.write(value);
+        (self.skipped, self.has_predecessor) = (highest + 1..number, true);
+        op
     }
 
     pub(crate) fn on_reply(&mut self, reply: Reply) -> Result<Progress<T>, TierError> {
@@ -116,15 +130,14 @@ impl<T: Serialize + DeserializeOwned + PartialEq> Register<T> {
     }
 
     fn on_listed(&mut self, keys: &[String]) -> Result<Progress<T>, TierError> {
-        for number in keys
-            .iter()
-            .filter_map(|key| key.rsplit('/').next()?.parse::<u64>().ok())
-        {
+        for number in numbers(keys) {
             self.lowest = self.lowest.min(number);
             self.has_predecessor |= number == self.number.wrapping_sub(1);
             if self.written.is_none() {
                 self.number = self.number.max(number);
-            } else if number > self.number && !Mutant::ManifestSkipsListing.is_on() {
+            } else if (number > self.number || self.skipped.contains(&number))
+                && !Mutant::ManifestSkipsListing.is_on()
+            {
                 return Err(TierError::Conflict);
             } else if number + KEPT_VERSIONS <= self.number && self.obsolete.len() < MAX_OBSOLETE {
                 self.obsolete.push(number);
@@ -149,7 +162,11 @@ impl<T: Serialize + DeserializeOwned + PartialEq> Register<T> {
     }
 }
 
-pub(super) fn key(directory: &str, number: u64) -> String {
+pub(crate) fn numbers(keys: &[String]) -> impl Iterator<Item = u64> {
+    keys.iter().filter_map(|key| key.rsplit('/').next()?.parse().ok())
+}
+
+pub(crate) fn key(directory: &str, number: u64) -> String {
     format!("{directory}/{number:020}")
 }
 

@@ -7,7 +7,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::ReadBytes;
 use ringfence_engine::transactions::EndedTransaction;
 
-use super::manifest::{Chunk, Entry, Index, Manifest, Trailer};
+use super::manifest::{Chunk, Entry, Index, Manifest, Origin, Trailer};
 use crate::core::pieces::{headers, length};
 
 /// An object that is ready to be stored.
@@ -127,27 +127,27 @@ impl Upload {
         now_ms: i64,
         aborted: impl Iterator<Item = EndedTransaction>,
     ) -> Staged {
-        let max_timestamp = self.chunks.iter().map(|it| it.max_timestamp).max().unwrap_or(-1);
-        let entry = Entry {
-            number,
-            first: self.offsets().start,
-            next: self.offsets().end,
-            position: self.manifest.end_position(),
-            bytes: self.bytes(),
-            max_timestamp,
-            time: if (0..=now_ms).contains(&max_timestamp) {
-                max_timestamp
-            } else {
-                now_ms
-            },
-            ..Entry::default()
-        };
-        let trailer = Trailer {
+        let mut trailer = Trailer {
             chunks: std::mem::take(&mut self.chunks),
             aborted: aborted
                 .map(|it| (it.producer_id, it.first.0, it.marker.0))
                 .collect(),
+            origin: None,
         };
+        let origin = Origin {
+            start: self.manifest.start,
+            uploaded_ms: now_ms,
+            crc: 0,
+        };
+        trailer.origin = Some(Origin {
+            crc: trailer.checksum(origin),
+            ..origin
+        });
+        let entry = Entry {
+            position: self.manifest.end_position(),
+            ..trailer.entry((self.manifest.end(), number), now_ms)
+        };
+        (self.manifest.uploaded_ms, self.manifest.deleted_below) = (Some(now_ms), None);
         let count = self.manifest.entries.len();
         Staged::new(self, entry, &Index::Trailer(trailer), count..count)
     }

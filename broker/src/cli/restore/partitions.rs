@@ -1,0 +1,313 @@
+//! Examines and rewrites the manifests of many partitions at a time.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use futures_util::future::{join_all, try_join_all};
+use indicatif::{ProgressBar, ProgressStyle};
+use tokio::sync::Semaphore;
+
+use super::archive::ArchivedTopic;
+use super::report::PartitionReport;
+use super::requests::{ATTEMPTS, Requests};
+use crate::cli::output::CliError;
+use crate::core::tier::rebuild::{Condition, Goal, Inventory, Plan, Remembered, Versions};
+use crate::core::tier::register::{self, Register};
+use crate::core::tier::{Manifest, Prefix, TierError, Writer};
+
+const PARTITIONS_AT_ONCE: usize = 64;
+/// Each may hold a whole object in memory.
+const TRANSFERS_AT_ONCE: usize = 32;
+/// Between two lines of progress, if there is no terminal.
+const LINE_PAUSE: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy)]
+pub(super) enum Action<'a> {
+    Rebuild,
+    /// Afterwards the former owner can neither add nor delete objects. It may be repeated.
+    TakeOver {
+        stops_at_gap: bool,
+    },
+    /// The history goes back to where this cluster lost it.
+    TakeBack {
+        cluster: &'a str,
+        may_discard: bool,
+    },
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Task<'a> {
+    pub(super) topic: &'a ArchivedTopic,
+    pub(super) leaders: &'a BTreeMap<u32, Remembered>,
+    pub(super) action: Action<'a>,
+    /// The owner's count of restores, for the new manifests. Without it nothing is written.
+    pub(super) restores: Option<u32>,
+}
+
+impl Task<'_> {
+    fn goal(&self, index: u32, stored: &Manifest) -> Goal {
+        let leader = self.leaders.get(&index).copied();
+        let goal = Goal {
+            leader: leader.unwrap_or_default(),
+            ..Goal::default()
+        };
+        match self.action {
+            Action::Rebuild => Goal {
+                reads_all_pages: true,
+                ..goal
+            },
+            Action::TakeOver { stops_at_gap } => Goal { stops_at_gap, ..goal },
+            // The cluster has no records of a partition that was added meanwhile.
+            Action::TakeBack { cluster, .. } => Goal {
+                limit: Some(leader.map_or(0, |it| stored.end_for(cluster, it.epoch))),
+                ..goal
+            },
+        }
+    }
+
+    fn sign(&self, manifest: &mut Manifest, goal: &Goal, restores: u32) {
+        let (former, end) = (&self.topic.descriptor.cluster, manifest.end());
+        manifest.writer.restores = restores;
+        match self.action {
+            Action::Rebuild => {}
+            Action::TakeOver { .. } => _ = manifest.former_owners.insert(former.clone(), end),
+            Action::TakeBack { cluster, .. } => {
+                manifest.writer = Writer::operator(restores, goal.leader.epoch);
+                manifest.former_owners.remove(cluster);
+                manifest.former_owners.insert(former.clone(), end);
+            }
+        }
+        manifest
+            .former_owners
+            .values_mut()
+            .for_each(|it| *it = end.min(*it));
+    }
+}
+
+/// Keeps the other cluster's deletions from the records that are still on this one's disks.
+fn prepare_return(plan: &mut Plan, goal: &Goal) {
+    let (manifest, leader) = (&mut plan.manifest, goal.leader);
+    if let Some(start) = leader
+        .local_start
+        .into_iter()
+        .chain(goal.limit)
+        .min()
+        .filter(|it| *it < manifest.start)
+    {
+        manifest.restart_at(start);
+    }
+    manifest.is_rebuilt = leader.confirmed > Some(manifest.end());
+}
+
+pub(super) struct Partitions<'a> {
+    requests: &'a Requests,
+    turns: Semaphore,
+    transfers: Semaphore,
+    bar: ProgressBar,
+    downloads: Cell<u64>,
+    shown_at: Cell<Instant>,
+}
+
+impl<'a> Partitions<'a> {
+    pub(super) fn new(requests: &'a Requests, topics: &[ArchivedTopic]) -> Partitions<'a> {
+        let bar = ProgressBar::new(topics.iter().map(|it| u64::from(it.descriptor.partitions)).sum());
+        if let Ok(style) = ProgressStyle::with_template("{bar:40} {msg}, {elapsed}") {
+            bar.set_style(style);
+        }
+        Partitions {
+            requests,
+            turns: Semaphore::new(PARTITIONS_AT_ONCE),
+            transfers: Semaphore::new(TRANSFERS_AT_ONCE),
+            bar,
+            downloads: Cell::new(0),
+            shown_at: Cell::new(Instant::now()),
+        }
+    }
+
+    /// The topic takes a second pass.
+    pub(super) fn count_again(&self, topic: &ArchivedTopic) {
+        self.bar.inc_length(topic.descriptor.partitions.into());
+    }
+
+    fn show_progress(&self) {
+        let (done, all) = (self.bar.position(), self.bar.length().unwrap_or(0));
+        let text = format!(
+            "{done} of {all} partitions, {} objects read",
+            self.downloads.get()
+        );
+        if self.bar.is_hidden() && self.shown_at.get().elapsed() > LINE_PAUSE {
+            self.shown_at.set(Instant::now());
+            eprintln!("{text}");
+        }
+        self.bar.set_message(text);
+    }
+
+    pub(super) async fn run(&self, task: Task<'_>) -> Result<Vec<PartitionReport>, CliError> {
+        let all = (0..task.topic.descriptor.partitions).map(async |index| {
+            let _turn = self.turns.acquire().await;
+            let result = Box::pin(self.partition(task, index)).await;
+            self.bar.inc(1);
+            self.show_progress();
+            result
+        });
+        join_all(all).await.into_iter().collect()
+    }
+
+    async fn partition(&self, task: Task<'_>, index: u32) -> Result<PartitionReport, CliError> {
+        let (prefix, mut inventory) = (task.topic.prefix.partition(index), Inventory::default());
+        for _ in 0..ATTEMPTS {
+            self.list(prefix, &mut inventory).await?;
+            let (goal, stored_end) = (
+                task.goal(index, &inventory.versions().manifest),
+                inventory.versions().manifest.end(),
+            );
+            let mut plan = self.plan(prefix, &mut inventory, &goal).await?;
+            if let Action::TakeBack { may_discard, .. } = task.action {
+                check_return(index, &plan, &goal, stored_end, may_discard)?;
+                prepare_return(&mut plan, &goal);
+            }
+            let mut report = PartitionReport::new(prefix, index, &plan, &goal, stored_end);
+            let Some(restores) = task.restores else {
+                return Ok(report);
+            };
+            let sign = |it: &mut Manifest| task.sign(it, &goal, restores);
+            let written = match (task.action, plan.condition) {
+                (Action::Rebuild, Condition::Sound) => return Ok(report),
+                // An empty manifest would hide the damage.
+                (Action::Rebuild, _) if report.is_absent() => return Ok(report),
+                // This is quick enough to get ahead of a busy leader.
+                (Action::TakeOver { .. }, Condition::Sound) => {
+                    self.requests.change(prefix.manifests(), &sign).await
+                }
+                _ => {
+                    self.store(prefix, &plan, inventory.versions().highest, &sign)
+                        .await
+                }
+            };
+            if !matches!(written, Err(TierError::Conflict)) {
+                report.on_written(&written?);
+                return Ok(report);
+            }
+        }
+        Err(CliError::failed(format!(
+            "a leader keeps writing to partition {index}; pause it with remote.log.copy.disable=true, and run this again"
+        )))
+    }
+
+    async fn numbers(&self, prefix: Prefix) -> Result<Vec<u64>, TierError> {
+        Ok(register::numbers(&self.requests.keys(prefix.manifests()).await?).collect())
+    }
+
+    async fn list(&self, prefix: Prefix, inventory: &mut Inventory) -> Result<(), TierError> {
+        let before = self.numbers(prefix).await?.pop().unwrap_or(0);
+        let keys = self.requests.keys(prefix.objects()).await?;
+        let mut attempts = 1..ATTEMPTS;
+        let versions = loop {
+            match self.versions(prefix).await {
+                // A busy leader has deleted it since the listing.
+                Err(TierError::Missing(_)) if attempts.next().is_some() => {}
+                result => break result?,
+            }
+        };
+        inventory.on_listed(before, &keys, versions);
+        Ok(())
+    }
+
+    async fn versions(&self, prefix: Prefix) -> Result<Versions, TierError> {
+        let numbers = self.numbers(prefix).await?;
+        let highest = numbers.last().copied().unwrap_or(0);
+        for number in numbers.into_iter().rev() {
+            let key = register::key(&prefix.manifests(), number);
+            let bytes = self
+                .requests
+                .get(key.clone())
+                .await?
+                .ok_or_else(|| TierError::Missing(key.clone()))?;
+            match register::decode(&key, &bytes) {
+                Err(TierError::Corrupt(_)) => {}
+                manifest => {
+                    return Ok(Versions {
+                        highest,
+                        manifest: manifest?,
+                        number,
+                    });
+                }
+            }
+        }
+        Ok(Versions {
+            highest,
+            ..Versions::default()
+        })
+    }
+
+    async fn plan(&self, prefix: Prefix, inventory: &mut Inventory, goal: &Goal) -> Result<Plan, TierError> {
+        let now_ms = UNIX_EPOCH.elapsed().map_or(0, |it| it.as_millis() as i64);
+        let inventory = RefCell::new(inventory);
+        loop {
+            let wanted = match inventory.borrow().plan(goal) {
+                Ok(plan) => return Ok(plan),
+                Err(wanted) => wanted,
+            };
+            let downloads = wanted.into_iter().map(async |name| {
+                let _turn = self.transfers.acquire().await;
+                let bytes = Box::pin(self.requests.get(prefix.object(name.0, name.1))).await?;
+                inventory
+                    .borrow_mut()
+                    .on_downloaded(name, bytes.as_deref().unwrap_or_default(), now_ms);
+                self.downloads.set(self.downloads.get() + 1);
+                self.show_progress();
+                Ok::<(), TierError>(())
+            });
+            try_join_all(downloads).await?;
+        }
+    }
+
+    async fn store(
+        &self,
+        prefix: Prefix,
+        plan: &Plan,
+        highest: u64,
+        sign: &dyn Fn(&mut Manifest),
+    ) -> Result<Manifest, TierError> {
+        let (pages, mut manifest, number) = plan.paginate(prefix);
+        let uploads = pages.iter().map(async |page| {
+            let _turn = self.transfers.acquire().await;
+            Box::pin(self.requests.execute(page)).await
+        });
+        try_join_all(uploads).await?;
+        sign(&mut manifest);
+        let mut register = Register::new(prefix.manifests());
+        let op = register.skip_to(highest, number, manifest);
+        Ok(self
+            .requests
+            .complete(&mut register, op)
+            .await?
+            .unwrap_or_default())
+    }
+}
+
+fn check_return(
+    index: u32,
+    plan: &Plan,
+    goal: &Goal,
+    stored_end: u64,
+    may_discard: bool,
+) -> Result<(), CliError> {
+    let end = goal.limit.unwrap_or(stored_end);
+    Err(CliError::failed(match plan.condition {
+        Condition::Missing | Condition::Corrupt => {
+            format!("partition {index} has no usable manifest; run `ringfence topics rebuild` first")
+        }
+        _ if goal.leader.local_start > Some(end) => {
+            format!(
+                "the bucket no longer has this cluster's records of partition {index} from offset {end} on; delete the topic here, and restore it"
+            )
+        }
+        _ if end < stored_end && !may_discard => format!(
+            "its present owner has uploaded offsets {end} to {} of partition {index}; copy those records out of that cluster, and add --discard-uploads",
+            stored_end - 1
+        ),
+        _ => return Ok(()),
+    }))
+}
