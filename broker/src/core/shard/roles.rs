@@ -314,11 +314,13 @@ impl Shard {
         {
             return Some(Doubt::Election);
         }
-        if is_new || self.partitions.get(&id)?.has_served() || Mutant::RestoredLeaderSkipsBucket.is_on() {
-            return None;
-        }
-        let is_copy = ![0, self.tier.directory()].contains(&self.store.remote_span(id)?.directory);
-        Some(if is_copy { Doubt::Backup } else { Doubt::Restart })
+        let (state, span) = (self.partitions.get(&id)?, self.store.remote_span(id)?);
+        let is_copy = ![0, self.tier.directory()].contains(&span.directory) && !state.has_served();
+        let doubt = match is_copy || self.store.view(id)?.log_end < span.end {
+            true => Some(Doubt::Backup),
+            false => (!is_new && !state.has_served()).then_some(Doubt::Restart),
+        };
+        doubt.filter(|_| !Mutant::RestoredLeaderSkipsBucket.is_on())
     }
 
     pub(super) fn begin_verified_epoch(

@@ -105,17 +105,23 @@ impl Shard {
                 self.wake_deletions(now, id, out);
             }
             Output::Verified(id, epoch, command) => self.begin_verified_epoch(now, id, epoch, command, out),
-            Output::Behind(id) => self
-                .partitions
-                .get_mut(&id)
-                .into_iter()
-                .for_each(|it| it.tier.is_behind = true),
+            Output::Behind(id, end) => self.refuse_writes_below(now, id, end),
             Output::Alter(change) => out.send_event(ShardEvent::AdminRequest {
                 deadline: None,
                 call: NO_CALL,
                 request: Box::new(Request::AlterTopic(change)),
             }),
             Output::Applied(command) => self.commands.on_applied(command, out),
+        }
+    }
+
+    /// The span tells the next leader too.
+    fn refuse_writes_below(&mut self, now: Now, id: PartitionId, end: Offset) {
+        if let Some((state, mut span)) = self.partitions.get_mut(&id).zip(self.store.remote_span(id)) {
+            (state.tier.is_behind, span.end) = (true, span.end.max(end));
+            // The next look at the bucket repeats it.
+            let _ = self.store.set_remote_span(now, id, span);
+            self.follower_sessions.wake(state.slot());
         }
     }
 

@@ -47,7 +47,9 @@ impl Comparison {
         Ok(match self.local.filter(|(offset, _)| *offset == last) {
             _ if is_lost => Verdict::Same,
             _ if epochs.is_some_and(|(own, remote)| own != remote) => Verdict::Different,
-            _ if end <= span.end || Mutant::EqualEpochsProveEqualLogs.is_on() => Verdict::Same,
+            _ if (end..=view.log_end).contains(&span.end) || Mutant::EqualEpochsProveEqualLogs.is_on() => {
+                Verdict::Same
+            }
             None => Verdict::Read(ReadRequest {
                 token: 0,
                 partition: id,

@@ -123,8 +123,8 @@ pub(crate) enum Output {
     Wake(PartitionId),
     /// The epoch may begin. With the control command that waits for it.
     Verified(PartitionId, LeaderEpoch, Option<u64>),
-    /// The bucket has records at the offsets that this leader would assign next.
-    Behind(PartitionId),
+    /// The bucket ends here, beyond the log. It has records at the offsets that this leader would assign next.
+    Behind(PartitionId, Offset),
     Alter(AlterTopic),
     /// The control command with this token need not wait any longer.
     Applied(u64),

@@ -383,7 +383,9 @@ impl RemoteLog {
                 return Err(TierError::Fenced(manifest.writer.epoch));
             }
             Some(_) if is_fenced || is_short => self.wait.on_outdated(),
-            None if is_short => cx.outputs.push_back(Output::Behind(self.id())),
+            None if is_short => cx
+                .outputs
+                .push_back(Output::Behind(self.id(), Offset(manifest.end()))),
             _ => {}
         }
         // The log is about to depend on the bucket's end, which an earlier leader must no longer move.
@@ -422,7 +424,8 @@ impl RemoteLog {
             doubt => doubt.is_some() && is_same && !cx.env.metadata.is_clustered(),
         };
         if !may_continue {
-            cx.outputs.extend(is_short.then_some(Output::Behind(id)));
+            cx.outputs
+                .extend(is_short.then_some(Output::Behind(id, Offset(end))));
             self.wait.end(cx.outputs);
             return Err(if is_same {
                 TierError::Fenced(later)
