@@ -672,7 +672,11 @@ fn each_check_of_tiered_storage_catches_its_bug() {
         (Mutant::UploadPassesStableOffset, transactional, "abort"),
         (Mutant::TailLacksProducers, scripted, "knows the producers"),
         (Mutant::OrphansStay, random, "orphan"),
-        (Mutant::BucketKeepsTooLittle, random, "bytes left of"),
+        (
+            Mutant::BucketKeepsTooLittle,
+            random.with_scenario(Some(Scenario::PausedUploads)),
+            "bytes left of",
+        ),
         (Mutant::LeaderAwaitsBucket, scripted, "beside a stalled bucket"),
     ];
     for (mutant, plan, symptom) in cases {
@@ -689,6 +693,58 @@ fn each_check_of_tiered_storage_catches_its_bug() {
         run(plan.with_seed(seed.unwrap_or_else(|| panic!("no seed catches {mutant:?}"))))
             .expect("the seed passes without the bug");
     }
+}
+
+#[test]
+fn misplaced_trust_in_a_bucket_is_caught() {
+    for (mutant, scenario, symptom) in [
+        (
+            Mutant::AnyBucketIsTrusted,
+            Scenario::WrongBucket,
+            "neither on its disk",
+        ),
+        (
+            Mutant::FollowerTrustsLeadersBucket,
+            Scenario::WrongBucket,
+            "its own bucket lacks",
+        ),
+        (
+            Mutant::AbsenceIsEmptyHistory,
+            Scenario::StaleBucket,
+            "nobody deleted beyond",
+        ),
+        (
+            Mutant::ConfirmedEndIsForgotten,
+            Scenario::StaleBucket,
+            "neither on its disk",
+        ),
+        (
+            Mutant::RestoredLeaderSkipsBucket,
+            Scenario::RestoredBesideBucket,
+            "offsets that the bucket holds",
+        ),
+        (
+            Mutant::EqualEpochsProveEqualLogs,
+            Scenario::RestoredBesideBucket,
+            "the bucket has others",
+        ),
+    ] {
+        assert_mode_catches(
+            Canary::Mutant(mutant),
+            RECORDS.with_scenario(Some(scenario)),
+            symptom,
+        );
+    }
+}
+
+#[test]
+fn retention_that_leaves_a_gap_after_the_bucket_is_caught() {
+    let mode = RECORDS.with_scenario(Some(Scenario::PausedUploads));
+    assert_mode_catches(
+        Canary::Engine(Engine::RetentionLeavesGap),
+        mode,
+        "neither on its disk",
+    );
 }
 
 #[test]

@@ -352,6 +352,23 @@ fn a_tiered_topic_outlasts_a_stalled_bucket_and_the_loss_of_all_disks() {
 }
 
 #[test]
+fn a_broker_with_a_wrong_or_stale_bucket_uploads_and_drops_nothing() {
+    told(Scenario::WrongBucket, 3);
+    told(Scenario::StaleBucket, 2);
+}
+
+#[test]
+fn retention_and_trims_need_no_write_to_the_bucket() {
+    told(Scenario::PausedUploads, 1);
+    told(Scenario::FullBucket, 2);
+}
+
+#[test]
+fn a_cluster_from_a_backup_leaves_a_newer_bucket_intact() {
+    told(Scenario::RestoredBesideBucket, 3);
+}
+
+#[test]
 fn an_estimated_size_deletes_nothing_from_the_bucket() {
     for seed in [6_994_892, 6_996_857] {
         run(Plan::new(seed, 12)

@@ -168,6 +168,7 @@ impl GroupRun<'_> {
 
     fn inject_random_fault(&mut self, victim: PartitionId) {
         super::sickness::act(self.cluster);
+        super::tiering::faults::act(self.cluster);
         let (coordinator, cluster) = (self.leader(victim), &mut *self.cluster);
         let nodes: Vec<u32> = cluster.hosts.keys().copied().collect();
         let other = *cluster.rng.pick(&nodes);

@@ -15,6 +15,7 @@ use super::clients::number;
 use super::compaction::Keyed;
 use super::recovered::{Log, Recovered};
 use super::refusals::Refusals;
+use super::tiering::checks::{self as tier_checks, Starts};
 use super::{Cluster, RETENTION_BYTES, SECOND, SimEvent, TICK_NS};
 use crate::core::metadata::records::PartitionRecord;
 use crate::sim::Violation;
@@ -236,6 +237,9 @@ impl Cluster {
             }
             self.check_synced(at, &record, memory)?;
         }
+        if self.plan.is_tiered() {
+            tier_checks::check_replicas(self)?;
+        }
         self.release_data_lost();
         Ok(())
     }
@@ -255,10 +259,24 @@ impl Cluster {
             } else {
                 view.durable_end.0
             };
+            // A restarted replica shows its span once it has its settings.
+            let remote = match self.plan.is_tiered() {
+                true => process
+                    .and_then(|it| it.store(at).remote_span(at))
+                    .map(|span| span.start.0),
+                false => Some(0),
+            };
             // The skipped voter may copy the batch in which the log starts.
-            let start = match record.isr.contains(&node) {
-                true => self.check_start(at, node, view.log_start.0),
-                false => Ok(()),
+            let start = match remote.filter(|_| record.isr.contains(&node)) {
+                Some(remote) => self.check_start(
+                    at,
+                    node,
+                    Starts {
+                        local: view.log_start.0,
+                        remote,
+                    },
+                ),
+                None => Ok(()),
             };
             if (synced < committed || start.is_err()) && !std::mem::take(&mut may_lack) {
                 return start.and(Err(Violation(format!(
@@ -346,14 +364,14 @@ impl Cluster {
         }
     }
 
-    pub(super) fn check_start(&self, id: PartitionId, node: u32, start: u64) -> Result<(), Violation> {
+    pub(super) fn check_start(&self, id: PartitionId, node: u32, starts: Starts) -> Result<(), Violation> {
         let has_retention =
             id.topic == self.topic && (self.plan.retains() || self.judge.requests.allows_expiry());
-        let checked = self
-            .judge
-            .deletions
-            .get(id)
-            .check(self.bucket.visible_start(id, start), has_retention);
+        let deleted = self.judge.deletions.get(id);
+        let checked = tier_checks::visible_starts(self, id, starts)
+            .into_iter()
+            .try_for_each(|start| deleted.check(start, has_retention))
+            .and_then(|()| tier_checks::check_complete(self, id, starts));
         checked.map_err(|what| Violation(format!("{id}: node {node} is in sync and {what}")))
     }
 
@@ -469,7 +487,7 @@ impl Cluster {
     /// that log start.
     fn compare(&self, id: PartitionId, copies: &[(u32, Log)], end: u64) -> Result<u64, Violation> {
         for (node, log) in copies {
-            self.check_start(id, *node, log.start)?;
+            self.check_start(id, *node, log.starts())?;
         }
         let start = copies.iter().map(|(_, log)| log.start).max().unwrap_or(0);
         let (first, log) = &copies[0];
@@ -483,8 +501,11 @@ impl Cluster {
             )));
         }
         let kept: u64 = RETENTION_BYTES.parse().expect("a number");
-        if self.bucket.visible_start(id, start) > self.judge.deletions.get(id).requested()
-            && log.len() as u64 + self.bucket.bytes(id) < kept
+        let mut starts = copies
+            .iter()
+            .flat_map(|(_, log)| tier_checks::visible_starts(self, id, log.starts()));
+        if starts.any(|start| start > self.judge.deletions.get(id).requested())
+            && log.len() as u64 + self.tiering.bytes(id) < kept
             && end == u64::MAX
         {
             let left = log.len();

@@ -201,7 +201,7 @@ struct Cluster {
     store_operator: StoreOperator,
     administrator: Administrator,
     sickness: Sickness,
-    bucket: tiering::Bucket,
+    tiering: tiering::Tiering,
     /// The definition of the clients' topic.
     wanted: CreateTopic,
     side_topics: Vec<(TopicId, CreateTopic)>,
@@ -276,7 +276,7 @@ impl Cluster {
             self.await_repair(node)?;
         }
         if self.plan.is_tiered() {
-            tiering::finish(self)?;
+            tiering::checks::finish(self)?;
         }
         self.compare_logs()
     }
@@ -339,7 +339,7 @@ impl Cluster {
             store_operator: StoreOperator::new(plan),
             administrator: Administrator::new(plan),
             sickness: Sickness::new(plan),
-            bucket: tiering::Bucket::new(plan),
+            tiering: tiering::Tiering::new(plan),
             wanted,
             side_topics,
             tuning,
@@ -711,6 +711,7 @@ impl Cluster {
                 }
             }
             SimEvent::Tick => {
+                tiering::faults::end_expired(self)?;
                 self.tick();
                 self.schedule(TICK_NS, SimEvent::Tick);
             }
@@ -878,7 +879,7 @@ impl Cluster {
                 self.invariants.after_event(self.now, &self.control, is_commit)?;
             }
         }
-        self.bucket.verdict()?;
+        self.tiering.verdict()?;
         self.drive_administrator()?;
         self.note_watermarks();
         self.deliver()?;

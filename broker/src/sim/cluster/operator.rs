@@ -23,6 +23,7 @@ pub(super) struct Backup {
     disk: SimDisk,
     disk_id: u64,
     persisted: PersistedState,
+    is_file_copy: bool,
     /// The partitions that the copy may contain.
     partitions: Vec<PartitionId>,
 }
@@ -101,6 +102,7 @@ impl Operator {
 
 impl Cluster {
     /// Copies a node's directory. A running node's directory is copied as `crash` would leave it.
+    /// A kill stands for a copy of the files, and a power cut for a volume snapshot, which keeps the directory's fingerprint.
     pub(super) fn snapshot(&mut self, node: u32, crash: Crash) -> Option<Backup> {
         let host = &self.hosts[&node];
         let (disk, kind) = match &host.process {
@@ -113,6 +115,7 @@ impl Cluster {
             disk,
             disk_id: host.disk_id,
             persisted: host.persisted.clone(),
+            is_file_copy: crash == Crash::Kill,
             partitions: hosted.map(|(at, _)| at).collect(),
         };
         self.count(kind);
@@ -125,6 +128,9 @@ impl Cluster {
         (host.disk, host.disk_id) = (Some(backup.disk), backup.disk_id);
         let replaced = std::mem::replace(&mut host.persisted, backup.persisted);
         host.persisted.machine = replaced.machine;
+        if backup.is_file_copy {
+            host.persisted.directory = self.now;
+        }
         self.data_lost.insert(node);
         self.judge.requests.on_directory_lost(node);
     }

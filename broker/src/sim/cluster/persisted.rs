@@ -41,6 +41,8 @@ pub(super) struct PersistedState {
     store: Rc<RefCell<Memory>>,
     /// Counts the reboots of the machine.
     pub(super) machine: u64,
+    /// The fingerprint of the data directory, which a copy of its files does not share.
+    pub(super) directory: u64,
 }
 
 /// A clone is a backup, which later commits do not change.
@@ -49,6 +51,7 @@ impl Clone for PersistedState {
         PersistedState {
             store: Rc::new(RefCell::new(self.store.borrow().clone())),
             machine: self.machine,
+            directory: self.directory,
         }
     }
 }
@@ -65,6 +68,7 @@ impl PersistedState {
         PersistedState {
             store: Rc::new(RefCell::new(store)),
             machine: 0,
+            directory: disk_id,
         }
     }
 

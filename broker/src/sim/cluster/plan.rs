@@ -118,7 +118,22 @@ impl Plan {
     }
 
     pub(super) fn is_tiered(&self) -> bool {
-        self.has_tiering || self.scenario == Some(Scenario::Tiered)
+        self.has_tiering || self.scripts_bucket()
+    }
+
+    /// Whether the bucket has only the faults that a scenario gives it.
+    pub(super) fn scripts_bucket(&self) -> bool {
+        matches!(
+            self.scenario,
+            Some(
+                Scenario::Tiered
+                    | Scenario::WrongBucket
+                    | Scenario::StaleBucket
+                    | Scenario::PausedUploads
+                    | Scenario::FullBucket
+                    | Scenario::RestoredBesideBucket
+            )
+        )
     }
 
     /// Begins a run of random faults with wall clocks that race ahead on all nodes.
@@ -305,7 +320,8 @@ impl Plan {
     pub(super) fn retains(&self) -> bool {
         // Cleaned replicas differ in size, so retention could take the only intact copy of a damaged range.
         let needs_copies = self.compaction.is_some() && self.rots;
-        !self.is_scripted() && !needs_copies && self.seed % 5 == 2
+        (!self.is_scripted() && !needs_copies && self.seed % 5 == 2)
+            || self.scenario == Some(Scenario::PausedUploads)
     }
 }
 

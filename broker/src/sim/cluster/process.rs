@@ -130,6 +130,7 @@ impl Process {
         let (boot, admin) = persisted.boot(info, config, &stores);
         let budgets = Budgets::new(BrokerSettings::of(&info.settings).memory);
         let resources = NodeResources::new(info.clone(), config.limits.clone(), stores.len() as u16, budgets)
+            .in_directory(persisted.directory)
             .with_tuning(tuning);
         let cores = (0..).zip(stores).map(|(id, store)| {
             let stats = Arc::new(ShardStats::default());

@@ -8,13 +8,24 @@ use ringfence_engine::store::{
 use ringfence_engine::types::{Now, Offset, PartitionId, ShardId};
 
 use super::process;
+use super::tiering::checks::Starts;
 use crate::sim::Violation;
 use crate::sim::shared_disk;
 
 /// A replica's log. Its first batch may begin below its start.
 pub(super) struct Log {
     pub(super) start: u64,
+    remote_start: u64,
     pub(super) batches: Vec<u8>,
+}
+
+impl Log {
+    pub(super) fn starts(&self) -> Starts {
+        Starts {
+            local: self.start,
+            remote: self.remote_start,
+        }
+    }
 }
 
 /// The stores of a node, by shard.
@@ -74,7 +85,12 @@ impl Recovered {
             }
             next = read.next;
         }
+        let shard = self.shard_of(id);
+        let store = &mut self.stores[usize::from(shard.0 / self.drives)];
+        // A store shows its span only for a tiered log.
+        store.set_tiered(id, Some(0));
         Ok(Log {
+            remote_start: store.remote_span(id).unwrap_or_default().start.0,
             start: view.log_start.0,
             batches: bytes,
         })

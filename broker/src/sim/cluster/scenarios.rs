@@ -14,7 +14,7 @@ use super::clients::Clients;
 use super::judge::Judge;
 use super::operator::Operator;
 use super::recovered::Recovered;
-use super::{CONVERGENCE_NS, Cluster, MS, SECOND, SESSION_MS, environment, sickness, store};
+use super::{CONVERGENCE_NS, Cluster, MS, SECOND, SESSION_MS, environment, sickness, store, tiering};
 use crate::sim::Violation;
 
 /// A scripted timeline.
@@ -133,6 +133,16 @@ pub enum Scenario {
     EarlyWriteFailure,
     /// A tiered topic fails over beside a stalled bucket, gets a new replica, and then loses all its disks.
     Tiered,
+    /// One broker has an empty bucket of its own when the first topic is tiered.
+    WrongBucket,
+    /// A broker leads and follows with an outdated copy of the bucket, which may lack its manifests.
+    StaleBucket,
+    /// Uploads are paused in an outage, and retention by size passes the bucket's end.
+    PausedUploads,
+    /// The bucket refuses writes. A new leader reads from it, and a trim frees it.
+    FullBucket,
+    /// All disks and the store return from a backup that is older than the bucket, and then from a current one.
+    RestoredBesideBucket,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -168,7 +178,12 @@ impl Cluster {
             Scenario::OverruledDefault => super::administrator::scenarios::overrule_default(self),
             Scenario::OrdinaryDay | Scenario::SickInZones => super::conditions::run(self),
             Scenario::EarlyWriteFailure => super::early_failure::run(self),
-            Scenario::Tiered => super::tiering::scenario::run(self),
+            Scenario::Tiered => tiering::scenario::run(self),
+            Scenario::WrongBucket => tiering::scenario::wrong_bucket(self),
+            Scenario::StaleBucket => tiering::scenario::stale_bucket(self),
+            Scenario::PausedUploads => tiering::scenario::paused_uploads(self),
+            Scenario::FullBucket => tiering::scenario::full_bucket(self),
+            Scenario::RestoredBesideBucket => tiering::backups::run(self),
             Scenario::Unmounted => super::unmounted::run(self),
             Scenario::TwoRestored => super::two_restored::run(self),
             Scenario::ResumedSnapshot => super::resumed_snapshot::run(self),
@@ -599,6 +614,7 @@ impl Cluster {
             }
             store::act(&mut environment::Clients(self))?;
             sickness::act(self);
+            tiering::faults::act(self);
             self.inject_random_fault();
             if let Some(node) = self.rotting.filter(|_| self.rng.odds(1, 2)) {
                 self.rot(node);

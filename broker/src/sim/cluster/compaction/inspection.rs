@@ -84,7 +84,7 @@ impl Cluster {
                 .map_err(|what| Violation(format!("{id}: on node {node} {what}")))?;
             let may_be_skipped = record.has_voters() && record.leader != Some(node);
             if record.isr.contains(&node) && !may_be_skipped && !self.data_lost.contains(&node) && !rots {
-                self.check_start(id, node, log.start)?;
+                self.check_start(id, node, log.starts())?;
                 let committed = self.judge.committed(id);
                 if scan.next < committed {
                     return Err(Violation(format!(

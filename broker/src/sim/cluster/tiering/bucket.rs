@@ -1,204 +1,214 @@
-//! A bucket that delays, fails and corrupts requests, and that checks each manifest against the one before.
+//! The contents of a bucket. It checks each manifest against the one before.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::io::rng::Rng;
 use ringfence_engine::types::{PartitionId, TopicId};
 
 use crate::core::tier::memory::MemoryBucket;
 use crate::core::tier::register::decode;
-use crate::core::tier::{Index, Manifest, Op, Reply, TierError, TopicPrefix};
+use crate::core::tier::{Entry, Index, Manifest, Op, Reply, TierError, TopicPrefix};
 use crate::sim::Violation;
-use crate::sim::cluster::{MS, Plan, SECOND, Scenario};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fate {
-    Served,
-    Slow,
-    Lost,
-    /// It fails, and takes effect all the same.
-    Late,
-    /// One bit flips on the way.
-    Corrupted,
+/// A partition's highest manifest.
+#[derive(Clone, Default)]
+struct Latest {
+    number: u64,
+    manifest: Manifest,
+    /// The end of the objects that were deleted while a manifest named them.
+    freed: u64,
 }
 
-pub(in crate::sim::cluster) struct Bucket {
+#[derive(Clone, Default)]
+pub(super) struct Bucket {
     objects: MemoryBucket,
-    /// The highest manifest of each partition, with its key.
-    latest: BTreeMap<PartitionId, (String, Manifest)>,
-    violation: Option<Violation>,
-    rng: Rng,
-    /// What happens to one request in so many, and until when.
-    trouble: (Fate, u64),
-    trouble_until: u64,
-    stalled_until: u64,
+    latest: BTreeMap<PartitionId, Latest>,
+    violation: Option<String>,
     creations: u64,
+    partition_changes: u64,
 }
 
-fn partition_of_manifest(key: &str) -> Option<PartitionId> {
-    let [topic, _, _, index, "manifests", _] = Vec::from_iter(key.split('/'))[..] else {
+enum Name {
+    Manifest(u64),
+    Object { first: u64, number: u64 },
+}
+
+fn parse(key: &str) -> Option<(PartitionId, Name)> {
+    let [topic, _, "partitions", index, _, name] = Vec::from_iter(key.split('/'))[..] else {
         return None;
     };
-    Some(PartitionId {
-        topic: TopicId::parse(topic)?,
-        index: index.parse().ok()?,
-    })
+    let name = match name.split_once('-') {
+        Some((first, number)) => Name::Object {
+            first: first.parse().ok()?,
+            number: number.parse().ok()?,
+        },
+        None => Name::Manifest(name.parse().ok()?),
+    };
+    Some((
+        PartitionId {
+            topic: TopicId::parse(topic)?,
+            index: index.parse().ok()?,
+        },
+        name,
+    ))
+}
+
+fn key_of(id: PartitionId, entry: &Entry) -> String {
+    let topic = TopicPrefix {
+        topic: id.topic,
+        generation: 0,
+    };
+    topic.partition(id.index).object(entry.first, entry.number)
 }
 
 impl Bucket {
-    pub(in crate::sim::cluster) fn new(plan: Plan) -> Bucket {
-        Bucket {
-            objects: MemoryBucket::default(),
-            latest: BTreeMap::new(),
-            violation: None,
-            rng: Rng::new(plan.seed.rotate_left(41)),
-            trouble: (Fate::Served, 1),
-            trouble_until: if plan.scenario == Some(Scenario::Tiered) {
-                u64::MAX
-            } else {
-                SECOND
-            },
-            stalled_until: 0,
-            creations: 0,
+    pub(super) fn apply(&mut self, op: &Op) -> Result<Reply, TierError> {
+        if let Op::Delete(keys) = op {
+            keys.iter()
+                .filter_map(|key| parse(key))
+                .for_each(|(id, name)| self.on_deleting(id, &name));
         }
-    }
-
-    pub(super) fn stall(&mut self, until: u64) {
-        self.stalled_until = until;
-    }
-
-    /// The fate and the delay of a new request.
-    pub(super) fn draw(&mut self, now: u64, is_healed: bool) -> (Fate, u64) {
-        if self.trouble_until <= now {
-            self.trouble = (
-                *self.rng.pick(&[
-                    Fate::Served,
-                    Fate::Served,
-                    Fate::Slow,
-                    Fate::Lost,
-                    Fate::Late,
-                    Fate::Corrupted,
-                ]),
-                *self.rng.pick(&[1, 5, 20]),
-            );
-            self.trouble_until = now + self.rng.between(100, 1_500) * MS;
-        }
-        let fate = if !is_healed && self.rng.odds(1, self.trouble.1) {
-            self.trouble.0
-        } else {
-            Fate::Served
-        };
-        let longest = if matches!(fate, Fate::Slow | Fate::Late) {
-            *self.rng.pick(&[100 * MS, 3 * SECOND])
-        } else {
-            10 * MS
-        };
-        (
-            fate,
-            self.stalled_until.saturating_sub(now) + self.rng.between(MS, longest),
-        )
-    }
-
-    fn flip(&mut self, piece: &mut BufSlice) {
-        let mut bytes = piece.to_vec();
-        bytes[self.rng.index(piece.len())] ^= 1 << self.rng.below(8);
-        *piece = BufSlice::copy_of(&bytes);
-    }
-
-    pub(super) fn apply(&mut self, mut op: Op, fate: Fate) -> Result<Reply, TierError> {
-        if let (Op::Create(_, pieces), Fate::Corrupted) = (&mut op, fate) {
-            self.flip(&mut pieces[0]);
-        }
-        let mut reply = self.objects.apply(&op)?;
-        match (op, &mut reply) {
-            (_, Reply::Bytes(bytes, crc)) if fate == Fate::Corrupted => {
-                self.flip(bytes);
-                *crc = crc32fast::hash(bytes);
-            }
-            (Op::Create(key, pieces), _) => self.on_created(key, &pieces[0]),
-            (Op::Delete(keys), _) => self.latest.retain(|_, (key, _)| !keys.contains(key)),
-            _ => {}
+        let reply = self.objects.apply(op)?;
+        if let Op::Create(key, pieces) = op {
+            self.on_created(key, &pieces[0]);
         }
         Ok(reply)
+    }
+
+    pub(super) fn without_manifests(mut self) -> Bucket {
+        let keys = self.objects.keys("").filter(|key| key.contains("/manifests/"));
+        let deletion = Op::Delete(keys.cloned().collect());
+        self.apply(&deletion).expect("a deletion does not fail");
+        self
     }
 
     pub(super) fn creations(&self) -> u64 {
         self.creations
     }
 
-    fn on_created(&mut self, key: String, bytes: &[u8]) {
+    /// How many manifests and objects were created or deleted.
+    pub(super) fn partition_changes(&self) -> u64 {
+        self.partition_changes
+    }
+
+    fn on_created(&mut self, key: &str, bytes: &[u8]) {
         self.creations += 1;
-        let Some(id) = partition_of_manifest(&key) else {
-            return;
-        };
-        let new: Manifest = decode(&key, bytes).expect("one of its two lines is intact");
-        let (latest, old) = self.latest.entry(id).or_default();
-        if key < *latest {
+        let Some((id, name)) = parse(key) else { return };
+        self.partition_changes += 1;
+        let Name::Manifest(number) = name else { return };
+        let new: Manifest = decode(key, bytes).expect("one of its two lines is intact");
+        let latest = self.latest.entry(id).or_default();
+        if number < latest.number {
             return;
         }
+        let old = &latest.manifest;
         if new.writer.epoch < old.writer.epoch
             || new.start < old.start
             || new.end() < old.end()
             || !new.entries.is_sorted_by(|a, b| a.next == b.first)
         {
-            self.violation = Some(Violation(format!(
+            self.violation = Some(format!(
                 "{key} does not continue the history: {new:?} follows {old:?}"
-            )));
+            ));
         }
-        (*latest, *old) = (key, new);
+        (latest.number, latest.manifest) = (number, new);
     }
 
-    pub(in crate::sim::cluster) fn verdict(&mut self) -> Result<(), Violation> {
-        self.violation.take().map_or(Ok(()), Err)
-    }
-
-    /// The start of a replica's log together with the bucket, if that reaches up to it.
-    pub(in crate::sim::cluster) fn visible_start(&self, id: PartitionId, local: u64) -> u64 {
-        self.latest
-            .get(&id)
-            .filter(|(_, it)| it.end() >= local)
-            .map_or(local, |(_, it)| it.start.min(local))
-    }
-
-    pub(in crate::sim::cluster) fn bytes(&self, id: PartitionId) -> u64 {
-        self.latest.get(&id).map_or(0, |(_, it)| it.bytes())
-    }
-
-    /// All objects and pages that the latest manifest names, the newest first.
-    fn named(&self, id: PartitionId) -> Result<Vec<(String, &[u8])>, Violation> {
-        let (mut open, mut named) = (
-            self.latest
-                .get(&id)
-                .map(|(_, it)| it.entries.clone())
-                .unwrap_or_default(),
-            Vec::new(),
-        );
-        while let Some(entry) = open.pop() {
-            let key = TopicPrefix {
-                topic: id.topic,
-                generation: 0,
+    fn on_deleting(&mut self, id: PartitionId, name: &Name) {
+        self.partition_changes += 1;
+        match *name {
+            Name::Manifest(number) => self.latest.retain(|at, it| (*at, it.number) != (id, number)),
+            Name::Object { first, number } => {
+                // A purge leaves manifests without their pages. The end of a run checks those of the other topics.
+                let path = self
+                    .named(id, &|it| (it.first..it.next).contains(&first))
+                    .unwrap_or_default();
+                if let Some((entry, _)) = path
+                    .iter()
+                    .find(|(it, _)| (it.first, it.number) == (first, number))
+                {
+                    let end = entry.next;
+                    self.latest
+                        .entry(id)
+                        .and_modify(|it| it.freed = it.freed.max(end));
+                }
             }
-            .partition(id.index)
-            .object(entry.first, entry.number);
+        }
+    }
+
+    pub(super) fn verdict(&mut self) -> Result<(), Violation> {
+        self.violation.take().map(Violation).map_or(Ok(()), Err)
+    }
+
+    pub(super) fn manifest(&self, id: PartitionId) -> Option<&Manifest> {
+        self.latest.get(&id).map(|it| &it.manifest)
+    }
+
+    pub(super) fn start(&self, id: PartitionId) -> u64 {
+        self.manifest(id).map_or(0, |it| it.start)
+    }
+
+    pub(super) fn end(&self, id: PartitionId) -> u64 {
+        self.manifest(id).map_or(0, Manifest::end)
+    }
+
+    /// Records below this have left the bucket ahead of their manifest.
+    pub(super) fn freed(&self, id: PartitionId) -> u64 {
+        self.latest.get(&id).map_or(0, |it| it.freed)
+    }
+
+    /// The wanted objects and pages that the latest manifest names, with their records, the newest first.
+    fn named(
+        &self,
+        id: PartitionId,
+        is_wanted: &dyn Fn(&Entry) -> bool,
+    ) -> Result<Vec<(Entry, &[u8])>, Violation> {
+        let mut open = self.manifest(id).map(|it| it.entries.clone()).unwrap_or_default();
+        let mut named = Vec::new();
+        while let Some(entry) = open.pop() {
+            if !is_wanted(&entry) {
+                continue;
+            }
+            let key = key_of(id, &entry);
             let bytes = self
                 .objects
                 .get(&key)
                 .map_err(|error| Violation(error.to_string()))?;
-            let (records, index) = bytes.split_at(entry.index_range().start as usize);
+            let range = entry.index_range();
+            let index = &bytes[range.start as usize..range.end as usize];
             if crc32fast::hash(index) != entry.index_crc {
                 return Err(Violation(format!("{key} is corrupt")));
             }
             if let Ok(Index::Page(entries)) = serde_json::from_slice(index) {
                 open.extend(entries);
             }
-            named.push((key, records));
+            named.push((entry, &bytes[..range.start as usize]));
         }
         Ok(named)
     }
 
     pub(super) fn records(&self, id: PartitionId) -> Result<Vec<u8>, Violation> {
-        Ok(Vec::from_iter(self.named(id)?.into_iter().rev().map(|(_, records)| records)).concat())
+        Ok(Vec::from_iter(
+            self.named(id, &|_| true)?
+                .into_iter()
+                .rev()
+                .map(|(_, records)| records),
+        )
+        .concat())
+    }
+
+    /// Sweeps keep an object that a later manifest may add, or that may be all that is left of its records.
+    fn is_kept(&self, key: &str) -> bool {
+        let Some((id, Name::Object { first, number })) = parse(key) else {
+            return false;
+        };
+        self.latest.get(&id).is_some_and(|latest| {
+            let is_current = latest
+                .manifest
+                .entries
+                .first()
+                .is_some_and(|it| it.first <= first);
+            latest.manifest.end() <= first || (latest.number < number && is_current)
+        })
     }
 
     /// An object that no manifest of the existing topics names.
@@ -212,10 +222,14 @@ impl Bucket {
             BTreeSet::new(),
         );
         for id in self.latest.keys().filter(|it| topics.contains(&it.topic)) {
-            named.extend(self.named(*id)?.into_iter().map(|(key, _)| key));
+            named.extend(
+                self.named(*id, &|_| true)?
+                    .iter()
+                    .map(|(entry, _)| key_of(*id, entry)),
+            );
         }
         let is_orphan = |key: &&String| match own.iter().any(|topic| key.starts_with(topic)) {
-            true => key.contains("/objects/") && !named.contains(*key),
+            true => key.contains("/objects/") && !named.contains(*key) && !self.is_kept(key),
             false => key.contains("/partitions/") && !ignores_others,
         };
         Ok(self.objects.keys("").find(is_orphan).cloned())

@@ -1,19 +1,31 @@
-//! Tiered storage in a simulated cluster: the settings, the requests to the bucket, and the checks at the end of a run.
+//! Tiered storage in a simulated cluster: the settings, and the requests to the buckets.
 
+pub(super) mod backups;
 mod bucket;
+pub(super) mod checks;
+pub(super) mod faults;
 pub(super) mod scenario;
+mod service;
+mod wrong_bucket;
 
-use ringfence_engine::types::ShardId;
+use ringfence_engine::io::buf::BufSlice;
+use ringfence_engine::io::sim::Crash;
+use ringfence_engine::types::{PartitionId, ShardId};
 
-pub(super) use self::bucket::Bucket;
-use self::bucket::Fate;
+use self::bucket::Bucket;
+use self::faults::Faults;
+use self::service::{Fate, Service};
+use self::wrong_bucket::WrongBucket;
 use super::mailbox::Delivery;
-use super::{CONVERGENCE_NS, Cluster, MS, Plan, SECOND, SimEvent};
+use super::{Cluster, MS, Plan, Scenario, SimEvent};
 use crate::core::message::Message;
-use crate::core::tier::{Op, TierError};
+use crate::core::tier::{Manifest, Op, TierError};
 use crate::core::tuning::TierTuning;
+use crate::protocol::native::{self, AlterTopic, Setting};
 use crate::settings::tier;
-use crate::sim::{Violation, batch};
+use crate::sim::Violation;
+
+const COPY_DISABLE: &str = "remote.log.copy.disable";
 
 pub(super) const TUNING: TierTuning = TierTuning {
     chunk_bytes: 12_000,
@@ -43,6 +55,38 @@ pub(super) fn topic_settings(
         .filter(move |_| plan.is_tiered())
 }
 
+pub(super) struct Tiering {
+    bucket: Bucket,
+    service: Service,
+    wrong: Option<WrongBucket>,
+    faults: Faults,
+}
+
+impl Tiering {
+    pub(super) fn new(plan: Plan) -> Tiering {
+        let begins_wrong = plan.scenario == Some(Scenario::WrongBucket);
+        Tiering {
+            bucket: Bucket::default(),
+            service: Service::new(plan),
+            wrong: begins_wrong.then(|| WrongBucket::new(1 + (plan.seed % 3) as u32, Bucket::default())),
+            faults: Faults::new(plan),
+        }
+    }
+
+    pub(super) fn verdict(&mut self) -> Result<(), Violation> {
+        self.bucket.verdict()
+    }
+
+    /// Of a partition's records in the bucket.
+    pub(super) fn bytes(&self, id: PartitionId) -> u64 {
+        self.bucket.manifest(id).map_or(0, Manifest::bytes)
+    }
+
+    fn remove_wrong_bucket(&mut self) -> Result<(), Violation> {
+        self.wrong.take().map_or(Ok(()), |it| it.check_untouched())
+    }
+}
+
 /// On its way to the bucket. It takes effect even if its process has died.
 pub(super) struct Request {
     node: u32,
@@ -54,7 +98,12 @@ pub(super) struct Request {
 }
 
 pub(super) fn submit(cluster: &mut Cluster, (node, shard): (u32, ShardId), token: u64, op: Op) {
-    let (fate, delay) = cluster.bucket.draw(cluster.now, cluster.healed);
+    // It always responds, because a replica may give up waiting for a bucket that does not.
+    if let Some(wrong) = cluster.tiering.wrong.as_mut().filter(|it| it.node() == node) {
+        let done = Message::BucketDone(token, Box::new(wrong.apply(&op)));
+        return cluster.post(5 * MS, node, Delivery::from_control(shard, done));
+    }
+    let (fate, delay) = cluster.tiering.service.draw(cluster.now, cluster.healed);
     if let Fate::Lost | Fate::Late = fate {
         *cluster.summary.faults.entry("bucket request failed").or_default() += 1;
         let failure = Message::BucketDone(token, Box::new(Err(TierError::Bucket("timed out".to_owned()))));
@@ -89,7 +138,10 @@ pub(super) fn complete(
     if let Op::Get(_, Some(_)) = op {
         *cluster.summary.faults.entry("download").or_default() += 1;
     }
-    let result = cluster.bucket.apply(op, fate);
+    let result = cluster
+        .tiering
+        .service
+        .serve(&mut cluster.tiering.bucket, op, fate);
     if fate != Fate::Late && cluster.is_running(node, generation) {
         cluster.post(
             MS,
@@ -99,54 +151,21 @@ pub(super) fn complete(
     }
 }
 
-/// In the healed cluster, the bucket holds the promised records and nothing else, and consumers can read them all.
-pub(super) fn finish(cluster: &mut Cluster) -> Result<(), Violation> {
-    for id in cluster.partitions() {
-        let bytes = cluster.bucket.records(id)?;
-        let records = batch::records(&bytes);
-        cluster
-            .judge
-            .consumed(id, records.first().map_or(0, |it| it.offset.0), &records)?;
-    }
-    read_again(cluster)?;
-    let deadline = cluster.now + CONVERGENCE_NS / 3;
-    let topics = Vec::from_iter(cluster.client_topics().map(|(id, _)| id));
-    // A restore of the store may have lost a deletion.
-    while let Some(key) = cluster.bucket.orphan(&topics, cluster.judge.expects_strays)? {
-        if cluster.now > deadline {
-            return Err(Violation(format!("the bucket keeps the orphan {key}")));
-        }
-        cluster.run_for(SECOND / 2)?;
-    }
-    Ok(())
+/// Restarts a broker with another bucket than the cluster's.
+fn restart_with(cluster: &mut Cluster, node: u32, bucket: Bucket) {
+    cluster.crash(node, Crash::Kill);
+    cluster.tiering.wrong = Some(WrongBucket::new(node, bucket));
+    cluster.start(node);
 }
 
-fn read_again(cluster: &mut Cluster) -> Result<(), Violation> {
-    cluster.judge.rewinds = false;
-    cluster.judge.positions.clear();
-    cluster.clients.read_again(cluster.partitions().into_iter());
-    for id in cluster.partitions() {
-        let deleted = cluster.judge.deletions.get(id);
-        if !cluster.wait(CONVERGENCE_NS, |it| {
-            it.judge.positions.get(&id) >= Some(&deleted.end())
-        })? {
-            return Err(Violation(format!(
-                "{id}: a new consumer stays at {:?} of {}",
-                cluster.judge.positions.get(&id),
-                deleted.end()
-            )));
-        }
-        let has_retention = cluster.plan.retains() || cluster.judge.requests.allows_expiry();
-        if let Some(start) = cluster
-            .judge
-            .listed_starts
-            .get(&id)
-            .filter(|it| **it > deleted.requested() && !has_retention)
-        {
-            return Err(Violation(format!(
-                "{id}: a consumer was sent to {start}, past records that nobody deleted"
-            )));
-        }
-    }
-    Ok(())
+fn alteration(topic: &str, settings: &[(&str, &str)]) -> native::Request<BufSlice> {
+    let set = settings.iter().map(|&(key, value)| Setting {
+        key: key.to_owned(),
+        value: value.to_owned(),
+    });
+    native::Request::AlterTopic(AlterTopic {
+        name: topic.to_owned(),
+        set: set.collect(),
+        unset: Vec::new(),
+    })
 }

@@ -1,20 +1,21 @@
-//! [`Scenario::Tiered`](crate::sim::cluster::Scenario::Tiered).
+//! Scripted timelines of a tiered topic.
 
 use ringfence_engine::io::sim::Crash;
-use ringfence_engine::types::{PartitionId, TopicId};
+use ringfence_engine::types::{Offset, PartitionId, TopicId};
 
-use crate::protocol::native::{AlterTopic, ElectRequest, ElectionKind, Request, Setting};
+use super::bucket::Bucket;
+use super::checks::{read_again, replica};
+use super::service::Refused;
+use super::{COPY_DISABLE, alteration, restart_with};
+use crate::protocol::native::{ElectRequest, ElectionKind, RecordDeletion, Request};
 use crate::sim::Violation;
 use crate::sim::cluster::{CONVERGENCE_NS, Cluster, MS, SECOND};
 
+const LOCAL_BYTES: &str = "local.retention.bytes";
+
+/// [`Scenario::Tiered`](crate::sim::cluster::Scenario::Tiered).
 pub(in crate::sim::cluster) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
-    let id = PartitionId {
-        topic: cluster.topic,
-        index: 0,
-    };
-    expect(cluster, "records leave the disks", |it| {
-        it.leader_view(id).is_some_and(|view| view.log_start.0 > 0)
-    })?;
+    let id = await_tiering(cluster)?;
     fail_over_in_stall(cluster, id)?;
     upload_all(cluster)?;
     stay_idle(cluster)?;
@@ -24,7 +25,163 @@ pub(in crate::sim::cluster) fn run(cluster: &mut Cluster) -> Result<(), Violatio
     cluster.run_for(2 * SECOND)
 }
 
-fn expect(cluster: &mut Cluster, what: &str, condition: impl Fn(&Cluster) -> bool) -> Result<(), Violation> {
+/// [`Scenario::WrongBucket`](crate::sim::cluster::Scenario::WrongBucket).
+pub(in crate::sim::cluster) fn wrong_bucket(cluster: &mut Cluster) -> Result<(), Violation> {
+    cluster.healed = true;
+    cluster.run_for(4 * SECOND)?;
+    correct_bucket(cluster)
+}
+
+/// [`Scenario::StaleBucket`](crate::sim::cluster::Scenario::StaleBucket).
+pub(in crate::sim::cluster) fn stale_bucket(cluster: &mut Cluster) -> Result<(), Violation> {
+    cluster.healed = true;
+    let id = await_tiering(cluster)?;
+    // The disks keep all that the copy lacks, so only the confirmed end tells it from the bucket.
+    set(cluster, LOCAL_BYTES, "100000000")?;
+    let copy = cluster.tiering.bucket.clone();
+    await_replicas(cluster, "the copy is outdated", &|id, _, end| end > copy.end(id))?;
+    let loses_manifests = cluster.plan.seed.is_multiple_of(2);
+    lead_with(
+        cluster,
+        id,
+        if loses_manifests {
+            copy.without_manifests()
+        } else {
+            copy
+        },
+    )?;
+    cluster.run_for(SECOND)?;
+    set(cluster, LOCAL_BYTES, "5000")?;
+    cluster.run_for(SECOND)?;
+    correct_bucket(cluster)
+}
+
+/// [`Scenario::PausedUploads`](crate::sim::cluster::Scenario::PausedUploads).
+pub(in crate::sim::cluster) fn paused_uploads(cluster: &mut Cluster) -> Result<(), Violation> {
+    cluster.healed = true;
+    let id = await_tiering(cluster)?;
+    cluster.tiering.service.refuse(Refused::Everything);
+    set(cluster, COPY_DISABLE, "true")?;
+    await_drops(cluster, "retention passes the bucket's end")?;
+    cluster.tiering.service.refuse(Refused::Nothing);
+    expect(cluster, "retention empties the bucket", |it| {
+        it.tiering.bytes(id) == 0
+    })?;
+    if cluster.wait(SECOND, |it| it.tiering.bytes(id) > 0)? {
+        return Err(Violation("a paused topic uploads".to_owned()));
+    }
+    set(cluster, COPY_DISABLE, "false")?;
+    expect(cluster, "uploads resume", |it| it.tiering.bytes(id) > 0)?;
+    cluster.run_for(SECOND)
+}
+
+/// [`Scenario::FullBucket`](crate::sim::cluster::Scenario::FullBucket).
+pub(in crate::sim::cluster) fn full_bucket(cluster: &mut Cluster) -> Result<(), Violation> {
+    cluster.healed = true;
+    let id = await_tiering(cluster)?;
+    expect(cluster, "the manifest has a page", |it| {
+        it.tiering
+            .bucket
+            .manifest(id)
+            .is_some_and(|it| it.entries.iter().any(|it| it.level > 0))
+    })?;
+    cluster.tiering.service.refuse(Refused::Writes);
+    let (end, old) = (cluster.tiering.bucket.end(id), leader(cluster, id));
+    expect(cluster, "records wait for their upload", |it| {
+        it.judge.deletions.get(id).end() > end + 100
+    })?;
+    cluster.crash(old, Crash::Kill);
+    cluster.start(old);
+    cluster.converge()?;
+    read_again(cluster)?;
+    cluster.judge.deletions.of(id).request(end);
+    let trim = RecordDeletion {
+        partition: id,
+        before: Some(Offset(end)),
+    };
+    cluster.send_requests(leader(cluster, id), [Request::DeleteRecords(vec![trim])]);
+    expect(cluster, "a trim frees the full bucket", |it| {
+        it.tiering.bucket.freed(id) == end
+    })?;
+    // The next leader finds a manifest whose objects are gone.
+    if cluster.plan.seed.is_multiple_of(2) {
+        cluster.crash(leader(cluster, id), Crash::Power);
+    }
+    cluster.tiering.service.refuse(Refused::Nothing);
+    expect(cluster, "uploads resume", |it| it.tiering.bucket.end(id) > end)
+}
+
+/// Returns the first partition.
+pub(super) fn await_tiering(cluster: &mut Cluster) -> Result<PartitionId, Violation> {
+    await_replicas(cluster, "records leave the disks", &|_, start, _| start > 0)?;
+    Ok(PartitionId {
+        topic: cluster.topic,
+        index: 0,
+    })
+}
+
+/// The condition gets each replica's local start and confirmed end.
+pub(super) fn await_replicas(
+    cluster: &mut Cluster,
+    what: &str,
+    condition: &dyn Fn(PartitionId, u64, u64) -> bool,
+) -> Result<(), Violation> {
+    let (partitions, nodes) = (cluster.partitions(), cluster.nodes());
+    expect(cluster, what, |it| {
+        let holds = |id, node| {
+            replica(it, id, node).is_some_and(|(view, span)| condition(id, view.log_start.0, span.end.0))
+        };
+        partitions
+            .iter()
+            .all(|id| nodes.iter().all(|node| holds(*id, *node)))
+    })
+}
+
+/// Waits until all replicas have dropped more than the bucket has now.
+fn await_drops(cluster: &mut Cluster, what: &str) -> Result<(), Violation> {
+    let before = cluster.tiering.bucket.clone();
+    await_replicas(cluster, what, &|id, start, _| start > before.end(id))
+}
+
+fn set(cluster: &mut Cluster, key: &str, value: &str) -> Result<(), Violation> {
+    let request = alteration(&cluster.wanted.name, &[(key, value)]);
+    request_until(cluster, &request, "the topic is changed", |it| {
+        it.topics()
+            .iter()
+            .any(|topic| topic.config.overrides().any(|pair| pair == (key, value)))
+    })?;
+    cluster.run_for(300 * MS)
+}
+
+/// Has the partition's preferred leader lead it with this bucket.
+fn lead_with(cluster: &mut Cluster, id: PartitionId, bucket: Bucket) -> Result<(), Violation> {
+    let before = cluster.record(id).expect("it has just served");
+    restart_with(cluster, before.replicas[0], bucket);
+    let request = Request::Elect(ElectRequest {
+        kind: ElectionKind::Preferred,
+        topic: cluster.wanted.name.clone(),
+        partitions: vec![id.index],
+    });
+    request_until(cluster, &request, "the broker with the copy leads", |it| {
+        it.record(id).is_some_and(|now| {
+            now.leader == Some(before.replicas[0]) && now.leader_epoch > before.leader_epoch
+        })
+    })
+}
+
+fn correct_bucket(cluster: &mut Cluster) -> Result<(), Violation> {
+    let node = cluster.tiering.wrong.as_ref().expect("a broker has one").node();
+    cluster.crash(node, Crash::Kill);
+    cluster.tiering.remove_wrong_bucket()?;
+    cluster.start(node);
+    await_drops(cluster, "tiering goes on in the right bucket")
+}
+
+pub(super) fn expect(
+    cluster: &mut Cluster,
+    what: &str,
+    condition: impl Fn(&Cluster) -> bool,
+) -> Result<(), Violation> {
     cluster
         .wait(12 * SECOND, condition)?
         .then_some(())
@@ -49,7 +206,7 @@ fn request_until(
     expect(cluster, what, condition)
 }
 
-fn leader(cluster: &Cluster, id: PartitionId) -> u32 {
+pub(super) fn leader(cluster: &Cluster, id: PartitionId) -> u32 {
     cluster
         .record(id)
         .and_then(|it| it.leader)
@@ -59,7 +216,7 @@ fn leader(cluster: &Cluster, id: PartitionId) -> u32 {
 /// The old leader still has records to upload when the stall ends, and does not know that it is deposed.
 fn fail_over_in_stall(cluster: &mut Cluster, id: PartitionId) -> Result<(), Violation> {
     let stall_end = cluster.now + 19 * SECOND;
-    cluster.bucket.stall(stall_end);
+    cluster.tiering.service.stall(stall_end);
     cluster.run_for(3 * SECOND)?;
     let old = leader(cluster, id);
     cluster.isolated.insert(old);
@@ -82,15 +239,10 @@ fn fail_over_in_stall(cluster: &mut Cluster, id: PartitionId) -> Result<(), Viol
 
 fn upload_all(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.converge()?;
-    let set = [("local.retention.bytes", "0"), ("local.retention.ms", "1000")].map(|(key, value)| Setting {
-        key: key.to_owned(),
-        value: value.to_owned(),
-    });
-    let request = Request::AlterTopic(AlterTopic {
-        name: cluster.wanted.name.clone(),
-        set: set.into(),
-        unset: Vec::new(),
-    });
+    let request = alteration(
+        &cluster.wanted.name,
+        &[(LOCAL_BYTES, "0"), ("local.retention.ms", "1000")],
+    );
     request_until(cluster, &request, "all records are uploaded", |it| {
         it.partitions().into_iter().all(|id| {
             it.leader_view(id)
@@ -102,11 +254,11 @@ fn upload_all(cluster: &mut Cluster) -> Result<(), Violation> {
 fn stay_idle(cluster: &mut Cluster) -> Result<(), Violation> {
     let epochs = cluster.leader_epochs();
     cluster.run_for(SECOND)?;
-    let creations = cluster.bucket.creations();
+    let creations = cluster.tiering.bucket.creations();
     cluster.run_for(5 * SECOND)?;
-    match cluster.bucket.creations() == creations {
+    match cluster.tiering.bucket.creations() == creations {
         true => Ok(()),
-        // The election of a preferred leader writes a manifest.
+        // A new leader may have to write a manifest.
         false if cluster.leader_epochs() != epochs && cluster.now < CONVERGENCE_NS => stay_idle(cluster),
         false => Err(Violation("an idle topic writes to the bucket".to_owned())),
     }
