@@ -1,30 +1,161 @@
-//! Tries the bucket of tiered storage.
+//! Tries the bucket of tiered storage, and compares it with the broker's local metadata.
 
+use std::collections::BTreeSet;
 use std::error::Error;
+use std::rc::Rc;
 use std::time::Instant;
 
 use ringfence_engine::io::probe::{Finding, Verdict};
+use ringfence_engine::meta::NodeMeta;
+use tokio::task::JoinSet;
 
 use super::finding;
 use crate::client::executor;
-use crate::core::tier::TierError;
-use crate::server::bucket::Bucket;
-use crate::settings::tier::TierConfig;
+use crate::core::metadata::MetadataStore;
+use crate::core::metadata::records::{self, TOPICS, TopicRecord};
+use crate::core::tier::{ClusterPrefix, Marks, TierError, TopicPrefix};
+use crate::protocol::native::ClusterId;
+use crate::server::bucket::{Bucket, probe};
+use crate::server::datadir::drives::find_home;
+use crate::server::datadir::{METADATA, NODE_META};
+use crate::server::store::embedded::Embedded;
+use crate::settings::tier::BucketId;
+use crate::settings::{Config, MetadataChoice};
 
-pub(super) fn examine(config: &TierConfig) -> Option<Finding> {
-    let (url, began) = (config.url.as_ref()?, Instant::now());
-    Some(match probe(config) {
-  Ok(()) => finding("bucket", Verdict::Ok, format!("{url}: an object was written, read, listed and deleted in {} ms", began.elapsed().as_millis())),
-  Err(error) => match error.downcast_ref() {
-   Some(TierError::Bucket(cause)) => Finding {
-    fix: "check that the bucket exists, the endpoint and credentials in remote.storage.options, and the rights to put, get, list and delete".to_owned(),
-    ..finding("bucket", Verdict::Fail, format!("{url}: {cause}"))
-   },
-   _ => finding("bucket", Verdict::Fail, format!("{url}: {error}")),
-  },
- })
+const PARALLEL_LISTINGS: usize = 16;
+const CHECK_ACCESS: &str = "check that the bucket exists, the endpoint and credentials in remote.storage.options, and the rights to put, get, list and delete";
+const CHECK_URL: &str = "check the bucket and the prefix in remote.storage.url, that a directory is mounted, and that a copied bucket is complete";
+
+/// What the bucket must have.
+struct Recorded {
+    cluster: ClusterPrefix,
+    identities: BTreeSet<BucketId>,
+    topics: Vec<(String, TopicPrefix)>,
+    /// A stopped member of a cluster still has the topics that were deleted meanwhile.
+    may_be_stale: bool,
 }
 
-fn probe(config: &TierConfig) -> Result<(), Box<dyn Error>> {
-    Ok(executor::run(Bucket::open(config)?.probe())??)
+impl Recorded {
+    /// `None` if this broker knows no tiered topic.
+    fn read(config: &Config) -> Result<Option<Recorded>, Box<dyn Error>> {
+        let Some(home) = find_home(config) else {
+            return Ok(None);
+        };
+        let node = NodeMeta::decode(&std::fs::read(home.join(NODE_META))?)?;
+        let (mut identities, mut topics) = (BTreeSet::new(), Vec::new());
+        for (key, found) in Embedded::inspect(&home.join(METADATA))?.list(TOPICS)? {
+            let record: TopicRecord = records::decode(&key, &found.value)?;
+            if record.settings.is_tiered() {
+                let state = record.settings.tier_state();
+                let prefix = TopicPrefix {
+                    topic: records::topic_id(&key, &record.id)?,
+                    generation: state.generation,
+                };
+                identities.extend(state.bucket);
+                topics.push((key[TOPICS.len()..].to_owned(), prefix));
+            }
+        }
+        Ok((!topics.is_empty()).then_some(Recorded {
+            cluster: ClusterPrefix(ClusterId(node.cluster_id)),
+            identities,
+            topics,
+            may_be_stale: matches!(config.metadata, MetadataChoice::Etcd(_)),
+        }))
+    }
+
+    async fn compare(&self, bucket: Rc<Bucket>) -> Result<Finding, TierError> {
+        let marks = Marks::parse(&bucket.list(&self.cluster.directory(), "").await?);
+        if let Some(id) = self.identities.difference(&marks.identities).next() {
+            let found = format!(
+                "it lacks the identity {id} that this broker has recorded, so it is not the cluster's bucket"
+            );
+            return Ok(report(Verdict::Fail, found, CHECK_URL));
+        }
+        let lacking = self.undescribed_topics(bucket).await?;
+        let Some(first) = lacking.first() else {
+            return Ok(report(Verdict::Ok, "it has what this broker has recorded", ""));
+        };
+        let found = format!(
+            "it lacks the descriptors of {} of this broker's {} tiered topics, such as {first}",
+            lacking.len(),
+            self.topics.len()
+        );
+        Ok(match self.may_be_stale && !self.identities.is_empty() {
+            true => report(
+                Verdict::Warn,
+                found,
+                &format!("unless they were deleted while this broker was down, {CHECK_URL}"),
+            ),
+            false => report(Verdict::Fail, found, CHECK_URL),
+        })
+    }
+
+    async fn undescribed_topics(&self, bucket: Rc<Bucket>) -> Result<BTreeSet<String>, TierError> {
+        let mut lacking = BTreeSet::new();
+        for topics in self.topics.chunks(PARALLEL_LISTINGS) {
+            let mut listings = JoinSet::new();
+            for (name, prefix) in topics.iter().cloned() {
+                let bucket = Rc::clone(&bucket);
+                listings.spawn_local(async move { (name, bucket.list(&prefix.descriptors(), "").await) });
+            }
+            for (name, keys) in listings.join_all().await {
+                lacking.extend(keys?.is_empty().then_some(name));
+            }
+        }
+        Ok(lacking)
+    }
+}
+
+fn report(verdict: Verdict, found: impl Into<String>, fix: &str) -> Finding {
+    Finding {
+        fix: fix.to_owned(),
+        ..finding("bucket", verdict, found.into())
+    }
+}
+
+pub(super) fn examine(config: &Config) -> Option<Finding> {
+    let Some(url) = config.settings().tier.url else {
+        // Only a warning, because the broker may get its URL from a flag.
+        return Recorded::read(config).ok()?.map(|_| {
+            let fix = "set remote.storage.url, and name the broker's file with --config";
+            report(
+                Verdict::Warn,
+                "this broker has tiered topics, but these settings name no bucket",
+                fix,
+            )
+        });
+    };
+    let mut finding = match executor::run(try_bucket(config)) {
+        Ok(Ok(finding)) => finding,
+        Ok(Err(TierError::Bucket(cause))) => report(Verdict::Fail, cause, CHECK_ACCESS),
+        Ok(Err(error)) => report(Verdict::Fail, error.to_string(), ""),
+        Err(error) => report(Verdict::Fail, error.to_string(), ""),
+    };
+    finding.found = format!("{url}: {}", finding.found);
+    Some(finding)
+}
+
+async fn try_bucket(config: &Config) -> Result<Finding, TierError> {
+    const UNKNOWN: &str = "doctor cannot know whether it is the cluster's bucket";
+    let (bucket, began) = (Bucket::open(&config.settings().tier)?, Instant::now());
+    probe::all_operations(&bucket).await?;
+    let millis = began.elapsed().as_millis();
+    let mut finding = match Recorded::read(config) {
+        Ok(Some(recorded)) => recorded.compare(Rc::new(bucket)).await?,
+        Ok(None) => report(
+            Verdict::Ok,
+            format!("{UNKNOWN}, because it finds no tiered topic in log.dirs"),
+            "",
+        ),
+        Err(error) => report(
+            Verdict::Warn,
+            format!("{UNKNOWN}, because the local metadata cannot be read: {error}"),
+            "run it again as the broker's user",
+        ),
+    };
+    finding.found = format!(
+        "an object was written, read, listed and deleted in {millis} ms; {}",
+        finding.found
+    );
+    Ok(finding)
 }

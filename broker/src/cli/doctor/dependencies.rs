@@ -20,7 +20,7 @@ pub(super) fn examine(config: &Config, certificates: Option<&Certificates>) -> V
         Subject::Etcd => Vec::from_iter(etcd(config)),
         // They are examined with the host, which needs no valid settings.
         Subject::Drive => Vec::new(),
-        Subject::Bucket => Vec::from_iter(bucket::examine(&config.settings().tier)),
+        Subject::Bucket => Vec::from_iter(bucket::examine(config)),
         Subject::TokenKeys => token_keys(config),
         Subject::Certificate => certificates
             .into_iter()

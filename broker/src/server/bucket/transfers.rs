@@ -10,7 +10,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::{OnceCell, watch};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use super::Bucket;
+use super::{Bucket, probe};
 use crate::core::message::Message;
 use crate::core::scenario::ArmedScenarios;
 use crate::core::stats::ShardStats;
@@ -149,7 +149,7 @@ impl Shared {
         if start > Instant::now() {
             sleep_until(start).await;
         }
-        // In a task of its own, so that a panic of the library becomes a result too.
+        // In a task of its own, so that any panic becomes a result too.
         let mut request = tokio::spawn(Arc::clone(&self).execute(op));
         let mut is_overdue = false;
         loop {
@@ -177,14 +177,24 @@ impl Shared {
 
     async fn execute(self: Arc<Self>, op: Op) -> Result<Reply, TierError> {
         self.apply_scenarios().await?;
-        let bucket = self
-            .bucket
-            .get_or_try_init(async || Bucket::open(&self.config))
-            .await?;
+        let bucket = self.bucket.get_or_try_init(|| self.open()).await?;
         if let Op::Create(..) = op {
-            self.probed.get_or_try_init(|| bucket.probe()).await?;
+            self.probed
+                .get_or_try_init(|| probe::before_writing(bucket))
+                .await?;
         }
         bucket.execute(op).await
+    }
+
+    async fn open(&self) -> Result<Bucket, TierError> {
+        let config = self.config.clone();
+        // A share can hang.
+        match tokio::task::spawn_blocking(move || Bucket::open(&config)).await {
+            // The settings passed at the broker's start, so a file that they name has become unreadable.
+            Ok(Err(TierError::Settings(cause))) if self.config.url.is_some() => Err(TierError::Bucket(cause)),
+            Ok(result) => result,
+            Err(error) => Err(TierError::Bucket(error.to_string())),
+        }
     }
 
     /// A delay ends with its scenario.

@@ -87,14 +87,25 @@ fn content(dir: &Path) -> Content {
 
 /// Whether a broker has been started on these directories before.
 pub(crate) fn has_run(config: &Config) -> bool {
+    find_home(config).is_some()
+}
+
+/// The directory that has the broker's identity and metadata.
+pub(crate) fn find_home(config: &Config) -> Option<PathBuf> {
     let settings = config.settings();
-    let dirs = settings.data_dirs.into_iter().chain(settings.metadata_dir);
-    let has_identity =
-        |dir: PathBuf| move || [dir.join(HOME), dir].iter().any(|it| it.join(NODE_META).exists());
-    within_deadline(dirs.map(has_identity))
+    let dirs = settings.metadata_dir.into_iter().chain(settings.data_dirs);
+    let search = |dir: PathBuf| {
+        move || {
+            [dir.join(HOME), dir]
+                .into_iter()
+                .find(|it| it.join(NODE_META).exists())
+        }
+    };
+    within_deadline(dirs.map(search))
         .into_iter()
         .flatten()
-        .any(|found| found)
+        .flatten()
+        .next()
 }
 
 /// Refuses to serve one of several drives, its mount point or their home as a whole broker.

@@ -21,7 +21,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use redb::{Database, DatabaseError, ReadableDatabase, ReadableTable, TableDefinition, TableError};
+use redb::backends::InMemoryBackend;
+use redb::{
+    Database, DatabaseError, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition, TableError,
+};
 use ringfence_engine::io::uring::SharedSyncs;
 
 use crate::core::metadata::memory::Memory;
@@ -128,6 +131,12 @@ impl Embedded {
             failure: None,
             backlog: None,
         })
+    }
+
+    /// Reads the records without locking or changing a file. A running broker commits to one file at a time, so the other is whole.
+    pub(crate) fn inspect(path: &Path) -> Result<Memory, MetadataError> {
+        let read = |path: &Path| load(&open_in_memory(path).map_err(|error| named(path)(error.to_string()))?);
+        read(path).or_else(|error| read(&copy_of(path)).map_err(|_| error))
     }
 
     /// For the shards' rings, whose syncs must fail after a flush of these files has failed.
@@ -254,6 +263,17 @@ fn create(path: &Path) -> Result<Database, DatabaseError> {
         .set_cache_size(CACHE_BYTES)
         .set_check_integrity_on_open(true)
         .create(path)
+}
+
+fn open_in_memory(path: &Path) -> Result<Database, DatabaseError> {
+    let (bytes, memory) = (fs::read(path)?, InMemoryBackend::new());
+    // redb would take an empty file for a new database.
+    memory.set_len(bytes.len().max(1) as u64)?;
+    memory.write(0, &bytes)?;
+    Database::builder()
+        .set_cache_size(CACHE_BYTES)
+        .set_check_integrity_on_open(true)
+        .create_with_backend(memory)
 }
 
 /// Opens a file and checks every page of it.

@@ -1,7 +1,11 @@
 //! Tiered storage on a single broker, with a directory as its bucket.
 
 mod cluster;
+mod mock;
+mod options;
 mod previews;
+mod refusals;
+mod restore;
 mod s3;
 mod trust;
 

@@ -1,0 +1,144 @@
+//! The HTTP client below the library: which certificates it trusts, and how long it waits.
+//!
+//! The library has one limit for a whole request, which cannot tell a slow link from a dead one. Here a response may take any time
+//! while its bytes keep arriving. An upload's progress is not visible, so it gets time by its size. The kernel still ends it once
+//! the peer has taken nothing for 30 s, because reqwest sets `TCP_USER_TIMEOUT`.
+
+use std::io;
+use std::path::Path;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::body::{Body, Frame};
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody,
+    HttpService, ReqwestConnector,
+};
+use object_store::{Certificate, ClientOptions};
+use tokio::time::{Sleep, sleep, timeout};
+
+use super::options::Options;
+use crate::core::tier::TierError;
+
+const MAX_SILENCE: Duration = Duration::from_secs(30);
+/// Of each upload, of which several share a link.
+const MIN_BYTES_PER_SECOND: u64 = 100_000;
+
+#[derive(Debug)]
+pub(super) struct Connector {
+    /// Beyond those of the host, which `SSL_CERT_FILE` replaces.
+    authorities: Vec<Certificate>,
+    /// `None` if the user has limited whole requests instead.
+    max_silence: Option<Duration>,
+}
+
+impl Connector {
+    pub(super) fn new(options: &Options) -> Connector {
+        let max_silence = options.duration("read_timeout").unwrap_or(MAX_SILENCE);
+        Connector {
+            authorities: Vec::new(),
+            max_silence: options.duration("timeout").is_none().then_some(max_silence),
+        }
+    }
+
+    /// Adds the certificates in the file that this environment variable names.
+    pub(super) fn trusting(mut self, variable: &str) -> Result<Connector, TierError> {
+        let Some(path) = std::env::var_os(variable).filter(|it| !it.is_empty()) else {
+            return Ok(self);
+        };
+        let invalid = |cause: &str| {
+            let path = Path::new(&path).display();
+            TierError::Settings(format!(
+                "the environment variable {variable} must name a PEM file with certificates: {path}: {cause}"
+            ))
+        };
+        let pem = std::fs::read(&path).map_err(|error| invalid(&error.to_string()))?;
+        let found = Certificate::from_pem_bundle(&pem)
+            .ok()
+            .filter(|it| !it.is_empty());
+        self.authorities
+            .extend(found.ok_or_else(|| invalid("it has none"))?);
+        Ok(self)
+    }
+}
+
+impl HttpConnector for Connector {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        let options = self
+            .authorities
+            .iter()
+            .cloned()
+            .fold(options.clone(), ClientOptions::with_root_certificate);
+        let Some(max_silence) = self.max_silence else {
+            return ReqwestConnector::default().connect(&options);
+        };
+        let client = ReqwestConnector::default()
+            .connect(&options.with_timeout_disabled().with_read_timeout_disabled())?;
+        Ok(HttpClient::new(Link { client, max_silence }))
+    }
+}
+
+#[derive(Debug)]
+struct Link {
+    client: HttpClient,
+    max_silence: Duration,
+}
+
+impl HttpService for Link {
+    fn call<'this: 'call, 'call>(
+        &'this self,
+        request: HttpRequest,
+    ) -> Pin<Box<dyn Future<Output = Result<HttpResponse, HttpError>> + Send + 'call>>
+    where
+        Self: 'call,
+    {
+        let sending = Duration::from_secs(request.body().content_length() as u64 / MIN_BYTES_PER_SECOND);
+        let limit = self.max_silence.saturating_add(sending);
+        Box::pin(async move {
+            let response = timeout(limit, self.client.execute(request))
+                .await
+                .map_err(|_| timed_out(limit))??;
+            Ok(response.map(|body| {
+                HttpResponseBody::new(TimedBody {
+                    body,
+                    max_silence: self.max_silence,
+                    timer: Box::pin(sleep(self.max_silence)),
+                })
+            }))
+        })
+    }
+}
+
+struct TimedBody {
+    body: HttpResponseBody,
+    max_silence: Duration,
+    timer: Pin<Box<Sleep>>,
+}
+
+impl Body for TimedBody {
+    type Data = Bytes;
+    type Error = HttpError;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, HttpError>>> {
+        let this = self.get_mut();
+        if let Poll::Ready(frame) = Pin::new(&mut this.body).poll_frame(cx) {
+            this.timer.set(sleep(this.max_silence));
+            return Poll::Ready(frame);
+        }
+        ready!(this.timer.as_mut().poll(cx));
+        Poll::Ready(Some(Err(timed_out(this.max_silence))))
+    }
+}
+
+fn timed_out(limit: Duration) -> HttpError {
+    let cause = format!(
+        "timed out: the store has sent nothing for {}",
+        humantime::format_duration(limit)
+    );
+    HttpError::new(HttpErrorKind::Timeout, io::Error::other(cause))
+}
