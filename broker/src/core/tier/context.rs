@@ -18,6 +18,7 @@ use crate::core::metadata_cache::MetadataCache;
 use crate::core::stats::ShardStats;
 use crate::core::tuning::TierTuning;
 use crate::protocol::native::{AlterTopic, Setting};
+use crate::settings::TopicOptions;
 use crate::settings::tier::{STATE, TierState};
 
 const MIN_BACKOFF_MS: u64 = 100;
@@ -48,6 +49,8 @@ pub(crate) struct Env<'a> {
     pub(crate) now: Now,
     pub(crate) time: WallTime,
     pub(crate) metadata: &'a MetadataCache,
+    /// Those that the shard has adopted. A broker's live ones may yet be overruled.
+    pub(crate) topic_defaults: &'a TopicOptions,
     pub(crate) store: &'a Store,
     pub(crate) stats: &'a ShardStats,
     pub(crate) replicas: &'a dyn Replicas,

@@ -153,10 +153,7 @@ impl Describer {
 
 fn describe(env: &Env<'_>, topic: &Topic) -> Descriptor {
     // The defaults of the cluster that restores it must not delete its records.
-    let deletes = topic
-        .config
-        .cleanup(&env.metadata.settings().topic.options)
-        .deletes;
+    let deletes = topic.config.cleanup(env.topic_defaults).deletes;
     let limit = |limit: Option<u64>| limit.filter(|_| deletes).map_or(-1, u64::cast_signed).to_string();
     let retention = [
         ("retention.ms", limit(topic.settings.retention_ms)),

@@ -54,8 +54,9 @@ pub(crate) use self::identity::Marks;
 use self::jobs::{Job, Jobs, Purpose};
 pub(crate) use self::wait::Doubt;
 
+#[cfg(feature = "sim")]
 pub(crate) use self::manifest::Index;
-pub(crate) use self::manifest::{Descriptor, Entry, Index, Manifest, Writer};
+pub(crate) use self::manifest::{Descriptor, Entry, Manifest, Writer};
 use self::purge::Purge;
 use self::reader::{Caches, RemoteRead};
 use self::remote_log::RemoteLog;

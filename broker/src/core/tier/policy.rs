@@ -50,7 +50,7 @@ impl Policy {
             env.metadata.settings(),
         );
         let (config, settings) = (&topic.config, &topic.settings);
-        let total = match config.cleanup(&broker.topic.options).deletes {
+        let total = match config.cleanup(env.topic_defaults).deletes {
             true => Retention {
                 ms: settings.retention_ms,
                 bytes: settings.retention_bytes,
