@@ -1,6 +1,6 @@
 //! What a shard knows about its node, the cluster's brokers and its topics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ringfence_engine::types::{Now, PartitionId, ShardId, TopicId};
@@ -102,6 +102,8 @@ pub(crate) struct MetadataCache {
     topics_version: u64,
     /// A number of brokers and the weight of the topics on each, until a topic changes.
     topic_weight: Option<(u16, usize)>,
+    /// The topics with a disputed cleanup policy.
+    disputed: BTreeSet<TopicId>,
     brokers: BTreeMap<u32, BrokerInfo>,
     brokers_changed_at: u64,
     slow_broker: Option<SlowBroker>,
@@ -139,6 +141,7 @@ impl MetadataCache {
             by_name: Default::default(),
             topics_version: 0,
             topic_weight: None,
+            disputed: BTreeSet::new(),
             brokers: BTreeMap::new(),
             brokers_changed_at: 0,
             slow_broker: None,
@@ -274,6 +277,10 @@ impl MetadataCache {
         weight
     }
 
+    pub(crate) fn has_disputed_policy(&self) -> bool {
+        !self.disputed.is_empty()
+    }
+
     /// Inserts or replaces a topic. Each partition keeps its newest record, even if updates arrive out of order.
     pub(crate) fn put_topic(&mut self, mut topic: Arc<Topic>) {
         let known = self
@@ -290,6 +297,10 @@ impl MetadataCache {
         }
         self.topics_version += u64::from(known.len() != topic.partitions.len());
         self.topic_weight = None;
+        match topic.config.has_disputed_policy() {
+            true => self.disputed.insert(topic.id),
+            false => self.disputed.remove(&topic.id),
+        };
         self.by_name.insert(topic.name.clone(), topic.id);
         self.by_id.insert(topic.id, topic);
     }
@@ -306,6 +317,7 @@ impl MetadataCache {
     }
 
     pub(crate) fn remove_topic(&mut self, id: TopicId) {
+        self.disputed.remove(&id);
         self.topics_version += 1;
         self.topic_weight = None;
         if let Some(topic) = self.by_id.remove(&id)

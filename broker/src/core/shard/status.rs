@@ -2,6 +2,7 @@
 
 use ringfence_engine::store::PartitionView;
 use ringfence_engine::types::{Now, PartitionId};
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::Shard;
 use super::lag::{PartitionCounts, follower_metrics};
@@ -92,6 +93,9 @@ impl Shard {
             self.budgets.security.observe(security);
             self.budgets.topics.observe(self.metadata.topic_weight());
             self.stats.publish_budgets(&self.budgets);
+            self.stats
+                .has_disputed_policy
+                .store(self.metadata.has_disputed_policy(), Relaxed);
         }
         self.transactions
             .publish(now, &self.partitions, &self.store, &self.stats);

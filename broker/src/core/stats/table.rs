@@ -34,6 +34,7 @@ macro_rules! define_metrics {
             pub(crate) topic_sizes: Mutex<Arc<BTreeMap<TopicId, (String, u64)>>>,
             pub(super) busiest_partitions: Mutex<Vec<crate::protocol::native::traffic::PartitionLoad>>,
             pub(crate) bucket: crate::core::health::BucketHealth,
+            pub(crate) has_disputed_policy: std::sync::atomic::AtomicBool,
             pub(super) shortage: Mutex<Option<Shortage>>,
             pub(super) latencies: Mutex<crate::core::metadata::slowness::Latencies>,
         }

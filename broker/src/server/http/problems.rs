@@ -1,6 +1,7 @@
 //! Gathers this broker's [list of problems](crate::core::health) from what it depends on, and exports it as a metric.
 
 use std::fmt;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use prometheus_client::collector::Collector;
@@ -18,6 +19,8 @@ use crate::core::stats::{Kind, ShardStats};
 use crate::protocol::error::WireError;
 use crate::server::tls::Gateway;
 use crate::settings::{Config, durability};
+
+const DISPUTED_POLICY: &str = "brokers differ in log.cleanup.policy, so some topics neither expire nor are compacted, and disks will fill; choose one with `ringfence config set`";
 
 #[derive(Debug)]
 pub(crate) struct Problems {
@@ -86,6 +89,14 @@ impl Problems {
                 each(Impact::Unready, self.metadata.local_failure().as_slice()),
                 // The broker still serves reads, and deletions that free space.
                 each(Impact::Critical, &self.by_shard(Problems::shortage)),
+                each(
+                    Impact::Warning,
+                    &self.by_shard(|_, _, it| {
+                        it.has_disputed_policy
+                            .load(Relaxed)
+                            .then(|| DISPUTED_POLICY.to_owned())
+                    }),
+                ),
             ]
             .concat(),
             Subject::Bucket => {

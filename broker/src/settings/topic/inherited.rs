@@ -71,6 +71,15 @@ impl ValueSource {
 }
 
 impl TopicConfig {
+    /// Nothing is ever deleted, because brokers have or had different cleanup policies.
+    pub(crate) fn has_disputed_policy(&self) -> bool {
+        self.inherited()
+            .get(crate::settings::compaction::POLICY)
+            .is_some_and(|it| {
+                it.value.is_empty() && matches!(it.source, ValueSource::Disputed(_) | ValueSource::Kept(_))
+            })
+    }
+
     /// The settings of the topic `name` on a broker with `defaults`. An internal topic inherits the values that shield
     /// it from defaults that are meant for users' topics.
     pub(crate) fn resolve(&mut self, name: &str, defaults: &TopicSettings) -> TopicSettings {
