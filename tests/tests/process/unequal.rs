@@ -133,3 +133,17 @@ fn a_stored_batch_moves_to_a_broker_whose_journal_is_too_small_for_it() {
         fetched.is_some_and(|bytes| bytes.len() == batch.len())
     });
 }
+
+#[test]
+fn a_disputed_cleanup_policy_is_a_problem_until_one_is_chosen() {
+    let compact = [("log.cleanup.policy", "\"compact\"")];
+    let Some(cluster) = pair("a_disputed_cleanup_policy", [&compact, &[]]) else {
+        return;
+    };
+    cluster.create("t", 1, &[]);
+    let broker = &cluster.brokers[0];
+    let is_reported = || broker.admin("/api/v1/health").contains("neither expire");
+    wait_until("the problem", is_reported);
+    broker.run("config set log.cleanup.policy=delete --yes", "");
+    wait_until("its end", || !is_reported());
+}
