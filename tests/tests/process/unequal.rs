@@ -140,7 +140,7 @@ fn a_disputed_cleanup_policy_is_a_problem_until_one_is_chosen() {
     let Some(cluster) = pair("a_disputed_cleanup_policy", [&compact, &[]]) else {
         return;
     };
-    cluster.create("t", 1, &[]);
+    let _ = cluster.create("t", 1, &[]);
     let broker = &cluster.brokers[0];
     let is_reported = || broker.admin("/api/v1/health").contains("neither expire");
     wait_until("the problem", is_reported);
