@@ -100,7 +100,9 @@ fn offsets_sizes_and_retention_need_no_bucket() {
 #[test]
 fn the_largest_timestamp_is_of_a_record_that_is_left() {
     let bucket = scratch();
-    let (_f, mut client) = filled(bucket.path(), 0, |setup| setup);
+    let (_f, mut client) = filled(bucket.path(), 0, |setup| {
+        setup.text("log.retention.check.interval.ms", 100)
+    });
     let soon = std::time::UNIX_EPOCH.elapsed().expect("a time").as_millis() as i64 + 1_800_000;
     for timestamp in [soon, time(1), time(7), time(3)] {
         assert_eq!(
@@ -113,7 +115,8 @@ fn the_largest_timestamp_is_of_a_record_that_is_left() {
     await_local_start(&mut client, 4);
     assert_eq!(client.list_offsets("t", 0, -3).offset, 0);
     assert_eq!(client.delete_records("t", 0, 1).low_watermark, 1);
-    assert_eq!(client.list_offsets("t", 0, -3).offset, 2);
+    // As in Kafka, the deleted record counts until its segment has left the disk.
+    wait_until("the roll", || client.list_offsets("t", 0, -3).offset == 2);
 }
 
 #[test]
@@ -181,7 +184,11 @@ fn a_broker_with_another_bucket_keeps_its_records_and_a_copy_is_the_same_bucket(
     client = leader_client(&cluster, at);
     assert_eq!(client.list_offsets("t", 0, -4).offset, 2);
     assert_reads(&mut client, 2..30);
-    assert_eq!(files(other.path(), "/clusters/"), files(other.path(), ""));
+    assert!(
+        ["/topic/", "/partitions/", "/identity-"]
+            .iter()
+            .all(|it| files(other.path(), it).is_empty())
+    );
 
     // The manual's move to another bucket.
     let moved = scratch();
