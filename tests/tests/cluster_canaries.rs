@@ -650,36 +650,51 @@ fn a_cleanup_policy_that_only_one_broker_applies_is_caught() {
     assert_compaction_catches(canary, Compaction::DefaultPolicy, &["nobody deleted"]);
 }
 
+const TIERED: Plan = RECORDS.with_tiering(true);
+
 #[test]
-fn each_check_of_tiered_storage_catches_its_bug() {
-    let random = Plan::new(0, 12).with_tiering(true);
-    let (scripted, transactional) = (
-        random.with_scenario(Some(Scenario::Tiered)),
-        random
-            .with_groups(true)
-            .with_transactions(Some(Transactions::Random)),
-    );
-    let cases = [
-        (Mutant::UploadIsNotVerified, random, ""),
-        (Mutant::DownloadIsNotChecked, random, ""),
+fn unchecked_transfers_of_tiered_storage_are_caught() {
+    assert_tiering_catches(&[
+        (Mutant::DownloadIsNotChecked, TIERED, ""),
+        (Mutant::UploadIsNotVerified, TIERED, ""),
+    ]);
+}
+
+#[test]
+fn bugs_in_failovers_of_tiered_storage_are_caught() {
+    let scripted = TIERED.with_scenario(Some(Scenario::Tiered));
+    assert_tiering_catches(&[
+        (Mutant::LeaderAwaitsBucket, scripted, "beside a stalled bucket"),
+        (Mutant::TailLacksProducers, scripted, "knows the producers"),
+        (Mutant::UncleanLeaderSkipsBucket, scripted, ""),
         (
             Mutant::DeposedLeaderUploads,
             scripted,
             "does not continue the history",
         ),
-        (Mutant::UncleanLeaderSkipsBucket, scripted, ""),
-        (Mutant::DeletionSkipsBucket, random, "were deleted"),
-        (Mutant::UploadPassesStableOffset, transactional, "abort"),
-        (Mutant::TailLacksProducers, scripted, "knows the producers"),
-        (Mutant::OrphansStay, random, "orphan"),
-        (
-            Mutant::BucketKeepsTooLittle,
-            random.with_scenario(Some(Scenario::PausedUploads)),
-            "bytes left of",
-        ),
-        (Mutant::LeaderAwaitsBucket, scripted, "beside a stalled bucket"),
-    ];
-    for (mutant, plan, symptom) in cases {
+    ]);
+}
+
+#[test]
+fn bugs_in_deletions_of_tiered_storage_are_caught() {
+    let retaining = TIERED.with_scenario(Some(Scenario::PausedUploads));
+    assert_tiering_catches(&[
+        (Mutant::BucketKeepsTooLittle, retaining, "bytes left of"),
+        (Mutant::DeletionSkipsBucket, TIERED, "were deleted"),
+        (Mutant::OrphansStay, TIERED, "orphan"),
+    ]);
+}
+
+#[test]
+fn an_open_transaction_in_tiered_storage_is_caught() {
+    let plan = TIERED
+        .with_groups(true)
+        .with_transactions(Some(Transactions::Random));
+    assert_tiering_catches(&[(Mutant::UploadPassesStableOffset, plan, "abort")]);
+}
+
+fn assert_tiering_catches(cases: &[(Mutant, Plan, &str)]) {
+    for &(mutant, plan, symptom) in cases {
         let canary = Canary::Mutant(mutant);
         let seed = seeds::search(canary, 100, |seed| {
             // The simulated clients panic at a batch that fails its checksum.
