@@ -97,7 +97,10 @@ fn a_live_broker_goes_on_with_a_rebuilt_manifest() {
     }
     assert_continues(&f.broker, 1, 560);
     let epochs = [1, 99, 100, 559].map(|it| kafka(&f.broker).list_offsets("t", 0, time(it)).leader_epoch);
-    assert!(epochs[0] == epochs[1] && epochs[1] < epochs[2] && epochs[2] == epochs[3], "{epochs:?}");
+    assert!(
+        epochs[0] == epochs[1] && epochs[1] < epochs[2] && epochs[2] == epochs[3],
+        "{epochs:?}"
+    );
 }
 
 #[test]
@@ -219,14 +222,32 @@ fn a_restore_needs_the_clusters_own_bucket_and_can_be_undone() {
 #[test]
 fn a_refused_request_is_repeated() {
     let (dir, listener) = (scratch(), TcpListener::bind("127.0.0.1:0").expect("a port"));
-    let (file, address) = (dir.path().join("server.properties"), listener.local_addr().expect("an address"));
-    let options = format!("endpoint=http://{address},allow_http=true,region=us-east-1,access_key_id=test,secret_access_key=test");
-    fs::write(&file, format!("remote.storage.url=s3://logs/a\nremote.storage.options={options}\n")).expect("it is writable");
+    let (file, address) = (
+        dir.path().join("server.properties"),
+        listener.local_addr().expect("an address"),
+    );
+    let options = format!(
+        "endpoint=http://{address},allow_http=true,region=us-east-1,access_key_id=test,secret_access_key=test"
+    );
+    fs::write(
+        &file,
+        format!("remote.storage.url=s3://logs/a\nremote.storage.options={options}\n"),
+    )
+    .expect("it is writable");
     let server = std::thread::spawn(move || {
         for status in [503, 500, 200] {
             let (mut stream, _) = listener.accept().expect("a request");
-            assert!(BufReader::new(&stream).lines().map_while(Result::ok).any(|it| it.is_empty()));
-            write!(stream, "HTTP/1.1 {status} X\r\nConnection: close\r\n\r\n<ListBucketResult/>").expect("a response");
+            assert!(
+                BufReader::new(&stream)
+                    .lines()
+                    .map_while(Result::ok)
+                    .any(|it| it.is_empty())
+            );
+            write!(
+                stream,
+                "HTTP/1.1 {status} X\r\nConnection: close\r\n\r\n<ListBucketResult/>"
+            )
+            .expect("a response");
         }
     });
     let restore = format!("topics restore --broker-config {}", file.display());
