@@ -11,16 +11,17 @@ use tokio::task::JoinSet;
 
 use super::finding;
 use crate::client::executor;
-use crate::core::metadata::MetadataStore;
+use crate::core::metadata::copy::MetadataCopy;
 use crate::core::metadata::records::{self, TOPICS, TopicRecord};
+use crate::core::metadata::{MetadataError, MetadataStore};
 use crate::core::tier::{ClusterPrefix, Marks, TierError, TopicPrefix};
 use crate::protocol::native::ClusterId;
 use crate::server::bucket::{Bucket, probe};
 use crate::server::datadir::drives::find_home;
 use crate::server::datadir::{METADATA, NODE_META};
 use crate::server::store::embedded::Embedded;
+use crate::settings::Config;
 use crate::settings::tier::BucketId;
-use crate::settings::{Config, MetadataChoice};
 
 const PARALLEL_LISTINGS: usize = 16;
 const CHECK_ACCESS: &str = "check that the bucket exists, the endpoint and credentials in remote.storage.options, and the rights to put, get, list and delete";
@@ -43,23 +44,24 @@ impl Recorded {
         };
         let node = NodeMeta::decode(&std::fs::read(home.join(NODE_META))?)?;
         let (mut identities, mut topics) = (BTreeSet::new(), Vec::new());
-        for (key, found) in Embedded::inspect(&home.join(METADATA))?.list(TOPICS)? {
-            let record: TopicRecord = records::decode(&key, &found.value)?;
+        let store = Embedded::inspect(&home.join(METADATA))?;
+        let copy = MetadataCopy::load(&store)?;
+        for (name, record) in local_topics(&store, &copy)? {
             if record.settings.is_tiered() {
                 let state = record.settings.tier_state();
                 let prefix = TopicPrefix {
-                    topic: records::topic_id(&key, &record.id)?,
+                    topic: records::topic_id(&name, &record.id)?,
                     generation: state.generation,
                 };
                 identities.extend(state.bucket);
-                topics.push((key[TOPICS.len()..].to_owned(), prefix));
+                topics.push((name, prefix));
             }
         }
         Ok((!topics.is_empty()).then_some(Recorded {
             cluster: ClusterPrefix(ClusterId(node.cluster_id)),
             identities,
             topics,
-            may_be_stale: matches!(config.metadata, MetadataChoice::Etcd(_)),
+            may_be_stale: copy.exists(),
         }))
     }
 
@@ -104,6 +106,28 @@ impl Recorded {
         }
         Ok(lacking)
     }
+}
+
+/// A member of a cluster has a copy of the topics, and a single node has the records themselves.
+fn local_topics(
+    store: &impl MetadataStore,
+    copy: &MetadataCopy,
+) -> Result<Vec<(String, TopicRecord)>, MetadataError> {
+    if copy.exists() {
+        return Ok(copy
+            .topics()
+            .map(|(_, it)| (it.name.clone(), it.record.clone()))
+            .collect());
+    }
+    let stored = store.list(TOPICS)?.into_iter();
+    stored
+        .map(|(key, found)| {
+            Ok((
+                key[TOPICS.len()..].to_owned(),
+                records::decode(&key, &found.value)?,
+            ))
+        })
+        .collect()
 }
 
 fn report(verdict: Verdict, found: impl Into<String>, fix: &str) -> Finding {

@@ -3,11 +3,13 @@
 use std::fs;
 use std::path::Path;
 
+use ringfence_harness::members::Members;
 use ringfence_harness::process::{Setup, cli, program, scratch, wait_until};
 use serde_json::{Value, json};
 
+use super::cluster::create;
 use super::mock::{Mock, URL};
-use super::{files, filled, url};
+use super::{TIERED, files, filled, in_directory, url};
 
 /// The verdict and the text of the finding about the bucket.
 fn doctor(data: &Path, url: &str, options: &str) -> (Value, String) {
@@ -140,4 +142,24 @@ fn doctor_compares_the_bucket_with_the_local_metadata() {
         fs::write(file, "").expect("it is writable");
     }
     assert_finds(&data, &right, "warn", "cannot know");
+}
+
+#[test]
+fn doctor_knows_the_bucket_on_a_member_without_replicas() {
+    let (test, bucket, empty) = (
+        "doctor_knows_the_bucket_on_a_member_without_replicas",
+        scratch(),
+        scratch(),
+    );
+    let Some(cluster) = Members::start(test, 2, |setup| in_directory(setup, bucket.path())) else {
+        return;
+    };
+    create(&cluster, &format!("{TIERED} --replica-assignment 1"));
+    let data = &cluster.brokers[1].setup.data;
+    for (dir, cause) in [
+        (&empty, "lacks the identity"),
+        (&bucket, "has what this broker has recorded"),
+    ] {
+        wait_until(cause, || doctor(data, &url(dir.path()), "").1.contains(cause));
+    }
 }
