@@ -13,6 +13,8 @@ pub struct RemoteSpan {
     pub generation: u32,
     /// Records below this are deleted. Those from here to the store's log start are only in the bucket.
     pub start: Offset,
+    /// The history was found to begin there, as after a restore. Nothing shows that earlier records were deleted on purpose.
+    pub is_start_inherited: bool,
     /// The end of the confirmed uploads; 0 if none is known.
     pub end: Offset,
     /// Their size.
@@ -24,6 +26,13 @@ pub struct RemoteSpan {
 }
 
 impl RemoteSpan {
+    /// Raises the start for retention or a client.
+    pub fn delete_below(&mut self, start: Offset) {
+        if self.start < start {
+            (self.start, self.is_start_inherited) = (start, false);
+        }
+    }
+
     /// The span in a journal record, if it is one.
     #[must_use]
     pub fn of(record: &Record) -> Option<RemoteSpan> {
@@ -52,6 +61,7 @@ impl RemoteSpan {
 
     pub(crate) fn encode(self, out: &mut Vec<u8>) {
         out.put_u32(self.generation);
+        out.put([u8::from(self.is_start_inherited)]);
         for field in [
             self.start.0,
             self.end.0,
@@ -66,6 +76,7 @@ impl RemoteSpan {
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Option<RemoteSpan> {
         Some(RemoteSpan {
             generation: reader.u32()?,
+            is_start_inherited: reader.u8()? != 0,
             start: Offset(reader.u64()?),
             end: Offset(reader.u64()?),
             bytes: reader.u64()?,

@@ -57,7 +57,7 @@ impl Store {
             .and_then(|log| log.tiering.span())
             .filter(|_| !Mutant::RetentionLeavesGap.is_on())
         {
-            span.start = span.start.max(start);
+            span.delete_below(start);
             self.record_span(now, no, span);
         }
         self.raise_log_start(now, no, start, None);

@@ -89,7 +89,7 @@ impl Shard {
                 .view(id)
                 .is_some_and(|view| before <= view.high_watermark)
         {
-            span.start = span.start.max(before);
+            span.delete_below(before);
             if let Err(error) = self.store.set_remote_span(now, id, span) {
                 return self.on_records_deleted(now, (task, part), Err(error), out);
             }

@@ -205,11 +205,15 @@ impl Manifest {
 
     /// What a replica that knew `span` remembers of it.
     pub(super) fn span(&self, mut span: RemoteSpan) -> RemoteSpan {
-        (span.start, span.end, span.bytes) = (
-            span.start.max(Offset(self.start)),
-            Offset(self.end()),
-            self.bytes(),
-        );
+        let start = Offset(self.start);
+        // Earlier objects may yet arrive from a copy, and must not count as deleted.
+        match span.start.max(span.end) == Offset(0)
+            || (span.is_start_inherited && (start.0..=self.end()).contains(&span.start.0))
+        {
+            true => (span.start, span.is_start_inherited) = (start, self.start > 0),
+            false => span.delete_below(start),
+        }
+        (span.end, span.bytes) = (Offset(self.end()), self.bytes());
         span.newest_ms = self
             .entries
             .iter()
@@ -295,5 +299,28 @@ impl Manifest {
         let mut runs = self.entries.get(1..)?.windows(2 * page_entries);
         let at = 1 + runs.position(|run| run.iter().all(|it| it.level == run[0].level))?;
         Some(at..at + page_entries)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_start_that_nobody_asked_for_falls_when_earlier_objects_arrive() {
+        let from = |start| Manifest {
+            start,
+            entries: vec![Entry {
+                first: start,
+                next: 90,
+                ..Entry::default()
+            }],
+            ..Manifest::default()
+        };
+        let mut span = from(50).span(RemoteSpan::default());
+        assert_eq!([span.start, from(20).span(span).start], [50, 20].map(Offset));
+        assert_eq!(Manifest::default().span(span).start, Offset(50));
+        span.delete_below(Offset(60));
+        assert_eq!(from(20).span(span).start, Offset(60));
     }
 }

@@ -22,9 +22,10 @@ impl Expiry {
         let (view, mut span) = (policy.view, reader.manifest.span(policy.span));
         let is_committed = |it: &Entry| it.next <= view.high_watermark.0;
         span.directory = policy.directory;
-        span.start = skip(&mut self.oldest, reader, span.start, &|it| {
+        let start = skip(&mut self.oldest, reader, span.start, &|it| {
             policy.has_expired(it) && is_committed(it)
         });
+        span.delete_below(start);
         let from = view.log_start.max(span.start.min(view.high_watermark));
         let local = skip(&mut self.oldest_local, reader, from, &|it| {
             policy.has_expired_locally(it) && is_committed(it)

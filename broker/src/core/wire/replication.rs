@@ -157,7 +157,9 @@ impl SpanUpdate {
     pub(crate) fn of<B>(part: &FetchedPartition<B>) -> Option<SpanUpdate> {
         part.epoch.filter(|it| *it == SPAN_EPOCH)?;
         let mut span = RemoteSpan::default();
-        (span.generation, span.start, span.end) = (part.diverging_epoch?.0, part.log_start?, part.log_end?);
+        let LeaderEpoch(generation) = part.diverging_epoch?;
+        (span.generation, span.is_start_inherited) = (generation >> 1, generation & 1 != 0);
+        (span.start, span.end) = (part.log_start?, part.log_end?);
         (span.bytes, span.newest_ms) = (part.high_watermark?.0, part.diverging_end?.0.cast_signed());
         Some(SpanUpdate(span))
     }
@@ -171,7 +173,9 @@ impl SpanUpdate {
             high_watermark: Some(Offset(span.bytes)),
             log_start: Some(span.start),
             log_end: Some(span.end),
-            diverging_epoch: Some(LeaderEpoch(span.generation)),
+            diverging_epoch: Some(LeaderEpoch(
+                span.generation << 1 | u32::from(span.is_start_inherited),
+            )),
             diverging_end: Some(Offset(span.newest_ms.max(0).cast_unsigned())),
             records: Vec::new(),
         }

@@ -33,8 +33,8 @@ pub(super) fn adopt_span(cx: &mut Context<'_>, id: PartitionId, restarts: bool) 
         (span.end, span.bytes, span.newest_ms) = (own.end, own.bytes, own.newest_ms);
     }
     span.directory = cx.tier.directory();
-    if !restarts {
-        span.start = span.start.max(own.start.min(view.log_start));
+    if !restarts && !own.is_start_inherited {
+        span.delete_below(own.start.min(view.log_start));
     }
     if cx.store.set_remote_span(cx.now, id, span).is_err() {
         return false;
