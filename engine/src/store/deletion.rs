@@ -58,7 +58,7 @@ impl Store {
         match result {
             Ok(_) | Err(DiskError::NotFound) => {}
             Err(error) if is_dir => {
-                tracing::warn!(path, %error, "cannot give a deleted partition's directory this name, so its files stay; check the permissions of logs/")
+                tracing::warn!(path, %error, "cannot give a deleted partition's directory this name, so its files stay; check the permissions of logs/");
             }
             // Under its old name, the file could be mistaken for a live segment once a later segment exists.
             Err(_) => self.fence_partition(no, FenceReason::SegmentFailed, out),

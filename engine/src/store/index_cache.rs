@@ -173,7 +173,7 @@ impl IndexCache {
         match segment.state() {
             // Excerpts have the quarter that active segments leave.
             _ if segment.excerpt.is_some() => {
-                _ = segment.excerpt.take_if(|_| self.total.excerpts > self.budget / 4)
+                _ = segment.excerpt.take_if(|_| self.total.excerpts > self.budget / 4);
             }
             SegmentState::Sealing => {}
             SegmentState::Sealed if !segment.index_sealed => return Some(Need::Seal(key)),

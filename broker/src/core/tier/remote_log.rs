@@ -76,6 +76,8 @@ pub(super) struct RemoteLog {
     waiting_since: Option<Now>,
     /// Until then another upload is likely, whose manifest can carry a new start.
     streaming_until: u64,
+    /// A client waits for the new start.
+    is_hurried: bool,
     awaits_room: bool,
 }
 
@@ -113,6 +115,7 @@ impl RemoteLog {
             dropped: Vec::new(),
             waiting_since: None,
             streaming_until: 0,
+            is_hurried: false,
             awaits_room: false,
         }
     }
@@ -184,7 +187,7 @@ impl RemoteLog {
 
     /// A client waits for a manifest with the new start.
     pub(super) fn hurry(&mut self, now: Now) {
-        (self.streaming_until, self.has_turn) = (0, true);
+        (self.is_hurried, self.has_turn) = (true, true);
         self.backoff.hurry(now);
     }
 
@@ -289,7 +292,7 @@ impl RemoteLog {
         match error {
             // The previous leader's last requests have taken effect.
             TierError::Conflict if self.manifest.as_ref().is_some_and(|it| it.writer != self.writer) => {
-                self.backoff.pause(cx.env.now)
+                self.backoff.pause(cx.env.now);
             }
             _ => self.backoff.on_failure(
                 &cx.env,
@@ -513,7 +516,9 @@ impl RemoteLog {
         let next = shorter.as_ref().unwrap_or(manifest);
         // Deleted entries leave first, which may need their page.
         let is_tidy = next.entries.first().is_none_or(|it| next.start < it.next);
-        let shortens = shorter.is_some() && (!is_tidy || self.streaming_until <= cx.env.now.mono);
+        self.is_hurried &= shorter.is_some();
+        let shortens =
+            shorter.is_some() && (self.is_hurried || !is_tidy || self.streaming_until <= cx.env.now.mono);
         let surplus = next.surplus(cx.tuning.page_entries);
         let uploads = (self.is_upload_due(cx, policy, Offset(next.end())) || surplus.is_some()) && is_tidy;
         if !shortens && !uploads && self.prelude == Prelude::None {
@@ -562,7 +567,7 @@ impl RemoteLog {
             cx.gates.writes.on_success();
         }
         if self.manifest.as_ref().map(Manifest::end) < Some(manifest.end()) {
-            (self.waiting_since, self.streaming_until) = (None, cx.env.now.after_ms(cx.tuning.settle_ms / 3));
+            (self.waiting_since, self.streaming_until) = (None, cx.env.now.after_ms(cx.tuning.settle_ms));
         }
         self.manifest = Some(manifest);
         cx.outputs.push_back(Output::Wake(self.id()));
