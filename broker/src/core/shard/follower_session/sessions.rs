@@ -311,7 +311,7 @@ impl FollowerSessions {
         };
         if limit <= fetch.part.next {
             let state = match cx.partitions.has_had_tiered()
-                && owed_span(cx.store, leader, session, fetch.part.partition).is_some()
+                && owes_span(cx.store, leader, session, fetch.part.partition)
             {
                 true => FetchState::Ready,
                 false => state_at_end(cx, (leader, log), follower_id, fetch.state()),
@@ -467,7 +467,7 @@ impl FollowerSessions {
                 self.parked.remove(key);
             }
         }
-        if cx.partitions.has_had_tiered() {
+        if session.keeps_spans && cx.partitions.has_had_tiered() {
             add_spans(cx, session, &mut parts);
         }
         if !session.requests.is_empty() {
@@ -478,14 +478,12 @@ impl FollowerSessions {
     }
 }
 
-fn owed_span(store: &Store, leader: &Leader, session: &Session, id: PartitionId) -> Option<RemoteSpan> {
-    let span = store
-        .remote_span(id)
-        .filter(|_| session.keeps_spans && leader.has_replica(session.follower_id))?;
-    leader
-        .log_starts
-        .lacks_span(session.follower_id.node, span)
-        .then_some(span)
+fn owes_span(store: &Store, leader: &Leader, session: &Session, id: PartitionId) -> bool {
+    session.keeps_spans
+        && leader.has_replica(session.follower_id)
+        && store
+            .remote_span(id)
+            .is_some_and(|it| leader.log_starts.lacks_span(session.follower_id.node, it))
 }
 
 /// Puts the spans that the follower lacks in front of a response.
@@ -496,7 +494,12 @@ fn add_spans(cx: &mut Context<'_>, session: &Session, parts: &mut Vec<FetchedPar
         .filter(|it| matches!(it.error, None | Some(WireError::OffsetOutOfRange)));
     let spans = Vec::from_iter(answered.filter_map(|part| {
         let leader = cx.partitions.get_mut(&part.partition)?.leader_mut()?;
-        let span = owed_span(cx.store, leader, session, part.partition)?;
+        // A log that has to restart may be another one than that which got the last span.
+        let is_refused = part.error.is_some() || part.diverging_epoch.is_some();
+        let span = cx
+            .store
+            .remote_span(part.partition)
+            .filter(|it| is_refused || leader.log_starts.lacks_span(session.follower_id.node, *it))?;
         leader.log_starts.sent_span(session.follower_id, span);
         Some(SpanUpdate(span).encode(part.partition))
     }));
