@@ -93,6 +93,8 @@ pub(super) struct Clients {
     epochs: HashMap<PartitionId, u32>,
     /// Clients start no new writes.
     finishing: bool,
+    /// Deleters begin no request.
+    pub(super) spares_records: bool,
     /// Deleters continue even while `finishing` is set.
     deleting: bool,
 }
@@ -131,6 +133,7 @@ impl Clients {
             accumulator: Accumulator::default(),
             epochs: HashMap::new(),
             finishing: false,
+            spares_records: false,
             deleting: false,
         }
     }
@@ -141,7 +144,10 @@ impl Clients {
     }
 
     fn is_done(&self, client: &Client) -> bool {
-        let goes_on = !self.finishing || (self.deleting && client.role.deletes());
+        let goes_on = match client.role.deletes() {
+            true => !self.spares_records && (!self.finishing || self.deleting),
+            false => !self.finishing,
+        };
         !goes_on && client.role.writes() && client.role.unfinished().is_none()
     }
 

@@ -38,6 +38,8 @@ pub(super) fn overlap_fork_checks(cluster: &mut Cluster) -> Result<(), Violation
     if !cluster.plan.has_wide_produces() || cluster.tuning.limit(Threshold::ForkCheckReads) > 0 {
         return Ok(());
     }
+    // Deleted records are not compared.
+    cluster.clients.spares_records = true;
     cluster.heal();
     cluster.run_for(SECOND)?;
     let mut others = cluster.nodes();
@@ -67,7 +69,8 @@ pub(super) fn overlap_fork_checks(cluster: &mut Cluster) -> Result<(), Violation
     cluster.heal();
     let stall = Fault::new(FaultKind::Stall(100 * MS), When::From(0)).at_most(3);
     cluster.inject_fault(node, stall.class(FileClass::Segment).kind(OpKind::Read));
-    cluster.healed = false;
+    cluster.run_for(SECOND)?;
+    (cluster.healed, cluster.clients.spares_records) = (false, false);
     Ok(())
 }
 

@@ -38,7 +38,12 @@ impl GroupRun<'_> {
         if self.cluster.environment.drill == Some(Drill::LoweredLimits) {
             self.lower_limit()?;
         }
-        environment::begin(self, OFFSETS)
+        let busy = match self.cluster.plan.offsets_partitions() {
+            ..=2 => OFFSETS,
+            // Most of them have no group.
+            _ => self.partition_of(CLASSIC_GROUP),
+        };
+        environment::begin(self, busy)
     }
 
     /// Lowers `max.message.bytes` below a stored record, whose group can still be deleted.
