@@ -22,6 +22,8 @@ enum Step {
     Idle,
     Finding,
     Reading,
+    /// The version may have been deleted and created again between the listing and the read.
+    Rechecking,
     Creating,
     Verifying,
     Confirming,
@@ -42,6 +44,7 @@ pub(crate) struct Register<T> {
     number: u64,
     step: Step,
     written: Option<T>,
+    read: Option<T>,
     obsolete: Vec<u64>,
     /// The lowest number in the last listing. On a versioned bucket, one that begins below it would cross all delete markers.
     lowest: u64,
@@ -57,6 +60,7 @@ impl<T: Serialize + DeserializeOwned + PartialEq> Register<T> {
             number: 0,
             step: Step::Idle,
             written: None,
+            read: None,
             obsolete: Vec::new(),
             lowest: 0,
             has_predecessor: false,
@@ -102,9 +106,23 @@ impl<T: Serialize + DeserializeOwned + PartialEq> Register<T> {
         let (step, op) = match (&self.step, reply) {
             (Step::Finding | Step::Confirming, Reply::Names(keys)) => return self.on_listed(&keys),
             (Step::Reading, Reply::Bytes(bytes, _)) => {
-                let value = decode(&self.key(), &bytes)?;
+                self.read = Some(decode(&self.key(), &bytes)?);
+                let after = key(&self.directory, self.number.saturating_add(KEPT_VERSIONS - 1));
+                (
+                    Step::Rechecking,
+                    Op::List {
+                        directory: self.directory.clone(),
+                        after,
+                    },
+                )
+            }
+            (Step::Rechecking, Reply::Names(keys)) if numbers(&keys).next().is_some() => {
+                self.read = None;
+                (Step::Finding, self.load())
+            }
+            (Step::Rechecking, _) => {
                 self.step = Step::Idle;
-                return Ok(Progress::Loaded(Some(value)));
+                return Ok(Progress::Loaded(self.read.take()));
             }
             (Step::Creating, Reply::Done) => (Step::Verifying, Op::Get(self.key(), None)),
             (Step::Verifying, Reply::Bytes(bytes, _))

@@ -9,7 +9,7 @@ use ringfence_engine::error::ReadError;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::scheduler::IoClass;
 use ringfence_engine::store::{LogHandle, ReadBytes, ReadRequest, Store};
-use ringfence_engine::tiering::RemoteSpan;
+
 use ringfence_engine::types::{Now, Offset, PartitionId};
 
 use super::parked::{FetchKey, FetchState, ParkedFetch, ParkedFetches, Queues};
