@@ -31,6 +31,8 @@ pub(super) enum Hoard {
 #[derive(Debug)]
 pub(super) struct Hoarder {
     hoard: Hoard,
+    /// Its ids belong to the first of so many partitions.
+    partitions: u32,
     created: usize,
     /// The number of the id in the last request.
     requested: usize,
@@ -54,7 +56,7 @@ impl Hoarder {
             false => self.created,
         };
         let mut ids = ('a'..='z').map(|last| format!("{:x<ID_BYTES$}{last}", self.requested));
-        let id = ids.find(|id| index_of(id, STATE_PARTITIONS) == 0);
+        let id = ids.find(|id| index_of(id, self.partitions) == 0);
         let id = text(&id.expect("there are fewer partitions than letters"));
         match self.hoard {
             Hoard::Groups => {
@@ -104,6 +106,7 @@ impl GroupRun<'_> {
         self.cluster.count("memory budget filled");
         let hoarder = Hoarder {
             hoard,
+            partitions: self.cluster.plan.offsets_partitions().max(STATE_PARTITIONS),
             created: 0,
             requested: 0,
             refusals: 0,
