@@ -107,7 +107,7 @@ fn no_change_deletes_more_than_its_preview_says() {
 }
 
 #[test]
-fn a_preview_counts_the_bucket_or_calls_it_unknown() {
+fn a_preview_counts_the_bucket_even_if_that_is_unreadable() {
     let bucket = scratch();
     let (mut f, mut client) = filled(bucket.path(), 10, |setup| setup);
     f.broker
@@ -122,11 +122,11 @@ fn a_preview_counts_the_bucket_or_calls_it_unknown() {
         fs::write(path, "unreadable").expect("it is writable");
     }
     f.broker = f.broker.setup.start();
-    for command in [
-        &end,
-        "topics alter t --config retention.ms=1000",
-        "topics delete t",
+    for (command, count) in [
+        (&*end, 10),
+        ("topics alter t --config retention.ms=1000", 13),
+        ("topics delete t", 13),
     ] {
-        assert_asks(&f.broker, command, "An unknown number of records");
+        assert_asks(&f.broker, command, &format!("Up to {count} records"));
     }
 }
