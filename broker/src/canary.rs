@@ -361,8 +361,6 @@ pub enum Mutant {
     DialingOutProvesReach,
     /// Each broker applies its own `log.cleanup.policy`.
     CleanupDefaultIsLocal,
-    /// One broker's `log.cleanup.policy=compact` applies to all.
-    CompactOutranksDelete,
     /// A manifest counts as confirmed without a look at its neighbours.
     ManifestSkipsListing,
     /// A leader writes to the bucket after its successor has.
@@ -381,18 +379,6 @@ pub enum Mutant {
     TailLacksProducers,
     /// Every new leader waits for the bucket.
     LeaderAwaitsBucket,
-    /// A new topic is tiered in whatever bucket its leader sees.
-    AnyBucketIsTrusted,
-    /// A follower drops records without a look at its own broker's bucket.
-    FollowerTrustsLeadersBucket,
-    /// A partition without a manifest counts as having no history.
-    AbsenceIsEmptyHistory,
-    /// A leader uploads to a copy of the bucket that lacks confirmed objects.
-    ConfirmedEndIsForgotten,
-    /// A log is compared with the bucket by its epochs alone.
-    EqualEpochsProveEqualLogs,
-    /// A broker from a backup takes writes without a look at the bucket.
-    RestoredLeaderSkipsBucket,
     /// The winner of an unclean election reuses offsets that the bucket has.
     UncleanLeaderSkipsBucket,
     /// Retention by size counts an object's own bytes among those that remain.
@@ -411,6 +397,20 @@ pub enum Mutant {
     DeferredFetchIsForgotten,
     /// A member gets the partitions of its next target while the other members' targets are still being stored.
     SlicedAssignmentGrantsEarly,
+    /// One broker's `log.cleanup.policy=compact` applies to all.
+    CompactOutranksDelete,
+    /// A new topic is tiered in whatever bucket its leader sees.
+    AnyBucketIsTrusted,
+    /// A follower drops records without a look at its own broker's bucket.
+    FollowerTrustsLeadersBucket,
+    /// A partition without a manifest counts as having no history.
+    AbsenceIsEmptyHistory,
+    /// A leader uploads to a copy of the bucket that lacks confirmed objects.
+    ConfirmedEndIsForgotten,
+    /// A log is compared with the bucket by its epochs alone.
+    EqualEpochsProveEqualLogs,
+    /// A broker from a backup takes writes without a look at the bucket.
+    RestoredLeaderSkipsBucket,
 }
 
 #[cfg(feature = "canary")]

@@ -123,8 +123,6 @@ pub enum Mutant {
     TruncatesBelowHorizon,
     /// Repair mixes batches from replicas regardless of which tombstones they have purged.
     SpliceIgnoresHorizon,
-    /// Retention deletes local records of a tiered log, and leaves its start below them.
-    RetentionLeavesGap,
     /// A follower refuses a batch that is larger than its journal's frames.
     JournalLimitsCopies,
     /// Timers follow the host's clock, even when it steps.
@@ -175,6 +173,8 @@ pub enum Mutant {
     ReplayWritesTruncatedBytes,
     /// What a replay has written is not synced before new journals replace the old ones.
     ReplayWritesNotSynced,
+    /// Retention deletes local records of a tiered log, and leaves its start below them.
+    RetentionLeavesGap,
 }
 
 #[cfg(any(test, feature = "canary"))]
