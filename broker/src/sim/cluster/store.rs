@@ -146,8 +146,12 @@ impl Cluster {
                     .find(|own| own.id == topic.id)
                     .map(|own| recoveries(own))
             };
-            // The copy lacks a topic until the last page of its update has arrived.
-            let is_copied = |topic: &Topic| process.admin.copy().topics().any(|(id, _)| id == topic.id);
+            // The copy lacks a topic, or its new epochs, until the last page of its update has arrived.
+            let copy = process.admin.copy();
+            let is_copied = |topic: &Topic| {
+                copy.topics().any(|(id, _)| id == topic.id)
+                    && copy.head.leader_epoch / EPOCH_STEP >= recoveries(topic)
+            };
             topics
                 .iter()
                 .all(|topic| known(topic) == Some(recoveries(topic)) && is_copied(topic))
