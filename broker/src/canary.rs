@@ -411,6 +411,14 @@ pub enum Mutant {
     EqualEpochsProveEqualLogs,
     /// A broker from a backup takes writes without a look at the bucket.
     RestoredLeaderSkipsBucket,
+    /// A follower takes a pushed part of a fetch that it has replaced.
+    ReplacedPartIsAppended,
+    /// A follower takes a pushed part that does not begin at its log end.
+    GapIsAccepted,
+    /// A follower never returns credit.
+    CreditIsKept,
+    /// A follower announces no window, like one of 0.4.0.
+    FetchNeverStaysOpen,
 }
 
 #[cfg(feature = "canary")]

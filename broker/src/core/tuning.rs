@@ -84,6 +84,8 @@ thresholds! {
     Stragglers = 8, at least 0;
     /// The topics that get a changed default of `min.insync.replicas` at a time, so that elections do not queue behind them.
     MinIsrRewrites = 64, at least 1;
+    /// The bytes that a leader may push on one link before the follower returns credit.
+    WindowBytes = 16 << 20, at least 2 << 10;
 }
 
 /// A value for each threshold. Clones count their crossings together.

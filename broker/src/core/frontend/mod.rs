@@ -54,6 +54,7 @@ use crate::protocol::Protocol;
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::RequestError;
 use crate::protocol::kafka::wire::DecodeError;
+use crate::protocol::native::push::Registration;
 use crate::protocol::native::scenario::Kind;
 use crate::protocol::native::{Ack, Api, FetchRequest, FetchedPartition, Frame, Response};
 use crate::protocol::native::{FLAG_RESPONSE, envelope, report};
@@ -82,6 +83,16 @@ pub(crate) struct Context<'a> {
     pub(crate) out: &'a mut Outbox,
 }
 
+impl Context<'_> {
+    /// A leader that a scenario is about to kill sends its followers nothing.
+    #[inline]
+    fn is_cut_off(&self) -> bool {
+        self.metadata
+            .scenarios()
+            .is_some_and(|it| it.has_fired(Kind::KillLeader))
+    }
+}
+
 /// What the shard has to do for its frontend.
 #[derive(Debug)]
 pub(crate) enum Action {
@@ -93,9 +104,10 @@ pub(crate) enum Action {
     FollowerFetch {
         peer: Replica,
         call: u64,
+        registration: Registration,
         request: FetchRequest,
     },
-    FollowerAck(Replica, Vec<Ack>),
+    FollowerAck(Replica, ConnId, Vec<Ack>),
     FollowerGone(Replica),
     /// The result goes to [`Frontend::respond_with_report`].
     Report(NativeCall, PartitionId),
@@ -447,12 +459,14 @@ impl Frontend {
         call: u64,
         partitions: Vec<FetchedPartition<BufSlice>>,
     ) {
-        let is_cut_off = cx
-            .metadata
-            .scenarios()
-            .is_some_and(|it| it.has_fired(Kind::KillLeader));
-        if let Some(call) = self.follower_fetches.remove(call).filter(|_| !is_cut_off) {
+        if let Some(call) = self.follower_fetches.remove(call).filter(|_| !cx.is_cut_off()) {
             self.respond(cx, call, native::response::follower_fetch(partitions));
+        }
+    }
+
+    pub(crate) fn push_to_follower(&mut self, cx: &mut Context<'_>, conn: ConnId, frame: Vec<BufSlice>) {
+        if !cx.is_cut_off() {
+            self.listener.push(cx.now, conn, frame, &mut cx.out.net);
         }
     }
 

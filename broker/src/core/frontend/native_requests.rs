@@ -18,6 +18,7 @@ use crate::core::transaction::TransactionCall;
 use crate::protocol::acl::AclOperation;
 use crate::protocol::error::WireError;
 use crate::protocol::native::json::JsonRequest;
+use crate::protocol::native::push::Registration;
 use crate::protocol::native::traffic::{MAX_ROWS, Traffic, TrafficRequest};
 use crate::protocol::native::{Acks, Frame, Refusal, Request, Response};
 use crate::protocol::native::{Role, report, share, transaction};
@@ -263,13 +264,18 @@ impl Frontend {
             Dispatch::Submit(operation) => self.submit(cx, operation, ReplyTo::Native(call)),
             Dispatch::FollowerFetch(peer, mut request) => {
                 self.limit_fetch(Some(conn), &mut request.max_wait_ms, &mut request.max_bytes);
+                let registration = Registration(call.correlation);
                 let call = self.follower_fetches.insert(call);
-                self.actions
-                    .push_back(Action::FollowerFetch { peer, call, request });
+                self.actions.push_back(Action::FollowerFetch {
+                    peer,
+                    call,
+                    registration,
+                    request,
+                });
             }
             Dispatch::FollowerAck(peer, acks) => {
                 self.listener.skip(cx.now, conn, seq, &mut cx.out.net);
-                self.actions.push_back(Action::FollowerAck(peer, acks));
+                self.actions.push_back(Action::FollowerAck(peer, conn, acks));
             }
         }
         Ok(())

@@ -241,6 +241,12 @@ impl<S> Connection<S> {
         }
     }
 
+    #[inline]
+    pub(super) fn add_unsent(&mut self, now: Now, bytes: usize) {
+        let (before, since) = self.unsent;
+        self.unsent = (before + bytes, if before == 0 { now.mono } else { since });
+    }
+
     /// Takes the responses that wait for no earlier one, and counts them as unsent.
     #[inline]
     pub(super) fn take_ready(&mut self, now: Now) -> Vec<BufSlice> {
@@ -255,8 +261,7 @@ impl<S> Connection<S> {
             else {
                 continue;
             };
-            let (before, since) = self.unsent;
-            self.unsent = (before + bytes, if before == 0 { now.mono } else { since });
+            self.add_unsent(now, bytes);
             if let Some(at) = acknowledged {
                 self.unsent_produces
                     .push_back((self.sent + self.unsent.0 as u64, at));

@@ -5,7 +5,7 @@ use ringfence_engine::io::{ConnId, NetOp};
 use ringfence_engine::types::Now;
 
 use super::Listener;
-use super::connection::Slot;
+use super::connection::{Slot, Stage};
 use crate::core::call::Seq;
 use crate::core::stats::stages::ProduceTimes;
 
@@ -14,6 +14,24 @@ impl<S> Listener<S> {
     pub fn answer(&mut self, now: Now, id: ConnId, seq: Seq, response: Vec<BufSlice>, net: &mut Vec<NetOp>) {
         let bytes = response.iter().map(|piece| piece.len()).sum();
         self.settle(now, id, seq, Some(response), bytes, net);
+    }
+
+    /// Sends a frame that answers no request. It counts like a response, but waits for none.
+    pub(crate) fn push(&mut self, now: Now, id: ConnId, bufs: Vec<BufSlice>, net: &mut Vec<NetOp>) {
+        let Some(conn) = self.conns.get_mut(&id).filter(|it| it.stage == Stage::Open) else {
+            return;
+        };
+        let bytes = bufs.iter().map(|piece| piece.len()).sum();
+        conn.add_unsent(now, bytes);
+        conn.held += bytes;
+        conn.busy += bytes;
+        conn.response_bytes += bytes;
+        self.response_bytes += bytes;
+        if conn.armed > conn.hard_deadline() {
+            self.arm(id);
+        }
+        self.hold(bytes);
+        net.push(NetOp::Send { conn: id, bufs });
     }
 
     /// Completes a request that has no response.

@@ -35,7 +35,7 @@ use crate::settings::TopicSettings;
 pub enum Stage {
     /// The follower may send the next fetch.
     Ready,
-    /// A fetch from this offset is in flight.
+    /// A fetch from this offset is in flight, or an open one has reached it.
     Asking(Offset),
     /// The store is appending the fetched batches, or truncating.
     Busy,

@@ -5,6 +5,9 @@
 //! the oldest pending request gets the partitions that are ready, and no others. Idle partitions therefore cost
 //! nothing, and no partition waits for another's read.
 //!
+//! A response ends a fetch. That of an in-sync follower stays open instead: its parts are pushed, within the session's
+//! [`Window`], so that no record waits for a request. Its last part is sent when the leader needs a new fetch from that follower.
+//!
 //! A fetch counts as follower progress only after the divergence check. If the check needs old epochs, the fetch waits
 //! until the store has read them and is then checked again.
 //!
@@ -13,11 +16,14 @@
 mod parked;
 mod session;
 mod sessions;
+mod shipment;
 mod unclean_copies;
+mod window;
 
 use std::collections::BTreeSet;
 
 use ringfence_engine::error::ReadError;
+use ringfence_engine::io::ConnId;
 use ringfence_engine::store::{ReadBytes, Store};
 use ringfence_engine::types::{Now, PartitionId};
 
@@ -31,7 +37,9 @@ use crate::core::stats::ShardStats;
 use crate::core::table::Table;
 use crate::core::wire::replication::{Capability, FollowerAck};
 use crate::protocol::error::WireError;
+use crate::protocol::native::push::Registration;
 use crate::protocol::native::{Ack, FetchPartition};
+use window::Window;
 
 pub(super) use sessions::{FollowerRead, FollowerSessions};
 
@@ -40,6 +48,7 @@ pub(super) use sessions::{FollowerRead, FollowerSessions};
 pub(super) struct PendingRequest {
     /// The frontend's call id, on this shard.
     pub(super) call: u64,
+    pub(super) registration: Registration,
     /// Monotonic time at which the response is sent even if it is empty.
     pub(super) deadline: u64,
     /// Approximate size limit of the response.
@@ -98,58 +107,91 @@ impl Shard {
         pending.deadline = pending
             .deadline
             .min(now.after_ms(self.limits.replica_lag_ms / FETCHES_PER_LAG));
+        let registration = Some(pending.registration);
         self.follower_sessions.on_request(now, follower_id, pending);
         for requested in requested {
-            self.register_fetch(now, follower_id.session, requested, out);
+            self.register_fetch(now, follower_id.session, requested, registration, out);
         }
     }
 
-    /// Handles a `FetchAck`: the follower's synced offsets, log start reports or capability announcements.
+    /// Handles a `FetchAck`: the follower's progress, credit or announcements.
     pub(super) fn on_acks(
         &mut self,
         now: Now,
         follower_id: FollowerIdentity,
-        acks: Vec<Ack>,
+        conn: ConnId,
+        acks: &[Ack],
         out: &mut Outbox,
     ) {
-        if let Some(capability) = Capability::of(&acks) {
+        if let Some(capability) = Capability::of(acks) {
             return self.follower_sessions.on_announcement(follower_id, capability);
         }
         for ack in acks {
-            let Some(state) = self.partitions.get_mut(&ack.partition) else {
-                continue;
-            };
-            let slot = state.slot();
-            let Some(leader) = state.leader_mut() else {
-                continue;
-            };
-            if leader.awaits_confirmation() {
-                self.follower_sessions.wake(slot);
-            }
-            match FollowerAck::of(&ack) {
-                FollowerAck::LogStart(start) => {
-                    leader.log_starts.reported(follower_id, start);
-                    self.follower_sessions.wake(slot);
-                    self.wake_deletions(now, ack.partition, out);
-                }
-                FollowerAck::RemoteStart(start) => {
-                    leader.log_starts.reported_remote(follower_id, start);
-                    self.wake_deletions(now, ack.partition, out);
-                }
-                FollowerAck::Synced { epoch, end } => {
-                    if leader.acked(now.mono, follower_id, epoch, end) {
-                        self.complete_parked(now, slot, true, out);
-                    }
-                }
+            match FollowerAck::of(ack) {
+                FollowerAck::Window(bytes) => self
+                    .follower_sessions
+                    .on_window(follower_id, Window::new(conn, bytes, &self.limits)),
+                FollowerAck::Credit(bytes) => self.follower_sessions.on_credit(follower_id.session, bytes),
+                report => self.on_partition_ack(now, follower_id, ack.partition, report, out),
             }
         }
     }
 
     #[inline]
-    fn register_fetch(&mut self, now: Now, session: u64, requested: &FetchPartition, out: &mut Outbox) {
-        if let Some(slot) =
-            self.with_followers(now, out, |sessions, cx| sessions.register(cx, session, requested))
-        {
+    fn on_partition_ack(
+        &mut self,
+        now: Now,
+        follower_id: FollowerIdentity,
+        id: PartitionId,
+        ack: FollowerAck,
+        out: &mut Outbox,
+    ) {
+        let Some(state) = self.partitions.get_mut(&id) else {
+            return;
+        };
+        let slot = state.slot();
+        let Some(leader) = state.leader_mut() else { return };
+        if leader.awaits_confirmation() {
+            self.follower_sessions.wake(slot);
+        }
+        let has_advanced = match ack {
+            FollowerAck::Synced { epoch, end } => leader.acked(now.mono, follower_id, epoch, end),
+            FollowerAck::Appended(end) => leader.appended(now.mono, follower_id, end),
+            FollowerAck::LogStart(start) => {
+                leader.log_starts.reported(follower_id, start);
+                self.follower_sessions
+                    .on_starts_reported((follower_id.session, slot));
+                return self.wake_deletions(now, id, out);
+            }
+            FollowerAck::RemoteStart(start) => {
+                leader.log_starts.reported_remote(follower_id, start);
+                return self.wake_deletions(now, id, out);
+            }
+            FollowerAck::Dropped(registration) => {
+                leader.dropped(follower_id);
+                return self
+                    .follower_sessions
+                    .on_dropped((follower_id.session, slot), registration);
+            }
+            FollowerAck::Window(_) | FollowerAck::Credit(_) => false,
+        };
+        if has_advanced {
+            self.complete_parked(now, slot, true, out);
+        }
+    }
+
+    #[inline]
+    fn register_fetch(
+        &mut self,
+        now: Now,
+        session: u64,
+        requested: &FetchPartition,
+        registration: Option<Registration>,
+        out: &mut Outbox,
+    ) {
+        if let Some(slot) = self.with_followers(now, out, |sessions, cx| {
+            sessions.register(cx, session, requested, registration)
+        }) {
             self.complete_parked(now, slot, true, out);
         }
     }
@@ -168,7 +210,8 @@ impl Shard {
             .follower_sessions
             .on_epochs_read(session, token, requested, result)
         {
-            self.register_fetch(now, session, requested, out);
+            // A follower at such an old epoch has to fetch again anyway.
+            self.register_fetch(now, session, requested, None, out);
         }
     }
 
@@ -223,7 +266,7 @@ impl Shard {
         shards.len() as u16
     }
 
-    /// Reads for followers and sends the responses that are due. Called at the end of each loop turn.
+    /// Reads for followers and sends the responses and pushes that are due. Called at the end of each loop turn.
     #[inline]
     pub(super) fn pump_follower_sessions(&mut self, now: Now, out: &mut Outbox) {
         let mut has_work = !self.follower_sessions.is_empty();
@@ -232,7 +275,6 @@ impl Shard {
             if !out.disk.events.is_empty() {
                 self.pump(now, out);
             }
-            has_work = self.follower_sessions.has_woken();
             let mut has_responded = false;
             while let Some((call, parts)) = self.with_followers(now, out, FollowerSessions::next_response) {
                 self.with_frontend(now, out, |frontend, cx| {
@@ -240,6 +282,12 @@ impl Shard {
                 });
                 has_responded = true;
             }
+            while let Some((conn, frame)) = self.with_followers(now, out, FollowerSessions::next_push) {
+                self.with_frontend(now, out, |frontend, cx| {
+                    frontend.push_to_follower(cx, conn, frame)
+                });
+            }
+            has_work = self.follower_sessions.has_woken();
             if has_responded {
                 // A response can unblock the next request on its connection.
                 self.pump(now, out);

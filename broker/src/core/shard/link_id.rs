@@ -19,6 +19,10 @@ impl LinkId {
     /// A copy check waits behind no repair.
     pub(super) const COPY_CHECK_LANE: u16 = 0x7ffc;
 
+    pub(super) fn replicates(self) -> bool {
+        self.lane < LinkId::COPY_CHECK_LANE
+    }
+
     /// The link on which the shard `own` pings `node`, which has `shards` shards.
     pub(super) fn for_ping(own: ShardId, node: u32, shards: u16) -> LinkId {
         LinkId {

@@ -435,17 +435,23 @@ impl Shard {
         match action {
             Action::Work(work) => self.begin_work(now, work, out),
             Action::CompleteNow(call) => self.complete_fetch_now(now, call, out),
-            Action::FollowerFetch { peer, call, request } => {
+            Action::FollowerFetch {
+                peer,
+                call,
+                registration,
+                request,
+            } => {
                 let pending = PendingRequest {
                     call,
+                    registration,
                     deadline: now.after_ms(request.max_wait_ms.into()),
                     max_bytes: request.max_bytes as usize,
                 };
                 self.on_follower_fetch(now, peer, pending, &request.partitions, out);
             }
-            Action::FollowerAck(peer, acks) => {
+            Action::FollowerAck(peer, conn, acks) => {
                 self.follower_sessions.heard(now, peer);
-                self.on_acks(now, peer, acks, out);
+                self.on_acks(now, peer, conn, &acks, out);
             }
             Action::FollowerGone(peer) => self.follower_sessions.close(peer.session),
             Action::Report(call, partition) => {

@@ -14,6 +14,9 @@
 //! | An empty `FetchAck` after `Hello` | The follower reports log starts. Without it, a log start counts as applied at the next fetch |
 //! | A `FetchAck` entry with epoch 2^31-1 | The follower's durable log start |
 //! | The same with epoch 2^31-2 | The start of its remote span. For topic id `accepts-epochs..`, that it takes spans |
+//! | The same with epoch 2^31-3 or 2^31-4, for topic id `accepts-epochs..` | The link's window in bytes, or returned credit |
+//! | The same with epoch 2^31-5 or 2^31-6 | The log end of an open fetch, or the registration whose part the follower has dropped |
+//! | A `Fetch` response with correlation 0 | A push, as `protocol/native/push.rs` encodes it |
 //! | A fetched partition with epoch 2^31-2 | A remote span, as `SpanUpdate` in `replication.rs` encodes it |
 //! | Several `ends` of a partition in `Session` | Log start (no epoch), accepted epoch (as an offset, no epoch), the ends of earlier epochs, and last the log end |
 //! | `ends` with the topic id `broker-defaults.` | The broker's topic defaults and limits |

@@ -5,6 +5,7 @@ use ringfence_engine::tiering::RemoteSpan;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 
 use crate::protocol::error::WireError;
+use crate::protocol::native::push::Registration;
 use crate::protocol::native::{Ack, ApiVersions, FetchPartition, FetchedPartition};
 
 /// Out of range in any log.
@@ -13,6 +14,11 @@ const PROBE_OFFSET: Offset = Offset(i64::MAX as u64);
 const REPORT_EPOCH: LeaderEpoch = LeaderEpoch(i32::MAX as u32);
 /// The same, for what concerns the bucket.
 const SPAN_EPOCH: LeaderEpoch = LeaderEpoch(i32::MAX as u32 - 1);
+/// The same, for open fetches.
+const WINDOW_EPOCH: LeaderEpoch = LeaderEpoch(i32::MAX as u32 - 2);
+const CREDIT_EPOCH: LeaderEpoch = LeaderEpoch(i32::MAX as u32 - 3);
+const APPENDED_EPOCH: LeaderEpoch = LeaderEpoch(i32::MAX as u32 - 4);
+const DROPPED_EPOCH: LeaderEpoch = LeaderEpoch(i32::MAX as u32 - 5);
 const SPAN_ANNOUNCEMENT: Ack = Ack {
     epoch: SPAN_EPOCH,
     ..ANNOUNCEMENT
@@ -81,7 +87,7 @@ impl FetchPosition {
     }
 }
 
-/// What a follower says about one partition between its fetches.
+/// What a follower says between its fetches. All but the last two are about one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FollowerAck {
     Synced {
@@ -91,6 +97,14 @@ pub(crate) enum FollowerAck {
     LogStart(Offset),
     /// Of a tiered log, with its records in the bucket.
     RemoteStart(Offset),
+    /// The log end of an open fetch, synced or not.
+    Appended(Offset),
+    /// It has discarded a part of this fetch, and will take no further one.
+    Dropped(Registration),
+    /// It takes pushes of up to so many bytes on this connection.
+    Window(usize),
+    /// It has applied or discarded so many pushed bytes.
+    Credit(usize),
 }
 
 impl FollowerAck {
@@ -99,6 +113,10 @@ impl FollowerAck {
         match ack.epoch {
             REPORT_EPOCH => FollowerAck::LogStart(ack.durable_end),
             SPAN_EPOCH => FollowerAck::RemoteStart(ack.durable_end),
+            APPENDED_EPOCH => FollowerAck::Appended(ack.durable_end),
+            DROPPED_EPOCH => FollowerAck::Dropped(Registration(ack.durable_end.0)),
+            WINDOW_EPOCH => FollowerAck::Window(ack.durable_end.0 as usize),
+            CREDIT_EPOCH => FollowerAck::Credit(ack.durable_end.0 as usize),
             epoch => FollowerAck::Synced {
                 epoch,
                 end: ack.durable_end,
@@ -107,11 +125,20 @@ impl FollowerAck {
     }
 
     #[inline]
+    pub(crate) fn encode_for_link(self) -> Ack {
+        self.encode(ANNOUNCEMENT.partition)
+    }
+
+    #[inline]
     pub(crate) fn encode(self, partition: PartitionId) -> Ack {
         let (epoch, durable_end) = match self {
             FollowerAck::Synced { epoch, end } => (epoch, end),
             FollowerAck::LogStart(start) => (REPORT_EPOCH, start),
             FollowerAck::RemoteStart(start) => (SPAN_EPOCH, start),
+            FollowerAck::Appended(end) => (APPENDED_EPOCH, end),
+            FollowerAck::Dropped(registration) => (DROPPED_EPOCH, Offset(registration.0)),
+            FollowerAck::Window(bytes) => (WINDOW_EPOCH, Offset(bytes as u64)),
+            FollowerAck::Credit(bytes) => (CREDIT_EPOCH, Offset(bytes as u64)),
         };
         Ack {
             partition,

@@ -114,7 +114,7 @@ impl<B> FetchedPartition<B> {
 }
 
 layout! {
-    struct FetchedHead {
+    pub(super) struct FetchedHead {
         partition: PartitionId,
         error: Option<WireError>,
         epoch: Option<LeaderEpoch>,
@@ -123,7 +123,7 @@ layout! {
         log_end: Option<Offset>,
         diverging_epoch: Option<LeaderEpoch>,
         diverging_end: Option<Offset>,
-        len: u32,
+        pub(super) len: u32,
     }
 
     /// Reports what a follower has synced since its last fetch. It has no response.
@@ -147,9 +147,10 @@ layout! {
     }
 }
 
-impl<B: Records> FetchResponse<B> {
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
-        let head = |read: &FetchedPartition<B>| FetchedHead {
+impl FetchedHead {
+    #[inline]
+    pub(super) fn of<B: Records>(read: &FetchedPartition<B>) -> FetchedHead {
+        FetchedHead {
             partition: read.partition,
             error: read.error,
             epoch: read.epoch,
@@ -159,9 +160,35 @@ impl<B: Records> FetchResponse<B> {
             diverging_epoch: read.diverging_epoch,
             diverging_end: read.diverging_end,
             len: record_len(read.records.iter().map(|piece| piece.len()).sum()),
-        };
+        }
+    }
+
+    /// `take` returns so many bytes of the frame's tail.
+    #[inline]
+    pub(super) fn with_records<B>(&self, take: impl FnOnce(u32) -> B) -> FetchedPartition<B> {
+        FetchedPartition {
+            partition: self.partition,
+            error: self.error,
+            epoch: self.epoch,
+            high_watermark: self.high_watermark,
+            log_start: self.log_start,
+            log_end: self.log_end,
+            diverging_epoch: self.diverging_epoch,
+            diverging_end: self.diverging_end,
+            records: match self.len {
+                0 => Vec::new(),
+                len => vec![take(len)],
+            },
+        }
+    }
+}
+
+impl<B: Records> FetchResponse<B> {
+    pub(super) fn put(&self, out: &mut Vec<u8>) {
         put_count::<FetchedHead>(self.partitions.len(), out);
-        self.partitions.iter().for_each(|read| head(read).put(out));
+        self.partitions
+            .iter()
+            .for_each(|read| FetchedHead::of(read).put(out));
         self.leaders.put(out);
     }
 
@@ -170,20 +197,7 @@ impl<B: Records> FetchResponse<B> {
         let mut splitter = TailSplitter::new(tail, heads.iter().map(|head| head.len))?;
         let partitions = heads
             .iter()
-            .map(|head| FetchedPartition {
-                partition: head.partition,
-                error: head.error,
-                epoch: head.epoch,
-                high_watermark: head.high_watermark,
-                log_start: head.log_start,
-                log_end: head.log_end,
-                diverging_epoch: head.diverging_epoch,
-                diverging_end: head.diverging_end,
-                records: match head.len {
-                    0 => Vec::new(),
-                    len => vec![splitter.next(len)],
-                },
-            })
+            .map(|head| head.with_records(|len| splitter.next(len)))
             .collect();
         let leaders = Wire::take(input)?;
         Ok(FetchResponse { partitions, leaders })

@@ -20,6 +20,7 @@ pub(crate) mod json;
 mod metadata;
 mod offsets;
 mod produce;
+pub(crate) mod push;
 pub(crate) mod report;
 mod request;
 mod response;

@@ -19,7 +19,7 @@ pub(super) struct Progress {
     pub(super) follower_id: FollowerIdentity,
     /// The follower's log is known to match the leader's up to this offset.
     pub(super) matched: Offset,
-    /// The fetch offset and the synced offset, both as reported by the follower.
+    /// The log end and the synced offset, both as reported by the follower.
     position: Offset,
     durable: Offset,
     /// Monotonic time of the follower's last fetch or acknowledgement.
@@ -233,8 +233,36 @@ impl Leader {
             return false;
         };
         progress.acked_at = now;
+        // An open fetch reports no other position.
+        progress.position = progress.position.max(durable.min(progress.matched));
         progress.durable = progress.durable.max(durable);
         self.update_caught_up(now, follower_id.node)
+    }
+
+    /// Records the log end of a follower's open fetch. Returns whether the high watermark advanced.
+    pub(crate) fn appended(&mut self, now: u64, follower_id: FollowerIdentity, end: Offset) -> bool {
+        let Some(progress) = self.session(follower_id) else {
+            return false;
+        };
+        progress.position = progress.position.max(end.min(progress.matched));
+        self.update_caught_up(now, follower_id.node)
+    }
+
+    /// Records that a follower has discarded a part, and the high watermark with it.
+    pub(crate) fn dropped(&mut self, follower_id: FollowerIdentity) {
+        if let Some(progress) = self.session(follower_id) {
+            progress.sent_high_watermark = Offset(0);
+        }
+    }
+
+    /// Whether a follower's fetch may stay open: commits wait for it, and another fetch would show nothing that its
+    /// acknowledgements do not.
+    #[inline]
+    pub(crate) fn may_stream(&self, follower_id: FollowerIdentity) -> bool {
+        let progress = self.followers.get(&follower_id.node);
+        progress.is_some_and(|it| it.follower_id == follower_id && it.acceptance != Acceptance::Missing)
+            && self.waits_for(follower_id.node)
+            && (!self.has_voters() || (self.has_confirmed(follower_id.node) && !self.awaits_confirmation()))
     }
 
     /// Counts session activity as progress for followers at the log end, because they send nothing about an idle
@@ -325,7 +353,7 @@ impl Leader {
         self.advance()
     }
 
-    /// The lowest fetch offset among the followers whose session `is_live`.
+    /// The lowest log end among the followers whose session `is_live`.
     pub(crate) fn slowest_fetch(&self, is_live: impl Fn(FollowerIdentity) -> bool) -> Option<Offset> {
         let live = self
             .followers

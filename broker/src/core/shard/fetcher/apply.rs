@@ -260,6 +260,7 @@ impl Fetcher {
         );
         if let Some(state) = cx.partitions.get_mut(&id) {
             state.invalidate_reports();
+            self.links.end_open_fetch(state);
             state
                 .follower_mut()
                 .into_iter()
@@ -277,6 +278,7 @@ impl Fetcher {
         };
         if step != Step::Take {
             state.invalidate_reports();
+            self.links.end_open_fetch(state);
         }
         let Some(follower) = state.follower_mut() else {
             return;
@@ -508,6 +510,7 @@ impl Fetcher {
             let slot = state.slot();
             self.on_copied(cx, slot, result);
             self.fetch_when_idle(cx, slot);
+            self.apply_held(cx, slot);
         }
     }
 
@@ -569,14 +572,16 @@ impl Fetcher {
             follower.on_truncated(view.log_end);
         }
         let is_busy = state.follower().is_some_and(|it| it.stage() == Stage::Busy);
-        if is_busy && state.pending == 0 && !state.failed {
+        let slot = state.slot();
+        if is_busy && state.pending == 0 && !state.failed && state.attachment.open.is_none() {
             self.resume(cx, &id);
         } else {
-            self.fetch_when_idle(cx, &id);
+            self.fetch_when_idle(cx, slot);
+            self.apply_held(cx, slot);
         }
     }
 
-    /// Fetches again once the store has completed all operations on the partition, with a backoff if one failed.
+    /// Awaits the next part or fetches again once the store has completed all operations on the partition, with a backoff if one failed.
     pub(in crate::core::shard) fn fetch_when_idle(&mut self, cx: &mut Context<'_>, key: impl Key + Copy) {
         let Some(state) = cx.partitions.get_mut(key).filter(|state| state.pending == 0) else {
             return;
@@ -591,7 +596,10 @@ impl Fetcher {
                 .back_off(state, cx.now.after_ms(STORE_ERROR_BACKOFF_MS));
         } else {
             follower.enter(Stage::Ready);
-            self.queue_fetch(cx, key);
+            let slot = state.slot();
+            if !self.await_next_part(cx, slot) {
+                self.queue_fetch(cx, slot);
+            }
         }
     }
 }

@@ -6,6 +6,7 @@ use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::{ConnId, NetOp, Socket};
 use ringfence_engine::types::Now;
 
+use super::feedback::Feedback;
 use super::{FETCH_BYTES, LinkId};
 use crate::canary::Mutant;
 use crate::core::command::ShardEvent;
@@ -16,12 +17,12 @@ use crate::core::metadata_cache::NodeInfo;
 use crate::core::shard::partitions::Slot;
 use crate::core::shard::peer_reads::{PeerRead, PeerReads};
 use crate::core::tuning::{Threshold, Tuning};
-use crate::core::wire::replication::{BATCHED_READS, Capability, MAX_BATCHED_READS};
+use crate::core::wire::replication::{BATCHED_READS, Capability, FollowerAck, MAX_BATCHED_READS};
 use crate::protocol::Protocol;
+use crate::protocol::native::push::Registration;
 use crate::protocol::native::{
     self, Ack, Api, FetchAck, FetchRequest, Frame, HelloRequest, NodeId, Request, Response,
 };
-use crate::settings::tier;
 
 /// Maximum fetches in flight per link.
 pub(super) const MAX_IN_FLIGHT: usize = 3;
@@ -80,13 +81,14 @@ pub(super) struct Link {
     pub(super) assembler: Assembler,
     correlation: u64,
     in_flight: VecDeque<InFlightRequest>,
-    /// No request times out before this, because they all wait behind a long response.
+    /// No request times out before this, because they all wait behind a long response or pushes.
     transfer_until: u64,
     /// Maximum partitions per request. The leader's `socket.request.max.bytes` may be smaller than this node's.
     pub(super) max_partitions: usize,
     /// Partitions that are ready to be fetched, and those with a synced offset to acknowledge.
     pub(super) ready: VecDeque<Slot>,
     pub(super) unacked: VecDeque<Slot>,
+    pub(super) feedback: Feedback,
     /// Ready partitions that wait for others to share their fetch, and until when.
     pub(super) deferred: Vec<Slot>,
     deferred_until: u64,
@@ -111,6 +113,7 @@ impl Link {
             max_partitions: 1,
             ready: VecDeque::new(),
             unacked: VecDeque::new(),
+            feedback: Feedback::default(),
             deferred: Vec::new(),
             deferred_until: 0,
             attached: 0,
@@ -203,6 +206,11 @@ impl Link {
             .min(now.after_ms(WAIT_MS + REQUEST_TIMEOUT_MS));
     }
 
+    #[inline]
+    pub(super) fn on_push(&mut self, now: Now) {
+        self.transfer_until = now.after_ms(WAIT_MS + REQUEST_TIMEOUT_MS);
+    }
+
     pub(super) fn is_dialing(&self) -> bool {
         self.state == LinkState::Dialing
     }
@@ -223,7 +231,8 @@ impl Link {
     }
 
     /// Sends Hello on the newly adopted connection.
-    pub(super) fn greet(&mut self, now: Now, conn: ConnId, me: &NodeInfo, out: &mut Outbox) {
+    pub(super) fn greet(&mut self, now: Now, conn: ConnId, me: &NodeInfo, window: usize, out: &mut Outbox) {
+        self.feedback = Feedback::default();
         self.state = LinkState::Greeting(conn);
         let hello = Request::Hello(HelloRequest {
             role: native::Role::Broker,
@@ -240,11 +249,10 @@ impl Link {
                 (!Mutant::FollowersSkipEmptyEpochs.is_on())
                     .then(|| self.ack_frame(me, Capability::AcceptsEpochs.encode())),
             );
-            bufs.extend(
-                me.settings
-                    .contains_key(tier::URL)
-                    .then(|| self.ack_frame(me, Capability::KeepsSpans.encode())),
-            );
+            bufs.push(self.ack_frame(me, Capability::KeepsSpans.encode()));
+        }
+        if self.id.replicates() && !Mutant::FetchNeverStaysOpen.is_on() {
+            bufs.push(self.ack_frame(me, vec![FollowerAck::Window(window).encode_for_link()]));
         }
         out.net.push(NetOp::Send { conn, bufs });
     }
@@ -267,6 +275,10 @@ impl Link {
     pub(super) fn wants_fetch(&self) -> bool {
         let may_fetch = !self.ready.is_empty() && self.in_flight.len() < MAX_IN_FLIGHT;
         may_fetch || (self.registered > 0 && self.in_flight.is_empty())
+    }
+
+    pub(super) fn next_registration(&self) -> Registration {
+        Registration(self.correlation + 1)
     }
 
     fn encode(&mut self, request: &Request<BufSlice>) -> BufSlice {
@@ -293,13 +305,16 @@ impl Link {
         )
     }
 
-    fn is_open(&self) -> bool {
-        matches!(self.state, LinkState::Open(_))
+    pub(super) fn conn(&self) -> Option<ConnId> {
+        match self.state {
+            LinkState::Open(conn) => Some(conn),
+            _ => None,
+        }
     }
 
     /// Queues or cancels a ping. Only one is in flight.
     pub(super) fn want_ping(&mut self, is_wanted: bool) {
-        self.wants_ping = is_wanted && (self.in_flight.is_empty() || !self.is_open());
+        self.wants_ping = is_wanted && (self.in_flight.is_empty() || self.conn().is_none());
     }
 
     /// A ping is a fetch of nothing that does not wait, which every release responds to.
@@ -364,9 +379,8 @@ impl Link {
     /// Decodes the response to the oldest request in flight and returns its partitions. `None` closes the connection.
     pub(super) fn on_frame(
         &mut self,
-        bytes: BufSlice,
+        frame: &Frame<BufSlice>,
     ) -> Option<(Call, Vec<native::FetchedPartition<BufSlice>>)> {
-        let frame = Frame::open(bytes, MAX_RESPONSE_BYTES).ok()?;
         self.in_flight
             .front()
             .filter(|it| it.correlation == frame.header.correlation)?;
@@ -375,7 +389,7 @@ impl Link {
         } else {
             Api::Fetch
         };
-        let partitions = match Response::decode(api, &frame) {
+        let partitions = match Response::decode(api, frame) {
             Ok(Response::Fetch(fetched)) => fetched.partitions,
             Ok(Response::Hello(hello)) => {
                 let is_expected = hello.node == NodeId(self.id.node) && hello.shard == self.id.shard;

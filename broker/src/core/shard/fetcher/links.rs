@@ -1,12 +1,13 @@
 //! The links of a shard, and each followed partition's place on its link.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use ringfence_engine::io::{ConnId, NetOp, Socket};
-use ringfence_engine::types::{Now, ShardId};
+use ringfence_engine::types::{Now, Offset, ShardId};
 
 use super::LinkId;
 use super::link::Link;
+use super::open_fetch::OpenFetch;
 use super::probe::Probing;
 use crate::core::event::Outbox;
 use crate::core::metadata_cache::{MetadataCache, NodeInfo};
@@ -16,6 +17,7 @@ use crate::core::shard::partitions::{Partitions, Slot};
 use crate::core::shard::peer_reads::{PeerReads, Purpose};
 use crate::core::table::Map;
 use crate::protocol::native::Ack;
+use crate::protocol::native::push::{PartHeader, PushedPart, Registration};
 
 /// The position of a link. Links are never removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,7 +29,9 @@ pub(super) struct LinkNo(usize);
 pub(in crate::core::shard) struct Attachment {
     link: Option<LinkNo>,
     is_ready: bool,
-    is_registered: bool,
+    /// Of the fetch that the leader has, or is about to get.
+    registration: Option<Registration>,
+    pub(super) open: Option<OpenFetch>,
     is_unacked: bool,
     pub(super) probing: Probing,
 }
@@ -36,6 +40,21 @@ impl Attachment {
     /// Whether the partition is replicated on an open connection.
     pub(in crate::core::shard) fn is_fetching(&self) -> bool {
         self.probing.has_passed()
+    }
+
+    /// Whether a part that was pushed on this link is of the current fetch.
+    #[inline]
+    pub(super) fn awaits(&self, no: LinkNo, part: &PartHeader) -> bool {
+        self.link == Some(no) && self.registration.is_some_and(|it| part.belongs_to(it))
+    }
+
+    #[inline]
+    pub(super) fn is_continued_by(&self, part: &PartHeader, log_end: Offset) -> bool {
+        self.registration.is_some_and(|it| part.continues(it, log_end))
+    }
+
+    pub(super) fn next_held(&mut self) -> Option<(LinkNo, PushedPart)> {
+        self.link.zip(self.open.as_mut()?.next_held())
     }
 }
 
@@ -48,6 +67,8 @@ pub(in crate::core::shard) struct Links {
     lanes: u16,
     /// Partitions in backoff, as (monotonic retry time, slot).
     in_backoff: BTreeSet<(u64, Slot)>,
+    /// When the held parts of a partition may be overdue, in that order.
+    holding: VecDeque<(u64, Slot)>,
 }
 
 impl Links {
@@ -58,6 +79,7 @@ impl Links {
             conns: Map::default(),
             lanes,
             in_backoff: BTreeSet::new(),
+            holding: VecDeque::new(),
         }
     }
 
@@ -117,10 +139,11 @@ impl Links {
     /// Removes the partition's fetch and acknowledgement from its link.
     pub(super) fn detach(&mut self, state: &mut Partition, reads: &mut PeerReads) {
         self.reset_probing(state, reads);
+        self.end_open_fetch(state);
         let attachment = std::mem::take(&mut state.attachment);
         let Some(no) = attachment.link else { return };
         let link = self.get(no);
-        link.registered -= usize::from(attachment.is_registered);
+        link.registered -= usize::from(attachment.registration.is_some());
         link.attached -= 1;
         if link.attached == 0 {
             link.ready.clear();
@@ -172,7 +195,7 @@ impl Links {
     ) -> Vec<Ack> {
         let link = self.get(no);
         let count = link.unacked.len().min(link.max_partitions);
-        let mut acks = Vec::with_capacity(count);
+        let mut acks = Vec::with_capacity(count + 1);
         for slot in link.unacked.drain(..count) {
             if let Some(state) = partitions.get_mut(slot)
                 && state.attachment.link == Some(no)
@@ -182,26 +205,86 @@ impl Links {
                 acks.push(ack);
             }
         }
+        acks.extend(link.feedback.take_credit());
         acks
     }
 
-    /// Notes that the partition's fetch is sent.
+    /// Notes that the partition's fetch is in its link's next request.
     #[inline]
     pub(super) fn register(&mut self, state: &mut Partition) {
-        if let Some(no) = state.attachment.link
-            && !std::mem::replace(&mut state.attachment.is_registered, true)
-        {
-            self.get(no).registered += 1;
+        debug_assert!(
+            state.attachment.open.is_none(),
+            "a partition with an open fetch sends no other"
+        );
+        if let Some(no) = state.attachment.link {
+            let link = self.get(no);
+            link.registered += usize::from(
+                state
+                    .attachment
+                    .registration
+                    .replace(link.next_registration())
+                    .is_none(),
+            );
         }
     }
 
-    /// Returns whether the partition was registered on this link.
+    /// Forgets the partition's fetch, and returns whether it had one on this link.
     #[inline]
     pub(super) fn unregister(&mut self, no: LinkNo, state: &mut Partition) -> bool {
-        let was_registered =
-            state.attachment.link == Some(no) && std::mem::take(&mut state.attachment.is_registered);
-        self.get(no).registered -= usize::from(was_registered);
-        was_registered
+        let attachment = &mut state.attachment;
+        if attachment.link != Some(no) || attachment.registration.take().is_none() {
+            return false;
+        }
+        let link = self.get(no);
+        link.registered -= 1;
+        if let Some(open) = attachment.open.take() {
+            open.into_held()
+                .iter()
+                .for_each(|part| link.feedback.on_dropped(part));
+        }
+        true
+    }
+
+    /// The leader learns of it from the next fetch, or when a part is dropped.
+    pub(super) fn end_open_fetch(&mut self, state: &mut Partition) {
+        if let (Some(no), Some(_)) = (state.attachment.link, &state.attachment.open) {
+            self.unregister(no, state);
+        }
+    }
+
+    pub(super) fn connected(&mut self, state: &Partition) -> Option<(&mut Link, ConnId)> {
+        let link = self.get(state.attachment.link?);
+        let conn = link.conn()?;
+        Some((link, conn))
+    }
+
+    /// Limits the wait of the partition's held parts.
+    pub(super) fn watch_held(&mut self, now: Now, state: &mut Partition) {
+        if let Some(until) = state
+            .attachment
+            .open
+            .as_mut()
+            .and_then(|it| it.begin_waiting(now))
+        {
+            self.holding.push_back((until, state.slot()));
+        }
+    }
+
+    /// Ends the open fetches of logs that stay busy. They fetch again when they are idle.
+    #[inline]
+    pub(super) fn drop_overdue(&mut self, now: Now, partitions: &mut Partitions) {
+        while let Some((_, slot)) = self.holding.front().copied().filter(|(at, _)| *at <= now.mono) {
+            self.holding.pop_front();
+            if let Some(state) = partitions.get_mut(slot)
+                && state
+                    .attachment
+                    .open
+                    .as_ref()
+                    .is_some_and(|it| it.is_overdue(now))
+            {
+                self.end_open_fetch(state);
+            }
+        }
     }
 
     /// Handles the end of a link's connection. Returns whether the partition was registered on it.
@@ -228,6 +311,7 @@ impl Links {
 
     /// Delays the partition's next fetch.
     pub(super) fn back_off(&mut self, state: &mut Partition, until: u64) {
+        self.end_open_fetch(state);
         if let Some(follower) = state.follower_mut() {
             follower.enter(Stage::Resting(until));
             self.in_backoff.insert((until, state.slot()));
@@ -270,6 +354,7 @@ impl Links {
         conn: ConnId,
         id: LinkId,
         me: &NodeInfo,
+        window: usize,
         out: &mut Outbox,
     ) {
         match self
@@ -280,7 +365,7 @@ impl Links {
         {
             Some(no) => {
                 self.conns.insert(conn, no);
-                self.get(no).greet(now, conn, me, out);
+                self.get(no).greet(now, conn, me, window, out);
             }
             None => out.net.push(NetOp::Close { conn, abort: true }),
         }
@@ -301,9 +386,10 @@ impl Links {
         self.conns.remove(&conn)
     }
 
-    /// Monotonic time of the next reconnect, request timeout or end of a backoff.
+    /// Monotonic time of the next reconnect, request timeout, or end of a backoff or hold.
     pub(in crate::core::shard) fn next_wake(&self) -> Option<u64> {
         let links = self.links.iter().filter_map(Link::next_wake);
-        links.chain(self.in_backoff.first().map(|(at, _)| *at)).min()
+        let waits = self.in_backoff.first().into_iter().chain(self.holding.front());
+        links.chain(waits.map(|(at, _)| *at)).min()
     }
 }

@@ -7,6 +7,8 @@
 //! and one fetch is always kept in flight so that the leader can respond. Synced offsets are acknowledged between
 //! fetches. [Other reads](super::peer_reads) use separate links, so that they delay no partition.
 //!
+//! The leader keeps the fetch of an in-sync replica open, and [`pushes`] its records.
+//!
 //! Invariant: a partition is fetched only after the store has completed all its earlier operations. The leader's
 //! divergence check therefore covers the whole log, and with it everything that the follower acknowledges later.
 
@@ -14,11 +16,13 @@ use std::collections::VecDeque;
 
 mod apply;
 pub(super) mod diverged_tails;
+mod feedback;
 mod fork_check;
 mod link;
-
 mod links;
+mod open_fetch;
 mod probe;
+mod pushes;
 mod tiered;
 
 use ringfence_engine::compaction::Horizon;
@@ -48,8 +52,10 @@ use crate::core::stats::ShardStats;
 use crate::core::table::Table;
 use crate::core::tier::Tier;
 use crate::core::tuning::Threshold;
-use crate::core::wire::replication::{FetchPosition, FollowerAck, SpanUpdate};
-use crate::protocol::native::{Ack, FetchPartition, FetchRequest, FetchedPartition, Isolation, NodeId};
+use crate::core::wire::replication::{FetchPosition, FollowerAck};
+use crate::protocol::native::{
+    Ack, FetchPartition, FetchRequest, FetchedPartition, Frame, Isolation, NodeId, push,
+};
 use crate::protocol::timeline::TruncationCause;
 use crate::settings::Limits;
 use diverged_tails::DivergedTails;
@@ -198,8 +204,13 @@ impl Fetcher {
         match event {
             NetEvent::Adopted { conn, tag } => {
                 if let Some(id) = LinkId::of_tag(tag) {
+                    let window = cx
+                        .metadata
+                        .tuning()
+                        .limit(Threshold::WindowBytes)
+                        .min(cx.limits.max_shard_bytes / 4);
                     self.links
-                        .on_adopted(cx.now, conn, id, cx.metadata.node(), cx.out);
+                        .on_adopted(cx.now, conn, id, cx.metadata.node(), window, cx.out);
                 }
             }
             NetEvent::Received { conn, data: [] } => cx.out.net.push(NetOp::Close { conn, abort: true }),
@@ -345,6 +356,7 @@ impl Fetcher {
         while let Some((at, slot)) = self.links.next_rested(cx.now) {
             self.end_backoff(cx, at, slot);
         }
+        self.links.drop_overdue(cx.now, cx.partitions);
         if cx.reads.has_queued() {
             self.links.open_for_reads(cx.reads);
         }
@@ -384,6 +396,10 @@ impl Fetcher {
     /// Sends all that is due on a link in one write.
     fn send_requests(&mut self, cx: &mut Context<'_>, no: LinkNo, conn: ConnId) {
         let mut bufs = Vec::new();
+        let link = self.links.get(no);
+        while let Some(reports) = link.feedback.take_reports(link.max_partitions) {
+            bufs.push(link.ack_frame(cx.metadata.node(), reports));
+        }
         while self.links.get(no).wants_fetch() {
             let (request, starts) = self.next_fetch(cx, no, conn);
             bufs.push(self.links.get(no).fetch_frame(cx.now, request));
@@ -405,6 +421,11 @@ impl Fetcher {
             }
         }
         let link = self.links.get(no);
+        if (!bufs.is_empty() || link.feedback.is_credit_urgent())
+            && let Some(credit) = link.feedback.take_credit()
+        {
+            bufs.push(link.ack_frame(cx.metadata.node(), vec![credit]));
+        }
         bufs.extend(link.ping_frame(cx.now, cx.metadata.node()));
         while link.has_queued_reads
             && !(cx.reads.may_linger(cx.now, link.id)
@@ -438,10 +459,7 @@ impl Fetcher {
                 && let Some(state) = cx.partitions.get_mut(slot)
             {
                 self.links.register(state);
-                let start = state
-                    .log()
-                    .and_then(|log| cx.store.durable_log_start_at(log))
-                    .map(|it| it.max(state.tier.deferred_start));
+                let start = tiered::reported_start(cx.store, state);
                 if let Some(start) = start.filter(|start| state.last_report.update(conn, *start)) {
                     starts.push(FollowerAck::LogStart(start).encode(part.partition));
                 }
@@ -580,12 +598,19 @@ impl Fetcher {
         }
     }
 
-    /// Handles a response. Returns whether to keep the connection.
+    /// Handles a response or a push. Returns whether to keep the connection.
     fn on_link_frame(&mut self, cx: &mut Context<'_>, no: LinkNo, bytes: BufSlice) -> bool {
         let link = self.links.get(no);
         let node = link.id.node;
+        let Ok(frame) = Frame::open(bytes, MAX_RESPONSE_BYTES) else {
+            return false;
+        };
+        if push::is_push(&frame.header) {
+            link.on_push(cx.now);
+            return push::decode(&frame, |part| self.on_pushed(cx, no, part)).is_ok();
+        }
         link.on_response_ended(cx.now);
-        match link.on_frame(bytes) {
+        match link.on_frame(&frame) {
             None => return false,
             Some((Call::Hello, _)) => {}
             Some((Call::Ping, _)) => cx.latency_probe.pings.on_pong(cx.now.mono, node),
@@ -595,15 +620,12 @@ impl Fetcher {
                 .for_each(|(read, part)| self.on_peer_read(cx, read, part)),
             Some((Call::Fetch, parts)) => {
                 for part in &parts {
+                    if tiered::take_span(cx, node, part) {
+                        continue;
+                    }
                     let Some(state) = cx.partitions.get_mut(&part.partition) else {
                         continue;
                     };
-                    if let Some(SpanUpdate(span)) = SpanUpdate::of(part) {
-                        if state.follower().is_some_and(|it| it.leader() == Some(node)) {
-                            state.tier.leader_span = Some(span);
-                        }
-                        continue;
-                    }
                     let slot = state.slot();
                     match self.links.unregister(no, state) {
                         true => self.on_fetched(cx, slot, node, part),

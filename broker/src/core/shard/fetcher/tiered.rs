@@ -1,6 +1,7 @@
 //! How a follower of a tiered partition adopts its leader's two starts: that of the whole log at once, and the local one only as far as
 //! its own broker has seen the records in the bucket.
 
+use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::store::Store;
 use ringfence_engine::tiering::RemoteSpan;
 use ringfence_engine::types::{Offset, PartitionId};
@@ -8,6 +9,22 @@ use ringfence_engine::types::{Offset, PartitionId};
 use super::Context;
 use crate::canary::Mutant;
 use crate::core::shard::partition::Partition;
+use crate::core::wire::replication::SpanUpdate;
+use crate::protocol::native::FetchedPartition;
+
+/// Keeps a span from node `from` for the part that follows it. Returns false if `part` is no span.
+#[inline]
+pub(super) fn take_span(cx: &mut Context<'_>, from: u32, part: &FetchedPartition<BufSlice>) -> bool {
+    let Some(SpanUpdate(span)) = SpanUpdate::of(part) else {
+        return false;
+    };
+    if let Some(state) = cx.partitions.get_mut(&part.partition)
+        && state.follower().is_some_and(|it| it.leader() == Some(from))
+    {
+        state.tier.leader_span = Some(span);
+    }
+    true
+}
 
 /// Records the span that the leader has sent. A log that restarts takes its start too, because an unclean election reuses offsets.
 ///
@@ -41,7 +58,7 @@ pub(super) fn adopt_span(cx: &mut Context<'_>, id: PartitionId, restarts: bool) 
     }
     state.tier.leader_span = None;
     if span.start > own.start && !restarts {
-        // The next fetch reports the start, so it waits until that is durable.
+        // The report of the start must wait until that is durable.
         let token = cx.begin_log_change(id);
         cx.store
             .set_log_start(cx.now, token, id, view.log_start, &mut cx.out.disk);
@@ -82,6 +99,16 @@ pub(super) fn may_restart(cx: &mut Context<'_>, id: PartitionId) -> bool {
     end <= view.log_start.max(span.start)
         || cx.tier.follow(cx.now, id, span.generation, end) == end
         || cx.tier.has_waited_in_vain(cx.now, id)
+}
+
+/// The local start that the leader is told.
+#[inline]
+pub(super) fn reported_start(store: &Store, state: &Partition) -> Option<Offset> {
+    Some(
+        store
+            .durable_log_start_at(state.log()?)?
+            .max(state.tier.deferred_start),
+    )
 }
 
 /// A span of another generation cannot be recorded. It is reported all the same, or the leader would keep sending it.

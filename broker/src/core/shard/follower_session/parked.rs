@@ -2,9 +2,12 @@
 
 use std::collections::VecDeque;
 
+use ringfence_engine::types::Offset;
+
 use super::session::{BufferedBytes, Session};
 use crate::core::shard::fetch::FetchPart;
 use crate::core::shard::partitions::Slot;
+use crate::protocol::native::push::{PartHeader, Registration};
 
 /// Identifies a parked fetch by its session and its partition.
 pub(super) type FetchKey = (u64, Slot);
@@ -17,11 +20,21 @@ pub(super) enum FetchState {
     /// Has only a high watermark to report, which waits for records until this monotonic time.
     Lingering(u64),
     Throttled,
-    /// The response has no room for its records.
+    /// The response or the window has no room for its records.
     NoRoom,
     /// A read with this store token is in flight.
     Reading(u64),
     Ready,
+}
+
+/// How a fetch's next part travels.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Delivery {
+    /// That ends the fetch.
+    Response,
+    FirstPush,
+    /// Only a push names its fetch, so an open one gets no response.
+    FurtherPush,
 }
 
 #[derive(Debug)]
@@ -31,6 +44,13 @@ pub(super) struct ParkedFetch {
     is_woken: bool,
     /// Its share of the session's buffered bytes.
     buffered: BufferedBytes,
+    /// `None` if it cannot stay open.
+    registration: Option<Registration>,
+    delivery: Delivery,
+    /// Where the next part begins.
+    sent: Offset,
+    /// A part has asked for the follower's log starts.
+    pub(super) awaits_starts: bool,
     pub(super) part: FetchPart,
 }
 
@@ -61,6 +81,34 @@ impl ParkedFetch {
         !matches!(self.state, FetchState::Reading(_) | FetchState::Ready)
     }
 
+    pub(super) fn is_registered_as(&self, registration: Registration) -> bool {
+        self.registration == Some(registration)
+    }
+
+    /// Decides whether the next part is pushed, and returns that.
+    #[inline]
+    pub(super) fn choose_delivery(&mut self, may_stream: impl FnOnce() -> bool) -> bool {
+        self.delivery = match self.delivery {
+            Delivery::FurtherPush => return true,
+            _ if self.registration.is_some() && may_stream() => Delivery::FirstPush,
+            _ => Delivery::Response,
+        };
+        self.delivery == Delivery::FirstPush
+    }
+
+    /// Parks the fetch behind the part that is being pushed, and returns that part's place.
+    #[inline]
+    pub(super) fn advance(&mut self) -> PartHeader {
+        debug_assert!(self.state == FetchState::Ready && self.delivery != Delivery::Response);
+        (self.state, self.delivery) = (FetchState::Parked, Delivery::FurtherPush);
+        PartHeader {
+            registration: self.registration.unwrap_or_default(),
+            first: std::mem::replace(&mut self.sent, self.part.next),
+            next: self.part.next,
+            ..PartHeader::default()
+        }
+    }
+
     /// Moves to `state` and joins its queue.
     #[inline]
     pub(super) fn enter(&mut self, state: FetchState, session: &mut Session, queues: &mut Queues) {
@@ -68,7 +116,8 @@ impl ParkedFetch {
             return;
         }
         match state {
-            FetchState::Ready => session.ready.push_back(self.key.1),
+            FetchState::Ready if self.delivery == Delivery::Response => session.ready.push_back(self.key.1),
+            FetchState::Ready => session.ready_to_push.push_back(self.key.1),
             FetchState::NoRoom => session.no_room.push(self.key.1),
             FetchState::Throttled => queues.throttled.push_back(self.key),
             FetchState::Lingering(until) => queues.lingering.push_back((until, self.key)),
@@ -98,7 +147,13 @@ impl ParkedFetches {
     }
 
     #[inline]
-    pub(super) fn park(&mut self, key: FetchKey, part: FetchPart, queues: &mut Queues) {
+    pub(super) fn park(
+        &mut self,
+        key: FetchKey,
+        part: FetchPart,
+        registration: Option<Registration>,
+        queues: &mut Queues,
+    ) {
         let index = key.1.index();
         if self.0.len() <= index {
             self.0.resize_with(index + 1, Vec::new);
@@ -110,6 +165,10 @@ impl ParkedFetches {
             state: FetchState::Parked,
             is_woken: true,
             buffered: BufferedBytes::default(),
+            registration,
+            delivery: Delivery::Response,
+            sent: part.next,
+            awaits_starts: false,
             part,
         });
         queues.woken.push_back(key);
@@ -122,6 +181,19 @@ impl ParkedFetches {
         {
             fetches.swap_remove(at);
         }
+    }
+
+    /// Removes a fetch in any state.
+    #[inline]
+    pub(super) fn cancel(&mut self, session: &mut Session, slot: Slot) {
+        let key = (session.id(), slot);
+        let Some(fetch) = self.get_mut(key) else { return };
+        fetch.set_buffered(BufferedBytes::default(), session);
+        if fetch.state == FetchState::Ready {
+            session.ready.retain(|other| *other != slot);
+            session.ready_to_push.retain(|other| *other != slot);
+        }
+        self.remove(key);
     }
 
     pub(super) fn remove_session(&mut self, session: u64) {
@@ -154,7 +226,7 @@ impl ParkedFetches {
 
 #[cfg(test)]
 mod tests {
-    use ringfence_engine::types::{Offset, PartitionId};
+    use ringfence_engine::types::PartitionId;
 
     use super::*;
     use crate::core::replica::leader::FollowerIdentity;
@@ -184,6 +256,7 @@ mod tests {
             parked.park(
                 (9, slot),
                 FetchPart::failed(&requested, WireError::OffsetOutOfRange),
+                None,
                 &mut queues,
             );
         }

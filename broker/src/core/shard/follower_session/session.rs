@@ -1,16 +1,19 @@
-//! The requests of one follower connection, and the size of its next response.
+//! The requests of one follower connection, and the size of its next response or push.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use ringfence_engine::types::{Now, PartitionId};
 
 use super::PendingRequest;
+use super::window::Window;
 use crate::core::replica::leader::FollowerIdentity;
 use crate::core::shard::fetch::FetchPart;
 use crate::core::shard::partitions::Slot;
 
 /// Maximum pending requests per session. One more completes the oldest, so that the follower can send another.
 const MAX_PENDING_REQUESTS: usize = 2;
+/// The approximate size of a push and of one read for it. The follower writes one while it receives the next.
+pub(super) const PUSH_BYTES: usize = 512 << 10;
 
 /// Bytes that reads have returned or reserved.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -44,13 +47,16 @@ pub(super) struct Session {
     pub(super) follower_id: FollowerIdentity,
     pub(super) heard_at: u64,
     pub(super) requests: VecDeque<PendingRequest>,
-    /// Slots in the order in which they became ready.
+    /// Slots in the order in which they became ready for a response, or for a push.
     pub(super) ready: VecDeque<Slot>,
+    pub(super) ready_to_push: VecDeque<Slot>,
+    /// Followers before 0.5.0 announce none.
+    pub(super) window: Option<Window>,
     /// Fetches whose divergence check waits for old epochs, with the token of the store call.
     pub(super) comparing: BTreeMap<PartitionId, u64>,
     /// Fetches that are not parked because they get an error or a divergence.
     pub(super) refused: Vec<FetchPart>,
-    /// Slots to check again, in order, when the response has room.
+    /// Slots to check again, in order, when the response or the window has room.
     pub(super) no_room: Vec<Slot>,
     pub(super) buffered: BufferedBytes,
     /// The follower reports its log starts; see [`crate::core::replica::log_start`].
@@ -70,6 +76,8 @@ impl Session {
             requests: VecDeque::new(),
             comparing: BTreeMap::new(),
             ready: VecDeque::new(),
+            ready_to_push: VecDeque::new(),
+            window: None,
             refused: Vec::new(),
             no_room: Vec::new(),
             buffered: BufferedBytes::default(),
@@ -98,6 +106,14 @@ impl Session {
                 .min((max_bytes / 2).saturating_sub(self.buffered.outside_isr)),
         };
         (left > 0).then_some(left)
+    }
+
+    /// The same for a push.
+    #[inline]
+    pub(super) fn room_to_push(&self) -> Option<usize> {
+        let reserved = self.buffered.all - self.buffered.outside_isr;
+        let left = self.window.as_ref()?.room().saturating_sub(reserved);
+        (left > 0).then_some(left.min(PUSH_BYTES))
     }
 
     /// Whether the oldest request must get its response.

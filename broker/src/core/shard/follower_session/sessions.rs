@@ -1,26 +1,26 @@
-//! Parks the followers' fetches, reads their records and builds their responses.
+//! Parks the followers' fetches, reads their records and builds their responses and pushes.
 
 use std::collections::BTreeSet;
 
-use ringfence_engine::batch;
 use ringfence_engine::compaction::Horizon;
 use ringfence_engine::epochs::EpochOf;
 use ringfence_engine::error::ReadError;
+use ringfence_engine::io::ConnId;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::scheduler::IoClass;
-use ringfence_engine::store::{LogHandle, ReadBytes, ReadRequest, Store};
-
+use ringfence_engine::store::{LogHandle, ReadBytes, ReadRequest};
 use ringfence_engine::types::{Now, Offset, PartitionId};
 
 use super::parked::{FetchKey, FetchState, ParkedFetch, ParkedFetches, Queues};
-use super::session::{BufferedBytes, Session};
+use super::session::{BufferedBytes, PUSH_BYTES, Session};
+use super::shipment::{len_of, must_send_starts, ship, ship_open, span_before};
 use super::unclean_copies::{UncleanCopies, purgeable};
+use super::window::Window;
 use super::{Context, PendingRequest};
 use crate::canary::{self, Canary};
 use crate::core::metadata_cache::MetadataCache;
 use crate::core::replica::acceptance::Acceptance;
 use crate::core::replica::leader::{FollowerIdentity, Leader};
-use crate::core::replica::log_start::is_copied_whole;
 use crate::core::replica::moves::is_optional_copy;
 use crate::core::replica::throttle::Throttle;
 use crate::core::shard::StoreCall;
@@ -28,12 +28,13 @@ use crate::core::shard::epochs::EpochLookupWaiter;
 use crate::core::shard::fetch::{FetchPart, expected_bytes};
 use crate::core::shard::partition::Partition;
 use crate::core::shard::partitions::{Slot, not_hosted};
-use crate::core::wire::replication::{Capability, FetchOutcome, FetchPosition, SpanUpdate};
+use crate::core::tuning::Threshold;
+use crate::core::wire::replication::{Capability, FetchOutcome, FetchPosition};
 use crate::protocol::error::WireError;
+use crate::protocol::native::push::{self, PartHeader, PushedPart, Registration};
 use crate::protocol::native::{FetchPartition, FetchedPartition};
 
-/// How long a new high watermark waits for records to travel with. A response of its own costs another fetch, and records
-/// that arrive meanwhile wait for that round trip.
+/// How long a new high watermark waits for records to travel with. That saves a busy partition every second message.
 const WATERMARK_LINGER_MS: u64 = 1;
 
 /// A read for a follower that waits for the disk.
@@ -58,6 +59,8 @@ pub(in crate::core::shard) struct FollowerSessions {
     queues: Queues,
     unclean_copies: UncleanCopies,
     throttle: Throttle,
+    /// Empty between two pushes.
+    pushed: Vec<PushedPart>,
     /// (partition, trim task, part) of deletions that wait for the followers' log starts.
     pub(in crate::core::shard) parked_deletions: BTreeSet<(PartitionId, u64, u32)>,
 }
@@ -82,6 +85,7 @@ impl FollowerSessions {
             queues: Queues::default(),
             unclean_copies: UncleanCopies::default(),
             throttle: Throttle::new(rate),
+            pushed: Vec::new(),
             parked_deletions: BTreeSet::new(),
         }
     }
@@ -131,6 +135,7 @@ impl FollowerSessions {
         if self.sessions[at].closed && self.sessions[at].requests.is_empty() {
             let id = self.sessions.remove(at).id();
             self.parked.remove_session(id);
+            self.resize_windows();
             self.queues.woken.retain(|key| key.0 != id);
             self.queues.throttled.retain(|key| key.0 != id);
             self.queues.lingering.retain(|(_, key)| key.0 != id);
@@ -177,6 +182,49 @@ impl FollowerSessions {
         self.sessions[at].keeps_spans |= capability == Capability::KeepsSpans;
     }
 
+    pub(super) fn on_window(&mut self, follower_id: FollowerIdentity, window: Window) {
+        let at = self.open(follower_id);
+        self.sessions[at].window.get_or_insert(window);
+        self.resize_windows();
+    }
+
+    fn resize_windows(&mut self) {
+        let count = self.sessions.iter().filter(|it| it.window.is_some()).count();
+        for window in self.sessions.iter_mut().filter_map(|it| it.window.as_mut()) {
+            window.resize(count);
+        }
+    }
+
+    pub(super) fn on_credit(&mut self, id: u64, bytes: usize) {
+        if let Some(session) = find(&mut self.sessions, id)
+            && let Some(window) = &mut session.window
+        {
+            window.on_credit(bytes);
+            self.parked.make_room(session, &mut self.queues);
+        }
+    }
+
+    /// Ends an open fetch that the follower has given up, unless a newer one has replaced it.
+    pub(super) fn on_dropped(&mut self, key: FetchKey, registration: Registration) {
+        if let Some(session) = find(&mut self.sessions, key.0)
+            && self
+                .parked
+                .get_mut(key)
+                .is_some_and(|it| it.is_registered_as(registration))
+        {
+            self.parked.cancel(session, key.1);
+            self.parked.make_room(session, &mut self.queues);
+        }
+        self.wake(key.1);
+    }
+
+    pub(super) fn on_starts_reported(&mut self, key: FetchKey) {
+        if let Some(fetch) = self.parked.get_mut(key) {
+            fetch.awaits_starts = false;
+        }
+        self.wake(key.1);
+    }
+
     /// Whether the session is that of a follower of 0.4.0.
     pub(in crate::core::shard) fn ignores_spans(&self, id: u64) -> bool {
         position(&self.sessions, id).is_some_and(|at| !self.sessions[at].keeps_spans)
@@ -197,6 +245,7 @@ impl FollowerSessions {
         cx: &mut Context<'_>,
         id: u64,
         requested: &FetchPartition,
+        registration: Option<Registration>,
     ) -> Option<Slot> {
         let session = find(&mut self.sessions, id)?;
         let Some(state) = cx.partitions.get_mut(&requested.partition) else {
@@ -210,13 +259,7 @@ impl FollowerSessions {
         if !session.comparing.is_empty() {
             session.comparing.remove(&requested.partition);
         }
-        if let Some(earlier) = self.parked.get_mut((id, slot)) {
-            earlier.set_buffered(BufferedBytes::default(), session);
-            if earlier.state() == FetchState::Ready {
-                session.ready.retain(|other| *other != slot);
-            }
-            self.parked.remove((id, slot));
-        }
+        self.parked.cancel(session, slot);
         let leading = state.leading(requested.epoch).map(|_| &*state);
         let part = match FetchPart::validate(cx.store, leading, requested) {
             Ok(part) => part,
@@ -227,8 +270,9 @@ impl FollowerSessions {
         };
         let is_valid = part.slot.is_some();
         let is_probe = FetchPosition::of(requested) == FetchPosition::Probe;
+        let registration = registration.filter(|_| session.window.is_some());
         match is_valid {
-            true => self.parked.park((id, slot), part, &mut self.queues),
+            true => self.parked.park((id, slot), part, registration, &mut self.queues),
             false => refuse(cx.metadata, state, session, part, is_probe),
         }
         let leader = state.leader_mut()?;
@@ -309,16 +353,16 @@ impl FollowerSessions {
             true => leader.replicated_end(),
             false => leader.high_watermark(),
         };
+        let is_pushed = fetch.choose_delivery(|| leader.may_stream(follower_id));
         if limit <= fetch.part.next {
-            let state = match cx.partitions.has_had_tiered()
-                && owes_span(cx.store, leader, session, fetch.part.partition)
-            {
-                true => FetchState::Ready,
-                false => state_at_end(cx, (leader, log), follower_id, fetch.state()),
-            };
+            let state = state_at_end(cx, (leader, log), session, fetch);
             return fetch.enter(state, session, queues);
         }
         let outside_isr = !leader.waits_for(follower_id.node);
+        if is_pushed && outside_isr {
+            // The last part needs no credit. The follower catches up with ordinary fetches.
+            return fetch.enter(FetchState::Ready, session, queues);
+        }
         let is_throttled = outside_isr && is_throttled(cx, leader, fetch.part.partition, follower_id.node);
         if is_throttled && !released && (!queues.throttled.is_empty() || !self.throttle.is_open(cx.now.mono))
         {
@@ -327,7 +371,13 @@ impl FollowerSessions {
         // While producers are active, catch-up reads are small: new records queue behind them on this connection and at
         // the follower.
         let piece = outside_isr.then(|| cx.store.background_bytes().unwrap_or(usize::MAX));
-        let Some(room) = session.room(piece) else {
+        let room = if is_pushed {
+            session.room_to_push()
+        } else {
+            session.room(piece)
+        };
+        let Some(room) = room else {
+            cx.metadata.tuning().count_if(Threshold::WindowBytes, is_pushed);
             return fetch.enter(FetchState::NoRoom, session, queues);
         };
         let allowed = if is_throttled {
@@ -467,47 +517,55 @@ impl FollowerSessions {
                 self.parked.remove(key);
             }
         }
-        if session.keeps_spans && cx.partitions.has_had_tiered() {
-            add_spans(cx, session, &mut parts);
+        if cx.partitions.has_had_tiered() {
+            let spans = Vec::from_iter(parts.iter().filter_map(|part| span_before(cx, session, part)));
+            parts.splice(..0, spans);
         }
-        if !session.requests.is_empty() {
+        if !session.requests.is_empty() || (bytes > 0 && session.window.is_some()) {
             self.parked.make_room(session, &mut self.queues);
         }
         self.remove_if_ended(at);
         Some((pending.call, parts))
     }
-}
 
-fn owes_span(store: &Store, leader: &Leader, session: &Session, id: PartitionId) -> bool {
-    session.keeps_spans
-        && leader.has_replica(session.follower_id)
-        && store
-            .remote_span(id)
-            .is_some_and(|it| leader.log_starts.lacks_span(session.follower_id.node, it))
-}
-
-/// Puts the spans that the follower lacks in front of a response.
-#[inline(never)]
-fn add_spans(cx: &mut Context<'_>, session: &Session, parts: &mut Vec<FetchedPartition<BufSlice>>) {
-    let answered = parts
-        .iter()
-        .filter(|it| matches!(it.error, None | Some(WireError::OffsetOutOfRange)));
-    let spans = Vec::from_iter(answered.filter_map(|part| {
-        let leader = cx.partitions.get_mut(&part.partition)?.leader_mut()?;
-        // A log that has to restart may be another one than that which got the last span.
-        let is_refused = part.error.is_some() || part.diverging_epoch.is_some();
-        let span = cx
-            .store
-            .remote_span(part.partition)
-            .filter(|it| is_refused || leader.log_starts.lacks_span(session.follower_id.node, *it))?;
-        leader.log_starts.sent_span(session.follower_id, span);
-        Some(SpanUpdate(span).encode(part.partition))
-    }));
-    parts.splice(..0, spans);
-}
-
-fn len_of(pieces: &[BufSlice]) -> usize {
-    pieces.iter().map(|piece| piece.len()).sum()
+    /// Builds a push of the open fetches that are ready, and returns it with its connection.
+    pub(super) fn next_push(&mut self, cx: &mut Context<'_>) -> Option<(ConnId, Vec<BufSlice>)> {
+        let session = self.sessions.iter_mut().find(|it| !it.ready_to_push.is_empty())?;
+        let mut bytes = 0;
+        while bytes < PUSH_BYTES
+            && let Some(slot) = session.ready_to_push.pop_front()
+        {
+            let key = (session.id(), slot);
+            let Some(fetch) = self.parked.get_mut(key) else {
+                continue;
+            };
+            fetch.set_buffered(BufferedBytes::default(), session);
+            let part = ship_open(cx, session, slot, fetch, &mut self.queues);
+            if part.header.is_last {
+                self.parked.remove(key);
+            }
+            if cx.partitions.has_had_tiered()
+                && let Some(fetched) = span_before(cx, session, &part.fetched)
+            {
+                self.pushed.push(PushedPart {
+                    header: PartHeader::default(),
+                    fetched,
+                });
+            }
+            bytes += part.credit();
+            self.pushed.push(part);
+        }
+        let window = session
+            .window
+            .as_mut()
+            .expect("a fetch stays open only with a window");
+        window.on_pushed(bytes);
+        let conn = window.conn();
+        if session.ready_to_push.is_empty() {
+            self.parked.make_room(session, &mut self.queues);
+        }
+        Some((conn, push::encode(&mut self.pushed)))
+    }
 }
 
 /// Whether the rate limit applies to a replica outside the ISR. The cluster's is for moves. The broker's own is for every
@@ -584,13 +642,13 @@ fn record_fetch(
 fn state_at_end(
     cx: &Context<'_>,
     (leader, log): (&Leader, LogHandle),
-    follower_id: FollowerIdentity,
-    state: FetchState,
+    session: &Session,
+    fetch: &ParkedFetch,
 ) -> FetchState {
+    let (follower_id, state) = (session.follower_id, fetch.state());
     let start = cx.store.view_at(log).map_or(Offset(0), |view| view.log_start);
-    let lacks_start = start > leader.log_starts.of(follower_id.node) && leader.has_replica(follower_id);
     match state {
-        _ if lacks_start => FetchState::Ready,
+        _ if must_send_starts(cx, leader, session, fetch, start) => FetchState::Ready,
         _ if !leader.needs_response(follower_id) => FetchState::Parked,
         _ if !leader.has_accepted(follower_id) => FetchState::Ready,
         FetchState::Lingering(_) => state,
@@ -637,51 +695,4 @@ fn take_records(fetch: &mut ParkedFetch, records: ReadBytes, horizon: Horizon) -
     fetch.part.next = records.next;
     fetch.part.records = records.batches;
     FetchState::Ready
-}
-
-/// Builds one partition of a response. Checks leadership again, because it may have changed since the read.
-fn ship(
-    cx: &mut Context<'_>,
-    session: &Session,
-    slot: Slot,
-    part: &mut FetchPart,
-) -> FetchedPartition<BufSlice> {
-    let Some(state) = cx.partitions.get_mut(slot) else {
-        return FetchedPartition::failed(part.partition, not_hosted(cx.metadata, part.partition));
-    };
-    part.error = state.leading(part.epoch).err().or(part.error);
-    match state.leader_mut() {
-        Some(leader) if part.error.is_none() => record_shipment(cx.store, leader, session, part),
-        _ => {
-            part.records.clear();
-            // The follower fetches again, and gets the producers with that refusal.
-            if state.is_tiered() && part.error == Some(WireError::OffsetOutOfRange) {
-                part.error = Some(WireError::OffsetNotAvailable);
-            }
-        }
-    }
-    cx.stats.fetched_bytes.add(len_of(&part.records) as u64);
-    let mut fetched = part.respond(cx.store, Some(&*state));
-    if fetched.error.is_none() && state.leader().is_some_and(Leader::withholds_tail) {
-        // A follower accepts an empty epoch when the log ends match.
-        fetched.log_end = None;
-    }
-    FetchOutcome::of_records(part.horizon).add_to(&mut fetched);
-    fetched
-}
-
-/// Records how a response changes the end and the start of the follower's log.
-fn record_shipment(store: &Store, leader: &mut Leader, session: &Session, part: &FetchPart) {
-    leader.shipped(session.follower_id, part.next);
-    let first = part.records.first().and_then(|piece| batch::peek(piece));
-    let base = first
-        .filter(is_copied_whole)
-        .map_or(part.next, |header| header.base_offset);
-    leader.log_starts.shipped(session.follower_id, base);
-    if !session.reports_starts
-        && let Some(view) = store.view(part.partition)
-        && view.log_start <= base
-    {
-        leader.log_starts.implied(session.follower_id, view.log_start);
-    }
 }

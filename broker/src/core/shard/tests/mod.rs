@@ -13,6 +13,7 @@ mod give_up;
 mod kafka;
 mod leaders;
 mod meter;
+mod open_fetches;
 mod replica_repair;
 mod replicas;
 mod request_limits;

@@ -345,6 +345,26 @@ impl Nodes {
         }
     }
 
+    /// The bytes that wait for the stalled node.
+    pub(super) fn undelivered(&self) -> usize {
+        let waiting = self
+            .packets
+            .iter()
+            .filter(|(wire, side, _)| self.stalled == Some(self.wires[*wire][*side].node));
+        waiting
+            .map(|(.., packet)| match packet {
+                Packet::Bytes(data) => data.len(),
+                Packet::Close => 0,
+            })
+            .sum()
+    }
+
+    /// Loses the waiting packets of at least this size, as a faulty leader might.
+    pub(super) fn lose_packets(&mut self, least: usize) {
+        self.packets
+            .retain(|(.., packet)| !matches!(packet, Packet::Bytes(data) if data.len() >= least));
+    }
+
     fn next_packet(&mut self) -> Option<(usize, usize, Packet)> {
         let at = self
             .packets
