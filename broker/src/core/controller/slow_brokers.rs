@@ -213,9 +213,10 @@ impl SlowBrokers {
         );
         let links = links.filter(|node| !self.is_excused(*node));
         let links = links.map(|node| (node, SlowPart::Link, Drives::ALL));
-        let disk = self
-            .slow_disk()
-            .map(|node| (node, SlowPart::Disk, self.reports[&node].1.slowest));
+        let disk = self.slow_disk().map(|node| match &self.reports[&node].1 {
+            report if report.lacks_cpu => (node, SlowPart::Link, Drives::ALL),
+            report => (node, SlowPart::Disk, report.slowest),
+        });
         links.chain(disk).map(|(node, part, drives)| SlowBroker {
             node,
             part,
@@ -329,6 +330,23 @@ mod tests {
         assert_eq!(Rig::default().disks(600, [1, 50, 1]), None);
         for alike in [[50, 50, 50], [1, 50, 20], [0, 4, 0]] {
             assert_eq!(Rig::default().disks(60_000, alike), None, "{alike:?}");
+        }
+    }
+
+    #[test]
+    fn a_broker_that_lacks_cpu_is_not_told_to_check_its_drive() {
+        for (starved, advice) in [(2, "its CPU time"), (1, "its drive")] {
+            let mut rig = Rig::default();
+            rig.run(1_000, |node| {
+                let shard = Latencies {
+                    disk: Some(if node == 2 { 50 * MS } else { 6 * MS }),
+                    lacks_cpu: node == starved,
+                    ..Latencies::default()
+                };
+                Latencies::of_broker([Latencies::default(), shard], 1)
+            });
+            let text = rig.slow.verdict.unwrap().describe();
+            assert!(text.starts_with("broker 2") && text.contains(advice), "{text}");
         }
     }
 

@@ -131,6 +131,8 @@ pub(crate) fn least_copies(min_isr: u32) -> usize {
 pub(crate) struct Latencies {
     /// Of its journal writes, in nanoseconds. `None` while it writes too little to tell.
     pub(crate) disk: Option<u64>,
+    /// Waiting for a CPU explains that latency.
+    pub(crate) lacks_cpu: bool,
     /// The drives that are about that slow.
     pub(crate) slowest: Drives,
     /// The brokers that respond much later than usual, unlike its other peers.
@@ -160,8 +162,10 @@ impl Latencies {
             drives
         };
         let slowest = Drives::of_shards(drives, slow.map(|(shard, _)| ShardId(shard)));
+        let lacks_cpu = shards.iter().any(|it| it.lacks_cpu && it.disk == Some(worst));
         shards.into_iter().fold(
             Latencies {
+                lacks_cpu,
                 slowest,
                 ..Latencies::default()
             },

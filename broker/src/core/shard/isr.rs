@@ -90,6 +90,11 @@ impl Shard {
         self.latency_probe.clear(now.mono);
     }
 
+    /// Notes how much the lack of a CPU may add to a write.
+    pub(crate) fn set_cpu_delay(&mut self, nanos: u64) {
+        self.latency_probe.cpu_delay = nanos;
+    }
+
     /// Publishes the shard's latencies for the next heartbeats, and pings its peers.
     pub(super) fn measure_latencies(&mut self, now: Now) {
         let probe = &mut self.latency_probe;
@@ -107,6 +112,7 @@ impl Shard {
             .set(probe.keeps_up(now.mono, is_evicted, oldest_write).into());
         self.stats.set_latencies(Latencies {
             disk: disk.filter(|_| is_on),
+            lacks_cpu: disk.is_some_and(|nanos| probe.lacks_cpu(nanos)),
             slow_peers: probe.pings.slow_peers(now.mono),
             congested_peers: probe.pings.congested_peers(now.mono),
             lossy_peers: probe.pings.lossy_peers(),

@@ -44,6 +44,8 @@ pub(super) struct LatencyProbe {
     written_bytes: u64,
     pub(super) pings: Pings,
     pub(super) backlog: Backlog,
+    /// The nanoseconds that waiting for a CPU may add to a write.
+    pub(super) cpu_delay: u64,
     keeps_up_since: u64,
     cleared_until: u64,
 }
@@ -57,6 +59,7 @@ impl LatencyProbe {
             written_bytes: 0,
             pings: Pings::default(),
             backlog: Backlog::default(),
+            cpu_delay: 0,
             keeps_up_since: 0,
             cleared_until: 0,
         }
@@ -107,6 +110,11 @@ impl LatencyProbe {
         self.recent.retain(|(at, _)| now < at + WRITE_LIFETIME_NS);
         let waited = oldest.map(|at| now.saturating_sub(at));
         waited.filter(|it| *it >= STALL_NS).max(self.fastest_write(now))
+    }
+
+    /// Whether writes of this latency are slow, but would not be with enough CPU time.
+    pub(super) fn lacks_cpu(&self, nanos: u64) -> bool {
+        is_outlier(nanos, 0) && nanos <= self.cpu_delay
     }
 
     fn fastest_write(&self, now: u64) -> Option<u64> {
@@ -165,6 +173,16 @@ mod tests {
         assert_eq!(disk(&[&[1; 9], &[900], &[]], 0), Some(900));
         assert_eq!(disk(&[&[1; 9], &[900], &[], &[]], 0), Some(1));
         assert_eq!(LatencyProbe::new().disk(STALL_NS, 0, Some(0)), Some(STALL_NS));
+    }
+
+    #[test]
+    fn waits_for_a_cpu_explain_only_so_much() {
+        let mut probe = LatencyProbe::new();
+        probe.cpu_delay = 80 * MS;
+        assert_eq!(
+            [1, 50, 400].map(|ms| probe.lacks_cpu(ms * MS)),
+            [false, true, false]
+        );
     }
 
     #[test]

@@ -18,6 +18,8 @@ pub(super) struct HeartbeatExtension {
     lossy_peers: BTreeSet<u32>,
     is_catching_up: bool,
     congested_peers: BTreeSet<u32>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    lacks_cpu: bool,
 }
 
 impl HeartbeatExtension {
@@ -27,6 +29,7 @@ impl HeartbeatExtension {
             lossy_peers: latencies.lossy_peers.clone(),
             congested_peers: latencies.congested_peers.clone(),
             is_catching_up: latencies.is_catching_up,
+            lacks_cpu: latencies.lacks_cpu,
         };
         (extension != HeartbeatExtension::default()).then_some(extension)
     }
@@ -36,6 +39,7 @@ impl HeartbeatExtension {
         heartbeat.latencies.lossy_peers = self.lossy_peers;
         heartbeat.latencies.congested_peers = self.congested_peers;
         heartbeat.latencies.is_catching_up = self.is_catching_up;
+        heartbeat.latencies.lacks_cpu = self.lacks_cpu;
     }
 }
 
@@ -70,7 +74,7 @@ mod tests {
 
     #[test]
     fn the_fields_keep_their_names_and_unknown_ones_are_skipped() {
-        let known = r#""reach":{"is_reached":true,"connected":[{"node":2,"id":9}]},"lossy_peers":[3],"is_catching_up":true,"congested_peers":[4]"#;
+        let known = r#""reach":{"is_reached":true,"connected":[{"node":2,"id":9}]},"lossy_peers":[3],"is_catching_up":true,"congested_peers":[4],"lacks_cpu":true"#;
         let heartbeat: HeartbeatExtension =
             serde_json::from_str(&format!(r#"{{{known},"later":1}}"#)).unwrap();
         assert_eq!(serde_json::to_string(&heartbeat).unwrap(), format!("{{{known}}}"));

@@ -118,6 +118,7 @@ fn a_heartbeat_keeps_its_reserved_values() {
         lossy_peers: [].into(),
         congested_peers: [].into(),
         is_catching_up: false,
+        lacks_cpu: false,
         verdict: verdict(),
         is_cleared: true,
     };

@@ -1,6 +1,7 @@
 //! A shard's thread: recovers its store, then drives the core with its ring and mailbox.
 
 use super::activity::Activity;
+use super::cpu_wait::CpuWait;
 use super::disk_scenarios::DiskScenarios;
 use super::mailbox::{Outgoing, Post};
 use super::net_scenarios::NetScenarios;
@@ -115,6 +116,7 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
     let shards = setup.endpoint.endpoints() - 1;
     let mut driver = Driver {
         activity: Activity::default(),
+        cpu_wait: CpuWait::default(),
         transfers: Transfers::new(
             BrokerSettings::of(&node.settings).tier,
             node.shards,
@@ -162,6 +164,7 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
 /// Connects a shard's state machine to its ring and mailbox.
 struct Driver {
     activity: Activity,
+    cpu_wait: CpuWait,
     transfers: Transfers,
     drive: DriveSetup,
     space: Arc<DiskSpace>,
@@ -237,6 +240,9 @@ impl Driver {
             }
         }
         let now = now();
+        if let Some(nanos) = self.cpu_wait.measure(now.mono) {
+            self.shard.set_cpu_delay(nanos);
+        }
         if self.shard.next_wake().is_some_and(|due| due <= now.mono) {
             self.shard.step(now, Event::Tick, &mut self.out);
         }

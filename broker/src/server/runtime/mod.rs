@@ -7,6 +7,7 @@
 
 mod activity;
 mod cores;
+mod cpu_wait;
 mod disk_scenarios;
 mod driver;
 pub(super) mod mailbox;
