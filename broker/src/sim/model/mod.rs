@@ -43,6 +43,7 @@ const LATER: u64 = 3_600_000_000_000;
 mod controller;
 pub mod election;
 mod log;
+pub mod open_fetch;
 pub mod quorum;
 mod replica;
 pub mod rules;
@@ -150,12 +151,17 @@ impl Hash for Message {
             Message::FetchRequest(identity, to, request) => (0, identity, to, request).hash(state),
             Message::Ack(identity, to, epoch, durable) => (1, identity, to, epoch, durable).hash(state),
             Message::FetchResponse(identity, from, at, response) => {
-                (2, identity, from, at, response.error, response.epoch).hash(state);
-                (response.diverging_epoch, response.diverging_end).hash(state);
-                (response.high_watermark, response.log_end, &response.records).hash(state);
+                (2, identity, from, at).hash(state);
+                hash_response(response, state);
             }
         }
     }
+}
+
+fn hash_response(response: &FetchResponse, state: &mut impl Hasher) {
+    (response.error, response.epoch).hash(state);
+    (response.diverging_epoch, response.diverging_end).hash(state);
+    (response.high_watermark, response.log_end, &response.records).hash(state);
 }
 
 /// The cluster at one moment.
@@ -370,6 +376,22 @@ impl Replication {
         }
     }
 
+    fn is_within_bounds(&self, state: &State) -> bool {
+        let record = &state.controller.record;
+        record.leader_epoch <= self.bounds.epochs && record.partition_epoch <= self.bounds.versions
+    }
+
+    fn all_actions(&self, state: &State, actions: &mut Vec<Action>) {
+        for replica in &state.replicas {
+            self.of_replica(state, replica, actions);
+        }
+        for at in 0..state.messages.len() {
+            actions.extend([Action::Deliver(at), Action::Drop(at)]);
+        }
+        actions.extend((0..state.controller.proposals.len()).map(Action::Grant));
+        self.faults(state, actions);
+    }
+
     fn faults(&self, state: &State, actions: &mut Vec<Action>) {
         let restarts: u64 = state
             .replicas
@@ -480,14 +502,7 @@ impl Model for Replication {
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
-        for replica in &state.replicas {
-            self.of_replica(state, replica, actions);
-        }
-        for at in 0..state.messages.len() {
-            actions.extend([Action::Deliver(at), Action::Drop(at)]);
-        }
-        actions.extend((0..state.controller.proposals.len()).map(Action::Grant));
-        self.faults(state, actions);
+        self.all_actions(state, actions);
         if state.is_symmetric() {
             actions.retain(|action| !action.prefers_last());
         }
@@ -497,10 +512,7 @@ impl Model for Replication {
         let mut state = last.clone();
         self.apply(&mut state, &action);
         state.settle(self.bounds.words > 0);
-        let record = &state.controller.record;
-        let within =
-            record.leader_epoch <= self.bounds.epochs && record.partition_epoch <= self.bounds.versions;
-        (within && state != *last).then_some(state)
+        (self.is_within_bounds(&state) && state != *last).then_some(state)
     }
 
     fn properties(&self) -> Vec<Property<Replication>> {

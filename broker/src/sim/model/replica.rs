@@ -306,6 +306,32 @@ impl Replica {
         }
     }
 
+    /// The next part of an open fetch, which is not checked for divergence again. `None` unless the replica leads in `epoch`.
+    pub(super) fn continue_fetch(
+        &mut self,
+        identity: FollowerIdentity,
+        epoch: LeaderEpoch,
+        offset: Offset,
+    ) -> Option<FetchResponse> {
+        let Role::Leading(leader) = &mut self.role else {
+            return None;
+        };
+        leader.check_epoch(Some(epoch)).ok()?;
+        let next = self.log.records().get(offset.0 as usize);
+        leader.shipped(identity, Offset(offset.0 + u64::from(next.is_some())));
+        Some(FetchedPartition {
+            partition: PartitionId::default(),
+            error: None,
+            epoch: Some(epoch),
+            high_watermark: Some(leader.high_watermark()),
+            log_start: Some(Offset(0)),
+            log_end: Some(self.log.end()),
+            diverging_epoch: None,
+            diverging_end: None,
+            records: next.copied().into_iter().collect(),
+        })
+    }
+
     /// Applies a fetch response as the follower decides. Returns whether it truncated the log.
     pub(super) fn handle_response(
         &mut self,
