@@ -81,13 +81,19 @@ fn a_stale_last_replica_does_not_lead() {
 /// One seed for each row of the table.
 #[test]
 fn a_healthy_cluster_is_left_alone() {
-    told(Scenario::OrdinaryDay, 17);
+    told(Scenario::OrdinaryDay, 19);
     for seed in [1, 2] {
         run(Plan::new(seed, 0)
             .with_scenario(Some(Scenario::OrdinaryDay))
             .with_tiering(true))
         .expect("also with tiered storage");
     }
+}
+
+/// The cases that are cheap to simulate.
+#[test]
+fn an_acknowledgement_takes_one_round_trip() {
+    told(Scenario::RoundTrips, 14);
 }
 
 #[test]

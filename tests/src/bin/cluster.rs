@@ -137,6 +137,9 @@ fn main() -> ExitCode {
                     if is_single {
                         println!("{summary:?}");
                     }
+                    if let Some(report) = &summary.round_trips {
+                        println!("seed {seed}: {report}");
+                    }
                     let counters = [
                         ("records acknowledged", summary.acknowledged),
                         ("records consumed", summary.consumed),

@@ -399,7 +399,7 @@ impl Cluster {
             .enumerate()
             .filter_map(|(at, client)| Some((at, client.connection.as_mut()?)));
         let Some((at, connection)) = connections.find(|(_, connection)| connection.wire == wire) else {
-            return Ok(());
+            return self.load_inboxes.on_arrival(self.now, (wire, bytes));
         };
         let Some(bytes) = bytes else {
             self.disconnect(at);

@@ -1,5 +1,6 @@
 //! Clusters on [real networks](super::topology). Everything that acts by itself is switched on, and an [`Observer`] checks that it does no harm.
 
+pub(super) mod bulk;
 mod observer;
 
 use ringfence_engine::io::sim::SimDisk;
@@ -26,6 +27,7 @@ pub(super) struct Condition {
     pub(super) zones: &'static str,
     round_trip_ms: u64,
     pub(super) evicts: bool,
+    pub(super) is_bulk: bool,
     max_actions: usize,
     timeline: Timeline,
 }
@@ -42,12 +44,13 @@ const fn row(
         zones,
         round_trip_ms,
         evicts: true,
+        is_bulk: false,
         max_actions,
         timeline,
     }
 }
 
-const ORDINARY: [Condition; 17] = [
+const ORDINARY: [Condition; 19] = [
     row("two zones", "aabb", 8, 0, pass_time),
     row("one distant broker", "aab", 30, 0, pass_time),
     row("three zones", "aabbc", 30, 0, pass_time),
@@ -74,6 +77,16 @@ const ORDINARY: [Condition; 17] = [
     row("a saturated link in three zones", "abc", 2, 1, saturate_link),
     row("connection storms in three zones", "abc", 2, 2, storm),
     row("twelve brokers", "abcabcabcabc", 30, 0, pass_time),
+    Condition {
+        is_bulk: true,
+        ..row("a bulk load", "abc", 2, 0, |cluster, _| bulk::run(cluster, 1))
+    },
+    Condition {
+        is_bulk: true,
+        ..row("a wide bulk load", "abc", 2, 0, |cluster, _| {
+            bulk::run(cluster, 16)
+        })
+    },
 ];
 
 const SICK: [Condition; 5] = [

@@ -6,6 +6,7 @@
 use ringfence_engine::types::ShardId;
 
 use super::control::Control;
+use super::round_trips::Case;
 use super::{Host, Plan};
 use crate::core::invariants::{Checked, Within};
 use crate::sim::Violation;
@@ -15,6 +16,7 @@ const STRIDE: u64 = 17;
 
 pub(super) struct Invariants {
     is_on: bool,
+    stride: u64,
     turns: u64,
     events: u64,
 }
@@ -23,6 +25,8 @@ impl Invariants {
     pub(super) fn new(plan: Plan) -> Invariants {
         Invariants {
             is_on: plan.checks_invariants(),
+            // A check visits every partition.
+            stride: STRIDE * Case::of(&plan).map_or(1, |it| u64::from(it.partitions / 16) | 1),
             turns: 0,
             events: 0,
         }
@@ -37,7 +41,7 @@ impl Invariants {
         shard: ShardId,
     ) -> Result<(), Violation> {
         self.turns += 1;
-        let is_due = self.is_on && self.turns.is_multiple_of(STRIDE);
+        let is_due = self.is_on && self.turns.is_multiple_of(self.stride);
         match &host.process {
             Some(process) if is_due => report(
                 now,
@@ -58,7 +62,7 @@ impl Invariants {
         is_commit: bool,
     ) -> Result<(), Violation> {
         self.events += 1;
-        let is_due = self.is_on && (is_commit || self.events.is_multiple_of(STRIDE));
+        let is_due = self.is_on && (is_commit || self.events.is_multiple_of(self.stride));
         match control.controller() {
             Some(controller) if is_due => report(
                 now,

@@ -24,6 +24,7 @@ mod groups;
 mod invariants;
 mod judge;
 mod late_moves;
+mod load;
 mod lost_frame;
 mod mailbox;
 mod moved_back;
@@ -38,6 +39,7 @@ mod recovered;
 mod refusals;
 mod resumed_snapshot;
 mod rot;
+mod round_trips;
 mod scenarios;
 mod settings;
 mod shared_damage;
@@ -58,7 +60,7 @@ use std::sync::Arc;
 use ringfence_engine::config::StoreConfig;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::rng::Rng;
-use ringfence_engine::io::sim::{Crash, SimConfig, SimDisk};
+use ringfence_engine::io::sim::{Crash, SimDisk};
 use ringfence_engine::io::{ConnId, NetEvent, Socket};
 use ringfence_engine::recovery::RecoverError;
 use ringfence_engine::types::{Now, PartitionId, ShardId, TopicId};
@@ -221,6 +223,7 @@ struct Cluster {
     scheduled: u64,
     clients: Clients,
     group_arrivals: Vec<network::Arrival>,
+    load_inboxes: load::Inboxes,
     invariants: Invariants,
     judge: Judge,
     summary: Summary,
@@ -263,6 +266,8 @@ impl Cluster {
 
     fn run_replication(&mut self) -> Result<(), Violation> {
         match self.plan.scenario {
+            // It has no faults to heal, and its records are not judged.
+            Some(scenario @ Scenario::RoundTrips) => return self.run_scenario(scenario),
             Some(scenario) => self.run_scenario(scenario)?,
             None => self.run_random_faults(self.plan.faults)?,
         }
@@ -301,9 +306,9 @@ impl Cluster {
                 generation: 0,
                 process: None,
                 settings: variety.settings(),
-                disk: Some(SimDisk::new(rng.bits(), SimConfig::default())),
+                disk: Some(SimDisk::new(rng.bits(), plan.disk())),
                 other_disks: (1..plan.drives())
-                    .map(|_| SimDisk::new(rng.bits(), SimConfig::default()))
+                    .map(|_| SimDisk::new(rng.bits(), plan.disk()))
                     .collect(),
                 bays: drives::Bays::new(plan, *node),
                 disk_id: u64::from(*node),
@@ -329,7 +334,7 @@ impl Cluster {
             variety,
             environment,
             hosts,
-            network: Network::new(rng.fork(), condition.map(|it| it.topology())),
+            network: Network::new(rng.fork(), plan.topology()),
             control: Control::new(
                 tuning.clone(),
                 tiering::broker_settings(plan)
@@ -355,6 +360,7 @@ impl Cluster {
             scheduled: 0,
             clients: Clients::new(rng.fork(), &partitions, 0, plan),
             group_arrivals: Vec::new(),
+            load_inboxes: load::Inboxes::default(),
             invariants: Invariants::new(plan),
             judge: Judge::new(plan.scenario.is_some(), compaction::Keyed::new(plan)),
             summary: Summary::default(),
@@ -434,7 +440,10 @@ impl Cluster {
             } else {
                 2 * MS
             },
-            retention_check_ms: if self.plan.compaction.is_some() || self.plan.transactions.is_some() {
+            retention_check_ms: if self.plan.compaction.is_some()
+                || self.plan.transactions.is_some()
+                || self.plan.has_load()
+            {
                 100
             } else {
                 5_000
@@ -442,6 +451,11 @@ impl Cluster {
             #[cfg(feature = "canary")]
             canary: self.canary,
             ..StoreConfig::new(node, ShardId(0))
+        };
+        let config = if self.plan.has_load() {
+            settings::store_for_load(config)
+        } else {
+            config
         };
         let (mut stores, space) = match host.bays.open(&mut disks, &config, host.settings.shards, now) {
             // Too much durable data is lost, so the operator gives the node an empty directory.

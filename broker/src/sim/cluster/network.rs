@@ -16,7 +16,7 @@ use super::{Cluster, MS};
 use crate::sim::Violation;
 
 /// The node id of all clients. Their links never fail.
-const CLIENTS: u32 = 0;
+pub(super) const CLIENTS: u32 = 0;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Owner {

@@ -3,8 +3,11 @@
 use std::collections::BTreeMap;
 
 use ringfence_engine::io::rng::Rng;
+use ringfence_engine::io::sim::{Latency, SimConfig};
 
-use super::conditions::Condition;
+use super::conditions::{Condition, bulk};
+use super::round_trips::{self, Case};
+use super::topology::Topology;
 use super::{Compaction, Scenario, Transactions};
 
 /// What to simulate.
@@ -118,7 +121,7 @@ impl Plan {
     }
 
     pub(super) fn is_tiered(&self) -> bool {
-        self.has_tiering || self.scripts_bucket()
+        self.has_tiering || self.scripts_bucket() || Case::of(self).is_some_and(Case::is_tiered)
     }
 
     /// Whether the bucket has only the faults that a scenario gives it.
@@ -245,6 +248,30 @@ impl Plan {
         !self.is_scripted() && self.transactions.is_none_or(|it| it == Transactions::Random)
     }
 
+    /// Whether a [load](super::load) runs, on equal brokers with default settings.
+    pub(super) fn has_load(&self) -> bool {
+        Case::of(self).is_some() || Condition::of(self).is_some_and(|it| it.is_bulk)
+    }
+
+    pub(super) fn disk(&self) -> SimConfig {
+        let latency = match self.scenario {
+            Some(Scenario::RoundTrips) => round_trips::disk_latency(),
+            _ if self.has_load() => bulk::disk_latency(),
+            _ => Latency::default(),
+        };
+        SimConfig {
+            latency,
+            ..SimConfig::default()
+        }
+    }
+
+    pub(super) fn topology(&self) -> Option<Topology> {
+        match self.scenario {
+            Some(Scenario::RoundTrips) => Some(round_trips::topology()),
+            _ => Condition::of(self).map(|it| it.topology()),
+        }
+    }
+
     /// Of each broker.
     pub(super) fn drives(&self) -> u16 {
         match self.scenario {
@@ -258,7 +285,9 @@ impl Plan {
             || Condition::of(self).is_some_and(|it| it.evicts)
             || matches!(
                 self.scenario,
-                Some(Scenario::SlowBroker | Scenario::IsolatedLeader | Scenario::Drives)
+                Some(
+                    Scenario::SlowBroker | Scenario::IsolatedLeader | Scenario::Drives | Scenario::RoundTrips
+                )
             )
     }
 
@@ -381,6 +410,9 @@ pub struct Summary {
     /// How often each threshold of the core was crossed. A 0 is listed if seeds of this mode have to cross that one.
     #[doc(hidden)]
     pub crossings: BTreeMap<&'static str, u64>,
+    /// The case and the result of [`Scenario::RoundTrips`], as a line of text.
+    #[doc(hidden)]
+    pub round_trips: Option<String>,
     /// Simulated nanoseconds.
     pub simulated_ns: u64,
 }

@@ -58,6 +58,9 @@ pub(super) fn prepare(store: &mut Store, plan: Plan, keyed: Option<&Keyed>) {
     if plan.seed.is_multiple_of(2) || plan.compaction.is_some() {
         store.check_files();
     }
+    if plan.has_load() {
+        store.set_ample_space(true);
+    }
     if let Some(keyed) = keyed {
         store.set_cleaner_memory(keyed.profile.map_bytes);
     }

@@ -143,6 +143,8 @@ pub enum Scenario {
     FullBucket,
     /// All disks and the store return from a backup that is older than the bucket, and then from a current one.
     RestoredBesideBucket,
+    /// A healthy cluster under a steady load acknowledges in one round trip. Seeds 1 to 19 choose its size and its kind of topic.
+    RoundTrips,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -177,6 +179,7 @@ impl Cluster {
             Scenario::DeposedController => super::controller_host::depose(self),
             Scenario::OverruledDefault => super::administrator::scenarios::overrule_default(self),
             Scenario::OrdinaryDay | Scenario::SickInZones => super::conditions::run(self),
+            Scenario::RoundTrips => super::round_trips::run(self),
             Scenario::EarlyWriteFailure => super::early_failure::run(self),
             Scenario::Tiered => tiering::scenario::run(self),
             Scenario::WrongBucket => tiering::scenario::wrong_bucket(self),

@@ -7,6 +7,7 @@ use ringfence_engine::io::rng::Rng;
 use ringfence_engine::types::ShardId;
 
 use super::compaction::Profile;
+use super::round_trips::Case;
 use super::{Compaction, Plan, RETENTION_BYTES, Scenario};
 use crate::protocol::native::{CreateTopic, NodeId, Setting};
 use crate::settings::live::{LiveSettings, StoredSettings};
@@ -29,6 +30,22 @@ const UNUSUAL: &[&[(&str, &str)]] = &[
     &[("min.insync.replicas", "3")],
     &[("log.message.timestamp.before.max.ms", "1")],
 ];
+
+/// A journal file of this size holds frames of the default size.
+const LOAD_JOURNAL_BLOCKS: u64 = 1_025;
+
+/// Replaces the tiny sizes that would hold up a [load](super::load).
+pub(super) fn store_for_load(tiny: StoreConfig) -> StoreConfig {
+    let stock = StoreConfig::new(tiny.node, tiny.shard);
+    StoreConfig {
+        frame_bytes: stock.frame_bytes,
+        write_back_bytes: stock.write_back_bytes,
+        checkpoint_bytes: 8 << 20,
+        memory_bytes: 128 << 20,
+        dirty_bytes: 96 << 20,
+        ..tiny
+    }
+}
 
 #[derive(Clone)]
 pub(super) struct NodeSettings {
@@ -85,7 +102,13 @@ impl Variety {
         flags.extend((!self.plan.evicts_slow_brokers()).then_some(("slow.broker.eviction.enable", "false")));
         flags.extend(self.plan.has_quorum.then_some(("log.commit.rule", "quorum")));
         let (mut shards, mut journal_blocks) = (1, 129);
-        if !self.plan.plain {
+        if self.plan.has_load() {
+            (shards, journal_blocks) = (
+                Case::of(&self.plan).map_or(1, |it| it.owners),
+                LOAD_JOURNAL_BLOCKS,
+            );
+            flags.remove("num.replica.fetchers");
+        } else if !self.plan.plain {
             shards = *self.rng.pick(match self.plan.scenario {
                 Some(Scenario::ManyShards) => &[64, 64, 64, 24],
                 Some(Scenario::Drives) => &[1, 1, 1, 2],
@@ -117,7 +140,7 @@ impl Variety {
         if self.plan.compaction == Some(super::Compaction::UncleanCopy) {
             flags.insert("leader.replication.throttled.rate", "100000");
         }
-        if super::conditions::Condition::of(&self.plan).is_some() {
+        if super::conditions::Condition::of(&self.plan).is_some() || self.plan.has_load() {
             flags.remove("replica.lag.time.max.ms");
             flags.remove("leader.replication.throttled.rate");
         }

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use ringfence_engine::io::rng::Rng;
 
+use super::network::CLIENTS;
 use super::{MS, SECOND};
 
 /// TCP's first retransmission, which doubles with each further loss.
 const RETRANSMISSION_NS: u64 = 200 * MS;
+const NEARBY_NS: u64 = 25_000;
 
 /// The port of one node. Packets in both directions share its queue.
 #[derive(Debug, Clone, Copy, Default)]
@@ -40,6 +42,7 @@ pub(super) struct Topology {
     ports: BTreeMap<u32, Port>,
     /// One way between two zones.
     distance_ns: u64,
+    is_exact: bool,
 }
 
 impl Topology {
@@ -52,6 +55,15 @@ impl Topology {
         Topology {
             ports: (1..).zip(ports).collect(),
             distance_ns: round_trip_ns / 2,
+            is_exact: false,
+        }
+    }
+
+    /// Removes jitter and loss, and puts the clients next to every broker.
+    pub(super) fn exact(self) -> Topology {
+        Topology {
+            is_exact: true,
+            ..self
         }
     }
 
@@ -71,6 +83,14 @@ impl Topology {
         } else {
             self.distance_ns
         };
+        if self.is_exact {
+            return queued
+                + if from == CLIENTS || to == CLIENTS {
+                    NEARBY_NS
+                } else {
+                    distance
+                };
+        }
         let loss = self.port(from).loss_percent;
         let retransmissions = (0..3)
             .take_while(|_| rng.below(100) < loss)

@@ -1,0 +1,226 @@
+//! Counts the round trips between brokers that an acknowledgement takes, on a healthy cluster under a steady load.
+
+use ringfence_engine::io::sim::Latency;
+use ringfence_engine::types::{Offset, TopicId};
+
+use super::load::{self, Load};
+use super::sickness::scenarios::ensure;
+use super::topology::Topology;
+use super::{Cluster, MS, Plan, SECOND, Scenario};
+use crate::protocol::native::{CreateTopic, Move, NodeId, ReassignRequest, Request};
+use crate::settings::tier;
+use crate::sim::Violation;
+
+const ROUND_TRIP_NS: u64 = 20 * MS;
+/// The mean of a disk, whose slowest sync takes 20 times as long.
+const SYNC_NS: u64 = 100_000;
+const MAX_P99_NS: u64 = ROUND_TRIP_NS * 12 / 10 + 2 * SYNC_NS;
+/// The mean time between two requests.
+const PAUSE_NS: u64 = MS;
+const WARM_UP_REQUESTS: usize = 50;
+const SMALL_SEGMENTS: (&str, &str) = ("segment.bytes", "60000");
+/// A replica copies this backlog through a port of 1 Gbit/s.
+const BACKLOG_BATCHES: usize = 256;
+const BACKLOG_BATCH_BYTES: usize = 128 << 10;
+const PORT_BYTES_PER_SECOND: u64 = 125_000_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Plain,
+    Quorum,
+    Memory,
+    Compacted,
+    Tiered,
+    Retention,
+    Transactional,
+    /// Uses up a link's window, which must be refilled.
+    LargeBatches,
+    /// More bytes in a round trip than a fetch response holds.
+    FullWindow,
+    /// Another partition catches up on the same link. This is only reported.
+    CatchUp,
+}
+
+impl Kind {
+    fn settings(self) -> &'static [(&'static str, &'static str)] {
+        match self {
+            Kind::Quorum => &[("commit.rule", "quorum")],
+            Kind::Memory => &[("durability", "memory")],
+            Kind::Compacted => &[SMALL_SEGMENTS, ("cleanup.policy", "compact")],
+            Kind::Tiered => &[
+                SMALL_SEGMENTS,
+                (tier::ENABLE, "true"),
+                ("local.retention.bytes", "5000"),
+            ],
+            Kind::Retention => &[SMALL_SEGMENTS, ("retention.bytes", "60000")],
+            _ => &[],
+        }
+    }
+
+    /// The number of requests, and the bytes of each.
+    fn load(self) -> (usize, usize) {
+        match self {
+            Kind::LargeBatches => (800, 32 << 10),
+            Kind::FullWindow => (300, 256 << 10),
+            Kind::Compacted | Kind::Tiered | Kind::Retention => (3_000, 500),
+            _ => (1_000, 100),
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Case {
+    kind: Kind,
+    pub(super) partitions: u32,
+    pub(super) owners: u16,
+}
+
+/// By seed, from 1. The expensive ones are last.
+const CASES: [(Kind, u32, u16); 19] = [
+    (Kind::Plain, 1, 1),
+    (Kind::LargeBatches, 1, 1),
+    (Kind::Plain, 1, 4),
+    (Kind::Plain, 16, 1),
+    (Kind::Plain, 16, 4),
+    (Kind::Plain, 100, 1),
+    (Kind::Plain, 100, 4),
+    (Kind::Quorum, 16, 1),
+    (Kind::Memory, 16, 1),
+    (Kind::Compacted, 2, 1),
+    (Kind::Tiered, 2, 1),
+    (Kind::Retention, 2, 1),
+    (Kind::Transactional, 16, 1),
+    (Kind::CatchUp, 1, 1),
+    (Kind::FullWindow, 1, 1),
+    (Kind::Plain, 1_000, 1),
+    (Kind::Plain, 1_000, 4),
+    (Kind::Plain, 10_000, 1),
+    (Kind::Plain, 10_000, 4),
+];
+
+impl Case {
+    pub(super) fn of(plan: &Plan) -> Option<Case> {
+        (plan.scenario == Some(Scenario::RoundTrips)).then(|| {
+            let (kind, partitions, owners) = CASES[plan.seed.saturating_sub(1) as usize % CASES.len()];
+            Case {
+                kind,
+                partitions,
+                owners,
+            }
+        })
+    }
+
+    pub(super) fn is_tiered(self) -> bool {
+        self.kind == Kind::Tiered
+    }
+}
+
+pub(super) fn topology() -> Topology {
+    Topology::new("abc", ROUND_TRIP_NS).exact()
+}
+
+pub(super) fn disk_latency() -> Latency {
+    Latency {
+        sync: SYNC_NS,
+        per_block: 300,
+        ..Latency::default()
+    }
+}
+
+pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
+    let case = Case::of(&cluster.plan).expect("the scenario has cases");
+    let name = format!(
+        "{:?}, partitions {}, owners {}",
+        case.kind, case.partitions, case.owners
+    );
+    let latencies = measure(cluster, case).map_err(|it| Violation(format!("{name}: {it}")))?;
+    let [p50, p99] = [50, 99].map(|percent| latencies[(latencies.len() - 1) * percent / 100]);
+    let count = |nanos: u64| nanos as f64 / ROUND_TRIP_NS as f64;
+    let report = format!(
+        "{name}: p50 {:.2} and p99 {:.2} round trips",
+        count(p50),
+        count(p99)
+    );
+    ensure(
+        p99 <= MAX_P99_NS || case.kind == Kind::CatchUp,
+        format_args!("{report}, above the limit of {:.2}", count(MAX_P99_NS)),
+    )?;
+    cluster.summary.round_trips = Some(report);
+    Ok(())
+}
+
+/// Returns the latencies in ascending order.
+fn measure(cluster: &mut Cluster, case: Case) -> Result<Vec<u64>, Violation> {
+    (cluster.healed, cluster.restarts_nodes) = (true, false);
+    cluster.clients.only_retry();
+    cluster.run_for(3 * SECOND)?;
+    let (requests, bytes) = case.kind.load();
+    let mut load = Load::new(
+        cluster,
+        load::topic("timed", case.partitions, case.kind.settings()),
+        bytes,
+    )?;
+    if case.kind == Kind::Transactional {
+        load.begin_transaction(cluster)?;
+    }
+    (0..WARM_UP_REQUESTS).try_for_each(|_| send(cluster, &mut load))?;
+    load.finish(cluster)?;
+    match case.kind {
+        Kind::CatchUp => send_during_catch_up(cluster, &mut load)?,
+        _ => (0..requests).try_for_each(|_| send(cluster, &mut load))?,
+    }
+    let latencies = load.finish(cluster)?;
+    ensure(cluster.has_in_sync(3), "a replica is out of sync")?;
+    ensure(
+        is_exercised(cluster, &load, case.kind),
+        "the topic's settings had no effect",
+    )?;
+    Ok(latencies)
+}
+
+fn send(cluster: &mut Cluster, load: &mut Load) -> Result<(), Violation> {
+    load.send(cluster)?;
+    let pause = cluster.rng.between(1, 2 * PAUSE_NS);
+    cluster.run_for(pause)
+}
+
+fn is_exercised(cluster: &Cluster, load: &Load, kind: Kind) -> bool {
+    let at = load.first_partition();
+    let mut processes = cluster.hosts.values().filter_map(|host| host.process.as_ref());
+    match kind {
+        Kind::Quorum => load.record(cluster).has_voters(),
+        Kind::Tiered => cluster.tiering.bytes(at) > 0,
+        Kind::Compacted => processes.all(|it| it.total(|stats| stats.cleaner_removed_records.get()) > 0),
+        Kind::Retention => processes.all(|it| it.view(at).is_some_and(|view| view.log_start > Offset(0))),
+        _ => true,
+    }
+}
+
+/// Adds a third replica to a long partition with the same leader, and sends until that is in sync.
+fn send_during_catch_up(cluster: &mut Cluster, load: &mut Load) -> Result<(), Violation> {
+    let replicas = Vec::from_iter(load.record(cluster).replicas.into_iter().map(NodeId));
+    let topic = CreateTopic {
+        replication_factor: 0,
+        assignment: vec![replicas[..2].to_vec()],
+        ..load::topic("backlog", 0, &[])
+    };
+    let mut backlog = Load::new(cluster, topic, BACKLOG_BATCH_BYTES)?;
+    (0..BACKLOG_BATCHES).try_for_each(|_| send(cluster, &mut backlog))?;
+    backlog.finish(cluster)?;
+    let topology = cluster.network.topology.as_mut().expect("the scenario has one");
+    topology.port(replicas[2].0).bytes_per_second = Some(PORT_BYTES_PER_SECOND);
+    let request = ReassignRequest {
+        topic: "backlog".to_owned(),
+        moves: vec![Move {
+            partition: 0,
+            replicas,
+        }],
+    };
+    load::administer(cluster, Request::Reassign(request), TopicId::default());
+    let deadline = cluster.now + 20 * SECOND;
+    while backlog.record(cluster).isr.len() < 3 {
+        ensure(cluster.now < deadline, "the new replica does not catch up")?;
+        send(cluster, load)?;
+    }
+    Ok(())
+}
