@@ -38,7 +38,7 @@ pub(super) struct Load {
 
 impl Load {
     pub(super) fn begin(prefix: Prefix) -> (Box<Load>, Op) {
-        let mut register = Box::new(Register::new(prefix.topic.descriptors()));
+        let mut register = Box::new(Register::keeping_versions(prefix.topic.descriptors()));
         let op = register.load();
         (
             Box::new(Load {

@@ -51,6 +51,7 @@ pub(crate) struct Register<T> {
     has_predecessor: bool,
     /// The numbers that a write has passed over. A version among them is from another writer.
     skipped: Range<u64>,
+    keeps_versions: bool,
 }
 
 impl<T: Serialize + DeserializeOwned + PartialEq> Register<T> {
@@ -65,6 +66,15 @@ impl<T: Serialize + DeserializeOwned + PartialEq> Register<T> {
             lowest: 0,
             has_predecessor: false,
             skipped: 0..0,
+            keeps_versions: false,
+        }
+    }
+
+    /// For a value whose old versions are not deleted. No number is then created twice, so a load needs no second listing.
+    pub(super) fn keeping_versions(directory: String) -> Register<T> {
+        Register {
+            keeps_versions: true,
+            ..Register::new(directory)
         }
     }
 
@@ -105,6 +115,10 @@ impl<T: Serialize + DeserializeOwned + PartialEq> Register<T> {
     pub(crate) fn on_reply(&mut self, reply: Reply) -> Result<Progress<T>, TierError> {
         let (step, op) = match (&self.step, reply) {
             (Step::Finding | Step::Confirming, Reply::Names(keys)) => return self.on_listed(&keys),
+            (Step::Reading, Reply::Bytes(bytes, _)) if self.keeps_versions => {
+                self.step = Step::Idle;
+                return Ok(Progress::Loaded(Some(decode(&self.key(), &bytes)?)));
+            }
             (Step::Reading, Reply::Bytes(bytes, _)) => {
                 self.read = Some(decode(&self.key(), &bytes)?);
                 let after = key(&self.directory, self.number.saturating_add(KEPT_VERSIONS - 1));
