@@ -140,6 +140,12 @@ impl Reader<'_> {
     }
 
     fn read_ahead(&mut self, mut offset: u64, local_start: Offset) {
+        // The next page is needed before any of its objects can be requested.
+        if let Ok(Some(page)) = self.entry(offset, |it| it.level == 1)
+            && page.next < local_start.0
+        {
+            let _ = self.entry(page.next, |_| false);
+        }
         for _ in 0..READ_AHEAD {
             match (offset < local_start.0).then(|| self.chunk(offset)) {
                 Some(Ok((chunk, at, _))) if self.caches.chunks.prefetch(self.now, at) => offset = chunk.next,
