@@ -419,6 +419,8 @@ pub enum Mutant {
     CreditIsKept,
     /// A follower announces no window, like one of 0.4.0.
     FetchNeverStaysOpen,
+    /// A full bucket is freed before the followers know the new start.
+    FullBucketIsFreedEarly,
 }
 
 #[cfg(feature = "canary")]

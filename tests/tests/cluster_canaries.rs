@@ -753,6 +753,15 @@ fn misplaced_trust_in_a_bucket_is_caught() {
 }
 
 #[test]
+fn freeing_a_full_bucket_ahead_of_a_follower_is_caught() {
+    assert_mode_catches(
+        Canary::Mutant(Mutant::FullBucketIsFreedEarly),
+        RECORDS.with_scenario(Some(Scenario::FullBucket)),
+        "though the objects below",
+    );
+}
+
+#[test]
 fn retention_that_leaves_a_gap_after_the_bucket_is_caught() {
     let mode = RECORDS.with_scenario(Some(Scenario::PausedUploads));
     assert_mode_catches(

@@ -462,6 +462,7 @@ impl RemoteLog {
         let is_recent = now.mono < self.loaded_at?.after_ms(tuning.settle_ms);
         let begins_sweep = cx.may_sweep && self.orphans.is_sweep_due(now);
         let start = match cx.gates.writes.is_closed(now) {
+            true if Mutant::FullBucketIsFreedEarly.is_on() => policy.span.start.0,
             true => policy.span.start.min(env.replicas.replicated_start(self.id())).0,
             false => 0,
         };

@@ -99,7 +99,12 @@ pub(in crate::sim::cluster) fn full_bucket(cluster: &mut Cluster) -> Result<(), 
         partition: id,
         before: Some(Offset(end)),
     };
-    cluster.send_requests(leader(cluster, id), [Request::DeleteRecords(vec![trim])]);
+    // One follower learns of it late, but stays in the ISR.
+    let node = leader(cluster, id);
+    cluster.network.fail_link(node, node % 3 + 1);
+    cluster.send_requests(node, [Request::DeleteRecords(vec![trim])]);
+    cluster.run_for(400 * MS)?;
+    cluster.network.heal(cluster.now);
     expect(cluster, "a trim frees the full bucket", |it| {
         it.tiering.bucket.freed(id) == end
     })?;
