@@ -148,7 +148,7 @@ impl Follower {
         // A leader of 0.4.0 sends no span.
         Ok((span.end < sought).then(|| {
             let mut known = manifest.span(span);
-            (known.start, known.end) = (known.start.min(sought).max(span.start), known.end.min(sought));
+            (known.start, known.end) = (known.start.min(sought.max(span.start)), known.end.min(sought));
             Io::Record(id, Some(known), Offset(0))
         }))
     }

@@ -141,7 +141,13 @@ impl Trailer {
     }
 
     pub(super) fn checksum(&self, origin: Origin) -> u32 {
-        let covered = (&self.chunks, &self.aborted, origin.start, origin.uploaded_ms);
+        let covered = (
+            &self.chunks,
+            &self.aborted,
+            origin.start,
+            origin.is_start_inherited,
+            origin.uploaded_ms,
+        );
         crc32fast::hash(&serde_json::to_vec(&covered).expect("it has no maps"))
     }
 }
@@ -151,6 +157,9 @@ impl Trailer {
 pub(super) struct Origin {
     /// The log start at the upload.
     pub(super) start: u64,
+    /// See [`RemoteSpan::is_start_inherited`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_start_inherited: bool,
     pub(super) uploaded_ms: i64,
     /// See [`Trailer::checksum`].
     pub(super) crc: u32,

@@ -2,6 +2,7 @@
 
 use std::mem::take;
 
+use ringfence_engine::tiering::RemoteSpan;
 use ringfence_engine::types::Now;
 
 use super::bucket::{LISTING_KEYS, Op, Prefix, Reply, TierError, parse_object};
@@ -104,14 +105,14 @@ impl Orphans {
     }
 
     /// The reader's manifest must be stored as `number`. Objects with a higher one may yet be added, and those beyond its end
-    /// may be all that is left of their records.
-    pub(super) fn look_up(&mut self, reader: &mut Reader<'_>, number: u64) {
+    /// may be all that is left of their records. So may those below an inherited start.
+    pub(super) fn look_up(&mut self, reader: &mut Reader<'_>, number: u64, span: RemoteSpan) {
         let (manifest, is_sweeping) = (reader.manifest, self.is_sweeping);
         let oldest = manifest.entries.first().map_or(manifest.start, |it| it.first);
         while let Some(&(first, own)) = self.suspects.last().filter(|_| self.garbage.len() < MAX_GARBAGE) {
             let is_orphan = match first < manifest.end()
                 && if first < oldest {
-                    !manifest.is_rebuilt
+                    !manifest.is_rebuilt && !span.is_start_inherited
                 } else {
                     own <= number
                 } {
@@ -181,6 +182,46 @@ impl Orphans {
                 cx.gates.deletions.on_failure(cx.env.now, &error);
                 self.abandon_sweep(cx.env.now, cx.tuning);
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringfence_engine::types::{Offset, TopicId};
+
+    use super::*;
+    use crate::core::tier::{Cache, Caches, Manifest, TopicPrefix};
+
+    #[test]
+    fn a_sweep_keeps_objects_below_the_start_until_they_are_deleted_on_purpose() {
+        let manifest = Manifest {
+            start: 50,
+            ..Manifest::default()
+        };
+        let mut reader = Reader {
+            now: Now::default(),
+            prefix: TopicPrefix {
+                topic: TopicId::default(),
+                generation: 0,
+            }
+            .partition(0),
+            manifest: &manifest,
+            caches: &mut Caches {
+                indexes: Cache::new(0),
+                chunks: Cache::new(0),
+            },
+        };
+        let mut trimmed = RemoteSpan::default();
+        trimmed.delete_below(Offset(50));
+        for (span, garbage) in [(RemoteSpan::default(), 0), (trimmed, 1)] {
+            let mut orphans = Orphans {
+                suspects: vec![(0, 2)],
+                is_sweeping: true,
+                ..Orphans::default()
+            };
+            orphans.look_up(&mut reader, 3, manifest.span(span));
+            assert_eq!((orphans.suspects.len(), orphans.garbage.len()), (0, garbage));
         }
     }
 }

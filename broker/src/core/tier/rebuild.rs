@@ -187,11 +187,10 @@ impl Inventory {
         let kept = self.intact_entries(goal, floor)?;
         let from = kept.last().map(|it| it.next);
         let mut chain = self.chain(goal, from.unwrap_or(0))?;
-        let stated = chain
-            .iter()
-            .filter_map(|it| Some(self.records(it)?.origin?.start))
-            .max();
-        let floor = floor.max(stated.unwrap_or(0));
+        let origins = Vec::from_iter(chain.iter().filter_map(|it| self.records(it)?.origin));
+        let stated = origins.iter().map(|it| it.start).max();
+        let deliberate = origins.iter().filter(|it| !it.is_start_inherited);
+        let floor = deliberate.map(|it| it.start).fold(floor, u64::max);
         chain.retain(|it| floor < it.next);
         let kept = if from > Some(floor) { kept } else { &[] };
         let mut chain = with_gaps(kept.last().map(|it| it.next), chain);

@@ -476,7 +476,8 @@ impl RemoteLog {
         }
         self.orphans.free(&mut reader, start);
         if self.prelude != Prelude::Load {
-            self.orphans.look_up(&mut reader, self.register.number());
+            self.orphans
+                .look_up(&mut reader, self.register.number(), policy.span);
         }
         self.orphans
             .poll(cx, self.prefix, now.mono < self.streaming_until)
@@ -621,6 +622,7 @@ impl RemoteLog {
         Ok(Some(self.store(upload.finish(
             self.register.number() + 1,
             cx.env.time.stamp(),
+            policy.span.is_start_inherited,
             aborted,
         ))))
     }

@@ -125,6 +125,7 @@ impl Upload {
         mut self,
         number: u64,
         now_ms: i64,
+        is_start_inherited: bool,
         aborted: impl Iterator<Item = EndedTransaction>,
     ) -> Staged {
         let mut trailer = Trailer {
@@ -136,6 +137,7 @@ impl Upload {
         };
         let origin = Origin {
             start: self.manifest.start,
+            is_start_inherited,
             uploaded_ms: now_ms,
             crc: 0,
         };

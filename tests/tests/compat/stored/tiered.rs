@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use ringfence_engine::types::PartitionId;
-use ringfence_tests::kafka::LATEST;
+use ringfence_tests::kafka::{EARLIEST, LATEST};
 use ringfence_tests::members::Members;
 use ringfence_tests::process::{Broker, Setup, scratch, wait_until};
 
@@ -111,6 +111,62 @@ fn a_tiered_topic_of_every_release_is_read_whole_and_restored() {
         assert_read_whole(&Archive::open(release, "tiered", store));
         assert_restored(&Archive::open(release, "tiered", store));
     }
+}
+
+/// 0.4.0 records nothing that tells such a copy from its bucket.
+#[test]
+fn an_upgrade_beside_a_copy_from_before_the_first_upload_loses_nothing() {
+    assert_history_returns(false);
+    assert_history_returns(true);
+}
+
+fn assert_history_returns(uploads_to_copy: bool) {
+    let [archive, original] = [(); 2].map(|()| Archive::open(Release::Fifth, "tiered", store));
+    let bucket = archive.path("bucket");
+    let mut topics = bucket
+        .read_dir()
+        .expect("readable")
+        .flatten()
+        .map(|it| it.path().join("0/partitions"));
+    let partitions = topics.find(|it| it.exists()).expect("a tiered topic");
+    std::fs::remove_dir_all(&partitions).expect("writable");
+    let mut members = archive.start_cluster(|setup| with_bucket(setup, &bucket));
+    wait_until("a manifest in the copy", || partitions.exists());
+    wait_for_start(&members, LOCAL_START);
+    if uploads_to_copy {
+        members.brokers[0].run("topics alter ledger --config local.retention.ms=1000", "");
+        wait_until("the upload", || {
+            kafka(leader(&members))
+                .list_offsets("ledger", 0, EARLIEST_LOCAL)
+                .offset
+                == 4 + i64::from(ALL_LINES)
+        });
+        let objects = partitions.join("0/objects");
+        let target = original
+            .path("bucket")
+            .join(objects.strip_prefix(&bucket).expect("it is inside"));
+        for object in objects.read_dir().expect("readable").flatten() {
+            std::fs::copy(object.path(), target.join(object.file_name())).expect("writable");
+        }
+    }
+
+    members.brokers.iter_mut().for_each(Broker::kill);
+    replace(&original.path("bucket"), &bucket);
+    members.restart_together(&[1, 2, 3]);
+    if uploads_to_copy {
+        leader(&members).run(
+            &format!("topics rebuild --url file://{} --execute", bucket.display()),
+            "",
+        );
+    }
+    wait_for_start(&members, 0);
+    assert_committed(leader(&members), ALL_LINES);
+}
+
+fn wait_for_start(members: &Members, start: i64) {
+    wait_until("the log start", || {
+        kafka(leader(members)).list_offsets("ledger", 0, EARLIEST).offset == start
+    });
 }
 
 fn assert_read_whole(archive: &Archive) {

@@ -197,7 +197,7 @@ impl Bucket {
     }
 
     /// Sweeps keep an object that a later manifest may add, or that may be all that is left of its records.
-    fn is_kept(&self, key: &str) -> bool {
+    fn is_kept(&self, key: &str, inherited_start: &dyn Fn(PartitionId) -> Option<u64>) -> bool {
         let Some((id, Name::Object { first, number })) = parse(key) else {
             return false;
         };
@@ -207,7 +207,9 @@ impl Bucket {
                 .entries
                 .first()
                 .is_some_and(|it| it.first <= first);
-            latest.manifest.end() <= first || (latest.number < number && is_current)
+            latest.manifest.end() <= first
+                || (latest.number < number && is_current)
+                || (!is_current && Some(first) < inherited_start(id))
         })
     }
 
@@ -216,6 +218,7 @@ impl Bucket {
         &self,
         topics: &[TopicId],
         ignores_others: bool,
+        inherited_start: &dyn Fn(PartitionId) -> Option<u64>,
     ) -> Result<Option<String>, Violation> {
         let (own, mut named) = (
             Vec::from_iter(topics.iter().map(TopicId::to_string)),
@@ -229,7 +232,7 @@ impl Bucket {
             );
         }
         let is_orphan = |key: &&String| match own.iter().any(|topic| key.starts_with(topic)) {
-            true => key.contains("/objects/") && !named.contains(*key) && !self.is_kept(key),
+            true => key.contains("/objects/") && !named.contains(*key) && !self.is_kept(key, inherited_start),
             false => key.contains("/partitions/") && !ignores_others,
         };
         Ok(self.objects.keys("").find(is_orphan).cloned())
