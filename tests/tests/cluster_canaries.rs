@@ -1236,15 +1236,15 @@ fn breaking_a_rule_of_the_session_is_caught() {
 #[test]
 fn a_second_round_trip_is_noticed() {
     // The seed is the case: one partition, 16 of them, and large batches.
-    for (mutant, seed) in [
-        (Mutant::FetchNeverStaysOpen, 1),
-        (Mutant::FetchNeverStaysOpen, 4),
-        (Mutant::CreditIsKept, 2),
+    for (mutant, seed, symptom) in [
+        (Mutant::FetchNeverStaysOpen, 1, "above the limit"),
+        (Mutant::FetchNeverStaysOpen, 4, "above the limit"),
+        (Mutant::CreditIsKept, 2, "gets error 7"),
     ] {
         let plan = Plan::new(seed, 0).with_scenario(Some(Scenario::RoundTrips));
         let violation = run(plan.with_canary(Some(Canary::Mutant(mutant)))).expect_err("it is too slow");
         println!("{mutant:?}: {violation}");
-        assert!(violation.to_string().contains("above the limit"));
+        assert!(violation.to_string().contains(symptom));
     }
 }
 

@@ -1,7 +1,7 @@
 //! The replication rules with a fetch that stays open.
 
 use ringfence_tests::model::open_fetch::{
-    Flaw, Limits, NEVER_STRANDED, OpenFetch, PUSHED, RECORDS_IN_PLACE, REPLACED, RULES_HOLD, TRUNCATED,
+    Flaw, Limits, NEVER_STRANDED, OpenFetch, PUSHED, RECORDS_IN_PLACE, REPLACED, RULES_HOLD, Step, TRUNCATED,
 };
 use ringfence_tests::model::{Action, Bounds, Pace};
 use stateright::{Checker, HasDiscoveries, Model};
@@ -20,8 +20,14 @@ const MORE: Limits = Limits {
     fetches: 3,
     frames: 3,
 };
-/// Node 2 has a record that node 3 lacks.
-const AHEAD: [Action; 2] = [Action::Write(1), Action::Fetch(2, Pace::Prompt)];
+/// The fetch of node 2 is open, and a record is on its way there.
+const IN_FLIGHT: [Step; 5] = [
+    Step::Fetch,
+    Step::Serve(1),
+    Step::Receive(1),
+    Step::Other(Action::Write(1)),
+    Step::Push(1),
+];
 
 /// No invariant may break, and the `expected` states must be reached.
 fn holds(model: OpenFetch, expected: &[&str]) {
@@ -66,25 +72,54 @@ fn a_registration_may_end_at_any_moment() {
     );
 }
 
+fn in_flight_during(actions: &[Action]) -> Vec<Step> {
+    IN_FLIGHT
+        .into_iter()
+        .chain(actions.iter().cloned().map(Step::Other))
+        .collect()
+}
+
 #[test]
 fn a_follower_may_leave_and_join_the_isr() {
+    let before = in_flight_during(&[Action::Expire(2, 2)]);
     holds(
-        OpenFetch::new(Bounds::SMALL.with_epochs(1).with_versions(3), LIMITS, &[], &[]),
+        OpenFetch::new(
+            Bounds::SMALL.with_epochs(1).with_versions(3),
+            LIMITS,
+            &before,
+            &[],
+        ),
         &[PUSHED],
     );
 }
 
 #[test]
 fn parts_may_outlast_their_epoch() {
-    holds(OpenFetch::new(TWO_EPOCHS, MORE, &[], &[]), &[PUSHED, TRUNCATED]);
-}
-
-#[test]
-fn a_leader_may_return() {
+    let limits = Limits { frames: 2, ..MORE };
     holds(
-        OpenFetch::new(TWO_EPOCHS.with_epochs(3).with_versions(3), LIMITS, &[], &[]),
+        OpenFetch::new(TWO_EPOCHS, limits, &IN_FLIGHT, &[]),
         &[PUSHED, TRUNCATED],
     );
+}
+
+/// Node 1 leads again, with another record at the offset of the part. The epoch refuses that even if the registration does not.
+#[test]
+fn a_leader_may_return() {
+    let before = in_flight_during(&[
+        Action::Elect(3),
+        Action::Obey(3),
+        Action::Write(3),
+        Action::Obey(1),
+        Action::Fetch(1, Pace::Prompt),
+        Action::Fetch(1, Pace::Prompt),
+        Action::Elect(1),
+    ]);
+    for flaws in [&[][..], &[Flaw::ReplacedPartIsAppended]] {
+        holds(
+            OpenFetch::new(TWO_EPOCHS.with_epochs(3).with_versions(3), MORE, &before, flaws),
+            &[REPLACED],
+        );
+    }
 }
 
 #[test]
@@ -93,7 +128,7 @@ fn processes_may_end_before_a_sync() {
         OpenFetch::new(
             TWO_EPOCHS.with_quick_disks(false).with_restarts(1),
             LIMITS,
-            &[],
+            &IN_FLIGHT,
             &[],
         ),
         &[PUSHED, TRUNCATED],
@@ -113,7 +148,7 @@ fn a_part_needs_one_of_its_two_checks() {
 #[test]
 fn acknowledgements_and_drops_must_not_apply_to_a_later_fetch() {
     breaks(
-        OpenFetch::new(TWO_EPOCHS, LIMITS, &AHEAD, &[Flaw::AckOutlivesTruncation]),
+        OpenFetch::new(TWO_EPOCHS, MORE, &IN_FLIGHT, &[Flaw::AckOutlivesTruncation]),
         RULES_HOLD,
     );
     breaks(

@@ -217,10 +217,17 @@ fn send_during_catch_up(cluster: &mut Cluster, load: &mut Load) -> Result<(), Vi
         }],
     };
     load::administer(cluster, Request::Reassign(request), TopicId::default());
-    let deadline = cluster.now + 20 * SECOND;
+    let began_at = cluster.now;
     while backlog.record(cluster).isr.len() < 3 {
-        ensure(cluster.now < deadline, "the new replica does not catch up")?;
+        ensure(
+            cluster.now < began_at + 20 * SECOND,
+            "the new replica does not catch up",
+        )?;
         send(cluster, load)?;
     }
+    cluster
+        .summary
+        .faults
+        .insert("ms of catching up", (cluster.now - began_at) / MS);
     Ok(())
 }

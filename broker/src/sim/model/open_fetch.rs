@@ -239,6 +239,7 @@ impl State {
 pub struct OpenFetch {
     base: Replication,
     rules: Vec<Property<Replication>>,
+    before: Vec<Step>,
     limits: Limits,
     flaws: Vec<Flaw>,
     pushed: AtomicBool,
@@ -249,11 +250,12 @@ pub struct OpenFetch {
 impl OpenFetch {
     /// A model whose search begins after the steps `before`.
     #[must_use]
-    pub fn new(bounds: Bounds, limits: Limits, before: &[Action], flaws: &[Flaw]) -> OpenFetch {
+    pub fn new(bounds: Bounds, limits: Limits, before: &[Step], flaws: &[Flaw]) -> OpenFetch {
         let mut rules = rules::all();
         rules.retain(|rule| rule.expectation == Expectation::Always);
         OpenFetch {
-            base: Replication::new(bounds, None).after(before),
+            base: Replication::new(bounds, None),
+            before: before.to_vec(),
             rules,
             limits,
             flaws: flaws.to_vec(),
@@ -400,7 +402,12 @@ impl Model for OpenFetch {
             stale_ack: None,
             has_misplaced_record: false,
         };
-        self.base.init_states().into_iter().map(state).collect()
+        let advance = |state, step: &Step| {
+            self.next_state(&state, step.clone())
+                .expect("the first steps are possible")
+        };
+        let states = self.base.init_states().into_iter().map(state);
+        states.map(|it| self.before.iter().fold(it, advance)).collect()
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
