@@ -143,7 +143,7 @@ impl AppendBuf {
         );
         BufSlice {
             memory: Some(Arc::clone(&self.memory)),
-            start: range.start,
+            start: self.memory.start.as_ptr().wrapping_add(range.start),
             len: range.len(),
         }
     }
@@ -153,8 +153,8 @@ impl AppendBuf {
     pub fn freeze(self) -> BufSlice {
         let len = self.len;
         BufSlice {
+            start: self.memory.start.as_ptr(),
             memory: Some(self.memory),
-            start: 0,
             len,
         }
     }
@@ -202,11 +202,28 @@ impl fmt::Debug for AppendBuf {
 }
 
 /// An immutable, cheaply cloned view of bytes in an aligned buffer.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct BufSlice {
     memory: Option<Arc<Memory>>,
-    start: usize,
+    /// Points into `memory`, so that a read need not load the cache line of the reference count. Never null.
+    start: *const u8,
     len: usize,
+}
+
+// SAFETY: `start` is only used to read immutable bytes of `memory`, which is `Send` and `Sync`.
+unsafe impl Send for BufSlice {}
+// SAFETY: as above.
+unsafe impl Sync for BufSlice {}
+
+impl Default for BufSlice {
+    #[inline]
+    fn default() -> BufSlice {
+        BufSlice {
+            memory: None,
+            start: std::ptr::without_provenance(BLOCK),
+            len: 0,
+        }
+    }
 }
 
 impl BufSlice {
@@ -229,13 +246,13 @@ impl BufSlice {
 
     /// The offset of the first byte within its block of memory.
     pub(crate) fn block_offset(&self) -> usize {
-        self.start % BLOCK
+        self.start.addr() % BLOCK
     }
 
     /// Extends this view over `next`, if that continues it in the same buffer.
     pub(crate) fn try_join(&mut self, next: &BufSlice) -> bool {
         let continues = matches!((&self.memory, &next.memory), (Some(a), Some(b)) if Arc::ptr_eq(a, b))
-            && self.start + self.len == next.start;
+            && self.start.wrapping_add(self.len) == next.start;
         if continues {
             self.len += next.len;
         }
@@ -255,7 +272,7 @@ impl BufSlice {
         );
         BufSlice {
             memory: self.memory.clone(),
-            start: self.start + range.start,
+            start: self.start.wrapping_add(range.start),
             len: range.len(),
         }
     }
@@ -266,14 +283,9 @@ impl Deref for BufSlice {
 
     #[inline]
     fn deref(&self) -> &[u8] {
-        match &self.memory {
-            // SAFETY: the range was below the length of the only writer when the view was made, and that writer never
-            // writes there again (`patch` panics while a view exists).
-            Some(memory) => unsafe {
-                std::slice::from_raw_parts(memory.start.as_ptr().add(self.start), self.len)
-            },
-            None => &[],
-        }
+        // SAFETY: a view without memory is empty. Any other keeps its memory alive. Its range was below the length of the
+        // only writer when it was made, and that writer never writes there again (`patch` panics while a view exists).
+        unsafe { std::slice::from_raw_parts(self.start, self.len) }
     }
 }
 
@@ -285,7 +297,7 @@ impl fmt::Debug for BufSlice {
 
 /// Starts to load the first of `bytes` into the processor's cache. Its own prefetcher follows only a few streams, not the
 /// tails of a hundred partitions.
-#[inline]
+#[inline(always)]
 pub(crate) fn prefetch(bytes: &[u8]) {
     const MAX_LINES: usize = 8;
     for line in (0..MAX_LINES).map_while(|index| bytes.get(index * CACHE_LINE)) {
