@@ -2,6 +2,7 @@
 
 pub mod batch;
 pub(crate) mod codec;
+pub(crate) mod crc;
 pub mod epochs;
 pub mod index;
 pub mod meta;

@@ -3,7 +3,8 @@
 use crate::canary::Mutant;
 use crate::clock::WallTime;
 use crate::error::AppendError;
-use crate::formats::batch::{self, BatchHeader, HEADER_BYTES, TimestampType};
+use crate::formats::batch::{BatchHeader, HEADER_BYTES, TimestampType};
+use crate::formats::crc::LabelCrc;
 use crate::formats::producers::{Producer, Verdict, next_sequence};
 use crate::journal::PlacedBatch;
 use crate::partition::log::Log;
@@ -116,7 +117,10 @@ impl Log {
         segment.tail.append_with(records, 0, room_ahead);
         segment.tail.prefetch_spare(bytes.len());
         segment.next = header.next_offset();
-        segment.index_batch(partition, header, pos, head);
+        let label = LabelCrc::of(head);
+        if let Some(index) = segment.index_up_to(header.base_offset, pos) {
+            index.add_labeled(header, pos, label);
+        }
         let placed = PlacedBatch {
             partition,
             base: header.base_offset,
@@ -125,7 +129,7 @@ impl Log {
             pos,
             len: bytes.len() as u32,
             body_at: 0,
-            crc: crc32fast::hash(batch::label(head)),
+            crc: label.0,
         };
         (placed, segment.tail.memory() - memory)
     }

@@ -629,12 +629,19 @@ impl Segment {
     /// Adds an appended batch to the index if the index is up to date. Otherwise a later scan finds the batch.
     #[inline]
     pub fn index_batch(&mut self, partition: PartitionId, header: &BatchHeader, pos: Pos, head: &[u8]) {
-        if let IndexState::Ready(builder) = &mut self.index {
+        if let Some(builder) = self.index_up_to(header.base_offset, pos) {
             debug_assert_eq!(builder.key().partition, partition);
-            if builder.end() == pos && builder.next_offset() == header.base_offset {
-                builder.add_batch(header, pos, head);
-            }
+            builder.add_batch(header, pos, head);
         }
+    }
+
+    /// The index, if it ends exactly there.
+    #[inline]
+    pub(super) fn index_up_to(&mut self, next: Offset, end: Pos) -> Option<&mut IndexBuilder> {
+        let IndexState::Ready(builder) = &mut self.index else {
+            return None;
+        };
+        (builder.end() == end && builder.next_offset() == next).then_some(builder)
     }
 
     /// Adds a range of lost bytes to the index if the index is up to date. Otherwise a later scan skips them.

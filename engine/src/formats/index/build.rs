@@ -4,6 +4,7 @@ use thiserror::Error;
 
 use super::{Entry, INTERVAL_BYTES, Seal, SegmentIndex, SegmentKey};
 use crate::formats::batch::{self, BatchError, BatchHeader, HEADER_BYTES};
+use crate::formats::crc::LabelCrc;
 use crate::formats::epochs::EpochTable;
 use crate::types::{LeaderEpoch, Offset, Pos};
 
@@ -15,7 +16,7 @@ struct Open {
     epoch: LeaderEpoch,
     max_timestamp: i64,
     max_timestamp_base: Offset,
-    crc: crc32fast::Hasher,
+    crc: u32,
 }
 
 /// Where recent reads began and ended: offsets, each with the position of the batch that holds it or will.
@@ -79,6 +80,14 @@ impl IndexBuilder {
     /// When the batch does not continue the segment (position, offset, epoch) or does not fit it
     /// ([`SegmentKey::fits`]): the caller's log is then wrong already.
     pub fn add_batch(&mut self, header: &BatchHeader, pos: Pos, head: &[u8]) -> usize {
+        let closed_before = self.index.len();
+        self.add_labeled(header, pos, LabelCrc::of(head));
+        self.index.len() - closed_before
+    }
+
+    /// [`IndexBuilder::add_batch`] for a caller that has the label's CRC.
+    #[inline(always)]
+    pub(crate) fn add_labeled(&mut self, header: &BatchHeader, pos: Pos, label: LabelCrc) {
         let epoch = header
             .leader_epoch
             .expect("a batch is stamped before it is appended");
@@ -97,7 +106,6 @@ impl IndexBuilder {
             "the segment had to roll"
         );
 
-        let closed_before = self.index.len();
         if self.open.as_ref().is_some_and(|open| open.epoch != epoch) {
             self.close();
         }
@@ -107,9 +115,9 @@ impl IndexBuilder {
             epoch,
             max_timestamp: header.max_timestamp,
             max_timestamp_base: header.base_offset,
-            crc: self.index.key().hasher(pos),
+            crc: self.index.key().hasher(pos).finalize(),
         });
-        open.crc.update(batch::label(head));
+        open.crc = label.after(open.crc);
         if header.max_timestamp > open.max_timestamp {
             open.max_timestamp = header.max_timestamp;
             open.max_timestamp_base = header.base_offset;
@@ -121,7 +129,6 @@ impl IndexBuilder {
         if full {
             self.close();
         }
-        self.index.len() - closed_before
     }
 
     /// Adds lost bytes up to `end` and `next` as a hole: an interval without batches, which always fails verification.
@@ -169,7 +176,7 @@ impl IndexBuilder {
             count: (self.next.0 - open.first.0) as u32,
             pos: open.pos.0 as u32,
             len: (self.end.0 - open.pos.0) as u32,
-            crc: open.crc.finalize(),
+            crc: open.crc,
             epoch: open.epoch.0,
             max_timestamp: open.max_timestamp,
             max_timestamp_base: (open.max_timestamp_base.0 - base) as u32,

@@ -4,6 +4,7 @@ use crc32fast::Hasher;
 
 use super::{Directory, FRAME_HEADER_BYTES};
 use crate::formats::batch::LABEL_BYTES;
+use crate::formats::crc::add_zeros;
 use crate::io::buf::{AppendBuf, BufSlice};
 use crate::limits::BLOCK;
 
@@ -108,7 +109,7 @@ impl OpenFrame<'_> {
         self.copied.append_zeros(stale);
         self.copied.advance(count - stale);
         self.sum_labels();
-        self.crc.update(&self.copied[self.copied.len() - count..]);
+        add_zeros(&mut self.crc, &self.copied[self.copied.len() - count..]);
     }
 
     /// Ends the body, and returns its checksum.
