@@ -378,7 +378,7 @@ impl Commit {
         self.push_pieces(now, record, body.into_pieces(), effect);
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn push_pieces(
         &mut self,
         now: Now,
@@ -522,7 +522,7 @@ impl Commit {
             durable_lsn: self.durable,
             prev_lsn: self.prev_lsn,
         };
-        self.issued += (layout.records - layout.marks) as u64;
+        self.issued += layout.data_records() as u64;
         let bufs = self.group.encode(&layout, stamp, now.wall_ms, &mut self.prev_dir);
         self.prev_lsn = self.next;
         self.recorded_durable = self.durable;
@@ -538,14 +538,7 @@ impl Commit {
             bufs,
             sync: false,
         };
-        self.submit(
-            now,
-            write,
-            layout.records,
-            layout.records > layout.marks,
-            new_op,
-            ops,
-        );
+        self.submit(now, write, layout.records, layout.data_records() > 0, new_op, ops);
         true
     }
 

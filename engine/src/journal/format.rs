@@ -28,6 +28,9 @@ pub const FILE_HEADER_BYTES: usize = 96;
 pub const FRAME_HEADER_BYTES: usize = 128;
 /// The maximum number of records in one frame; bounds the directory.
 pub const MAX_RECORDS: usize = 16_384;
+/// The kind and the partition, with which every record begins.
+const RECORD_HEAD_BYTES: usize = 24;
+const PLACED_BATCH_BYTES: usize = 44;
 
 /// Why journal bytes cannot be decoded. Recovery decides whether that is a torn tail or damage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -158,8 +161,8 @@ pub struct PlacedBatch {
 
 impl PlacedBatch {
     #[inline]
-    fn encode(&self) -> [u8; 44] {
-        let mut bytes = [0; 44];
+    fn encode(&self) -> [u8; PLACED_BATCH_BYTES] {
+        let mut bytes = [0; PLACED_BATCH_BYTES];
         let mut out = &mut bytes[..];
         out.put_u64(self.base.0);
         out.put_u64(self.next.0);
@@ -315,22 +318,43 @@ impl Record {
     #[must_use]
     #[inline]
     pub fn dir_bytes(&self) -> usize {
-        24 + match self {
-            Record::Append { .. } | Record::Extent { .. } => 44,
-            Record::EpochStart { .. } => 12,
-            Record::Truncate { prefix, .. } => 28 + prefix.len(),
-            Record::LogStart { .. } | Record::StartAt { .. } | Record::Start { .. } => 8,
-            Record::GiveUp { .. } => 24,
-            Record::Drop { .. } | Record::AcceptLoss { .. } | Record::Mark => 0,
-        }
+        RECORD_HEAD_BYTES
+            + match self {
+                Record::Append { .. } | Record::Extent { .. } => PLACED_BATCH_BYTES,
+                Record::EpochStart { .. } => 12,
+                Record::Truncate { prefix, .. } => 28 + prefix.len(),
+                Record::LogStart { .. } | Record::StartAt { .. } | Record::Start { .. } => 8,
+                Record::GiveUp { .. } => 24,
+                Record::Drop { .. } | Record::AcceptLoss { .. } | Record::Mark => 0,
+            }
     }
 
     #[inline(always)]
     fn encode(&self, out: &mut Vec<u8>) {
+        match self.full_batch() {
+            // Nearly all records. One write checks the capacity once.
+            Some(batch) => {
+                let mut bytes = [0; RECORD_HEAD_BYTES + PLACED_BATCH_BYTES];
+                let mut rest = &mut bytes[..];
+                self.encode_head(&mut rest);
+                rest.put(batch.encode());
+                out.put(bytes);
+            }
+            None => self.encode_by_field(out),
+        }
+    }
+
+    #[inline(always)]
+    fn encode_head(&self, out: &mut impl Put) {
         let partition = self.partition().unwrap_or_default();
         out.put([self.kind(), 0, 0, 0]);
         out.put_u32(partition.index);
         out.put(partition.topic.0);
+    }
+
+    #[inline(never)]
+    fn encode_by_field(&self, out: &mut Vec<u8>) {
+        self.encode_head(out);
         match self {
             Record::Append { batch } | Record::Extent { batch } => out.put(batch.encode()),
             Record::EpochStart { epoch, start, .. } => {

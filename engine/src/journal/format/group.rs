@@ -38,15 +38,42 @@ struct Entry {
     gap: Option<u16>,
 }
 
+/// Sums over some entries.
+#[derive(Debug, Clone, Copy, Default)]
+struct Totals {
+    marks: usize,
+    body_bytes: usize,
+    dir_bytes: usize,
+    room: usize,
+}
+
+impl Totals {
+    #[inline(always)]
+    fn add(&mut self, record: &Record, len: usize) {
+        self.marks += usize::from(matches!(record, Record::Mark));
+        self.body_bytes += len;
+        self.dir_bytes += record.dir_bytes();
+        self.room += record.dir_bytes() + body_room(len);
+    }
+
+    fn remove(&mut self, part: Totals) {
+        self.marks -= part.marks;
+        self.body_bytes -= part.body_bytes;
+        self.dir_bytes -= part.dir_bytes;
+        self.room -= part.room;
+    }
+
+    fn is_within(&self, limits: Limits) -> bool {
+        self.dir_bytes + self.body_bytes <= limits.bytes && self.room <= limits.room
+    }
+}
+
 /// The records at the front of a [`Group`] that go into one frame.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Layout {
     pub(crate) records: usize,
-    pub(crate) marks: usize,
-    pub(crate) body_bytes: usize,
     pub(crate) frame_bytes: usize,
-    dir_bytes: usize,
-    room: usize,
+    totals: Totals,
     /// A lower bound on the bytes that are not copied.
     shared_bytes: usize,
     /// The position and the length of the table of high watermarks, or zeros.
@@ -56,7 +83,12 @@ pub(crate) struct Layout {
 impl Layout {
     /// The bytes of batches.
     pub(crate) fn payload_bytes(&self) -> usize {
-        self.body_bytes - self.watermarks.1 as usize
+        self.totals.body_bytes - self.watermarks.1 as usize
+    }
+
+    /// The records other than `Mark`.
+    pub(crate) fn data_records(&self) -> usize {
+        self.records - self.totals.marks
     }
 }
 
@@ -74,7 +106,7 @@ pub(crate) struct Group {
     entries: VecDeque<Entry>,
     /// The bodies of all entries, in order.
     pieces: VecDeque<BufSlice>,
-    room: usize,
+    totals: Totals,
     /// The buffer for the next directory.
     directory: Vec<u8>,
     writer: FrameWriter,
@@ -107,10 +139,10 @@ impl Group {
 
     /// The journal space that the records need, without the headers and the padding of their frames.
     pub(crate) fn room(&self) -> usize {
-        self.room
+        self.totals.room
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn push(&mut self, record: Record, body: impl IntoIterator<Item = BufSlice>) {
         let (mut len, mut pieces, mut lead) = (0, 0, None);
         for piece in body {
@@ -122,7 +154,7 @@ impl Group {
             pieces += 1;
             self.pieces.push_back(piece);
         }
-        self.room += record.dir_bytes() + body_room(len);
+        self.totals.add(&record, len);
         let lead = lead.filter(|_| len >= BLOCK).map(|lead| lead as u16);
         self.entries.push_back(Entry {
             record,
@@ -152,28 +184,23 @@ impl Group {
 
     fn select(&self, max_records: usize, limits: Limits) -> Layout {
         let mut layout = Layout::default();
+        if self.entries.len() <= max_records && self.totals.is_within(limits) {
+            (layout.records, layout.totals) = (self.entries.len(), self.totals);
+            return layout;
+        }
         for entry in self.entries.iter().take(max_records) {
-            let dir_bytes = entry.record.dir_bytes();
-            let next = Layout {
-                records: layout.records + 1,
-                marks: layout.marks + usize::from(matches!(entry.record, Record::Mark)),
-                body_bytes: layout.body_bytes + entry.len,
-                dir_bytes: layout.dir_bytes + dir_bytes,
-                room: layout.room + dir_bytes + body_room(entry.len),
-                ..layout
-            };
-            if layout.records > 0
-                && (next.dir_bytes + next.body_bytes > limits.bytes || next.room > limits.room)
-            {
+            let mut next = layout.totals;
+            next.add(&entry.record, entry.len);
+            if layout.records > 0 && !next.is_within(limits) {
                 break;
             }
-            layout = next;
+            (layout.records, layout.totals) = (layout.records + 1, next);
         }
         layout
     }
 
     fn place(&mut self, layout: &mut Layout, prev_dir: usize, grain: usize) {
-        let mut at = FRAME_HEADER_BYTES + layout.dir_bytes + prev_dir;
+        let mut at = FRAME_HEADER_BYTES + layout.totals.dir_bytes + prev_dir;
         let mut run_end = 0;
         for index in 0..layout.records {
             if self.entries[index].lead.is_some() && index >= run_end {
@@ -260,7 +287,7 @@ impl Group {
             body_crc: frame.pad_to(layout.frame_bytes),
         };
         self.entries.drain(..layout.records);
-        self.room -= layout.room;
+        self.totals.remove(layout.totals);
         self.has_watermarks &= layout.watermarks.1 == 0;
         self.directory = mem::replace(prev, directory).bytes;
         frame.finish(&header.encode(wall_ms, layout.watermarks))

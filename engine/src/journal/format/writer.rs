@@ -86,12 +86,14 @@ impl OpenFrame<'_> {
 
     #[inline]
     fn end_sharing(&mut self) {
-        if let Some(bytes) = self.joined.take() {
-            self.share_whole_blocks(&bytes);
+        if self.joined.is_some() {
+            self.share_whole_blocks();
         }
     }
 
-    fn share_whole_blocks(&mut self, bytes: &BufSlice) {
+    #[inline(never)]
+    fn share_whole_blocks(&mut self) {
+        let Some(bytes) = self.joined.take() else { return };
         debug_assert_eq!(bytes.block_offset(), self.copied.len() % BLOCK);
         let from = (bytes.block_offset().wrapping_neg() % BLOCK).min(bytes.len());
         let to = from + (bytes.len() - from) / BLOCK * BLOCK;
