@@ -130,7 +130,15 @@ impl TransactionTable {
     }
 
     /// Notes that the markers below `high_watermark` are committed.
+    #[inline]
     pub(crate) fn settle(&mut self, high_watermark: Offset) {
+        if !self.unsettled.is_empty() {
+            self.settle_below(high_watermark);
+        }
+    }
+
+    #[inline(never)]
+    fn settle_below(&mut self, high_watermark: Offset) {
         while let Some(ended) = self.unsettled.front().filter(|it| it.marker < high_watermark) {
             self.settled_to = ended.marker.plus(1);
             self.decided.remove(&ended.first);

@@ -6,10 +6,20 @@ use crate::error::AppendError;
 use crate::formats::batch::{BatchHeader, HEADER_BYTES, TimestampType};
 use crate::formats::crc::LabelCrc;
 use crate::formats::producers::{Producer, Verdict, next_sequence};
+use crate::io::buf::BufSlice;
 use crate::journal::PlacedBatch;
 use crate::partition::log::Log;
 use crate::partition::requests::Appended;
 use crate::types::Offset;
+
+/// A batch that was added to a tail.
+pub(crate) struct Pushed {
+    pub(crate) batch: PlacedBatch,
+    /// Its bytes, unless it needed a new chunk.
+    pub(crate) view: Option<BufSlice>,
+    /// By how many bytes the tail's memory has grown.
+    pub(crate) memory: u64,
+}
 
 impl Log {
     /// Checks that a replicated batch starts at the log end. The leader has already checked its producer sequence.
@@ -99,29 +109,27 @@ impl Log {
         is_stamped.then(|| time.append_time(header.max_timestamp))
     }
 
-    /// Adds a batch to the active segment, with `head` in place of the header in `bytes`. Also returns by how many bytes
-    /// the tail's memory has grown.
-    #[inline]
+    /// Adds a batch to the active segment, with `head` in place of the header in `bytes`.
+    #[inline(always)]
     pub(crate) fn push_batch(
         &mut self,
         header: &BatchHeader,
         head: &[u8; HEADER_BYTES],
         bytes: &[u8],
         room_ahead: bool,
-    ) -> (PlacedBatch, u64) {
+    ) -> Pushed {
         let partition = self.id;
         let segment = self.active_mut();
         let (pos, memory) = (segment.end(), segment.tail.memory());
-        let records = &bytes[HEADER_BYTES..];
-        segment.tail.append_with(head, records.len(), room_ahead);
-        segment.tail.append_with(records, 0, room_ahead);
-        segment.tail.prefetch_spare(bytes.len());
+        let view = segment
+            .tail
+            .append_batch(head, &bytes[HEADER_BYTES..], room_ahead);
         segment.next = header.next_offset();
         let label = LabelCrc::of(head);
         if let Some(index) = segment.index_up_to(header.base_offset, pos) {
             index.add_labeled(header, pos, label);
         }
-        let placed = PlacedBatch {
+        let batch = PlacedBatch {
             partition,
             base: header.base_offset,
             next: segment.next,
@@ -131,6 +139,10 @@ impl Log {
             body_at: 0,
             crc: label.0,
         };
-        (placed, segment.tail.memory() - memory)
+        Pushed {
+            batch,
+            view,
+            memory: segment.tail.memory() - memory,
+        }
     }
 }

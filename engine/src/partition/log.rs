@@ -294,13 +294,13 @@ impl Log {
 
     /// The active segment.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn active(&self) -> &Segment {
         self.segments.back().expect("a log always has its active segment")
     }
 
     /// The active segment.
-    #[inline]
+    #[inline(always)]
     pub fn active_mut(&mut self) -> &mut Segment {
         self.segments
             .back_mut()
@@ -364,6 +364,9 @@ impl Log {
     /// The segment that begins at `base`.
     #[inline]
     pub fn segment_mut(&mut self, base: Offset) -> Option<&mut Segment> {
+        if self.segments.back()?.base == base {
+            return self.segments.back_mut();
+        }
         let at = self.segment_at(base)?;
         self.segments.get_mut(at).filter(|segment| segment.base == base)
     }
@@ -582,7 +585,7 @@ impl Log {
         self.rolls_before(WallTime::trusted(now), header, len)
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn rolls_before(&self, time: WallTime, header: &BatchHeader, len: u64) -> bool {
         let active = self.active();
         if active.next == active.base {
@@ -673,7 +676,9 @@ impl Log {
         if let Some(active) = self.segments.back_mut() {
             self.append_times.record(active, header.max_timestamp, wall_ms);
         }
-        self.producers.record(header, header.base_offset, wall_ms);
+        if header.has_producer() {
+            self.producers.record(header, header.base_offset, wall_ms);
+        }
         // Compaction leaves gaps in a sequence, but keeps all batches that a retry could repeat.
         if header.base_offset < self.compaction.progress.horizon().removed {
             self.producers.settle_one(header.producer_id);

@@ -1,6 +1,6 @@
 //! One partition's log in memory, and the rules that need nothing else.
 
-mod append;
+pub(crate) mod append;
 pub(crate) mod append_times;
 pub(crate) mod checks;
 pub(crate) mod compaction;

@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use crate::formats::batch::BatchHeader;
+use crate::formats::batch::{BatchHeader, HEADER_BYTES};
 use crate::formats::index::{IndexBuilder, SegmentIndex, SegmentKey};
 use crate::io::FileId;
 use crate::io::buf::{AppendBuf, BufSlice, CACHE_LINE, prefetch};
@@ -95,18 +95,33 @@ impl Tail {
         }
     }
 
-    /// Prepares the memory for a next append of about `len` bytes.
-    #[inline]
-    pub(crate) fn prefetch_spare(&mut self, len: usize) {
-        if let Some(last) = self.chunks.back_mut() {
-            let spare = last.buf.spare();
-            // The line with the last byte is cached already.
-            prefetch(
-                spare
-                    .get(CACHE_LINE..spare.len().min(CACHE_LINE + len))
-                    .unwrap_or_default(),
-            );
-        }
+    /// Appends a batch, and returns a view of it if the last chunk had room for all of it.
+    #[inline(always)]
+    pub(super) fn append_batch(
+        &mut self,
+        head: &[u8; HEADER_BYTES],
+        records: &[u8],
+        room_ahead: bool,
+    ) -> Option<BufSlice> {
+        let len = HEADER_BYTES + records.len();
+        let Some(last) = self.chunks.back_mut().filter(|last| len <= last.buf.remaining()) else {
+            self.append_across_chunks(head, records.len(), room_ahead);
+            self.append_across_chunks(records, 0, room_ahead);
+            return None;
+        };
+        let from = last.buf.len();
+        let (place, spare) = last.buf.spare().split_at_mut(len);
+        place[..HEADER_BYTES].copy_from_slice(head);
+        place[HEADER_BYTES..].copy_from_slice(records);
+        // For a next batch of this size. The line with the last byte is cached already.
+        prefetch(
+            spare
+                .get(CACHE_LINE..spare.len().min(CACHE_LINE + len))
+                .unwrap_or_default(),
+        );
+        last.buf.advance(len);
+        self.end = self.end.plus(len as u64);
+        Some(last.buf.slice(from..from + len))
     }
 
     fn append_across_chunks(&mut self, mut bytes: &[u8], mut hint: usize, room_ahead: bool) {

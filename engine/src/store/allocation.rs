@@ -115,7 +115,7 @@ pub(super) fn need(log: &Log, base: Offset, may_open: bool, is_probe: bool) -> N
 }
 
 /// Allocates the next step of a busy segment before it is needed.
-#[inline]
+#[inline(always)]
 pub(super) fn allocate_ahead(
     now: Now,
     no: LogNo,

@@ -18,8 +18,9 @@ use crate::formats::batch::marker::Marker;
 use crate::io::buf::BufSlice;
 use crate::io::scheduler::IoClass;
 use crate::journal::commit::Effect;
-use crate::journal::{Body, Record};
+use crate::journal::{Body, PlacedBatch, Record};
 use crate::limits::{BLOCK, MAX_BATCH_BYTES};
+use crate::partition::append::Pushed;
 use crate::partition::log::{Log, LogState};
 use crate::partition::requests::{AppendRequest, Appended};
 use crate::partition::segment::{FileState, SegmentState};
@@ -386,7 +387,8 @@ impl Store {
         let log = target(&mut self.logs, no);
         let append_time = log.append_time(&header, time).filter(|_| !checked.is_copy);
         let head = batch::stamped_head(bytes, &mut header, log.log_end(), checked.epoch(), append_time);
-        let (batch, memory) = log.push_batch(&header, &head, bytes, self.write_back.has_memory_to_spare());
+        let Pushed { batch, view, memory } =
+            log.push_batch(&header, &head, bytes, self.write_back.has_memory_to_spare());
         log.record_append(&header, bytes, time.stamp());
         log.is_catching_up = !request.is_awaited;
         allocate_ahead(now, no, log, self.first_writes.is_enabled(), &mut self.ops, out);
@@ -397,29 +399,12 @@ impl Store {
         self.stats.accepted_bytes += dirty;
         self.io.note_append(now.mono, dirty, request.is_awaited);
 
-        let effect = Effect::Appended {
-            log: no,
-            segment: batch.segment,
-            pos: batch.end(),
-            next: batch.next,
-        };
-        let pieces = log.active().tail.views(batch.pos, batch.end());
-        if route == Route::Journal && log.held.is_empty() {
-            self.commit
-                .push_pieces(now, Record::Append { batch }, pieces, effect);
-        } else {
-            let body = Body::Inline(pieces.collect());
-            let class = if request.is_awaited {
-                IoClass::Journal
-            } else {
-                IoClass::CatchUp
-            };
-            match route {
-                Route::Gathered | Route::Direct => {
-                    self.hold_extent(now, no, batch, body, effect, (route, class));
-                }
-                Route::Journal => self.journal(now, no, Record::Append { batch }, body, effect),
+        match view {
+            Some(view) if route == Route::Journal && log.held.is_empty() => {
+                self.commit
+                    .push_pieces(now, Record::Append { batch }, Some(view), effect_of(no, &batch));
             }
+            _ => self.commit_from_tail(now, no, batch, route, request.is_awaited),
         }
         Appended {
             base: batch.base,
@@ -427,6 +412,38 @@ impl Store {
             duplicate: false,
             log_append_time: append_time.unwrap_or(-1),
         }
+    }
+
+    /// Sends an accepted batch, which may span chunks, along its route.
+    #[inline(never)]
+    fn commit_from_tail(&mut self, now: Now, no: LogNo, batch: PlacedBatch, route: Route, is_awaited: bool) {
+        let (log, effect) = (target(&mut self.logs, no), effect_of(no, &batch));
+        let pieces = log.active().tail.views(batch.pos, batch.end());
+        if route == Route::Journal && log.held.is_empty() {
+            return self
+                .commit
+                .push_pieces(now, Record::Append { batch }, pieces, effect);
+        }
+        let body = Body::Inline(pieces.collect());
+        let class = if is_awaited {
+            IoClass::Journal
+        } else {
+            IoClass::CatchUp
+        };
+        match route {
+            Route::Gathered | Route::Direct => self.hold_extent(now, no, batch, body, effect, (route, class)),
+            Route::Journal => self.journal(now, no, Record::Append { batch }, body, effect),
+        }
+    }
+}
+
+#[inline]
+fn effect_of(log: LogNo, batch: &PlacedBatch) -> Effect {
+    Effect::Appended {
+        log,
+        segment: batch.segment,
+        pos: batch.end(),
+        next: batch.next,
     }
 }
 

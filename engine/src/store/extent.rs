@@ -100,7 +100,7 @@ impl Store {
         bytes > self.commit.max_batch_bytes()
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn route(&mut self, now: Now, no: LogNo, request: &AppendRequest, out: &mut Outbox) -> Route {
         if self.is_oversized(request.batch.len()) {
             return Route::Direct;

@@ -214,7 +214,7 @@ impl IoScheduler {
     }
 
     /// Records an accepted append. One that no producer waits for is catch-up.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn note_append(&mut self, now: u64, bytes: u64, is_awaited: bool) {
         self.appended += if self.deletions > 0 { bytes } else { 0 };
         if !is_awaited {
