@@ -186,8 +186,7 @@ impl<'a> Records<'a> {
 
     #[inline(always)]
     fn next_record(&mut self, index: u32) -> Result<Record<'a>, RecordFault> {
-        let length = varint(&mut self.rest)?;
-        let length = usize::try_from(length).map_err(|_| RecordFault::Length)?;
+        let length = Zigzag::int(&mut self.rest)?.size().ok_or(RecordFault::Length)?;
         let (mut record, rest) = self.rest.split_at_checked(length).ok_or(RecordFault::Length)?;
         self.rest = rest;
         let record = &mut record;
@@ -269,9 +268,14 @@ pub(super) fn walk(batch: &[u8], header: &BatchHeader) -> (u32, Result<TimeRange
     if batch.len() > PIECE {
         return walk_in_pieces(batch, header);
     }
-    let crc = super::batch_crc(batch);
-    let checked = begin_walk(batch, header).and_then(|(records, times)| walk_to(0, records, times));
-    (crc, checked.and_then(end_walk))
+    (super::batch_crc(batch), walk_whole(batch, header))
+}
+
+/// Not inlined, because in a large caller the loop runs out of registers.
+#[inline(never)]
+fn walk_whole(batch: &[u8], header: &BatchHeader) -> Result<TimeRange, BatchError> {
+    let (records, times) = begin_walk(batch, header)?;
+    end_walk(walk_to(0, records, times)?)
 }
 
 #[inline(never)]
@@ -328,17 +332,20 @@ pub(super) fn renumber_first(body: &mut [u8]) {
 
 /// Checks the headers at the end of a record and returns an iterator over them.
 #[inline(always)]
-fn headers<'a>(input: &mut &'a [u8]) -> Result<Headers<'a>, RecordFault> {
-    let count = u32::try_from(varint(input)?).map_err(|_| RecordFault::HeaderCount)?;
-    if count as usize > input.len() / RECORD_HEADER_MIN {
+fn headers(mut input: &[u8]) -> Result<Headers<'_>, RecordFault> {
+    if input == [0] {
+        return Ok(Headers { rest: &[], left: 0 });
+    }
+    let count = Zigzag::int(&mut input)?.size().ok_or(RecordFault::HeaderCount)?;
+    if count > input.len() / RECORD_HEADER_MIN {
         return Err(RecordFault::HeaderCount);
     }
     let checked = Headers {
         rest: input,
-        left: count,
+        left: count as u32,
     };
     for _ in 0..count {
-        next_header(input)?;
+        next_header(&mut input)?;
     }
     if input.is_empty() {
         Ok(checked)
@@ -356,11 +363,11 @@ fn next_header<'a>(input: &mut &'a [u8]) -> Result<(&'a [u8], Option<&'a [u8]>),
 /// A length (-1 is null) and that many bytes.
 #[inline(always)]
 fn field<'a>(input: &mut &'a [u8]) -> Result<Option<&'a [u8]>, RecordFault> {
-    let length = varint(input)?;
-    if length == -1 {
+    let length = Zigzag::int(input)?;
+    if length == Zigzag::MINUS_ONE {
         return Ok(None);
     }
-    let length = usize::try_from(length).map_err(|_| RecordFault::Field)?;
+    let length = length.size().ok_or(RecordFault::Field)?;
     let (value, rest) = input.split_at_checked(length).ok_or(RecordFault::Field)?;
     *input = rest;
     Ok(Some(value))
@@ -369,56 +376,92 @@ fn field<'a>(input: &mut &'a [u8]) -> Result<Option<&'a [u8]>, RecordFault> {
 /// A zigzag varint of at most 5 bytes that fits an i32.
 #[inline(always)]
 pub(super) fn varint(input: &mut &[u8]) -> Result<i64, RecordFault> {
-    let value = zigzag::<5>(input)?;
-    if i32::try_from(value).is_ok() {
-        Ok(value)
-    } else {
-        Err(RecordFault::Varint)
-    }
+    Zigzag::int(input).map(Zigzag::value)
 }
 
 /// A zigzag varint of at most 10 bytes that fits an i64.
 #[inline(always)]
 pub(super) fn varlong(input: &mut &[u8]) -> Result<i64, RecordFault> {
-    zigzag::<10>(input)
+    Zigzag::read::<64>(input).map(Zigzag::value)
 }
 
-#[inline(always)]
-fn zigzag<const MAX_BYTES: usize>(input: &mut &[u8]) -> Result<i64, RecordFault> {
-    // Most are one or two bytes.
-    match *input {
-        [byte @ 0..0x80, rest @ ..] => {
-            *input = rest;
-            Ok(i64::from(byte >> 1) ^ -i64::from(byte & 1))
-        }
-        [low, high @ 0..0x80, rest @ ..] => {
-            *input = rest;
-            let value = i64::from(low & 0x7f) | i64::from(*high) << 7;
-            Ok((value >> 1) ^ -(value & 1))
-        }
-        _ => {
-            // The call gets a copy, so that `input` can stay in registers.
-            let mut rest = *input;
-            let value = long_zigzag::<MAX_BYTES>(&mut rest)?;
-            *input = rest;
-            Ok(value)
-        }
+/// A number with its sign in the lowest bit. Lengths are cheaper to check in this form.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Zigzag(u64);
+
+impl Zigzag {
+    const MINUS_ONE: Zigzag = Zigzag(1);
+
+    #[inline(always)]
+    fn int(input: &mut &[u8]) -> Result<Zigzag, RecordFault> {
+        Zigzag::read::<32>(input)
+    }
+
+    #[inline(always)]
+    fn read<const BITS: u32>(input: &mut &[u8]) -> Result<Zigzag, RecordFault> {
+        // Most are one or two bytes.
+        let (value, rest) = match *input {
+            [byte @ 0..0x80, rest @ ..] => (u64::from(*byte), rest),
+            [low, high @ 0..0x80, rest @ ..] => (u64::from(low & 0x7f) | u64::from(*high) << 7, rest),
+            _ => long_varint::<BITS>(input).ok_or(RecordFault::Varint)?,
+        };
+        *input = rest;
+        Ok(Zigzag(value))
+    }
+
+    #[inline(always)]
+    fn value(self) -> i64 {
+        (self.0 >> 1) as i64 ^ -((self.0 & 1) as i64)
+    }
+
+    /// `None` if it is negative.
+    #[inline(always)]
+    fn size(self) -> Option<usize> {
+        (self.0 & 1 == 0).then_some((self.0 >> 1) as usize)
     }
 }
 
-fn long_zigzag<const MAX_BYTES: usize>(input: &mut &[u8]) -> Result<i64, RecordFault> {
-    let mut value = 0u64;
-    for (at, byte) in input.iter().take(MAX_BYTES).enumerate() {
-        let bits = u64::from(byte & 0x7f);
-        let shift = 7 * at as u32;
-        if shift == 63 && bits > 1 {
-            return Err(RecordFault::Varint);
+/// An unsigned varint of at most `BITS` bits, and the bytes after it.
+#[cold]
+fn long_varint<const BITS: u32>(input: &[u8]) -> Option<(u64, &[u8])> {
+    let mut value = 0;
+    for at in 0..BITS.div_ceil(7) as usize {
+        let byte = *input.get(at)?;
+        let (bits, shift) = (u64::from(byte & 0x7f), 7 * at as u32);
+        if shift + 7 > BITS && bits >> (BITS - shift) != 0 {
+            return None;
         }
         value |= bits << shift;
-        if byte & 0x80 == 0 {
-            *input = &input[at + 1..];
-            return Ok((value >> 1) as i64 ^ -((value & 1) as i64));
+        if byte < 0x80 {
+            return Some((value, &input[at + 1..]));
         }
     }
-    Err(RecordFault::Varint)
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::formats::batch::builder::put_varint;
+
+    #[test]
+    fn a_varint_is_read_only_if_it_is_whole_and_fits_its_type() {
+        for value in (0..64)
+            .map(|bit| i64::MAX >> bit)
+            .flat_map(|max| [max, max.wrapping_add(1), !max, (!max).wrapping_sub(1)])
+        {
+            let mut bytes = Vec::new();
+            put_varint(&mut bytes, value);
+            assert_eq!(varlong(&mut &bytes[..]), Ok(value));
+            assert_eq!(
+                varint(&mut &bytes[..]).ok(),
+                i32::try_from(value).ok().map(i64::from)
+            );
+            assert_eq!(varlong(&mut &bytes[..bytes.len() - 1]), Err(RecordFault::Varint));
+        }
+        let padded = |zeros, last| [vec![0x80; zeros], vec![last]].concat();
+        assert_eq!(varint(&mut &padded(4, 0)[..]), Ok(0));
+        assert_eq!(varint(&mut &padded(5, 0)[..]), Err(RecordFault::Varint));
+        assert_eq!(varlong(&mut &padded(9, 2)[..]), Err(RecordFault::Varint));
+    }
 }
