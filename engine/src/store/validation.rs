@@ -63,6 +63,17 @@ impl Default for Rules {
 }
 
 impl Rules {
+    /// Whether a well-formed batch passes as it is. If not, its [`Findings`] decide.
+    #[inline]
+    fn need_no_more(&self, header: &BatchHeader, times: TimeRange) -> bool {
+        header.codec() == 0
+            && header.timestamp_type() == TimestampType::CreateTime
+            && !self.is_compacted
+            && self.target(header).is_none()
+            && times.outside(&self.timestamps).is_none()
+    }
+
+    #[inline]
     fn target(&self, header: &BatchHeader) -> Option<Target> {
         let codec = self.codec.filter(|codec| *codec != header.codec())?;
         Some(Target {
@@ -226,10 +237,26 @@ impl Validator {
         rules: &Rules,
         inspection: Option<&Inspection>,
     ) -> Poll<Result<Checked<'a>, Rejected>> {
-        let found = match inspection.and_then(|it| it.findings(&request.batch, rules)) {
-            Some(found) => found,
-            None => Findings::of(&request.batch, rules)?,
-        };
+        if let Some(found) = inspection.and_then(|it| it.findings(&request.batch, rules)) {
+            return self.conclude(request, rules, found);
+        }
+        let (header, times) =
+            batch::inspect(&request.batch, rules.allows_transaction).map_err(Rejection::from)?;
+        let findings = || Findings::of(&request.batch, header, times, rules);
+        if self.queued.is_empty() && rules.need_no_more(&header, times) {
+            debug_assert!(findings().is_ok_and(|it| it.are_final(rules) && it.verdict(rules).is_ok()));
+            return Poll::Ready(Ok(Checked::new(request, header.corrected(times))));
+        }
+        self.conclude(request, rules, findings()?)
+    }
+
+    #[inline]
+    fn conclude<'a>(
+        &mut self,
+        request: &'a AppendRequest,
+        rules: &Rules,
+        found: Findings,
+    ) -> Poll<Result<Checked<'a>, Rejected>> {
         if !found.are_final(rules) || self.queued.contains_key(&request.partition) {
             self.enqueue(request, rules, found)?;
             return Poll::Pending;
@@ -290,9 +317,13 @@ struct Findings {
 }
 
 impl Findings {
-    #[inline]
-    fn of(bytes: &[u8], rules: &Rules) -> Result<Findings, Rejection> {
-        let (header, mut times) = batch::inspect(bytes, rules.allows_transaction)?;
+    /// Continues from [`batch::inspect`].
+    fn of(
+        bytes: &[u8],
+        header: BatchHeader,
+        mut times: TimeRange,
+        rules: &Rules,
+    ) -> Result<Findings, Rejection> {
         let mut invalid = InvalidRecords::default();
         if header.codec() == 0 && (rules.is_compacted || times.outside(&rules.timestamps).is_some()) {
             for record in batch::records(bytes)?.flatten() {
