@@ -383,7 +383,7 @@ impl Produces {
         self.append(cx, state, append, batch)
     }
 
-    #[inline]
+    #[inline(always)]
     fn append(
         &mut self,
         cx: &mut Context<'_>,

@@ -12,13 +12,18 @@ use crate::protocol::native::Acks;
 pub(super) struct Queue(VecDeque<(Offset, PartRef)>);
 
 impl Queue {
-    #[inline]
+    #[inline(always)]
     pub(super) fn push(&mut self, end: Offset, part: PartRef) {
         match self.0.back() {
             // A retry has the offsets of its original.
-            Some((last, _)) if *last > end => self.0.insert(self.count_up_to(end), (end, part)),
+            Some((last, _)) if *last > end => self.insert(end, part),
             _ => self.0.push_back((end, part)),
         }
+    }
+
+    #[cold]
+    fn insert(&mut self, end: Offset, part: PartRef) {
+        self.0.insert(self.count_up_to(end), (end, part));
     }
 
     /// Removes the first batch if it ends at or before `limit`, and returns it with its end.

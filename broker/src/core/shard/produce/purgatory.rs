@@ -86,15 +86,15 @@ impl Purgatory {
     #[inline(always)]
     pub(super) fn insert(&mut self, task: ProduceTask, batches: &Batches) -> PartRef {
         let mut parts = SmallVec::with_capacity(batches.len());
-        let mut results = Vec::with_capacity(batches.len());
-        for (index, batch) in batches {
-            parts.push(Part {
-                producer: batch::peek_producer(&batch.records),
-                stage: Stage::Received,
-                awaits_registration: false,
-            });
-            results.push((*index, ProduceResult::timed_out(batch.partition)));
-        }
+        parts.extend(batches.iter().map(|(_, batch)| Part {
+            producer: batch::peek_producer(&batch.records),
+            stage: Stage::Received,
+            awaits_registration: false,
+        }));
+        let results = batches
+            .iter()
+            .map(|(index, batch)| (*index, ProduceResult::timed_out(batch.partition)))
+            .collect();
         let deadline = task.deadline;
         let key = self.requests.insert_with(|_| Request {
             task,
