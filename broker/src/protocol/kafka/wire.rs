@@ -125,13 +125,14 @@ impl<'a> Reader<'a> {
     /// When it is longer or truncated.
     #[inline]
     pub fn varint(&mut self) -> Result<u32> {
-        match self.frame.get(self.at) {
-            Some(&byte) if byte < 0x80 => {
-                self.at += 1;
-                Ok(byte.into())
-            }
-            _ => self.long_varint(),
-        }
+        let (value, len) = match self.frame.get(self.at..) {
+            Some(&[byte @ ..0x80, ..]) => (byte.into(), 1),
+            // The length of most batches.
+            Some(&[low, high @ ..0x80, ..]) => (u32::from(low & 0x7f) | u32::from(high) << 7, 2),
+            _ => return self.long_varint(),
+        };
+        self.at += len;
+        Ok(value)
     }
 
     fn long_varint(&mut self) -> Result<u32> {
@@ -233,19 +234,16 @@ impl<'a> Reader<'a> {
     /// Calls `take` with the tag of each tagged field, and skips whatever it does not read.
     #[inline]
     pub(crate) fn tagged(&mut self, take: impl FnMut(&mut Self, u32) -> Result<bool>) -> Result<()> {
-        match self.varint()? {
-            0 => Ok(()),
-            count => self.take_tagged(count, take),
+        if self.frame.get(self.at) != Some(&0) {
+            return self.take_tagged(take);
         }
+        self.at += 1;
+        Ok(())
     }
 
     #[cold]
-    fn take_tagged(
-        &mut self,
-        count: u32,
-        mut take: impl FnMut(&mut Self, u32) -> Result<bool>,
-    ) -> Result<()> {
-        for _ in 0..count {
+    fn take_tagged(&mut self, mut take: impl FnMut(&mut Self, u32) -> Result<bool>) -> Result<()> {
+        for _ in 0..self.varint()? {
             let (tag, length) = (self.varint()?, self.varint()? as usize);
             if length > self.left() {
                 return Err(DecodeError::Short);
@@ -355,6 +353,11 @@ impl Writer {
             (true, length) => self.varint(length.map_or(0, |length| length.unsigned_abs() + 1)),
             (false, length) => plain(self, length.unwrap_or(-1)),
         }
+    }
+
+    fn text(&mut self, text: &str) {
+        self.length(Some(text.len()), |out, length| (length as i16).put(out));
+        self.put(text.as_bytes());
     }
 
     /// Writes the tagged fields that are present. They must be in ascending order of tag.
@@ -548,9 +551,10 @@ impl Field for Option<String> {
 
     #[inline]
     fn put(&self, out: &mut Writer) {
-        let text = self.as_deref().map(shortened);
-        out.length(text.map(str::len), |out, length| (length as i16).put(out));
-        out.put(text.unwrap_or_default().as_bytes());
+        match self {
+            None => out.length(None, |out, length| (length as i16).put(out)),
+            Some(text) => out.text(shortened(text)),
+        }
     }
 }
 
@@ -577,8 +581,7 @@ impl Field for String {
     }
 
     fn put(&self, out: &mut Writer) {
-        out.length(Some(self.len()), |out, length| (length as i16).put(out));
-        out.put(self.as_bytes());
+        out.text(self);
     }
 }
 
@@ -691,7 +694,7 @@ impl Field for Records {
         overwritten(Records::default(), input)
     }
 
-    #[inline]
+    #[inline(always)]
     fn overwrite(&mut self, input: &mut Reader<'_>) -> Result<()> {
         let length = input.length(|input| i32::take(input).map(i64::from))?;
         let start = input.at;
