@@ -200,6 +200,10 @@ impl BalancingOperator<'_> {
     }
 
     fn leave_dead(&mut self, node: u32) -> Result<(), Violation> {
+        // After a lost store, nothing moves until every broker has reported or is forgotten.
+        self.expect("the metadata is reconciled", |it| {
+            it.control.controller().is_some_and(|it| it.unreconciled() == 0)
+        })?;
         self.cluster.count("dead broker replaced");
         self.cluster.crash(node, Crash::Power);
         self.cluster.control.configure_balancer(BalanceConfig {
