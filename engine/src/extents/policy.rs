@@ -94,7 +94,7 @@ impl WritePolicy {
         self.min_backlog() / 4
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn route(&mut self, now: u64, batch: Arrival) -> Route {
         let route = self.route_under_load(batch);
         if route != Route::Journal && (self.is_sustained(now, batch) || !batch.is_awaited) {
@@ -103,7 +103,7 @@ impl WritePolicy {
         Route::Journal
     }
 
-    #[inline]
+    #[inline(always)]
     fn route_under_load(&mut self, batch: Arrival) -> Route {
         self.shard_backlog.add(batch.shard_backlog);
         if self.is_large(batch.bytes) {

@@ -483,7 +483,7 @@ pub fn stamp(
 }
 
 /// Like [`stamp`], but leaves `batch` unchanged and returns the bytes of its new header.
-#[inline]
+#[inline(always)]
 pub(crate) fn stamped_head(
     batch: &[u8],
     header: &mut BatchHeader,

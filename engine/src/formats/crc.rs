@@ -59,13 +59,13 @@ const fn product(mut left: u32, mut right: u32) -> u32 {
 pub(crate) struct LabelCrc(pub(crate) u32);
 
 impl LabelCrc {
-    #[inline]
+    #[inline(always)]
     pub(crate) fn of(head: &[u8]) -> LabelCrc {
         LabelCrc(crc32fast::hash(batch::label(head)))
     }
 
     /// The CRC of the bytes that `crc` covers, followed by this label.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn after(self, crc: u32) -> u32 {
         let part = |place: usize| LABEL_PRODUCTS[place][usize::from(crc.to_le_bytes()[place])];
         self.0 ^ part(0) ^ part(1) ^ part(2) ^ part(3)
