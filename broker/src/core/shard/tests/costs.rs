@@ -255,7 +255,7 @@ fn parked_fetch_of_100_partitions() {
 fn replicated_append() {
     let (mut nodes, records) = (Nodes::new(3), batch(100));
     nodes.lead(1, 1, &[1, 2, 3], &[1, 2, 3]);
-    assert_cost(51.0, 1, || {
+    assert_cost(31.5, 1, || {
         let batch = ProduceBatch {
             partition: partition(),
             epoch: None,
@@ -289,5 +289,5 @@ fn replicated_append_to_100_partitions() {
             matches!(result, Some(WorkResult::Produce(parts)) if parts.iter().all(|part| part.1.error.is_none()))
         );
     };
-    assert_cost(535.0, 1, round);
+    assert_cost(501.0, 1, round);
 }
