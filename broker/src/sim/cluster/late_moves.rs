@@ -15,9 +15,18 @@ pub(super) fn finish(cluster: &mut Cluster) -> Result<(), Violation> {
     let at = move_to_node_1(cluster)?;
     leave_node_3_alone(cluster, at)?;
     cluster.run_for(SECOND)?;
-    let backup = cluster.back_up_store();
-    cluster.alter(&[("segment.bytes", "50000".to_owned())]);
-    cluster.run_for(SECOND)?;
+    let (backup, revision) = (cluster.back_up_store(), cluster.control.last_write().0);
+    let alter = |it: &mut Cluster| it.alter(&[("segment.bytes", "50000".to_owned())]);
+    // The change is lost if the controller resigns, because it hears only a minority.
+    let is_ahead = |it: &Cluster| {
+        it.hosts[&3]
+            .session
+            .as_ref()
+            .is_some_and(|it| it.applied.0 > revision)
+    };
+    if !repeat(cluster, alter, is_ahead)? {
+        return Err(Violation("node 3 never gets ahead of the backup".to_owned()));
+    }
     cluster.crash(3, Crash::Kill);
 
     cluster.restore_store_unnoticed(backup);
