@@ -1157,7 +1157,6 @@ fn a_fork_that_outvotes_the_committed_records_is_caught() {
         Mutant::QuorumEndsUnconfirmed,
         Mutant::JoinPrecedesConfirmation,
         Mutant::CommittedForkPasses,
-        Mutant::CandidateTrustsUnreadTail,
         Mutant::ForkAwaitsIdleLeader,
     ] {
         assert_mode_catches(Canary::Mutant(mutant), mode, "");

@@ -69,6 +69,30 @@ fn an_outage_that_outlasts_the_retries_hides_no_fork() {
     assert!(nodes.log(1) == nodes.log(2), "the logs differ");
 }
 
+/// The leader has committed its side of the fork. The follower could be a former leader that was rolled back.
+#[test]
+fn an_eligible_replica_trusts_no_tail_that_it_cannot_read() {
+    let hides_fork = || {
+        let mut nodes = forked(&[1], BYTES + 1, |_, _| ());
+        nodes.settings[0] = ("min.insync.replicas", "2");
+        nodes.record.eligible = vec![2];
+        nodes.lead(1, 1, &[1], &[1, 2]);
+        nodes.disk(2).add_fault(read_errors());
+        nodes.stalled = None;
+        nodes.wait(45);
+        nodes.disk(2).clear_faults();
+        nodes.wait(40);
+        nodes.log(1) != nodes.log(2)
+    };
+    assert!(!hides_fork());
+    #[cfg(feature = "canary")]
+    {
+        use crate::canary::Mutant;
+        Mutant::set(Some(Mutant::CandidateTrustsUnreadTail));
+        assert!(hides_fork(), "the canary is caught");
+    }
+}
+
 #[test]
 fn a_candidate_confirms_no_record_that_could_not_be_compared() {
     for failing in [1, 2] {
