@@ -284,7 +284,7 @@ impl Shard {
             }
             while let Some((conn, frame)) = self.with_followers(now, out, FollowerSessions::next_push) {
                 self.with_frontend(now, out, |frontend, cx| {
-                    frontend.push_to_follower(cx, conn, frame)
+                    frontend.push_to_follower(cx, conn, frame);
                 });
             }
             has_work = self.follower_sessions.has_woken();

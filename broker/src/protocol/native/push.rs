@@ -186,7 +186,7 @@ mod tests {
             assert!(is_push(&frame.header));
             let mut parts = Vec::new();
             decode(&frame, |it| {
-                parts.push((it.header, it.fetched.records.first().map(|it| it.to_vec())))
+                parts.push((it.header, it.fetched.records.first().map(|it| it.to_vec())));
             })
             .map(|()| parts)
         };
