@@ -20,10 +20,10 @@ async function killLeaderWithTail({ tab, victim, followers }) {
   await ringfence(victim, ['topics', 'create', PARTITION.topic, '--replica-assignment', [victim, ...followers].join(':')]);
   await ringfence(victim, ['topics', 'create', 'drafts']);
   await produce(victim, COMMITTED, 'all');
+  // Otherwise the tail would be pushed into the frozen followers' sockets, and survive there.
+  await ringfence(victim, ['fault', 'scenario', 'partition-network', '--broker', String(victim)]);
   await Promise.all(followers.map((broker) => control('pause', broker)));
   try {
-    // This record completes the fetches in flight and may survive in the followers' sockets. Nobody fetches what follows.
-    await produce(victim, 1, '1');
     await produce(victim, TAIL, '1');
     await control('kill', victim);
   } finally {
@@ -63,9 +63,10 @@ async function returnAndTruncate({ tab, controller, victim }) {
   // No reload: the open page must find out by itself.
   const truncated = tab.page.locator(`.lane[data-key="${victim}"] .truncated`);
   await truncated.waitFor();
+  await eventually(() => ringfence(controller, ['fault', 'clear']));
   const [from, to] = [Number(await truncated.getAttribute('data-from')), Number(await truncated.getAttribute('data-to'))];
-  assert.equal(from, COMMITTED + 1 + TAIL);
-  assert.ok(to === COMMITTED || to === COMMITTED + 1, `truncated to ${to}`);
+  assert.equal(from, COMMITTED + TAIL);
+  assert.equal(to, COMMITTED);
   await eventually(async () => {
     const { isr, replicas } = await api(controller, 'epochs', PARTITION);
     assert.equal(isr.length, 3);
