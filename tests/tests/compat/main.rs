@@ -507,7 +507,10 @@ impl Drop for Load {
 fn upgrade_under_load(release: Release) {
     let ca = Authority::new("compat");
     let (mut members, topic) = match release >= Release::Fifth {
-        true => released_cluster_with(release, &ca, Setup::eight_cores),
+        // On a busy machine, an old broker that lacks CPU would be evicted for longer than the test waits.
+        true => released_cluster_with(release, &ca, |setup| {
+            setup.eight_cores().config("slow.broker.eviction.enable", "false")
+        }),
         false => released_cluster(release, &ca),
     };
     let mut additions = release.additions(&members.brokers, &ca);
