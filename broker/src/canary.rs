@@ -421,6 +421,12 @@ pub enum Mutant {
     FetchNeverStaysOpen,
     /// A full bucket is freed before the followers know the new start.
     FullBucketIsFreedEarly,
+    /// What a follower has appended from a push counts as synced.
+    AppendedCountsAsSynced,
+    /// A replica catches up in pieces of one size, whatever its distance and its producers.
+    CatchUpIgnoresDistance,
+    /// The high watermark never waits for a follower that is about to join the ISR.
+    JoinerIsNeverAwaited,
 }
 
 #[cfg(feature = "canary")]

@@ -1234,17 +1234,25 @@ fn breaking_a_rule_of_the_session_is_caught() {
 
 #[test]
 fn a_second_round_trip_is_noticed() {
-    // The seed is the case: one partition, 16 of them, and large batches.
+    // The seed is the case: one partition, 16 of them, large batches, and a catch-up under load.
     for (mutant, seed, symptom) in [
         (Mutant::FetchNeverStaysOpen, 1, "above the limit"),
         (Mutant::FetchNeverStaysOpen, 4, "above the limit"),
         (Mutant::CreditIsKept, 2, "gets error 7"),
+        (Mutant::CatchUpIgnoresDistance, 15, "does not catch up"),
+        (Mutant::JoinerIsNeverAwaited, 15, "does not catch up"),
     ] {
         let plan = Plan::new(seed, 0).with_scenario(Some(Scenario::RoundTrips));
         let violation = run(plan.with_canary(Some(Canary::Mutant(mutant)))).expect_err("it is too slow");
         println!("{mutant:?}: {violation}");
         assert!(violation.to_string().contains(symptom));
     }
+}
+
+#[test]
+fn a_commit_of_pushed_records_before_their_sync_is_noticed() {
+    let found = simulated(Canary::Mutant(Mutant::AppendedCountsAsSynced));
+    println!("AppendedCountsAsSynced: {}", found.expect("no seed finds it"));
 }
 
 #[test]

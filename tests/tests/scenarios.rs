@@ -93,7 +93,7 @@ fn a_healthy_cluster_is_left_alone() {
 /// The cases that are cheap to simulate.
 #[test]
 fn an_acknowledgement_takes_one_round_trip() {
-    told(Scenario::RoundTrips, 14);
+    told(Scenario::RoundTrips, 15);
 }
 
 #[test]

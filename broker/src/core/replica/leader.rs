@@ -15,6 +15,7 @@ mod handover;
 #[cfg(any(test, feature = "sim"))]
 mod invariants;
 pub(crate) mod isr;
+mod joining;
 mod progress;
 mod quorum;
 
@@ -86,6 +87,7 @@ pub struct Leader {
     at_removal: BTreeMap<u32, (Offset, u64)>,
     /// [Slow](crate::core::metadata::slowness) and [unreached](crate::core::metadata::unreached) followers, which may not join the ISR.
     pub(crate) kept_out: Vec<u32>,
+    joiner: Option<joining::Joiner>,
     quorum: quorum::QuorumState,
     confirmations: confirmation::Confirmations,
     handover: handover::Handover,
@@ -116,6 +118,7 @@ impl Leader {
             isr_removals: BTreeMap::new(),
             at_removal: BTreeMap::new(),
             kept_out: Vec::new(),
+            joiner: None,
             quorum: quorum::QuorumState::default(),
             confirmations: confirmation::Confirmations::default(),
             handover: handover::Handover::default(),
@@ -314,8 +317,14 @@ impl Leader {
         true
     }
 
-    /// The lowest counted end of the ISR and its proposals, if the high watermark may rise to it.
+    #[inline]
     fn newly_committed_end(&self) -> Option<Offset> {
+        self.held_for_joiner(self.newly_replicated_end()?)
+    }
+
+    /// The lowest counted end of the ISR and its proposals, if that is above the high watermark.
+    #[inline]
+    fn newly_replicated_end(&self) -> Option<Offset> {
         if !self.quorum.is_off() {
             return Some(self.voted_end()).filter(|end| *end > self.high_watermark && self.has_min_isr());
         }

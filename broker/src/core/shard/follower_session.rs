@@ -13,6 +13,7 @@
 //!
 //! Replicas outside the ISR are throttled, and get at most half of a response.
 
+mod catch_up;
 mod parked;
 mod session;
 mod sessions;

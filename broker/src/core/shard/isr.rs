@@ -147,7 +147,7 @@ impl Shard {
         if leader.awaits_confirmation() {
             self.follower_sessions.wake(slot);
         }
-        let has_advanced = leader.want_quorum(topic.config.wants_quorum(&self.topic_defaults));
+        let mut has_advanced = leader.want_quorum(topic.config.wants_quorum(&self.topic_defaults));
         leader.kept_out = kept_out(&self.metadata, id, record, topic.settings.min_insync_replicas);
         leader.record_idle_sessions(|follower_id| self.follower_sessions.heard_at(follower_id));
         leader.review_confirmations(now.mono, record, |node| patience(&self.metadata, node, id, lag));
@@ -163,6 +163,7 @@ impl Shard {
         {
             leader.log_starts.require(view.log_start);
         }
+        has_advanced |= leader.review_joiner(now.mono);
         let is_isolated = self.metadata.settings().evicts_slow_brokers
             && leader.is_isolated(now.mono, record, is_up, |it| self.follower_sessions.heard_at(it));
         let blocks_isr = (record.isr.len() as u32) < topic.settings.min_insync_replicas

@@ -14,7 +14,6 @@ use crate::sim::Violation;
 const ROUND_TRIP_NS: u64 = 20 * MS;
 /// The mean of a disk, whose slowest sync takes 20 times as long.
 const SYNC_NS: u64 = 100_000;
-const MAX_P99_NS: u64 = ROUND_TRIP_NS * 12 / 10 + 2 * SYNC_NS;
 /// The mean time between two requests.
 const PAUSE_NS: u64 = MS;
 const WARM_UP_REQUESTS: usize = 50;
@@ -22,6 +21,9 @@ const SMALL_SEGMENTS: (&str, &str) = ("segment.bytes", "60000");
 /// A replica copies this backlog through a port of 1 Gbit/s.
 const BACKLOG_BATCHES: usize = 256;
 const BACKLOG_BATCH_BYTES: usize = 128 << 10;
+const MAX_CATCH_UP_NS: u64 = 8 * SECOND;
+/// Between two batches of a busy backlog: 16 MB/s.
+const BACKLOG_PAUSE_NS: u64 = 8 * MS;
 const PORT_BYTES_PER_SECOND: u64 = 125_000_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,8 +39,10 @@ enum Kind {
     LargeBatches,
     /// More bytes in a round trip than a fetch response holds.
     FullWindow,
-    /// Another partition catches up on the same link. This is only reported.
+    /// Another partition catches up on the same link.
     CatchUp,
+    /// The same, while that partition takes writes too.
+    BusyCatchUp,
 }
 
 impl Kind {
@@ -55,6 +59,15 @@ impl Kind {
             Kind::Retention => &[SMALL_SEGMENTS, ("retention.bytes", "60000")],
             _ => &[],
         }
+    }
+
+    fn max_p99_ns(self) -> u64 {
+        let tenths = match self {
+            Kind::CatchUp => 15,
+            Kind::BusyCatchUp => 20,
+            _ => 12,
+        };
+        ROUND_TRIP_NS * tenths / 10 + 2 * SYNC_NS
     }
 
     /// The number of requests, and the bytes of each.
@@ -76,7 +89,7 @@ pub(super) struct Case {
 }
 
 /// By seed, from 1. The expensive ones are last.
-const CASES: [(Kind, u32, u16); 19] = [
+const CASES: [(Kind, u32, u16); 20] = [
     (Kind::Plain, 1, 1),
     (Kind::LargeBatches, 1, 1),
     (Kind::Plain, 1, 4),
@@ -91,6 +104,7 @@ const CASES: [(Kind, u32, u16); 19] = [
     (Kind::Retention, 2, 1),
     (Kind::Transactional, 16, 1),
     (Kind::CatchUp, 1, 1),
+    (Kind::BusyCatchUp, 1, 1),
     (Kind::FullWindow, 1, 1),
     (Kind::Plain, 1_000, 1),
     (Kind::Plain, 1_000, 4),
@@ -141,9 +155,10 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
         count(p50),
         count(p99)
     );
+    let limit = case.kind.max_p99_ns();
     ensure(
-        p99 <= MAX_P99_NS || case.kind == Kind::CatchUp,
-        format_args!("{report}, above the limit of {:.2}", count(MAX_P99_NS)),
+        p99 <= limit,
+        format_args!("{report}, above the limit of {:.2}", count(limit)),
     )?;
     cluster.summary.round_trips = Some(report);
     Ok(())
@@ -166,7 +181,7 @@ fn measure(cluster: &mut Cluster, case: Case) -> Result<Vec<u64>, Violation> {
     (0..WARM_UP_REQUESTS).try_for_each(|_| send(cluster, &mut load))?;
     load.finish(cluster)?;
     match case.kind {
-        Kind::CatchUp => send_during_catch_up(cluster, &mut load)?,
+        Kind::CatchUp | Kind::BusyCatchUp => send_during_catch_up(cluster, &mut load, case.kind)?,
         _ => (0..requests).try_for_each(|_| send(cluster, &mut load))?,
     }
     let latencies = load.finish(cluster)?;
@@ -197,7 +212,7 @@ fn is_exercised(cluster: &Cluster, load: &Load, kind: Kind) -> bool {
 }
 
 /// Adds a third replica to a long partition with the same leader, and sends until that is in sync.
-fn send_during_catch_up(cluster: &mut Cluster, load: &mut Load) -> Result<(), Violation> {
+fn send_during_catch_up(cluster: &mut Cluster, load: &mut Load, kind: Kind) -> Result<(), Violation> {
     let replicas = Vec::from_iter(load.record(cluster).replicas.into_iter().map(NodeId));
     let topic = CreateTopic {
         replication_factor: 0,
@@ -217,12 +232,16 @@ fn send_during_catch_up(cluster: &mut Cluster, load: &mut Load) -> Result<(), Vi
         }],
     };
     load::administer(cluster, Request::Reassign(request), TopicId::default());
-    let began_at = cluster.now;
+    let (began_at, mut writes_at) = (cluster.now, cluster.now);
     while backlog.record(cluster).isr.len() < 3 {
         ensure(
-            cluster.now < began_at + 20 * SECOND,
+            cluster.now < began_at + MAX_CATCH_UP_NS,
             "the new replica does not catch up",
         )?;
+        if kind == Kind::BusyCatchUp && cluster.now >= writes_at {
+            backlog.send(cluster)?;
+            writes_at += BACKLOG_PAUSE_NS;
+        }
         send(cluster, load)?;
     }
     cluster

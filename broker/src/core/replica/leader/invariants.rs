@@ -41,9 +41,11 @@ impl Leader {
         ensure(self.epoch_start <= end, "the epoch starts within the log")?;
         ensure(self.high_watermark <= end, "the high watermark is within the log")?;
         // It may be higher: it is inherited, and stays when a follower's progress is reset.
+        let joiner = self.awaited_joiner();
         let mut members = self
             .isr
             .iter()
+            .chain(&joiner)
             .chain(self.proposals.iter().flatten())
             .chain(self.quorum.absent());
         ensure(

@@ -1,5 +1,7 @@
 //! ISR changes: the leader proposes them, and the controller's partition record decides.
 
+use ringfence_engine::types::Offset;
+
 use super::Leader;
 use super::progress::Progress;
 use crate::canary::{self, Canary};
@@ -60,6 +62,7 @@ impl Leader {
         self.replicas.clone_from(&record.replicas);
         self.isr.clone_from(&record.isr);
         self.proposals.clear();
+        self.joiner = None;
         self.quorum.update(now, record);
         self.handover.on_isr(self.has_min_isr());
         self.followers.retain(|node, _| record.replicas.contains(node));
@@ -137,7 +140,7 @@ impl Leader {
     }
 
     /// Returns when `node` was last caught up, or the start of the epoch if it has no recorded progress.
-    fn last_caught_up_at(&self, node: u32) -> u64 {
+    pub(super) fn last_caught_up_at(&self, node: u32) -> u64 {
         let progress = self.followers.get(&node);
         progress.map_or(self.since, |progress| {
             progress.last_caught_up_at(self.accepted_end, self.durability)
@@ -147,6 +150,15 @@ impl Leader {
     /// Whether a follower may join the ISR. It must have reached the high watermark, the epoch start and the log start,
     /// and be past any backoff.
     fn may_join(&self, now: u64, node: u32) -> bool {
+        let min_end = match canary::has(Canary::JoinsBelowEpochStart) {
+            true => self.high_watermark,
+            false => self.high_watermark.max(self.epoch_start),
+        };
+        self.may_join_at(now, node, min_end)
+    }
+
+    /// The same if it had to reach only `min_end`.
+    pub(super) fn may_join_at(&self, now: u64, node: u32, min_end: Offset) -> bool {
         let Some(progress) = self
             .followers
             .get(&node)
@@ -163,10 +175,6 @@ impl Leader {
                 .filter(|at| now.saturating_sub(**at) < FLAP_WINDOW_NS);
             recent.count() >= FLAP_SHRINKS
         });
-        let min_end = match canary::has(Canary::JoinsBelowEpochStart) {
-            true => self.high_watermark,
-            false => self.high_watermark.max(self.epoch_start),
-        };
         progress.within_lag_since.is_some()
             && !self.confirmations.holds_joins()
             && progress

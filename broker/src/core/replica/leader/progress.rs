@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use ringfence_engine::types::{LeaderEpoch, Offset};
 
 use super::{FollowerIdentity, Leader, ReplicaLag};
-use crate::canary::{self, Canary};
+use crate::canary::{self, Canary, Mutant};
 use crate::core::replica::acceptance::Acceptance;
 use crate::protocol::native::FetchPartition;
 use crate::settings::Durability;
@@ -245,6 +245,9 @@ impl Leader {
             return false;
         };
         progress.position = progress.position.max(end.min(progress.matched));
+        if Mutant::AppendedCountsAsSynced.is_on() {
+            progress.durable = progress.durable.max(end);
+        }
         self.update_caught_up(now, follower_id.node)
     }
 
@@ -261,7 +264,7 @@ impl Leader {
     pub(crate) fn may_stream(&self, follower_id: FollowerIdentity) -> bool {
         let progress = self.followers.get(&follower_id.node);
         progress.is_some_and(|it| it.follower_id == follower_id && it.acceptance != Acceptance::Missing)
-            && self.waits_for(follower_id.node)
+            && self.holds_commits(follower_id.node)
             && (!self.has_voters() || (self.has_confirmed(follower_id.node) && !self.awaits_confirmation()))
     }
 

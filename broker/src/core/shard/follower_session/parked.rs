@@ -126,10 +126,11 @@ impl ParkedFetch {
     }
 
     /// Replaces its share of the session's bytes, and returns the previous one.
-    pub(super) fn set_buffered(&mut self, bytes: BufferedBytes, session: &mut Session) -> usize {
+    #[inline]
+    pub(super) fn set_buffered(&mut self, bytes: BufferedBytes, session: &mut Session) -> BufferedBytes {
         session.buffered.sub(self.buffered);
         session.buffered.add(bytes);
-        std::mem::replace(&mut self.buffered, bytes).all
+        std::mem::replace(&mut self.buffered, bytes)
     }
 }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use ringfence_engine::types::{Now, PartitionId};
 
 use super::PendingRequest;
+use super::catch_up::CatchUpPace;
 use super::window::Window;
 use crate::core::replica::leader::FollowerIdentity;
 use crate::core::shard::fetch::FetchPart;
@@ -20,7 +21,7 @@ pub(super) const PUSH_BYTES: usize = 512 << 10;
 pub(super) struct BufferedBytes {
     pub(super) all: usize,
     /// The share of replicas outside the ISR.
-    outside_isr: usize,
+    pub(super) outside_isr: usize,
 }
 
 impl BufferedBytes {
@@ -59,6 +60,7 @@ pub(super) struct Session {
     /// Slots to check again, in order, when the response or the window has room.
     pub(super) no_room: Vec<Slot>,
     pub(super) buffered: BufferedBytes,
+    pub(super) catch_up: CatchUpPace,
     /// The follower reports its log starts; see [`crate::core::replica::log_start`].
     pub(super) reports_starts: bool,
     pub(super) keeps_spans: bool,
@@ -81,6 +83,7 @@ impl Session {
             refused: Vec::new(),
             no_room: Vec::new(),
             buffered: BufferedBytes::default(),
+            catch_up: CatchUpPace::default(),
             reports_starts: false,
             keeps_spans: false,
             accepts_epochs: false,

@@ -260,6 +260,7 @@ impl FollowerSessions {
             session.comparing.remove(&requested.partition);
         }
         self.parked.cancel(session, slot);
+        session.catch_up.on_fetch(cx.now.mono, slot);
         let leading = state.leading(requested.epoch).map(|_| &*state);
         let part = match FetchPart::validate(cx.store, leading, requested) {
             Ok(part) => part,
@@ -358,7 +359,7 @@ impl FollowerSessions {
             let state = state_at_end(cx, (leader, log), session, fetch);
             return fetch.enter(state, session, queues);
         }
-        let outside_isr = !leader.waits_for(follower_id.node);
+        let outside_isr = !leader.holds_commits(follower_id.node);
         if is_pushed && outside_isr {
             // The last part needs no credit. The follower catches up with ordinary fetches.
             return fetch.enter(FetchState::Ready, session, queues);
@@ -368,70 +369,35 @@ impl FollowerSessions {
         {
             return fetch.enter(FetchState::Throttled, session, queues);
         }
-        // While producers are active, catch-up reads are small: new records queue behind them on this connection and at
-        // the follower.
-        let piece = outside_isr.then(|| cx.store.background_bytes().unwrap_or(usize::MAX));
-        let room = if is_pushed {
-            session.room_to_push()
-        } else {
-            session.room(piece)
+        let room = match is_pushed {
+            true => session.room_to_push(),
+            false => session.room(outside_isr.then(|| catch_up_piece(cx, session))),
         };
-        let Some(room) = room else {
+        let Some(mut room) = room else {
             cx.metadata.tuning().count_if(Threshold::WindowBytes, is_pushed);
             return fetch.enter(FetchState::NoRoom, session, queues);
         };
-        let allowed = if is_throttled {
-            self.throttle.max_read_bytes()
-        } else {
-            usize::MAX
-        };
-        let max_bytes = room.min(allowed).min(fetch.part.max_bytes).max(1);
+        if is_throttled {
+            room = room.min(self.throttle.max_read_bytes());
+        }
         let horizon = cx.store.horizon_at(log);
-        if horizon.clean.max(fetch.part.next) < horizon.purged
-            && cx
-                .store
-                .repairable_range(fetch.part.partition, 0, limit)
-                .is_some()
-        {
-            // The repair may remove tombstones of these records without another change of `purged`.
+        if awaits_repair(cx, &fetch.part, horizon, limit) {
             fetch.part.error = Some(WireError::Overloaded);
             return fetch.enter(FetchState::Ready, session, queues);
         }
-        let cached = cx.store.read_cached(log, fetch.part.next..limit, max_bytes);
-        // A backlog takes its whole allowance. Otherwise the next partition would spend its turn on the remainder.
-        let has_backlog = cached
-            .as_ref()
-            .is_some_and(|it| fetch.part.next < it.next && it.next < limit);
-        let (bytes, state) = match cached {
-            Some(records) => {
-                let bytes = len_of(&records.batches);
-                if outside_isr {
-                    cx.stats.catch_up_bytes.add(bytes as u64);
-                }
-                let horizon =
-                    self.unclean_copies
-                        .horizon_for(cx.store, follower_id.node, &fetch.part, horizon);
-                (bytes, take_records(fetch, records, horizon))
-            }
-            None => begin_read(
-                cx,
-                &fetch.part,
-                limit,
-                FollowerRead {
-                    key,
-                    max_bytes,
-                    outside_isr,
-                    is_throttled,
-                    purged: horizon.purged,
-                    purgeable: purgeable(horizon),
-                },
-            ),
+        let read = FollowerRead {
+            key,
+            max_bytes: room.min(fetch.part.max_bytes).max(1),
+            outside_isr,
+            is_throttled,
+            purged: horizon.purged,
+            purgeable: purgeable(horizon),
         };
+        let copies = &mut self.unclean_copies;
+        let (bytes, state) = read_records(cx, session, fetch, copies, (log, limit, horizon), read);
         if is_throttled {
             self.throttle.charge(cx.now.mono, bytes);
         }
-        let share = if has_backlog { bytes.max(max_bytes) } else { bytes };
-        fetch.set_buffered(BufferedBytes::of(share, outside_isr), session);
         fetch.enter(state, session, queues);
     }
 
@@ -512,8 +478,15 @@ impl FollowerSessions {
         {
             let key = (session.id(), slot);
             if let Some(fetch) = self.parked.get_mut(key) {
-                bytes += fetch.set_buffered(BufferedBytes::default(), session);
-                parts.push(ship(cx, session, slot, &mut fetch.part));
+                let buffered = fetch.set_buffered(BufferedBytes::default(), session);
+                bytes += buffered.all;
+                let part = ship(cx, session, slot, &mut fetch.part);
+                if buffered.outside_isr > 0 {
+                    let has_more = part.log_end > Some(fetch.part.next);
+                    let produced = has_more.then(|| cx.stats.produced_bytes.get());
+                    session.catch_up.on_sent(cx.now.mono, slot, produced);
+                }
+                parts.push(part);
                 self.parked.remove(key);
             }
         }
@@ -654,6 +627,51 @@ fn state_at_end(
         FetchState::Lingering(_) => state,
         _ => FetchState::Lingering(cx.now.after_ms(WATERMARK_LINGER_MS)),
     }
+}
+
+/// Without producers, a replica outside the ISR takes all the room that a response has for it.
+#[cold]
+fn catch_up_piece(cx: &Context<'_>, session: &Session) -> usize {
+    let piece = |least| session.catch_up.piece(least, cx.stats.produced_bytes.get());
+    cx.store.background_bytes().map_or(usize::MAX, piece)
+}
+
+/// Whether a repair may remove tombstones of the records below `limit` without another change of `purged`.
+#[inline]
+fn awaits_repair(cx: &Context<'_>, part: &FetchPart, horizon: Horizon, limit: Offset) -> bool {
+    horizon.clean.max(part.next) < horizon.purged
+        && cx.store.repairable_range(part.partition, 0, limit).is_some()
+}
+
+/// Takes the records below `limit` from memory, or begins to read them. Returns their bytes and the fetch's next state.
+#[inline]
+fn read_records(
+    cx: &mut Context<'_>,
+    session: &mut Session,
+    fetch: &mut ParkedFetch,
+    unclean_copies: &mut UncleanCopies,
+    (log, limit, horizon): (LogHandle, Offset, Horizon),
+    read: FollowerRead,
+) -> (usize, FetchState) {
+    let Some(records) = cx.store.read_cached(log, fetch.part.next..limit, read.max_bytes) else {
+        let (bytes, state) = begin_read(cx, &fetch.part, limit, read);
+        fetch.set_buffered(BufferedBytes::of(bytes, read.outside_isr), session);
+        return (bytes, state);
+    };
+    let bytes = len_of(&records.batches);
+    if read.outside_isr {
+        cx.stats.catch_up_bytes.add(bytes as u64);
+    }
+    // A backlog takes its whole allowance. Otherwise the next partition would spend its turn on the remainder.
+    let has_backlog = fetch.part.next < records.next && records.next < limit;
+    let share = if has_backlog {
+        bytes.max(read.max_bytes)
+    } else {
+        bytes
+    };
+    fetch.set_buffered(BufferedBytes::of(share, read.outside_isr), session);
+    let horizon = unclean_copies.horizon_for(cx.store, session.follower_id.node, &fetch.part, horizon);
+    (bytes, take_records(fetch, records, horizon))
 }
 
 /// Starts a read that needs the disk. Returns the bytes to reserve and the fetch's state.

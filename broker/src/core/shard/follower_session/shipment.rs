@@ -8,6 +8,7 @@ use ringfence_engine::types::{Offset, PartitionId};
 use super::Context;
 use super::parked::{FetchState, ParkedFetch, Queues};
 use super::session::Session;
+use crate::canary::Mutant;
 use crate::core::replica::leader::Leader;
 use crate::core::replica::log_start::is_copied_whole;
 use crate::core::shard::fetch::FetchPart;
@@ -130,7 +131,8 @@ pub(super) fn ship_open(
     match leader.filter(|it| fetched.error.is_none() && it.may_stream(session.follower_id)) {
         None => header.is_last = true,
         Some(leader) => {
-            header.wants_position = leader.is_memory() && header.first < header.next;
+            header.wants_position =
+                (leader.is_memory() || Mutant::AppendedCountsAsSynced.is_on()) && header.first < header.next;
             header.wants_starts =
                 must_send_starts(cx, leader, session, fetch, fetched.log_start.unwrap_or_default());
             fetch.awaits_starts |= header.wants_starts;

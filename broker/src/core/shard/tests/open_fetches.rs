@@ -105,6 +105,19 @@ fn parts_wait_for_a_new_log_start_without_being_sent_again() {
 }
 
 #[test]
+fn a_busy_follower_with_slow_syncs_is_sent_each_batch_once() {
+    let mut nodes = in_sync(&[("segment.bytes", "1048576")]);
+    nodes.disk(2).add_fault(super::stall_journal(30 * MS));
+    for _ in 0..20 {
+        nodes.write(1, 10, BATCH);
+        nodes.run(10 * MS);
+    }
+    nodes.run(500 * MS);
+    assert_eq!(committed(&mut nodes), [205, 205]);
+    assert_eq!(nodes.stats(1).fetched_bytes.get() as usize / BATCH, 200);
+}
+
+#[test]
 fn a_blocked_log_gives_up_its_parts_and_fetches_again() {
     let mut nodes = in_sync(&[]);
     stall_followers_journal(&mut nodes, 600);
