@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
+use ringfence_engine::io::probe::{self, Finding};
 use tracing_subscriber::EnvFilter;
 
 use super::log_writer::LogWriter;
@@ -115,6 +116,14 @@ fn long_help() -> String {
     )
 }
 
+/// "Operation not permitted" names neither the call nor what has refused it.
+fn with_refused_calls(message: String) -> String {
+    match probe::refused_calls() {
+        Some(Finding { name, found, fix, .. }) => format!("{message}\n  {name}: {found}; {fix}"),
+        None => message,
+    }
+}
+
 impl Serve {
     pub(super) fn run(self) -> Result<(), CliError> {
         let is_disposable = self.dev_parent.map(super::dev::end_with).transpose()?.is_some();
@@ -123,7 +132,9 @@ impl Serve {
         let config_error_status = self.config_error_status;
         let writer = LogWriter::start(std::io::stderr())
             .map(Arc::new)
-            .map_err(|error| CliError::failed(format!("cannot start a thread: {error}")))?;
+            .map_err(|error| {
+                CliError::failed(with_refused_calls(format!("cannot start a thread: {error}")))
+            })?;
         let log = Log::start(Arc::clone(&writer));
         let host = Program {
             file: self.config.clone(),
@@ -168,7 +179,7 @@ impl Serve {
             } else {
                 error.exit_status()
             },
-            message: error.to_string(),
+            message: with_refused_calls(error.to_string()),
         })
     }
 

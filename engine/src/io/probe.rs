@@ -6,12 +6,17 @@
 #![allow(unsafe_code)]
 
 mod kernel;
+mod seccomp;
 mod storage;
 
 use std::path::Path;
 
+#[doc(hidden)]
+pub use kernel::examine_limits;
 pub(super) use kernel::page_size;
 pub use kernel::{raise_descriptor_limit, release};
+#[doc(hidden)]
+pub use seccomp::refused_calls;
 pub(super) use storage::directory_grain;
 pub use storage::{BlockSizes, block_sizes, device_name, file_system_name};
 

@@ -170,6 +170,8 @@ pub struct Store {
     allocator: Allocator,
     indexes: index_cache::IndexCache,
     first_writes: first_writes::FirstWrites,
+    /// How the log names this shard. That of the configuration counts the shards of one drive.
+    logged_shard: u16,
     watermarks: WatermarkWriter,
     write_policy: WritePolicy,
     runs: RunQueue,
@@ -224,6 +226,7 @@ impl Store {
             allocator: Allocator::default(),
             indexes: index_cache::IndexCache::new(cfg.memory_bytes),
             first_writes: first_writes::FirstWrites::default(),
+            logged_shard: cfg.shard.0,
             watermarks: WatermarkWriter::default(),
             cfg,
             logs: Vec::new(),
@@ -328,6 +331,12 @@ impl Store {
     #[doc(hidden)]
     pub fn set_ample_space(&mut self, is_ample: bool) {
         self.first_writes.set_enabled(is_ample);
+    }
+
+    /// Names the shard in log messages by its number on a broker with several drives.
+    #[doc(hidden)]
+    pub fn log_as(&mut self, shard: crate::types::ShardId) {
+        self.logged_shard = shard.0;
     }
 
     /// Returns the preferred transfer size for a replica that is catching up, or `None` if no appends compete for the
@@ -602,7 +611,7 @@ impl Store {
         let writable = owner.filter(|no| self.log(*no).is_some_and(|log| log.fenced.is_none()));
         self.complete(now, op, pending, Err(error), out);
         if self.fenced.is_some() && !was_fenced {
-            tracing::error!(shard = self.cfg.shard.0, %error, "a disk error fences the shard");
+            tracing::error!(shard = self.logged_shard, %error, "a disk error fences the shard");
             self.shortages.shard_failed(error, owner.is_none());
         } else if let Some(log) = writable
             .and_then(|no| self.log(no))

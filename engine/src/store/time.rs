@@ -17,7 +17,7 @@ impl Store {
     fn read_clock(&mut self, now: Now) -> WallTime {
         let clock = self.clock.get_or_insert_with(|| Clock::new(now));
         if let Some(step_ms) = clock.observe(now) {
-            let (shard, minutes) = (self.cfg.shard.0, SETTLE_MS / 60_000);
+            let (shard, minutes) = (self.logged_shard, SETTLE_MS / 60_000);
             tracing::warn!(
                 shard,
                 step_ms,
@@ -44,7 +44,7 @@ impl Store {
         };
         self.last_reading = None;
         if correction.step_ms() != 0 {
-            let (shard, step_ms) = (self.cfg.shard.0, correction.step_ms());
+            let (shard, step_ms) = (self.logged_shard, correction.step_ms());
             tracing::info!(
                 shard,
                 step_ms,

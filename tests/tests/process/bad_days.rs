@@ -329,7 +329,7 @@ fn a_file_system_without_fallocate() {
     let wrapper = [env!("CARGO_BIN_EXE_without-io-uring"), "--no-fallocate"];
     assert_refused(
         &setup(&dir).wrapper(&wrapper).args(&["--io-driver", "portable"]),
-        &["fallocate", "XFS"],
+        &["fallocate", "XFS", "most likely by a seccomp profile: fallocate"],
     );
 }
 
@@ -411,6 +411,18 @@ fn cores_of_shards(pid: u32) -> Vec<(String, String)> {
         .collect();
     shards.sort();
     shards
+}
+
+#[test]
+fn a_count_of_cores_leaves_the_choice_to_the_kernel() {
+    let dir = scratch();
+    let broker = setup(&dir).cores("1").start();
+    let status = fs::read_to_string("/proc/thread-self/status").expect("the kernel tells");
+    let allowed = status
+        .lines()
+        .find_map(|line| line.strip_prefix("Cpus_allowed_list:"));
+    let allowed = allowed.expect("every thread has a list").trim().to_owned();
+    assert_eq!(cores_of_shards(broker.pid()), [("shard-0".to_owned(), allowed)]);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use ringfence_tests::process::{CliOutput, cli, program, scratch};
 
-use super::Fixture;
+use super::{Fixture, setup};
 
 #[track_caller]
 fn done(output: CliOutput) -> String {
@@ -186,6 +186,21 @@ fn doctor_gives_tuning_advice_without_failing() {
     let missing = doctor("0");
     assert_eq!(missing.code, 1, "{missing:?}");
     assert!(missing.stderr.contains("process 0 does not exist"), "{missing:?}");
+}
+
+#[test]
+fn doctor_judges_the_limits_of_the_broker() {
+    let dir = scratch();
+    let broker = setup(&dir).wrapper(&["prlimit", "--nofile=777"]).start();
+    let (dir, pid) = (dir.path().display().to_string(), broker.pid().to_string());
+    let report = done(cli(
+        program(),
+        &["doctor", "--data-dir", &dir, "--pid", &pid],
+        b"",
+    ));
+    for words in ["RLIMIT_NOFILE 777,", "may write to", "sees the same"] {
+        assert!(report.contains(words), "{words}: {report}");
+    }
 }
 
 /// All files below `dir`.

@@ -11,10 +11,12 @@ mod drives;
 mod host;
 mod interrupts;
 mod mounts;
+mod process;
 mod queues;
 #[cfg(test)]
 mod tests;
 mod tuning;
+mod user;
 
 use std::path::{Path, PathBuf};
 
@@ -30,6 +32,7 @@ use crate::server::tls::Certificates;
 use crate::settings::{Config, Exposure};
 use configuration::{checked, existing};
 use host::Host;
+use process::Process;
 use tuning::Directory;
 
 /// Files and connections that a broker of ordinary size has open.
@@ -54,7 +57,7 @@ pub(super) struct Doctor {
     /// Check the settings, directories, listeners, certificates, etcd, bucket and token keys of the broker with this configuration file
     #[arg(long, value_name = "FILE", env = "RINGFENCE_CONFIG")]
     config: Option<PathBuf>,
-    /// Check the cgroup limits and CPU affinity of this running broker instead of this command's own
+    /// Check the limits, cgroups, user and mounts of this running broker instead of this command's own
     #[arg(long, value_name = "PID")]
     pid: Option<u32>,
     /// Print JSON
@@ -80,16 +83,15 @@ impl Doctor {
             )));
         }
         let host = Host::new(Path::new("/"), self.pid);
-        if let Some(pid) = self.pid
-            && host.allowed_cpus().is_none()
-        {
-            return Err(CliError::failed(format!(
-                "process {pid} does not exist or is hidden from this user; `pidof ringfence` lists running brokers"
-            )));
-        }
-        let mut findings = Vec::new();
+        let process = Process::find(&host, self.pid, self.config.as_deref()).ok_or_else(|| {
+            CliError::failed(format!(
+                "process {} does not exist or is hidden from this user; `pidof ringfence` lists running brokers",
+                self.pid.unwrap_or_default()
+            ))
+        })?;
+        let mut findings = vec![process.describe()];
         let config = checked(&mut findings, || configuration::read(self));
-        findings.extend(self.examine_machine(&host, config.as_ref(), dirs));
+        findings.extend(self.examine_machine(&host, &process, config.as_ref(), dirs));
         if let Some(config) = &config {
             let certificates = Certificates::load(config);
             findings.extend(dependencies::examine(config, certificates.as_ref().ok()));
@@ -112,7 +114,13 @@ impl Doctor {
     }
 
     /// `config` is `None` if the settings are invalid. Then only `named` directories are known.
-    fn examine_machine(&self, host: &Host, config: Option<&Config>, named: Vec<PathBuf>) -> Vec<Finding> {
+    fn examine_machine(
+        &self,
+        host: &Host,
+        process: &Process,
+        config: Option<&Config>,
+        named: Vec<PathBuf>,
+    ) -> Vec<Finding> {
         let (settings, mut findings) = (config.map(Config::settings).unwrap_or_default(), Vec::new());
         let dirs = if named.is_empty() {
             settings.data_dirs
@@ -130,7 +138,7 @@ impl Doctor {
         let Some((first, others)) = probed.split_first() else {
             return findings;
         };
-        let machine = Machine::detect();
+        let machine = process.machine();
         // Without a file, the broker's cores and sizes are in flags that are unknown here.
         let shards = config
             .filter(|_| self.config.is_some() && probed.len() == dirs.len())
@@ -138,12 +146,14 @@ impl Doctor {
         let needs = Needs {
             descriptors: DESCRIPTORS.max(config.map_or(0, needed_descriptors)),
         };
-        findings.extend(examine_host(
-            first,
-            needs,
-            shards.unwrap_or(default_shards(machine)),
-            settings.io_driver,
-        ));
+        let shards = shards.unwrap_or(default_shards(machine));
+        findings.extend(examine_host(first, needs, shards, settings.io_driver));
+        process.apply_limits(&mut findings, needs, shards);
+        let written = probed.iter().chain(&journal).chain(&metadata);
+        // systemd creates its state directory, and any other missing one has a finding already.
+        let named = |dir: &&PathBuf| dirs.contains(dir) || !probed.contains(dir);
+        findings.extend(written.filter(named).flat_map(|dir| process.examine(dir)));
+        findings.extend(journal_writes(journal.as_ref().unwrap_or(first)));
         findings.push(resources(machine));
         findings.push(write_budget(settings.journal_writes_per_second));
         findings.extend(
@@ -243,6 +253,14 @@ fn resources(machine: Machine) -> Finding {
         default_shards(machine)
     );
     finding("resources", Verdict::Ok, found)
+}
+
+/// XFS cannot update a file's time without blocking, so io_uring hands the write to a worker thread.
+fn journal_writes(dir: &Path) -> Option<Finding> {
+    let found = "on XFS, most go through an io_uring worker thread, which adds a wake-up; for the lowest latency, put the \
+                 journal on ext4";
+    let is_xfs = probe::file_system_name(dir).is_ok_and(|name| name == "xfs");
+    is_xfs.then(|| finding("journal writes", Verdict::Ok, found.to_owned()))
 }
 
 fn write_budget(per_second: u64) -> Finding {

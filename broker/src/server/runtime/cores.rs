@@ -40,6 +40,8 @@ pub(super) struct CorePlan {
     /// Those that the shards may run on.
     cpus: Vec<Cpu>,
     is_pinned: bool,
+    /// The broker's place among those that may share its host.
+    place: usize,
 }
 
 impl CorePlan {
@@ -79,7 +81,8 @@ impl CorePlan {
                     "{count} asked for, {usable} usable by this process; for a test, add --pretend-cores {count}"
                 ));
             }
-            Cores::Count(count) => (*count, may_pin),
+            // A count does not say which CPUs are this broker's, unless it covers them all.
+            Cores::Count(count) => (*count, may_pin && *count == usable),
             Cores::List(list) => {
                 cpus = listed(&cpus, list)?;
                 (cpus.len() as u16, pretended.is_none())
@@ -95,6 +98,10 @@ impl CorePlan {
             drives,
             cpus,
             is_pinned,
+            place: match config.cores {
+                Cores::All => config.node_id.wrapping_sub(1) as usize,
+                _ => 0,
+            },
         })
     }
 
@@ -130,7 +137,13 @@ impl CorePlan {
     }
 
     /// For each shard, the CPUs that it may run on. The owners choose first: a physical core, if possible one that `is_near(shard, cpu)`.
-    pub(super) fn assign(mut self, is_near: impl Fn(usize, usize) -> bool) -> Vec<Vec<usize>> {
+    pub(super) fn assign(mut self, owners: u16, is_near: impl Fn(usize, usize) -> bool) -> Vec<Vec<usize>> {
+        // Otherwise the owners of all brokers on a host would share its first cores.
+        let cores = self.cpus.iter().filter(|it| !it.is_sibling).count();
+        if self.is_pinned && cores > owners.into() {
+            self.cpus.sort_by_key(|it| it.is_sibling);
+            self.cpus[..cores].rotate_left(self.place % cores * usize::from(owners) % cores);
+        }
         let choose = |shard| {
             let rank = |at: &usize| (self.cpus[*at].is_sibling, !is_near(shard, self.cpus[*at].id));
             match (0..self.cpus.len()).filter(|_| self.is_pinned).min_by_key(rank) {
@@ -204,13 +217,28 @@ mod tests {
     }
 
     #[test]
-    fn shards_get_physical_cores_of_their_drives_numa_node() {
-        let four = |quota| plan(("shard.cores", "4"), quota, 2).0;
+    fn owners_get_physical_cores_of_their_drives_numa_node() {
+        let all = || plan(("node.id", "1"), 16, 2).0;
+        let on_two_nodes = all().assign(4, |shard, cpu| shard % 2 == cpu / 8);
+        assert_eq!(on_two_nodes[..4].concat(), [0, 8, 2, 10]);
+        assert_eq!(all().assign(4, |_, _| false)[..4].concat(), [0, 2, 4, 6]);
+    }
+
+    #[test]
+    fn only_a_list_or_a_shard_for_every_cpu_claims_cpus() {
+        let cpus = |cores, quota| plan(("shard.cores", cores), quota, 1).0.assign(16, |_, _| false);
+        assert_eq!(cpus("4", 16), vec![Vec::from_iter(0..16); 4]);
+        assert_eq!(cpus("16", 4), vec![Vec::from_iter(0..16); 16]);
+        assert!(cpus("16", 16).iter().all(|shard| shard.len() == 1));
+        assert_eq!(cpus("6,2", 16), [[6], [2]]);
+    }
+
+    #[test]
+    fn the_owners_of_brokers_that_share_a_host_take_other_cores() {
+        let owners = |id| plan(("node.id", id), 16, 1).0.assign(4, |_, _| false)[..4].concat();
         assert_eq!(
-            four(16).assign(|shard, cpu| shard % 2 == cpu / 8).concat(),
-            [0, 8, 2, 10]
+            ["0", "1", "2"].map(owners),
+            [[8, 10, 12, 14], [0, 2, 4, 6], [8, 10, 12, 14]]
         );
-        assert_eq!(four(16).assign(|_, _| false).concat(), [0, 2, 4, 6]);
-        assert_eq!(four(4).assign(|_, _| false), vec![Vec::from_iter(0..16); 4]);
     }
 }

@@ -110,6 +110,7 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
     let drive = id.0 % node.space.drive_count();
     let logs_changed = setup.last_shutdown.has_changed(&store, id, node.shards);
     if let Some(store) = store.recovered() {
+        store.log_as(id);
         store.check_files();
         store.share_device(setup.drive.queue.clone());
     }

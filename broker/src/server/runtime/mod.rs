@@ -219,7 +219,7 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
     })?;
     let (data, journal_disk) = (storage.home(), storage.journal_disk()?);
     let owners = plan.owners_on(config, machine, &journal_disk);
-    let cores = plan.assign(storage.nearness());
+    let cores = plan.assign(owners, storage.nearness());
     gateway.avoid_cores(&cores.concat());
     let sizes = choose_sizes(config, machine, owners, &journal_disk)?;
     let config = &Config {
@@ -411,10 +411,11 @@ fn choose_sizes(
 
 /// The portable driver must not touch io_uring, because a seccomp filter may end the process for that.
 pub(crate) fn examine_host(dir: &std::path::Path, needs: Needs, shards: u16, driver: Driver) -> Vec<Finding> {
-    if driver == Driver::Portable {
-        return probe::examine_storage(dir);
-    }
-    let mut findings = probe::examine_for_shards(dir, needs, shards);
+    let mut findings = match driver {
+        Driver::Portable => probe::examine_storage(dir),
+        _ => probe::examine_for_shards(dir, needs, shards),
+    };
+    findings.extend(probe::refused_calls());
     for finding in findings
         .iter_mut()
         .filter(|it| it.name == "io_uring" && it.verdict == Verdict::Fail)

@@ -30,7 +30,16 @@ impl Machine {
                         bytes(&status, field).unwrap_or(0),
                     ))
                 })
-                .fold(memory(Path::new("/")), u64::min),
+                .fold(memory(Path::new("/"), "self"), u64::min),
+        }
+    }
+
+    /// That of another process, which may run on `allowed_cpus`. Its limits on address space are left out.
+    pub(crate) fn of_process(pid: u32, allowed_cpus: usize) -> Machine {
+        let (root, process) = (Path::new("/"), pid.to_string());
+        Machine {
+            cpus: allowed_cpus.min(cpu_quota(root, &process).unwrap_or(usize::MAX)),
+            memory: memory(root, &process),
         }
     }
 }
@@ -41,10 +50,26 @@ fn usable(limit: u64, mapped: u64) -> u64 {
     (limit.saturating_sub(ALLOCATOR_PAGES) / 2).min(limit.saturating_sub(mapped))
 }
 
+/// The lowest quota in whole CPUs, but at least one.
+fn cpu_quota(root: &Path, process: &str) -> Option<usize> {
+    let read = |path: PathBuf| fs::read_to_string(root.join(path)).unwrap_or_default();
+    let groups = read(format!("proc/{process}/cgroup").into());
+    let quota_of = |dir: PathBuf| {
+        let text = ["cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us"].map(|file| read(dir.join(file)));
+        let mut numbers = text
+            .iter()
+            .flat_map(|it| it.split_whitespace())
+            .map(str::parse::<usize>);
+        let (quota, period) = (numbers.next()?.ok()?, numbers.next()?.ok()?);
+        Some(quota.checked_div(period)?.max(1))
+    };
+    cgroup_directories(&groups, "cpu").filter_map(quota_of).min()
+}
+
 /// The lowest memory limit according to `proc` and `sys` below `root`.
-fn memory(root: &Path) -> u64 {
+fn memory(root: &Path, process: &str) -> u64 {
     let read = |path: &str| fs::read_to_string(root.join(path)).unwrap_or_default();
-    let groups = read("proc/self/cgroup");
+    let groups = read(&format!("proc/{process}/cgroup"));
     let limits = cgroup_directories(&groups, "memory")
         .flat_map(|dir| {
             ["memory.max", "memory.high", "memory.limit_in_bytes"].map(|file| root.join(&dir).join(file))
@@ -109,7 +134,19 @@ mod tests {
                 fs::create_dir_all(path.parent().unwrap()).unwrap();
                 fs::write(path, text).unwrap();
             }
-            assert_eq!(memory(root.path()), expected, "{groups} {file}");
+            assert_eq!(memory(root.path(), "self"), expected, "{groups} {file}");
+        }
+    }
+
+    #[test]
+    fn the_quota_of_another_process_counts_whole_cpus() {
+        let root = tempfile::tempdir().unwrap();
+        fs::create_dir_all(root.path().join("proc/7")).unwrap();
+        fs::create_dir_all(root.path().join("sys/fs/cgroup/a")).unwrap();
+        fs::write(root.path().join("proc/7/cgroup"), "0::/a/b").unwrap();
+        for (limit, expected) in [("max 1000", None), ("2500 1000", Some(2)), ("500 1000", Some(1))] {
+            fs::write(root.path().join("sys/fs/cgroup/a/cpu.max"), limit).unwrap();
+            assert_eq!(cpu_quota(root.path(), "7"), expected, "{limit}");
         }
     }
 

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::{Finding, Needs};
 use crate::io::NetEvent;
-use crate::io::uring::{IoEvent, Reactor, RingConfig, RingError, now};
+use crate::io::uring::{IoEvent, Reactor, RingConfig, RingError, RingFeatures, now};
 
 /// First kernel with everything the reactor needs and deferred completion work.
 const KERNEL: (u32, u32) = (6, 1);
@@ -57,6 +57,15 @@ pub(super) fn findings(data_dir: &Path, needs: Needs, shards: u16) -> Vec<Findin
     findings.extend(governor());
     findings.extend(clock_source());
     findings
+}
+
+/// The findings about the limits of another process: those of its open files and of its locked memory.
+#[must_use]
+pub fn examine_limits(open_files: u64, memlock: u64, needs: Needs, shards: u16) -> [Finding; 2] {
+    [
+        descriptors(open_files, needs.descriptors),
+        memlock_finding(memlock, memlock_needed(shards, page_size())),
+    ]
 }
 
 /// Bytes of a memory page: 4 KiB on x86-64, up to 64 KiB on arm64.
@@ -134,28 +143,30 @@ fn bytes_or_unlimited(limit: u64) -> String {
     }
 }
 
-fn ring(mut reactor: Reactor) -> Vec<Finding> {
-    let features = reactor.features();
+fn features(features: RingFeatures) -> Finding {
     let optional = [
         (features.deferred, "DEFER_TASKRUN", "6.1"),
         (features.registered, "registered ring descriptor", "5.18"),
         (features.msg_ring, "MSG_RING", "5.18"),
-        (features.ftruncate, "FTRUNCATE", "6.9"),
     ];
     let missing: Vec<String> = optional
         .iter()
         .filter(|(is_supported, ..)| !is_supported)
         .map(|(_, what, since)| format!("{what} (Linux {since})"))
         .collect();
-    let features = if missing.is_empty() {
-        Finding::ok(
-            "io_uring",
-            "all required and optional features are available".to_owned(),
-        )
-    } else {
+    if !missing.is_empty() {
         let found = format!("works, slower without {}", missing.join(", "));
-        Finding::warn("io_uring", found, "use a newer kernel".to_owned())
+        return Finding::warn("io_uring", found, "use a newer kernel".to_owned());
+    }
+    let found = match features.ftruncate {
+        true => "all required and optional features are available",
+        false => "works; before Linux 6.9, a helper thread truncates files",
     };
+    Finding::ok("io_uring", found.to_owned())
+}
+
+fn ring(mut reactor: Reactor) -> Vec<Finding> {
+    let features = features(reactor.features());
     let traffic = match loopback(&mut reactor) {
         Ok(()) => Finding::ok(
             "ring sockets",
@@ -295,6 +306,22 @@ mod tests {
         ] {
             assert_eq!(kernel(release).verdict, verdict, "{release}");
         }
+    }
+
+    #[test]
+    fn the_features_of_linux_6_1_are_no_warning() {
+        let on_6_1 = RingFeatures {
+            deferred: true,
+            registered: true,
+            ftruncate: false,
+            msg_ring: true,
+        };
+        assert_eq!(features(on_6_1).verdict, Verdict::Ok);
+        let older = RingFeatures {
+            deferred: false,
+            ..on_6_1
+        };
+        assert_eq!(features(older).verdict, Verdict::Warn);
     }
 
     #[test]

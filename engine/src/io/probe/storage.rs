@@ -183,6 +183,10 @@ pub(super) fn findings(dir: &Path) -> Vec<Finding> {
         Err(error) => {
             let fix = match is_full(&error) {
                 true => format!("free some space on the disk of {}", dir.display()),
+                false if error.kind() == io::ErrorKind::ReadOnlyFilesystem => format!(
+                    "mount it for writing; under systemd, also add ReadWritePaths={} to the unit",
+                    dir.display()
+                ),
                 false => format!("create {} and give this user write permission", dir.display()),
             };
             return vec![Finding::fail("data directory", error.to_string(), fix)];
@@ -212,6 +216,7 @@ pub(super) fn findings(dir: &Path) -> Vec<Finding> {
     }
     findings.extend(preallocation(&file));
     findings.push(sharing(dir));
+    findings.extend(temporary(dir));
     findings
 }
 
@@ -251,6 +256,19 @@ fn sharing(dir: &Path) -> Finding {
              stop all shards".to_owned(),
         ),
     }
+}
+
+/// Warns about a directory that the operating system empties.
+fn temporary(dir: &Path) -> Option<Finding> {
+    let dir = dir.canonicalize().ok()?;
+    let parent = ["/tmp", "/var/tmp"].into_iter().find(|it| dir.starts_with(it))?;
+    Some(Finding::warn(
+        "temporary directory",
+        format!(
+            "a reboot, a cleanup timer or the stop of a service with PrivateTmp may delete all below {parent}"
+        ),
+        "keep records that matter elsewhere, such as in /var/lib/ringfence".to_owned(),
+    ))
 }
 
 /// Known file systems: statfs(2) magic number, name, and warning.
@@ -458,6 +476,12 @@ mod tests {
     fn sharing_the_root_file_system_is_a_warning() {
         assert_eq!(sharing(Path::new("/")).verdict, Verdict::Warn);
         assert_eq!(sharing(Path::new("/proc")).verdict, Verdict::Ok);
+    }
+
+    #[test]
+    fn a_directory_that_the_system_empties_is_a_warning() {
+        assert_eq!(temporary(Path::new("/tmp")).unwrap().verdict, Verdict::Warn);
+        assert_eq!(temporary(Path::new("/tmp/..")), None);
     }
 
     #[test]
