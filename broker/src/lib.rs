@@ -13,6 +13,7 @@ mod cli;
 pub mod client;
 mod compat;
 mod core;
+mod ordered;
 mod protocol;
 mod server;
 mod settings;

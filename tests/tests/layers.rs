@@ -44,7 +44,8 @@ const BROKER: Layers = Layers {
     package: "broker",
     parent: &[],
     order: &[
-        "canary", "version", "protocol", "settings", "core", "tls", "client", "server", "cli", "sim",
+        "canary", "version", "ordered", "protocol", "settings", "core", "tls", "client", "server", "cli",
+        "sim",
     ],
     facade: &["compat", "lib", "main"],
 };

@@ -7,6 +7,7 @@ use super::Remote;
 use super::groups::printable;
 use super::output::{self, CliError, Table, line, or_dash};
 use super::preview::{Endpoint, Preview, Resource, source};
+use crate::ordered::SharedSort;
 use crate::protocol::kafka::topics::SettingDescribed;
 use crate::protocol::native::NodeId;
 use crate::settings::forecast::{Edit, meaning};
@@ -157,7 +158,7 @@ impl Target {
             )));
         }
         settings.retain(|it| all || keys.contains(&it.name) || (keys.is_empty() && source(it) != "default"));
-        settings.sort_by(|a, b| a.name.cmp(&b.name));
+        settings.order_by(|a, b| a.name.cmp(&b.name));
         for it in &settings {
             if let Some(other) = overridden_by(it, &described) {
                 eprintln!("note: {other} applies instead of {}", it.name);

@@ -8,6 +8,7 @@ use super::cluster;
 use super::confirmation::{Confirmation, ask};
 use super::output::{self, CliError, Table, line, or_dash};
 use crate::client::{Client, ClientError, ClusterView, Topic};
+use crate::ordered::SharedSort;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{ElectionKind, ElectionResult, NodeId, PartitionStatus};
 use crate::settings::COMMIT_RULE;
@@ -144,7 +145,7 @@ impl Elect {
                 self.partition.is_empty() || self.partition.contains(&standing.partition.index)
             })
             .collect();
-        chosen.sort_by_key(|standing| standing.partition.index);
+        chosen.order_by_key(|standing| standing.partition.index);
         chosen
     }
 

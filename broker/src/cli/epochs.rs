@@ -11,6 +11,7 @@ use super::damage::time;
 use super::output::{self, CliError, Table, or_dash};
 use crate::core::text::joined;
 use crate::core::timeline::{Detail, Timeline};
+use crate::ordered::CollectTree;
 use crate::protocol::timeline::ReplicaLog;
 
 /// Offsets on the axis; older ones are left to `--json`.
@@ -87,7 +88,7 @@ fn truncations(timeline: &Timeline) -> impl Iterator<Item = (u32, u32, Range<u64
 fn ticks(timeline: &Timeline) -> Vec<u64> {
     let mut offsets: BTreeSet<u64> = truncations(timeline)
         .flat_map(|(.., range)| [range.start, range.end])
-        .collect();
+        .collect_tree();
     for log in timeline
         .replicas
         .iter()

@@ -15,6 +15,7 @@ use super::{Remote, deletions, key_value, output};
 use crate::client::{Client, ClientError, ClusterView, NewTopic};
 use crate::core::text::joined;
 use crate::core::tier::Usage;
+use crate::ordered::CollectTree;
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::topics::SettingDescribed;
 use crate::protocol::native::{
@@ -347,7 +348,7 @@ fn standings(look: &ClusterView, topic: &TopicDescription) -> BTreeMap<u32, Part
     let all = look.info.partitions.iter();
     let own = all.filter(|standing| standing.partition.topic == topic.id);
     own.map(|standing| (standing.partition.index, standing.clone()))
-        .collect()
+        .collect_tree()
 }
 
 async fn describe_all(client: &Client) -> Result<Vec<TopicDescription>, CliError> {

@@ -7,6 +7,7 @@ use std::fmt;
 use super::ClusterView;
 use crate::core::health::{Impact, Problem, Subject};
 use crate::core::metadata::slowness::SlowBroker;
+use crate::ordered::{CollectTree, SharedSort, Tree};
 use crate::protocol::native::{ClusterInfo, NodeId, ShardStatus};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,7 +74,7 @@ impl ClusterView {
         let holders = self.info.partitions.iter().flat_map(|it| &it.replicas).copied();
         holders
             .chain(self.info.brokers.iter().map(|it| it.node))
-            .collect()
+            .collect_tree()
     }
 
     /// The lists of problems of all brokers that responded.
@@ -101,7 +102,7 @@ impl ClusterView {
         }
         let shards = || self.info.shards.iter().filter(|it| it.node == node);
         let mut problems = Vec::from_iter(self.silent.contains(&node).then_some(BrokerProblem::Unresponsive));
-        let drives = BTreeSet::from_iter(shards().filter_map(failed_drive));
+        let drives = BTreeSet::from_items(shards().filter_map(failed_drive));
         problems.extend(drives.into_iter().map(BrokerProblem::FailedDrive));
         let refuses = shards().any(|it| !it.fenced.is_empty() && failed_drive(it).is_none());
         problems.extend(refuses.then_some(BrokerProblem::RefusesWrites));
@@ -111,7 +112,7 @@ impl ClusterView {
             Vec::from_iter(shards().flat_map(listed).filter(is_own)),
             BTreeSet::new(),
         );
-        own.sort_by_key(|it| Reverse(it.impact));
+        own.order_by_key(|it| Reverse(it.impact));
         own.retain(|it| seen.insert(it.subject));
         problems.extend(own.iter().map(|it| BrokerProblem::Listed(it.subject, it.impact)));
         problems.extend(

@@ -11,7 +11,9 @@ use std::time::Duration;
 use ringfence_engine::types::PartitionId;
 
 use super::{Bytes, Client, ClientError, Connection};
+use crate::client::executor::spawn_local;
 use crate::core::metadata::slowness::SlowBroker;
+use crate::ordered::CollectTree;
 use crate::protocol::native::{ClusterInfo, MetadataResponse, NodeId, PartitionStatus, Request, Response};
 
 /// A snapshot of the cluster's state.
@@ -67,10 +69,10 @@ impl ClusterView {
         let others = others.flat_map(|(_, response)| &response.shards);
         info.shards.extend(others.cloned());
         let listed = info.brokers.iter().map(|broker| broker.node);
-        let live = listed.clone().collect();
-        let silent = listed.filter(|node| !responses.contains_key(node)).collect();
+        let live = listed.clone().collect_tree();
+        let silent = listed.filter(|node| !responses.contains_key(node)).collect_tree();
         let detached = responses.iter().filter(|(_, info)| info.controller.is_none());
-        let without_controller = detached.map(|(node, _)| *node).collect();
+        let without_controller = detached.map(|(node, _)| *node).collect_tree();
         let mut replicas = HashMap::new();
         for (node, response) in responses {
             for standing in response.partitions {
@@ -147,11 +149,10 @@ impl Client {
     /// Queries all brokers, waiting up to `timeout` for each, and fails if none responds. Later requests go to the
     /// controller if it responded, and otherwise to another broker that did.
     pub async fn look(&self, timeout: Duration) -> Result<ClusterView, ClientError> {
-        let mut addresses: BTreeSet<String> = self.config().bootstrap.iter().cloned().collect();
+        let mut addresses: BTreeSet<String> = self.config().bootstrap.iter().cloned().collect_tree();
         addresses.extend(self.topology().addresses());
-        let request_cluster_info = |address: String| {
-            tokio::task::spawn_local(request_cluster_info(self.open(&address, None), address, timeout))
-        };
+        let request_cluster_info =
+            |address: String| spawn_local(request_cluster_info(self.open(&address, None), address, timeout));
         let tasks: Vec<_> = addresses.into_iter().map(request_cluster_info).collect();
         let (mut responses, mut connections) = (BTreeMap::new(), HashMap::new());
         let mut failed = ClientError::NoBootstrap;

@@ -18,6 +18,7 @@ use tokio::task::AbortHandle;
 
 use super::channel::{Channel, Stream};
 use super::{Bytes, ClientConfig, ClientError, Credentials};
+use crate::client::executor::spawn_local;
 use crate::protocol::native::{
     Acks, Api, ClusterId, Frame, Header, HelloRequest, HelloResponse, Request, Response, Role,
 };
@@ -127,8 +128,8 @@ impl Connection {
         });
         let connection = Connection { hello, link };
         let (reader, writer) = tokio::io::split(channel.into_stream());
-        let reads = tokio::task::spawn_local(read_loop(Rc::clone(&connection.link), reader));
-        let writes = tokio::task::spawn_local(write_loop(Rc::clone(&connection.link), writer));
+        let reads = spawn_local(read_loop(Rc::clone(&connection.link), reader));
+        let writes = spawn_local(write_loop(Rc::clone(&connection.link), writer));
         *connection.link.tasks.borrow_mut() = vec![reads.abort_handle(), writes.abort_handle()];
         Ok(connection)
     }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::ClientError;
 use super::transport::Transport;
+use crate::ordered::{CollectTree, SharedSort, Tree};
 use crate::protocol::error::WireError;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{
@@ -189,7 +190,7 @@ impl GroupClient {
         for broker in self.brokers.clone() {
             groups.extend(retry(async || self.groups_of(&broker).await).await?);
         }
-        groups.sort_by(|(a, _), (b, _)| a.group.cmp(&b.group));
+        groups.order_by(|(a, _), (b, _)| a.group.cmp(&b.group));
         let logs = self
             .log_bounds(
                 groups
@@ -276,7 +277,7 @@ impl GroupClient {
 
     /// Creates no topic.
     async fn metadata(&mut self, names: impl IntoIterator<Item = &str>) -> Result<MetadataResponse> {
-        let topics = BTreeSet::from_iter(names).into_iter().map(|name| TopicNamed {
+        let topics = BTreeSet::from_items(names).into_iter().map(|name| TopicNamed {
             name: Some(name.to_owned()),
             ..TopicNamed::default()
         });
@@ -341,7 +342,7 @@ impl GroupClient {
         let response = self
             .call_coordinator(group, (Api::OffsetFetch, 8), &fetch_all([group]), verdict)
             .await?;
-        Ok(response.groups.iter().flat_map(positions).collect())
+        Ok(response.groups.iter().flat_map(positions).collect_tree())
     }
 
     /// Commits as a member with its epoch, or from outside an empty group.
@@ -551,5 +552,5 @@ fn positions(group: &CommittedGroup) -> Positions {
             .iter()
             .map(|part| ((topic.name.clone(), part.index), part.offset))
     });
-    all.filter(|(_, offset)| *offset >= 0).collect()
+    all.filter(|(_, offset)| *offset >= 0).collect_tree()
 }

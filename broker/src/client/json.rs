@@ -8,6 +8,7 @@ use super::channel::Channel;
 use super::groups::address;
 use super::transport::CLIENT_ID;
 use super::{Client, ClientError, Credentials, client_hello};
+use crate::client::executor::spawn_local;
 use crate::protocol::native::balance::{BalanceRequest, BalanceStatus};
 use crate::protocol::native::cause::RefusalCause;
 use crate::protocol::native::json::JsonRequest;
@@ -131,9 +132,7 @@ impl Client {
                 self.inner.credentials.clone(),
                 request.clone(),
             );
-            tokio::task::spawn_local(async move {
-                call((&address, Some(shard)), &credentials, &request, timeout).await
-            })
+            spawn_local(async move { call((&address, Some(shard)), &credentials, &request, timeout).await })
         });
         let (mut reports, mut errors) = (Vec::new(), Vec::new());
         for task in tasks.collect::<Vec<_>>() {

@@ -47,6 +47,7 @@ use std::time::{Duration, Instant};
 use ringfence_engine::types::{PartitionId, ShardId};
 use tokio::sync::mpsc;
 
+use crate::client::executor::spawn_local;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{CurrentLeader, MetadataRequest, NodeId, Request, Response, Scope};
 
@@ -112,7 +113,7 @@ async fn first_connection(addresses: Vec<String>, client: &Client) -> Result<Con
             Some(address) => {
                 let (sender, opening) = (sender.clone(), client.open(&address, None));
                 open += 1;
-                tokio::task::spawn_local(async move {
+                spawn_local(async move {
                     // The receiver is gone once another address has won.
                     let _ = sender.send(opening.await);
                 });
@@ -192,7 +193,7 @@ impl Client {
         // A broker that has only just started may have to join its cluster first.
         let deadline = Instant::now() + client.inner.config.connect_timeout;
         client.retry(deadline, || client.refresh_topology(0, &[])).await?;
-        tokio::task::spawn_local(watch::watch(Rc::downgrade(&client.inner)));
+        spawn_local(watch::watch(Rc::downgrade(&client.inner)));
         Ok(client)
     }
 

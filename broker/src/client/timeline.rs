@@ -8,6 +8,7 @@ use ringfence_engine::types::PartitionId;
 use super::channel::Channel;
 use super::groups::address;
 use super::{Client, ClientError, client_hello};
+use crate::client::executor::spawn_local;
 use crate::core::timeline::Timeline;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{BrokerInfo, MetadataRequest, Request, Response, Scope};
@@ -53,7 +54,7 @@ impl Client {
             let (client, node) = (self.clone(), broker.node.0);
             let report =
                 async move { tokio::time::timeout(timeout, client.report(&broker, partition)).await };
-            (node, tokio::task::spawn_local(report))
+            (node, spawn_local(report))
         };
         let mut reports = BTreeMap::new();
         for (node, task) in metadata.brokers.iter().cloned().map(request).collect::<Vec<_>>() {

@@ -5,6 +5,7 @@ use std::ops::Range;
 use ringfence_engine::batch::{self, BatchHeader, HEADER_BYTES};
 use ringfence_engine::io::buf::BufSlice;
 
+#[inline]
 pub(crate) fn length(pieces: &[BufSlice]) -> usize {
     pieces.iter().map(|piece| piece.len()).sum()
 }

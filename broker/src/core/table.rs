@@ -55,16 +55,19 @@ impl<T> Table<T> {
         u32::try_from(self.slots.len() - 1).expect("requests are bounded far below 2^32 by memory limits")
     }
 
+    #[inline]
     fn slot_of(&self, key: u64) -> Option<usize> {
         let slot = key as u32 as usize;
         (self.slots.get(slot)?.0 == (key >> 32) as u32).then_some(slot)
     }
 
+    #[inline]
     pub(crate) fn get_mut(&mut self, key: u64) -> Option<&mut T> {
         let slot = self.slot_of(key)?;
         self.slots[slot].1.as_mut()
     }
 
+    #[inline]
     pub(crate) fn get(&self, key: u64) -> Option<&T> {
         self.slots[self.slot_of(key)?].1.as_ref()
     }

@@ -18,6 +18,7 @@ use crate::core::call::CallRef;
 use crate::core::in_doubt::InDoubt;
 use crate::core::stats::stages::ProduceTimes;
 use crate::core::transaction::TransactionRef;
+use crate::ordered::Tree;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
     Acks, EpochEnd, EpochLookup, FetchPartition, FetchedPartition, Inspected, Inspection, OffsetFound,
@@ -202,7 +203,7 @@ pub(crate) struct Stability {
 impl Stability {
     /// Tells the batches that no application may see.
     pub(crate) fn marker_or_aborted(&self) -> impl Fn(&BatchHeader) -> bool {
-        let aborted = BTreeMap::from_iter(self.aborted.iter().map(|it| ((it.producer_id, it.first), it)));
+        let aborted = BTreeMap::from_items(self.aborted.iter().map(|it| ((it.producer_id, it.first), it)));
         move |header| {
             let begun = aborted
                 .range(..=(header.producer_id, header.base_offset))

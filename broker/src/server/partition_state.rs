@@ -5,6 +5,7 @@ use std::fmt;
 
 use crate::core::metadata::records::awaited_replicas;
 use crate::core::text::joined;
+use crate::ordered::Tree;
 use crate::protocol::native::{NodeId, PartitionStatus};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,7 +87,7 @@ fn awaited(standing: &PartitionStatus, live: &BTreeSet<NodeId>) -> Vec<NodeId> {
     let missing = awaited_replicas(&candidates, &standing.replicas, |node| live.contains(&node));
     // A candidate may have failed although its broker runs.
     let is_for_missing = !candidates.is_empty() && !missing.is_empty() && standing.fenced.is_empty();
-    Vec::from_iter(BTreeSet::from_iter(if is_for_missing {
+    Vec::from_iter(BTreeSet::from_items(if is_for_missing {
         missing
     } else {
         candidates

@@ -9,6 +9,7 @@ use super::compaction::POLICY;
 use super::topic::{Ranking, TOPIC_KEYS, TopicKey};
 use super::{BrokerSettings, KEYS, TopicConfig, TopicValues};
 use crate::canary::Mutant;
+use crate::ordered::SharedSort;
 
 /// In the order of their positions.
 pub(crate) static RULES: LazyLock<Vec<Rule>> =
@@ -31,7 +32,7 @@ pub(crate) static EXTRAS: LazyLock<Vec<Extra>> = LazyLock::new(|| {
         })
     });
     let mut extras: Vec<Extra> = options.chain(others).collect();
-    extras.sort_by_key(|extra| extra.position);
+    extras.order_by_key(|extra| extra.position);
     extras
 });
 

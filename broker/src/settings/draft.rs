@@ -9,6 +9,7 @@ use super::{
     BrokerSettings, Config, ConfigError, HostPort, KEYS, Key, Layer, MetadataChoice, Source, conflicts,
     durability, foreign, is_loopback, layering, listeners, security, units,
 };
+use crate::ordered::SharedSort;
 
 impl Config {
     /// Settings from `layers`, weakest first, over the defaults.
@@ -26,7 +27,7 @@ impl Config {
         for layer in layers {
             // Gives synonyms Kafka's precedence: `.ms` over `.minutes` over `.hours`, `log.dirs` over `log.dir`.
             let mut entries = Vec::from_iter(&layer.entries);
-            entries.sort_by_key(|(name, _)| name);
+            entries.order_by_key(|(name, _)| name);
             let providers = layer
                 .entries
                 .iter()

@@ -9,6 +9,7 @@ use super::goal::{DEFAULT_FACTOR, MIN_ISR};
 use super::live::{self, Overrides};
 use super::topic::{InertKey, TopicKey};
 use super::{BrokerSettings, Key, TopicConfig, units};
+use crate::ordered::Tree;
 
 /// The name of the topic setting that a broker setting is the default of, or else its own.
 pub(crate) fn meaning(name: &str) -> &str {
@@ -173,7 +174,7 @@ impl Forecast {
             .position(|broker| node.is_none_or(|node| node == broker.node));
         let target = target.ok_or("the broker has not described its settings")?;
         let (mut forecast, mut changed) = (Forecast::default(), topics.to_vec());
-        for setting in BTreeSet::from_iter(edit.keys().map(meaning)) {
+        for setting in BTreeSet::from_items(edit.keys().map(meaning)) {
             let Some(rule) = agreement::rule(setting) else {
                 forecast.change(
                     setting,

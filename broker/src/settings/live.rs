@@ -7,6 +7,7 @@ use super::draft::check_message_size;
 use super::goal::MIN_ISR;
 use super::min_isr::MinIsrDefault;
 use super::{BrokerSettings, Config, Draft, KEYS, Key, conflicts, foreign, suggestion, units};
+use crate::ordered::CollectTree;
 
 const MAX_VALUE_BYTES: usize = 16 << 10;
 /// Kafka changes these at run time. They tune what does not exist here, so they are stored without any effect.
@@ -335,13 +336,13 @@ impl LiveSettings {
             .keys()
             .chain(new.keys())
             .filter(|name| old.get(*name) != new.get(*name))
-            .collect();
+            .collect_tree();
         let (changed, need_restart): (Vec<String>, _) =
             names.into_iter().cloned().partition(|name| is_live(name));
         let defaults = KEYS
             .iter()
             .filter_map(|key| Some((key.name.to_owned(), key.default_value()?)))
-            .collect();
+            .collect_tree();
         let mut reset = overlay(&self.base, &defaults);
         reset.given.retain(|name, _| !is_live(name));
         let settings = LiveSettings::new(overlay(&reset, new), self.stored.clone(), self.max_batch_bytes)

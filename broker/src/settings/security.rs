@@ -7,6 +7,7 @@ use super::listeners::{ADMIN, CONTROLLER, KAFKA, NATIVE, canonical, shard_listen
 use super::oauth::{self, TokenPolicy};
 use super::principal_rules::PrincipalRules;
 use super::{Config, MetadataChoice};
+use crate::ordered::CollectTree;
 use crate::protocol::sasl::Mechanism;
 
 pub(crate) type Settings = BTreeMap<String, String>;
@@ -86,7 +87,7 @@ pub(super) fn address_limits(text: &str) -> Result<BTreeMap<IpAddr, usize>, Stri
 }
 
 pub(super) fn users(text: &str) -> BTreeSet<String> {
-    text.split(';').map(|user| user.trim().to_owned()).collect()
+    text.split(';').map(|user| user.trim().to_owned()).collect_tree()
 }
 
 pub(super) fn principals(text: &str) -> Result<(), String> {

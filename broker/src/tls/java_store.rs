@@ -4,6 +4,8 @@ use ring::digest::{Context, Digest, SHA1_FOR_LEGACY_USE_ONLY, SHA1_OUTPUT_LEN};
 use rustls::pki_types::CertificateDer;
 use zeroize::Zeroizing;
 
+use crate::ordered::SharedSort;
+
 pub(super) struct JavaStore {
     store: jks::KeyStore,
     aliases: Vec<String>,
@@ -33,7 +35,7 @@ impl JavaStore {
             .load(&*[content, checksum("", content).as_ref()].concat(), b"")
             .ok()?;
         let mut aliases = store.aliases();
-        aliases.sort();
+        aliases.order();
         Some(JavaStore { store, aliases })
     }
 

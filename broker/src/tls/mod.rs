@@ -32,6 +32,7 @@ use x509_cert::certificate::TbsCertificate;
 use x509_cert::der::Decode;
 use x509_cert::time::Time;
 
+use crate::ordered::SharedSort;
 use crate::settings::etcd::EtcdTls;
 use crate::settings::security::{ClientAuth, Settings, list};
 use certificate::Certificate;
@@ -154,7 +155,7 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     // Prefer AES-128-GCM, which is the cheapest per byte.
     provider
         .cipher_suites
-        .sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
+        .order_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
     provider.signature_verification_algorithms =
         signatures::with_p521(provider.signature_verification_algorithms);
     Arc::new(provider)

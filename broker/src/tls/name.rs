@@ -7,6 +7,7 @@ use x509_cert::der::oid::ObjectIdentifier;
 use x509_cert::name::{Name, RelativeDistinguishedName};
 
 use super::principal::text;
+use crate::ordered::SharedSort;
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Value {
@@ -29,7 +30,7 @@ impl CanonicalName {
 fn attribute_set(part: &RelativeDistinguishedName) -> Vec<Attribute> {
     let mut attributes = Vec::from_iter(part.0.iter().map(attribute));
     // Their order in a certificate depends on their encoding.
-    attributes.sort();
+    attributes.order();
     attributes
 }
 

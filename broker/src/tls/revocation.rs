@@ -20,6 +20,7 @@ use super::name::CanonicalName;
 use super::signatures::is_signed_by;
 use super::violation::Violation;
 use super::{Deadline, TlsError, seconds};
+use crate::ordered::{CollectTree, SharedSort};
 
 #[derive(Debug)]
 struct List {
@@ -62,7 +63,7 @@ impl List {
             next_update: list.next_update.map(seconds),
             serials: revoked
                 .map(|entry| entry.serial_number.as_bytes().to_vec())
-                .collect(),
+                .collect_tree(),
             issuer: CanonicalName::of(&list.issuer),
             issuer_text: list.issuer.to_string(),
             algorithm: list.signature,
@@ -129,7 +130,7 @@ impl Revocations {
     ) -> Result<Revocations, TlsError> {
         let read = |der| Ok(List::parse(der)?.verified(entries)?);
         let mut all: Vec<List> = lists.iter().map(read).collect::<Result<_, TlsError>>()?;
-        all.sort_by(|a, b| (b.issued, &b.number).cmp(&(a.issued, &a.number)));
+        all.order_by(|a, b| (b.issued, &b.number).cmp(&(a.issued, &a.number)));
         let mut current: Vec<List> = Vec::new();
         for list in all {
             if !current.iter().any(|newer| newer.replaces(&list)) {

@@ -324,9 +324,8 @@ fn stated_size(raw: &[u8; HEADER_BYTES]) -> Result<usize, BatchError> {
 /// The `N` bytes at `at` of a header; `at` is always one of [`field`].
 #[inline]
 fn take<const N: usize>(raw: &[u8; HEADER_BYTES], at: usize) -> [u8; N] {
-    let mut out = [0; N];
-    out.copy_from_slice(&raw[at..at + N]);
-    out
+    // `copy_from_slice` would be a call in a build without link-time optimization.
+    *raw[at..].first_chunk().expect("a field lies within the header")
 }
 
 /// Checks that `bytes` are exactly one batch as a producer sends it, CRC and (uncompressed) every record included.

@@ -254,6 +254,7 @@ impl Store {
 
     /// [`Store::readable_offset`] by handle.
     #[must_use]
+    #[inline]
     pub fn readable_offset_at(&self, log: LogHandle, high_watermark: Offset) -> Option<Offset> {
         let log = self.served(log)?;
         let readable = log.producers.transactions.readable_offset(high_watermark)?;

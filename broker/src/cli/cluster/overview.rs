@@ -7,6 +7,7 @@ use crate::cli::followers;
 use crate::cli::output::Table;
 use crate::client::ClusterView;
 use crate::core::text::joined;
+use crate::ordered::Tree;
 use crate::server::partition_state::State;
 use crate::settings::is_internal_topic;
 
@@ -97,7 +98,7 @@ fn healthy_topics(rows: &[Row<'_>], max_rows: usize) -> String {
     let mut table = Table::new(&["TOPIC", "HEALTHY PARTITIONS", "LEADERS"]);
     let mut topics = rows.chunk_by(|a, b| a.1 == b.1);
     for topic in topics.by_ref().take(max_rows) {
-        let leaders = BTreeSet::from_iter(topic.iter().filter_map(|row| row.2.leader));
+        let leaders = BTreeSet::from_items(topic.iter().filter_map(|row| row.2.leader));
         table.row(vec![
             topic[0].1.clone(),
             topic.len().to_string(),

@@ -15,6 +15,7 @@ use crate::cli::reassign::target;
 use crate::client::{Client, ClusterView};
 use crate::core::planner::{self, Availability, Healing, Layout, Move, Scope};
 use crate::core::text::joined;
+use crate::ordered::{CollectTree, SharedSort};
 use crate::protocol::native::PartitionStatus;
 use crate::protocol::native::balance::{BalanceRequest, BalanceStatus, BrokerStatus};
 
@@ -124,7 +125,7 @@ struct Preview {
 
 impl Preview {
     fn new(mut cluster: ClusterView, status: &BalanceStatus) -> Preview {
-        cluster.info.partitions.sort_by_key(|it| it.partition);
+        cluster.info.partitions.order_by_key(|it| it.partition);
         let (layout, began) = (layout(&cluster, status), Instant::now());
         let moves = planner::plan(&layout);
         let planning = began.elapsed();
@@ -265,7 +266,7 @@ fn loads(layout: &Layout, moves: &[Move]) -> BTreeMap<u32, [Load; 2]> {
         .brokers
         .iter()
         .map(|it| (it.node, Default::default()))
-        .collect();
+        .collect_tree();
     for partition in &layout.partitions {
         let after = targets.get(&partition.id).copied().unwrap_or(&partition.replicas);
         for (when, replicas) in [&partition.replicas, after].into_iter().enumerate() {

@@ -10,6 +10,7 @@ use crate::client::broker_state::BrokerProblem;
 use crate::core::health::Subject;
 use crate::core::metadata::view::UNRECONCILED;
 use crate::core::text::joined;
+use crate::ordered::SharedSort;
 use crate::protocol::native::{ClusterInfo, NodeId, PartitionStatus, ShardStatus};
 use crate::server::http::Blocker;
 use crate::server::partition_state::{State, is_moving, is_under_replicated, observed_state};
@@ -228,7 +229,7 @@ pub(super) fn rows(look: &ClusterView) -> Vec<Row<'_>> {
             )
         })
         .collect();
-    rows.sort_by(|(state, name, standing), (other, others_name, others)| {
+    rows.order_by(|(state, name, standing), (other, others_name, others)| {
         let by_state = state.rank().cmp(&other.rank());
         let by_name = || name.cmp(others_name);
         by_state

@@ -8,6 +8,7 @@ use ringfence_engine::io::uring::{Reactor, RingConfig};
 
 use super::Dev;
 use crate::cli::output::CliError;
+use crate::ordered::CollectTree;
 use crate::server::runtime::max_batch_bytes;
 use crate::settings::{Config, Layer, TopicSettings};
 
@@ -69,7 +70,7 @@ pub(super) fn of(
         .into_iter()
         .map(|(key, value)| (key.to_owned(), value))
         .chain(dev.settings.clone())
-        .collect();
+        .collect_tree();
     settings
         .entry(IO_DRIVER.to_owned())
         .or_insert_with(|| working_driver(directory).to_owned());

@@ -7,6 +7,7 @@ use ringfence_engine::io::probe::Finding;
 use super::advice::{Check, set};
 use super::devices::Device;
 use super::host::{Host, Ids, format_ids};
+use crate::ordered::CollectTree;
 
 const GOVERNOR: Check = Check("CPU governor");
 const NUMA: Check = Check("NUMA");
@@ -103,7 +104,7 @@ fn locality(host: &Host, drive: &Device, drives: &[&Device]) -> Finding {
         .iter()
         .filter_map(|drive| place(drive))
         .flat_map(|(_, cpus)| cpus)
-        .collect();
+        .collect_tree();
     if !near_any.is_disjoint(&allowed) {
         return NUMA.ok(found);
     }

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::ordered::SharedSort;
+
 /// Numbers of CPUs or of NUMA nodes.
 pub(super) type Ids = BTreeSet<u32>;
 
@@ -47,7 +49,7 @@ impl Host {
         let mut names: Vec<_> = entries
             .filter_map(|entry| entry.file_name().into_string().ok())
             .collect();
-        names.sort();
+        names.order();
         names
     }
 

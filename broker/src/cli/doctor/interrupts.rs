@@ -7,6 +7,7 @@ use ringfence_engine::io::probe::Finding;
 use super::advice::{Check, set};
 use super::devices::Device;
 use super::host::{Host, Ids, format_ids};
+use crate::ordered::CollectTree;
 
 const INTERRUPTS: Check = Check("interrupts");
 
@@ -102,7 +103,7 @@ fn queue_irqs(host: &Host, device: &Path) -> Ids {
         .iter()
         .filter_map(|irq| irq.parse().ok())
         .filter(serves_queue)
-        .collect()
+        .collect_tree()
 }
 
 fn is_attribute(entry: &str) -> bool {

@@ -9,6 +9,7 @@ use ringfence_engine::journal::Record;
 use ringfence_engine::types::PartitionId;
 
 use super::{Kind, collect, journal, small};
+use crate::ordered::SharedSort;
 
 /// Read from the checkpoints and journals of a data directory when it is first needed.
 #[derive(Debug, Default)]
@@ -26,7 +27,7 @@ impl Discarded {
         }
         let mut ranges = self.ranges.get(&partition).cloned().unwrap_or_default();
         ranges.retain(|range| !range.is_empty());
-        ranges.sort_by_key(|range| range.start);
+        ranges.order_by_key(|range| range.start);
         ranges.dedup_by(|next, last| {
             let touches = next.start <= last.end;
             if touches {
@@ -83,7 +84,7 @@ impl Discarded {
             let mut changes: Vec<_> = of_kind(Kind::Journal)
                 .flat_map(|path| journal::changes(path).unwrap_or_default())
                 .collect();
-            changes.sort_by_key(|(lsn, _)| *lsn);
+            changes.order_by_key(|(lsn, _)| *lsn);
             for (lsn, record) in changes {
                 if let Some(partition) = record.partition()
                     && Some(lsn)

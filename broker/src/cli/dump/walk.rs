@@ -9,6 +9,7 @@ use ringfence_engine::names::{self, SegmentName};
 use ringfence_engine::removal::DELETE_SUFFIX;
 
 use super::Kind;
+use crate::ordered::SharedSort;
 use crate::server::datadir::layout::{self, MARKER};
 
 /// The files that a path stands for, sorted. One that is named by itself is read even if it is superseded.
@@ -18,7 +19,7 @@ pub(super) fn collect(path: &Path) -> io::Result<Vec<(PathBuf, Kind)>> {
     }
     let mut walk = Walk::default();
     walk.enter(path, false)?;
-    walk.found.sort_by(|a, b| a.0.cmp(&b.0));
+    walk.found.order_by(|a, b| a.0.cmp(&b.0));
     walk.found
         .chunk_by_mut(|a, b| a.0.parent() == b.0.parent())
         .for_each(mark_leftovers);

@@ -8,6 +8,7 @@ use crate::cli::key_value;
 use crate::cli::output::{self, CliError, Table, or_dash};
 use crate::cli::preview::{Endpoint, Resource, source};
 use crate::client::Client;
+use crate::ordered::SharedSort;
 use crate::protocol::kafka::topics::SettingDescribed;
 use crate::settings::forecast::Edit;
 use crate::settings::group::is_group_setting;
@@ -54,7 +55,7 @@ impl Config {
     }
 
     fn print(&self, mut settings: Vec<SettingDescribed>) -> Result<(), CliError> {
-        settings.sort_by(|a, b| a.name.cmp(&b.name));
+        settings.order_by(|a, b| a.name.cmp(&b.name));
         if self.named.remote.json {
             let objects = settings
                 .iter()

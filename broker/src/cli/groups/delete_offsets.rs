@@ -8,6 +8,7 @@ use crate::cli::consume::choose_partitions;
 use crate::cli::output::{self, CliError, Table};
 use crate::client::Client;
 use crate::client::groups::{GroupClient, Positions, SHARE};
+use crate::ordered::CollectTree;
 
 #[derive(Debug, Args)]
 pub(super) struct DeleteOffsets {
@@ -40,7 +41,7 @@ impl DeleteOffsets {
                 .await?
                 .iter()
                 .filter_map(|it| Some((it.at(), it.offset?)))
-                .collect(),
+                .collect_tree(),
             false => groups.committed(group).await?,
         };
         old.retain(|at, _| at.0 == *topic && chosen.iter().any(|it| it.index.cast_signed() == at.1));

@@ -14,6 +14,7 @@ use super::output::{self, CliError, Table, or_dash};
 use crate::client::Client;
 use crate::client::groups::{Description, GroupClient, GroupClientError, SHARE, TopicPartition};
 use crate::core::text::joined;
+use crate::ordered::CollectTree;
 use config::Config;
 use delete_offsets::DeleteOffsets;
 use reset::Reset;
@@ -181,8 +182,8 @@ async fn offsets(
         .members
         .iter()
         .flat_map(|member| member.partitions.iter().map(move |at| (at, member)))
-        .collect();
-    let partitions: BTreeSet<&TopicPartition> = committed.keys().chain(owners.keys().copied()).collect();
+        .collect_tree();
+    let partitions: BTreeSet<&TopicPartition> = committed.keys().chain(owners.keys().copied()).collect_tree();
     let logs = groups.log_bounds(partitions.iter().copied().collect()).await?;
     let mut table = Table::new(&["TOPIC", "PARTITION", "OFFSET", "END", "LAG", "MEMBER", "HOST"]);
     let mut objects = Vec::new();

@@ -9,6 +9,7 @@ use crate::cli::output::{self, CliError, Table, or_dash};
 use crate::cli::position::LEAST_NUMERIC_TIME;
 use crate::client::Client;
 use crate::client::groups::{GroupClient, Positions, QueueState, SHARE, TopicPartition};
+use crate::ordered::CollectTree;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::native::{TIMESTAMP_EARLIEST, TIMESTAMP_LATEST};
 
@@ -196,10 +197,10 @@ impl Reset {
             None => partitions
                 .iter()
                 .filter_map(|at| Some((at.clone(), self.shifted(old, at)?.max(0))))
-                .collect(),
+                .collect_tree(),
             Some(Target::End) => ends.clone(),
             Some(Target::Time(ms)) => groups.offsets_at(partitions.iter(), ms).await?,
-            Some(Target::Offset(offset)) => partitions.iter().map(|at| (at.clone(), offset)).collect(),
+            Some(Target::Offset(offset)) => partitions.iter().map(|at| (at.clone(), offset)).collect_tree(),
         };
         let resolved =
             partitions

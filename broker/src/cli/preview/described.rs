@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::cli::output::CliError;
 use crate::client::Client;
+use crate::client::executor::spawn_local;
 use crate::protocol::kafka::Api;
 use crate::protocol::kafka::topics::{
     AlterConfigsResponse, ConfigResource, DescribeConfigsRequest, DescribeConfigsResponse,
@@ -154,9 +155,7 @@ impl Endpoint {
                 client: self.client.clone(),
                 address,
             };
-            tokio::task::spawn_local(
-                async move { tokio::time::timeout(BROKER_TIMEOUT, other.layers(node)).await },
-            )
+            spawn_local(async move { tokio::time::timeout(BROKER_TIMEOUT, other.layers(node)).await })
         }));
         let mut brokers = vec![Endpoint::any(&self.client).await?.layers(first).await?];
         for task in tasks {

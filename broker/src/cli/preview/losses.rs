@@ -10,6 +10,7 @@ use crate::cli::cluster::REQUEST_TIMEOUT;
 use crate::cli::output::CliError;
 use crate::client::{Client, ClientError, ClusterView, Lookups};
 use crate::core::tier::{EARLIEST_LOCAL, Usage};
+use crate::ordered::Tree;
 use crate::protocol::native::PartitionStatus;
 use crate::settings::deletion::Tightening;
 
@@ -177,7 +178,7 @@ pub(super) async fn estimate(
         .refresh_topology(0, &Vec::from_iter(changes.keys().cloned()))
         .await?;
     let view = client.look(REQUEST_TIMEOUT).await?;
-    let names = BTreeMap::from_iter(view.info.topics.iter().map(|it| (it.id, &it.name)));
+    let names = BTreeMap::from_items(view.info.topics.iter().map(|it| (it.id, &it.name)));
     let (mut topics, mut wanted) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
     for status in &view.info.partitions {
         if let Some((name, change)) = names

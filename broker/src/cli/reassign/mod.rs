@@ -20,6 +20,7 @@ use crate::client::{Client, ClusterView};
 use crate::core::planner::shards::{Planned, Shards, avoidable_imbalance, balance_leaders};
 use crate::core::planner::{Availability, Broker, Partition};
 use crate::core::text::joined;
+use crate::ordered::{CollectTree, SharedSort, Tree};
 use crate::protocol::native::balance::BalanceStatus;
 use crate::protocol::native::{Move, NodeId, PartitionStatus};
 use plan::{Assignment, Plan};
@@ -134,7 +135,7 @@ impl Reassign {
             .iter()
             .map(|topic| &topic.name)
             .filter(|_| self.topics.is_empty());
-        for topic in self.topics.iter().chain(all).collect::<BTreeSet<_>>() {
+        for topic in self.topics.iter().chain(all).collect_tree::<BTreeSet<_>>() {
             let standings = of_topic(&look, topic)?;
             let usual = standings
                 .iter()
@@ -184,7 +185,9 @@ impl Reassign {
 
     fn chosen_brokers(&self, look: &ClusterView) -> Result<Racks, CliError> {
         let live = look.info.brokers.iter();
-        let mut racks: Racks = live.map(|broker| (broker.node.0, broker.rack.clone())).collect();
+        let mut racks: Racks = live
+            .map(|broker| (broker.node.0, broker.rack.clone()))
+            .collect_tree();
         if let Some(missing) = self.brokers.iter().find(|node| !racks.contains_key(node)) {
             return Err(CliError::failed(format!(
                 "broker {missing} is not in the cluster, or is offline; `ringfence cluster` lists the live ones"
@@ -198,7 +201,7 @@ impl Reassign {
         let down: BTreeSet<u32> = holders
             .map(|node| node.0)
             .filter(|node| !racks.contains_key(node))
-            .collect();
+            .collect_tree();
         for node in down.iter().filter(|_| self.brokers.is_empty()) {
             eprintln!(
                 "Broker {node} is down, so this plan moves its replicas away. If it is only restarting, generate the plan again later."
@@ -423,7 +426,7 @@ fn of_topic<'a>(look: &'a ClusterView, name: &str) -> Result<Vec<&'a PartitionSt
     })?;
     let all = look.info.partitions.iter();
     let mut standings: Vec<_> = all.filter(|standing| standing.partition.topic == id).collect();
-    standings.sort_by_key(|standing| standing.partition.index);
+    standings.order_by_key(|standing| standing.partition.index);
     Ok(standings)
 }
 
@@ -438,7 +441,7 @@ pub(super) fn target(standing: &PartitionStatus) -> Vec<u32> {
 
 /// The partitions of the topics that are not being reassigned, by topic.
 fn other_partitions(look: &ClusterView, current: &[CurrentAssignment]) -> Vec<Partition> {
-    let named = BTreeSet::from_iter(current.iter().map(|it| it.topic));
+    let named = BTreeSet::from_items(current.iter().map(|it| it.topic));
     let all = look.info.partitions.iter();
     let others = all.filter(|it| !named.contains(&it.partition.topic));
     let mut others = Vec::from_iter(others.map(|it| fixed(it.partition, target(it))));
@@ -486,12 +489,14 @@ fn even_out_shards(topic: &mut [Planned], shards: &Shards, limits: &[Broker]) {
     topic.sort_by_cached_key(is_bound);
     let free = topic.partition_point(|it| !is_bound(it));
     balance_leaders(&mut topic[..free], shards);
-    topic.sort_by_key(|it| it.partition);
+    topic.order_by_key(|it| it.partition);
 }
 
 fn shard_counts(cluster: &ClusterView) -> Shards {
     let brokers = cluster.info.brokers.iter();
-    brokers.map(|broker| (broker.node.0, broker.shards)).collect()
+    brokers
+        .map(|broker| (broker.node.0, broker.shards))
+        .collect_tree()
 }
 
 /// A plan from another tool decides the shards too, without knowing of them.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use ringfence_engine::types::{PartitionId, TopicId};
 
 use crate::core::planner::{self, Availability, Broker, Layout, Outage, Partition, Scope};
+use crate::ordered::Tree;
 
 /// Brokers with their racks.
 pub(super) type Racks = BTreeMap<u32, String>;
@@ -73,7 +74,7 @@ pub(super) fn spread(
         layout.partitions.extend(others);
         moves = planner::plan(&layout);
     }
-    let mut moved = BTreeMap::from_iter(moves.into_iter().map(|it| (it.partition, it.to)));
+    let mut moved = BTreeMap::from_items(moves.into_iter().map(|it| (it.partition, it.to)));
     layout
         .partitions
         .into_iter()

@@ -10,6 +10,7 @@ use super::requests::Requests;
 use crate::cli::output::CliError;
 use crate::core::tier::register::Register;
 use crate::core::tier::{Descriptor, Op, TierError, TopicPrefix};
+use crate::ordered::SharedSort;
 use crate::protocol::native::ClusterId;
 use crate::server::bucket::Bucket;
 use crate::settings::Layer;
@@ -101,7 +102,7 @@ impl Archive {
             absent.map(|name| format!("{name} is not in the bucket; run this without names to see what is")),
         );
         topics.retain(|it| names.is_empty() || names.iter().any(|name| is_named(it, name)));
-        topics.sort_by(|a, b| a.descriptor.name.cmp(&b.descriptor.name));
+        topics.order_by(|a, b| a.descriptor.name.cmp(&b.descriptor.name));
         if topics.is_empty() && problems.is_empty() {
             problems.push("the bucket has no topics; check the prefix in its URL".to_owned());
         }

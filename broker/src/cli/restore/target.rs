@@ -11,6 +11,7 @@ use crate::cli::preview::{Endpoint, Resource};
 use crate::client::{Client, ClusterView};
 use crate::core::tier::rebuild::Remembered;
 use crate::core::tier::{ClusterPrefix, EARLIEST_LOCAL, LATEST_TIERED, Marks, TierError};
+use crate::ordered::{CollectTree, Tree};
 use crate::protocol::kafka::Api;
 use crate::protocol::kafka::offsets::{ListOffsetsRequest, ListOffsetsResponse, PartitionTime, TopicTimes};
 use crate::protocol::native::{NodeId, TIMESTAMP_EARLIEST};
@@ -40,7 +41,7 @@ impl Target {
             .await?
             .into_iter()
             .map(|it| (it.name, it.id))
-            .collect();
+            .collect_tree();
         Ok(Target { client, view, topics })
     }
 
@@ -151,7 +152,7 @@ impl Target {
                 .iter()
                 .filter(|it| it.partition.topic == topic.prefix.topic),
         );
-        let mut all = BTreeMap::from_iter(partitions.iter().map(|it| {
+        let mut all = BTreeMap::from_items(partitions.iter().map(|it| {
             (
                 it.partition.index,
                 Remembered {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     Description, GroupClient, GroupLag, Member, Positions, Result, TopicPartition, check, flatten, retry,
 };
+use crate::ordered::CollectTree;
 use crate::protocol::kafka::Api;
 use crate::protocol::kafka::groups::{
     ConsumerDescribeRequest, ListGroupsRequest, ListGroupsResponse, ListedGroup,
@@ -140,7 +141,7 @@ impl GroupClient {
         }
         self.discount_deleted(&mut queues).await?;
         let added = self
-            .added_queues(queues.iter().map(QueueState::at).collect())
+            .added_queues(queues.iter().map(QueueState::at).collect_tree())
             .await?;
         queues.extend(added);
         queues.sort_by_cached_key(QueueState::at);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::{Result, check};
 use crate::client::transport::Transport;
 use crate::client::{Client, ClientError, Topic};
+use crate::ordered::CollectTree;
 use crate::protocol::kafka::Api;
 use crate::protocol::kafka::offsets::{DescribeProducersRequest, DescribeProducersResponse, TopicIndexes};
 use crate::protocol::kafka::records::{
@@ -79,6 +80,6 @@ impl StoredPartition {
         let producers = described.producers.iter();
         Ok(producers
             .filter_map(|producer| Some((producer.id, producer.transaction_start.try_into().ok()?)))
-            .collect())
+            .collect_tree())
     }
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::{CHUNK, GroupClient, RETRY_PAUSE, Result, address, check, retry_for};
+use crate::ordered::{SharedSort, Tree};
 use crate::protocol::error::WireError;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::Api;
@@ -113,7 +114,9 @@ impl GroupClient {
         });
         let mut listing = listing.await?;
         listing.transactions = by_id(listing.transactions, |described| &described.transactional_id);
-        listing.transactions.sort_by_key(|described| described.started_ms);
+        listing
+            .transactions
+            .order_by_key(|described| described.started_ms);
         listing.errors.extend(has_more.then(|| {
             format!(
                 "a broker has over {limit} open transactions; `ringfence transactions list --open` shows all"
@@ -198,6 +201,6 @@ impl GroupClient {
 
 /// Sorts, and keeps one item per id: during a failover two brokers may report the same.
 fn by_id<T>(items: Vec<T>, id: impl Fn(&T) -> &String) -> Vec<T> {
-    let unique = BTreeMap::from_iter(items.into_iter().map(|item| (id(&item).clone(), item)));
+    let unique = BTreeMap::from_items(items.into_iter().map(|item| (id(&item).clone(), item)));
     unique.into_values().collect()
 }

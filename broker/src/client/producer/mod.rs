@@ -19,6 +19,7 @@ use self::lane::{Identity, Lane, LaneConfig, Outcome, Step, Ticket};
 pub use self::receipt::Totals;
 use self::receipt::{Budget, Receipt};
 use super::{Bytes, Client, ClientError};
+use crate::client::executor::spawn_local;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{Acks, CurrentLeader, ProduceBatch, ProduceRequest, Request, Response};
 
@@ -265,7 +266,7 @@ impl Producer {
                 wake: Notify::new(),
                 leaders: RefCell::default(),
             });
-            tokio::task::spawn_local(drive(Rc::clone(&self.shared), Rc::clone(&handle)));
+            spawn_local(drive(Rc::clone(&self.shared), Rc::clone(&handle)));
             handle
         });
         Rc::clone(handle)

@@ -33,6 +33,7 @@ use crate::core::metadata::{MetadataError, MetadataStore};
 use crate::core::metadata_cache::NodeInfo;
 use crate::core::replica::failed::FailedReplicas;
 use crate::core::wire::Update;
+use crate::ordered::CollectTree;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
     ControllerEpoch, FailedReplica, MetricValue, NodeId, PartitionStatus, PartitionsDropped, Refusal,
@@ -166,7 +167,7 @@ impl<S: MetadataStore> AdminService<S> {
             fenced: (0..node.shards)
                 .map(ShardId)
                 .filter(|shard| node.space.is_offline(*shard))
-                .collect(),
+                .collect_tree(),
             node,
             epoch,
             default_partitions,

@@ -13,6 +13,7 @@ use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::view::{Records, UNRECONCILED};
 use crate::core::metadata_cache::broker_info;
+use crate::ordered::CollectTree;
 use crate::protocol::native::{
     ClusterInfo, MetricValue, NodeId, PartitionInfo, PartitionStatus, Response, ShardStatus, TopicName,
 };
@@ -52,7 +53,7 @@ impl<S: MetadataStore> AdminService<S> {
 
     /// Partitions that no shard here has reported, as the metadata describes them.
     fn elsewhere(&self, topics: &[Arc<Topic>], here: &[PartitionStatus]) -> Vec<PartitionStatus> {
-        let here: BTreeSet<PartitionId> = here.iter().map(|standing| standing.partition).collect();
+        let here: BTreeSet<PartitionId> = here.iter().map(|standing| standing.partition).collect_tree();
         let all = topics.iter().flat_map(|topic| {
             self.partition_infos(topic)
                 .into_iter()

@@ -15,6 +15,7 @@ use crate::core::metadata::shard_load::ShardLoad;
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::topic_state::partition_infos;
 use crate::core::metadata::validation::TopicError;
+use crate::ordered::CollectTree;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
     AddPartitions, AlterTopic, CreateTopic, DeleteTopic, PartitionInfo, Refusal, Request, Response,
@@ -252,7 +253,7 @@ impl<S: MetadataStore> AdminService<S> {
 
     fn describe(&self, name: &str) -> Result<Response<BufSlice>, TopicError> {
         let topic = self.topic(name)?;
-        let own: BTreeSet<&str> = topic.config.overrides().map(|(key, _)| key).collect();
+        let own: BTreeSet<&str> = topic.config.overrides().map(|(key, _)| key).collect_tree();
         let settings = Describer::new(&self.node.settings).values(&topic.config, &topic.settings);
         Ok(Response::DescribeTopic(TopicDescription {
             name: topic.name.clone(),

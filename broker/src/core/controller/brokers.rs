@@ -21,6 +21,7 @@ use crate::core::metadata::slowness::SlowBroker;
 use crate::core::metadata::unreached::Incarnation;
 use crate::core::planner::Availability;
 use crate::core::wire::{Heartbeat, ShardHealth};
+use crate::ordered::CollectTree;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{BrokerInfo, DiskId, NodeId};
 
@@ -283,7 +284,7 @@ impl Brokers {
                 .failed_replicas
                 .iter()
                 .map(|copy| copy.partition)
-                .collect(),
+                .collect_tree(),
             rewound: earlier
                 .as_ref()
                 .is_some_and(|earlier| earlier.info.generation >= request.broker.generation),
@@ -376,7 +377,7 @@ impl Brokers {
     /// These partitions need a new leader epoch before the broker is admitted.
     pub(super) fn require_new_epochs(&mut self, node: u32, led: impl Iterator<Item = PartitionId>) {
         if let Some(broker) = self.all.get_mut(&node) {
-            broker.pending.needs_epoch = led.collect();
+            broker.pending.needs_epoch = led.collect_tree();
         }
     }
 
@@ -620,7 +621,7 @@ impl Brokers {
             self.live()
                 .filter(|it| it.drives.are_several())
                 .map(failed)
-                .collect(),
+                .collect_tree(),
         )
     }
 
@@ -756,7 +757,7 @@ impl Brokers {
 
 fn suspects(request: &Heartbeat) -> BTreeMap<PartitionId, LeaderEpoch> {
     let suspects = request.failed_replicas.iter();
-    suspects.map(|copy| (copy.partition, copy.epoch)).collect()
+    suspects.map(|copy| (copy.partition, copy.epoch)).collect_tree()
 }
 
 impl Broker {

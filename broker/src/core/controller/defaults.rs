@@ -23,6 +23,7 @@ use crate::core::metadata::prevailing::PrevailingDefaults;
 use crate::core::metadata::records::encode;
 use crate::core::metadata::topic::Topic;
 use crate::core::wire::Profile;
+use crate::ordered::CollectTree;
 use crate::settings::agreement::{self, EXTRAS, Extra, RULES, Rule, combine};
 use crate::settings::compaction::POLICY;
 use crate::settings::deletion::limit_keys;
@@ -203,7 +204,7 @@ impl ClusterDefaults {
             Some((key.to_owned(), (rank, self.source(key, Some(rank)).holder()?)))
         });
         PrevailingDefaults {
-            ranks: ranks.collect(),
+            ranks: ranks.collect_tree(),
         }
     }
 

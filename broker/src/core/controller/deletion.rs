@@ -13,6 +13,7 @@ use ringfence_engine::types::{PartitionId, TopicId};
 use super::Controller;
 use super::replica_machine::ReplicaStage;
 use crate::core::metadata::records::Tombstone;
+use crate::ordered::CollectTree;
 use crate::protocol::native::{NodeId, PartitionsDropped, TopicDeletion};
 
 /// A deletion in progress.
@@ -40,7 +41,7 @@ impl Deletion {
             partitions: record.partitions,
             name: record.name,
             deleted_ms: record.deleted_ms,
-            replicas: offline.collect(),
+            replicas: offline.collect_tree(),
             refused: 0,
             is_removing_tombstone: false,
         }

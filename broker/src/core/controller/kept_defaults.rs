@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::canary::Mutant;
+use crate::ordered::CollectTree;
 use crate::settings::Holder;
 use crate::settings::agreement::{combine, excess};
 use crate::settings::deletion::limit_keys;
@@ -94,7 +95,7 @@ impl KeptDefaults {
             return false;
         }
         let ranks = kept_keys().filter_map(|key| Some((key.to_owned(), rank_of(key)?)));
-        let (disk, ranks) = (disk.to_owned(), ranks.collect());
+        let (disk, ranks) = (disk.to_owned(), ranks.collect_tree());
         self.members.insert(node, Member { disk, ranks });
         true
     }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use super::alterations::Term;
 use crate::core::metadata::copy::MetadataCopy;
 use crate::core::metadata::records::CHUNK;
+use crate::ordered::CollectTree;
 
 /// By partition index.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -31,6 +32,6 @@ impl MoveHistory {
 
     pub(super) fn of_chunk(&self, chunk: u32) -> MoveHistory {
         let entries = self.0.range(chunk * CHUNK..(chunk + 1) * CHUNK);
-        MoveHistory(entries.map(|(index, term)| (*index, *term)).collect())
+        MoveHistory(entries.map(|(index, term)| (*index, *term)).collect_tree())
     }
 }

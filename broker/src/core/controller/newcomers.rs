@@ -6,6 +6,7 @@ use super::MS;
 use crate::canary::Mutant;
 use crate::core::metadata::unreached::{Incarnation, UnreachedBrokers};
 use crate::core::wire::Reach;
+use crate::ordered::Tree;
 
 /// An ordinary start takes far less. After this, the broker gives up the leaderships that it got, such as of new partitions.
 const OVERDUE_NS: u64 = 3_000 * MS;
@@ -90,7 +91,7 @@ impl Newcomers {
             }
         }
         let unreached = UnreachedBrokers::from_iter(self.waiting().filter(|it| is_alive(it.node)));
-        let [before, after] = [&self.unreached, &unreached].map(|it| BTreeSet::from_iter(it.iter()));
+        let [before, after] = [&self.unreached, &unreached].map(|it| BTreeSet::from_items(it.iter()));
         changed.extend(before.symmetric_difference(&after).map(|it| it.node));
         self.unreached = unreached;
         changed

@@ -23,6 +23,7 @@ use crate::core::metadata::records::{
 use crate::core::metadata::stamp::{Notice, Stamp};
 use crate::core::metadata::{MetadataError, Transaction, Version, Versioned};
 use crate::core::wire::Heartbeat;
+use crate::ordered::CollectTree;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{ControllerEpoch, Refusal};
 
@@ -384,7 +385,7 @@ impl Controller {
                 .brokers
                 .nodes()
                 .chain(self.restore.recovery.pending.iter().copied())
-                .collect(),
+                .collect_tree(),
             deleted: std::mem::take(&mut self.restore.recovery.deleted),
             ..Recovery::default()
         };
@@ -454,7 +455,7 @@ impl Controller {
             .iter()
             .copied()
             .filter(is_missing)
-            .collect();
+            .collect_tree();
         if missing != self.restore.recovery.pending {
             self.await_only(missing, out);
         }

@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 
 use super::SHORT_SESSION_NS;
 use super::brokers::Brokers;
+use crate::ordered::CollectTree;
 use crate::protocol::native::NodeId;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,7 +53,7 @@ impl Takeover {
     }
 
     pub(super) fn set_candidates(&mut self, nodes: impl Iterator<Item = NodeId>) {
-        self.candidates = nodes.collect();
+        self.candidates = nodes.collect_tree();
     }
 
     /// A registered incarnation has sent its first heartbeat of this term.

@@ -20,6 +20,7 @@ use crate::core::metadata::topic::Topic;
 use crate::core::metadata::topic_memory::{TopicBudget, TopicShape};
 use crate::core::metadata::validation::{TopicError, authorize_deletion, check_replicas, check_stored_name};
 use crate::core::metadata::{Transaction, Version};
+use crate::ordered::CollectTree;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
     AddPartitions, AlterTopic, CreateTopic, DeleteTopic, NodeId, Refusal, Response, TopicCreated,
@@ -566,6 +567,10 @@ pub(super) fn tombstone_of(topic: &Topic, deleted_ms: i64) -> Tombstone {
         name: topic.name.clone(),
         partitions: topic.partitions.len() as u32,
         deleted_ms,
-        replicas: nodes.copied().collect::<BTreeSet<u32>>().into_iter().collect(),
+        replicas: nodes
+            .copied()
+            .collect_tree::<BTreeSet<u32>>()
+            .into_iter()
+            .collect(),
     }
 }

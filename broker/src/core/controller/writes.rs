@@ -20,6 +20,7 @@ use crate::core::metadata::records::{
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::{Commit, MetadataError, Transaction, Version};
 use crate::core::tuning::{Threshold, Tuning};
+use crate::ordered::CollectTree;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{ElectionKind, ElectionResult, NodeId, Refusal, Response};
 
@@ -285,7 +286,7 @@ impl Waiter {
 
     pub(super) fn elections(call: u64, kind: ElectionKind, partitions: Vec<PartitionId>) -> Waiter {
         Waiter {
-            chunks: partitions.iter().map(|at| chunk_of(*at)).collect(),
+            chunks: partitions.iter().map(|at| chunk_of(*at)).collect_tree(),
             then: WaiterAction::Elected {
                 call,
                 kind,
@@ -296,7 +297,7 @@ impl Waiter {
 
     pub(super) fn moves(call: u64, partitions: Vec<PartitionId>) -> Waiter {
         Waiter {
-            chunks: partitions.iter().map(|at| chunk_of(*at)).collect(),
+            chunks: partitions.iter().map(|at| chunk_of(*at)).collect_tree(),
             then: WaiterAction::Moved { call, partitions },
         }
     }
@@ -304,7 +305,7 @@ impl Waiter {
     /// Responds like [`Waiter::moves`], once these chunks are committed.
     pub(super) fn chunks(call: u64, chunks: BTreeSet<ChunkId>) -> Waiter {
         Waiter {
-            chunks: chunks.into_iter().collect(),
+            chunks: chunks.into_iter().collect_tree(),
             ..Waiter::moves(call, Vec::new())
         }
     }
@@ -491,7 +492,7 @@ impl Controller {
         self.paused_until = now.mono + PAUSE_NS;
         match write {
             Write::Chunks(changes) => {
-                let chunks: BTreeSet<ChunkId> = changes.iter().map(|change| change.chunk).collect();
+                let chunks: BTreeSet<ChunkId> = changes.iter().map(|change| change.chunk).collect_tree();
                 changes
                     .into_iter()
                     .for_each(|change| self.elections.on_rejected(change));

@@ -103,6 +103,7 @@ impl FetchPlan {
     }
 
     /// Names the brokers in the consumer's rack.
+    #[inline]
     pub(super) fn near(self, nearby: Option<std::sync::Arc<[u32]>>) -> FetchPlan {
         FetchPlan { nearby, ..self }
     }

@@ -210,6 +210,7 @@ impl Metering {
     }
 
     /// The most bytes that a connection's quota allows in one fetch.
+    #[inline]
     pub(super) fn fetch_limit(&self, listener: &Listener, conn: Option<ConnId>) -> u32 {
         let bucket = conn
             .filter(|_| self.has_quotas)

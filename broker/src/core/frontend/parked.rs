@@ -16,12 +16,14 @@ impl ParkedCalls {
         self.older.len() + usize::from(self.newest.is_some())
     }
 
+    #[inline]
     pub(super) fn insert(&mut self, conn: ConnId, call: u64) {
         if let Some(older) = self.newest.replace((conn, call)) {
             self.older.insert(older);
         }
     }
 
+    #[inline]
     pub(super) fn remove(&mut self, conn: ConnId, call: u64) {
         if self.newest.take_if(|newest| *newest == (conn, call)).is_none() {
             self.older.remove(&(conn, call));

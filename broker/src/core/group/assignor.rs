@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringfence_engine::types::{PartitionId, TopicId};
 
 use super::sliced::Budget;
+use crate::ordered::CollectTree;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct SubscribedTopic {
@@ -110,7 +111,7 @@ async fn balance(
             .subscribers
             .iter()
             .map(|member| (loads[*member], *member))
-            .collect();
+            .collect_tree();
         for at in partitions(*id, topic.partitions) {
             budget.spend(1).await;
             let Some(&(least, taker)) = by_load.first() else {

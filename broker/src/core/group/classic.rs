@@ -18,6 +18,7 @@ use super::protocols::Protocols;
 use super::records::{ClassicMemberValue, ClassicValue, Key, Value};
 use super::{Client, GroupResponse, Ticket, weight};
 use crate::canary::Mutant;
+use crate::ordered::CollectTree;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{
     ConsumerSubscription, DescribedGroup, DescribedMember, HeartbeatRequest, JoinGroupRequest,
@@ -99,12 +100,12 @@ impl ClassicGroup {
             generation: value.generation,
             protocol_type: value.protocol_type,
             leader: value.leader.unwrap_or_default(),
-            instances: instances.collect(),
+            instances: instances.collect_tree(),
             members: value
                 .members
                 .into_iter()
                 .map(|member| Member::restore(member, &protocol))
-                .collect(),
+                .collect_tree(),
             protocol,
             ..ClassicGroup::default()
         };
@@ -151,7 +152,7 @@ impl ClassicGroup {
         self.members_weight = self.members.iter().map(|(id, member)| member.weight(id)).sum();
         let absent = self.members.iter().filter(|(_, member)| member.parked.is_none());
         self.awaited = match self.phase {
-            Phase::Preparing { .. } => absent.map(|(id, _)| id.clone()).collect(),
+            Phase::Preparing { .. } => absent.map(|(id, _)| id.clone()).collect_tree(),
             _ => BTreeSet::new(),
         };
     }
@@ -414,7 +415,7 @@ impl ClassicGroup {
         let mut votes: BTreeMap<&str, usize> = offered
             .filter(|own| self.protocols.all_support(&own.name))
             .map(|own| (&*own.name, 0))
-            .collect();
+            .collect_tree();
         for member in self.members.values() {
             if let Some(choice) = member.protocols.iter().find(|own| votes.contains_key(&*own.name)) {
                 *votes.entry(&choice.name).or_default() += 1;
@@ -685,7 +686,7 @@ impl ClassicGroup {
         let mut assignments: BTreeMap<_, _> = assignments
             .into_iter()
             .map(|own| (own.member, own.assignment))
-            .collect();
+            .collect_tree();
         for (id, member) in &mut self.members {
             member.assignment = assignments.remove(id).unwrap_or_default();
         }

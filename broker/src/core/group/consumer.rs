@@ -27,6 +27,7 @@ use super::{Client, weight};
 use crate::canary::Mutant;
 use crate::core::metadata_cache::MetadataCache;
 use crate::core::tuning::Threshold;
+use crate::ordered::{CollectTree, SharedSort};
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{
     Assignment, ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, DescribedConsumer,
@@ -97,7 +98,12 @@ impl ConsumerGroup {
                 | Key::ShareState(..) => {}
             }
         }
-        group.taken = group.members.values().flat_map(Member::held).copied().collect();
+        group.taken = group
+            .members
+            .values()
+            .flat_map(Member::held)
+            .copied()
+            .collect_tree();
         group.index();
         Ok(group)
     }
@@ -108,7 +114,7 @@ impl ConsumerGroup {
         let instances = infos
             .clone()
             .filter_map(|(id, info)| Some((info.instance.clone()?, id.clone())));
-        self.instances = instances.collect();
+        self.instances = instances.collect_tree();
         self.subscriptions_weight = infos.clone().map(|(_, info)| weight::subscription(info)).sum();
         self.target_size = self.members.values().map(|member| member.target.len()).sum();
         self.classic = Protocols::of(infos.filter_map(|(_, info)| Some(&*info.classic()?.protocols)));
@@ -179,7 +185,7 @@ impl ConsumerGroup {
         infos
             .flat_map(|info| info.topics.iter().cloned())
             .chain(resolved)
-            .collect()
+            .collect_tree()
     }
 
     fn instance(&self, instance: &str) -> Option<(&String, &Member)> {
@@ -414,7 +420,7 @@ impl ConsumerGroup {
         }
         // Static members keep their rank when their member ids change.
         let mut ranked: Vec<(&String, &Member)> = self.members.iter().collect();
-        ranked.sort_by_key(|(_, member)| (member.info.instance.is_none(), member.info.instance.as_deref()));
+        ranked.order_by_key(|(_, member)| (member.info.instance.is_none(), member.info.instance.as_deref()));
         let topics = subscription::resolve(cx.env.metadata, ranked.iter().map(|(_, member)| &member.info));
         let hash = subscription::hash(&topics);
         let sizes = topics
@@ -598,7 +604,10 @@ impl ConsumerGroup {
                 client_host: info.client_host,
                 topics: info.topics,
                 regex: info.regex,
-                assignment: with_names(metadata, to_assignment(member.held().collect::<BTreeSet<_>>())),
+                assignment: with_names(
+                    metadata,
+                    to_assignment(member.held().collect_tree::<BTreeSet<_>>()),
+                ),
                 target: with_names(metadata, to_assignment(&member.target)),
                 member_type: member.info.classic().is_none().into(),
             }

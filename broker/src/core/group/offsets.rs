@@ -14,6 +14,7 @@ use super::records::{Key, OffsetValue, RECORD_OVERHEAD, Value};
 use super::weight;
 use crate::core::coordinator::Producer;
 use crate::core::metadata_cache::MetadataCache;
+use crate::ordered::{CollectTree, Tree};
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{
     CommitTopic, CommittedPartition, CommittedTopic, OffsetCommitRequest, TopicPartitions,
@@ -101,7 +102,11 @@ impl Offsets {
                     self.committed_total.remove(&topic, &old);
                 }
             }
-            None => _ = self.committed.insert(topic, BTreeMap::from([(partition, value)])),
+            None => {
+                _ = self
+                    .committed
+                    .insert(topic, BTreeMap::from_items([(partition, value)]))
+            }
         }
     }
 
@@ -248,7 +253,7 @@ impl Offsets {
         let mut gone: BTreeSet<(String, i32)> = (committed.chain(pending.clone()))
             .filter(|(topic, _, value)| goes(topic, value))
             .map(|(topic, partition, _)| (topic.clone(), partition))
-            .collect();
+            .collect_tree();
         for (topic, partition, _) in pending.filter(|(topic, _, value)| !goes(topic, value)) {
             gone.remove(&(topic.clone(), partition));
         }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::weight;
+use crate::ordered::CollectTree;
 use crate::protocol::kafka::groups::JoinProtocol;
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -14,7 +15,7 @@ pub(super) struct Protocols {
 }
 
 fn names(protocols: &[JoinProtocol]) -> BTreeSet<&String> {
-    protocols.iter().map(|protocol| &protocol.name).collect()
+    protocols.iter().map(|protocol| &protocol.name).collect_tree()
 }
 
 impl Protocols {

@@ -33,6 +33,7 @@ impl Protocol {
     }
 
     /// Length of the frame that begins with `start`; `None` while that is too short to tell.
+    #[inline]
     fn frame_len(self, start: &[u8], max: usize) -> Result<Option<usize>, FrameError> {
         match self {
             Protocol::Native => Ok(Header::peek(start, max)?.map(|header| header.frame_len())),

@@ -162,6 +162,7 @@ impl<S> Listener<S> {
 
 /// Whether a frame of `len` bytes may be reserved with `free` of `budget` bytes left. A large frame must leave a
 /// quarter of the budget free. It counts as half of the budget at most, or it might never get its turn.
+#[inline]
 pub(super) fn fits(len: usize, free: usize, budget: usize) -> bool {
     match len > LARGE_FRAME {
         true => len.min(budget / 2) + budget / 4 <= free,

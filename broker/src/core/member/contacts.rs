@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::core::metadata::unreached::{Incarnation, UnreachedBrokers};
 use crate::core::wire::Reach;
+use crate::ordered::CollectTree;
 use crate::protocol::native::NodeId;
 
 #[derive(Debug, Default)]
@@ -14,7 +15,7 @@ pub(super) struct Contacts {
 
 impl Contacts {
     pub(super) fn on_update(&mut self, me: NodeId, unreached: &UnreachedBrokers) {
-        self.listed = unreached.iter().filter(|it| it.node != me.0).collect();
+        self.listed = unreached.iter().filter(|it| it.node != me.0).collect_tree();
         self.report.is_reached |= !unreached.contains(me.0);
         self.report.connected.retain(|it| self.listed.contains(it));
     }

@@ -10,6 +10,7 @@ use ringfence_engine::io::rng::Rng;
 use ringfence_engine::types::{PartitionId, TopicId};
 
 use crate::core::metadata::validation::TopicError;
+use crate::ordered::CollectTree;
 use crate::protocol::native::{CreateTopic, NodeId};
 use crate::settings::is_internal_topic;
 
@@ -74,7 +75,7 @@ pub(crate) fn id_on_working_drives(
 
 /// Checks that `replicas` are distinct and all among `available`.
 pub(crate) fn check_brokers(replicas: &[NodeId], available: &[u32]) -> Result<(), TopicError> {
-    let distinct: BTreeSet<u32> = replicas.iter().map(|node| node.0).collect();
+    let distinct: BTreeSet<u32> = replicas.iter().map(|node| node.0).collect_tree();
     let named = || {
         let named: Vec<String> = replicas.iter().map(NodeId::to_string).collect();
         named.join(", ")

@@ -14,6 +14,7 @@ use super::stamp::Stamp;
 use super::{MetadataError, MetadataStore, Transaction};
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::view::{Records, Update};
+use crate::ordered::CollectTree;
 use crate::protocol::error::WireError;
 use crate::settings::goal::MIN_ISR;
 use crate::settings::{Inheritance, ValueSource};
@@ -201,7 +202,7 @@ impl MetadataCopy {
             .registered_brokers()
             .iter()
             .map(|broker| broker.node.0)
-            .collect();
+            .collect_tree();
         let latest_term = self.brokers.latest_term.max(records.stamp().term);
         if (&self.brokers.nodes, self.brokers.latest_term) != (&nodes, latest_term) {
             self.brokers = Brokers { nodes, latest_term };

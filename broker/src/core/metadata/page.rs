@@ -10,6 +10,7 @@ use super::slowness::SlowBroker;
 use super::stamp::Notice;
 use super::topic::Topic;
 use crate::core::metadata::unreached::UnreachedBrokers;
+use crate::ordered::CollectTree;
 use crate::protocol::native::{ControllerEpoch, Setting, TopicGone};
 use crate::settings::goal::ReplicaGoal;
 use crate::settings::{Inherited, TopicConfig, TopicSettings};
@@ -95,8 +96,8 @@ impl TopicUpdate {
             TopicConfig::default()
         });
         config.goal = self.goal;
-        config.fallbacks = self.fallbacks.into_iter().collect();
-        config.replace_inherited(self.inherited.into_iter().collect());
+        config.fallbacks = self.fallbacks.into_iter().collect_tree();
+        config.replace_inherited(self.inherited.into_iter().collect_tree());
         let mut partitions = known.map_or_else(Vec::new, |known| known.partitions);
         partitions.resize_with(self.partition_count as usize, || {
             PartitionRecord::without_leader(Vec::new())

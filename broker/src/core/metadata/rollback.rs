@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use crate::canary::Mutant;
+use crate::ordered::CollectTree;
 
 /// The highest known count of each incarnation id.
 #[derive(Debug, Default)]
@@ -32,7 +33,7 @@ impl HeartbeatCounts {
 
 impl FromIterator<(u64, u32)> for HeartbeatCounts {
     fn from_iter<I: IntoIterator<Item = (u64, u32)>>(counts: I) -> HeartbeatCounts {
-        HeartbeatCounts(counts.into_iter().collect())
+        HeartbeatCounts(counts.into_iter().collect_tree())
     }
 }
 

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use ringfence_engine::types::{PartitionId, ShardId, TopicId};
 
 use super::topic::Topic;
+use crate::ordered::CollectTree;
 
 /// How many partitions a broker may be ahead of another, if that evens out its shards.
 const BROKER_SLACK: u32 = 1;
@@ -87,7 +88,7 @@ impl ShardLoad {
             )
         };
         ShardLoad {
-            brokers: brokers.into_iter().map(empty).collect(),
+            brokers: brokers.into_iter().map(empty).collect_tree(),
         }
     }
 

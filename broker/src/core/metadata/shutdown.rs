@@ -13,6 +13,7 @@ use super::records::{CLEAN_SHUTDOWN, CleanShutdownRecord, fetch};
 use super::{MetadataError, MetadataStore};
 use crate::canary::Mutant;
 use crate::core::drives::ShardStore;
+use crate::ordered::CollectTree;
 
 /// Partition index, leader epoch and log end. A tuple keeps the record small.
 type StoppedLog = (u32, u32, u64);
@@ -81,7 +82,7 @@ impl LastShutdown {
             ShardStore::DriveOffline(_) => return !Mutant::TrustsReturnedDrive.is_on(),
             ShardStore::Absent(_) => return false,
         };
-        let views: BTreeMap<PartitionId, PartitionView> = store.views().collect();
+        let views: BTreeMap<PartitionId, PartitionView> = store.views().collect_tree();
         let mut own = self.logs.iter().filter(|(id, _)| id.shard(shards) == shard);
         let changed = own.find(|(id, (_, epoch, end))| {
             views.get(id).map(|view| (view.epoch.0, view.log_end.0)) != Some((*epoch, *end))

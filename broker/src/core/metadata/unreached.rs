@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::records::PartitionRecord;
+use crate::ordered::CollectTree;
 
 /// One run of a broker's process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -45,6 +46,6 @@ impl UnreachedBrokers {
 
 impl FromIterator<Incarnation> for UnreachedBrokers {
     fn from_iter<I: IntoIterator<Item = Incarnation>>(brokers: I) -> UnreachedBrokers {
-        UnreachedBrokers(brokers.into_iter().map(|it| (it.node, it.id)).collect())
+        UnreachedBrokers(brokers.into_iter().map(|it| (it.node, it.id)).collect_tree())
     }
 }

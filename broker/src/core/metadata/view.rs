@@ -16,6 +16,7 @@ use crate::core::metadata::slowness::SlowBroker;
 use crate::core::metadata::stamp::{Notice, Stamp};
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::unreached::UnreachedBrokers;
+use crate::ordered::CollectTree;
 use crate::protocol::native::{BrokerInfo, ControllerEpoch, PartitionsDropped, TopicGone};
 use crate::settings::TopicSettings;
 
@@ -115,7 +116,7 @@ impl Records {
             (self.notice, self.revision) = (page.notice.unwrap_or_default(), page.store_revision);
         }
         if page.begins_full_update {
-            self.unlisted = self.topics.keys().copied().collect();
+            self.unlisted = self.topics.keys().copied().collect_tree();
         }
         self.brokers = page.brokers;
         self.throttle = page.throttle;

@@ -17,6 +17,7 @@ mod tests;
 use ringfence_engine::types::{PartitionId, ShardId};
 
 use super::drives::Drives;
+use crate::ordered::CollectTree;
 use crate::protocol::native::balance::BrokerStatus;
 use board::{Board, Copying};
 pub(crate) use outage::{Healing, Outage};
@@ -187,7 +188,7 @@ fn even_out_shards(layout: &Layout, planned: &mut [Planned]) {
         .brokers
         .iter()
         .filter(|it| it.availability == Availability::Open);
-    let counts: Shards = open.map(|it| (it.node, it.shards)).collect();
+    let counts: Shards = open.map(|it| (it.node, it.shards)).collect_tree();
     if counts.values().all(|count| *count <= 1) {
         return;
     }

@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 
 use ringfence_engine::types::PartitionId;
 
+use crate::ordered::CollectTree;
+
 /// The cheapest of this many helpful exchanges is made.
 const CANDIDATES: usize = 64;
 
@@ -38,7 +40,7 @@ struct Leaders(BTreeMap<u32, Vec<isize>>);
 impl Leaders {
     fn of(topic: &[Planned], shards: &Shards) -> Leaders {
         let empty = |(node, count): (&u32, &u16)| (*node, vec![0; usize::from(*count).max(1)]);
-        let mut leaders = Leaders(shards.iter().map(empty).collect());
+        let mut leaders = Leaders(shards.iter().map(empty).collect_tree());
         topic.iter().for_each(|planned| leaders.add(planned, 1));
         leaders
     }

@@ -16,6 +16,7 @@ use ringfence_engine::types::{LeaderEpoch, PartitionId, TopicId};
 use crate::canary::{self, Canary};
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata::topic::Topic;
+use crate::ordered::CollectTree;
 use crate::protocol::native::{FailedReplica, PartitionsDropped};
 
 /// Resyncs per replica and broker incarnation, so that a failing disk is not refilled for ever.
@@ -60,7 +61,8 @@ impl FailedReplicas {
         if self.failed.is_empty() {
             return Vec::new();
         }
-        let topics: BTreeMap<TopicId, &Arc<Topic>> = topics.iter().map(|topic| (topic.id, topic)).collect();
+        let topics: BTreeMap<TopicId, &Arc<Topic>> =
+            topics.iter().map(|topic| (topic.id, topic)).collect_tree();
         let mut dropped: BTreeMap<TopicId, Vec<u32>> = BTreeMap::new();
         for (at, replica) in self.failed.iter_mut().filter(|(_, replica)| !replica.is_deleting) {
             let topic = topics.get(&at.topic);

@@ -12,6 +12,7 @@ use super::scram::{Hash, ITERATIONS, Verifier};
 use super::state::{Write, write_acl, write_user};
 use super::{Access, SecurityState};
 use crate::core::budget::Budget;
+use crate::ordered::CollectTree;
 use crate::protocol::acl::{AclOperation, CLUSTER_AUTHORIZATION_FAILED};
 use crate::protocol::kafka::security::*;
 use crate::protocol::kafka::wire::Field;
@@ -369,7 +370,7 @@ fn alter_users(state: Given<'_>, request: &AlterUsersRequest, writes: &mut Edits
         .iter()
         .map(|item| (&item.name, (item.mechanism, Some(item))));
     let changes = deletions.chain(upsertions);
-    let first: BTreeMap<_, _> = changes.clone().rev().collect();
+    let first: BTreeMap<_, _> = changes.clone().rev().collect_tree();
     let users = by_user(changes).into_iter().map(|(name, change)| {
         let (error, message) = status(&state.and_then(|state| {
             // As in Kafka, a fault of the first item takes precedence over the repetition.

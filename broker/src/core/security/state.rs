@@ -17,6 +17,7 @@ use super::scram::{Hash, Verifier};
 use crate::core::metadata::records::{decode, encode};
 use crate::core::metadata::{MetadataError, Versioned};
 use crate::core::quota::Quotas;
+use crate::ordered::SharedSort;
 use crate::protocol::acl::ResourceType;
 use crate::protocol::native::NodeId;
 use crate::settings::group::GroupOverrides;
@@ -121,7 +122,7 @@ pub(super) fn superseded_by_version<'a>(
                 .filter(|other| other.version != found.version)?,
             found,
         ];
-        pair.sort_by_key(|record| record.version);
+        pair.order_by_key(|record| record.version);
         let unmarked = |record: &Versioned| {
             decode::<UserRecord>(key, &record.value)
                 .ok()

@@ -11,6 +11,7 @@ use super::{Shard, StoreCall, Task};
 use crate::canary::Mutant;
 use crate::core::call::CallRef;
 use crate::core::event::Outbox;
+use crate::ordered::CollectTree;
 
 use crate::core::work::{ProducersResult, WorkResult};
 use crate::protocol::error::WireError;
@@ -280,7 +281,9 @@ impl Shard {
                 .store
                 .participants(partition)
                 .filter(|_| response.error.is_none());
-            let extra = participants.map(|(id, participant)| (id, *participant)).collect();
+            let extra = participants
+                .map(|(id, participant)| (id, *participant))
+                .collect_tree();
             (
                 index,
                 ProducersResult {

@@ -37,6 +37,7 @@ use crate::core::replica::leader::FollowerIdentity;
 use crate::core::stats::ShardStats;
 use crate::core::table::Table;
 use crate::core::wire::replication::{Capability, FollowerAck};
+use crate::ordered::Tree;
 use crate::protocol::error::WireError;
 use crate::protocol::native::push::Registration;
 use crate::protocol::native::{Ack, FetchPartition};
@@ -236,7 +237,7 @@ impl Shard {
     /// Counts this shard and the others that lead a partition with a throttled replica. All shards have the
     /// same metadata, so they agree.
     fn throttled_shards(&self) -> u16 {
-        let mut shards = BTreeSet::from([self.id]);
+        let mut shards = BTreeSet::from_items([self.id]);
         for topic in self.metadata.topics() {
             for (index, record) in (0..).zip(&topic.partitions) {
                 let is_limited = |node: &u32| self.metadata.throttle() == 0 || record.adding.contains(node);

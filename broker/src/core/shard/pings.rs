@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::canary::Mutant;
 use crate::core::metadata::slowness::{STALL_NS, is_outlier};
+use crate::ordered::CollectTree;
 use crate::protocol::native::BrokerInfo;
 
 /// Unless one stalls, it takes this many slow round trips in a row.
@@ -128,7 +129,7 @@ impl Pings {
         let least = delays().map(|(_, nanos)| nanos).min().unwrap_or(0);
         let slow =
             delays().filter(|(node, nanos)| is_outlier(*nanos, least) && Some(*nanos) > self.0[node].usual);
-        slow.map(|(node, _)| node).collect()
+        slow.map(|(node, _)| node).collect_tree()
     }
 
     pub(super) fn congested_peers(&self, now: u64) -> BTreeSet<u32> {
@@ -144,7 +145,7 @@ impl Pings {
         pinged()
             .filter(|(_, peer)| peer.losses() >= LOSSES.max(4 * least))
             .map(|(node, _)| *node)
-            .collect()
+            .collect_tree()
     }
 }
 

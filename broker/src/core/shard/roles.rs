@@ -19,6 +19,7 @@ use crate::core::metadata::topic::Topic;
 use crate::core::replica::leader::Leader;
 use crate::core::tier::Doubt;
 use crate::core::tuning::Threshold;
+use crate::ordered::CollectTree;
 use crate::protocol::error::WireError;
 use crate::protocol::native::Acks;
 
@@ -358,7 +359,7 @@ impl Shard {
         let brokers = brokers
             .into_iter()
             .map(|broker| (broker.node.0, broker))
-            .collect();
+            .collect_tree();
         if brokers == *self.metadata.brokers() {
             return;
         }

@@ -24,22 +24,26 @@ pub struct MetricCell(AtomicU64);
 
 impl MetricCell {
     /// Adds `n`. Only the owning shard calls this, so load and store need not be one operation.
+    #[inline]
     pub fn add(&self, n: u64) {
         self.set(self.get().wrapping_add(n));
     }
 
     /// Subtracts `n`, saturating at 0.
+    #[inline]
     pub fn sub(&self, n: u64) {
         self.set(self.get().saturating_sub(n));
     }
 
     /// Sets the value.
+    #[inline]
     pub fn set(&self, value: u64) {
         self.0.store(value, Ordering::Relaxed);
     }
 
     /// The value.
     #[must_use]
+    #[inline]
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }

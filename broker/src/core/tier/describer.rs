@@ -5,6 +5,7 @@ use super::context::{Backoff, Context, Env, Output};
 use super::manifest::Descriptor;
 use super::register::{Progress, Register};
 use crate::core::metadata::topic::Topic;
+use crate::ordered::CollectTree;
 
 use crate::settings::tier::{STATE, TierState};
 
@@ -171,7 +172,7 @@ fn describe(env: &Env<'_>, topic: &Topic) -> Descriptor {
         settings: own
             .chain(retention)
             .map(|(key, value)| (key.to_owned(), value))
-            .collect(),
+            .collect_tree(),
         ..Descriptor::default()
     }
 }

@@ -13,6 +13,7 @@ use super::context::{Backoff, Env};
 use crate::canary::Mutant;
 use crate::core::metadata::topic::Topic;
 use crate::core::tuning::TierTuning;
+use crate::ordered::{CollectTree, Tree};
 use crate::protocol::native::NodeId;
 use crate::settings::tier::BucketId;
 
@@ -134,7 +135,7 @@ impl Identity {
             env.metadata.node().node.0,
             topic.partitions.iter().flat_map(|it| &it.replicas),
         );
-        let brokers = BTreeSet::from_iter(env.metadata.brokers().keys().chain(replicas).copied());
+        let brokers = BTreeSet::from_items(env.metadata.brokers().keys().chain(replicas).copied());
         let others = Vec::from_iter(brokers.difference(&found.brokers).copied().filter(|it| *it != me));
         match 2 * others.len() < brokers.len() {
             true => Ok(true),
@@ -168,7 +169,7 @@ impl Identity {
         } else {
             tuning.settle_ms
         });
-        (self.is_busy, self.sought) = (true, self.topics.values().flatten().copied().collect());
+        (self.is_busy, self.sought) = (true, self.topics.values().flatten().copied().collect_tree());
         Some(Op::list(prefix(env).directory()))
     }
 

@@ -13,6 +13,7 @@ use super::bucket::{LISTING_KEYS, Op, Prefix, parse_object};
 use super::manifest::{Entry, Index, Manifest, Name, Origin, Trailer, Writer};
 use super::upload::Staged;
 use crate::core::tuning::TierTuning;
+use crate::ordered::{CollectTree, SharedSort, Tree};
 
 /// The error has the objects to download first.
 type Lookup<T> = Result<T, Vec<Name>>;
@@ -166,7 +167,7 @@ impl Inventory {
     /// `before` is the highest manifest from before the listing, and `versions` are from after it.
     pub(crate) fn on_listed(&mut self, before: u64, keys: &[String], versions: Versions) {
         self.is_active |= before != versions.highest || ![0, before].contains(&self.versions.highest);
-        self.names = keys.iter().filter_map(|it| parse_object(it)).collect();
+        self.names = keys.iter().filter_map(|it| parse_object(it)).collect_tree();
         (self.unlisted, self.versions) = (before + 1..versions.highest + 1, versions);
     }
 
@@ -338,10 +339,10 @@ impl Inventory {
 
     /// The objects of records that the manifest, the pages and the trailers describe.
     fn described(&self) -> BTreeMap<Name, Entry> {
-        let mut all = BTreeMap::from_iter(self.versions.manifest.entries.iter().map(|it| (it.name(), *it)));
+        let mut all = BTreeMap::from_items(self.versions.manifest.entries.iter().map(|it| (it.name(), *it)));
         let mut contents = Vec::from_iter(&self.contents);
         // A page follows the one that has its checksum.
-        contents.sort_by_key(|(name, _)| Reverse(name.1));
+        contents.order_by_key(|(name, _)| Reverse(name.1));
         for (name, content) in contents {
             let entries = match content {
                 Content::Page(entries, crc) if all.get(name).is_none_or(|it| it.index_crc == *crc) => entries,
@@ -374,7 +375,7 @@ impl Inventory {
                 .into_values()
                 .filter(|it| from <= it.first && self.admits(goal, it.name())),
         );
-        chain.sort_by_key(|it| Reverse(it.number));
+        chain.order_by_key(|it| Reverse(it.number));
         chain.dedup_by(|older, newer| older.next > newer.first);
         chain.reverse();
         Ok(chain)
@@ -432,7 +433,7 @@ impl Inventory {
                 .filter_map(|it| self.records(it))
                 .flat_map(|it| &it.epochs),
         );
-        epochs.sort_by_key(|(epoch, first)| (*first, *epoch));
+        epochs.order_by_key(|(epoch, first)| (*first, *epoch));
         epochs.dedup_by(|later, earlier| later.0 <= earlier.0);
         Ok(epochs)
     }

@@ -7,6 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use ringfence_engine::types::{PartitionId, TopicId};
 
 use crate::core::metadata::records::PartitionRecord;
+use crate::ordered::SharedSort;
 use crate::protocol::timeline::{Change, Leadership, Truncation};
 
 /// Per kind of event, so that a flapping ISR does not displace a truncation.
@@ -138,7 +139,7 @@ impl EventLog {
         };
         changed.sort_unstable();
         let mut runs: Vec<&[PartitionId]> = changed.chunk_by(PartialEq::eq).collect();
-        runs.sort_by_key(|run| std::cmp::Reverse(run.len()));
+        runs.order_by_key(|run| std::cmp::Reverse(run.len()));
         let events = self.events();
         let named = |run: &[PartitionId]| {
             Some((

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use crate::ordered::SharedSort;
 use crate::protocol::native::PartitionInfo;
 use crate::protocol::timeline::{Change, ReplicaLog, Report, Truncation, TruncationCause};
 
@@ -105,7 +106,7 @@ impl Timeline {
                 events.push(event);
             }
         }
-        events.sort_by_key(|event| event.time_ms);
+        events.order_by_key(|event| event.time_ms);
         let replicas: Vec<Replica> = info
             .replicas
             .iter()

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use super::{Account, Accounting, Client};
 use crate::core::metadata_cache::MetadataCache;
 use crate::core::security::Access;
+use crate::ordered::CollectTree;
 use crate::protocol::native::traffic::{Disk, MAX_ROWS, Row, Source, Traffic, TrafficRequest, Usage};
 
 fn busiest<T>(
@@ -93,7 +94,7 @@ impl Accounting {
                 ..account.map(|it| of_client(&it.client)).unwrap_or_default()
             }),
             open_connections: connections.len(),
-            disks: disk.into_iter().collect(),
+            disks: disk.into_iter().collect_tree(),
         }
     }
 }

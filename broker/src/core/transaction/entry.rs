@@ -11,6 +11,7 @@ use super::records::{PreviousValue, TransactionValue};
 use super::request::NamedPartition;
 use crate::canary::Mutant;
 use crate::core::coordinator::{Position, Producer, RecordError};
+use crate::ordered::CollectTree;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::transactions::TxnTopic;
 use crate::protocol::native::transaction::MarkerRequest;
@@ -131,7 +132,7 @@ pub(super) enum Fate {
 fn flatten(topics: Vec<TxnTopic>) -> BTreeSet<NamedPartition> {
     let named =
         |topic: TxnTopic| (topic.partitions.into_iter()).map(move |index| (topic.name.clone(), index));
-    topics.into_iter().flat_map(named).collect()
+    topics.into_iter().flat_map(named).collect_tree()
 }
 
 fn by_topic(partitions: &BTreeSet<NamedPartition>) -> Vec<TxnTopic> {
@@ -399,8 +400,8 @@ impl Entry {
         if self.state == State::Ongoing && partitions.iter().all(|at| self.partitions.contains(at)) {
             return Ok(());
         }
-        let all: BTreeSet<&NamedPartition> = self.partitions.iter().chain(partitions).collect();
-        let names: BTreeSet<&str> = all.iter().map(|(name, _)| &**name).collect();
+        let all: BTreeSet<&NamedPartition> = self.partitions.iter().chain(partitions).collect_tree();
+        let names: BTreeSet<&str> = all.iter().map(|(name, _)| &**name).collect_tree();
         let name_bytes: usize = names.iter().map(|name| name.len()).sum();
         TOO_LARGE.unless(all.len() <= MAX_PARTITIONS && name_bytes <= MAX_NAME_BYTES)?;
         self.partitions.extend(partitions.iter().cloned());

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use ringfence_engine::types::{Now, Offset};
 
 use super::Participation;
+use crate::ordered::CollectTree;
 
 const INTERVAL_MS: u64 = 10_000;
 /// For a transaction that the coordinator may not know, as after an election.
@@ -37,7 +38,7 @@ impl Inquiries {
             };
             (transaction, due)
         });
-        self.due = next.collect();
+        self.due = next.collect_tree();
         asked
     }
 }

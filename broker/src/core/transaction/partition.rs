@@ -17,6 +17,7 @@ use super::{Context, Output, TransactionRequest, TransactionResponse, Transactio
 use crate::canary::Mutant;
 use crate::core::budget::Budget;
 use crate::core::coordinator::{Loader, LogOperation, LogResult, LogWriter, Position, Term, Ticket};
+use crate::ordered::Tree;
 use crate::protocol::error::WireError;
 use crate::protocol::group_error::GroupError;
 
@@ -301,7 +302,7 @@ impl StatePartition {
                 );
             }
         }
-        let completed = BTreeSet::from_iter(completed);
+        let completed = BTreeSet::from_items(completed);
         if !completed.is_empty() {
             self.resume(cx, |parked| completed.contains(parked.request.transactional_id()));
         }

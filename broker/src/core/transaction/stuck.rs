@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use ringfence_engine::types::{Now, Offset, PartitionId};
 
+use crate::ordered::CollectTree;
+
 const STUCK_MS: u64 = 60_000;
 
 #[derive(Debug, Default)]
@@ -23,7 +25,7 @@ impl StuckOffsets {
             Some(known) if known.0 == stable => (at, *known),
             _ => (at, (stable, now.after_ms(STUCK_MS))),
         });
-        self.lagging = aged.collect();
+        self.lagging = aged.collect_tree();
         self.lagging.values().filter(|(_, at)| *at <= now.mono).count()
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::ordered::CollectTree;
 use crate::settings::agreement::{EXTRAS, RULES};
 use crate::settings::live::LiveSettings;
 use crate::settings::{BrokerSettings, TopicSettings, TopicValues};
@@ -62,7 +63,7 @@ impl<'a> FromIterator<(&'a str, u64)> for Profile {
             ranks: ranks
                 .into_iter()
                 .map(|(key, rank)| (key.to_owned(), rank))
-                .collect(),
+                .collect_tree(),
         }
     }
 }

@@ -17,6 +17,7 @@ use crate::core::metadata::quorum::Quorum;
 use crate::core::metadata::records::{PartitionRecord, decode, encode};
 use crate::core::metadata::slowness::{Latencies, SlowBroker, SlowPart};
 use crate::core::metadata::stamp::{Notice, Stamp};
+use crate::ordered::CollectTree;
 use crate::protocol::native::{
     BrokerInfo, InSync, IsrProposal, MAX_STRING, NodeId, PartitionState, PartitionsDropped, ReplicaEnd,
     SessionRequest, SessionResponse, Setting, TopicGone, TopicState,
@@ -462,7 +463,7 @@ impl From<SessionResponse> for Update {
             match topic.id {
                 PREVAILING => {
                     update.metadata.prevailing.ranks =
-                        take_json(&mut topic.settings, "").into_iter().collect();
+                        take_json(&mut topic.settings, "").into_iter().collect_tree();
                 }
                 REGISTRY => update.registry = Some(json_of(topic)),
                 EXTENSION => extension = json_of(topic).unwrap_or_default(),
@@ -657,7 +658,7 @@ impl From<TopicState> for TopicUpdate {
         let origins = take_json::<Vec<u32>>(&mut topic.settings, ORIGIN).into_iter();
         let mut origins: std::collections::BTreeMap<u32, Vec<u32>> = origins
             .filter_map(|(index, replicas)| Some((index.parse().ok()?, replicas)))
-            .collect();
+            .collect_tree();
         let partitions = topic.partitions.into_iter().map(|state| {
             let (index, before) = (state.index, origins.remove(&state.index).unwrap_or_default());
             (

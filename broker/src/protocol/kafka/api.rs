@@ -29,6 +29,7 @@ macro_rules! apis {
             }
 
             /// The first and last version that is served.
+            #[inline]
             pub(crate) fn versions(self) -> (i16, i16) {
                 match self {
                     $(Api::$name => ($first, $last),)*
@@ -137,6 +138,7 @@ impl Api {
         self as i16
     }
 
+    #[inline]
     pub(crate) fn shape(self, version: i16) -> Shape {
         Shape {
             version,

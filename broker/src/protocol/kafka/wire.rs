@@ -101,6 +101,7 @@ impl<'a> Reader<'a> {
         self.items
     }
 
+    #[inline]
     fn left(&self) -> usize {
         self.frame.len() - self.at
     }
@@ -114,9 +115,7 @@ impl<'a> Reader<'a> {
 
     #[inline]
     fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
-        let mut array = [0; N];
-        array.copy_from_slice(self.bytes(N)?);
-        Ok(array)
+        self.bytes(N)?.first_chunk().copied().ok_or(DecodeError::Short)
     }
 
     /// A varint of up to 32 bits.
@@ -174,6 +173,7 @@ impl<'a> Reader<'a> {
         Ok(self.old_str()?.map(str::to_owned))
     }
 
+    #[inline]
     pub(super) fn old_str(&mut self) -> Result<Option<&'a str>> {
         match i64::from(i16::take(self)?) {
             -1 => Ok(None),
@@ -184,6 +184,7 @@ impl<'a> Reader<'a> {
         }
     }
 
+    #[inline]
     fn text(&mut self, length: usize) -> Result<&'a str> {
         std::str::from_utf8(self.bytes(length)?).map_err(|_| DecodeError::Text)
     }
@@ -535,10 +536,12 @@ impl Field for bool {
 }
 
 impl Field for TopicId {
+    #[inline]
     fn take(input: &mut Reader<'_>) -> Result<TopicId> {
         input.array().map(TopicId)
     }
 
+    #[inline]
     fn put(&self, out: &mut Writer) {
         out.put(&self.0);
     }
@@ -713,8 +716,11 @@ impl Field for Records {
     fn put(&self, out: &mut Writer) {
         // No records are written as length 0, never null, because some clients treat null as an error.
         out.length(Some(self.len()), |out, length| length.put(out));
-        let (at, pieces) = (out.bytes.len(), self.0.iter().filter(|piece| !piece.is_empty()));
-        out.records.extend(pieces.map(|piece| (at, piece.clone())));
+        for piece in &self.0 {
+            if !piece.is_empty() {
+                out.records.push((out.bytes.len(), piece.clone()));
+            }
+        }
     }
 }
 

@@ -14,6 +14,7 @@ use super::api::ApiError;
 use crate::client::broker_state::metric;
 use crate::client::groups::{GroupClient, GroupLag, Listing, Positions, address};
 use crate::client::{Client, ClientConfig, ClusterView};
+use crate::ordered::CollectTree;
 use crate::protocol::kafka::transactions::DescribedTransaction;
 use crate::protocol::native::balance::BalanceStatus;
 use crate::protocol::native::traffic::{Sort, Traffic, TrafficRequest};
@@ -65,7 +66,7 @@ impl Snapshot {
                     .shards
                     .iter()
                     .map(|shard| ((shard.node, shard.shard), shard.clone()));
-                (shards.collect(), earlier.taken.elapsed().as_secs_f64())
+                (shards.collect_tree(), earlier.taken.elapsed().as_secs_f64())
             });
         Snapshot {
             names: look

@@ -8,6 +8,7 @@ use super::api::{ApiError, Query};
 use super::cluster::Cluster;
 use crate::client::groups::{Description, GroupClient, GroupLag, Member, SHARE, TopicPartition};
 use crate::core::security::Access;
+use crate::ordered::CollectTree;
 use crate::protocol::acl::{AclOperation, ResourceType};
 
 pub(super) async fn list(cluster: &Cluster, access: &Access, query: &Query) -> Result<Value, ApiError> {
@@ -96,7 +97,8 @@ async fn offsets(
     query: &Query,
 ) -> Result<(usize, Vec<Value>), ApiError> {
     let committed = client.committed(id).await?;
-    let mut owners: BTreeMap<&TopicPartition, Option<&str>> = committed.keys().map(|at| (at, None)).collect();
+    let mut owners: BTreeMap<&TopicPartition, Option<&str>> =
+        committed.keys().map(|at| (at, None)).collect_tree();
     for member in &description.members {
         owners.extend(member.partitions.iter().map(|at| (at, Some(member.id.as_str()))));
     }

@@ -14,6 +14,7 @@ use crate::client::broker_state::BrokerProblem;
 use crate::core::health::{self, Impact, Subject};
 use crate::core::security::Access;
 use crate::core::text::joined;
+use crate::ordered::{CollectTree, SharedSort};
 use crate::protocol::native::NodeId;
 use crate::server::partition_state::{State, observed_state};
 
@@ -105,7 +106,7 @@ pub(super) async fn get(cluster: &Cluster, request: &ApiRequest) -> Value {
             error.to_string(),
         )),
     }
-    problems.sort_by_key(|problem| problem.severity);
+    problems.order_by_key(|problem| problem.severity);
     let info = snapshot.as_ref().ok().map(|snapshot| &snapshot.look.info);
     json!({
         "status": problems.first().map_or(Severity::Ok, |problem| problem.severity),
@@ -194,7 +195,7 @@ fn of_clocks(snapshot: &Snapshot) -> impl Iterator<Item = Problem> {
     let steps: BTreeMap<_, _> = snapshot
         .nonzero("clock_step_seconds")
         .map(|(shard, seconds)| (shard.node, seconds))
-        .collect();
+        .collect_tree();
     steps.into_iter().map(|(node, seconds)| {
         let minutes = SETTLE_MS / 60_000;
         let detail = format!("Check the host's time. Nothing expires by it until it has lasted {minutes} minutes, or the broker restarts.");
@@ -215,7 +216,7 @@ fn of_partitions(snapshot: &Snapshot, access: &Access) -> Vec<Problem> {
         .filter(|(state, ..)| Severity::of(state) != Severity::Ok)
         .collect();
     // Take the examples from as many topics as possible, user topics first.
-    unhealthy.sort_by_key(|(state, topic, index)| (state.rank(), *index, topic.starts_with("__"), *topic));
+    unhealthy.order_by_key(|(state, topic, index)| (state.rank(), *index, topic.starts_with("__"), *topic));
     let kinds = unhealthy.chunk_by(|a, b| a.0.rank() == b.0.rank()).map(|kind| {
         let (what, detail) = explain(&kind[0].0);
         let examples = kind

@@ -31,6 +31,7 @@ use cluster::Cluster;
 
 use crate::client::Credentials;
 use crate::client::executor;
+use crate::client::executor::spawn_local;
 
 pub(crate) const API_PREFIX: &str = "/api/v1/";
 /// Less than the admin port allows for a whole exchange.
@@ -103,7 +104,7 @@ async fn serve(mut jobs: mpsc::Receiver<Job>, broker: OwnBroker) {
     let cluster = Rc::new(Cluster::new(broker));
     while let Some((request, mut reply)) = jobs.recv().await {
         let cluster = Rc::clone(&cluster);
-        tokio::task::spawn_local(async move {
+        spawn_local(async move {
             tokio::select! {
                 result = api::respond(&cluster, &request) => drop(reply.send(result.map(|value| value.to_string()))),
                 () = reply.closed() => {}

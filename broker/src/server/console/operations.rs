@@ -10,6 +10,7 @@ use super::topics::ids;
 use crate::client::{Bytes, ClientError};
 use crate::core::fault::sentence;
 use crate::core::security::Access;
+use crate::ordered::CollectTree;
 use crate::protocol::native::cause::RefusalCause;
 use crate::protocol::native::scenario::{ScenarioReport, Started};
 use crate::protocol::native::{InspectRequest, Inspection, NodeId, Request, Response};
@@ -45,7 +46,7 @@ pub(super) async fn get(snapshot: &Snapshot, access: &Access) -> Value {
             .iter()
             .flat_map(|name| snapshot.nonzero(name))
             .map(|(shard, _)| shard.node)
-            .collect()
+            .collect_tree()
     };
     let mut errors: Vec<String> = snapshot
         .look
@@ -70,7 +71,7 @@ pub(super) async fn get(snapshot: &Snapshot, access: &Access) -> Value {
     )
     .await;
     let scenarios = scenarios(reports, access);
-    let controller = snapshot.look.info.controller.into_iter().collect();
+    let controller = snapshot.look.info.controller.into_iter().collect_tree();
     let deletions = gather("deletions", controller, &mut errors, async |_| {
         deletions(snapshot, access).await
     })

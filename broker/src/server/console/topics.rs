@@ -12,6 +12,7 @@ use super::health::Severity;
 use crate::client::groups::Positions;
 use crate::core::security::Access;
 use crate::core::tier::Usage;
+use crate::ordered::{CollectTree, SharedSort};
 use crate::protocol::acl::{AclOperation, ResourceType};
 use crate::protocol::native::{NodeId, PartitionStatus};
 use crate::server::partition_state::{State, observed_state};
@@ -49,7 +50,7 @@ impl BucketErrors {
                 raised.filter_map(|it| TopicId::parse(it.name.strip_prefix("tier_failing_partitions/")?));
             topics.map(|topic| (shard.node, shard.shard, topic))
         });
-        BucketErrors(failing.collect())
+        BucketErrors(failing.collect_tree())
     }
 
     fn affect(&self, snapshot: &Snapshot, standing: &PartitionStatus) -> bool {
@@ -98,7 +99,7 @@ pub(super) fn list(snapshot: &Snapshot, access: &Access, query: &Query) -> Resul
         .into_values()
         .filter(|topic| query.matches(topic.name) && access.sees(topic.name))
         .collect();
-    topics.sort_by_key(|topic| topic.unhealthy == 0);
+    topics.order_by_key(|topic| topic.unhealthy == 0);
     let page = query.page(&topics)?.map(|it| it.clone().with_bucket(snapshot));
     Ok(json!({"total": topics.len(), "topics": page.collect::<Vec<_>>()}))
 }
@@ -118,7 +119,7 @@ pub(super) async fn get(
             )
         })
         .collect();
-    partitions.sort_by_key(|(state, standing)| (state.rank(), standing.partition.index));
+    partitions.order_by_key(|(state, standing)| (state.rank(), standing.partition.index));
     let stable = snapshot.stable_offsets(name).await;
     let errors = BucketErrors::of(snapshot);
     let page: Vec<Value> = query

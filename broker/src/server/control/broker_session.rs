@@ -19,6 +19,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 
 use super::controller_watch::ControllerWatch;
+use crate::client::executor::spawn_local;
 use crate::client::{ClientConfig, ClientError, names};
 use crate::core::admin::{RequestOrigin, TopicChange};
 use crate::core::command::ShardEvent;
@@ -26,6 +27,7 @@ use crate::core::member::HeartbeatId;
 use crate::core::metadata::fenced::RegisteredBrokers;
 use crate::core::metadata::unreached::Incarnation;
 use crate::core::wire::Update;
+use crate::ordered::{CollectTree, Tree};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{BrokerInfo, ClusterId, HelloRequest, Response, Role};
 use crate::server::store::etcd::Etcd;
@@ -123,7 +125,7 @@ impl BrokerSession {
             greeter: greeter::Greeter::new(&setup, session_events.clone()),
             brokers: BTreeMap::new(),
         };
-        tokio::task::spawn_local(Connector::new(setup, session_events).run());
+        spawn_local(Connector::new(setup, session_events).run());
         session
     }
 
@@ -142,13 +144,13 @@ impl BrokerSession {
             host: broker.host.clone(),
             port: broker.port,
         };
-        let addresses = BTreeMap::from_iter(brokers.iter().map(|it| (it.node.0, address(it).to_string())));
+        let addresses = BTreeMap::from_items(brokers.iter().map(|it| (it.node.0, address(it).to_string())));
         for (_, address) in addresses
             .iter()
             .filter(|(node, it)| self.brokers.get(node) != Some(it))
         {
             let address = address.clone();
-            tokio::task::spawn_local(async move {
+            spawn_local(async move {
                 if let Err(error) = names::resolve(&address).await {
                     tracing::warn!(%error, "the name that a broker advertises has no address");
                 }
@@ -161,7 +163,7 @@ impl BrokerSession {
     pub(super) fn reach(&mut self, peers: Vec<Incarnation>) {
         let with_address = |peer: Incarnation| Some((peer, self.brokers.get(&peer.node)?.clone()));
         self.greeter
-            .set_targets(peers.into_iter().filter_map(with_address).collect());
+            .set_targets(peers.into_iter().filter_map(with_address).collect_tree());
     }
 
     pub(super) fn set_current_as_of(&self, time: u64) {
@@ -173,7 +175,7 @@ impl BrokerSession {
         let address = self.brokers.get(&node).cloned();
         let gateway = Arc::clone(&self.gateway);
         let session_events = self.session_events.clone();
-        tokio::task::spawn_local(async move {
+        spawn_local(async move {
             let socket = match address {
                 Some(address) => connect(&gateway, address, node).await,
                 None => None,

@@ -21,12 +21,14 @@ use super::port::{ControllerInbox, JsonReply, PortEvent};
 use super::random_id;
 use super::reachability::{Reporter, outnumbered};
 use super::registry_watch::RegistryWatch;
+use crate::client::executor::spawn_local;
 use crate::core::controller::{Controller, Effect, Event, Outbox, Settings};
 use crate::core::metadata::records::{CLUSTER, LAST_WRITE};
 use crate::core::metadata::topic_memory::TopicBudget;
 use crate::core::metadata::{Commit, MetadataError, Transaction, Version, Versioned};
 use crate::core::security::registry::VERSION;
 use crate::core::security::registry::wire::Proposal;
+use crate::ordered::CollectTree;
 use crate::protocol::native::balance::BalanceRequest;
 use crate::protocol::native::{ClusterId, ControllerEpoch, Request, Response};
 use crate::server::console::OwnBroker;
@@ -76,7 +78,7 @@ pub(super) struct ControllerCandidate {
 impl ControllerCandidate {
     /// Campaigns whenever there is no controller, for as long as the thread lives.
     pub(super) async fn run(mut self) {
-        tokio::task::spawn_local(self.reporter().run());
+        spawn_local(self.reporter().run());
         let value = serde_json::to_vec(&self.identity).expect("numbers and text");
         // Shorter than the session timeout: the partitions that a dead controller's broker led wait for the lease to
         // expire, and then for the next controller's takeover.
@@ -256,7 +258,7 @@ impl ControllerCandidate {
             seen,
             events: events.clone(),
         };
-        tokio::task::spawn_local(registry_watch.run(requests));
+        spawn_local(registry_watch.run(requests));
         let term = Term {
             controller,
             store: self.store.clone(),
@@ -480,7 +482,7 @@ impl Term {
                         self.metrics.publish(Some(self.controller.metrics()));
                         self.metrics.unreconciled.set(self.controller.unreconciled().into());
                         self.metrics.overloaded.set(self.controller.is_overloaded().into());
-                        self.live.replace(self.controller.live().map(|broker| broker.node.0).collect());
+                        self.live.replace(self.controller.live().map(|broker| broker.node.0).collect_tree());
                         metrics_at = Some(Instant::now());
                     }
                     Event::Tick
@@ -562,7 +564,7 @@ impl Term {
                 let (store, leadership) = (self.store.clone(), self.leadership.clone());
                 let (events, restore_detector) = (self.events.clone(), self.restore_detector.clone());
                 let slots = Rc::clone(&self.commit_slots);
-                tokio::task::spawn_local(async move {
+                spawn_local(async move {
                     let _slot = slots.acquire().await;
                     // The term may have ended meanwhile.
                     if events.is_closed() {
@@ -575,7 +577,7 @@ impl Term {
             }
             Effect::Probe { broker } => {
                 let events = self.events.clone();
-                tokio::task::spawn_local(async move {
+                spawn_local(async move {
                     if has_ended(&format!("{}:{}", broker.host, broker.port)).await {
                         let (node, generation) = (broker.node.0, broker.generation);
                         let _ = events.send(Event::Refused { node, generation });

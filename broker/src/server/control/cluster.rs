@@ -14,6 +14,7 @@ use super::controller_watch::{ControllerIdentity, own_loopback};
 use super::monitor::Monitor;
 use super::port::Port;
 use super::{Control, Joined, Phase, controller_watch, listen, port};
+use crate::client::executor::spawn_local;
 use crate::core::admin::{Commands, RequestOrigin};
 use crate::core::command::{ControlCommand, ShardEvent};
 use crate::core::member::{DiskStatus, HeartbeatId, Identity, Member, Timing};
@@ -54,15 +55,13 @@ impl Control {
             inbox: Rc::clone(&inbox),
         };
         if let Some(socket) = membership.port {
-            tokio::task::spawn_local(port::serve(listen(socket)?, port));
+            spawn_local(port::serve(listen(socket)?, port));
         }
         let session_ms = membership.settings.session_ms;
         let last_response_at = Rc::new(Cell::new(Instant::now()));
         self.health.not_ready("waiting for the cluster");
         let session = Duration::from_millis(session_ms);
-        tokio::task::spawn_local(
-            Monitor::new(&store, &self.node, &self.health, &last_response_at, session).run(),
-        );
+        spawn_local(Monitor::new(&store, &self.node, &self.health, &last_response_at, session).run());
         let candidate = ControllerCandidate {
             store: store.clone(),
             controller_watch: controller_watch.clone(),
@@ -83,7 +82,7 @@ impl Control {
             stats: Arc::clone(&self.health.shard_stats()[0]),
             last_response_at: Rc::clone(&last_response_at),
         };
-        tokio::task::spawn_local(candidate.run());
+        spawn_local(candidate.run());
         let session_setup = SessionSetup {
             gateway: Arc::clone(&self.gateway),
             store,

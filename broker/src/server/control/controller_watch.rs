@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use crate::client::executor::spawn_local;
 use crate::client::names;
 use crate::core::metadata::Version;
 use crate::server::store::etcd::{Controller, Etcd};
@@ -64,7 +65,7 @@ pub(super) type ControllerWatch = watch::Receiver<Option<ActiveController>>;
 pub(super) fn follow(store: &Etcd) -> ControllerWatch {
     let (sender, receiver) = watch::channel(None);
     let mut changes = store.watch_controller();
-    tokio::task::spawn_local(async move {
+    spawn_local(async move {
         while let Some(controller) = changes.recv().await {
             if sender.send(controller.and_then(parse_key)).is_err() {
                 return;

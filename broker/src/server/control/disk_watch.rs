@@ -9,6 +9,7 @@ use std::time::Duration;
 use ringfence_engine::names::{JOURNAL, LOGS};
 use rustix::fs::{Advice, fadvise};
 
+use crate::client::executor::spawn_local;
 use crate::core::metadata_cache::NodeInfo;
 use crate::core::space::Drive;
 use crate::server::datadir::drives::LABEL;
@@ -20,7 +21,7 @@ const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn watch_space(node: NodeInfo) {
     if node.space.drive_count() > 1 {
         return (0..node.space.drives.len())
-            .for_each(|drive| drop(tokio::task::spawn_local(watch_drive(node.clone(), drive))));
+            .for_each(|drive| drop(spawn_local(watch_drive(node.clone(), drive))));
     }
     loop {
         for (name, usage) in [(LOGS, &node.space.segments), (JOURNAL, &node.space.journal)] {

@@ -13,6 +13,7 @@ use ringfence_engine::types::ShardId;
 
 use crate::core::admin::RequestOrigin;
 use crate::core::fault::{self, MAX_RULES, Plan, PlannedFault};
+use crate::ordered::CollectTree;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
     FaultAdd, FaultAdded, FaultClear, FaultCleared, FaultCount, FaultPlanInfo, FaultRule, FaultStatus,
@@ -129,7 +130,7 @@ impl FaultService {
             rules: numbered(&plan.faults)
                 .iter()
                 .map(|(id, planned)| (*id, planned.rule.clone()))
-                .collect(),
+                .collect_tree(),
             next_id: plan.faults.len() as u32 + 1,
         };
         FaultService {

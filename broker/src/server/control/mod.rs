@@ -45,6 +45,7 @@ use super::runtime::mailbox::{Outgoing, Post};
 use super::tls::Gateway;
 use crate::client::LocalDialer;
 use crate::client::executor;
+use crate::client::executor::spawn_local;
 use crate::client::groups::GroupClient;
 use crate::client::transport::Transport;
 use crate::core::admin::{AdminService, Commands, RequestOrigin};
@@ -238,7 +239,7 @@ impl Control {
         let mut interrupt = signal(SignalKind::interrupt()).map_err(io("waiting for SIGINT"))?;
         let mut hangup = signal(SignalKind::hangup()).map_err(io("waiting for SIGHUP"))?;
         let certificates = &setup.gateway.certificates;
-        tokio::task::spawn_local(Arc::clone(certificates).keep_fresh());
+        spawn_local(Arc::clone(certificates).keep_fresh());
         let health = Rc::new(
             Health::new(
                 setup.stats.clone(),
@@ -268,8 +269,8 @@ impl Control {
             guard: Rc::clone(&guard),
             console: Console::new(own.clone()),
         };
-        tokio::task::spawn_local(http::serve(listener, site));
-        tokio::task::spawn_local(disk_watch::watch_space(setup.node.clone()));
+        spawn_local(http::serve(listener, site));
+        spawn_local(disk_watch::watch_space(setup.node.clone()));
         let interval = Duration::from_millis(BrokerSettings::of(&setup.node.settings).group_lag_interval_ms);
         if !interval.is_zero() {
             let client =
@@ -518,7 +519,7 @@ impl Control {
             );
             let (settings, budget) = (Arc::clone(&self.node.settings), self.budgets.security.clone());
             let service = SecurityService::new(etcd, tasks, settings, mirror, link, budget);
-            tokio::task::spawn_local(service.run(calls));
+            spawn_local(service.run(calls));
         }
     }
 
@@ -661,7 +662,7 @@ impl Control {
                     self.health.not_ready("waiting for the cluster");
                     let (metadata, cluster) = (membership.metadata.clone(), self.node.cluster);
                     let session_events = self.session_events.0.clone();
-                    tokio::task::spawn_local(async move {
+                    spawn_local(async move {
                         let entered = entry::enter(&metadata, cluster, |error| {
                             let _ = session_events.send(SessionEvent::Waiting(error.to_string()));
                         });
@@ -770,7 +771,7 @@ fn watch_bell(endpoint: &Endpoint<Post>) -> std::io::Result<Rc<Notify>> {
     let bell = AsyncFd::with_interest(bell, Interest::READABLE)?;
     let rung = Rc::new(Notify::new());
     let notify = Rc::clone(&rung);
-    tokio::task::spawn_local(async move {
+    spawn_local(async move {
         loop {
             let read = bell.async_io(Interest::READABLE, |mut bell| bell.read(&mut [0; 8]));
             if let Err(error) = read.await {

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use super::entry::cluster;
 use crate::core::metadata::{MetadataError, Version};
 use crate::core::metadata_cache::NodeInfo;
+use crate::ordered::CollectTree;
 use crate::protocol::native::ClusterId;
 use crate::server::http::{Blocker, Blockers, Health};
 use crate::server::store::etcd::{Compactor, Etcd, Failure, FailureKind};
@@ -59,7 +60,7 @@ impl Monitor {
             };
             // An etcd without this cluster's records must not be compacted.
             let revision = probe.ok().filter(|_| etcd.is_none());
-            let blockers: Blockers = etcd.into_iter().chain(self.check_controller()).collect();
+            let blockers: Blockers = etcd.into_iter().chain(self.check_controller()).collect_tree();
             self.health.metadata.set_blockers(blockers);
             let size = self.store.size().await.ok().flatten();
             self.health.metadata.set_etcd_size(size);

@@ -16,6 +16,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::controller_watch::ControllerWatch;
 use crate::client::channel::Stream;
+use crate::client::executor::spawn_local;
 use crate::core::listener::address::PerAddress;
 use crate::core::metadata_cache::NodeInfo;
 use crate::core::security::registry::wire::Proposal;
@@ -87,7 +88,7 @@ pub(super) async fn serve(listener: TcpListener, port: Port) {
                     continue;
                 };
                 let port = Rc::clone(&port);
-                tokio::task::spawn_local(async move {
+                spawn_local(async move {
                     let _permit = permit;
                     if let Err(cause) = port.serve_connection(stream, peer).await {
                         tracing::debug!(cause, "a connection of the control port ended");
@@ -134,7 +135,7 @@ impl Port {
         }
         incoming.limit = MAX_FRAME;
         let (responses, pending) = mpsc::channel(MAX_IN_FLIGHT);
-        tokio::task::spawn_local(write_responses(writer, pending));
+        spawn_local(write_responses(writer, pending));
         let ended = self.forward_requests(&hello, &mut incoming, &responses).await;
         if let (Role::Broker, Some(node), Some(inbox)) = (hello.role, hello.node, &*self.inbox.borrow()) {
             // Fails if the term has just ended.

@@ -7,6 +7,7 @@ use ringfence_engine::types::ShardId;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::security::Task;
+use crate::client::executor::spawn_local;
 use crate::core::message::{JsonResult, Message};
 use crate::core::stats::ShardStats;
 use crate::protocol::error::WireError;
@@ -69,7 +70,7 @@ impl Scenarios {
 
     pub(super) fn on_request(&self, shard: ShardId, call: u64, request: ScenarioRequest) {
         let (service, tasks) = (self.service.clone(), self.tasks.clone());
-        tokio::task::spawn_local(async move {
+        spawn_local(async move {
             let result = match service {
                 Some(service) if service.is_restarting() => Err(Refusal::of(WireError::ShuttingDown)),
                 Some(service) => {

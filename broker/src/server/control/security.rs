@@ -14,6 +14,7 @@ use ringfence_engine::types::ShardId;
 use tokio::sync::mpsc;
 
 use super::broker_session::ControllerLink;
+use crate::client::executor::spawn_local;
 use crate::client::transport::CLIENT_ID;
 use crate::core::budget;
 use crate::core::command::ControlCommand;
@@ -218,7 +219,7 @@ impl SecurityService {
             }
         };
         self.publish();
-        tokio::task::spawn_local(respond_once_applied(self.tasks.clone(), shard, response));
+        spawn_local(respond_once_applied(self.tasks.clone(), shard, response));
     }
 
     async fn alter_settings(&mut self, change: Arc<SettingsChange>, arrived: Instant) -> Result<(), Refusal> {

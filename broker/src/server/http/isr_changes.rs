@@ -10,6 +10,7 @@ use ringfence_engine::io::uring::now;
 
 use super::encoding::encode_value;
 use crate::core::stats::{Kind, ShardStats};
+use crate::ordered::SharedSort;
 
 const WINDOW_MS: i64 = 600_000;
 const MAX_SERIES: usize = 100;
@@ -26,7 +27,7 @@ impl Collector for IsrChanges {
             .iter()
             .flat_map(|stats| stats.events.isr_changes(&window_ms, MAX_SERIES));
         let mut partitions: Vec<_> = shards.collect();
-        partitions.sort_by_key(|(.., count)| std::cmp::Reverse(*count));
+        partitions.order_by_key(|(.., count)| std::cmp::Reverse(*count));
         let help = "ISR changes that this broker's replica saw in the last 10 minutes, by topic and partition; the 100 highest";
         let mut family = encoder.encode_descriptor("partition_isr_changes", help, None, MetricType::Gauge)?;
         for (topic, partition, count) in partitions.into_iter().take(MAX_SERIES) {

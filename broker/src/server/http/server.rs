@@ -14,6 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 
 use super::Site;
+use crate::client::executor::spawn_local;
 use crate::core::listener::address::PerAddress;
 use crate::core::security::Identity;
 use std::net::{IpAddr, SocketAddr};
@@ -69,7 +70,7 @@ pub(crate) async fn serve(listener: TcpListener, site: Site) {
         }
         open.set(open.get() + 1);
         let (site, open) = (Rc::clone(&site), Rc::clone(&open));
-        tokio::task::spawn_local(async move {
+        spawn_local(async move {
             connection(stream, peer, &site).await;
             drop(permit);
             open.set(open.get() - 1);

@@ -14,9 +14,11 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use self::keys::KeySet;
+use crate::client::executor::spawn_local;
 use crate::client::{executor, provider};
 use crate::core::health::{Impact, Problem, Subject};
 use crate::core::security::sasl::{BearerToken, SaslError, TokenError, Verified};
+use crate::ordered::Tree;
 use crate::settings::Config;
 use crate::settings::oauth::{Endpoint, TokenPolicy};
 use crate::tls::TlsError;
@@ -65,7 +67,7 @@ impl TokenValidators {
 
     pub(super) fn problems(&self) -> Vec<Problem> {
         let problems = self.0.values().filter_map(|(_, it)| it.problem.borrow().clone());
-        Vec::from_iter(BTreeSet::from_iter(problems))
+        Vec::from_iter(BTreeSet::from_items(problems))
     }
 
     pub(super) fn submit(&self, listener: &str, token: BearerToken, done: Done) -> io::Result<()> {
@@ -128,10 +130,10 @@ async fn serve(
         unknown_key: Notify::new(),
         problem,
     });
-    tokio::task::spawn_local(Rc::clone(&validator).keep_fresh());
+    spawn_local(Rc::clone(&validator).keep_fresh());
     while let Some((token, done)) = jobs.recv().await {
         let validator = Rc::clone(&validator);
-        tokio::task::spawn_local(async move { done(validator.validate(&token).await) });
+        spawn_local(async move { done(validator.validate(&token).await) });
         tokio::task::yield_now().await;
     }
 }

@@ -1,6 +1,7 @@
 //! Chooses the number of shards, how many of them own partitions, and their cores.
 
 use super::ServeError;
+use crate::ordered::SharedSort;
 use crate::server::sizing::{JournalDisk, Machine, default_shards, fitting_owners};
 use crate::settings::{Config, Cores};
 
@@ -141,7 +142,7 @@ impl CorePlan {
         // Otherwise the owners of all brokers on a host would share its first cores.
         let cores = self.cpus.iter().filter(|it| !it.is_sibling).count();
         if self.is_pinned && cores > owners.into() {
-            self.cpus.sort_by_key(|it| it.is_sibling);
+            self.cpus.order_by_key(|it| it.is_sibling);
             self.cpus[..cores].rotate_left(self.place % cores * usize::from(owners) % cores);
         }
         let choose = |shard| {

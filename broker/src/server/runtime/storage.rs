@@ -18,6 +18,7 @@ use ringfence_engine::types::ShardId;
 use super::{ServeError, random};
 use crate::core::drives::identity::{Assignment, Label, Mismatch, Outage};
 use crate::core::space::{DiskSpace, Drive};
+use crate::ordered::Tree;
 use crate::protocol::native::NodeId;
 use crate::server::datadir::drives::{self, DrivesError, Survey};
 use crate::server::datadir::layout::{self, Journals, LayoutError, Ownership};
@@ -163,7 +164,7 @@ impl Storage {
             return Err(self.home.lost_metadata().into());
         }
         let devices =
-            std::collections::BTreeSet::from_iter(self.online().map(|it| layout::device(it.data.path())));
+            std::collections::BTreeSet::from_items(self.online().map(|it| layout::device(it.data.path())));
         if devices.len() < self.online().count() {
             tracing::warn!(
                 "some of log.dirs share a file system, so they fill and fail together; is every drive mounted?"

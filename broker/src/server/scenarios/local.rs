@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
 use super::{Restart, ScenarioSetup, invalid};
+use crate::client::executor::spawn_local;
 use crate::core::fault::MAX_RULES;
 use crate::core::scenario::{Armed, ArmedScenarios};
 use crate::core::stats::ShardStats;
@@ -167,7 +168,7 @@ impl LocalScenarios {
             armed.fire();
             self.restart(Some(armed.kind()));
         } else if crashes {
-            tokio::task::spawn_local(Rc::clone(self).crash_when_fired(Arc::clone(&armed)));
+            spawn_local(Rc::clone(self).crash_when_fired(Arc::clone(&armed)));
         }
         self.apply().await;
         self.follow_pauses(&armed);
@@ -180,7 +181,7 @@ impl LocalScenarios {
             return;
         }
         let (this, armed) = (Rc::clone(self), Arc::clone(armed));
-        tokio::task::spawn_local(async move {
+        spawn_local(async move {
             loop {
                 let at = now().mono;
                 sleep(Duration::from_nanos(
@@ -218,7 +219,7 @@ impl LocalScenarios {
             .iter()
             .filter(|it| self.is_own(it) && it.kind().is_crash())
         {
-            tokio::task::spawn_local(Rc::clone(self).crash_when_fired(Arc::clone(armed)));
+            spawn_local(Rc::clone(self).crash_when_fired(Arc::clone(armed)));
         }
         self.known
             .borrow()
@@ -282,7 +283,7 @@ impl LocalScenarios {
             ..Restart::default()
         };
         if self.next.send_replace(Some(next)).is_none() {
-            tokio::task::spawn_local(Rc::clone(self).replace_process());
+            spawn_local(Rc::clone(self).replace_process());
         }
     }
 

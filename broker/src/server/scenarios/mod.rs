@@ -17,11 +17,13 @@ use tokio::sync::{Mutex, watch};
 
 use super::console::OwnBroker;
 use super::store::etcd::Etcd;
+use crate::client::executor::spawn_local;
 use crate::client::groups::address;
 use crate::client::scenarios::ScenarioClient;
 use crate::client::{Client, ClientConfig, ClientError};
 use crate::core::scenario;
 use crate::core::stats::ShardStats;
+use crate::ordered::SharedSort;
 use crate::protocol::error::WireError;
 use crate::protocol::native::Refusal;
 use crate::protocol::native::scenario::{
@@ -93,7 +95,7 @@ impl ScenarioService {
             return;
         }
         let service = Rc::clone(self);
-        tokio::task::spawn_local(async move {
+        spawn_local(async move {
             service.local.resume().await;
             service.is_ready.send_replace(true);
         });
@@ -180,7 +182,7 @@ impl ScenarioService {
             _ => None,
         };
         let mut peers = self.peers().await?;
-        peers.sort_by_key(|(node, _)| Some(*node) != target);
+        peers.order_by_key(|(node, _)| Some(*node) != target);
         for (node, address) in peers {
             let peer = ScenarioClient::new(vec![address], (self.broker.credentials)());
             match peer

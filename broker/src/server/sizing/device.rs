@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{major, minor};
 
+use crate::ordered::CollectTree;
 use crate::server::datadir::layout;
 
 /// A device's directory below `/sys/devices`.
@@ -66,7 +67,7 @@ impl BlockDevice {
         controllers
             .filter_map(|it| read(&it.path()))
             .chain(self.members().flat_map(|it| it.numa_nodes()))
-            .collect()
+            .collect_tree()
     }
 }
 

@@ -12,6 +12,7 @@ use thiserror::Error;
 
 use super::datadir::layout::{self, Journals};
 use crate::core::budget::Budgets;
+use crate::ordered::CollectTree;
 use crate::settings::live::Overrides;
 use crate::settings::memory::{MIN_REQUEST_MEMORY, MemoryLimits};
 use crate::settings::{Config, Limits};
@@ -253,7 +254,7 @@ pub(crate) fn host_defaults(
         .chain(sizes)
         .filter(|(name, _)| !config.given.contains_key(*name))
         .map(|(name, value)| (name.to_owned(), value.to_string()))
-        .collect()
+        .collect_tree()
 }
 
 /// The number of shards when none is configured.

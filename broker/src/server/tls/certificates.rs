@@ -11,6 +11,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use rustls::{ClientConfig, ServerConfig};
 
 use crate::core::health::{Impact, Problem, Subject};
+use crate::ordered::Tree;
 use crate::server::secrets;
 use crate::settings::etcd::EtcdTls;
 use crate::settings::listeners::{CONTROLLER, NATIVE};
@@ -188,7 +189,7 @@ impl Certificates {
             .entries
             .iter()
             .filter_map(|entry| entry.purpose.key_file());
-        for path in BTreeSet::from_iter(keys) {
+        for path in BTreeSet::from_items(keys) {
             secrets::check_file(path, "a private key");
         }
         certificates.warn();
@@ -196,7 +197,9 @@ impl Certificates {
     }
 
     pub(crate) fn problems(&self) -> Vec<Problem> {
-        Vec::from_iter(BTreeSet::from_iter(self.entries.iter().flat_map(Entry::problems)))
+        Vec::from_iter(BTreeSet::from_items(
+            self.entries.iter().flat_map(Entry::problems),
+        ))
     }
 
     /// A warning for each deadline that has passed.

@@ -8,6 +8,7 @@ use ringfence_engine::store::LogSettings;
 
 use super::TOPIC_KEYS;
 use super::value::{CommitRule, Compression, Layered, Ratio};
+use crate::ordered::CollectTree;
 use crate::settings::compaction::Cleanup;
 use crate::settings::tier::TierOptions;
 
@@ -67,7 +68,10 @@ impl TopicValues {
     }
 
     pub(super) fn describe(&self) -> BTreeMap<&'static str, String> {
-        TOPIC_KEYS.iter().map(|key| (key.name, key.show(self))).collect()
+        TOPIC_KEYS
+            .iter()
+            .map(|key| (key.name, key.show(self)))
+            .collect_tree()
     }
 }
 

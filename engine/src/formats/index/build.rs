@@ -232,6 +232,7 @@ impl IndexBuilder {
     }
 
     /// Remembers that the batch with `offset` begins at `pos`, in place of the oldest bookmark.
+    #[inline]
     pub(crate) fn bookmark(&mut self, offset: Offset, pos: Pos) {
         let Bookmarks { marks, newest } = &mut **self.bookmarks.get_or_insert_default();
         if marks[*newest].0 != offset {

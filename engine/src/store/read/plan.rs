@@ -124,6 +124,7 @@ pub(super) fn next_for_offset(log: &Log, offset: Offset, wanted: ReadSize) -> Ne
 }
 
 /// End of a read from `from`: whole intervals, at least one.
+#[inline]
 pub(super) fn range_end(
     segment: &Segment,
     builder: &crate::formats::index::IndexBuilder,

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
 use crate::core::controller::elections::rules::without;
+use crate::ordered::{CollectTree, Tree};
 use crate::protocol::native::balance::BalanceRequest;
 
 pub(in crate::core::controller) const GOALS: &str = "balancer";
@@ -97,7 +98,11 @@ impl Goals {
     ) -> Result<(), String> {
         cluster.check_registered(node)?;
         let stays = |other: &u32| *other != node && !self.decommissioning.contains(other);
-        let racks: BTreeMap<u32, &str> = cluster.brokers.nodes().map(|it| (it, cluster.rack(it))).collect();
+        let racks: BTreeMap<u32, &str> = cluster
+            .brokers
+            .nodes()
+            .map(|it| (it, cluster.rack(it)))
+            .collect_tree();
         let open: Vec<u32> = cluster
             .brokers
             .nodes()
@@ -109,7 +114,7 @@ impl Goals {
             ));
         }
         let count_racks =
-            |nodes: &[u32]| BTreeSet::from_iter(nodes.iter().filter_map(|it| racks.get(it))).len();
+            |nodes: &[u32]| BTreeSet::from_items(nodes.iter().filter_map(|it| racks.get(it))).len();
         let impaired = Vec::from_iter(open.iter().copied().filter(|it| !cluster.brokers.can_write(*it)));
         let mut checked = BTreeSet::new();
         for partition in cluster

@@ -14,6 +14,7 @@ use ringfence_engine::types::PartitionId;
 use super::MS;
 use crate::canary::Mutant;
 use crate::core::planner::{Availability, Healing, Layout, Move, Scope};
+use crate::ordered::CollectTree;
 use crate::protocol::native::balance::{BalanceRequest, BalanceStatus, BrokerStatus};
 use crate::protocol::native::{DiskId, NodeId};
 use crate::settings::BalanceConfig;
@@ -221,7 +222,7 @@ impl Balancer {
                 .filter(|(was_live, _)| *was_live == cluster.is_live(node));
             (node, known.copied().unwrap_or((cluster.is_live(node), now)))
         });
-        let liveness = dated.collect();
+        let liveness = dated.collect_tree();
         if self.liveness.is_empty() {
             // The previous controller's moves stay throttled, and count towards the limit.
             let was_working = self.was_working();
@@ -357,7 +358,7 @@ impl Balancer {
             !is_live && self.is_overdue(now, **node, *since)
         };
         let dead = self.liveness.iter().filter(is_dead).map(|(node, _)| node);
-        dead.chain(&self.goals.decommissioning).copied().collect()
+        dead.chain(&self.goals.decommissioning).copied().collect_tree()
     }
 
     fn request_plan(&mut self, now: u64, cluster: ClusterState<'_>) {
@@ -424,8 +425,11 @@ impl Balancer {
                 _ => Vec::new(),
             },
         };
-        let mut brokers: BTreeMap<u32, BrokerStatus> =
-            cluster.brokers.nodes().map(|node| (node, status(node))).collect();
+        let mut brokers: BTreeMap<u32, BrokerStatus> = cluster
+            .brokers
+            .nodes()
+            .map(|node| (node, status(node)))
+            .collect_tree();
         for record in cluster.partitions().map(|it| it.record) {
             for node in &record.replicas {
                 brokers.entry(*node).and_modify(|broker| {

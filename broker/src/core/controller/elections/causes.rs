@@ -9,6 +9,7 @@ use crate::core::controller::brokers::Brokers;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata::slowness::SlowPart;
 use crate::core::wire::IsrRequest;
+use crate::ordered::CollectTree;
 
 pub(super) fn explain(
     before: &PartitionRecord,
@@ -45,7 +46,7 @@ pub(super) fn explain(
         .copied()
         .filter(|node| !after.isr.contains(node));
     let mut causes = Vec::new();
-    for node in left.chain(replaced).collect::<BTreeSet<u32>>() {
+    for node in left.chain(replaced).collect_tree::<BTreeSet<u32>>() {
         let lagged =
             (is_requested && !after.isr.contains(&node)).then_some("lagged for replica.lag.time.max.ms");
         let cause = trouble(node, after, at, brokers).or(lagged);

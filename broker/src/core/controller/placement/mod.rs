@@ -14,6 +14,7 @@ use ringfence_engine::types::{PartitionId, TopicId};
 
 use crate::core::metadata::shard_load::ShardLoad;
 use crate::core::planner::Availability;
+use crate::ordered::CollectTree;
 pub(super) use load::{BrokerShape, Count, Load};
 use revision::{Draft, Home, Revision};
 
@@ -136,7 +137,7 @@ impl<'a> Placement<'a> {
                 .into_iter()
                 .map(move |it| (it, (cluster.replicas_of(it) * count - sum) / count))
         };
-        by_rack_size.into_values().flat_map(above_mean).collect()
+        by_rack_size.into_values().flat_map(above_mean).collect_tree()
     }
 
     fn homes(

@@ -13,6 +13,7 @@ use crate::core::metadata::topic::Topic;
 use crate::core::metadata::validation::{TopicError, check_replicas};
 use crate::core::security::broker_settings::SettingsChange;
 use crate::core::security::group_settings::GroupChange;
+use crate::ordered::CollectTree;
 use crate::protocol::acl::{AclOperation, CLUSTER_AUTHORIZATION_FAILED, ResourceType};
 use crate::protocol::error::WireError;
 use crate::protocol::group_error::GroupError;
@@ -407,7 +408,7 @@ fn incremental_changes(
 /// A list with items appended or removed; the others keep their order.
 fn changed_list(present: &str, append: bool, items: &str) -> String {
     let (added, removed) = if append { (items, "") } else { ("", items) };
-    let mut skipped: BTreeSet<&str> = removed.split(',').collect();
+    let mut skipped: BTreeSet<&str> = removed.split(',').collect_tree();
     let all = present.split(',').chain(added.split(','));
     let kept: Vec<&str> = all
         .filter(|item| !item.is_empty() && skipped.insert(item))

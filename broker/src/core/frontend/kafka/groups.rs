@@ -13,6 +13,7 @@ use crate::core::frontend::operation::{Operation, OperationResult};
 use crate::core::group::{self, Client, GroupCall, GroupConfig, GroupRequest, GroupResponse, GroupResult};
 use crate::core::metadata_cache::MetadataCache;
 use crate::core::security::Access;
+use crate::ordered::CollectTree;
 use crate::protocol::acl::{AclOperation, ResourceType};
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::RequestHeader;
@@ -384,7 +385,7 @@ impl<'a> GroupHandler<'a> {
         let sees = move |group: &str| sees_all || access.allows(right, ResourceType::Group, group);
         let [states, types] = [request.states, request.types].map(|names| {
             let names: std::collections::BTreeSet<String> =
-                names.iter().map(|name| name.trim().to_lowercase()).collect();
+                names.iter().map(|name| name.trim().to_lowercase()).collect_tree();
             move |name: &str| names.is_empty() || names.contains(&name.to_lowercase())
         });
         call_all(

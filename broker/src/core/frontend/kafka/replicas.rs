@@ -12,6 +12,7 @@ use crate::core::drives::Drives;
 use crate::core::frontend::operation::OperationResult;
 use crate::core::metadata::records::PartitionRecord;
 use crate::core::metadata::topic::Topic;
+use crate::ordered::CollectTree;
 use crate::protocol::acl::{AclOperation, CLUSTER_AUTHORIZATION_FAILED};
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::offsets::TopicIndexes;
@@ -107,7 +108,7 @@ impl Handler<'_> {
         let (mut requests, mut pending): (Vec<Request<BufSlice>>, Vec<Pending>) = (Vec::new(), Vec::new());
         for TopicIndexes { name, partitions } in wanted {
             let topic = self.metadata.named(&name).map(|topic| &**topic);
-            let partitions: BTreeSet<i32> = partitions.into_iter().collect();
+            let partitions: BTreeSet<i32> = partitions.into_iter().collect_tree();
             let checked = partitions.into_iter().map(|index| {
                 let refusal = record(topic, index).and_then(|record| needs_election(record, kind));
                 (index, refusal.err())
@@ -434,7 +435,7 @@ fn by_partition(response: OperationResult) -> Result<BTreeMap<u32, Option<WireEr
         Response::Elect(results) => Ok(results
             .into_iter()
             .map(|result| (result.partition, result.error))
-            .collect()),
+            .collect_tree()),
         _ => Err(Refusal::of(WireError::UnknownServerError)),
     }
 }
@@ -458,12 +459,16 @@ fn pairs(topics: &[TopicIndexes]) -> BTreeSet<(&str, i32)> {
         let indexes = topic.partitions.iter();
         indexes.map(|index| (&*topic.name, *index))
     });
-    pairs.collect()
+    pairs.collect_tree()
 }
 
 /// The sizes of this broker's replicas of the requested partitions.
 fn sizes(info: &ClusterInfo, drive: Drives, wanted: Option<&[TopicIndexes]>) -> Vec<TopicSizes> {
-    let names: BTreeMap<TopicId, &str> = info.topics.iter().map(|topic| (topic.id, &*topic.name)).collect();
+    let names: BTreeMap<TopicId, &str> = info
+        .topics
+        .iter()
+        .map(|topic| (topic.id, &*topic.name))
+        .collect_tree();
     let wanted = wanted.map(pairs);
     let mut topics: BTreeMap<&str, Vec<PartitionSize>> = BTreeMap::new();
     for standing in info.partitions.iter().filter(|it| drive.holds(it.partition)) {

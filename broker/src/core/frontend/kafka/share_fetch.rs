@@ -11,6 +11,7 @@ use crate::core::frontend::operation::OperationResult;
 use crate::core::share::{
     Acknowledgements, Allowance, FetchOptions, Outcome, SessionKey, ShareCall, ShareResult, authorize,
 };
+use crate::ordered::Tree;
 use crate::protocol::acl::{AclOperation, ResourceType};
 use crate::protocol::error::WireError;
 use crate::protocol::group_error::GroupError;
@@ -129,7 +130,7 @@ impl Handler<'_> {
             let idle = topic.partitions.iter().filter(|it| it.batches.is_empty());
             idle.map(|it| partition(topic.id, it.index))
         });
-        let refused = BTreeMap::from_iter(
+        let refused = BTreeMap::from_items(
             idle.filter_map(|at| Some((at, Err(authorize(self.metadata, &self.access, at).err()?)))),
         );
         let call = self.share_call(right, request).map(|mut call| {

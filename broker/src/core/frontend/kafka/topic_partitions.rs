@@ -9,6 +9,7 @@ use super::handler::Handler;
 use super::topics::check_name;
 use crate::core::frontend::native_access::DENIED;
 use crate::core::metadata::topic::Topic;
+use crate::ordered::CollectTree;
 use crate::protocol::acl::{AclOperation, ResourceType};
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::topic_partitions::{
@@ -35,7 +36,7 @@ impl Handler<'_> {
         request: &DescribeTopicPartitionsRequest,
     ) -> DescribeTopicPartitionsResponse {
         let mut response = DescribeTopicPartitionsResponse::default();
-        let mut names: BTreeSet<&str> = request.topics.iter().map(|topic| &*topic.name).collect();
+        let mut names: BTreeSet<&str> = request.topics.iter().map(|topic| &*topic.name).collect_tree();
         let is_valid =
             |cursor: &Cursor| cursor.partition >= 0 && (names.is_empty() || names.contains(&*cursor.topic));
         if !request.cursor.0.as_ref().is_none_or(is_valid) {

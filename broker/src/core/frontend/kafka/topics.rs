@@ -13,6 +13,7 @@ use crate::core::frontend::native_access::{DENIED, denial, require_topic};
 use crate::core::metadata::validation::TopicError;
 use crate::core::metadata_cache::MetadataCache;
 use crate::core::security::Access;
+use crate::ordered::CollectTree;
 use crate::protocol::acl::{AclOperation, ResourceType};
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::security::{CreatedTopic, CreatedTopics};
@@ -308,7 +309,7 @@ fn assignment(view: BrokerView<'_>, topic: &CreatableTopic) -> Result<Vec<Vec<No
         .assignments
         .iter()
         .map(|named| (named.index, &named.brokers))
-        .collect();
+        .collect_tree();
     if !by_index.keys().copied().eq(0..topic.assignments.len() as i32) {
         return Err(Refusal::because(WireError::InvalidReplicaAssignment, GAPS));
     }

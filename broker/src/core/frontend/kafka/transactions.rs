@@ -14,6 +14,7 @@ use crate::core::security::Access;
 use crate::core::transaction::{
     self, Stamp, TransactionCall, TransactionRequest, TransactionResponse, TransactionResult,
 };
+use crate::ordered::Tree;
 use crate::protocol::acl::{AclOperation, CLUSTER_AUTHORIZATION_FAILED, ResourceType};
 use crate::protocol::error::WireError;
 use crate::protocol::group_error::GroupError;
@@ -332,8 +333,8 @@ impl Handler<'_> {
             Err(error) => return Plan::respond(failed(error)),
         };
         let (states, producer_ids) = (
-            BTreeSet::from_iter(request.states),
-            BTreeSet::from_iter(request.producer_ids),
+            BTreeSet::from_items(request.states),
+            BTreeSet::from_items(request.producer_ids),
         );
         let access = self.access.clone();
         let led = self.view().led_partitions(TRANSACTIONS_TOPIC);

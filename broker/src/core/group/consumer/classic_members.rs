@@ -14,6 +14,7 @@ use crate::core::group::classic::{NEEDS_MEMBER_ID, check_protocol_size};
 use crate::core::group::context::{Context, Env};
 use crate::core::group::records::{ClassicMemberValue, ClassicMetadata, ClassicValue, Key, MemberValue};
 use crate::core::metadata_cache::MetadataCache;
+use crate::ordered::CollectTree;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{
     HeartbeatRequest, JoinGroupRequest, JoinGroupResponse, JoinProtocol, MemberAssignment,
@@ -40,7 +41,7 @@ fn resolve(metadata: &MetadataCache, topics: &[TopicPartitions]) -> Partitions {
             .filter_map(|index| u32::try_from(*index).ok());
         indexes.map(move |index| PartitionId { topic, index })
     });
-    all.collect()
+    all.collect_tree()
 }
 
 fn subscription_of(protocols: &[JoinProtocol]) -> Option<MemberSubscription> {
@@ -182,7 +183,7 @@ impl ConsumerGroup {
             value,
             classic
                 .map(|(id, _, classic)| (id.clone(), classic.protocols.clone()))
-                .collect(),
+                .collect_tree(),
         )
     }
 

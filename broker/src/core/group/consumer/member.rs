@@ -7,6 +7,7 @@ use ringfence_engine::types::PartitionId;
 use crate::canary::Mutant;
 use crate::core::group::context::Env;
 use crate::core::group::records::{CurrentValue, HeldTopic, MemberValue};
+use crate::ordered::CollectTree;
 use crate::protocol::kafka::groups::{AssignedTopic, Assignment};
 
 pub(super) type Partitions = BTreeSet<PartitionId>;
@@ -38,7 +39,7 @@ impl Member {
             info,
             epoch,
             previous_epoch: epoch,
-            assigned: target.iter().map(|at| (*at, epoch)).collect(),
+            assigned: target.iter().map(|at| (*at, epoch)).collect_tree(),
             target,
             ..Member::default()
         }
@@ -47,7 +48,7 @@ impl Member {
     /// Adds its partitions to `taken`, and gives up those that another member has there.
     pub(super) fn claim(&mut self, taken: &mut Partitions) {
         self.assigned.retain(|at, _| taken.insert(*at));
-        self.target = self.assigned.keys().copied().collect();
+        self.target = self.assigned.keys().copied().collect_tree();
     }
 
     pub(super) fn assigned(&self) -> impl Iterator<Item = &PartitionId> {
@@ -208,7 +209,7 @@ pub(super) fn to_partitions(topics: &[AssignedTopic]) -> Partitions {
             index: index.cast_unsigned(),
         })
     });
-    all.collect()
+    all.collect_tree()
 }
 
 fn encode_held(held: &Held) -> Vec<HeldTopic> {
@@ -232,5 +233,5 @@ fn decode_held(topics: &[HeldTopic]) -> Held {
         });
         partitions.zip(topic.epochs.iter().flatten().copied())
     });
-    all.collect()
+    all.collect_tree()
 }

@@ -11,6 +11,7 @@ use crate::core::group::assignor::{Assignor, Subscriptions};
 use crate::core::group::records::MemberValue;
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata_cache::MetadataCache;
+use crate::ordered::Tree;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::ConsumerHeartbeatRequest;
 
@@ -82,7 +83,7 @@ pub(super) fn resolve<'a>(
     metadata: &MetadataCache,
     members: impl Iterator<Item = &'a MemberValue>,
 ) -> Subscriptions {
-    let mut matches: BTreeMap<&str, Vec<&Topic>> = BTreeMap::from([("", Vec::new())]);
+    let mut matches: BTreeMap<&str, Vec<&Topic>> = BTreeMap::from_items([("", Vec::new())]);
     let mut subscriptions = Subscriptions::new();
     for (number, info) in members.enumerate() {
         let matching = matches

@@ -14,6 +14,7 @@ use ringfence_engine::types::Offset;
 use crate::canary::Mutant;
 use crate::core::replica::read_failures::OUTAGE_MS;
 use crate::core::wire::replication::SourceLog;
+use crate::ordered::CollectTree;
 use crate::protocol::error::WireError;
 use crate::protocol::native::FetchedPartition;
 
@@ -174,7 +175,9 @@ impl Round {
             .copied()
             .filter(|_| !scope.damaged.is_empty());
         Round {
-            candidates: starts.chain(scope.stalls.iter().map(|offset| offset.0)).collect(),
+            candidates: starts
+                .chain(scope.stalls.iter().map(|offset| offset.0))
+                .collect_tree(),
             damaged: scope.damaged,
             log_ends: BTreeMap::new(),
             position: awaited.map(|_| Position::new(BEYOND_ANY_LOG..BEYOND_ANY_LOG)),

@@ -6,6 +6,7 @@ use super::Leader;
 use super::progress::Progress;
 use crate::canary::{self, Canary};
 use crate::core::metadata::records::PartitionRecord;
+use crate::ordered::SharedSort;
 use crate::protocol::native::{InSync, NodeId};
 
 /// An undecided ISR proposal is resent after this interval.
@@ -121,7 +122,7 @@ impl Leader {
             })
             .collect();
         let mut current_isr = self.isr.clone();
-        current_isr.sort_by_key(|node| self.replicas.iter().position(|replica| replica == node));
+        current_isr.order_by_key(|node| self.replicas.iter().position(|replica| replica == node));
         let settled = new_isr == current_isr && self.proposals.is_empty();
         let already_proposed =
             self.proposals.last() == Some(&new_isr) && now < self.proposed_at + PROPOSAL_RETRY_NS;

@@ -10,6 +10,7 @@ use serde_json::{Map, Value};
 use crate::canary::Mutant;
 use crate::core::metadata::MetadataError;
 use crate::core::security::state::{GROUPS, LISTENERS, QUOTAS, SETTINGS, USERS, Write};
+use crate::ordered::CollectTree;
 use crate::protocol::native::ControllerEpoch;
 
 /// A recovery raises the controller epoch by at least this much.
@@ -186,7 +187,7 @@ impl Entry {
             .keys()
             .chain(others.keys())
             .chain(other.serials.keys())
-            .collect();
+            .collect_tree();
         let mut fields = own.clone();
         for name in names {
             let serial = other.serial(name).max(other_baseline);

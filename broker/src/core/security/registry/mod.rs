@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::state::{ACLS, LISTENERS, PREFIX, SETTINGS, SecurityState, Write, superseded_by_version};
 use crate::core::metadata::records::{decode, encode};
 use crate::core::metadata::{MetadataError, Transaction, Version, Versioned};
+use crate::ordered::CollectTree;
 use crate::settings::live::StoredSettings;
 pub(crate) use entry::{Edit, Entry, Serial};
 pub(crate) use mirror::{Mirror, Source, import};
@@ -308,7 +309,9 @@ impl Registry {
             .chain(other.keys())
             .filter(|key| self.get(key) != other.get(key));
         Batch {
-            entries: keys.map(|key| (key.clone(), other.get(key).clone())).collect(),
+            entries: keys
+                .map(|key| (key.clone(), other.get(key).clone()))
+                .collect_tree(),
             head: other.head,
         }
     }

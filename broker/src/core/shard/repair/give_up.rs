@@ -24,6 +24,7 @@ use crate::core::shard::StoreCall;
 use crate::core::shard::peer_reads::{PeerRead, Purpose};
 use crate::core::wire::replication::ReplicaRead;
 use crate::core::work::WorkResult;
+use crate::ordered::Tree;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
     FetchedPartition, Inspected, Inspection, Loss, LossReport, Neighbour, NodeId, RepairCommand, RepairKind,
@@ -186,7 +187,7 @@ impl Repairs {
         let skips = orders
             .iter()
             .filter(|(_, command)| command.kind != RepairKind::LogEnd);
-        let partitions = BTreeSet::from_iter(skips.map(|(_, command)| command.partition));
+        let partitions = BTreeSet::from_items(skips.map(|(_, command)| command.partition));
         partitions.iter().for_each(|id| self.copy_checks.restart(*id));
         self.waiting_repairs.push(WaitingRepair {
             call,

@@ -26,6 +26,7 @@ use crate::core::replica::resync::ResyncGuard;
 use crate::core::stats::ShardStats;
 use crate::core::table::Table;
 use crate::core::work::WorkResult;
+use crate::ordered::SharedSort;
 pub(super) use give_up::LossRead;
 use give_up::{RepairTask, WaitingRepair};
 use restore::Restores;
@@ -64,7 +65,7 @@ impl Context<'_> {
         let mut others: Vec<u32> = others
             .filter(|node| *node != me && self.metadata.brokers().contains_key(node))
             .collect();
-        others.sort_by_key(|node| (record.leader != Some(*node), !record.isr.contains(node)));
+        others.order_by_key(|node| (record.leader != Some(*node), !record.isr.contains(node)));
         others
     }
 

@@ -39,6 +39,7 @@ use crate::core::shard::StoreCall;
 use crate::core::shard::partition::Partition;
 use crate::core::shard::peer_reads::{PeerRead, Purpose};
 use crate::core::wire::replication::{ReplicaRead, SourceLog};
+use crate::ordered::CollectTree;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{FetchedPartition, NodeId};
 
@@ -235,7 +236,7 @@ impl Restores {
 impl Repairs {
     /// Expires timed-out repair reads and starts the attempts that are due. Called periodically.
     pub(in crate::core::shard) fn repair_from_replicas(&mut self, cx: &mut Context<'_>) {
-        let damaged: BTreeSet<PartitionId> = cx.store.repairable_partitions().into_iter().collect();
+        let damaged: BTreeSet<PartitionId> = cx.store.repairable_partitions().into_iter().collect_tree();
         let in_store =
             |attempt: &Attempt| matches!(attempt.stage, RepairState::Reading | RepairState::Writing);
         self.restores

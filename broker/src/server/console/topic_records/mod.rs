@@ -20,6 +20,7 @@ use super::cluster::{Cluster, OPTIONAL_TIMEOUT, REQUEST_TIMEOUT};
 use super::records::{Log, find_topic};
 use crate::client::groups::GroupClient;
 use crate::client::{Client, Topic};
+use crate::ordered::SharedSort;
 
 /// What a request may spend after its first read of each partition.
 const SCAN_TIME: Duration = Duration::from_secs(1);
@@ -75,7 +76,7 @@ async fn open(client: &Client, request: &Rc<PageRequest>, topic: &Topic, indexes
         });
     }
     let mut readers = tasks.join_all().await;
-    readers.sort_by_key(|reader| reader.partition.index);
+    readers.order_by_key(|reader| reader.partition.index);
     readers
 }
 

@@ -10,6 +10,7 @@ use ringfence_engine::types::ShardId;
 
 use super::pool::Pool;
 use super::{BrokerSession, SessionEvent, not_controller};
+use crate::client::executor::spawn_local;
 use crate::client::{Bytes, ClientError};
 use crate::core::admin::{RequestOrigin, TopicChange};
 use crate::core::message::{JsonResult, Message};
@@ -72,7 +73,7 @@ impl BrokerSession {
         request: BalanceRequest,
     ) {
         let (link, session_events) = (self.link(), self.session_events.clone());
-        tokio::task::spawn_local(async move {
+        spawn_local(async move {
             let result = link.call(&request, BALANCE_TIMEOUT).await;
             let response = Message::JsonDone(call, Box::new(JsonResult::Balance(result)));
             let _ = session_events.send(SessionEvent::ForShard(shard, response));
@@ -89,7 +90,7 @@ impl BrokerSession {
         let (controller_watch, pool) = (self.controller_watch.clone(), Rc::clone(&self.pool));
         let mut current_as_of = self.current_as_of.subscribe();
         let session_events = self.session_events.clone();
-        tokio::task::spawn_local(async move {
+        spawn_local(async move {
             let change = TopicChange::of(&request);
             let request = to_client_request(request).expect("only requests for the controller are forwarded");
             let response = send_until(&pool, controller_watch, &request, deadline).await;

@@ -8,6 +8,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::JoinHandle;
 
 use super::{DIAL_TIMEOUT, SessionEvent, SessionSetup};
+use crate::client::executor::spawn_local;
 use crate::client::{ClientConfig, Connection};
 use crate::core::metadata::unreached::Incarnation;
 use crate::protocol::native::HelloRequest;
@@ -57,7 +58,7 @@ impl Greeter {
             connect_timeout: DIAL_TIMEOUT,
             ..ClientConfig::new(&address)
         };
-        tokio::task::spawn_local(async move {
+        spawn_local(async move {
             loop {
                 let opened = Connection::open_with(
                     &address,

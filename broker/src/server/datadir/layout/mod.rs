@@ -20,6 +20,7 @@ use rustix::fs::{AtFlags, CWD, FileType, StatxAttributes, StatxFlags, statvfs, s
 use thiserror::Error;
 
 use super::{DataDir, DataDirError};
+use crate::ordered::{SharedSort, Tree};
 pub(crate) use journals::Journals;
 pub(crate) use ownership::{MARKER, Ownership};
 
@@ -98,7 +99,7 @@ pub(crate) fn inspect(data: &Path) -> Result<Vec<PathBuf>, LayoutError> {
 
 /// One of `paths` for each file system other than that of `data`.
 pub(crate) fn other_file_systems(data: &Path, paths: impl IntoIterator<Item = PathBuf>) -> Vec<PathBuf> {
-    let mut seen = std::collections::BTreeSet::from([None, device(data)]);
+    let mut seen = std::collections::BTreeSet::from_items([None, device(data)]);
     paths
         .into_iter()
         .filter(|path| seen.insert(device(path)))
@@ -214,7 +215,7 @@ fn names_in(dir: &Path, wanted: impl Fn(&str) -> bool) -> Result<Vec<String>, La
         let name = entry.map_err(failed("cannot read", dir))?.file_name();
         found.extend(name.into_string().ok().filter(|name| wanted(name)));
     }
-    found.sort();
+    found.order();
     Ok(found)
 }
 

@@ -15,6 +15,7 @@ use ringfence_engine::names::{self, JOURNAL, LOGS};
 use serde::{Deserialize, Serialize};
 
 use super::{LayoutError, Part, failed, names_in, remove_file, sync_dir};
+use crate::ordered::CollectTree;
 use crate::server::control::random_id;
 use crate::server::datadir;
 
@@ -159,7 +160,7 @@ impl Ownership {
         }
         let renewed = Record {
             tokens: self.token.iter().cloned().collect(),
-            external: external.iter().map(|part| part.path.clone()).collect(),
+            external: external.iter().map(|part| part.path.clone()).collect_tree(),
         };
         let before = std::mem::replace(&mut self.record, renewed);
         self.save()?;
@@ -167,7 +168,7 @@ impl Ownership {
         let in_use: BTreeSet<PathBuf> = self
             .external()
             .filter_map(|path| path.canonicalize().ok())
-            .collect();
+            .collect_tree();
         self.locks.retain(|path, _| in_use.contains(path));
         let mut moved_back = internal
             .iter()

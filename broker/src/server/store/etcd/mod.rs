@@ -25,6 +25,7 @@ use etcd_client::{
     Compare, CompareOp, GetOptions, GetResponse, KeyValue, Txn, TxnOp, TxnOpResponse, TxnResponse,
 };
 
+use crate::ordered::CollectTree;
 use crate::settings::etcd::EtcdConfig;
 pub(crate) use compaction::Compactor;
 pub(crate) use failure::{Failure, FailureKind};
@@ -119,7 +120,7 @@ impl Etcd {
         let found = requested.chain(guards.iter().map(|(key, _)| key.as_str()));
         let found = found.map(|key| TxnOp::get(self.key(key), Some(GetOptions::new().with_keys_only())));
         // etcd allows only one write per key in a transaction, so the last one wins.
-        let writes: BTreeMap<String, Option<Vec<u8>>> = writes.into_iter().collect();
+        let writes: BTreeMap<String, Option<Vec<u8>>> = writes.into_iter().collect_tree();
         let expected = Expected::of(self, &guards, &writes).await?;
         let writes = writes.iter().map(|(key, value)| match value {
             Some(value) => TxnOp::put(self.key(key), value.as_slice(), None),
@@ -152,7 +153,7 @@ impl Etcd {
         let records = self.below(BROKERS).snapshot().await?.records;
         let parse =
             |(key, found): &(String, Versioned)| Some((key.parse().ok()?, decode(key, &found.value).ok()?));
-        Ok(records.iter().filter_map(parse).collect())
+        Ok(records.iter().filter_map(parse).collect_tree())
     }
 
     async fn transact(&self, request: Txn) -> Result<TxnResponse, MetadataError> {
