@@ -14,7 +14,7 @@ for entry in profile["syscalls"]:
     args = [seccomp.Arg(a["index"], seccomp.MASKED_EQ, a["value"], a["valueTwo"]) for a in entry.get("args", [])]
     for name in entry["names"]:
         # Our profile without io_uring stands in for a runtime's default.
-        is_allowed = kind == "Localhost" or not name.startswith("io_uring")
+        is_allowed = "errnoRet" not in entry and (kind == "Localhost" or not name.startswith("io_uring"))
         if is_allowed and seccomp.resolve_syscall(seccomp.Arch.NATIVE, name) >= 0:
             rules.add_rule(seccomp.ALLOW, name, *args)
 rules.load()

@@ -1,5 +1,6 @@
 """Unpacks what scripts/package built and runs it without root, under the seccomp profile. Prints a line per check."""
 
+import errno
 import json
 import os
 import socket
@@ -26,13 +27,15 @@ def run(*command, **options):
 
 
 def confine():
-    rules = seccomp.SyscallFilter(seccomp.ERRNO(PROFILE["defaultErrnoRet"]))
+    # As Docker 20.10 loads it, which ignores defaultErrnoRet.
+    rules = seccomp.SyscallFilter(seccomp.ERRNO(errno.EPERM))
     for group in PROFILE["syscalls"]:
+        action = seccomp.ERRNO(group["errnoRet"]) if "errnoRet" in group else seccomp.ALLOW
         args = [seccomp.Arg(a["index"], seccomp.MASKED_EQ, a["value"], a["valueTwo"]) for a in group.get("args", [])]
         for name in group["names"]:
             # Container runtimes also skip the calls that an architecture lacks.
             if seccomp.resolve_syscall(seccomp.Arch.NATIVE, name) >= 0:
-                rules.add_rule(seccomp.ALLOW, name, *args)
+                rules.add_rule(action, name, *args)
     rules.load()
 
 
@@ -76,6 +79,7 @@ def check_tree(name, prefix, unit):
 def check_restarts(program, work):
     """Runs the unit's command with faults that need an operator, and with some that may pass."""
     unit = dict(line.split("=", 1) for line in Path("packaging/ringfence.service").read_text().splitlines() if "=" in line)
+    check("unit: no path means another than outside it", "PrivateTmp" not in unit and unit["ProtectHome"] == "read-only")
     config = work / "wrong.properties"
     flags = f"--data-dir={work}/restarts --cores=1 --journal-bytes=64MiB"
     _, *arguments = unit["ExecStart"].replace("/etc/ringfence/ringfence.toml", str(config)).replace("$SERVE_FLAGS", flags).split()
