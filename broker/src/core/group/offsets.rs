@@ -105,7 +105,7 @@ impl Offsets {
             None => {
                 _ = self
                     .committed
-                    .insert(topic, BTreeMap::from_items([(partition, value)]))
+                    .insert(topic, BTreeMap::from_items([(partition, value)]));
             }
         }
     }
