@@ -1,7 +1,7 @@
 //! Runs a command that may not set up a ring, as below the default seccomp profile of container runtimes.
 //!
-//! `without-io-uring [--no-pwritev2 | --no-fallocate] PROGRAM ARGUMENTS...`: `io_uring_setup` fails with EPERM, and the
-//! named call with EOPNOTSUPP. Everything else works.
+//! `without-io-uring [--no-pwritev2 | --no-fallocate | --no-clone3] PROGRAM ARGUMENTS...`: `io_uring_setup` fails with
+//! EPERM, and the named call fails too. Everything else works.
 
 #![forbid(unsafe_code)]
 
@@ -21,12 +21,13 @@ fn deny(call: i64, errno: i32) -> Result<(), Box<dyn std::error::Error>> {
 
 fn run() -> Result<(), Box<dyn std::error::Error>> {
     let mut args = std::env::args_os().skip(1).peekable();
-    for (flag, call) in [
-        ("--no-pwritev2", libc::SYS_pwritev2),
-        ("--no-fallocate", libc::SYS_fallocate),
+    for (flag, call, errno) in [
+        ("--no-pwritev2", libc::SYS_pwritev2, libc::EOPNOTSUPP),
+        ("--no-fallocate", libc::SYS_fallocate, libc::EOPNOTSUPP),
+        ("--no-clone3", libc::SYS_clone3, libc::EPERM),
     ] {
         if args.next_if(|arg| arg == flag).is_some() {
-            deny(call, libc::EOPNOTSUPP)?;
+            deny(call, errno)?;
         }
     }
     let program = args

@@ -329,7 +329,17 @@ fn a_file_system_without_fallocate() {
     let wrapper = [env!("CARGO_BIN_EXE_without-io-uring"), "--no-fallocate"];
     assert_refused(
         &setup(&dir).wrapper(&wrapper).args(&["--io-driver", "portable"]),
-        &["fallocate", "XFS", "most likely by a seccomp profile: fallocate"],
+        &["fallocate", "XFS"],
+    );
+}
+
+#[test]
+fn a_call_that_seccomp_refuses_is_named() {
+    let dir = scratch();
+    let wrapper = [env!("CARGO_BIN_EXE_without-io-uring"), "--no-clone3"];
+    assert_refused(
+        &setup(&dir).wrapper(&wrapper).args(&["--io-driver", "portable"]),
+        &["most likely by a seccomp profile: clone3"],
     );
 }
 
