@@ -44,6 +44,7 @@ fn a_volume_that_turns_read_only_fences_and_loses_nothing() {
     let (status, output) = f.broker.setup.refused();
     assert_eq!(status.code(), Some(1), "{output}");
     assert!(output.contains("mount the file system writable"), "{output}");
+    assert!(output.contains("ReadWritePaths"), "{output}");
     f.ground.unmount();
     f.ground.repair();
     f.ground.mount();

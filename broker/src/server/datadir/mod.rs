@@ -73,7 +73,9 @@ pub enum DataDirError {
 fn hint(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::PermissionDenied => "; give the user that runs ringfence read and write access",
-        io::ErrorKind::ReadOnlyFilesystem => "; mount the file system writable",
+        io::ErrorKind::ReadOnlyFilesystem => {
+            "; mount the file system writable, or under systemd name the directory in ReadWritePaths"
+        }
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "; free space first",
         _ => "",
     }
