@@ -116,7 +116,7 @@ perform() {
         tests/scripts/check.sh || return
         need shellcheck shellcheck || { skipped scripts "shellcheck is not installed" && return; }
         shellcheck -x scripts/* .ci/run packaging/debian/p* packaging/healthcheck tests/clients/groups/member.sh tests/clients/cleaned/read.sh \
-            tests/clients/transactions/copier.sh tests/clients/shares/worker.sh tests/scripts/check.sh
+            tests/clients/transactions/copier.sh tests/clients/shares/worker.sh tests/scripts/check.sh tests/hosts/*.sh
         ;;
     fmt) need_component rustfmt rustfmt && cargo fmt --all --check ;;
     clippy)
