@@ -2,6 +2,25 @@
 //!
 //! The owner (a broker shard, a benchmark, a test) calls commands and delivers completions; the store leaves operations
 //! and events in an [`Outbox`]. The result of a command arrives as an event, unless the call can return it.
+//!
+//! Every change is durable first and visible second:
+//!
+//! - Append: segment space allocated; frame durable; acknowledged; written back.
+//! - Extent: segment's name synced; the blocks of its run written and synced; `Extent` durable; acknowledged.
+//! - New leader epoch: `EpochStart` precedes the epoch's first batch, on followers too.
+//! - Truncation: I/O drains; ends lowered in memory; `Truncate` durable; later files and the index renamed; appends
+//!   resume. The record carries the surviving part of the last block, which a rewrite could tear.
+//! - Full resync: as truncation, with `StartAt`.
+//! - Log start: raised in memory; `LogStart` durable; reported; earlier files renamed.
+//! - Partition deletion: appends stop; `Drop` durable; I/O drains; directory renamed; reported.
+//! - File removal: renamed to `*-delete`; two checkpoints; `file.delete.delay.ms`; shrunk in steps; unlinked. Freeing
+//!   gigabytes at once would stall the journal.
+//! - Checkpoint: capture; write-back; pending renames; `syncfs`; device flush; journal durable up to the capture;
+//!   snapshot written and synced; journal reused.
+//! - Compaction: horizon raised; two checkpoints; new file synced; renamed; directory synced; readers drain; old files
+//!   renamed.
+//! - Repair: bytes durable; damage cleared.
+//! - Skipping a damaged range: `GiveUp` durable; readers skip it.
 
 pub(crate) mod allocation;
 pub(crate) mod append;

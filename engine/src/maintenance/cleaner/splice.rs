@@ -4,6 +4,13 @@
 //!
 //! If the other replica has purged tombstones of that range which this one has not applied yet, the segments before it are replaced
 //! too, oldest first.
+//!
+//! The other replica's batches are refused while they may hold a record whose tombstone this replica has purged. That
+//! ends with the other replica's next pass, which the repair fetch requests. That pass runs even if compaction has been
+//! disabled or delayed since, and compacts only the records below the requester's `purged`.
+//!
+//! A repair raises `purged` before its swap, which may then fail and leave both the tombstones and their values. So a
+//! log counts as free of deleted values only as far as a pass or a completed repair has reached.
 use std::task::{Poll, ready};
 
 use super::Failure;

@@ -2,6 +2,18 @@
 //!
 //! An event only marks the affected chunks as dirty, and leaves its request here. [`Elections::decide`] then computes a
 //! chunk's new records by the pure [`rules`], so events that arrive while it is being written merge into its next write.
+//!
+//! | Election | When | New leader |
+//! |---|---|---|
+//! | Offline | The leader is lost | A live ISR member, or else an eligible replica |
+//! | Preferred | The first replica has been in sync for `leader.imbalance.check.interval.seconds`, or `ringfence elect` | The first replica |
+//! | Reassignment | A move removes the leader | A target replica in the ISR |
+//! | Controlled shutdown | SIGTERM | Another ISR member |
+//! | Shortage | The leader's shard lacks space or descriptors | An ISR member without a shortage; if there is none, the leader stays |
+//! | Slow broker | The leader's broker is slow | Another ISR member |
+//! | Handover | The leader asks for it: no follower reaches it, or one to which it has sent consumers is down | Another ISR member or an eligible replica; otherwise the same leader in a new epoch |
+//! | Safety stop | A candidate has committed records that the leader lacks | That candidate |
+//! | Unclean | `ringfence elect --type unclean`, or one session timeout after the loss if the topic allows it | The live replica that wins a comparison |
 
 mod causes;
 pub(super) mod comparison;

@@ -1,7 +1,11 @@
 //! The registry: the records of users, ACLs, quotas and stored settings, with the serial of each field's last change.
 //!
 //! The controller writes it, and each broker has a [`Mirror`]. Where two registries differ, the higher serial wins field
-//! by field, so they merge in any order. See `docs/internals/controller.md`.
+//! by field, so they merge in any order.
+//!
+//! A serial is a hybrid logical clock below a count of recoveries (the controller epoch divided by 1,000). Wall clocks
+//! therefore decide only between a lost change and one that was made before the restore was noticed. Beyond 10,000
+//! deletions, the baseline rises and replaces the oldest.
 
 mod entry;
 mod mirror;

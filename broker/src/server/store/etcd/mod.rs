@@ -5,6 +5,11 @@
 //!
 //! Runs on a tokio runtime. Each request ends within the configured timeout. A snapshot and an election take several
 //! requests, and stop at the first failure.
+//!
+//! A broker uses one member until it fails. Reads are retried on the others; a write is sent once. Listings are paged
+//! at a single revision. Only the `controller` key is leased or watched. It is also polled every 400 ms, so that a
+//! frozen member cannot hide a vacancy. Every 2 s each broker probes etcd with an empty transaction, a read and a
+//! status call. A write that fails with NOSPACE is read back, because etcd may have applied it.
 
 mod compaction;
 mod connector;
