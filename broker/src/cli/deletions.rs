@@ -13,7 +13,7 @@ use crate::protocol::native::{NodeId, TopicDeletion};
 /// All pending deletions. Only the controller knows them; if it does not respond, this warns on stderr and returns
 /// none.
 pub(super) async fn all(client: &Client) -> Vec<TopicDeletion> {
-    let why = match tokio::time::timeout(REQUEST_TIMEOUT, client.deletions()).await {
+    let why = match tokio::time::timeout(REQUEST_TIMEOUT, client.deletions_by_name()).await {
         Ok(Ok(deletions)) => return deletions,
         Ok(Err(error)) => error.to_string(),
         Err(_) => "no controller responds".to_owned(),

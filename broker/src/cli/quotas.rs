@@ -7,6 +7,7 @@ use super::Remote;
 use super::groups::printable;
 use super::output::{self, CliError, Table, line, or_dash};
 use crate::core::quota::Resource;
+use crate::ordered::SharedSort;
 use crate::protocol::kafka::Api;
 use crate::protocol::kafka::security::{
     AlterQuotasRequest, AlterQuotasResponse, DescribeQuotasRequest, DescribeQuotasResponse, EntityPart,
@@ -32,7 +33,7 @@ pub(super) struct Quotas {
 #[derive(Debug, Subcommand)]
 enum Action {
     /// List all quotas
-    #[command(after_help = "Examples:\n  ringfence quotas list --json")]
+    #[command(alias = "ls", after_help = "Examples:\n  ringfence quotas list --json")]
     List(Remote),
     /// Set quotas; those that are not given stay
     #[command(
@@ -203,7 +204,11 @@ async fn describe(remote: &Remote) -> Result<Vec<QuotaEntry>, CliError> {
 }
 
 async fn list(remote: &Remote) -> Result<(), CliError> {
-    let entries = describe(remote).await?;
+    let mut entries = describe(remote).await?;
+    entries.order_by_key(|entry| {
+        let part = |kind| entry.entity.iter().find(|it| it.entity_type == kind);
+        ENTITY_TYPES.map(|kind| part(kind).map(|it| it.name.clone()))
+    });
     if remote.json {
         let object = |entry: &QuotaEntry| {
             let names = entry

@@ -5,6 +5,7 @@ use std::time::Instant;
 use ringfence_engine::types::{Offset, PartitionId, TopicId};
 
 use super::{Bytes, Client, ClientError};
+use crate::ordered::SharedSort;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
     AddPartitions, AlterTopic, ClusterInfo, CreateTopic, DeleteTopic, DescribeTopic, ElectRequest,
@@ -163,7 +164,10 @@ impl Client {
 
     /// All topics, sorted by name.
     pub async fn list_topics(&self) -> Result<Vec<TopicListed>, ClientError> {
-        call!(self, Request::ListTopics, Response::ListTopics(topics) => topics)
+        let mut topics = call!(self, Request::ListTopics, Response::ListTopics(topics) => topics)?;
+        // The clusters of earlier releases order them by id.
+        topics.order_by(|a, b| a.name.cmp(&b.name));
+        Ok(topics)
     }
 
     /// Settings and partitions of a topic.
@@ -183,6 +187,13 @@ impl Client {
     /// Topics that are being deleted, by id. The controller alone knows them.
     pub async fn deletions(&self) -> Result<Vec<TopicDeletion>, ClientError> {
         call!(self, Request::ListDeletions, Response::ListDeletions(deletions) => deletions)
+    }
+
+    /// The same by name, and the oldest of a name first.
+    pub(crate) async fn deletions_by_name(&self) -> Result<Vec<TopicDeletion>, ClientError> {
+        let mut deletions = self.deletions().await?;
+        deletions.order_by(|a, b| (&a.name, a.deleted_ms).cmp(&(&b.name, b.deleted_ms)));
+        Ok(deletions)
     }
 
     /// Unregisters a broker that is permanently gone. Refused while it is alive or has replicas. A retry after a lost

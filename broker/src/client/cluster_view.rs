@@ -13,14 +13,14 @@ use ringfence_engine::types::PartitionId;
 use super::{Bytes, Client, ClientError, Connection};
 use crate::client::executor::spawn_local;
 use crate::core::metadata::slowness::SlowBroker;
-use crate::ordered::CollectTree;
+use crate::ordered::{CollectTree, SharedSort};
 use crate::protocol::native::{ClusterInfo, MetadataResponse, NodeId, PartitionStatus, Request, Response};
 
 /// A snapshot of the cluster's state.
 #[derive(Debug, Clone)]
 pub struct ClusterView {
     /// The newest metadata. A partition's offsets come from its leader, if that responded. The shards are those of all
-    /// brokers that responded.
+    /// brokers that responded. Topics and their partitions are in the order of the names, shards in that of the brokers.
     pub info: ClusterInfo,
     /// The brokers in session.
     pub(crate) live: BTreeSet<NodeId>,
@@ -100,6 +100,7 @@ impl ClusterView {
             }
         }
         super::broker_state::name_failed_drives(&mut info);
+        sort(&mut info);
         Some(ClusterView {
             info,
             live,
@@ -135,6 +136,15 @@ fn authority(responses: &BTreeMap<NodeId, ClusterInfo>) -> Option<NodeId> {
         (info.controller == Some(**node), epochs.sum::<u64>())
     };
     responses.iter().max_by_key(weight).map(|(node, _)| *node)
+}
+
+/// Brokers order topics by their ids, which are random.
+fn sort(info: &mut ClusterInfo) {
+    info.shards.order_by_key(|it| (it.node, it.shard));
+    info.topics.order_by(|a, b| a.name.cmp(&b.name));
+    let ranks: HashMap<_, usize> = info.topics.iter().map(|it| it.id).zip(0..).collect();
+    info.partitions
+        .sort_by_cached_key(|it| (ranks.get(&it.partition.topic).copied(), it.partition));
 }
 
 fn take_offsets(standing: &mut PartitionStatus, leader: &PartitionStatus) {
@@ -212,7 +222,7 @@ mod tests {
     use ringfence_engine::types::{LeaderEpoch, Offset, ShardId, TopicId};
 
     use super::*;
-    use crate::protocol::native::{BrokerInfo, ClusterId};
+    use crate::protocol::native::{BrokerInfo, ClusterId, ShardStatus, TopicName};
 
     const AT: PartitionId = PartitionId {
         topic: TopicId([5; 16]),
@@ -282,6 +292,37 @@ mod tests {
             [end(1), end(2), end(3)],
             [Some(Offset(70)), Some(Offset(90)), None]
         );
+    }
+
+    #[test]
+    fn topics_and_shards_are_sorted_whoever_is_the_controller() {
+        let responses = [1, 2].map(|node| {
+            let mut info = report(2, 1, 4, 70);
+            let template = info.partitions.remove(0);
+            for (id, name) in [(1, "c"), (2, "a"), (3, "b")] {
+                let (id, name) = (TopicId([id; 16]), name.to_owned());
+                info.topics.push(TopicName { id, name });
+                info.partitions.extend([2, 10].map(|index| PartitionStatus {
+                    partition: PartitionId { topic: id, index },
+                    ..template.clone()
+                }));
+            }
+            info.shards.push(ShardStatus {
+                node: NodeId(node),
+                shard: ShardId(0),
+                fenced: String::new(),
+                figures: Vec::new(),
+            });
+            (node, info)
+        });
+        let info = look(&responses).info;
+        assert!(info.topics.iter().map(|it| &it.name).eq(["a", "b", "c"]));
+        let partitions = info.partitions.iter().map(|it| it.partition);
+        assert_eq!(
+            Vec::from_iter(partitions.map(|it| (it.topic.0[0], it.index))),
+            [(2, 2), (2, 10), (3, 2), (3, 10), (1, 2), (1, 10)]
+        );
+        assert!(info.shards.iter().map(|it| it.node.0).eq([1, 2]));
     }
 
     #[test]

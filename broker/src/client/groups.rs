@@ -436,7 +436,14 @@ impl GroupClient {
             .map(drop)
     }
 
+    /// The members are sorted by id.
     pub(crate) async fn describe(&mut self, group: &str) -> Result<Description> {
+        let mut described = self.describe_any_type(group).await?;
+        described.members.order_by(|a, b| a.id.cmp(&b.id));
+        Ok(described)
+    }
+
+    async fn describe_any_type(&mut self, group: &str) -> Result<Description> {
         let request = DescribeGroupsRequest {
             groups: vec![group.to_owned()],
             operations: false,

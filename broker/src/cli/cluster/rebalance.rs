@@ -142,11 +142,13 @@ impl Preview {
             .map(|it| (it.id, it.name))
             .collect();
         let loads = loads(&layout, &moves);
-        let moves = moves
+        let mut moves: Vec<_> = moves
             .into_iter()
-            .map(|it| (names.get(&it.partition.topic).cloned().unwrap_or_default(), it));
+            .map(|it| (names.get(&it.partition.topic).cloned().unwrap_or_default(), it))
+            .collect();
+        moves.order_by(|a, b| (&a.0, a.1.partition).cmp(&(&b.0, b.1.partition)));
         Preview {
-            moves: moves.collect(),
+            moves,
             loads,
             planning,
             unhealed,

@@ -1,6 +1,6 @@
 //! The text output of `ringfence cluster`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::followers;
 use super::super::output::{Table, or_dash};
@@ -10,7 +10,7 @@ use crate::client::broker_state::BrokerProblem;
 use crate::core::health::Subject;
 use crate::core::metadata::view::UNRECONCILED;
 use crate::core::text::joined;
-use crate::ordered::SharedSort;
+use crate::ordered::{SharedSort, Tree};
 use crate::protocol::native::{ClusterInfo, NodeId, PartitionStatus, ShardStatus};
 use crate::server::http::Blocker;
 use crate::server::partition_state::{State, is_moving, is_under_replicated, observed_state};
@@ -188,13 +188,9 @@ pub(super) fn shards(shards: &[ShardStatus]) -> String {
     );
     let heads: Vec<&str> = heads.iter().map(String::as_str).collect();
     let mut table = Table::new(&heads);
-    let mut names: Vec<&str> = Vec::new();
-    for metric in shards.iter().flat_map(|shard| &shard.figures) {
-        if !followers::is_by_node(&metric.name) && !names.contains(&metric.name.as_str()) {
-            names.push(&metric.name);
-        }
-    }
-    for name in names {
+    let figures = shards.iter().flat_map(|shard| &shard.figures);
+    let names = figures.map(|metric| metric.name.as_str());
+    for name in BTreeSet::from_items(names.filter(|name| !followers::is_by_node(name))) {
         let mut row = vec![name.to_owned()];
         for shard in shards {
             let metric = shard.figures.iter().find(|metric| metric.name == name);

@@ -7,6 +7,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::super::output::CliError;
+use crate::ordered::SharedSort;
 use crate::settings::text;
 
 /// The only version there is.
@@ -55,7 +56,7 @@ impl Plan {
     }
 
     fn parse(text: &str) -> Result<Plan, String> {
-        let plan: Plan = serde_json::from_str(text).map_err(|error| error.to_string())?;
+        let mut plan: Plan = serde_json::from_str(text).map_err(|error| error.to_string())?;
         if plan.version != VERSION {
             return Err(format!("version {} is not known, only {VERSION}", plan.version));
         }
@@ -72,6 +73,8 @@ impl Plan {
                 return Err(format!("{topic} partition {partition} has no replicas"));
             }
         }
+        plan.partitions
+            .order_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
         Ok(plan)
     }
 
@@ -96,6 +99,16 @@ mod tests {
         assert_eq!(plan.partitions[0].replicas, [1, 2]);
         let written = r#"{"version":1,"partitions":[{"topic":"a","partition":0,"replicas":[1,2]}]}"#;
         assert_eq!(serde_json::to_string(&plan).unwrap(), written);
+    }
+
+    #[test]
+    fn a_plan_is_sorted() {
+        let entries = [("b", 0), ("a", 10), ("a", 2)]
+            .map(|(topic, index)| serde_json::json!({"topic": topic, "partition": index, "replicas": [1]}));
+        let plan =
+            Plan::parse(&serde_json::json!({"version": 1, "partitions": entries}).to_string()).unwrap();
+        let order = plan.partitions.iter().map(|it| (&*it.topic, it.partition));
+        assert_eq!(Vec::from_iter(order), [("a", 2), ("a", 10), ("b", 0)]);
     }
 
     #[test]

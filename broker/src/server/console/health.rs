@@ -219,12 +219,12 @@ fn of_partitions(snapshot: &Snapshot, access: &Access) -> Vec<Problem> {
     unhealthy.order_by_key(|(state, topic, index)| (state.rank(), *index, topic.starts_with("__"), *topic));
     let kinds = unhealthy.chunk_by(|a, b| a.0.rank() == b.0.rank()).map(|kind| {
         let (what, detail) = explain(&kind[0].0);
-        let examples = kind
-            .iter()
-            .filter(|(_, topic, _)| access.sees(topic))
-            .take(MAX_EXAMPLES);
+        let visible = kind.iter().filter(|(_, topic, _)| access.sees(topic));
+        let mut examples = Vec::from_iter(visible.take(MAX_EXAMPLES));
+        examples.order_by_key(|(_, topic, index)| (topic.starts_with("__"), *topic, *index));
         Problem {
             partitions: examples
+                .iter()
                 .map(|(_, topic, index)| json!({"topic": topic, "partition": index}))
                 .collect(),
             ..problem(

@@ -10,7 +10,7 @@ use super::topics::ids;
 use crate::client::{Bytes, ClientError};
 use crate::core::fault::sentence;
 use crate::core::security::Access;
-use crate::ordered::CollectTree;
+use crate::ordered::{CollectTree, SharedSort};
 use crate::protocol::native::cause::RefusalCause;
 use crate::protocol::native::scenario::{ScenarioReport, Started};
 use crate::protocol::native::{InspectRequest, Inspection, NodeId, Request, Response};
@@ -55,10 +55,14 @@ pub(super) async fn get(snapshot: &Snapshot, access: &Access) -> Value {
         .map(|node| format!("broker {node} does not respond"))
         .collect();
     let damaged = with(&["damaged_ranges", "given_up_offsets"]);
-    let damage = gather("damage", damaged, &mut errors, async |node| {
+    let mut damage = gather("damage", damaged, &mut errors, async |node| {
         damage(snapshot, access, node).await
     })
     .await;
+    damage.order_by(|a, b| {
+        let by_topic = a["topic"].as_str().cmp(&b["topic"].as_str());
+        by_topic.then(a["partition"].as_u64().cmp(&b["partition"].as_u64()))
+    });
     let faults = gather("faults", with(&["fault_rules"]), &mut errors, async |node| {
         faults(snapshot, node).await
     })
@@ -162,7 +166,7 @@ fn scenarios(reports: Vec<ScenarioReport>, access: &Access) -> Vec<Value> {
 }
 
 async fn deletions(snapshot: &Snapshot, access: &Access) -> Result<Vec<Value>, ClientError> {
-    let pending = snapshot.client.deletions().await?;
+    let pending = snapshot.client.deletions_by_name().await?;
     let visible = pending
         .iter()
         .filter(|deletion| access.sees(&deletion.name))
