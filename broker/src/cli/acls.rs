@@ -6,6 +6,7 @@ use super::Remote;
 use super::groups::printable;
 use super::output::{self, CliError, Table};
 use crate::core::security::Caller;
+use crate::ordered::SharedSort;
 use crate::protocol::acl::{
     ALLOW, ANY, AclOperation, CLUSTER_NAME, DENY, LITERAL, PREFIXED, ResourceType, WILDCARD,
 };
@@ -48,7 +49,7 @@ enum Action {
     #[command(after_help = EXAMPLES)]
     Remove(Rule),
     /// List the ACLs
-    #[command(after_help = EXAMPLES)]
+    #[command(alias = "ls", after_help = EXAMPLES)]
     List {
         /// Only those of this principal
         #[arg(long, value_parser = principal)]
@@ -71,10 +72,10 @@ struct Rule {
     #[arg(long, required = true, value_enum, value_delimiter = ',', ignore_case = true)]
     operation: Vec<AclOperation>,
     /// A topic, or * for all
-    #[arg(long, group = "resource")]
+    #[arg(long, short, group = "resource")]
     topic: Vec<String>,
     /// A consumer group, or * for all
-    #[arg(long, group = "resource")]
+    #[arg(long, short, group = "resource")]
     group: Vec<String>,
     /// A transactional id, or * for all
     #[arg(long, group = "resource", value_name = "ID")]
@@ -103,9 +104,9 @@ fn principal(text: &str) -> Result<String, &'static str> {
 impl Acls {
     pub(super) async fn run(self) -> Result<(), CliError> {
         match self.action {
-            Action::Add(rule) => print(&rule.remote, &rule.add().await?),
-            Action::Remove(rule) => print(&rule.remote, &rule.remove().await?),
-            Action::List { principal, remote } => print(&remote, &list(&remote, principal).await?),
+            Action::Add(rule) => print(&rule.remote, rule.add().await?),
+            Action::Remove(rule) => print(&rule.remote, rule.remove().await?),
+            Action::List { principal, remote } => print(&remote, list(&remote, principal).await?),
         }
     }
 }
@@ -258,7 +259,10 @@ fn cells(acl: &AclBinding) -> [String; COLUMNS.len()] {
     .map(str::to_owned)
 }
 
-fn print(remote: &Remote, acls: &[AclBinding]) -> Result<(), CliError> {
+fn print(remote: &Remote, mut acls: Vec<AclBinding>) -> Result<(), CliError> {
+    acls.order_by(|a, b| {
+        (&a.principal, a.resource_type, &a.name).cmp(&(&b.principal, b.resource_type, &b.name))
+    });
     if remote.json {
         let object = |acl| {
             COLUMNS

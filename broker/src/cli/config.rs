@@ -5,13 +5,16 @@ use serde_json::json;
 
 use super::Remote;
 use super::groups::printable;
-use super::output::{self, CliError, Table, line, or_dash};
+use super::output::{self, CliError, Done, Table, or_dash};
 use super::preview::{Endpoint, Preview, Resource, source};
 use crate::ordered::SharedSort;
 use crate::protocol::kafka::topics::SettingDescribed;
 use crate::protocol::native::NodeId;
+use crate::settings::describe::Origin;
 use crate::settings::forecast::{Edit, meaning};
-use crate::settings::{live, suggestion};
+use crate::settings::{is_alias, live, suggestion};
+
+const CATCH_UP_RATE: &str = "leader.replication.throttled.rate";
 
 /// Show and change the settings of running brokers
 #[derive(Debug, Args)]
@@ -148,7 +151,17 @@ impl Target {
 
     async fn list(&self, keys: &[String], all: bool) -> Result<(), CliError> {
         let (node, endpoint) = self.resolve().await?;
-        let described = endpoint.describe_broker(node).await?;
+        let mut described = endpoint.describe_broker(node).await?;
+        described.retain(|it| !is_alias(&it.name) || keys.contains(&it.name));
+        // Brokers leave out the default of the replication throttle, as Kafka does.
+        if described.iter().all(|it| it.name != CATCH_UP_RATE) {
+            described.push(SettingDescribed {
+                name: CATCH_UP_RATE.to_owned(),
+                value: Some("0".to_owned()),
+                source: Origin::Default as i8,
+                ..SettingDescribed::default()
+            });
+        }
         let mut settings = Vec::from_iter(&described);
         if let Some(key) = keys.iter().find(|key| settings.iter().all(|it| it.name != **key)) {
             let hint = suggestion(key, crate::settings::KEYS.iter().map(|known| known.name));
@@ -191,20 +204,21 @@ impl Target {
         let ((_, endpoint), resource) = (self.resolve().await?, Resource::Brokers(self.broker));
         let apply = async {
             endpoint.alter(resource, edit).await?;
-            self.report(&Vec::from_iter(edit.keys()))
+            Ok(self.report(&Vec::from_iter(edit.keys())))
         };
         preview
             .guard(&endpoint, resource, edit, self.remote.json, apply)
-            .await
+            .await?
+            .print(self.remote.json)
     }
 
-    fn report(&self, keys: &[&str]) -> Result<(), CliError> {
+    fn report(&self, keys: &[&str]) -> Done {
         let scope = self
             .broker
             .map_or("the cluster".to_owned(), |node| format!("broker {node}"));
-        match self.remote.json {
-            true => output::json(&json!({"broker": self.broker, "changed": keys})),
-            false => line(&format!("changed {} for {scope}", keys.join(", "))),
+        Done {
+            text: format!("changed {} for {scope}", keys.join(", ")),
+            object: json!({"broker": self.broker, "changed": keys}),
         }
     }
 }

@@ -29,10 +29,17 @@ pub(super) struct Elect {
     #[arg(long = "type", value_name = "TYPE")]
     kind: Kind,
     /// The topic [default: all, for preferred elections]
-    #[arg(long, value_name = "T", required_if_eq("kind", "unclean"))]
+    #[arg(long, short, value_name = "T", required_if_eq("kind", "unclean"))]
     topic: Option<String>,
     /// Only this partition; may be given more than once
-    #[arg(long, value_name = "P", requires = "topic")]
+    #[arg(
+        long,
+        short,
+        alias = "partitions",
+        value_name = "P",
+        value_delimiter = ',',
+        requires = "topic"
+    )]
     partition: Vec<u32>,
     /// Perform the unclean election; this cannot be undone
     #[arg(long)]
@@ -139,14 +146,11 @@ impl Elect {
     /// The current state of the selected partitions.
     fn chosen<'a>(&self, look: &'a ClusterView, topic: &Topic) -> Vec<&'a PartitionStatus> {
         let all = look.info.partitions.iter();
-        let mut chosen: Vec<&PartitionStatus> = all
-            .filter(|standing| standing.partition.topic == topic.id)
+        all.filter(|standing| standing.partition.topic == topic.id)
             .filter(|standing| {
                 self.partition.is_empty() || self.partition.contains(&standing.partition.index)
             })
-            .collect();
-        chosen.order_by_key(|standing| standing.partition.index);
-        chosen
+            .collect()
     }
 
     async fn elect(&self, client: &Client, before: &[&PartitionStatus]) -> Result<(), CliError> {
@@ -154,7 +158,8 @@ impl Elect {
             Kind::Preferred => ElectionKind::Preferred,
             Kind::Unclean => ElectionKind::Unclean,
         };
-        let results = client.elect(kind, self.topic(), self.partition.clone()).await?;
+        let mut results = client.elect(kind, self.topic(), self.partition.clone()).await?;
+        results.order_by_key(|result| result.partition);
         let outcomes: Vec<(&ElectionResult, Outcome)> = results
             .iter()
             .map(|result| {

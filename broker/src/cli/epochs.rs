@@ -29,7 +29,7 @@ pub(super) struct Epochs {
     /// The topic
     topic: String,
     /// The partition
-    #[arg(long, value_name = "P", default_value_t = 0)]
+    #[arg(long, short, value_name = "P", default_value_t = 0)]
     partition: u32,
     #[command(flatten)]
     remote: Remote,

@@ -16,12 +16,14 @@ mod doctor;
 mod dump;
 mod elect;
 mod epochs;
+mod escapes;
 mod fault;
 mod followers;
 mod groups;
 mod hex;
 mod log_writer;
 mod man;
+mod names;
 mod output;
 mod pod;
 mod position;
@@ -83,12 +85,16 @@ enum Command {
     Serve(Box<serve::Serve>),
     Pod(pod::Pod),
     Dev(dev::Dev),
+    #[command(alias = "topic")]
     Topics(topics::Topics),
     Produce(produce::Produce),
     Consume(consume::Consume),
+    #[command(alias = "group")]
     Groups(groups::Groups),
     Transactions(transactions::Transactions),
+    #[command(alias = "user")]
     Users(users::Users),
+    #[command(alias = "acl")]
     Acls(acls::Acls),
     Cluster(cluster::Cluster),
     Config(config::Config),
@@ -112,6 +118,7 @@ struct Remote {
     /// Native address of a broker
     #[arg(
         long,
+        short,
         visible_alias = "bootstrap-server",
         value_name = "HOST:PORT",
         default_value = "127.0.0.1:9192",
@@ -122,7 +129,7 @@ struct Remote {
     #[arg(long, value_name = "FILE", env = "RINGFENCE_COMMAND_CONFIG", value_parser = |path: &str| Credentials::from_file(path.as_ref()))]
     command_config: Option<Credentials>,
     /// Print JSON
-    #[arg(long)]
+    #[arg(long, short = 'J')]
     json: bool,
 }
 

@@ -112,6 +112,22 @@ pub(super) fn json(value: &impl Serialize) -> Result<(), CliError> {
     line(&escaped(text.as_bytes()))
 }
 
+/// A result in both forms.
+pub(super) struct Done {
+    /// Without the last newline.
+    pub(super) text: String,
+    pub(super) object: serde_json::Value,
+}
+
+impl Done {
+    pub(super) fn print(&self, as_json: bool) -> Result<(), CliError> {
+        match as_json {
+            true => json(&self.object),
+            false => line(&self.text),
+        }
+    }
+}
+
 /// Control characters, and those that change the direction of text.
 pub(super) fn controls_terminal(c: char) -> bool {
     c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')

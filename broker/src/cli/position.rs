@@ -24,7 +24,7 @@ impl FromStr for Position {
 
     fn from_str(text: &str) -> Result<Position, &'static str> {
         match (text, text.parse::<i64>()) {
-            ("beginning" | "earliest", _) => Ok(Position::At(StartAt::Beginning)),
+            ("beginning" | "earliest" | "start", _) => Ok(Position::At(StartAt::Beginning)),
             ("end" | "latest", _) => Ok(Position::At(StartAt::End)),
             (_, Ok(count)) if text.starts_with('-') => Ok(Position::Last(count.unsigned_abs())),
             (_, Ok(offset)) => Ok(Position::At(StartAt::Offset(Offset(offset.unsigned_abs())))),

@@ -36,7 +36,7 @@ pub(super) struct Repair {
     /// The topic
     topic: String,
     /// The partition
-    #[arg(long, value_name = "P")]
+    #[arg(long, short, value_name = "P")]
     partition: u32,
     /// Give up these damaged offsets; consumers continue at the second one
     #[arg(long, value_name = "FROM..TO", group = "what", value_parser = range)]

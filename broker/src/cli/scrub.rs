@@ -34,7 +34,14 @@ pub(super) struct Scrub {
     /// The topic [default: all]
     topic: Option<String>,
     /// Only these partitions [default: all]
-    #[arg(long, value_name = "P", requires = "topic")]
+    #[arg(
+        long,
+        short,
+        alias = "partitions",
+        value_name = "P",
+        value_delimiter = ',',
+        requires = "topic"
+    )]
     partition: Vec<u32>,
     /// Start the scrub without waiting; `ringfence cluster` shows damage
     #[arg(long)]

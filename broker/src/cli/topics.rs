@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 use super::cluster::{self, state};
 use super::confirmation::Confirmation;
 use super::damage::{self, Named};
-use super::output::{CliError, Table, line, or_dash};
+use super::names::{TopicNames, for_each};
+use super::output::{CliError, Done, Table, line, or_dash};
 use super::preview::{Endpoint, Preview, Resource, confirm_deletion, source};
 use super::{Remote, deletions, key_value, output};
 use crate::client::{Client, ClientError, ClusterView, NewTopic};
@@ -19,8 +20,8 @@ use crate::ordered::CollectTree;
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::topics::SettingDescribed;
 use crate::protocol::native::{
-    Inspected, Inspection, NodeId, PartitionInfo, PartitionStatus, TopicDescription, TopicListed,
-    TopicSetting,
+    Inspected, Inspection, NodeId, PartitionInfo, PartitionStatus, TopicDeletion, TopicDescription,
+    TopicListed, TopicSetting,
 };
 use crate::settings::MAX_MESSAGE_BYTES;
 use crate::settings::forecast::{Edit, Forecast};
@@ -33,6 +34,7 @@ use crate::settings::forecast::{Edit, Forecast};
   ringfence topics add-partitions events --partitions 16
   ringfence topics trim events --before -7d --execute
   ringfence topics describe events --json
+  ringfence topics delete events orders
 
 Offline brokers delete their replicas when they return. Until then `list` and `describe` show the deletion; the name is free at once.")]
 pub(super) struct Topics {
@@ -43,6 +45,7 @@ pub(super) struct Topics {
 #[derive(Debug, Subcommand)]
 enum Action {
     Create(Create),
+    #[command(alias = "ls")]
     List(List),
     Describe(Describe),
     Alter(Alter),
@@ -62,23 +65,23 @@ fn replicas(text: &str) -> Result<Replicas, String> {
     text.split(':').map(node).collect::<Result<_, _>>().map(Replicas)
 }
 
-/// Create a topic
+/// Create topics; a name has 1 to 249 of the characters a-z A-Z 0-9 . _ -
 #[derive(Debug, Args)]
 struct Create {
-    /// Its name: 1 to 249 of the characters a-z A-Z 0-9 . _ -
-    name: String,
+    #[command(flatten)]
+    names: TopicNames,
     /// Number of partitions [default: the broker's num.partitions]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     partitions: Option<u32>,
     /// Replicas of each partition [default: the broker's default.replication.factor; else three, or as many as there are brokers]
-    #[arg(long, value_name = "R", value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, short, alias = "replicas", value_name = "R", value_parser = clap::value_parser!(u16).range(1..))]
     replication_factor: Option<u16>,
     /// Brokers of each partition, preferred leader first: 1:2,2:3 makes two partitions of two replicas [default: the cluster
     /// spreads them]
     #[arg(long, value_name = "A:B,C:D", value_delimiter = ',', value_parser = replicas, conflicts_with_all = ["partitions", "replication_factor"])]
     replica_assignment: Vec<Replicas>,
     /// A setting that differs from the default, for instance retention.ms=3600000
-    #[arg(long, value_name = "KEY=VALUE", value_parser = key_value)]
+    #[arg(long, short, value_name = "KEY=VALUE", value_parser = key_value)]
     config: Vec<(String, String)>,
     /// Succeed when the topic exists already, whatever its settings
     #[arg(long)]
@@ -94,26 +97,26 @@ struct List {
     remote: Remote,
 }
 
-/// Show settings and partitions of a topic, or of all
+/// Show settings and partitions of topics, given by name or id, or of all
 #[derive(Debug, Args)]
+#[command(mut_group("topics", |group| group.required(false)))]
 struct Describe {
-    /// The topic, by name or id [default: all]
-    #[arg(value_name = "NAME|ID")]
-    name: Option<String>,
+    #[command(flatten)]
+    names: TopicNames,
     #[command(flatten)]
     remote: Remote,
 }
 
-/// Change settings of a topic
+/// Change settings of topics
 #[derive(Debug, Args)]
 struct Alter {
-    /// The topic
-    name: String,
+    #[command(flatten)]
+    names: TopicNames,
     /// A new value
-    #[arg(long, value_name = "KEY=VALUE", value_parser = key_value, required_unless_present = "delete_config")]
+    #[arg(long, short, aliases = ["set", "add-config"], value_name = "KEY=VALUE", value_parser = key_value, required_unless_present = "delete_config")]
     config: Vec<(String, String)>,
     /// A setting to reset to its default
-    #[arg(long, value_name = "KEY")]
+    #[arg(long, alias = "unset", value_name = "KEY")]
     delete_config: Vec<String>,
     #[command(flatten)]
     preview: Preview,
@@ -124,20 +127,20 @@ struct Alter {
 /// Raise the number of partitions; keys may move to other partitions
 #[derive(Debug, Args)]
 struct AddPartitions {
-    /// The topic
-    name: String,
+    #[command(flatten)]
+    names: TopicNames,
     /// The new total
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     partitions: u32,
     #[command(flatten)]
     remote: Remote,
 }
 
-/// Delete a topic and its records
+/// Delete topics and their records
 #[derive(Debug, Args)]
 struct Delete {
-    /// The topic
-    name: String,
+    #[command(flatten)]
+    names: TopicNames,
     /// Succeed when there is no such topic
     #[arg(long)]
     if_exists: bool,
@@ -163,41 +166,47 @@ impl Topics {
     }
 }
 
-/// Prints what was done: a sentence, or an object.
-fn done(remote: &Remote, sentence: &str, object: &Value) -> Result<(), CliError> {
-    if remote.json {
-        output::json(object)
-    } else {
-        line(sentence)
-    }
+/// Connects, and acts on each topic.
+async fn each_topic(
+    names: &TopicNames,
+    remote: &Remote,
+    act: impl AsyncFn(&Client, &str) -> Result<Done, CliError>,
+) -> Result<(), CliError> {
+    let names = names.checked()?;
+    let client = remote.connect().await?;
+    for_each(&names, remote.json, async |name| act(&client, name).await).await
 }
 
 impl Create {
     async fn run(self) -> Result<(), CliError> {
-        let client = self.remote.connect().await?;
-        let (name, notes) = (self.name, Forecast::of_new_topic(&self.config).notes);
-        let created = client
-            .create_topic(NewTopic {
-                name: name.clone(),
-                partitions: self.partitions.unwrap_or(0),
-                replication_factor: self.replication_factor.unwrap_or(0),
-                assignment: self
-                    .replica_assignment
-                    .into_iter()
-                    .map(|chosen| chosen.0)
-                    .collect(),
-                settings: self.config,
-            })
-            .await;
-        match created {
+        each_topic(&self.names, &self.remote, async |client, name| {
+            self.create(client, name).await
+        })
+        .await
+    }
+
+    async fn create(&self, client: &Client, name: &str) -> Result<Done, CliError> {
+        let topic = NewTopic {
+            name: name.to_owned(),
+            partitions: self.partitions.unwrap_or(0),
+            replication_factor: self.replication_factor.unwrap_or(0),
+            assignment: Vec::from_iter(self.replica_assignment.iter().map(|chosen| chosen.0.clone())),
+            settings: self.config.clone(),
+        };
+        match client.create_topic(topic).await {
             Ok(id) => {
+                let notes = Forecast::of_new_topic(&self.config).notes;
                 notes.iter().for_each(|note| eprintln!("note: {note}"));
-                let object = json!({"name": name, "id": id.to_string(), "created": true});
-                done(&self.remote, &format!("created topic {name} ({id})"), &object)
+                Ok(Done {
+                    text: format!("created topic {name} ({id})"),
+                    object: json!({"name": name, "id": id.to_string(), "created": true}),
+                })
             }
             Err(error) if self.if_not_exists && error.wire() == Some(WireError::TopicAlreadyExists) => {
-                let object = json!({"name": name, "created": false});
-                done(&self.remote, &format!("topic {name} exists"), &object)
+                Ok(Done {
+                    text: format!("topic {name} exists"),
+                    object: json!({"name": name, "created": false}),
+                })
             }
             Err(error) => Err(error.into()),
         }
@@ -243,18 +252,12 @@ impl List {
 
 impl Describe {
     async fn run(self) -> Result<(), CliError> {
+        let names = self.names.checked()?;
         let client = self.remote.connect().await?;
         let mut deletions = deletions::all(&client).await;
-        let topics = match &self.name {
-            Some(wanted) => {
-                let found = describe_one(&client, wanted).await?;
-                deletions.retain(|deletion| deletion.name == *wanted || deletion.id.to_string() == *wanted);
-                if found.is_none() && deletions.is_empty() {
-                    return Err(ClientError::UnknownTopic(wanted.clone()).into());
-                }
-                found.into_iter().collect()
-            }
-            None => describe_all(&client).await?,
+        let topics = match names.is_empty() {
+            true => describe_all(&client).await?,
+            false => describe_named(&client, &names, &mut deletions).await?,
         };
         let resources = Vec::from_iter(topics.iter().map(|topic| Resource::Topic(&topic.name)));
         // Earlier releases do not serve this, and a topic may be deleted meanwhile.
@@ -287,12 +290,12 @@ impl Describe {
         if self.remote.json {
             let mut objects: Vec<Value> = described.iter().map(topic_object).collect();
             // A named topic yields one object, even if earlier topics of that name are being deleted.
-            if self.name.is_some() && !objects.is_empty() {
+            if names.len() == 1 && !objects.is_empty() {
                 return output::json(&objects[0]);
             }
             objects.extend(deletions.iter().map(deletions::object));
-            return match (self.name, objects.as_slice()) {
-                (Some(_), [object]) => output::json(object),
+            return match (names.len(), objects.as_slice()) {
+                (1, [object]) => output::json(object),
                 _ => output::json(&objects),
             };
         }
@@ -308,6 +311,26 @@ fn apply_journal_limit(topic: &mut TopicDescription, described: &[SettingDescrib
     if let Some((shown, limit)) = shown.zip(limit.and_then(|it| it.value.clone())) {
         shown.value = limit;
     }
+}
+
+/// Keeps only the deletions that are named too.
+async fn describe_named(
+    client: &Client,
+    names: &[String],
+    deletions: &mut Vec<TopicDeletion>,
+) -> Result<Vec<TopicDescription>, CliError> {
+    let is_named =
+        |deletion: &TopicDeletion, name: &String| deletion.name == *name || deletion.id.to_string() == *name;
+    deletions.retain(|deletion| names.iter().any(|name| is_named(deletion, name)));
+    let mut topics = BTreeMap::new();
+    for name in names {
+        match describe_one(client, name).await? {
+            Some(topic) => drop(topics.insert(topic.name.clone(), topic)),
+            None if deletions.iter().any(|deletion| is_named(deletion, name)) => {}
+            None => return Err(ClientError::UnknownTopic(name.clone()).into()),
+        }
+    }
+    Ok(topics.into_values().collect())
 }
 
 /// A topic by its name, or else by its id.
@@ -480,19 +503,33 @@ fn print_tier(usage: Usage) -> Result<(), CliError> {
 
 impl Alter {
     async fn run(self) -> Result<(), CliError> {
-        let client = self.remote.connect().await?;
+        let names_previews = self.preview.dry_run && self.names.checked()?.len() > 1;
+        each_topic(&self.names, &self.remote, async |client, name| {
+            let mut done = self.alter(client, name).await?;
+            if names_previews {
+                done.text.insert_str(0, &format!("topic {name}\n"));
+                done.object["name"] = json!(name);
+            }
+            Ok(done)
+        })
+        .await
+    }
+
+    async fn alter(&self, client: &Client, name: &str) -> Result<Done, CliError> {
         let edit = Edit {
-            set: self.config,
-            unset: self.delete_config,
+            set: self.config.clone(),
+            unset: self.delete_config.clone(),
         };
         let apply = async {
             client
-                .alter_topic(&self.name, edit.set.clone(), edit.unset.clone())
+                .alter_topic(name, edit.set.clone(), edit.unset.clone())
                 .await?;
-            let object = json!({"name": self.name, "altered": true});
-            done(&self.remote, &format!("altered topic {}", self.name), &object)
+            Ok(Done {
+                text: format!("altered topic {name}"),
+                object: json!({"name": name, "altered": true}),
+            })
         };
-        let (endpoint, topic) = (Endpoint::any(&client).await?, Resource::Topic(&self.name));
+        let (endpoint, topic) = (Endpoint::any(client).await?, Resource::Topic(name));
         self.preview
             .guard(&endpoint, topic, &edit, self.remote.json, apply)
             .await
@@ -501,36 +538,42 @@ impl Alter {
 
 impl AddPartitions {
     async fn run(self) -> Result<(), CliError> {
-        let client = self.remote.connect().await?;
-        client.add_partitions(&self.name, self.partitions).await?;
-        let object = json!({"name": self.name, "partitions": self.partitions});
-        let sentence = format!("topic {} has {} partitions now", self.name, self.partitions);
-        done(&self.remote, &sentence, &object)
+        each_topic(&self.names, &self.remote, async |client, name| {
+            client.add_partitions(name, self.partitions).await?;
+            Ok(Done {
+                text: format!("topic {name} has {} partitions now", self.partitions),
+                object: json!({"name": name, "partitions": self.partitions}),
+            })
+        })
+        .await
     }
 }
 
 impl Delete {
     async fn run(self) -> Result<(), CliError> {
-        let client = self.remote.connect().await?;
-        let name = &self.name;
+        each_topic(&self.names, &self.remote, async |client, name| {
+            self.delete(client, name).await
+        })
+        .await
+    }
+
+    async fn delete(&self, client: &Client, name: &str) -> Result<Done, CliError> {
         if self.confirmation.is_needed(self.remote.json) {
-            confirm_deletion(&client, name).await?;
+            confirm_deletion(client, name).await?;
         }
         match client.delete_topic(name).await {
-            Ok(()) => {
-                let object = json!({"name": name, "deleted": true});
-                done(&self.remote, &format!("deleted topic {name}"), &object)
-            }
-            Err(error) if error.wire() == Some(WireError::UnknownTopicOrPartition) => {
-                if !self.if_exists {
-                    return Err(CliError::failed(format!(
-                        "topic '{name}' does not exist; `ringfence topics list` shows those that do"
-                    )));
-                }
-                let object = json!({"name": name, "deleted": false});
-                done(&self.remote, &format!("there is no topic {name}"), &object)
-            }
-            Err(error) => Err(error.into()),
+            Ok(()) => Ok(Done {
+                text: format!("deleted topic {name}"),
+                object: json!({"name": name, "deleted": true}),
+            }),
+            Err(error) if error.wire() != Some(WireError::UnknownTopicOrPartition) => Err(error.into()),
+            Err(_) if self.if_exists => Ok(Done {
+                text: format!("there is no topic {name}"),
+                object: json!({"name": name, "deleted": false}),
+            }),
+            Err(_) => Err(CliError::failed(format!(
+                "topic '{name}' does not exist; `ringfence topics list` shows those that do"
+            ))),
         }
     }
 }

@@ -28,7 +28,7 @@ pub(super) struct Transactions {
 #[derive(Debug, Subcommand)]
 enum Action {
     /// List the transactional ids with their state
-    #[command(after_help = "Examples:\n  ringfence transactions list --open")]
+    #[command(alias = "ls", after_help = "Examples:\n  ringfence transactions list --open")]
     List {
         /// Only those whose transaction has not ended in all its partitions
         #[arg(long)]

@@ -9,6 +9,7 @@ use serde_json::json;
 use super::Remote;
 use super::confirmation::{Confirmation, ask};
 use super::consume::choose_partitions;
+use super::names::TopicName;
 use super::output::{self, CliError, Table, or_dash};
 use super::position::Position;
 use super::preview::is_protected;
@@ -22,10 +23,10 @@ use crate::settings::is_internal_topic;
   ringfence topics trim events --partition 3 --before 1200 --execute
   ringfence topics trim events --before end --execute")]
 pub(super) struct Trim {
-    /// The topic
-    name: String,
+    #[command(flatten)]
+    name: TopicName,
     /// Only these partitions [default: all]
-    #[arg(long, value_name = "P")]
+    #[arg(long, short, alias = "partitions", value_name = "P", value_delimiter = ',')]
     partition: Vec<u32>,
     /// The first record to keep: an offset, -N to keep the last N offsets, a time such as 2026-12-01 or -7d, or end to keep none
     #[arg(long, value_name = "end|OFFSET|-N|TIME", allow_hyphen_values = true)]
@@ -84,12 +85,12 @@ impl Trim {
             "Up to {records} records of {all} in {} partition(s) would be deleted.",
             changes.len()
         );
-        ask(&format!("Trim topic {}?", self.name))
+        ask(&format!("Trim topic {}?", self.name.as_str()))
     }
 
     /// Refuses what the brokers would, so that a preview does not promise it.
     async fn check_topic(&self, client: &Client) -> Result<(), CliError> {
-        let name = &self.name;
+        let name = self.name.as_str();
         if is_internal_topic(name) {
             return Err(CliError::failed(format!(
                 "topic '{name}' is internal, and only the brokers delete its records"
@@ -115,7 +116,7 @@ impl Trim {
 
     async fn plan(&self, client: &Client) -> Result<Changes, CliError> {
         let (mut lookups, mut changes) = (Lookups::new(), Changes::new());
-        for partition in choose_partitions(&client.topic(&self.name).await?, &self.partition)? {
+        for partition in choose_partitions(&client.topic(self.name.as_str()).await?, &self.partition)? {
             let (client, before) = (client.clone(), self.before);
             lookups.begin(partition, async move {
                 let old_start = StartAt::Beginning.resolve(&client, partition).await?;
@@ -156,7 +157,7 @@ impl Trim {
         }
         if self.remote.json {
             return output::json(
-                &json!({"topic": self.name, "executed": self.execute, "partitions": objects}),
+                &json!({"topic": self.name.as_str(), "executed": self.execute, "partitions": objects}),
             );
         }
         table.print()?;

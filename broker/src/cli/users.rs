@@ -40,7 +40,7 @@ enum Action {
     )]
     Set(Named),
     /// List the users and their mechanisms
-    #[command(after_help = "Example:\n  ringfence users list --json")]
+    #[command(alias = "ls", after_help = "Example:\n  ringfence users list --json")]
     List(Remote),
     /// Delete a user; its ACLs and open connections stay
     #[command(after_help = "Example:\n  ringfence users delete alice")]

@@ -25,6 +25,7 @@ mod follower_reads;
 mod gone;
 mod group_settings;
 mod groups;
+mod habits;
 mod health;
 mod isolation;
 mod kafka;

@@ -45,13 +45,13 @@ pub(super) struct Cluster {
     #[command(subcommand)]
     action: Option<Action>,
     /// Only partitions of this topic
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, short, value_name = "NAME")]
     topic: Option<String>,
     /// List every partition on a terminal too
-    #[arg(long)]
+    #[arg(long, short)]
     all: bool,
     /// Refresh until interrupted
-    #[arg(long)]
+    #[arg(long, short)]
     watch: bool,
     /// Seconds between refreshes
     #[arg(long, value_name = "S", default_value_t = 1, requires = "watch", value_parser = |text: &str| crate::settings::units::duration::<u64, 1_000_000>(text).and_then(super::positive))]

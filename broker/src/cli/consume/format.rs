@@ -7,6 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use ringfence_engine::batch::Record;
 
+use crate::cli::escapes::escape;
 use crate::cli::hex;
 
 /// RFC 3339 ends before it.
@@ -48,7 +49,9 @@ impl FromStr for Format {
                 '%' => Part::field(&mut rest).ok_or(
                     "expected one of t p o k v s h K V S T d I after %; write %% for a percent sign",
                 )?,
-                '\\' => Part::escape(&mut rest).ok_or(r"expected \n, \r, \t, \xNN or \\ at a backslash")?,
+                '\\' => escape(&mut rest)
+                    .map(Part::Byte)
+                    .ok_or(r"expected \n, \r, \t, \xNN or \\ at a backslash")?,
                 other => Part::Char(other),
             });
         }
@@ -72,17 +75,6 @@ impl Part {
             'V' | 'S' => Part::ValueLength,
             _ => return None,
         })
-    }
-
-    fn escape(rest: &mut Chars<'_>) -> Option<Part> {
-        Some(Part::Byte(match rest.next()? {
-            'n' => b'\n',
-            'r' => b'\r',
-            't' => b'\t',
-            '\\' => b'\\',
-            'x' => hex::decode(&String::from_iter(rest.take(2)))?.pop()?,
-            _ => return None,
-        }))
     }
 }
 
@@ -108,6 +100,16 @@ impl Encoding {
 }
 
 impl Format {
+    /// The template if it is one word, which is more likely meant as the name of a format.
+    pub(super) fn name(&self) -> Option<String> {
+        let letter = |part: &Part| match part {
+            Part::Char(c) if c.is_ascii_alphabetic() => Some(c.to_ascii_lowercase()),
+            _ => None,
+        };
+        let word: Option<String> = self.0.iter().map(letter).collect();
+        word.filter(|it| it.len() > 1)
+    }
+
     pub(super) fn write(
         &self,
         out: &mut impl Write,

@@ -13,6 +13,8 @@ use ringfence_engine::types::{Offset, PartitionId};
 use serde_json::{Map, Value, json};
 
 use super::Remote;
+use super::escapes::Separator;
+use super::names::TopicName;
 use super::output::CliError;
 use super::position::Position;
 use crate::client::{ClientError, Fetched, Topic};
@@ -36,19 +38,27 @@ use reader::Reader;
 Stops at the end offsets that it found at startup, unless --follow is given. Records of one partition come in order.
 Partitions without a leader do not hold up the others; the command fails if one has none for 30 s.")]
 pub(super) struct Consume {
-    /// The topic
-    topic: String,
+    #[command(flatten)]
+    topic: TopicName,
     /// Only these partitions [default: all]
-    #[arg(long, value_name = "P")]
+    #[arg(long, short, alias = "partitions", value_name = "P", value_delimiter = ',')]
     partition: Vec<u32>,
     /// Where to begin in each partition: beginning, end, an offset, -N for the last N offsets, a time (UTC unless it has a zone), or an age such as -1h
     #[arg(
         long,
+        short = 'o',
+        alias = "offset",
         value_name = "beginning|end|OFFSET|-N|TIME",
         default_value = "beginning",
         allow_hyphen_values = true
     )]
     from: Position,
+    /// The default, as kafka-console-consumer spells it
+    #[arg(long = "from-beginning", hide = true, conflicts_with = "from")]
+    _from_beginning: bool,
+    /// The default, as kcat spells it
+    #[arg(short = 'e', hide = true, conflicts_with = "follow")]
+    _exit_at_end: bool,
     /// Stop in each partition before this offset, or before the first record at or after this time
     #[arg(
         long,
@@ -58,24 +68,24 @@ pub(super) struct Consume {
     )]
     until: Option<Position>,
     /// Print each record by this template: %t topic, %p partition, %o offset, %k key, %v value, %h headers, %K and %V
-    /// lengths, %T timestamp in ms, %I time in UTC, \n newline. {hex} or {base64} may follow %k, %v and %h
+    /// lengths, %T timestamp in ms, %I time in UTC, \n newline. {hex} or {base64} may follow %k, %v and %h. `json` is the same as --json
     #[arg(long, short, value_name = "TEMPLATE", conflicts_with_all = ["json", "key_separator"])]
     format: Option<Format>,
     /// Consume as a member of this group, from its committed offsets (--from where it has none), and commit what is printed
-    #[arg(long, conflicts_with = "partition", value_parser = super::groups::group_id)]
+    #[arg(long, short, short_alias = 'G', conflicts_with = "partition", value_parser = super::groups::group_id)]
     group: Option<String>,
     /// Stop after this many records
-    #[arg(long, value_name = "N")]
+    #[arg(long, short = 'n', visible_short_alias = 'c', aliases = ["max-messages", "num"], value_name = "N")]
     max: Option<u64>,
     /// Wait for new records when the end is reached
     #[arg(long)]
     follow: bool,
     /// Whether to print the records of open and aborted transactions
-    #[arg(long, value_enum, default_value = "uncommitted")]
+    #[arg(long, alias = "isolation-level", value_enum, default_value = "uncommitted")]
     isolation: Isolation,
-    /// Print the key and this text before each value
-    #[arg(long, value_name = "S")]
-    key_separator: Option<String>,
+    /// Print the key and this text before each value; \t is a tab, \xNN a byte and \\t a backslash with a t
+    #[arg(long, short = 'K', value_name = "S")]
+    key_separator: Option<Separator>,
     /// Print this text for a null key or value, such as a tombstone's [default: nothing]
     #[arg(long, value_name = "S")]
     null_marker: Option<String>,
@@ -114,16 +124,29 @@ impl Consume {
         Err(CliError::Usage(message.to_owned()))
     }
 
+    fn prints_json(&self) -> bool {
+        match self.format.as_ref().and_then(Format::name).as_deref() {
+            Some("json" | "jsonl" | "ndjson") => true,
+            Some(_) => {
+                eprintln!(
+                    r"note: --format takes json or a template such as '%k %v\n'; this word is printed for each record"
+                );
+                false
+            }
+            None => self.remote.json,
+        }
+    }
+
     pub(super) async fn run(self) -> Result<(), CliError> {
         self.check_range()?;
         let client = self.remote.connect().await?;
-        let topic = client.topic(&self.topic).await?;
+        let topic = client.topic(self.topic.as_str()).await?;
         let mut printer = Printer {
             out: BufWriter::new(super::output::stdout()),
-            json: self.remote.json,
+            json: self.prints_json(),
             topic: &topic.name,
             format: self.format.as_ref(),
-            key_separator: self.key_separator.as_deref(),
+            key_separator: self.key_separator.as_ref().map(|it| it.bytes.as_slice()),
             null_marker: self.null_marker.as_deref().unwrap_or_default().as_bytes(),
             left: self.max.unwrap_or(u64::MAX),
         };
@@ -176,7 +199,7 @@ struct Printer<'a> {
     json: bool,
     topic: &'a str,
     format: Option<&'a Format>,
-    key_separator: Option<&'a str>,
+    key_separator: Option<&'a [u8]>,
     null_marker: &'a [u8],
     left: u64,
 }
@@ -214,7 +237,7 @@ impl Printer<'_> {
     fn plain(&mut self, record: &Record<'_>) -> Result<(), CliError> {
         if let Some(separator) = self.key_separator {
             self.out.write_all(record.key.unwrap_or(self.null_marker))?;
-            self.out.write_all(separator.as_bytes())?;
+            self.out.write_all(separator)?;
         }
         self.out.write_all(record.value.unwrap_or(self.null_marker))?;
         self.out.write_all(b"\n")?;

@@ -34,7 +34,7 @@ pub(super) struct Dev {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=9))]
     brokers: u32,
     /// Create this topic; may be repeated
-    #[arg(long = "topic", alias = "topics", value_name = "NAME[:PARTITIONS]", value_delimiter = ',', value_parser = topics::parse)]
+    #[arg(long = "topic", short, alias = "topics", value_name = "NAME[:PARTITIONS]", value_delimiter = ',', value_parser = topics::parse)]
     topics: Vec<crate::client::NewTopic>,
     /// io_uring or portable [default: io_uring where it works]
     #[arg(long, value_name = "DRIVER")]

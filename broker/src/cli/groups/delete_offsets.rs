@@ -15,10 +15,10 @@ pub(super) struct DeleteOffsets {
     #[command(flatten)]
     pub(super) named: Named,
     /// The topic
-    #[arg(long)]
+    #[arg(long, short)]
     topic: String,
     /// Only these partitions; not for a share group
-    #[arg(long, value_name = "P")]
+    #[arg(long, short, alias = "partitions", value_name = "P", value_delimiter = ',')]
     partition: Vec<u32>,
     /// Delete the offsets; without it they are only shown
     #[arg(long)]

@@ -10,7 +10,8 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::Remote;
-use super::output::{self, CliError, Table, or_dash};
+use super::names::for_each;
+use super::output::{self, CliError, Done, Table, or_dash};
 use crate::client::Client;
 use crate::client::groups::{Description, GroupClient, GroupClientError, SHARE, TopicPartition};
 use crate::core::text::joined;
@@ -34,11 +35,11 @@ pub(super) struct Groups {
 #[derive(Debug, Subcommand)]
 enum Action {
     /// List the groups with their state and total lag
-    #[command(after_help = "Examples:\n  ringfence groups list")]
+    #[command(alias = "ls", after_help = "Examples:\n  ringfence groups list")]
     List(Remote),
-    /// Show a group's members, and the offset and lag of each partition
+    /// Show the members of groups, and the offset and lag of each partition
     #[command(after_help = "Examples:\n  ringfence groups describe billing")]
-    Describe(Named),
+    Describe(Several),
     /// Set the committed offsets of a group without members
     #[command(
         after_help = "Examples:\n  ringfence groups reset-offsets billing --topic orders --to beginning --execute\n  ringfence groups reset-offsets billing --to -1h\n  ringfence groups reset-offsets billing --shift-by -100 --execute"
@@ -52,9 +53,9 @@ enum Action {
         after_help = "Examples:\n  ringfence groups config workers\n  ringfence groups config workers --set share.auto.offset.reset=earliest"
     )]
     Config(Config),
-    /// Delete a group without members, and its offsets
+    /// Delete groups without members, and their offsets
     #[command(after_help = "Examples:\n  ringfence groups delete billing")]
-    Delete(Named),
+    Delete(Several),
 }
 
 #[derive(Debug, Args)]
@@ -62,6 +63,15 @@ struct Named {
     /// The group
     #[arg(value_parser = group_id)]
     group: String,
+    #[command(flatten)]
+    remote: Remote,
+}
+
+#[derive(Debug, Args)]
+struct Several {
+    /// One or more groups
+    #[arg(value_name = "GROUP", required = true, value_parser = group_id)]
+    groups: Vec<String>,
     #[command(flatten)]
     remote: Remote,
 }
@@ -100,9 +110,8 @@ impl Groups {
     pub(super) async fn run(self) -> Result<(), CliError> {
         let remote = match &self.action {
             Action::List(remote) => remote,
-            Action::Describe(named)
-            | Action::Delete(named)
-            | Action::ResetOffsets(Reset { named, .. })
+            Action::Describe(several) | Action::Delete(several) => &several.remote,
+            Action::ResetOffsets(Reset { named, .. })
             | Action::DeleteOffsets(DeleteOffsets { named, .. })
             | Action::Config(Config { named, .. }) => &named.remote,
         };
@@ -110,19 +119,34 @@ impl Groups {
         let groups = &mut connect(&client);
         match &self.action {
             Action::List(_) => list(groups, remote.json).await,
-            Action::Describe(named) => describe(groups, &named.group, remote.json).await,
+            Action::Describe(several) => {
+                let is_one = several.groups.len() == 1;
+                let describe_one = async |group: &str| {
+                    let mut done = describe(groups, group).await?;
+                    done.text.extend((!is_one).then_some('\n'));
+                    Ok(done)
+                };
+                for_each(&several.groups, remote.json, describe_one).await
+            }
             Action::ResetOffsets(reset) => reset.run(&client, groups).await,
             Action::DeleteOffsets(delete) => delete.run(&client, groups).await,
             Action::Config(config) => config.run(&client).await,
-            Action::Delete(Named { group, .. }) => {
-                groups.delete(group).await?;
-                match remote.json {
-                    true => output::json(&json!({"group": group, "deleted": true})),
-                    false => output::line(&format!("deleted group {}", printable(group))),
-                }
+            Action::Delete(several) => {
+                for_each(&several.groups, remote.json, async |group| {
+                    delete(groups, group).await
+                })
+                .await
             }
         }
     }
+}
+
+async fn delete(groups: &mut GroupClient, group: &str) -> Result<Done, CliError> {
+    groups.delete(group).await?;
+    Ok(Done {
+        text: format!("deleted group {}", printable(group)),
+        object: json!({"group": group, "deleted": true}),
+    })
 }
 
 async fn list(groups: &mut GroupClient, as_json: bool) -> Result<(), CliError> {
@@ -205,7 +229,7 @@ async fn offsets(
     Ok((table, objects))
 }
 
-async fn describe(groups: &mut GroupClient, group: &str, as_json: bool) -> Result<(), CliError> {
+async fn describe(groups: &mut GroupClient, group: &str) -> Result<Done, CliError> {
     let described = groups.describe(group).await?;
     let (table, objects) = match described.protocol {
         SHARE => queues(groups, group).await?,
@@ -216,16 +240,13 @@ async fn describe(groups: &mut GroupClient, group: &str, as_json: bool) -> Resul
         .members
         .iter()
         .map(|member| json!({"id": member.id, "client": member.client, "host": member.host}));
-    if as_json {
-        let members: Vec<_> = members.collect();
-        return output::json(
-            &json!({"group": group, "protocol": protocol, "state": state, "members": members, "partitions": objects}),
-        );
-    }
-    output::line(&format!(
-        "{}: {state}, {protocol} protocol, {} member(s)\n",
-        printable(group),
-        members.len()
-    ))?;
-    table.print()
+    Ok(Done {
+        text: format!(
+            "{}: {state}, {protocol} protocol, {} member(s)\n\n{}",
+            printable(group),
+            members.len(),
+            table.text().trim_end()
+        ),
+        object: json!({"group": group, "protocol": protocol, "state": state, "members": Vec::from_iter(members), "partitions": objects}),
+    })
 }

@@ -18,10 +18,17 @@ pub(super) struct Reset {
     #[command(flatten)]
     pub(super) named: Named,
     /// This topic [default: every partition with a committed offset]
-    #[arg(long)]
+    #[arg(long, short)]
     topic: Option<String>,
     /// Only these partitions of the topic
-    #[arg(long, value_name = "P", requires = "topic")]
+    #[arg(
+        long,
+        short,
+        alias = "partitions",
+        value_name = "P",
+        value_delimiter = ',',
+        requires = "topic"
+    )]
     partition: Vec<u32>,
     /// The new position; it is kept within each partition's records. A TIME is like 2026-12-01T00:00:00Z or -1h
     #[arg(long, value_name = "beginning|end|OFFSET|TIME", value_parser = target, allow_hyphen_values = true, required_unless_present = "shift_by")]
@@ -52,7 +59,7 @@ enum Target {
 
 fn target(text: &str) -> Result<Target, String> {
     match (text, text.parse(), crate::cli::timestamp(text)) {
-        ("beginning" | "earliest", ..) => Ok(Target::Offset(0)),
+        ("beginning" | "earliest" | "start", ..) => Ok(Target::Offset(0)),
         ("end" | "latest", ..) | (_, Ok(i64::MAX), _) => Ok(Target::End),
         (_, Ok(offset @ 0..), _) => Ok(Target::Offset(offset)),
         (_, _, Some(time)) => Ok(Target::Time(time)),

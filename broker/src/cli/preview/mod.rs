@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::confirmation::{Confirmation, ask};
 use super::groups::printable;
-use super::output::{self, CliError, Table};
+use super::output::{CliError, Done, Table};
 use crate::client::Client;
 use crate::protocol::error::WireError;
 use crate::protocol::native::TopicDescription;
@@ -28,7 +28,7 @@ const NOTES_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct Preview {
     /// Show the old and new values and the records that would be deleted; change nothing
     #[arg(long, conflicts_with = "yes")]
-    dry_run: bool,
+    pub(super) dry_run: bool,
     #[command(flatten)]
     confirmation: Confirmation,
 }
@@ -41,12 +41,12 @@ impl Preview {
         resource: Resource<'_>,
         edit: &Edit,
         as_json: bool,
-        apply: impl Future<Output = Result<(), CliError>>,
-    ) -> Result<(), CliError> {
+        apply: impl Future<Output = Result<Done, CliError>>,
+    ) -> Result<Done, CliError> {
         check_unambiguous(edit)?;
         if self.dry_run {
             endpoint.validate(resource, edit).await?;
-            return Report::of(endpoint, resource, edit).await?.print(as_json);
+            return Ok(Report::of(endpoint, resource, edit).await?.dry_run());
         }
         let may_delete = edit
             .keys()
@@ -59,9 +59,9 @@ impl Preview {
             let forecast = tokio::time::timeout(NOTES_TIMEOUT, forecast(endpoint, resource, edit)).await;
             forecast.ok().and_then(Result::ok).unwrap_or_default().notes
         };
-        apply.await?;
+        let done = apply.await?;
         notes.iter().for_each(|note| eprintln!("note: {note}"));
-        Ok(())
+        Ok(done)
     }
 }
 
@@ -176,13 +176,11 @@ impl Report {
         Ok(Report { forecast, losses })
     }
 
-    fn print(&self, as_json: bool) -> Result<(), CliError> {
+    fn dry_run(&self) -> Done {
         let Forecast { changes, notes, .. } = &self.forecast;
-        match as_json {
-            true => output::json(
-                &json!({"dry_run": true, "changes": changes, "deletes": self.losses, "notes": notes}),
-            ),
-            false => output::line(&format!("{}Dry run: nothing was changed.", self.text())),
+        Done {
+            text: format!("{}Dry run: nothing was changed.", self.text()),
+            object: json!({"dry_run": true, "changes": changes, "deletes": self.losses, "notes": notes}),
         }
     }
 

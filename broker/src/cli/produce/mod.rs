@@ -1,12 +1,15 @@
 //! `ringfence produce`: lines of stdin become records.
 
 mod json;
+mod raw;
 mod rules;
+mod timestamps;
 
 use std::convert::Infallible;
 use std::io::{IsTerminal, Read, Write};
 use std::time::{Duration, Instant};
 
+use clap::builder::{NonEmptyStringValueParser, TypedValueParser};
 use clap::{Args, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
 use ringfence_engine::batch::{HEADER_BYTES, NewRecord};
@@ -14,6 +17,8 @@ use ringfence_engine::limits::MAX_BATCH_BYTES;
 use serde_json::json;
 use tokio::sync::mpsc;
 
+use super::escapes::Separator;
+use super::names::TopicName;
 use super::output::CliError;
 use super::{Remote, wall_clock_ms};
 use crate::client::{ClientError, Partitioner, Producer, ProducerConfig, Topic, payload_bytes};
@@ -21,27 +26,29 @@ use crate::protocol::native::Acks;
 use crate::settings::units;
 use json::JsonRecord;
 use rules::TopicRules;
+use timestamps::TimestampWarnings;
 
 /// Write the lines of stdin into a topic, one record each
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   echo hello | ringfence produce events
   ringfence produce events --partition 3 --acks 1 < lines.txt
-  ringfence produce events --key-separator ':' < keyed.txt
+  ringfence produce events --key-separator '\\t' --compression zstd < keyed.tsv
   echo 'user-7:NULL' | ringfence produce profiles --key-separator ':' --null-marker NULL
   echo paid | ringfence produce orders --key order-7 --header source=shop
   ringfence consume orders --json | ringfence produce orders-copy --input json
+  echo '{\"key\":7,\"value\":{\"total\":9.90},\"headers\":{\"a\":\"b\"}}' | ringfence produce orders -f json
 
 Records without a key go to the partitions in turn; records with one go where Kafka's clients put them.
 A summary goes to stderr (one JSON object with --json).")]
 pub(super) struct Produce {
-    /// The topic
-    topic: String,
+    #[command(flatten)]
+    topic: TopicName,
     /// Write all records to this partition
-    #[arg(long, value_name = "P")]
+    #[arg(long, short, value_name = "P")]
     partition: Option<u32>,
     /// What a line holds
-    #[arg(long, value_enum, default_value_t = Input::Text)]
+    #[arg(long, short = 'f', alias = "format", value_enum, default_value_t = Input::Text)]
     input: Input,
     /// With --input json, write each record to the partition that it names
     #[arg(long, conflicts_with = "partition")]
@@ -52,9 +59,9 @@ pub(super) struct Produce {
     /// Add this header to every record; may be repeated
     #[arg(long, short = 'H', value_name = "NAME=VALUE", value_parser = header)]
     header: Vec<(String, String)>,
-    /// Split each line into key and value at this text; blank lines are skipped
-    #[arg(long, value_name = "S", value_parser = clap::builder::NonEmptyStringValueParser::new())]
-    key_separator: Option<String>,
+    /// Split each line into key and value at this text, in which \t is a tab and \xNN a byte; blank lines are skipped
+    #[arg(long, short = 'K', value_name = "S", value_parser = NonEmptyStringValueParser::new().map(Separator::from))]
+    key_separator: Option<Separator>,
     /// Write a key, value or header value that equals this text as null; in a compacted topic a null value deletes its key
     #[arg(long, value_name = "S")]
     null_marker: Option<String>,
@@ -62,8 +69,11 @@ pub(super) struct Produce {
     #[arg(long)]
     strip: bool,
     /// What an acknowledgement means: synced on all in-sync replicas, synced on the leader, or none is awaited
-    #[arg(long, value_enum, default_value_t = AcksArg::All)]
+    #[arg(long, value_enum, default_value_t = AcksArg::All, allow_negative_numbers = true)]
     acks: AcksArg,
+    /// Compress each batch
+    #[arg(long, short = 'z', aliases = ["compression-codec", "compression-type"], value_name = "CODEC", value_enum, default_value_t = Compression::None)]
+    compression: Compression,
     /// Maximum batch size
     #[arg(long, value_name = "N", default_value_t = 256 << 10, value_parser = batch_bytes)]
     batch_bytes: usize,
@@ -78,17 +88,29 @@ pub(super) struct Produce {
 enum Input {
     /// The value, or with --key-separator the key and the value
     Text,
-    /// A record as `consume --json` prints it
+    /// An object with value, key, headers and timestamp, as `consume --json` or `kcat -J` prints it
     Json,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum AcksArg {
+    #[value(alias = "-1")]
     All,
     #[value(name = "1")]
     Leader,
     #[value(name = "0")]
     None,
+}
+
+/// Numbered as in a batch's attributes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Compression {
+    #[value(alias = "uncompressed")]
+    None = 0,
+    Gzip = 1,
+    Snappy = 2,
+    Lz4 = 3,
+    Zstd = 4,
 }
 
 impl From<AcksArg> for Acks {
@@ -137,9 +159,9 @@ impl Produce {
     pub(super) async fn run(self) -> Result<(), CliError> {
         self.check_flags()?;
         let client = self.remote.connect().await?;
-        let topic = client.topic(&self.topic).await?;
+        let topic = client.topic(self.topic.as_str()).await?;
         self.check_partition(&topic)?;
-        let rules = TopicRules::of(&client.describe_topic(&self.topic).await?);
+        let rules = TopicRules::of(&client.describe_topic(self.topic.as_str()).await?);
         if rules.replaces_timestamps && self.input == Input::Json {
             self.note("the topic replaces timestamps, because its message.timestamp.type is LogAppendTime");
         }
@@ -152,7 +174,8 @@ impl Produce {
                 ..ProducerConfig::default()
             },
         )
-        .await?;
+        .await?
+        .compressing(self.compression as u16);
         let mut job = Job {
             options: &self,
             headers: Vec::from_iter(
@@ -161,6 +184,8 @@ impl Produce {
                     .map(|(name, value)| (name.as_bytes(), self.unless_null(value.as_bytes()))),
             ),
             marks: Marks::new(self.strip || self.input == Input::Json),
+            separator: None,
+            timestamps: TimestampWarnings::default(),
             has_noted_partitions: false,
             partitioner: Partitioner::new(topic.partitions),
             producer: &producer,
@@ -210,9 +235,13 @@ impl Produce {
     }
 
     fn note(&self, notice: &str) {
+        self.tell("note", notice);
+    }
+
+    fn tell(&self, level: &str, notice: &str) {
         match self.remote.json {
             true => eprintln!("{}", json!({ "notice": notice })),
-            false => eprintln!("note: {notice}"),
+            false => eprintln!("{level}: {notice}"),
         }
     }
 
@@ -254,7 +283,7 @@ impl Produce {
         let mut err = std::io::stderr().lock();
         if self.remote.json {
             let object = json!({
-                "topic": self.topic,
+                "topic": self.topic.as_str(),
                 "records": summary.records,
                 "acknowledged": summary.acknowledged,
                 "blank_lines": summary.blank_lines,
@@ -270,7 +299,9 @@ impl Produce {
             writeln!(
                 err,
                 "{} of {} records ({megabytes:.1} MB) written to {} in {seconds:.2} s, {rate:.1} MB/s{skipped}",
-                summary.acknowledged, summary.records, self.topic
+                summary.acknowledged,
+                summary.records,
+                self.topic.as_str()
             )?;
         }
         Ok(())
@@ -283,6 +314,9 @@ struct Job<'a> {
     /// Those of `--header`.
     headers: Vec<(&'a [u8], Option<&'a [u8]>)>,
     marks: Marks,
+    /// The spelling of `--key-separator` in the first line that has it.
+    separator: Option<&'a [u8]>,
+    timestamps: TimestampWarnings,
     has_noted_partitions: bool,
     partitioner: Partitioner,
     producer: &'a Producer,
@@ -302,12 +336,15 @@ struct Summary {
     failed: Option<ClientError>,
 }
 
-impl Job<'_> {
+impl<'a> Job<'a> {
     async fn send_all(&mut self) -> Result<(), String> {
         let mut chunks = read_stdin(match self.options.input {
             Input::Text => MAX_BATCH_BYTES,
             Input::Json => MAX_JSON_LINE_BYTES,
         });
+        if std::io::stdin().is_terminal() {
+            self.options.note("type one record per line, and end with Ctrl-D");
+        }
         let progress = progress();
         while let Some(chunk) = chunks.recv().await {
             let chunk = chunk.map_err(|fault| format!("line {} {fault}", self.lines + 1))?;
@@ -335,17 +372,21 @@ impl Job<'_> {
             options.note(notice);
         }
         self.lines += 1;
-        let separator = options.key_separator.as_deref();
-        let (key, value) = match separator.and_then(|it| split_key(line, it.as_bytes())) {
+        let (key, value) = match self.separator(line).and_then(|it| split_key(line, it)) {
             Some((key, value)) => (options.unless_null(key), value),
-            None if separator.is_none() && options.input == Input::Text => (None, line),
+            None if options.key_separator.is_none() && options.input == Input::Text => (None, line),
             None if line.trim_ascii().is_empty() => {
                 self.blank_lines += 1;
                 return Ok(());
             }
             None if options.input == Input::Json => return self.send_json(line).await,
-            None => return Err("has no key separator".to_owned()),
+            None => return Err("has no key separator; add it, or leave out --key-separator".to_owned()),
         };
+        if self.lines == 1 && JsonRecord::is_printed_by_a_consumer(line) {
+            options.note(
+                "the lines look like records in JSON, but each becomes a value unless you add --input json",
+            );
+        }
         let now_ms = wall_clock_ms();
         let record = NewRecord {
             timestamp: now_ms,
@@ -356,6 +397,20 @@ impl Job<'_> {
         self.send(record, None, now_ms).await?;
         self.bytes += line.len() as u64;
         Ok(())
+    }
+
+    fn separator(&mut self, line: &[u8]) -> Option<&'a [u8]> {
+        let given = self.options.key_separator.as_ref()?;
+        if self.separator.is_none() {
+            self.separator = given.spelling_in(line);
+            if self.separator.is_some_and(|it| it != given.bytes) {
+                self.options.note(&format!(
+                    "the input has the characters {} themselves, so lines are split at those",
+                    given.typed
+                ));
+            }
+        }
+        self.separator
     }
 
     async fn send_json(&mut self, line: &[u8]) -> Result<(), String> {
@@ -373,6 +428,10 @@ impl Job<'_> {
             value: parsed.value.as_deref(),
             headers: &headers,
         };
+        if let Some(warning) = self.timestamps.check(record.timestamp, &self.rules, now_ms) {
+            self.options
+                .tell("warning", &format!("line {} {warning}", self.lines));
+        }
         self.send(record, parsed.partition, now_ms).await?;
         self.bytes += payload_bytes(&record) as u64;
         Ok(())
@@ -396,7 +455,8 @@ impl Job<'_> {
             HEADER_BYTES + MIN_RECORD_OVERHEAD + payload_bytes(&record),
             self.rules.max_batch_bytes,
         );
-        if size > limit {
+        // The limit applies to the compressed size, which the broker checks.
+        if size > limit && options.compression == Compression::None {
             return Err(format!(
                 "makes a batch of {size} bytes, the topic takes {limit} (max.message.bytes)"
             ));

@@ -9,6 +9,8 @@ use crate::protocol::native::TopicDescription;
 pub(super) struct TopicRules {
     pub(super) max_batch_bytes: usize,
     pub(super) replaces_timestamps: bool,
+    /// `None` if records do not expire.
+    pub(super) retention_ms: Option<i64>,
     needs_keys: bool,
     max_before_ms: i64,
     max_after_ms: i64,
@@ -26,6 +28,10 @@ impl TopicRules {
         TopicRules {
             max_batch_bytes: value("max.message.bytes").parse().unwrap_or(MAX_BATCH_BYTES),
             replaces_timestamps: value("message.timestamp.type") == "LogAppendTime",
+            retention_ms: value("retention.ms")
+                .parse()
+                .ok()
+                .filter(|ms| *ms >= 0 && value("cleanup.policy").contains("delete")),
             needs_keys: value("cleanup.policy").contains("compact"),
             max_before_ms: value("message.timestamp.before.max.ms")
                 .parse()

@@ -80,7 +80,7 @@ pub(super) struct Reassign {
     )]
     brokers: Vec<u32>,
     /// Replicas of each partition [default: unchanged]
-    #[arg(long, value_name = "R", conflicts_with = "plan", requires = "generate", value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, short, value_name = "R", conflicts_with = "plan", requires = "generate", value_parser = clap::value_parser!(u16).range(1..))]
     replication_factor: Option<u16>,
     /// File with a plan; - is standard input
     #[arg(long, value_name = "FILE", conflicts_with = "generate", requires = "action")]

@@ -41,10 +41,10 @@ pub(super) struct Restore {
     #[command(flatten)]
     source: Source,
     /// Replicas of each partition [default: as before, or as many as there are brokers]
-    #[arg(long, value_name = "R", value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, short, value_name = "R", value_parser = clap::value_parser!(u16).range(1..))]
     replication_factor: Option<u16>,
     /// A setting that differs from the stored one, for instance retention.ms=-1
-    #[arg(long, value_name = "KEY=VALUE", value_parser = key_value)]
+    #[arg(long, short, value_name = "KEY=VALUE", value_parser = key_value)]
     config: Vec<(String, String)>,
     /// End each partition at its first gap, and give up the records after it
     #[arg(long)]

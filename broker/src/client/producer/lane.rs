@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use ringfence_engine::batch::{BatchBuilder, BatchError, NewRecord};
+use ringfence_engine::batch::{BatchBuilder, BatchError, NewRecord, compress};
 use ringfence_engine::types::Offset;
 
 use super::receipt::Receipt;
@@ -34,6 +34,8 @@ pub(super) struct LaneConfig {
     pub(super) delivery_timeout: Duration,
     /// Whether batches carry producer id and sequence.
     pub(super) idempotent: bool,
+    /// The compression of batches; 0 is none.
+    pub(super) codec: u16,
 }
 
 /// A producer id with its epoch.
@@ -293,11 +295,17 @@ impl Lane {
                 (i64::from(self.next_sequence) + i64::from(builder.count())) % (i64::from(i32::MAX) + 1);
             self.next_sequence = next as i32;
         }
-        Bytes::from(
-            builder
-                .finish()
-                .expect("a batch is enqueued only with a record in it"),
-        )
+        let plain = builder
+            .finish()
+            .expect("a batch is enqueued only with a record in it");
+        Bytes::from(self.compressed(&plain).unwrap_or(plain))
+    }
+
+    /// Random bytes grow, which must not push a batch over the topic's limit.
+    fn compressed(&self, plain: &[u8]) -> Option<Vec<u8>> {
+        let codec = Some(self.config.codec).filter(|codec| *codec != 0)?;
+        let limit = plain.len().max(self.config.batch_bytes);
+        compress(plain, codec).ok().filter(|it| it.len() <= limit)
     }
 
     /// Handles the response to a batch, or the loss of its connection.
@@ -476,6 +484,7 @@ mod tests {
                 linger: Duration::ZERO,
                 delivery_timeout: Duration::from_secs(100),
                 idempotent: true,
+                codec: 0,
             };
             let mut rig = Rig {
                 lane: Lane::new(config, Some(Identity { id: 1, epoch: 0 })),

@@ -159,6 +159,7 @@ impl Producer {
             linger: config.linger,
             delivery_timeout: config.delivery_timeout,
             idempotent,
+            codec: 0,
         };
         Ok(Producer {
             shared: Rc::new(Shared {
@@ -171,6 +172,12 @@ impl Producer {
             lane_config,
             identity,
         })
+    }
+
+    /// Compresses the batches with a codec, numbered as in their attributes. Call it before the first record.
+    pub(crate) fn compressing(mut self, codec: u16) -> Producer {
+        self.lane_config.codec = codec;
+        self
     }
 
     /// Adds a record to the open batch of its partition; waits while the buffer is full. Records of a partition are
@@ -354,15 +361,15 @@ async fn send(shared: &Shared, handle: &Rc<LaneHandle>, ticket: Ticket, batch: B
             records: batch,
         }],
     });
-    if shared.config.acks == Acks::None {
-        let outcome = match connection.send_without_response(&request) {
-            Ok(()) => Outcome::Stored(None),
-            Err(error) => Outcome::Refused(error),
-        };
-        handle.lane.borrow_mut().handle_outcome(ticket, outcome);
-        return;
-    }
     let handle = Rc::clone(handle);
+    if shared.config.acks == Acks::None {
+        let done = move |written: Result<(), ClientError>| {
+            let outcome = written.map_or_else(Outcome::Refused, |()| Outcome::Stored(None));
+            handle.lane.borrow_mut().handle_outcome(ticket, outcome);
+            handle.wake.notify_one();
+        };
+        return connection.send_without_response(&request, Box::new(done));
+    }
     connection.send(
         &request,
         Box::new(move |mut response| {
