@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
+use ringfence_engine::io::fault::CERTAIN;
+use ringfence_engine::io::rng::Rng;
 use ringfence_engine::types::{PartitionId, TopicId};
 
-use super::fault::MAX_STALL_MS;
+use super::fault::{DEFAULT_SEED, MAX_STALL_MS, RuleError, per_million};
 use crate::protocol::error::WireError;
 use crate::protocol::kafka::{Api, error_names};
 use crate::protocol::native::scenario::{Kind, Moment, Scenario, Started};
@@ -24,6 +26,10 @@ pub(crate) enum ScenarioError {
     NoTopic,
     #[error("count must be at least 1")]
     Count,
+    #[error(transparent)]
+    Probability(#[from] RuleError),
+    #[error("a seed needs a probability; give one, or leave the seed out")]
+    NoProbability,
     #[error("the delay must be 1 to {0} ms")]
     Delay(u32),
     #[error(
@@ -87,6 +93,13 @@ fn check(scenario: &Scenario) -> Result<(), ScenarioError> {
     let options = [
         ("api", scenario.api.is_some(), kind.hits_requests()),
         ("count", scenario.count.is_some(), kind.hits_requests()),
+        ("after", scenario.after.is_some(), kind.hits_requests()),
+        (
+            "probability",
+            scenario.probability.is_some(),
+            kind.hits_requests(),
+        ),
+        ("seed", scenario.seed.is_some(), kind.hits_requests()),
         ("error", scenario.error.is_some(), kind == Kind::FailRequests),
         ("delay", scenario.delay_ms.is_some(), max_delay > 0),
         ("topic", scenario.topic.is_some(), !kind.hits_broker()),
@@ -104,6 +117,9 @@ fn check(scenario: &Scenario) -> Result<(), ScenarioError> {
         Some((name, ..)) => Err(ScenarioError::Inapplicable(kind, name)),
         None if scenario.partition.is_some() && scenario.topic.is_none() => Err(ScenarioError::NoTopic),
         None if scenario.count == Some(0) => Err(ScenarioError::Count),
+        None if scenario.seed.is_some() && scenario.probability.is_none() => {
+            Err(ScenarioError::NoProbability)
+        }
         None if scenario.delay_ms.is_some_and(|ms| !(1..=max_delay).contains(&ms)) => {
             Err(ScenarioError::Delay(max_delay))
         }
@@ -119,7 +135,12 @@ pub(crate) fn complete(mut scenario: Scenario) -> Result<Scenario, ScenarioError
     check(&scenario)?;
     if scenario.kind.hits_requests() {
         scenario.api = Some(format!("{:?}", api(&scenario)?));
-        scenario.count.get_or_insert(1);
+        if let Some(probability) = scenario.probability {
+            scenario.probability = Some(f64::from(per_million(probability)?) / f64::from(CERTAIN));
+            scenario.seed.get_or_insert(DEFAULT_SEED);
+        } else {
+            scenario.count.get_or_insert(1);
+        }
     }
     scenario.delay_ms = scenario
         .delay_ms
@@ -137,12 +158,40 @@ pub(crate) fn complete(mut scenario: Scenario) -> Result<Scenario, ScenarioError
     Ok(scenario)
 }
 
+/// A seeded stream of decisions. Each follows from its position alone, whichever shard asks for it.
+#[derive(Debug)]
+struct Chance {
+    per_million: u32,
+    key: u64,
+    draws: AtomicU64,
+}
+
+impl Chance {
+    fn of(started: &Started) -> Result<Option<Chance>, ScenarioError> {
+        let (Some(probability), Some(seed)) = (started.scenario.probability, started.scenario.seed) else {
+            return Ok(None);
+        };
+        Ok(Some(Chance {
+            per_million: per_million(probability)?,
+            key: Rng::new(seed).bits(),
+            draws: started.draws.unwrap_or(0).into(),
+        }))
+    }
+
+    fn draw(&self) -> bool {
+        let position = self.draws.fetch_add(1, SeqCst);
+        Rng::new(self.key ^ position).odds(self.per_million.into(), CERTAIN.into())
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Armed {
     started: Started,
     topic: Option<TopicId>,
     api: Api,
     error: i16,
+    chance: Option<Chance>,
+    seen: AtomicU64,
     fired: AtomicU64,
     /// The request that fired it has its response.
     is_answered: AtomicBool,
@@ -155,6 +204,8 @@ impl Armed {
             topic: started.topic(),
             api: api(&started.scenario)?,
             error: error_code(&started.scenario)?,
+            chance: Chance::of(&started)?,
+            seen: started.seen.unwrap_or(0).into(),
             fired: started.fired.into(),
             is_answered: false.into(),
             started,
@@ -184,6 +235,8 @@ impl Armed {
     pub(crate) fn status(&self) -> Started {
         Started {
             fired: self.fired(),
+            seen: self.kind().hits_requests().then(|| self.seen.load(SeqCst)),
+            draws: self.chance.as_ref().map(|it| it.draws.load(SeqCst)),
             ..self.started.clone()
         }
     }
@@ -198,7 +251,20 @@ impl Armed {
     }
 
     fn limit(&self) -> u64 {
-        self.scenario().count.unwrap_or(1)
+        let default = if self.chance.is_some() { u64::MAX } else { 1 };
+        self.scenario().count.unwrap_or(default)
+    }
+
+    /// Counts a matching request, and returns whether it is past those to skip.
+    fn count_request(&self) -> bool {
+        self.seen.fetch_add(1, SeqCst) >= self.scenario().after.unwrap_or(0)
+    }
+
+    /// Decides on a request that is past those to skip. `lose-response` fires only with the response.
+    fn takes_request(&self) -> bool {
+        self.fired() < self.limit()
+            && self.chance.as_ref().is_none_or(Chance::draw)
+            && (self.kind() == Kind::LoseResponse || self.fire())
     }
 
     /// Takes one of the requests that it may hit, if any is left.
@@ -248,23 +314,134 @@ pub(crate) struct ArmedScenarios {
 }
 
 impl ArmedScenarios {
-    pub(crate) fn waiting_for(&self, api: Api) -> impl Iterator<Item = &Arc<Armed>> {
-        self.all.iter().filter(move |it| {
-            (it.kind().hits_requests() || it.kind().is_crash()) && it.api == api && it.fired() < it.limit()
-        })
+    fn watching(&self, api: Api) -> impl Iterator<Item = &Arc<Armed>> {
+        (self.all.iter())
+            .filter(move |it| (it.kind().hits_requests() || it.kind().is_crash()) && it.api == api)
     }
 
-    /// The scenario that hits a request about these partitions. `lose-response` fires only with the response.
+    pub(crate) fn waiting_for(&self, api: Api) -> impl Iterator<Item = &Arc<Armed>> {
+        self.watching(api).filter(|it| it.fired() < it.limit())
+    }
+
+    /// The first scenario that hits a request about these partitions.
+    ///
+    /// The later ones count the request too, so that each hits its own Nth. They do not draw for it: with the same
+    /// seed, they would only ever choose requests that are taken.
     pub(crate) fn hit(&self, api: Api, partitions: &[PartitionId]) -> Option<Arc<Armed>> {
-        let mut matching = self
-            .waiting_for(api)
+        let matching = self
+            .watching(api)
             .filter(|it| it.topic.is_none() || partitions.iter().any(|at| it.covers(*at)));
-        matching
-            .find(|it| it.kind() == Kind::LoseResponse || it.fire())
-            .cloned()
+        let mut hit = None;
+        for armed in matching {
+            if armed.count_request() && hit.is_none() && armed.takes_request() {
+                hit = Some(Arc::clone(armed));
+            }
+        }
+        hit
     }
 
     pub(crate) fn has_fired(&self, kind: Kind) -> bool {
         self.all.iter().any(|it| it.kind() == kind && it.fired() > 0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::protocol::native::scenario::LocalRequest;
+
+    fn started(mut options: Value) -> Started {
+        (options["id"], options["fired"]) = (1.into(), 0.into());
+        options["scenario"] = "disconnect".into();
+        serde_json::from_value(options).unwrap()
+    }
+
+    fn arm(all: impl IntoIterator<Item = Started>) -> ArmedScenarios {
+        ArmedScenarios {
+            all: all
+                .into_iter()
+                .map(|it| Arc::new(Armed::new(it).unwrap()))
+                .collect(),
+            is_down: false,
+        }
+    }
+
+    /// Which of so many requests are hit, counted from 1.
+    fn hits(scenarios: &ArmedScenarios, requests: u32) -> Vec<u32> {
+        (1..=requests)
+            .filter(|_| scenarios.hit(Api::Produce, &[]).is_some())
+            .collect()
+    }
+
+    /// Users' tests depend on these sequences, so they may not change between releases.
+    #[test]
+    fn the_options_fix_which_requests_are_hit() {
+        for (options, wanted) in [
+            (json!({}), &[1][..]),
+            (json!({"after": 0}), &[1]),
+            (json!({"after": 2}), &[3]),
+            (json!({"after": 2, "times": 2}), &[3, 4]),
+            (json!({"after": u64::MAX}), &[]),
+            (json!({"after": 17, "probability": 1}), &[18, 19, 20]),
+            (json!({"probability": 0.3}), &[1, 6, 11, 12, 14, 16, 17]),
+            (
+                json!({"probability": "30%", "seed": 1}),
+                &[1, 6, 11, 12, 14, 16, 17],
+            ),
+            (json!({"probability": 0.3, "seed": 7}), &[1, 7, 17, 18, 20]),
+            (
+                json!({"probability": 0.3, "seed": 7, "after": 5, "count": 2}),
+                &[6, 12],
+            ),
+        ] {
+            assert_eq!(hits(&arm([started(options.clone())]), 20), wanted, "{options}");
+        }
+    }
+
+    #[test]
+    fn each_scenario_counts_requests_that_another_hits() {
+        let scenarios = arm([1, 3].map(|after| started(json!({"after": after}))));
+        assert_eq!(hits(&scenarios, 9), [2, 4]);
+        assert!(scenarios.all.iter().all(|it| it.status().seen == Some(9)));
+    }
+
+    #[test]
+    fn a_scenario_does_not_hide_another_with_the_same_seed() {
+        let scenarios = arm([0.1, 0.1].map(|share| started(json!({"probability": share}))));
+        hits(&scenarios, 10_000);
+        let fired = Vec::from_iter(scenarios.all.iter().map(|it| it.fired()));
+        assert!(fired.iter().all(|it| (800..1100).contains(it)), "{fired:?}");
+    }
+
+    #[test]
+    fn threads_share_one_count_and_one_stream() {
+        let options = json!({"after": 1000, "probability": 0.5});
+        let [alone, shared] = [(); 2].map(|()| arm([started(options.clone())]));
+        hits(&alone, 20_000);
+        std::thread::scope(|threads| {
+            for _ in 0..4 {
+                threads.spawn(|| hits(&shared, 5000));
+            }
+        });
+        assert_eq!(json!(shared.all[0].status()), json!(alone.all[0].status()));
+    }
+
+    #[test]
+    fn only_a_selective_scenario_is_sent_in_a_form_that_older_brokers_refuse() {
+        let sent = |options| json!(LocalRequest::arm(started(options)));
+        assert!(sent(json!({"count": 2}))["arm"].is_object());
+        assert_eq!(sent(json!({"after": 2}))["arm_selective"]["after"], 2);
+        assert_eq!(
+            sent(json!({"probability": 0.5}))["arm_selective"]["probability"],
+            0.5
+        );
+        let plain = json!(complete(started(json!({})).scenario).unwrap());
+        assert!(
+            ["after", "probability", "seed"]
+                .iter()
+                .all(|key| plain.get(key).is_none())
+        );
     }
 }

@@ -1,4 +1,4 @@
-// Each test runs an order service through one fault twice: with a bug, and with its fix.
+// These tests run an order service through faults, most of them twice: with a bug, and with its fix.
 package orders
 
 import (
@@ -75,6 +75,33 @@ func TestFullDisk(t *testing.T) {
 	})
 	t.Run("fix: the order is sent again", func(t *testing.T) {
 		wantCopies(t, 1, run(t, publish))
+	})
+}
+
+func TestChosenRequests(t *testing.T) {
+	run := func(t *testing.T, options ringfencetest.Options, want ...int) {
+		cluster := ringfencetest.Start(t, "--topic", topic)
+		// Clients do not retry this error, so each order is one request.
+		options["error"] = "INVALID_RECORD"
+		cluster.Inject("fail-requests", options)
+		client := newClient(t, cluster, kgo.DisableIdempotentWrite())
+
+		var refused []int
+		for number := 1; number <= 10; number++ {
+			if publish(deadline(t), client, order) != nil {
+				refused = append(refused, number)
+			}
+		}
+
+		if fired := cluster.Fired("fail-requests"); !slices.Equal(refused, want) || fired != len(want) {
+			t.Errorf("refused orders = %v after %d faults, want %v", refused, fired, want)
+		}
+	}
+	t.Run("the third request", func(t *testing.T) {
+		run(t, ringfencetest.Options{"after": 2}, 3)
+	})
+	t.Run("the same random requests in each run", func(t *testing.T) {
+		run(t, ringfencetest.Options{"probability": 0.3, "seed": 7}, 1, 7)
 	})
 }
 

@@ -18,8 +18,11 @@ class Cluster:
     bootstrap_servers: str
     admin: str
 
-    def inject(self, scenario: str, **options: str | int) -> None:
-        """Starts a scenario, with options such as `topic="orders"`."""
+    def inject(self, scenario: str, **options: str | float) -> None:
+        """Starts a scenario, with options such as `topic="orders"`.
+
+        `after=2` hits the third request, and `probability=0.3, seed=7` the same random ones in each run.
+        """
         self._request("POST", json.dumps({"scenario": scenario, **options}))
 
     def fired(self, scenario: str) -> int:

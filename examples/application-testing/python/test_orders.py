@@ -1,4 +1,4 @@
-"""Each test runs an order service through one fault twice: with a bug, and with its fix."""
+"""Runs an order service through faults, most of them twice: with a bug, and with its fix."""
 
 from collections.abc import Callable
 from contextlib import closing
@@ -97,3 +97,20 @@ def test_full_disk(ringfence: StartCluster, send: Callable[[Producer, bytes], bo
         assert send(producer, order)
 
     assert stored_orders(cluster) == [b"order-1"] * copies
+
+
+@pytest.mark.parametrize(
+    ("options", "refused"),
+    [
+        pytest.param({"after": 2}, [3], id="the third request"),
+        pytest.param({"probability": 0.3, "seed": 7}, [1, 7], id="the same random requests in each run"),
+    ],
+)
+def test_chosen_requests(ringfence: StartCluster, options: dict[str, float], refused: list[int]) -> None:
+    cluster = ringfence("--topic", TOPIC)
+    # Clients do not retry this error, so each order is one request.
+    cluster.inject("fail-requests", error="INVALID_RECORD", **options)
+    producer = new_producer(cluster, {})
+
+    assert [number for number in range(1, 11) if not publish(producer, b"order-%d" % number)] == refused
+    assert cluster.fired("fail-requests") == len(refused)

@@ -33,7 +33,7 @@ impl Sandbox {
         Sandbox::with(program, &format!("--brokers {brokers}"))
     }
 
-    fn with(program: Command, options: &str) -> Sandbox {
+    pub(crate) fn with(program: Command, options: &str) -> Sandbox {
         let (dir, options) = (scratch(), format!("{options} --topic t:2 --topic other"));
         let dev = Dev::start(program, &options, dir.path()).expect("dev starts");
         Sandbox { dev, dir }

@@ -1,14 +1,17 @@
 //! Each fault scenario hits the next small record, says so, and is undone.
 
+use std::ops::RangeInclusive;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use kafka_protocol::ResponseError::{CorruptMessage, KafkaStorageError, NotEnoughReplicas, RequestTimedOut};
 use ringfence_harness::http;
-use ringfence_harness::process::wait_until;
+use ringfence_harness::process::{cli, free_address, program, wait_until};
 use ringfence_harness::security::Identity;
+use serde_json::{Value, json};
 
-use super::Fixture;
 use super::dev::{JSON, Sandbox};
+use super::{Fixture, plain};
 
 const T: (&str, i32) = ("t", 0);
 const ALL: i16 = -1;
@@ -169,6 +172,114 @@ fn only_a_lost_response_leaves_its_record() {
     }
 }
 
+/// Which of these requests fail. Each has a new connection, and they alternate between the partitions of `t`.
+fn failures(sandbox: &Sandbox, requests: RangeInclusive<i32>) -> Vec<i32> {
+    let fails = |number: &i32| sandbox.produce(("t", number % 2), "a", ALL).ok() != Some(0);
+    requests.filter(fails).collect()
+}
+
+fn two_shards() -> Sandbox {
+    Sandbox::with(Command::new(program()), "--set shard.cores=2")
+}
+
+#[test]
+fn after_hits_the_nth_matching_request_of_all_shards() {
+    let sandbox = two_shards();
+    for scenario in ["lose-response", "disconnect", "fail-requests"] {
+        sandbox.fault(&format!("scenario {scenario} --topic t --after 4 --count 2"));
+        assert_eq!(sandbox.produce(("other", 0), "uncounted", ALL).ok(), Some(0));
+        sandbox.append("the native port counts too");
+        let listing = sandbox.run("fault list", "");
+        assert!(
+            listing.contains("after=4") && listing.contains("it has seen 1 matching"),
+            "{listing}"
+        );
+        assert_eq!(failures(&sandbox, 2..=8), [5, 6], "{scenario}");
+        let listed = &sandbox.fault("list")["scenarios"][0];
+        assert_eq!([&listed["after"], &listed["seen"], &listed["fired"]], [4, 8, 2]);
+        sandbox.clear();
+    }
+}
+
+#[test]
+fn concurrent_connections_share_the_count() {
+    let sandbox = two_shards();
+    sandbox.fault("scenario fail-requests --after 57 --probability 1");
+    let accepted: usize = std::thread::scope(|threads| {
+        let producers = [0, 1, 0, 1, 0, 1].map(|partition| {
+            let (mut client, batch) = (sandbox.connect(), plain(&[b"a".as_slice()]));
+            threads.spawn(move || {
+                (0..15)
+                    .filter(|_| client.produce("t", partition, &batch).error_code == 0)
+                    .count()
+            })
+        });
+        producers.into_iter().map(|it| it.join().expect("it ends")).sum()
+    });
+    assert_eq!(accepted, 57);
+}
+
+#[test]
+fn a_seed_repeats_its_faults_even_across_a_restart() {
+    let (sandbox, wanted) = (two_shards(), [3, 9, 19, 20, 22]);
+    sandbox.fault("scenario lose-response --after 2 --probability 30% --seed 7");
+    assert_eq!(failures(&sandbox, 1..=22), wanted);
+    assert!(sandbox.run("fault list", "").contains("probability=0.3 seed=7"));
+    sandbox.clear();
+
+    let body = r#"{"scenario": "fail-requests", "after": 2, "probability": 0.3, "seed": 7}"#;
+    assert_eq!(sandbox.http("POST", &[JSON], body).0, 200);
+    let before = failures(&sandbox, 1..=9);
+    sandbox.fault("scenario kill-leader");
+    sandbox.fault("clear --scenario kill-leader");
+    assert_eq!([before, failures(&sandbox, 10..=22)].concat(), wanted);
+    let listing: Value = serde_json::from_str(&sandbox.http("GET", &[], "").1).expect("JSON");
+    let listed = &listing["scenarios"][0];
+    assert_eq!(
+        json!([
+            listed["probability"],
+            listed["seed"],
+            listed["count"],
+            listed["seen"],
+            listed["fired"]
+        ]),
+        json!([0.3, 7, null, 22, wanted.len()])
+    );
+}
+
+#[test]
+fn a_cluster_counts_only_its_clients_requests() {
+    let sandbox = Sandbox::new(3);
+    sandbox.fault("scenario disconnect --api Fetch --after 1");
+    sandbox.fault("scenario fail-requests --after 2");
+    let codes = ["a", "b", "c", "d"].map(|value| sandbox.produce(T, value, ALL).ok());
+    assert_eq!(codes, [0, 0, RequestTimedOut.code(), 0].map(Some));
+    let listed = &sandbox.fault("list")["scenarios"];
+    assert_eq!([&listed[0]["seen"], &listed[1]["seen"]], [0, 4]);
+}
+
+#[test]
+fn the_command_refuses_bad_choices_of_requests() {
+    for (options, cause) in [
+        ("disconnect --after -1", "not negative"),
+        ("disconnect --probability 0", "above 0"),
+        ("disconnect --probability -0.5", "above 0"),
+        ("disconnect --probability 20", "at most 1"),
+        ("disconnect --probability nan", "at most 1"),
+        ("disconnect --probability often", "0.2 or 20%"),
+        ("disconnect --seed 7", "needs a probability"),
+        ("disk-full --after 1", "takes no after"),
+        ("kill-leader --probability 0.5", "takes no probability"),
+    ] {
+        let line = format!("fault scenario {options} --bootstrap {}", free_address());
+        let output = cli(program(), &Vec::from_iter(line.split(' ')), b"");
+        assert!(
+            output.code == 2 && output.stderr.contains(cause),
+            "{options}: {output:?}"
+        );
+    }
+}
+
 #[test]
 fn rules_say_why_they_have_not_fired_and_are_undone() {
     let sandbox = Sandbox::new(1);
@@ -257,6 +368,21 @@ fn http_refuses_web_pages_and_bad_input() {
         (r#"{"scenario": "disk-full", "count": 2}"#, "takes no count"),
         (r#"{"scenario": "fail-requests", "error": 0}"#, "unknown error"),
         (r#"{"scenario": "disconnect", "api": "Publish"}"#, "unknown API"),
+        (r#"{"scenario": "disconnect", "after": -1}"#, "after must be"),
+        (r#"{"scenario": "disconnect", "after": 1.5}"#, "after must be"),
+        (r#"{"scenario": "disconnect", "times": 0}"#, "at least 1"),
+        (r#"{"scenario": "disconnect", "probability": 0}"#, "above 0"),
+        (r#"{"scenario": "disconnect", "probability": 1.5}"#, "at most 1"),
+        (
+            r#"{"scenario": "disconnect", "probability": true}"#,
+            "probability: expected",
+        ),
+        (r#"{"scenario": "disconnect", "seed": "x"}"#, "seed must be"),
+        (r#"{"scenario": "disconnect", "seed": 7}"#, "needs a probability"),
+        (
+            r#"{"scenario": "slow-disk", "probability": 0.5}"#,
+            "takes no probability",
+        ),
     ] {
         let (status, message) = sandbox.http("POST", &[JSON], body);
         assert!(

@@ -222,6 +222,7 @@ impl List {
             return output::json(&listing::object(info.as_ref(), &report));
         }
         scenario::print(&report)?;
+        scenario::print_progress(&report)?;
         info.filter(|info| !info.rules.is_empty() || report.scenarios.is_empty())
             .map_or(Ok(()), |info| List::print_rules(&info))
     }

@@ -23,6 +23,8 @@ const PATIENCE: Duration = Duration::from_secs(5);
   ringfence fault scenario lose-response
   ringfence fault scenario kill-leader --topic orders --partition 1
   ringfence fault scenario fail-requests --api OffsetCommit --error NOT_COORDINATOR --count 3
+  ringfence fault scenario lose-response --after 2
+  ringfence fault scenario disconnect --api Fetch --probability 0.1 --seed 42
 
 `ringfence fault list` shows whether it has fired.")]
 pub(super) struct Start {
@@ -93,6 +95,18 @@ pub(super) async fn connect_unless_down(remote: &Remote) -> Result<Option<Client
         true => Ok(None),
         false => Ok(Some(remote.connect().await?)),
     }
+}
+
+/// Says how far the scenarios have come that have only skipped requests.
+pub(super) fn print_progress(report: &ScenarioReport) -> Result<(), CliError> {
+    let mut waiting = (report.scenarios.iter()).filter(|it| it.fired == 0 && it.scenario.is_selective());
+    waiting.try_for_each(|it| {
+        line(&format!(
+            "{} has not fired: it has seen {} matching request(s)",
+            it.scenario.kind,
+            it.seen.unwrap_or(0)
+        ))
+    })
 }
 
 pub(super) fn print(report: &ScenarioReport) -> Result<(), CliError> {

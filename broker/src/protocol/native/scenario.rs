@@ -4,6 +4,7 @@ use std::fmt;
 
 use clap::ValueEnum;
 use ringfence_engine::types::TopicId;
+use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::ApiVersions;
@@ -107,8 +108,25 @@ pub(crate) struct Scenario {
     #[arg(long, value_name = "NAME")]
     #[serde(default, deserialize_with = "name_or_number")]
     pub(crate) api: Option<String>,
-    /// How many requests each broker hits [default: 1]
+    /// Each broker skips this many matching requests first, so 2 hits the third [default: 0]
+    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = natural)]
+    #[serde(default, deserialize_with = "after", skip_serializing_if = "Option::is_none")]
+    pub(crate) after: Option<u64>,
+    /// Probability for each request after those, such as 0.2 or 20% [default: 1]
+    #[arg(long, value_name = "P", allow_negative_numbers = true, value_parser = share)]
+    #[serde(
+        default,
+        deserialize_with = "probability",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub(crate) probability: Option<f64>,
+    /// With the same seed, --probability hits the same requests [default: 1]
+    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = natural)]
+    #[serde(default, deserialize_with = "seed", skip_serializing_if = "Option::is_none")]
+    pub(crate) seed: Option<u64>,
+    /// How many requests each broker hits [default: 1; with --probability, unlimited]
     #[arg(long, visible_alias = "times", value_name = "N")]
+    #[serde(default, deserialize_with = "count", alias = "times")]
     pub(crate) count: Option<u64>,
     /// Kafka's name or number of the error [default: REQUEST_TIMED_OUT]
     #[arg(long, value_name = "ERROR", allow_negative_numbers = true)]
@@ -123,6 +141,11 @@ pub(crate) struct Scenario {
 }
 
 impl Scenario {
+    /// Whether it lets some matching requests pass before its count is used up.
+    pub(crate) fn is_selective(&self) -> bool {
+        self.after.is_some() || self.probability.is_some()
+    }
+
     /// Those that are set, as `key=value`.
     pub(crate) fn options(&self) -> String {
         let fields = serde_json::json!(self);
@@ -141,6 +164,41 @@ impl Scenario {
 fn delay_ms(text: &str) -> Result<u32, &'static str> {
     let with_unit = || u32::try_from(humantime::parse_duration(text).ok()?.as_millis()).ok();
     (text.parse().ok().or_else(with_unit)).ok_or("expected milliseconds, or a duration such as 500ms or 2s")
+}
+
+fn natural(text: &str) -> Result<u64, &'static str> {
+    text.parse()
+        .or(Err("expected a whole number that is not negative"))
+}
+
+fn share(text: &str) -> Result<f64, &'static str> {
+    let (number, whole) = text
+        .strip_suffix('%')
+        .map_or((text, 1.0), |percent| (percent, 100.0));
+    (number.parse::<f64>().map(|number| number / whole)).or(Err("expected a share such as 0.2 or 20%"))
+}
+
+/// Serde's own message does not name the key.
+fn whole_number<'de, D: Deserializer<'de>>(input: D, key: &str) -> Result<Option<u64>, D::Error> {
+    Option::deserialize(input)
+        .map_err(|_| D::Error::custom(format!("{key} must be a whole number that is not negative")))
+}
+
+fn after<'de, D: Deserializer<'de>>(input: D) -> Result<Option<u64>, D::Error> {
+    whole_number(input, "after")
+}
+
+fn seed<'de, D: Deserializer<'de>>(input: D) -> Result<Option<u64>, D::Error> {
+    whole_number(input, "seed")
+}
+
+fn count<'de, D: Deserializer<'de>>(input: D) -> Result<Option<u64>, D::Error> {
+    whole_number(input, "count")
+}
+
+fn probability<'de, D: Deserializer<'de>>(input: D) -> Result<Option<f64>, D::Error> {
+    let parsed = name_or_number(input)?.map(|text| share(&text)).transpose();
+    parsed.map_err(|why| D::Error::custom(format!("probability: {why}")))
 }
 
 fn name_or_number<'de, D: Deserializer<'de>>(input: D) -> Result<Option<String>, D::Error> {
@@ -166,10 +224,23 @@ pub(crate) enum ScenarioRequest {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum LocalRequest {
-    Arm(Started),
+    Arm(Box<Started>),
+    /// A release without `after` and `probability` refuses this. In `Arm` it would ignore them, and hit the next request.
+    ArmSelective(Box<Started>),
     List,
-    Clear { restart: bool },
+    Clear {
+        restart: bool,
+    },
     End(Kind),
+}
+
+impl LocalRequest {
+    pub(crate) fn arm(started: Started) -> LocalRequest {
+        match started.scenario.is_selective() {
+            true => LocalRequest::ArmSelective(started.into()),
+            false => LocalRequest::Arm(started.into()),
+        }
+    }
 }
 
 impl ScenarioRequest {
@@ -199,9 +270,23 @@ pub(crate) struct Started {
     pub(crate) topic_id: Option<String>,
     /// The requests, disk operations or batches that it has hit.
     pub(crate) fired: u64,
+    /// The requests that have matched, if it hits requests.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) seen: Option<u64>,
+    /// How far it is in its random stream, if it has a probability.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) draws: Option<u64>,
 }
 
 impl Started {
+    fn add_counts(&mut self, other: &Started) {
+        let sum =
+            |own: Option<u64>, other: Option<u64>| own.into_iter().chain(other).reduce(u64::saturating_add);
+        self.fired += other.fired;
+        self.seen = sum(self.seen, other.seen);
+        self.draws = sum(self.draws, other.draws);
+    }
+
     pub(crate) fn topic(&self) -> Option<TopicId> {
         TopicId::parse(self.topic_id.as_ref()?)
     }
@@ -232,7 +317,7 @@ impl ScenarioReport {
     pub(crate) fn merge(&mut self, other: ScenarioReport) {
         for started in other.scenarios {
             match self.scenarios.iter_mut().find(|known| known.id == started.id) {
-                Some(known) => known.fired += started.fired,
+                Some(known) => known.add_counts(&started),
                 None => self.scenarios.push(started),
             }
         }

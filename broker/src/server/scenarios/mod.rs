@@ -133,7 +133,7 @@ impl ScenarioService {
             ScenarioRequest::Local(request) => return self.local.handle(request).await,
             ScenarioRequest::Start(scenario) => (
                 self.turn.lock().await,
-                LocalRequest::Arm(self.resolve(scenario).await?),
+                LocalRequest::arm(self.resolve(scenario).await?),
             ),
             ScenarioRequest::List => (self.turn.lock().await, LocalRequest::List),
             ScenarioRequest::Clear { restart } => (self.turn.lock().await, LocalRequest::Clear { restart }),
@@ -172,7 +172,7 @@ impl ScenarioService {
     async fn ask_peers(&self, request: &LocalRequest) -> Result<(ScenarioReport, bool), Refusal> {
         let (mut report, mut restarting) = (ScenarioReport::default(), Vec::new());
         let target = match request {
-            LocalRequest::Arm(started) => started.scenario.broker,
+            LocalRequest::Arm(started) | LocalRequest::ArmSelective(started) => started.scenario.broker,
             // Rules concern one broker, and must work while etcd or other brokers are down.
             LocalRequest::List | LocalRequest::Clear { restart: false }
                 if self.local.last_id() == 0 && !self.setup().is_disposable =>
@@ -232,6 +232,8 @@ impl ScenarioService {
                 scenario,
                 topic_id,
                 fired: 0,
+                seen: None,
+                draws: None,
             }),
         }
     }

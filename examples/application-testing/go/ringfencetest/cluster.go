@@ -15,7 +15,8 @@ import (
 	"time"
 )
 
-// Options are those of a scenario, such as "topic".
+// Options are those of a scenario, such as "topic". {"after": 2} hits the third request, and
+// {"probability": 0.3, "seed": 7} the same random ones in each run.
 type Options map[string]any
 
 // Cluster is a running `ringfence dev`. Its methods fail the test on any error.

@@ -8,17 +8,19 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.ExecutionException;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
+import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.extension.RegisterExtension;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 
-/** Each test runs an order service through one fault twice: with a bug, and with its fix. */
+/** Runs an order service through faults, most of them twice: with a bug, and with its fix. */
 @Timeout(90)
 class OrdersTest {
     private static final String TOPIC = "orders";
@@ -71,6 +73,36 @@ class OrdersTest {
         billed.addAll(remainingOrders("billing"));
 
         assertEquals(nCopies(invoices, "order-1"), billed, outcome);
+    }
+
+    @Test
+    void theThirdRequestFails() throws Exception {
+        assertEquals(List.of(3), refusedOrders(Map.of("after", 2)));
+    }
+
+    @Test
+    void theSameRandomRequestsFailInEachRun() throws Exception {
+        assertEquals(List.of(1, 7), refusedOrders(Map.of("probability", 0.3, "seed", 7)));
+    }
+
+    /** Which of ten orders fail-requests refuses with these options. */
+    private List<Integer> refusedOrders(Map<String, ?> choice) throws Exception {
+        cluster.start("--topic", TOPIC);
+        var options = new HashMap<String, Object>(choice);
+        // Clients do not retry this error, so each order is one request.
+        options.put("error", "INVALID_RECORD");
+        cluster.inject("fail-requests", options);
+
+        var refused = new ArrayList<Integer>();
+        for (int number = 1; number <= 10; number++) {
+            try {
+                publish("order-" + number, Map.of("enable.idempotence", false));
+            } catch (ExecutionException refusal) {
+                refused.add(number);
+            }
+        }
+        assertEquals(refused.size(), cluster.fired("fail-requests"));
+        return refused;
     }
 
     /** Returns once the broker has acknowledged the order. */

@@ -43,7 +43,10 @@ public final class Ringfence implements AfterEachCallback {
         return addresses.get("kafka").asText();
     }
 
-    /** Starts a scenario, with options such as {@code Map.of("topic", "orders")}. */
+    /**
+     * Starts a scenario, with options such as {@code Map.of("topic", "orders")}. {@code "after", 2} hits the third
+     * request, and {@code "probability", 0.3, "seed", 7} the same random ones in each run.
+     */
     public void inject(String scenario, Map<String, ?> options) throws IOException {
         var body = new HashMap<String, Object>(options);
         body.put("scenario", scenario);
