@@ -4,13 +4,13 @@ use rustls::CertificateError;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use x509_cert::certificate::{TbsCertificate, Version};
 use x509_cert::der::oid::ObjectIdentifier;
-use x509_cert::der::oid::db::rfc5280 as oid;
-use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, KeyUsage, KeyUsages};
+use x509_cert::der::oid::db::{rfc4519, rfc5280 as oid};
+use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, KeyUsage, KeyUsages, SubjectAltName};
 
 use super::name::CanonicalName;
 use super::signatures::is_signed_by;
 use super::violation::Violation;
-use super::{constraints, parse};
+use super::{constraints, parse, principal};
 
 /// The extensions that may be critical. Those about policies need no check, because every policy is acceptable here.
 const SUPPORTED_EXTENSIONS: [ObjectIdentifier; 9] = [
@@ -63,6 +63,16 @@ impl Certificate {
     /// The subject, for messages.
     pub(super) fn name(&self) -> String {
         self.fields.subject.to_string()
+    }
+
+    /// Whether it has this common name, and no alternative names.
+    pub(super) fn is_named_only(&self, host: &str) -> bool {
+        let attributes = self.fields.subject.0.iter().flat_map(|part| part.0.iter());
+        let mut names = attributes
+            .filter(|it| it.oid == rfc4519::CN)
+            .filter_map(|it| principal::text(&it.value));
+        matches!(self.fields.get::<SubjectAltName>(), Ok(None))
+            && names.any(|it| it.eq_ignore_ascii_case(host))
     }
 
     pub(super) fn is_version_1(&self) -> bool {

@@ -5,17 +5,15 @@ use std::path::Path;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use p12_keystore::Pkcs12Archive;
-use pkcs8::EncryptedPrivateKeyInfoRef;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use zeroize::Zeroizing;
 
 use super::TlsError;
+use super::encrypted::EncryptedKey;
 use super::java_store::JavaStore;
 use crate::settings::security::Settings;
 use crate::settings::text;
-
-const ENCRYPTED_KEY: &str = "ENCRYPTED PRIVATE KEY";
 
 /// A file, and the password for it.
 #[derive(Clone, Copy)]
@@ -86,13 +84,12 @@ impl<'a> Source<'a> {
     }
 
     fn sections<T: PemObject>(self, text: &str) -> Result<Vec<T>, TlsError> {
-        let all = T::pem_slice_iter(text.as_bytes()).collect::<Result<_, _>>();
-        all.map_err(|_| match text.contains("Proc-Type: 4,ENCRYPTED") {
-            true => self.error(
-                "its key is encrypted in OpenSSL's legacy format; convert it with `openssl pkcs8 -topk8`",
-            ),
-            false => self.error("it is not valid PEM"),
-        })
+        // The parser fails on the headers of an encrypted key.
+        let plain = EncryptedKey::all(text).fold(Zeroizing::new(text.to_owned()), |text, key| {
+            text.replace(key.section, "").into()
+        });
+        let all = T::pem_slice_iter(plain.as_bytes()).collect::<Result<_, _>>();
+        all.map_err(|_| self.error("it is not valid PEM"))
     }
 
     fn at_least_one<T>(self, items: Vec<T>, what: &'static str) -> Result<Vec<T>, TlsError> {
@@ -157,29 +154,13 @@ impl<'a> Source<'a> {
     }
 
     fn encrypted_key(self, text: &str) -> Result<Option<PrivateKeyDer<'static>>, TlsError> {
-        let Some((_, section)) = text.rsplit_once(&format!("-----BEGIN {ENCRYPTED_KEY}-----")) else {
+        let Some(key) = EncryptedKey::all(text).next_back() else {
             return Ok(None);
         };
-        let body: String = section
-            .split('-')
-            .take(1)
-            .flat_map(str::split_whitespace)
-            .collect();
-        let der = STANDARD
-            .decode(body)
-            .map_err(|_| self.error("it is not valid PEM"))?;
         let password = self.key_password().ok_or_else(|| {
             self.error("its key is encrypted; set ssl.key.password, or decrypt it with `openssl pkey`")
         })?;
-        let info = EncryptedPrivateKeyInfoRef::try_from(&der[..]).map_err(|_| {
-            self.error(
-                "its key's encryption is not supported; convert it with `openssl pkcs8 -topk8 -v2 aes256`",
-            )
-        })?;
-        let key = info
-            .decrypt(password)
-            .map_err(|_| self.error("its key cannot be decrypted; check ssl.key.password"))?;
-        Ok(Some(pkcs8_key(key.as_bytes())))
+        key.decrypt(password).map(Some).map_err(|error| self.error(error))
     }
 }
 

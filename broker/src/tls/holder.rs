@@ -1,29 +1,19 @@
-//! Our own certificate chain and key.
+//! Our own certificate chain.
 
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::sign::{CertifiedKey, SigningKey};
+use rustls::sign::CertifiedKey;
 use std::sync::Arc;
 use x509_cert::der::Encode;
 
 use super::certificate::Certificate;
-use super::{TlsError, parse, provider};
+use super::{TlsError, key, parse};
 
-const UNSUPPORTED_KEY: &str = "the private key is not RSA of 2048 bits or more, P-256, P-384 or Ed25519. Only peers may have P-521 keys. \
-    Make a new one with `openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-384`, and a certificate for it";
-const MISMATCH: &str =
-    "the certificate and the key do not belong together; check ssl.certificate.location and ssl.key.location";
-
-fn signing_key(key: &PrivateKeyDer<'static>) -> Result<Arc<dyn SigningKey>, TlsError> {
-    let loaded = provider().key_provider.load_private_key(key.clone_key());
-    loaded.map_err(|_| TlsError::Setting(UNSUPPORTED_KEY.to_owned()))
-}
-
-/// Sorts a bundle as TLS needs it: the certificate of the key, then each one's issuer, then the rest.
+/// Sorts a bundle as TLS needs it: the certificate of the key, then each one's issuer, then their other issuers.
 pub(super) fn sorted_chain(
     mut bundle: Vec<CertificateDer<'static>>,
     key: &PrivateKeyDer<'static>,
 ) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let key = signing_key(key)?;
+    let key = key::load(key)?;
     let is_own = |der: &CertificateDer<'_>| {
         // One that cannot be parsed here may still be good enough for rustls.
         let matches = || {
@@ -38,16 +28,28 @@ pub(super) fn sorted_chain(
             || matches()
     };
     let own = bundle.iter().position(is_own);
-    let mut chain = vec![bundle.remove(own.ok_or_else(|| TlsError::Setting(MISMATCH.to_owned()))?)];
-    while let Some(last) = chain.last().and_then(Certificate::parse)
-        && let Some(at) = bundle
-            .iter()
-            .position(|der| Certificate::parse(der).is_some_and(|next| next.subject == last.issuer))
-    {
+    let mut chain = vec![bundle.remove(own.ok_or(TlsError::Mismatch)?)];
+    // A store also holds trusted certificates and those of other keys, and may hold one twice.
+    while let Some(at) = next_issuer(&chain, &bundle) {
         chain.push(bundle.remove(at));
     }
-    chain.extend(bundle);
+    // What cannot be parsed here may be a link that peers need.
+    if chain.iter().chain(&bundle).any(|der| parse(der).is_none()) {
+        chain.extend(bundle);
+    }
     Ok(chain)
+}
+
+fn next_issuer(chain: &[CertificateDer<'static>], bundle: &[CertificateDer<'static>]) -> Option<usize> {
+    chain
+        .iter()
+        .rev()
+        .filter_map(Certificate::parse)
+        .find_map(|issued| {
+            bundle.iter().position(|der| {
+                !chain.contains(der) && Certificate::parse(der).is_some_and(|it| it.subject == issued.issuer)
+            })
+        })
 }
 
 /// rustls's own constructor would refuse a certificate of version 1.
@@ -55,5 +57,5 @@ pub(super) fn certified(
     chain: &[CertificateDer<'static>],
     key: &PrivateKeyDer<'static>,
 ) -> Result<CertifiedKey, TlsError> {
-    Ok(CertifiedKey::new(chain.to_vec(), signing_key(key)?))
+    Ok(CertifiedKey::new(chain.to_vec(), key::load(key)?))
 }

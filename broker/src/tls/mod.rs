@@ -2,11 +2,15 @@
 
 mod certificate;
 mod constraints;
+mod encoding;
+mod encrypted;
 mod files;
 mod holder;
 mod identity;
 mod java_store;
+mod key;
 mod name;
+mod outside;
 mod path;
 mod principal;
 mod revocation;
@@ -38,6 +42,7 @@ use crate::settings::security::{ClientAuth, Settings, list};
 use certificate::Certificate;
 use files::{Source, to_pem};
 pub(crate) use identity::BrokerNames;
+pub(crate) use outside::with_host_authorities;
 use revocation::Revocations;
 use trust::Truststore;
 use violation::Violation;
@@ -63,6 +68,15 @@ pub(crate) enum TlsError {
     File { path: String, cause: String },
     #[error("{path} has no {what} in PEM or PKCS#12 format")]
     Missing { path: String, what: &'static str },
+    #[error(
+        "the private key is {0}, but must be RSA of 2048, 3072 or 4096 bits, P-256, P-384, P-521 or Ed25519; make a new one with \
+         `openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-384` or `keytool -genkeypair -keyalg EC`, and a certificate for it"
+    )]
+    UnsupportedKey(&'static str),
+    #[error(
+        "the certificate and the key do not belong together; check ssl.certificate.location and ssl.key.location"
+    )]
+    Mismatch,
     #[error("the TLS settings cannot be used: {0}")]
     Rustls(#[from] rustls::Error),
     #[error("{0}")]
@@ -161,18 +175,6 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(provider)
 }
 
-/// For servers outside the cluster.
-pub(crate) fn with_host_authorities() -> Result<Arc<ClientConfig>, TlsError> {
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    Ok(Arc::new(
-        ClientConfig::builder_with_provider(provider())
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots)
-            .with_no_client_auth(),
-    ))
-}
-
 /// The cipher suites whose IANA names are listed in `names`; all of them if it is empty.
 fn suites(names: &str) -> Result<Vec<SupportedCipherSuite>, TlsError> {
     let name_of = |suite: &SupportedCipherSuite| format!("{:?}", suite.suite()).replace("TLS13_", "TLS_");
@@ -224,7 +226,15 @@ impl Material {
             .as_ref()
             .map(|(chain, key)| (Source::new(chain, None), Source::new(key, None)))
             .unzip();
-        Material::of_files(chain, key, Some(Source::new(&files.ca, None)))
+        let material = Material::of_files(chain, key, Some(Source::new(&files.ca, None)))?;
+        // etcd's client loads the key itself, with ring alone.
+        let load = |key: &PrivateKeyDer<'static>| provider().key_provider.load_private_key(key.clone_key());
+        match material.key.as_ref().map(load) {
+            Some(Err(_)) => Err(TlsError::Setting(
+                "the key for etcd must not be P-521; use P-256, P-384, RSA or Ed25519".to_owned(),
+            )),
+            _ => Ok(material),
+        }
     }
 
     /// The chain and the key, for a library that takes only PEM.
@@ -246,6 +256,7 @@ impl Material {
     ) -> Result<Material, TlsError> {
         let bundle = chain.map_or(Ok(Vec::new()), Source::certificates)?;
         let key = key.map(Source::key).transpose()?;
+        let key = key.map(|it| key::completed(it, &bundle));
         Ok(Material {
             chain: match &key {
                 Some(key) => holder::sorted_chain(bundle, key)?,

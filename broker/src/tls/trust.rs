@@ -46,6 +46,20 @@ fn issuer_hint(entry: &Certificate) -> Option<DistinguishedName> {
     name.to_der().ok().map(Into::into)
 }
 
+/// `keytool -genkeypair` and `openssl req -x509` put the host into the common name alone. That counts only for a certificate that is
+/// itself trusted, because a CA's name constraints do not cover it, and because it names users too.
+pub(super) fn verify_name(
+    presented: &CertificateDer<'_>,
+    name: &ServerName<'_>,
+    is_entry: bool,
+) -> Result<ServerCertVerified, Error> {
+    let has_name = || Certificate::parse(presented).is_some_and(|it| it.is_named_only(&name.to_str()));
+    if !(is_entry && has_name()) {
+        verify_server_name(&ParsedCertificate::try_from(presented)?, name)?;
+    }
+    Ok(ServerCertVerified::assertion())
+}
+
 /// Verifies the certificates of clients and of servers.
 #[derive(Debug)]
 pub(crate) struct Truststore {
@@ -206,8 +220,8 @@ impl ServerCertVerifier for Truststore {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         self.verify(presented, intermediates, Role::Server, now)?;
-        verify_server_name(&ParsedCertificate::try_from(presented)?, name)?;
-        Ok(ServerCertVerified::assertion())
+        let is_entry = self.entries.iter().any(|entry| *entry.der == **presented);
+        verify_name(presented, name, is_entry)
     }
 
     signature_methods!();

@@ -62,6 +62,8 @@ pub(super) fn describe(error: &Error) -> String {
     }
     if text.contains("UnknownIssuer") || text.contains("No CA certificates") {
         text += "; name the PEM file of the store's CA in SSL_CERT_FILE or, for S3, in AWS_CA_BUNDLE";
+    } else if text.contains("CaUsedAsEndEntity") {
+        text += "; reissue the store's certificate with `-addext basicConstraints=critical,CA:FALSE`";
     }
     text
 }

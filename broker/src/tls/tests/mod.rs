@@ -1,6 +1,7 @@
 //! Which peers a truststore and its revocation lists admit.
 
 mod rules;
+mod tools;
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer,

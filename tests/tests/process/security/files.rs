@@ -283,26 +283,82 @@ fn stores_encrypted_keys_and_bundles_in_any_order_are_read() {
 }
 
 #[test]
+fn a_key_works_in_each_form_that_openssl_writes() {
+    let pki = Pki::new();
+    pki.issue("own", "/CN=own", (P521, VERSION_3), "ca");
+    let broker = pki
+        .setup(&pki.bundle("own.pem", &["own.crt", "own.key"], String::into_bytes))
+        .start();
+    assert!(pki.admits(&broker, "broker", "-tls1_2"));
+    for (kind, conversions) in [
+        (
+            P256,
+            &[
+                "ec -no_public",
+                "ec -aes128",
+                "ec -no_public -aes192",
+                "pkcs8 -topk8 -v1 PBE-SHA1-3DES",
+            ][..],
+        ),
+        (
+            "ec -pkeyopt ec_paramgen_curve:P-384",
+            &["ec -no_public", "ec -conv_form compressed"],
+        ),
+        (P521, &["ec -no_public", "ec -aes256"]),
+        (
+            "rsa:2048",
+            &[
+                "rsa -traditional",
+                "rsa -traditional -des3",
+                "pkcs8 -topk8 -v2 des3",
+            ],
+        ),
+        ("ed25519", &["pkcs8 -topk8 -scrypt"]),
+    ] {
+        pki.issue("client", "/CN=client", (kind, VERSION_3), "ca");
+        for conversion in conversions {
+            pki.openssl(&format!(
+                "{conversion} -in client.key -passout pass:word -out form.key"
+            ));
+            pki.bundle("client.pem", &["form.key", "client.crt"], String::into_bytes);
+            let with = |password| format!("ssl.keystore.location=@/client.pem\nssl.key.password={password}");
+            let output = pki.cli(&broker, &with("word"), "topics list");
+            assert_eq!(output.code, 0, "{kind}, {conversion}: {}", output.stderr);
+            if conversion.contains("3DES") || conversion.contains("-des3") {
+                let output = pki.cli(&broker, &with("guess"), "topics list");
+                assert!(output.stderr.contains("check ssl.key.password"), "{output:?}");
+            }
+        }
+    }
+}
+
+#[test]
 fn a_file_that_cannot_be_used_is_named_with_the_command_that_fixes_it() {
     let pki = Pki::new();
-    pki.issue("large", "/CN=large", (P521, VERSION_3), "ca");
-    pki.openssl("ec -in broker.key -aes128 -passout pass:word -out legacy.key");
+    pki.issue("small", "/CN=small", ("rsa:1024", VERSION_3), "ca");
+    pki.openssl("ec -in broker.key -camellia128 -passout pass:word -out rare.key");
+    pki.openssl("ec -in ca.key -no_public -out bare.key");
     fs::write(pki.path("old.jceks"), [0xce; 6]).expect("a scratch file");
     for (parts, words) in [
-        (["large.crt", "large.key"], ["P-521", "openssl genpkey"]),
         (
-            ["broker.crt", "legacy.key"],
-            ["legacy format", "openssl pkcs8 -topk8"],
+            ["small.crt", "small.key"],
+            ["RSA of another size", "openssl genpkey"],
+        ),
+        (
+            ["broker.crt", "rare.key"],
+            ["encryption is not supported", "openssl pkcs8 -topk8"],
         ),
         (
             ["broker.crt", "ca.key"],
             ["do not belong together", "ssl.key.location"],
         ),
+        (
+            ["broker.crt", "bare.key"],
+            ["do not belong together", "ssl.key.location"],
+        ),
     ] {
-        assert_refused(
-            &pki.setup(&pki.bundle("own.pem", &parts, String::into_bytes)),
-            &words,
-        );
+        let setup = pki.setup(&pki.bundle("own.pem", &parts, String::into_bytes));
+        assert_refused(&setup.text("ssl.key.password", "word"), &words);
     }
     assert_refused(
         &pki.setup(&pki.path("old.jceks")),
