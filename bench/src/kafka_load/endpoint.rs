@@ -1,6 +1,7 @@
 //! Where a broker is, and how to log in to it.
 
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::time::Instant;
 use std::{fmt, io};
 
 use ringfence_broker::client::Credentials;
@@ -41,6 +42,11 @@ impl Endpoint {
 
     /// A blocking connection, after the handshake and the login.
     pub(crate) fn connect(&self) -> io::Result<Transport> {
+        Ok(self.connect_until()?.0)
+    }
+
+    /// Also returns when to renew the login.
+    pub(super) fn connect_until(&self) -> io::Result<(Transport, Option<Instant>)> {
         let failed =
             |error, hint| io::Error::other(format!("cannot connect to {}: {error}; {hint}", self.address));
         let socket = TcpStream::connect_timeout(&self.address, TIMEOUT)
@@ -48,7 +54,11 @@ impl Endpoint {
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(TIMEOUT))?;
         Transport::to_host(socket, &self.host, &self.credentials)
-            .and_then(|mut transport| self.credentials.log_in(&mut transport).map(|()| transport))
+            .and_then(|mut transport| {
+                self.credentials
+                    .log_in_until(&mut transport)
+                    .map(|time| (transport, time))
+            })
             .map_err(|error| failed(error, "check --command-config"))
     }
 }

@@ -3,7 +3,9 @@
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::net::TcpStream;
 use std::os::fd::{AsFd, BorrowedFd};
+use std::time::Instant;
 
+use ringfence_broker::client::Credentials;
 use ringfence_harness::transport::Transport;
 use rustls::ClientConnection;
 
@@ -30,6 +32,17 @@ impl Socket {
             ciphertext = vec![0; TLS_CHUNK];
         }
         Ok(Socket { tcp, tls, ciphertext })
+    }
+
+    /// Blocks until the login is renewed. No request may be under way.
+    pub(super) fn log_in(&mut self, credentials: &Credentials) -> io::Result<Option<Instant>> {
+        self.tcp.set_nonblocking(false)?;
+        let renewal_time = match &mut self.tls {
+            Some(tls) => credentials.log_in_until(&mut rustls::Stream::new(tls, &mut self.tcp))?,
+            None => credentials.log_in_until(&mut self.tcp)?,
+        };
+        self.tcp.set_nonblocking(true)?;
+        Ok(renewal_time)
     }
 
     pub(super) fn has_output(&self) -> bool {

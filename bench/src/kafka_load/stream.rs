@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kafka_protocol::protocol::Request;
+use ringfence_broker::client::Credentials;
 use ringfence_harness::kafka::{decode, encode};
 
 use super::endpoint::Endpoint;
@@ -25,22 +26,68 @@ pub(super) struct Stream {
     sent: usize,
     input: Vec<u8>,
     filled: usize,
+    /// Requests whose response has not been passed on.
+    unanswered: usize,
+    credentials: Credentials,
+    /// Of a login that expires.
+    renewal_time: Option<Instant>,
 }
 
 impl Stream {
     pub(super) fn connect(endpoint: &Endpoint) -> io::Result<Stream> {
+        let (transport, renewal_time) = endpoint.connect_until()?;
         Ok(Stream {
-            socket: Socket::new(endpoint.connect()?)?,
+            socket: Socket::new(transport)?,
             output: VecDeque::new(),
             sent: 0,
             input: vec![0; 32 << 10],
             filled: 0,
+            unanswered: 0,
+            credentials: endpoint.credentials.clone(),
+            renewal_time,
         })
     }
 
     pub(super) fn send(&mut self, head: Vec<u8>, payload: Arc<[u8]>) -> io::Result<()> {
+        if self.renewal_time.is_some_and(|time| time <= Instant::now()) {
+            self.renew_login()?;
+        }
+        self.unanswered += 1;
         self.output.push_back((head, payload));
         self.flush()
+    }
+
+    /// First waits for the earlier responses. They stay in `input`, and are passed on with the next one.
+    fn renew_login(&mut self) -> io::Result<()> {
+        let (mut poller, deadline) = (Poller::new([&*self])?, Instant::now() + TIMEOUT);
+        while self.buffered_responses() < self.unanswered {
+            if Instant::now() > deadline {
+                return Err(timed_out());
+            }
+            poller.update(0, self)?;
+            poller.wait(deadline)?;
+            self.flush()?;
+            self.read()?;
+        }
+        self.renewal_time = self.socket.log_in(&self.credentials)?;
+        Ok(())
+    }
+
+    fn buffered_responses(&self) -> usize {
+        let after_first = |input: &[u8]| Some(4 + u32::from_be_bytes(*input.first_chunk()?) as usize);
+        let (mut rest, mut count) = (&self.input[..self.filled], 0);
+        while let Some(next) = after_first(rest).and_then(|end| rest.get(end..)) {
+            (rest, count) = (next, count + 1);
+        }
+        count
+    }
+
+    fn read(&mut self) -> io::Result<()> {
+        if self.filled == self.input.len() {
+            self.input.resize(2 * self.filled, 0);
+        }
+        self.filled = self.socket.read(&mut self.input, self.filled)?;
+        Ok(())
     }
 
     pub(super) fn has_output(&self) -> bool {
@@ -65,7 +112,7 @@ impl Stream {
 
     /// Reads once, and passes each complete response to `handle` without its length prefix.
     pub(super) fn receive(&mut self, mut handle: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
-        self.filled = self.socket.read(&mut self.input, self.filled)?;
+        self.read()?;
         let mut start = 0;
         while let Some((prefix, rest)) = self.input[start..self.filled].split_first_chunk() {
             let length = u32::from_be_bytes(*prefix) as usize;
@@ -79,6 +126,7 @@ impl Stream {
                 break;
             };
             handle(response)?;
+            self.unanswered = self.unanswered.saturating_sub(1);
             start += 4 + length;
         }
         if start > 0 {

@@ -95,8 +95,14 @@ fn rejected_batches_and_bad_options_fail_the_run() {
 #[test]
 fn a_secure_broker_is_loaded_with_credentials() {
     let (dir, ca) = (scratch(), Authority::new("tests"));
-    let broker = Setup::new(dir.path()).small().secure(&ca).start();
+    let setup = Setup::new(dir.path()).small().secure(&ca);
+    let broker = setup.config("connections.max.reauth.ms", "2000").start();
     let credentials = broker.setup.identity().args().join(" ");
+    let longer_than_a_login = load(
+        &broker,
+        &format!("{credentials} --topic long --consumers 1 --rate 500 --warm-up 0 --seconds 2500ms"),
+    );
+    assert_eq!(longer_than_a_login["produce"]["errors"], 0);
     let run = load(
         &broker,
         &format!("{credentials} --consumers 1 --window 64 --bytes 4MiB"),

@@ -11,7 +11,7 @@ use super::Remote;
 use super::cluster::{REQUEST_TIMEOUT, redraw};
 use super::groups::printable;
 use super::output::{self, CliError, Table, or_dash};
-use crate::client::Client;
+use crate::client::{Client, ClientError};
 use crate::protocol::native::traffic::{
     MAX_ROWS, Row, ShardActivity, Sort, Source, Traffic, TrafficRequest, Usage,
 };
@@ -60,8 +60,8 @@ impl Top {
     pub(super) async fn run(self) -> Result<(), CliError> {
         let client = self.remote.connect().await?;
         let redraws = std::io::stdout().is_terminal() && !self.remote.json && !self.once;
+        let (mut traffic, mut missing) = self.measure(&client).await?;
         loop {
-            let (traffic, missing) = self.measure(&client).await?;
             match (self.remote.json, redraws) {
                 (true, _) => {
                     let mut value = json!(traffic);
@@ -75,10 +75,15 @@ impl Top {
                 return Ok(());
             }
             tokio::time::sleep(REFRESH).await;
+            (traffic, missing) = match self.measure(&client).await {
+                // Keep watching: the cluster may come back.
+                Err(error) if error.retriable() => (Traffic::default(), vec![error.to_string()]),
+                measured => measured?,
+            };
         }
     }
 
-    async fn measure(&self, client: &Client) -> Result<(Traffic, Vec<String>), CliError> {
+    async fn measure(&self, client: &Client) -> Result<(Traffic, Vec<String>), ClientError> {
         let limit = usize::from(self.limit);
         // A source may lead overall without leading on any one shard.
         let request = TrafficRequest {

@@ -1,6 +1,7 @@
 //! Opens a native connection: TCP, TLS, Hello and SASL. Until it is handed on, it carries one request at a time.
 
 use std::io;
+use std::time::Instant;
 
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::types::PartitionId;
@@ -29,6 +30,8 @@ pub(super) struct Channel {
     address: String,
     max_frame: usize,
     stream: Box<dyn Stream>,
+    /// Of a login that expires.
+    pub(super) renewal_time: Option<Instant>,
 }
 
 /// Converts an I/O error. TLS and SASL failures are not retriable and get the code of an authorization failure.
@@ -55,7 +58,7 @@ fn failed(address: &str, error: &io::Error) -> ClientError {
     )
 }
 
-fn concat(pieces: &[BufSlice]) -> Vec<u8> {
+pub(super) fn concat(pieces: &[BufSlice]) -> Vec<u8> {
     pieces.iter().map(|piece| &piece[..]).collect::<Vec<_>>().concat()
 }
 
@@ -131,6 +134,7 @@ impl Channel {
             address: address.to_owned(),
             max_frame,
             stream,
+            renewal_time: None,
         };
         let frame = channel
             .exchange(&Request::<Bytes>::Hello(hello).encode(1).into_vec())
@@ -148,6 +152,7 @@ impl Channel {
             while let Some(request) = exchange.next_request(&response).map_err(failed)? {
                 response = channel.kafka(request).await?;
             }
+            channel.renewal_time = exchange.renewal_time();
         }
         Ok((channel, hello))
     }

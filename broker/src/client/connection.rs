@@ -3,9 +3,12 @@
 //! One task writes the queued requests, coalesced; another reads. Responses arrive in request order, so the pending
 //! requests form a queue. When the connection closes, each of them fails with [`ClientError::Disconnected`], and the
 //! connection is never reused.
+//!
+//! A login that nears its end is renewed on the connection, ahead of the queued requests, so that none is lost or reordered.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -16,11 +19,12 @@ use tokio::io::{ReadHalf, WriteHalf};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;
 
-use super::channel::{Channel, Stream};
+use super::channel::{Channel, Stream, concat};
+use super::login::LoginExchange;
 use super::{Bytes, ClientConfig, ClientError, Credentials};
 use crate::client::executor::spawn_local;
 use crate::protocol::native::{
-    Acks, Api, ClusterId, Frame, Header, HelloRequest, HelloResponse, Request, Response, Role,
+    Acks, Api, ClusterId, Frame, Header, HelloRequest, HelloResponse, Request, Response, Role, envelope,
 };
 
 /// Read size for small responses.
@@ -28,6 +32,9 @@ const READ_CHUNK: usize = 64 << 10;
 
 /// Called once with the response or an error.
 pub(crate) type OnResponse = Box<dyn FnOnce(Result<Response<Bytes>, ClientError>)>;
+
+/// Called once, when the kernel has taken a request or the connection has ended.
+pub(super) type OnWritten = Box<dyn FnOnce(Result<(), ClientError>)>;
 
 /// A connection; dropping it closes the socket.
 pub struct Connection {
@@ -51,6 +58,10 @@ struct Link {
     outgoing: RefCell<Vec<u8>>,
     written: Notify,
     waiting: RefCell<VecDeque<PendingRequest>>,
+    /// Requests that get no response, until they are written.
+    unwritten: RefCell<VecDeque<OnWritten>>,
+    /// Takes the response to a step of a login's renewal.
+    login_step: Cell<Option<oneshot::Sender<Bytes>>>,
     next_correlation: Cell<u64>,
     /// When data last arrived, or when the first pending request was queued if that is later.
     quiet_since: Cell<Instant>,
@@ -122,14 +133,20 @@ impl Connection {
             outgoing: RefCell::default(),
             written: Notify::new(),
             waiting: RefCell::default(),
+            unwritten: RefCell::default(),
+            login_step: Cell::default(),
             next_correlation: Cell::new(2),
             quiet_since: Cell::new(Instant::now()),
             ended: RefCell::default(),
         });
         let connection = Connection { hello, link };
+        let login = KeptLogin {
+            credentials: credentials.clone(),
+            renewal_time: channel.renewal_time,
+        };
         let (reader, writer) = tokio::io::split(channel.into_stream());
         let reads = spawn_local(read_loop(Rc::clone(&connection.link), reader));
-        let writes = spawn_local(write_loop(Rc::clone(&connection.link), writer));
+        let writes = spawn_local(write_loop(Rc::clone(&connection.link), writer, login));
         *connection.link.tasks.borrow_mut() = vec![reads.abort_handle(), writes.abort_handle()];
         Ok(connection)
     }
@@ -200,12 +217,12 @@ impl Connection {
     }
 
     /// Queues a request that gets no response.
-    pub(super) fn send_without_response(&self, request: &Request<Bytes>) -> Result<(), ClientError> {
+    pub(super) fn send_without_response(&self, request: &Request<Bytes>, done: OnWritten) {
         if !self.is_open() {
-            return Err(self.link.ended_error());
+            return done(Err(self.link.ended_error()));
         }
         self.link.queue(request);
-        Ok(())
+        self.link.unwritten.borrow_mut().push_back(done);
     }
 
     /// The error for a response of the wrong type.
@@ -272,6 +289,9 @@ impl Link {
         for request in waiting {
             (request.done)(Err(error.clone()));
         }
+        for done in self.unwritten.take() {
+            done(Err(error.clone()));
+        }
     }
 
     /// Completes the oldest pending request with a response frame.
@@ -282,6 +302,12 @@ impl Link {
         };
         let frame = Frame::open(Bytes::from(bytes), self.max_frame)
             .map_err(|error| ClientError::framing(&self.address, &error))?;
+        if envelope::is_envelope(&frame.header)
+            && let Some(step) = self.login_step.take()
+        {
+            _ = step.send(frame.tail());
+            return Ok(());
+        }
         let request = self.waiting.borrow_mut().pop_front();
         let request = request.ok_or_else(|| protocol("a response without a request"))?;
         let decoded = if request.correlation == frame.header.correlation {
@@ -295,7 +321,35 @@ impl Link {
     }
 }
 
-async fn write_loop(link: Rc<Link>, mut socket: WriteHalf<Box<dyn Stream>>) {
+struct KeptLogin {
+    credentials: Credentials,
+    renewal_time: Option<Instant>,
+}
+
+impl KeptLogin {
+    fn is_due(&self) -> bool {
+        self.renewal_time.is_some_and(|time| time <= Instant::now())
+    }
+
+    /// The broker takes a renewal even after the login has expired, so an idle connection needs none.
+    async fn renew(&mut self, link: &Link, socket: &mut WriteHalf<Box<dyn Stream>>) -> io::Result<()> {
+        let Some(login) = self.credentials.current_login().await? else {
+            return Ok(());
+        };
+        let (mut exchange, mut response) = (LoginExchange::new(&login), Bytes::default());
+        while let Some(request) = exchange.next_request(&response)? {
+            let (sender, receiver) = oneshot::channel();
+            link.login_step.set(Some(sender));
+            socket.write_all(&concat(&envelope::wrap(0, 0, request))).await?;
+            socket.flush().await?;
+            response = receiver.await.map_err(io::Error::other)?;
+        }
+        self.renewal_time = exchange.renewal_time();
+        Ok(())
+    }
+}
+
+async fn write_loop(link: Rc<Link>, mut socket: WriteHalf<Box<dyn Stream>>, mut login: KeptLogin) {
     let mut spare = Vec::new();
     loop {
         let mut ready = std::mem::replace(&mut *link.outgoing.borrow_mut(), spare);
@@ -304,10 +358,19 @@ async fn write_loop(link: Rc<Link>, mut socket: WriteHalf<Box<dyn Stream>>) {
             link.written.notified().await;
             continue;
         }
+        let without_response = link.unwritten.borrow().len();
+        // As a disconnect, because earlier requests may have been served. The next connection reports a lasting cause.
+        if login.is_due()
+            && let Err(error) = Box::pin(login.renew(&link, &mut socket)).await
+        {
+            return link.end(format!("its login cannot be renewed: {error}"));
+        }
         if let Err(error) = socket.write_all(&ready).await.and(socket.flush().await) {
             link.end(error.to_string());
             return;
         }
+        let written = Vec::from_iter(link.unwritten.borrow_mut().drain(..without_response));
+        written.into_iter().for_each(|done| done(Ok(())));
         ready.clear();
         // One large burst must not pin its memory for the life of the connection.
         ready.shrink_to(4 << 20);

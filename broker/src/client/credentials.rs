@@ -5,6 +5,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Instant;
 
 use rustls::pki_types::ServerName;
 
@@ -167,6 +168,15 @@ impl Credentials {
     /// # Errors
     /// When the connection fails or the broker refuses.
     pub fn log_in(&self, stream: &mut (impl Read + Write)) -> io::Result<()> {
+        self.log_in_until(stream).map(drop)
+    }
+
+    /// Like [`Credentials::log_in`]. If the login expires, returns the time after which to call this again before the next request,
+    /// once all responses have been read.
+    ///
+    /// # Errors
+    /// When the connection fails or the broker refuses.
+    pub fn log_in_until(&self, stream: &mut (impl Read + Write)) -> io::Result<Option<Instant>> {
         let login = match self.tokens {
             None => self.login.clone(),
             // The caller's thread may have a runtime already.
@@ -176,7 +186,7 @@ impl Credentials {
             }
         };
         let Some(mut exchange) = login.as_ref().map(LoginExchange::new) else {
-            return Ok(());
+            return Ok(None);
         };
         let mut response = Vec::new();
         while let Some(request) = exchange.next_request(&response)? {
@@ -189,7 +199,7 @@ impl Credentials {
                 .take(u32::from_be_bytes(length).min(1 << 16).into())
                 .read_to_end(&mut response)?;
         }
-        Ok(())
+        Ok(exchange.renewal_time())
     }
 }
 
@@ -223,7 +233,7 @@ fn login(settings: &Settings) -> Result<Login, String> {
 
 pub(super) fn jaas_option(config: &str, name: &str) -> Option<String> {
     let options =
-        regex_lite::Regex::new(r#"(\w+)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|'([^']*)'|([^\s;]+))"#).ok()?;
+        regex_lite::Regex::new(r#"([\w.]+)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|'([^']*)'|([^\s;]+))"#).ok()?;
     let value = options
         .captures_iter(config)
         .find(|option| &option[1] == name)?

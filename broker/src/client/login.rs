@@ -1,6 +1,7 @@
 //! A client's SASL login as a sequence of Kafka requests. Sans-IO.
 
 use std::io;
+use std::time::{Duration, Instant};
 
 use ringfence_engine::io::buf::BufSlice;
 
@@ -15,6 +16,8 @@ pub(super) struct LoginExchange<'a> {
     login: &'a Login,
     client: Client,
     sent: Option<Api>,
+    /// As the broker has stated it; 0 is for ever.
+    lifetime_ms: i64,
 }
 
 /// An error that a retry will not fix.
@@ -36,6 +39,7 @@ impl<'a> LoginExchange<'a> {
             login,
             client: Client::Start,
             sent: None,
+            lifetime_ms: 0,
         }
     }
 
@@ -63,7 +67,10 @@ impl<'a> LoginExchange<'a> {
                 }
             },
             Some(api) => match decode(api, response)? {
-                SaslAuthenticateResponse { error: 0, token, .. } => token.0,
+                response @ SaslAuthenticateResponse { error: 0, .. } => {
+                    self.lifetime_ms = response.session_lifetime_ms;
+                    response.token.0
+                }
                 refused if self.login.user.is_empty() => {
                     return Err(rejected(refused.message.unwrap_or_default()));
                 }
@@ -85,6 +92,12 @@ impl<'a> LoginExchange<'a> {
                 },
             )
         }))
+    }
+
+    /// When to renew a login that has just completed (KIP-368). The rest of its lifetime is for requests under way.
+    pub(super) fn renewal_time(&self) -> Option<Instant> {
+        let lifetime_ms = u64::try_from(self.lifetime_ms).ok().filter(|ms| *ms > 0)?;
+        Instant::now().checked_add(Duration::from_millis(lifetime_ms) / 4 * 3)
     }
 
     fn request(&mut self, api: Api, body: &dyn Field) -> Vec<BufSlice> {

@@ -3,23 +3,27 @@
 use std::error::Error;
 use std::io::{self, Read};
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::Uri;
-use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
+use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, LOCATION};
 use reqwest::{Client, redirect};
 
 use crate::core::security::sasl::Password;
 use crate::settings::oauth::Endpoint;
+use crate::settings::security::Settings;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_BYTES: usize = 1 << 20;
+/// Kubernetes serves only the first, and refuses a request that does not accept it.
+const KEY_SET_TYPES: &str = "application/jwk-set+json, application/json, */*;q=0.1";
 
 /// What makes a request a POST.
 pub(crate) struct Form {
     pub(super) authorization: Password,
     pub(super) body: String,
+    /// The `ssl.truststore.*` settings for the provider, if there are any.
+    pub(super) truststore: Settings,
 }
 
 pub(crate) async fn read(endpoint: &Endpoint, form: Option<&Form>) -> io::Result<Vec<u8>> {
@@ -39,10 +43,10 @@ pub(crate) async fn read(endpoint: &Endpoint, form: Option<&Form>) -> io::Result
 }
 
 /// It takes its proxy from `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`.
-fn client(uri: &Uri) -> io::Result<Client> {
-    let tls = crate::tls::with_host_authorities().map_err(io::Error::other)?;
+fn client(uri: &Uri, truststore: &Settings) -> io::Result<Client> {
+    let tls = crate::tls::with_host_authorities(truststore).map_err(io::Error::other)?;
     let builder = Client::builder()
-        .tls_backend_preconfigured(Arc::unwrap_or_clone(tls))
+        .tls_backend_preconfigured(tls)
         // A redirect could send the credentials elsewhere, or lead from HTTPS to HTTP.
         .redirect(redirect::Policy::none())
         .user_agent("ringfence");
@@ -67,27 +71,37 @@ fn explain(error: reqwest::Error) -> io::Error {
         cause = source;
     }
     let mut text = cause.to_string();
-    if text.contains("certificate") {
-        text += "; a private CA must be among the host's, or in the file that SSL_CERT_FILE names";
+    if text.contains("not valid for name") {
+        text += "; use a host name that it has, or reissue it with a subject alternative name";
+    } else if text.contains("certificate") {
+        text += "; a private CA or a self-signed certificate must be among the host's, or in the file that SSL_CERT_FILE names";
     }
     io::Error::other(text)
 }
 
 async fn exchange(uri: &Uri, form: Option<&Form>) -> io::Result<Vec<u8>> {
-    let (client, url) = (client(uri)?, uri.to_string());
+    let url = uri.to_string();
     let request = match form {
-        None => client.get(url),
-        Some(form) => client
+        None => client(uri, &Settings::new())?
+            .get(url)
+            .header(ACCEPT, KEY_SET_TYPES),
+        Some(form) => client(uri, &form.truststore)?
             .post(url)
+            .header(ACCEPT, "application/json")
             .header(AUTHORIZATION, &*form.authorization.0)
             .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
             .body(form.body.clone()),
     };
-    let mut response = request
-        .header(ACCEPT, "application/json")
-        .send()
-        .await
-        .map_err(explain)?;
+    let mut response = request.send().await.map_err(explain)?;
+    if let Some(target) = response
+        .headers()
+        .get(LOCATION)
+        .filter(|_| response.status().is_redirection())
+    {
+        return Err(io::Error::other(format!(
+            "it redirects to {target:?}; give the final URL"
+        )));
+    }
     let (status, mut body) = (response.status(), Vec::new());
     while let Some(chunk) = response.chunk().await.map_err(explain)? {
         body.extend_from_slice(&chunk);

@@ -1,7 +1,7 @@
 //! Kafka requests to brokers' native ports, one at a time, on connections that are kept.
 
 use std::collections::HashMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::channel::Channel;
 use super::{ClientError, Credentials, client_hello};
@@ -50,14 +50,15 @@ impl Transport {
         })
     }
 
-    /// A connection is kept only after a complete exchange.
+    /// A connection is kept only after a complete exchange, and until its login nears its end.
     async fn exchange<T: Field>(
         &mut self,
         address: &str,
         header: &RequestHeader,
         body: &dyn Field,
     ) -> Result<T, ClientError> {
-        let mut channel = match self.idle.remove(address) {
+        let is_current = |it: &Channel| it.renewal_time.is_none_or(|time| Instant::now() < time);
+        let mut channel = match self.idle.remove(address).filter(is_current) {
             Some(channel) => channel,
             None => {
                 Channel::open(

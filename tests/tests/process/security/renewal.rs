@@ -4,10 +4,14 @@ use std::io;
 use std::time::Duration;
 
 use kafka_protocol::messages::{MetadataRequest, SaslAuthenticateRequest, SaslHandshakeRequest};
-use ringfence_harness::kafka::{Client, text};
+use ringfence_broker::client::{self, ClientConfig, OutgoingRecord, Producer, ProducerConfig};
+use ringfence_broker::executor;
+use ringfence_broker::native::Acks;
+use ringfence_harness::kafka::{Client, LATEST, text};
+use ringfence_harness::process::wait_until;
 use ringfence_harness::security::{ADMIN, Identity, password};
 
-use super::{ALICE, kafka, secured};
+use super::{ALICE, kafka, secured, superuser};
 
 const LIFETIME_MS: i64 = 3_000;
 
@@ -71,6 +75,40 @@ fn a_login_lasts_until_its_lifetime_ends_unless_the_same_user_renews_it() {
         Ok(LIFETIME_MS)
     );
     assert!(is_served(&mut renewing));
+}
+
+#[test]
+fn our_client_renews_its_login_on_the_connection() {
+    const LIFETIME: Duration = Duration::from_millis(1_000);
+    let (_ca, f) = secured(|setup| setup.config("listener.name.native.connections.max.reauth.ms", "1000"));
+    let mut observer = superuser(&f.broker);
+    observer.create_topic("t", 1, 1, &[]);
+    let config = ClientConfig::new(&f.broker.setup.native.to_string());
+    let work = async {
+        let client = client::Client::connect_with(config, f.broker.setup.identity().credentials()).await?;
+        let partition = client.topic("t").await?.partition(0);
+        let (_, connection) = client.leader_connection(partition).await?;
+        // Without acknowledgements, nothing would send a dropped batch again.
+        let unacknowledged = ProducerConfig {
+            acks: Acks::None,
+            ..ProducerConfig::default()
+        };
+        let producer = Producer::new(&client, unacknowledged).await?;
+        for _ in 0..2 {
+            tokio::time::sleep(LIFETIME).await;
+            producer
+                .send(partition, OutgoingRecord::default())
+                .await?
+                .wait()
+                .await?;
+        }
+        client.refresh_topology(u64::MAX, &[]).await?;
+        Ok::<_, client::ClientError>(connection.is_open())
+    };
+    assert_eq!(executor::run(work).expect("a runtime"), Ok(true));
+    wait_until("both records", || {
+        observer.list_offsets("t", 0, LATEST).offset == 2
+    });
 }
 
 #[test]
