@@ -40,6 +40,7 @@ def make_stores():
     openssl(f"{new} -subj /CN=ca -keyout ca.key -out ca.crt -addext basicConstraints=critical,CA:TRUE")
     for name, subject in {"host": "/CN=host", "app": "/OU=shop/CN=APP", "guest": "/OU=shop/CN=guest"}.items():
         openssl(f"{new} -subj {subject} -CA ca.crt -CAkey ca.key -keyout {name}.key -out {name}.crt -addext subjectAltName=IP:127.0.0.1")
+    openssl("req -x509 -noenc -newkey rsa:2048 -subj /CN=own -keyout own.key -out own.crt -addext subjectAltName=IP:127.0.0.1")
     openssl("pkcs12 -export -name host -in host.crt -inkey host.key -passout pass:source -out host.p12")
     convert = "-importkeystore -srckeystore host.p12 -srcstorepass source -srcalias host -destkeystore host.jks"
     for args in (
@@ -103,7 +104,9 @@ def admits(token):
 def check_tokens(key, foreign):
     check("valid", any(admits(key.token()) for _ in range(20)))
     check("skew", admits(key.token(-2)) and admits(key.token(nbf=int(time.time()) + 20)))
+    check("large", admits(key.token(roles=["r" * 20] * 1000)))
     for name, token, cause in [
+        ("algorithm", key.token(header={"alg": "ES512"}), b"such as ES512"),
         ("unsigned", key.token(header={"alg": "none"}).rsplit(".", 1)[0] + ".", b"not a JWT"),
         ("symmetric", key.token(header={"alg": "HS256"}), b"not a JWT"),
         ("opaque", "word", b"not a JWT"),
@@ -154,6 +157,7 @@ def check_clients(provider):
         ("librdkafka-names", librdkafka, "topics create t", ""),
         ("java-names", java, "topics describe t", ""),
         ("file", LOGIN | {url: "file:token"}, "topics describe t", ""),
+        ("self-signed", librdkafka | {url: Provider(provider.keys, "own").url, "https.ca.location": "own.crt"}, "topics list", ""),
         ("wrong-secret", librdkafka | {f"{OAUTH}.client.secret": "guess"}, "topics list", "invalid_client"),
     ]:
         done = run(RINGFENCE, *command.split(), "--bootstrap", NATIVE, "--command-config", properties("client", settings))
@@ -180,6 +184,21 @@ def check_proxy(provider):
         check(f"cli/{name}", done.returncode == 0, done.stderr)
 
 
+def check_watching(key):
+    """`top` prints every two seconds, so its third report comes after the first token's expiry."""
+    Path("token").write_text(key.token(3))
+    file = properties("client", LOGIN | {f"{OAUTH}.token.endpoint.url": "file:token"})
+    command = [RINGFENCE, "top", "--watch", "--by", "user", "--bootstrap", NATIVE, "--command-config", file]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as top:
+        lines = [top.stdout.readline()]
+        Path("renewed").write_text(key.token())
+        Path("renewed").replace("token")
+        while lines[-1] and sum("connection(s)" in line for line in lines) < 3:
+            lines.append(top.stdout.readline())
+        top.kill()
+    check("cli/top", lines[-1] and not lines[-1].startswith("0 "), lines)
+
+
 def check_certificates():
     def topics(name):
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -198,7 +217,7 @@ def check_rotation(provider, foreign):
     check("new-key", any(admits(new.token()) for _ in range(20)))
     check("withdrawn-key", not admits(old.token()))
     provider.is_up.clear()
-    check("hung-provider", not admits(foreign.token()) and admits(new.token()))
+    check("hung-provider", not log_in(connect(), foreign.token()) and admits(new.token()))
     provider.keys = []
     provider.is_up.set()
     check("broken-provider", not admits(foreign.token()) and admits(new.token()))
@@ -214,6 +233,7 @@ def main():
             check_tokens(key, foreign)
             check_clients(Provider([key]))
             check_proxy(Provider([key]))
+            check_watching(key)
             check_certificates()
             check_rotation(keys, foreign)
         finally:

@@ -23,7 +23,8 @@ class Key:
         kind = "RSA" if algorithm == "RS256" else "EC -pkeyopt ec_paramgen_curve:P-256"
         openssl(f"genpkey -algorithm {kind} -out {name}.key")
         der = openssl(f"pkey -in {name}.key -pubout -outform der")
-        rsa = {"kty": "RSA", "n": encode(der[-261:-5]), "e": "AQAB"}
+        # As Java encodes an integer: with a sign byte, and with padding.
+        rsa = {"kty": "RSA", "n": base64.b64encode(der[-262:-5]).decode(), "e": "AQAB"}
         curve = {"kty": "EC", "crv": "P-256", "x": encode(der[-64:-32]), "y": encode(der[-32:])}
         self.public = {"kid": name, "alg": algorithm, "use": "sig"} | (rsa if algorithm == "RS256" else curve)
 

@@ -95,7 +95,9 @@ fn conclude(header: Option<RequestHeader>, progress: Result<Progress, SaslError>
     match (header, progress) {
         (header, Ok(Progress::Check(listener, check))) => Step::Check(header, listener, check),
         // Clients give up after a refusal, but try again after a disconnect.
-        (_, Err(error @ SaslError::NoKeys)) => Step::Fail(Vec::new(), error.to_string()),
+        (_, Err(error @ (SaslError::NoKeys | SaslError::UnknownKey))) => {
+            Step::Fail(Vec::new(), error.to_string())
+        }
         (header, Ok(Progress::Respond(token))) => respond(header, token, 0),
         (header, Ok(Progress::Done(token, lifetime_ms))) => respond(header, token, lifetime_ms),
         (header, Err(error)) => {

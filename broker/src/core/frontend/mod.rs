@@ -327,6 +327,10 @@ impl Frontend {
     fn review_login(&mut self, now: Now, conn: ConnId) {
         self.listener
             .set_authenticated(now, conn, self.listener.caller(conn).is_some());
+        let state = self.listener.state(conn);
+        if state.is_some_and(|it| it.session.uses_bearer_tokens()) {
+            self.listener.expect_token(conn);
+        }
     }
 
     pub(crate) fn on_security(&mut self, cx: &mut Context<'_>, event: SecurityEvent) {

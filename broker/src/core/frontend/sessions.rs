@@ -146,6 +146,12 @@ impl Session {
         }
     }
 
+    pub(super) fn uses_bearer_tokens(&self) -> bool {
+        self.0
+            .as_ref()
+            .is_some_and(|peer| peer.mechanism == Some(Mechanism::OAuthBearer))
+    }
+
     pub(super) fn awaits_raw_token(&self) -> bool {
         self.0
             .as_ref()

@@ -18,6 +18,8 @@ use crate::settings::Limits;
 
 /// The largest request before authentication.
 const LOGIN_MAX_FRAME: usize = 16 << 10;
+/// The same with a JWT, which may list hundreds of roles and groups.
+const TOKEN_MAX_FRAME: usize = 64 << 10;
 
 const MUTED_BACKLOG_BYTES: usize = 64 << 10;
 
@@ -79,6 +81,8 @@ pub(super) struct Connection<S> {
     pub(super) login_deadline: Option<u64>,
     /// A renewal of the login waits behind earlier requests, so its deadline has not begun.
     pub(super) is_login_queued: bool,
+    /// It has chosen OAUTHBEARER.
+    pub(super) expects_token: bool,
     /// Bytes passed to the network but not yet sent, and the time of the last progress.
     pub(super) unsent: (usize, u64),
     /// All bytes sent so far.
@@ -132,6 +136,7 @@ impl<S> Connection<S> {
             held,
             login_deadline: None,
             is_login_queued: false,
+            expects_token: false,
             unsent: (0, 0),
             sent: 0,
             unsent_produces: VecDeque::new(),
@@ -236,6 +241,7 @@ impl<S> Connection<S> {
         match self.stage {
             // Only one frame before Hello completes, because later ones may belong to another shard.
             Stage::Greeting { .. } => (HELLO_MAX_FRAME, 1),
+            _ if self.login_deadline.is_some() && self.expects_token => (TOKEN_MAX_FRAME, 1),
             _ if self.login_deadline.is_some() => (LOGIN_MAX_FRAME, 1),
             _ => (limits.max_request_bytes, self.max_in_flight(limits)),
         }

@@ -111,6 +111,13 @@ impl<S> Listener<S> {
         }
     }
 
+    /// Makes room for a JWT in the requests of a login.
+    pub(crate) fn expect_token(&mut self, id: ConnId) {
+        if let Some(conn) = self.conns.get_mut(&id) {
+            conn.expects_token = true;
+        }
+    }
+
     /// Marks Hello as complete, which allows larger frames and all requests.
     pub fn greeted(&mut self, id: ConnId) {
         if let Some(conn) = self.conns.get_mut(&id) {

@@ -193,11 +193,14 @@ impl<S> Listener<S> {
             .filter(|_| self.malformed_muted_until <= now.mono)
         {
             self.malformed_muted_until = now.after_ms(WARNING_INTERVAL_MS);
-            tracing::warn!(
-                peer = %conn.peer, %error,
-                "closing a connection: invalid request length, or above socket.request.max.bytes (this \
-                 message is rate-limited)"
-            );
+            let cause = match (conn.login_deadline, conn.expects_token) {
+                (None, _) => "invalid request length, or above socket.request.max.bytes",
+                (_, true) => "its token is too large; let the identity provider put fewer claims into it",
+                (_, false) => {
+                    "invalid request length, or too large before a login; check the client's security.protocol"
+                }
+            };
+            tracing::warn!(peer = %conn.peer, %error, "closing a connection: {cause} (this message is rate-limited)");
         }
         match self.conns.get_mut(&id).filter(|conn| conn.in_flight > 0) {
             Some(conn) => {

@@ -28,13 +28,23 @@ pub(crate) enum SaslError {
     Token(#[from] TokenError),
     #[error("the identity provider's keys have not been read yet; check sasl.oauthbearer.jwks.endpoint.url")]
     NoKeys,
+    #[error(
+        "no known key has signed the token, and the identity provider has not given its current keys; check sasl.oauthbearer.jwks.endpoint.url"
+    )]
+    UnknownKey,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum TokenError {
     #[error("is not a JWT that is signed with RSA, ECDSA or EdDSA; get one from the identity provider")]
     Format,
-    #[error("is not signed by a key at sasl.oauthbearer.jwks.endpoint.url")]
+    #[error(
+        "has an algorithm that is not supported, such as ES512; let the identity provider sign with RSA, ES256, ES384 or EdDSA"
+    )]
+    Algorithm,
+    #[error(
+        "is not signed by a key at sasl.oauthbearer.jwks.endpoint.url; the broker logs the keys that it leaves out"
+    )]
     Signature,
     #[error("has expired, or has no claim exp; get a new one")]
     Expired,

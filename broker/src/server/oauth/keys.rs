@@ -3,65 +3,56 @@
 use std::io;
 use std::time::UNIX_EPOCH;
 
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use jsonwebtoken::errors::{Error, ErrorKind};
-use jsonwebtoken::jwk::{CommonParameters, Jwk, PublicKeyUse};
-use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Header, Validation};
+use jsonwebtoken::{Algorithm, AlgorithmFamily, Validation};
 use serde_json::Value;
 
+use super::jwk::{Key, Unfit};
 use crate::core::security::sasl::{BearerToken, SaslError, TokenError, Verified};
 use crate::settings::oauth::TokenPolicy;
 
 /// Clients convert a lifetime to nanoseconds, which must not overflow.
 const MAX_LIFETIME_MS: u64 = i32::MAX as u64;
 
-struct Key {
-    about: CommonParameters,
-    public: DecodingKey,
-}
-
-impl Key {
-    /// `None` for one that is not a public key for signatures.
-    fn parse(json: &Value) -> Option<Key> {
-        let jwk: Jwk = serde_json::from_value(json.clone()).ok()?;
-        let public = DecodingKey::from_jwk(&jwk)
-            .ok()
-            .filter(|it| it.family() != AlgorithmFamily::Hmac)?;
-        matches!(jwk.common.public_key_use, None | Some(PublicKeyUse::Signature)).then_some(Key {
-            about: jwk.common,
-            public,
-        })
-    }
-
-    fn fits(&self, header: &Header) -> bool {
-        (header.kid.is_none() || header.kid == self.about.key_id)
-            && self.public.family() == header.alg.family()
-            && self
-                .about
-                .key_algorithm
-                .as_ref()
-                .is_none_or(|it| it.to_string().parse().ok() == Some(header.alg))
-    }
+/// A key of the provider that verifies nothing.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("key {name:.100} is left out, because {cause}")]
+pub(super) struct LeftOut {
+    /// Its id, or else its position.
+    name: String,
+    pub(super) cause: Unfit,
 }
 
 /// Empty until the keys have been read.
 #[derive(Default)]
-pub(super) struct KeySet(Vec<Key>);
+pub(super) struct KeySet {
+    keys: Vec<Key>,
+    pub(super) left_out: Vec<LeftOut>,
+}
 
 impl KeySet {
     pub(super) fn parse(bytes: &[u8]) -> io::Result<KeySet> {
-        let json: Value = serde_json::from_slice(bytes).unwrap_or_default();
-        let keys = Vec::from_iter(
-            json["keys"]
-                .as_array()
-                .into_iter()
-                .flatten()
-                .filter_map(Key::parse),
-        );
-        (!keys.is_empty()).then_some(KeySet(keys)).ok_or_else(|| {
-            io::Error::other(
-                "it is not a JWKS with a public key for signatures; check sasl.oauthbearer.jwks.endpoint.url",
-            )
-        })
+        let invalid = |cause| io::Error::other(format!("{cause}; check sasl.oauthbearer.jwks.endpoint.url"));
+        let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
+        let json: Value =
+            serde_json::from_slice(bytes).map_err(|error| invalid(format!("it is not JSON: {error}")))?;
+        let mut set = KeySet::default();
+        for (number, key) in (1..).zip(json["keys"].as_array().into_iter().flatten()) {
+            match Key::parse(key) {
+                Ok(key) => set.keys.push(key),
+                Err(cause) => set.left_out.push(LeftOut {
+                    name: key
+                        .get("kid")
+                        .map_or_else(|| format!("number {number}"), Value::to_string),
+                    cause,
+                }),
+            }
+        }
+        match set.keys.is_empty() {
+            true => Err(invalid(why_empty(&json, &set.left_out))),
+            false => Ok(set),
+        }
     }
 
     pub(super) fn validate(&self, token: &BearerToken, policy: &TokenPolicy) -> Result<Verified, SaslError> {
@@ -91,19 +82,43 @@ impl KeySet {
         let header = jsonwebtoken::decode_header(token)
             .ok()
             .filter(|it| it.alg.family() != AlgorithmFamily::Hmac && it.crit.is_none())
-            .ok_or(TokenError::Format)?;
+            .ok_or_else(|| unreadable(token))?;
         let rules = rules(header.alg, policy);
-        for key in self.0.iter().filter(|key| key.fits(&header)) {
+        for key in self.keys.iter().filter(|key| key.fits(&header)) {
             match jsonwebtoken::decode(token, &key.public, &rules).map_err(|error| cause(&error)) {
                 Err(TokenError::Signature) => {}
                 result => return Ok(result?.claims),
             }
         }
-        Err(if self.0.is_empty() {
+        Err(if self.keys.is_empty() {
             SaslError::NoKeys
         } else {
             TokenError::Signature.into()
         })
+    }
+}
+
+fn why_empty(json: &Value, left_out: &[LeftOut]) -> String {
+    if let Some(url) = json.get("jwks_uri") {
+        return format!(
+            "it is the provider's configuration, whose keys are at {:.200}",
+            url.to_string()
+        );
+    }
+    let causes = left_out.iter().take(5).map(|it| format!("; {it}"));
+    format!(
+        "it is not a JWKS with a public key for signatures{}",
+        String::from_iter(causes)
+    )
+}
+
+/// Why a token's header is refused.
+fn unreadable(token: &str) -> TokenError {
+    let header = BASE64_URL_SAFE_NO_PAD.decode(token.split('.').next().unwrap_or_default());
+    let header: Value = serde_json::from_slice(&header.unwrap_or_default()).unwrap_or_default();
+    match header["alg"].as_str() {
+        Some(name) if name != "none" && name.parse::<Algorithm>().is_err() => TokenError::Algorithm,
+        _ => TokenError::Format,
     }
 }
 

@@ -2,9 +2,13 @@
 //!
 //! Only a token that no known key has signed waits for the provider, and only briefly.
 
+mod jwk;
 mod keys;
 mod signatures;
+#[cfg(test)]
+mod tests;
 
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::rc::Rc;
@@ -13,6 +17,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{sleep, timeout};
 
+use self::jwk::Unfit;
 use self::keys::KeySet;
 use crate::client::executor::spawn_local;
 use crate::client::{executor, provider};
@@ -26,7 +31,8 @@ use crate::tls::TlsError;
 const MAX_QUEUED: usize = 4096;
 /// Foreign tokens cannot make the broker read the keys more often than this.
 const MIN_PAUSE: Duration = Duration::from_millis(500);
-const MAX_WAIT: Duration = Duration::from_millis(1_500);
+/// Within the time that clients allow for a login.
+const MAX_WAIT: Duration = Duration::from_secs(4);
 
 type Done = Box<dyn FnOnce(Result<Verified, SaslError>) + Send>;
 
@@ -126,7 +132,9 @@ async fn serve(
 ) {
     let validator = Rc::new(Validator {
         policy,
-        keys: watch::Sender::default(),
+        keys: RefCell::default(),
+        reads_begun: Cell::new(0),
+        last_read: watch::Sender::default(),
         unknown_key: Notify::new(),
         problem,
     });
@@ -138,38 +146,85 @@ async fn serve(
     }
 }
 
+/// A finished attempt to read the keys.
+#[derive(Clone, Copy, Default)]
+struct Read {
+    number: u64,
+    has_succeeded: bool,
+}
+
 struct Validator {
     policy: TokenPolicy,
-    /// Announces every attempt to read them.
-    keys: watch::Sender<KeySet>,
+    keys: RefCell<KeySet>,
+    reads_begun: Cell<u64>,
+    last_read: watch::Sender<Read>,
     unknown_key: Notify,
     problem: watch::Sender<Option<Problem>>,
 }
 
 impl Validator {
+    /// Clients do not retry a refused login. So a signature is refused only by keys that were requested after the token arrived.
     async fn validate(&self, token: &BearerToken) -> Result<Verified, SaslError> {
         let attempt = || self.keys.borrow().validate(token, &self.policy);
+        let lacks_key = |result: &Result<Verified, SaslError>| {
+            matches!(
+                result,
+                Err(SaslError::NoKeys | SaslError::Token(TokenError::Signature))
+            )
+        };
         let result = attempt();
-        if !matches!(
-            result,
-            Err(SaslError::NoKeys | SaslError::Token(TokenError::Signature))
-        ) || self.keys.receiver_count() >= MAX_QUEUED
-        {
+        if !lacks_key(&result) {
             return result;
         }
-        // The provider may have a new key, and clients do not retry a refused login.
+        let undecided = Err(match result {
+            Err(SaslError::NoKeys) => SaslError::NoKeys,
+            _ => SaslError::UnknownKey,
+        });
+        if self.last_read.receiver_count() >= MAX_QUEUED {
+            return undecided;
+        }
         self.unknown_key.notify_one();
-        timeout(MAX_WAIT, self.keys.subscribe().changed())
+        let (earlier, mut reads) = (self.reads_begun.get(), self.last_read.subscribe());
+        let decision = async {
+            loop {
+                reads.changed().await.ok()?;
+                let (read, result) = (*reads.borrow(), attempt());
+                if !lacks_key(&result) {
+                    return Some(result);
+                }
+                if read.number > earlier {
+                    return read.has_succeeded.then_some(result);
+                }
+            }
+        };
+        timeout(MAX_WAIT, decision)
             .await
-            .map_or(result, |_| attempt())
+            .ok()
+            .flatten()
+            .unwrap_or(undecided)
+    }
+
+    /// Logs each key that is left out, when it first appears.
+    fn replace_keys(&self, keys: KeySet) {
+        let (old, url) = (self.keys.replace(keys), &self.policy.keys);
+        let new = self.keys.borrow();
+        for key in new.left_out.iter().filter(|it| !old.left_out.contains(it)) {
+            match key.cause {
+                // Keycloak always lists one.
+                Unfit::Purpose(..) => tracing::info!(%url, "the identity provider's {key}"),
+                _ => tracing::warn!(%url, "the identity provider's {key}; its tokens are refused"),
+            }
+        }
     }
 
     async fn keep_fresh(self: Rc<Self>) {
         let (policy, mut backoff, mut has_keys) = (&self.policy, None, false);
         loop {
+            let number = self.reads_begun.get() + 1;
+            self.reads_begun.set(number);
             match read_keys(&policy.keys).await {
                 Ok(keys) => {
-                    self.keys.send_replace(keys);
+                    self.replace_keys(keys);
                     self.problem.send_replace(None);
                     has_keys = true;
                     if backoff.take().is_some() {
@@ -187,9 +242,12 @@ impl Validator {
                             .map_or(policy.backoff, |last: Duration| last * 2)
                             .min(policy.max_backoff),
                     );
-                    self.keys.send_modify(|_| ());
                 }
             }
+            self.last_read.send_replace(Read {
+                number,
+                has_succeeded: backoff.is_none(),
+            });
             tokio::join!(sleep(MIN_PAUSE), async {
                 _ = timeout(backoff.unwrap_or(policy.refresh), self.unknown_key.notified()).await;
             });

@@ -30,13 +30,9 @@ impl JwtVerifier for PublicKey {
 impl Verifier<Vec<u8>> for PublicKey {
     fn verify(&self, message: &[u8], signed: &Vec<u8>) -> Result<(), Error> {
         let rsa = |padding| match self.1.kind() {
-            // Some providers write the sign byte of Java's integers.
-            DecodingKeyKind::RsaModulusExponent { n, e } => RsaPublicKeyComponents {
-                n: n.strip_prefix(&[0]).unwrap_or(n),
-                e,
-            }
-            .verify(padding, message, signed)
-            .ok(),
+            DecodingKeyKind::RsaModulusExponent { n, e } => RsaPublicKeyComponents { n, e }
+                .verify(padding, message, signed)
+                .ok(),
             DecodingKeyKind::SecretOrDer(_) => None,
         };
         let curve = |algorithm: &'static dyn VerificationAlgorithm| {
