@@ -42,6 +42,8 @@ pub struct Rules {
     pub codec: Option<u16>,
     /// The maximum size of a recompressed batch.
     pub max_recompressed_bytes: usize,
+    /// The maximum size of one record of a compressed batch, after decompression.
+    pub max_decompressed_record_bytes: Option<usize>,
     /// The log is compacted: every record needs a key, and a batch may expand to [`MAX_BATCH_BYTES`] at most.
     pub is_compacted: bool,
     /// The batch may be a part of a transaction. The caller must have it admitted before it is appended.
@@ -56,6 +58,7 @@ impl Default for Rules {
             decompress: true,
             codec: None,
             max_recompressed_bytes: MAX_BATCH_BYTES,
+            max_decompressed_record_bytes: None,
             is_compacted: false,
             allows_transaction: false,
         }
@@ -71,6 +74,13 @@ impl Rules {
             && !self.is_compacted
             && self.target(header).is_none()
             && times.outside(&self.timestamps).is_none()
+    }
+
+    /// The limit that a decompressed record of this size exceeds.
+    #[inline]
+    fn exceeded_by(&self, record_bytes: usize) -> Option<usize> {
+        self.max_decompressed_record_bytes
+            .filter(|max| record_bytes > *max)
     }
 
     #[inline]
@@ -112,6 +122,10 @@ pub enum Rejection {
     NullKey,
     #[error("the batch expands to more than 64 MiB, the limit of a compacted topic; send smaller batches")]
     TooLargeToCompact,
+    #[error(
+        "a record expands to more than max.decompressed.message.bytes {max}; send smaller records, or raise that setting"
+    )]
+    RecordExpandsTooFar { max: usize },
 }
 
 /// An append that passed, for [`crate::store::Store::append_validated`].
@@ -332,6 +346,7 @@ impl Findings {
         }
         let is_trusted = !rules.decompress
             && !rules.is_compacted
+            && rules.max_decompressed_record_bytes.is_none()
             && header.max_timestamp >= 0
             && rules.target(&header).is_none();
         let needs_scan = header.codec() != 0 && !is_trusted;
@@ -433,6 +448,9 @@ impl Validation {
             })?;
             if self.rules.is_compacted && stream.expanded() > MAX_BATCH_BYTES {
                 return Poll::Ready(Err(Rejection::TooLargeToCompact));
+            }
+            if let Some(max) = self.rules.exceeded_by(stream.largest_record()) {
+                return Poll::Ready(Err(Rejection::RecordExpandsTooFar { max }));
             }
             let Some((_, timestamp)) = ready!(record) else {
                 break;

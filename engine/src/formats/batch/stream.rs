@@ -44,6 +44,7 @@ struct Parser {
     offset_delta: u32,
     deltas: Deltas,
     has_null_key: bool,
+    largest_record: usize,
     /// Bytes of the current record after `skip`.
     record_left: usize,
     /// Bytes of a key or value to skip before the next step.
@@ -56,6 +57,7 @@ impl Parser {
     fn step(&mut self, input: &mut &[u8]) -> Result<(), RecordFault> {
         if self.expect == Expect::Record {
             self.record_left = usize::try_from(varint(input)?).map_err(|_| RecordFault::Length)?;
+            self.largest_record = self.largest_record.max(self.record_left);
         }
         let before = input.len();
         let (next, field_len) = match self.expect {
@@ -133,6 +135,7 @@ impl RecordStream {
                 offset_delta: 0,
                 deltas: Deltas::of(&header),
                 has_null_key: false,
+                largest_record: 0,
                 record_left: 0,
                 skip: 0,
             },
@@ -170,6 +173,11 @@ impl RecordStream {
     /// Whether the record that was returned last has no key.
     pub(crate) fn has_null_key(&self) -> bool {
         self.parser.has_null_key
+    }
+
+    /// The largest length that a record has stated so far.
+    pub(crate) fn largest_record(&self) -> usize {
+        self.parser.largest_record
     }
 
     /// Bytes decompressed so far.

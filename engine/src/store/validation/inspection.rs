@@ -23,6 +23,8 @@ pub struct Inspection {
     times: TimeRange,
     /// False if that is unknown.
     has_all_keys: bool,
+    /// 0 for an uncompressed batch.
+    largest_record: usize,
 }
 
 impl Inspection {
@@ -35,6 +37,7 @@ impl Inspection {
             header,
             times,
             has_all_keys: false,
+            largest_record: 0,
         };
         match header.codec() {
             0 => Some(found),
@@ -50,6 +53,7 @@ impl Inspection {
         (self.times, self.has_all_keys) = (TimeRange::EMPTY, true);
         while let Poll::Ready(record) = stream.next(&mut budget) {
             let Some((_, timestamp)) = record.ok()? else {
+                self.largest_record = stream.largest_record();
                 return Some(self);
             };
             self.times.add(timestamp);
@@ -67,6 +71,7 @@ impl Inspection {
             "the inspection of another batch"
         );
         let suffices = (self.has_all_keys || !rules.is_compacted)
+            && rules.exceeded_by(self.largest_record).is_none()
             && (rules.allows_transaction || !self.header.is_transactional())
             && (rules.timestamp_type == TimestampType::LogAppendTime
                 || self.times.outside(&rules.timestamps).is_none())

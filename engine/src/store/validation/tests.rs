@@ -116,6 +116,25 @@ fn a_compacted_log_refuses_what_the_cleaner_could_not_expand() {
 }
 
 #[test]
+fn the_limit_of_a_decompressed_record_applies_to_compressed_batches_only() {
+    // The length of each record that `build` makes with such a value.
+    const RECORD_BYTES: usize = 1017;
+    for (codec, decompress) in CODECS.flat_map(|codec| [(codec, true), (codec, false)]) {
+        let batch = build(codec, &[1, 2], 1000);
+        for max in [RECORD_BYTES - 1, RECORD_BYTES] {
+            let rules = Rules {
+                decompress,
+                max_decompressed_record_bytes: Some(max),
+                ..Rules::default()
+            };
+            let expected =
+                (codec != 0 && max < RECORD_BYTES).then_some(Rejection::RecordExpandsTooFar { max });
+            assert_eq!(validate(&batch, &rules).err(), expected, "{codec} {max}");
+        }
+    }
+}
+
+#[test]
 fn a_wrong_or_unset_max_timestamp_is_corrected() {
     for codec in CODECS {
         for stated in [-5, -1, 10, 30, i64::MAX] {
@@ -516,6 +535,10 @@ fn an_inspection_spares_the_decompression_and_changes_no_verdict() {
         codec: Some(GZIP),
         ..Rules::default()
     };
+    let limited = Rules {
+        max_decompressed_record_bytes: Some(20),
+        ..Rules::default()
+    };
     for codec in CODECS {
         let batch = build(codec, &[5, 9, 7], 20);
         let request = request(1, 0, &batch);
@@ -524,6 +547,7 @@ fn an_inspection_spares_the_decompression_and_changes_no_verdict() {
             (&Rules::default(), true),
             (&compacted, true),
             (&narrow, codec == 0),
+            (&limited, codec == 0),
             (&recompressing, codec == GZIP),
         ] {
             let mut validator = Validator::new(usize::MAX);
