@@ -28,7 +28,9 @@ impl FeatureLevel {
     pub(crate) const SHARE_GROUPS: FeatureLevel = FeatureLevel(5);
     /// The broker knows the bucket. An older leader would report its records as deleted, and delete others before their upload.
     pub(crate) const TIERING: FeatureLevel = FeatureLevel(6);
-    const CURRENT: FeatureLevel = FeatureLevel::TIERING;
+    /// The broker enforces `max.decompressed.message.bytes`. An older one would discard all settings of a topic that has it.
+    pub(crate) const RECORD_LIMIT: FeatureLevel = FeatureLevel(7);
+    const CURRENT: FeatureLevel = FeatureLevel::RECORD_LIMIT;
 
     pub(crate) fn of(incarnation: u64) -> FeatureLevel {
         FeatureLevel(incarnation >> RANDOM_BITS)

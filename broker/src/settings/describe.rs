@@ -2,11 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use super::foreign::ALIASES;
 use super::group::{GROUP_KEYS, GroupOverrides, Kind};
+use super::inert::{self, INERT_KEYS, InertKey};
 pub(crate) use super::key::ValueType;
 use super::live::{LiveSettings, Overrides};
-use super::topic::{INERT_KEYS, InertKey, TOPIC_KEYS, TopicKey};
+use super::topic::{TOPIC_KEYS, TopicKey};
 use super::{Inherited, KEYS, Key, TopicConfig, TopicSettings, ValueSource};
+
+const NO_EFFECT: &str = "No effect.";
 
 /// Where a value comes from, with Kafka's numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,9 +85,9 @@ impl Described {
                 value: value.clone(),
                 origin,
             }],
+            value_type: broker_value_type(&name),
             name,
             value,
-            value_type: key.map_or(ValueType::Text, |key| key.value_type),
             doc: key.map(|key| key.doc),
         }
     }
@@ -135,7 +139,14 @@ impl Described {
 pub(crate) fn topic_value_type(name: &str) -> ValueType {
     match TopicKey::find(name) {
         Some(key) => key.value_type,
-        None => InertKey::find(name).map_or(ValueType::Text, InertKey::value_type),
+        None => InertKey::find(name).map_or(ValueType::Text, |key| key.allowed.value_type()),
+    }
+}
+
+pub(crate) fn broker_value_type(name: &str) -> ValueType {
+    match Key::find(name) {
+        Some(key) => key.value_type,
+        None => inert::of_broker(name).map_or(ValueType::Text, inert::Allowed::value_type),
     }
 }
 
@@ -214,26 +225,41 @@ impl<'a> Describer<'a> {
 
     /// Every setting of the broker.
     pub(crate) fn broker(self) -> Vec<Described> {
-        let described = KEYS
+        let is_stored = |name: &str| self.layers[..2].iter().any(|layer| layer.contains_key(name));
+        let inert = inert::BROKER_KEYS.iter().filter(|(name, _)| is_stored(name));
+        let inert = inert.map(|&(name, allowed)| BrokerEntry {
+            name,
+            value_type: allowed.value_type(),
+            default: None,
+            doc: Some(NO_EFFECT),
+        });
+        let entries = KEYS
             .iter()
             .map(BrokerEntry::of)
             .chain([BrokerEntry::VERSION])
-            .map(|entry| {
-                let candidates = self.candidates(&[entry]);
-                Described {
-                    name: entry.name.to_owned(),
-                    value: candidates.first().and_then(|first| first.value.clone()),
-                    value_type: entry.value_type,
-                    candidates,
-                    doc: entry.doc,
-                }
-            });
-        let inert = self.layers[0]
-            .iter()
-            .filter(|(name, _)| Key::find(name).is_none());
-        described
-            .chain(inert.map(|(name, value)| Described::only(name, value.clone(), Origin::DynamicBroker)))
-            .collect()
+            .chain(inert);
+        let mut all = Vec::from_iter(entries.map(|entry| self.entry(entry)));
+        all.extend(ALIASES.into_iter().filter_map(|(alias, ours)| {
+            Some(Described {
+                name: alias.to_owned(),
+                ..self.entry(BrokerEntry::of(Key::find(ours)?))
+            })
+        }));
+        let of_later_release = |name: &str| Key::find(name).is_none() && inert::of_broker(name).is_none();
+        let unknown = self.layers[0].iter().filter(|(name, _)| of_later_release(name));
+        all.extend(unknown.map(|(name, value)| Described::only(name, value.clone(), Origin::DynamicBroker)));
+        all
+    }
+
+    fn entry(self, entry: BrokerEntry) -> Described {
+        let candidates = self.candidates(&[entry]);
+        Described {
+            name: entry.name.to_owned(),
+            value: candidates.first().and_then(|first| first.value.clone()),
+            value_type: entry.value_type,
+            candidates,
+            doc: entry.doc,
+        }
     }
 
     /// [`TopicConfig::describe`] with this broker's defaults for the options, which `settings` cannot hold.
@@ -287,7 +313,7 @@ impl<'a> Describer<'a> {
                     .chain(fallback.and_then(|it| Candidate::inherited(name, it)))
                     .chain(self.candidates(&BrokerEntry::inherited_by(name)))
                     .collect(),
-                doc: Some(TopicKey::find(name).map_or("No effect.", |key| key.doc)),
+                doc: Some(TopicKey::find(name).map_or(NO_EFFECT, |key| key.doc)),
             }
         });
         described.collect()
@@ -324,7 +350,14 @@ impl<'a> Describer<'a> {
                 doc: default.doc,
             })
         });
-        described.collect()
+        let inert = own.into_iter().flatten().filter_map(|(name, value)| {
+            Some(Described {
+                value_type: inert::of_group(name)?.value_type(),
+                doc: Some(NO_EFFECT),
+                ..Described::only(name, value.clone(), Origin::Group)
+            })
+        });
+        described.chain(inert).collect()
     }
 
     fn candidates(self, entries: &[BrokerEntry]) -> Vec<Candidate> {

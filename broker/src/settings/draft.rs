@@ -118,11 +118,8 @@ impl Draft {
             from,
             reason,
         };
-        let value = units::normalize(
-            key.name,
-            foreign::substitute(key, value.trim()).unwrap_or(value.trim()),
-        )
-        .map_err(bad_value)?;
+        let ours = foreign::substitute(key, value.trim());
+        let value = units::normalize(key.name, ours.as_deref().unwrap_or(value.trim())).map_err(bad_value)?;
         key.set(self, &value).map_err(bad_value)?;
         let given = &mut self.config.given;
         let clears = value.is_empty() && given.get(&stored).is_some_and(|earlier| !earlier.is_empty());

@@ -2,13 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ringfence_engine::limits::MAX_BATCH_BYTES;
+
 use super::agreement::{self, Rule};
 use super::compaction::POLICY;
 use super::deletion::Tightening;
 use super::goal::{DEFAULT_FACTOR, MIN_ISR};
+use super::inert::InertKey;
 use super::live::{self, Overrides};
-use super::topic::{InertKey, TopicKey};
-use super::{BrokerSettings, Key, TopicConfig, units};
+use super::topic::TopicKey;
+use super::{BrokerSettings, Key, MAX_MESSAGE_BYTES, TopicConfig, units};
 use crate::ordered::Tree;
 
 /// The name of the topic setting that a broker setting is the default of, or else its own.
@@ -251,6 +254,14 @@ impl Forecast {
         let mut forecast = Forecast::default();
         for (key, _) in settings.iter().filter(|(key, _)| InertKey::find(key).is_some()) {
             forecast.note_inert(key);
+        }
+        let is_largest = |bytes: usize| bytes >= MAX_BATCH_BYTES;
+        if (settings.iter())
+            .any(|(key, value)| key == MAX_MESSAGE_BYTES && value.parse().is_ok_and(is_largest))
+        {
+            forecast.notes.push(format!(
+                "{MAX_MESSAGE_BYTES} is limited to what the journal takes; `ringfence topics describe` shows that"
+            ));
         }
         forecast
     }

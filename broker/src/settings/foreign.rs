@@ -1,5 +1,7 @@
 //! Keys that are not ours: Kafka's synonyms, its settings that do not apply here, and misspellings.
 
+use super::parse::UNLIMITED;
+use super::security::list;
 use super::{KEYS, Key};
 
 /// Ignoring one of these would leave a broker more open than its configuration says.
@@ -23,6 +25,13 @@ const SECURITY: &[&str] = &[
     "etcd.user",
     "etcd.pass",
     "tls.",
+];
+
+/// What Kafka can set for one listener apart from its security.
+const LISTENER_LIMITS: [&str; 3] = [
+    ".max.connections",
+    ".max.connection.creation.rate",
+    ".num.network.threads",
 ];
 
 /// Systems beside Kafka that have security settings of their own.
@@ -62,7 +71,7 @@ fn is_built_in_login(key: &str, value: &str) -> bool {
 
 /// Whether Kafka would replace a part of the value by asking one of these `config.providers`.
 pub(super) fn has_placeholder(value: &str, providers: &str) -> bool {
-    super::security::list(providers).any(|name| value.contains(&format!("${{{name}:")))
+    list(providers).any(|name| value.contains(&format!("${{{name}:")))
 }
 
 /// Whether it is one of Kafka's broker settings that have no effect here.
@@ -81,31 +90,48 @@ fn is_misplaced_security(key: &str) -> bool {
         && endings.any(|ending| is_security(ending) && KEYS.iter().any(|known| known.name == ending))
 }
 
-/// Our name of a setting that has several in Kafka.
-pub(super) fn canonical(key: &str) -> &str {
-    match key {
-        "broker.id" => "node.id",
-        "log.dir" => "log.dirs",
-        "log.segment.delete.delay.ms" => "file.delete.delay.ms",
-        other => other,
-    }
+/// Kafka's other names for settings, each with ours. Tools look for them, so they are described too.
+pub(super) const ALIASES: [(&str, &str); 2] = [
+    ("broker.id", "node.id"),
+    ("log.segment.delete.delay.ms", "file.delete.delay.ms"),
+];
+
+pub(crate) fn is_alias(key: &str) -> bool {
+    canonical(key) != key
 }
 
-/// Our value for one of Kafka's that is out of our range. Warns if it means something else.
-pub(super) fn substitute(key: &Key, value: &str) -> Option<&'static str> {
-    let (ours, why) = match (key.name, value) {
-        ("leader.replication.throttled.rate", "9223372036854775807") => return key.default,
-        ("connections.max.idle.ms", "-1") => return Some("9223372036854775807"),
-        ("max.connections", "2147483647") | ("queued.max.request.bytes", "-1") => {
-            (key.default?, "there is always a limit")
+/// Our name of a setting that has several in Kafka.
+pub(super) fn canonical(key: &str) -> &str {
+    let mut aliases = ALIASES.into_iter().chain([("log.dir", "log.dirs")]);
+    aliases
+        .find(|(alias, _)| *alias == key)
+        .map_or(key, |(_, ours)| ours)
+}
+
+/// Our value for one in Kafka's file that is out of our range. Warns if it means something else.
+pub(super) fn substitute(key: &Key, value: &str) -> Option<String> {
+    let (ours, why) = match (key.name, value.parse::<i64>()) {
+        ("leader.replication.throttled.rate", Ok(i64::MAX)) | ("connections.max.reauth.ms", Ok(..0)) => {
+            return key.default_value();
         }
-        ("replica.selector.class", class) if is_selector_plugin(class) => {
-            ("LeaderSelector", "plugins are not supported")
+        ("connections.max.idle.ms", Ok(..0)) => return Some(UNLIMITED.to_owned()),
+        ("max.connections", Ok(0x7fff_ffff)) | ("queued.max.request.bytes", Ok(..=0)) => {
+            (key.default_value()?, "there is always a limit")
         }
-        _ => return None,
+        ("replica.selector.class", _) if is_selector_plugin(value) => {
+            ("LeaderSelector".to_owned(), "plugins are not supported")
+        }
+        ("ssl.enabled.protocols", _) => (without_old_tls(value)?, "older versions are not supported"),
+        _ => (key.nearest(value)?, "that is the nearest supported value"),
     };
     tracing::warn!("{}={value} is taken as {ours}, because {why}", key.name);
     Some(ours)
+}
+
+/// `None` unless the list has both old and other versions.
+fn without_old_tls(versions: &str) -> Option<String> {
+    let (old, others): (Vec<_>, Vec<_>) = list(versions).partition(|it| ["TLSv1", "TLSv1.1"].contains(it));
+    (!old.is_empty() && !others.is_empty()).then(|| others.join(","))
 }
 
 pub(super) fn is_selector_plugin(class: &str) -> bool {
@@ -126,6 +152,9 @@ pub(super) fn is_ignorable(key: &str, value: &str) -> Result<bool, String> {
             "there are no dedicated controllers; run etcd on this host instead"
         }
         _ if is_security_default(key, value) => return Ok(true),
+        _ if key.starts_with("listener.name.") && LISTENER_LIMITS.iter().any(|it| key.ends_with(it)) => {
+            "a listener has no limits or threads of its own; remove it, and set max.connections or max.connections.per.ip for the whole broker"
+        }
         _ if is_security(key) => {
             return Err(format!(
                 "this security setting is not supported{}; remove it, or see `ringfence serve --help` for those that are",

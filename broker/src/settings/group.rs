@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::GroupConfig;
 use super::broker::Bounds;
 use super::key::ValueType;
 use super::parse::{put, truth};
 use super::share::{OffsetReset, ShareSettings, reads_committed};
+use super::{GroupConfig, inert};
 
 pub(super) struct GroupKey {
     pub(super) name: &'static str,
@@ -95,7 +95,7 @@ pub(crate) struct ConsumerTiming {
 pub(crate) type GroupOverrides = BTreeMap<String, String>;
 
 pub(crate) fn is_group_setting(name: &str) -> bool {
-    GROUP_KEYS.iter().any(|key| key.name == name)
+    GROUP_KEYS.iter().any(|key| key.name == name) || inert::of_group(name).is_some()
 }
 
 impl GroupKey {
@@ -165,12 +165,15 @@ impl GroupConfig {
 
     /// Checks one setting that a group is to get.
     pub(crate) fn check_override(&self, name: &str, value: &str) -> Result<(), String> {
-        match GROUP_KEYS.iter().find(|key| key.name == name) {
-            Some(key) => key.check(self, value.trim()),
-            None if name.starts_with("errors.deadletterqueue.") => Err(format!(
+        let key = GROUP_KEYS.iter().find(|key| key.name == name);
+        match (key, inert::of_group(name).map(|it| it.canonical(value.trim()))) {
+            (Some(key), _) => key.check(self, value.trim()),
+            (_, Some(Ok(_))) => Ok(()),
+            _ if name.starts_with("errors.deadletterqueue.") => Err(format!(
                 "'{name}': dead-letter queues are not supported; let consumers produce the records that they reject"
             )),
-            None => Err(format!(
+            (_, Some(Err(why))) => Err(format!("{name}: {why}")),
+            (None, None) => Err(format!(
                 "'{name}' is not a setting of groups, which have {}",
                 Vec::from_iter(GROUP_KEYS.iter().map(|key| key.name)).join(", ")
             )),

@@ -44,6 +44,8 @@ pub struct Key {
     pub(super) default: Option<&'static str>,
     pub(super) agreement: Option<Agreement>,
     is_live: bool,
+    /// Kafka takes numbers beyond these, and the nearer one applies instead.
+    limits: (i64, i64),
     parser: Parser,
 }
 
@@ -61,6 +63,7 @@ pub(super) const fn key(
         default,
         agreement: None,
         is_live: matches!(parser, Parser::TopicDefault(..)),
+        limits: (0, i64::MAX),
         parser,
     }
 }
@@ -111,6 +114,29 @@ impl Key {
     pub(super) const fn live(mut self) -> Key {
         self.is_live = true;
         self
+    }
+
+    /// Takes the smaller numbers that Kafka allows, down to 0, as the parser's minimum.
+    pub(super) const fn at_least(mut self, least: i64) -> Key {
+        self.limits.0 = least;
+        self
+    }
+
+    /// Takes the larger numbers that Kafka allows as the parser's maximum.
+    pub(super) const fn at_most(mut self, most: i64) -> Key {
+        self.limits.1 = most;
+        self
+    }
+
+    /// Our value for a number of Kafka's that is out of our range.
+    pub(super) fn nearest(&self, text: &str) -> Option<String> {
+        let number: i64 = text.parse().ok()?;
+        let nearest = match number {
+            ..0 if matches!(self.meaning(), "retention.ms" | "retention.bytes") => -1,
+            ..0 => number,
+            _ => number.clamp(self.limits.0, self.limits.1),
+        };
+        (nearest != number).then(|| nearest.to_string())
     }
 
     /// Whether it can change without a restart.

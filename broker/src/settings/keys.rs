@@ -2,6 +2,9 @@
 
 use std::path::PathBuf;
 
+use ringfence_engine::batch::HEADER_BYTES;
+use ringfence_engine::limits::MAX_BATCH_BYTES;
+
 use super::key::Parser::{Check, Field, Public};
 use super::key::ValueType::{Boolean, Int, List, Long, Password, Text};
 use super::key::{Key, key, topic_default};
@@ -12,7 +15,7 @@ use super::parse::{
 };
 use super::principal_rules::PrincipalRules;
 use super::tier::{self, BucketOptions, BucketUrl, LocalLimit};
-use super::{Draft, security};
+use super::{Draft, RECORD_LIMIT, security};
 use crate::protocol::sasl::Mechanism;
 
 /// Every setting of a node.
@@ -37,7 +40,7 @@ pub const KEYS: &[Key] = &[
         "Without shard.cores: the most shards that own partitions and a journal on each drive. The others only serve connections. Default: 4, on a software RAID 0 per member, or the number that the data directory already has if that is more.",
         Field(|s, v| put_number(s.owners_per_drive.insert(0), v, 1, 1024))),
     key("shard.pretend.cores", Int, None,
-        "For tests and benchmarks: act as if the host had this many cores, and pin no shard. Counts per request then hold, but times do not.",
+        "For tests and benchmarks: act as if the host had this many cores, and pin no shard.",
         Field(|s, v| put_number(s.pretended_cores.insert(0), v, 1, 256))),
     key("shard.poll.us", Int, Some("0"),
         "How long a shard looks for further work before it sleeps, in microseconds. That lowers latency, but keeps its core busy.",
@@ -122,10 +125,12 @@ pub const KEYS: &[Key] = &[
         Check(|v| number::<u64>(v, 1, LONG_MAX).map(drop))),
     key("sasl.oauthbearer.jwks.endpoint.retry.backoff.ms", Long, Some("100"),
         "The first pause after the keys could not be read. It doubles with each failure.",
-        Check(|v| number::<u64>(v, 0, INT_MAX).map(drop))),
+        Check(|v| number::<u64>(v, 0, INT_MAX).map(drop)))
+        .at_most(INT_MAX as i64),
     key("sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms", Long, Some("10000"),
         "The longest such pause.",
-        Check(|v| number::<u64>(v, 0, INT_MAX).map(drop))),
+        Check(|v| number::<u64>(v, 0, INT_MAX).map(drop)))
+        .at_most(INT_MAX as i64),
     key("sasl.oauthbearer.expected.issuer", Text, None,
         "The value that a token's claim iss must have.",
         Check(|_| Ok(()))),
@@ -140,7 +145,8 @@ pub const KEYS: &[Key] = &[
         Check(|v| truth(v).map(drop))),
     key("sasl.oauthbearer.clock.skew.seconds", Int, Some("30"),
         "How far the provider's clock may differ from the broker's.",
-        Check(|v| number::<u64>(v, 0, 86_400).map(drop))),
+        Check(|v| number::<u64>(v, 0, 86_400).map(drop)))
+        .at_most(86_400),
     key("sasl.oauthbearer.sub.claim.name", Text, Some("sub"),
         "The claim that has the user's name.",
         Check(non_empty)),
@@ -194,9 +200,10 @@ pub const KEYS: &[Key] = &[
         Field(|s, v| put(&mut s.etcd_compaction, v.parse()?))),
     key("broker.session.timeout.ms", Int, Some("3000"),
         "Time without a heartbeat after which the controller declares a broker dead. Use the same value on all brokers.",
-        Public(|d, v| put_number(&mut d.config.cluster.session_ms, v, 1_000, 60_000))),
+        Public(|d, v| put_number(&mut d.config.cluster.session_ms, v, 1_000, 60_000)))
+        .at_least(1_000).at_most(60_000),
     key("unclean.recovery.wait.ms", Long, Some("30000"),
-        "With durability=memory, after all ISR members restarted: how long to wait for all replicas before electing the longest log. Also caps the wait for missing replicas (three session timeouts) after a crash.",
+        "With durability=memory, after all ISR members restarted: how long to wait for all replicas before electing the longest log.",
         Public(|d, v| put_number(&mut d.config.cluster.recovery_wait_ms, v, 0, 86_400_000))),
     key("broker.rack", Text, None,
         "Rack of this broker. Replicas of a partition are spread over racks.",
@@ -206,14 +213,15 @@ pub const KEYS: &[Key] = &[
         Field(|s, v| put_number(&mut s.replication_factor, v, 0, 100)))
         .agreed(104, |s| s.replication_factor.into()).live(),
     key("delete.topic.enable", Boolean, Some("true"),
-        "Whether topics can be deleted.",
+        "Whether topics can be deleted. In a cluster, the controller's value applies.",
         Public(|d, v| put(&mut d.config.cluster.deletion, truth(v)?))),
     key("auto.leader.rebalance.enable", Boolean, Some("true"),
         "Whether leadership returns to preferred replicas automatically.",
         Public(|d, v| put(&mut d.config.cluster.rebalance, truth(v)?))),
     key("leader.imbalance.check.interval.seconds", Long, Some("300"),
         "How long a preferred replica must be in the ISR before leadership returns to it.",
-        Public(|d, v| put_number(&mut d.config.cluster.rebalance_s, v, 1, 1_000_000))),
+        Public(|d, v| put_number(&mut d.config.cluster.rebalance_s, v, 1, 1_000_000)))
+        .at_most(1_000_000),
     key("auto.balance.enable", Boolean, Some("false"),
         "Whether the controller keeps replicas, leaders and bytes even, and replaces the replicas of a broker that stays dead.",
         Field(|s, v| put(&mut s.balance.is_continuous, truth(v)?))).live(),
@@ -298,12 +306,15 @@ pub const KEYS: &[Key] = &[
         Field(|s, v| put_number(&mut s.tier.fetch_rate, v, 1, LONG_MAX))),
     key("log.local.retention.ms", Long, Some("-2"),
         "Default of local.retention.ms for the partitions that this broker leads.",
-        Field(|s, v| put(&mut s.tier.local_ms, LocalLimit::parse(v)?))),
+        Field(|s, v| put(&mut s.tier.local_ms, LocalLimit::parse(v)?))).live(),
     key("log.local.retention.bytes", Long, Some("-2"),
         "Default of local.retention.bytes for the partitions that this broker leads.",
-        Field(|s, v| put(&mut s.tier.local_bytes, LocalLimit::parse(v)?))),
+        Field(|s, v| put(&mut s.tier.local_bytes, LocalLimit::parse(v)?))).live(),
     topic_default("message.max.bytes", "max.message.bytes",
-        "Default of max.message.bytes: the largest record batch."),
+        "Default of max.message.bytes: the largest record batch.")
+        .at_least(HEADER_BYTES as i64).at_most(MAX_BATCH_BYTES as i64),
+    topic_default(RECORD_LIMIT, RECORD_LIMIT,
+        "Default of the topic setting for the partitions that this broker leads."),
     topic_default("min.insync.replicas", "min.insync.replicas",
         "Default of the topic setting."),
     key("log.validate.compressed.batches", Boolean, Some("true"),
@@ -341,7 +352,7 @@ pub const KEYS: &[Key] = &[
         "Bytes that go through the journal before load counts as sustained. Default: derived from journal and memory size.",
         Public(|d, v| put(&mut d.config.burst_bytes, Some(number(v, 0, 1 << 40)?)))),
     key("log.extent.bytes", Int, Some("262144"),
-        "Under sustained load, batches of at least this size bypass the journal and are written directly to their segment. So are batches of 8 KiB or more, once a quarter of this size is queued for their partition. The broker lowers that threshold on a device with cheap synced writes.",
+        "Under sustained load, batches of at least this size bypass the journal and are written directly to their segment.",
         Public(|d, v| put_number(&mut d.config.extent_bytes, v, 0, 1 << 30))),
     key("io.driver", Text, Some("io_uring"),
         "io_uring, or portable where that is forbidden: as durable, but slower, above all with many connections.",
@@ -372,7 +383,8 @@ pub const KEYS: &[Key] = &[
         Public(|d, v| put_number(&mut d.config.epoch_entries, v, 2, 10_000))),
     key("group.min.session.timeout.ms", Int, Some("6000"),
         "Shortest session timeout that a member of a classic group may choose.",
-        Field(|s, v| put_number(&mut s.groups.session_timeout_ms.min, v, 1, INT_MAX))),
+        Field(|s, v| put_number(&mut s.groups.session_timeout_ms.min, v, 1, INT_MAX)))
+        .at_least(1),
     key("group.max.session.timeout.ms", Int, Some("1800000"),
         "Longest session timeout that a member of a classic group may choose.",
         Field(|s, v| put_number(&mut s.groups.session_timeout_ms.max, v, 1, INT_MAX))),
@@ -468,7 +480,8 @@ pub const KEYS: &[Key] = &[
         Field(|s, v| put(&mut s.groups.retention_ms, number::<i64>(v, 1, INT_MAX)? * 60_000))),
     key("offsets.retention.check.interval.ms", Long, Some("600000"),
         "How often expired offsets and empty groups are removed.",
-        Field(|s, v| put_number(&mut s.groups.retention_check_ms, v, 1, INT_MAX))),
+        Field(|s, v| put_number(&mut s.groups.retention_check_ms, v, 1, INT_MAX)))
+        .at_most(INT_MAX as i64),
     key("offsets.commit.timeout.ms", Int, Some("5000"),
         "How long a commit may wait for replication before it fails with a retriable error.",
         Field(|s, v| put_number(&mut s.groups.commit_timeout_ms, v, 1, INT_MAX))),
@@ -505,10 +518,12 @@ pub const KEYS: &[Key] = &[
         Field(|s, v| put_number(&mut s.memory.security, v, 1 << 16, 1 << 40))),
     key("max.connections", Int, Some("10000"),
         "Maximum connections to this broker; Kafka clients may use 7/8 of them.",
-        Public(|d, v| put_number(&mut d.config.limits.max_connections, v, 1, 10_000_000))).live(),
+        Public(|d, v| put_number(&mut d.config.limits.max_connections, v, 1, 10_000_000)))
+        .at_least(1).at_most(10_000_000).live(),
     key("socket.request.max.bytes", Int, Some("104857600"),
         "Maximum size of a request.",
-        Public(|d, v| put_number(&mut d.config.limits.max_request_bytes, v, 4096, 1 << 30))),
+        Public(|d, v| put_number(&mut d.config.limits.max_request_bytes, v, 4096, 1 << 30)))
+        .at_most(1 << 30),
     key("connections.max.idle.ms", Long, Some("600000"),
         "Time after which an idle connection is closed.",
         Public(|d, v| put_number(&mut d.config.limits.idle_ms, v, 1, LONG_MAX))),
@@ -523,13 +538,15 @@ pub const KEYS: &[Key] = &[
         Public(|d, v| put_number(&mut d.config.limits.max_connection_bytes, v, 4096, 1 << 40))),
     key("queued.max.request.bytes", Long, Some("268435456"),
         "Maximum bytes of requests and unsent responses per shard. Unless it is set, all shards share at most 1/16 of the memory limit, with at least 8 MiB each.",
-        Public(|d, v| put_number(&mut d.config.limits.max_shard_bytes, v, 4096, 1 << 40))),
+        Public(|d, v| put_number(&mut d.config.limits.max_shard_bytes, v, 4096, 1 << 40)))
+        .at_most(1 << 40),
     key("queued.max.fetches", Int, Some("200000"),
         "Maximum parked fetches per shard; beyond it, the next to expire completes early.",
         Public(|d, v| put_number(&mut d.config.limits.max_fetches, v, 1, 100_000_000))).live(),
     key("queued.max.requests", Int, Some("20000"),
         "Maximum other requests in flight per shard; beyond it, reading from clients pauses.",
-        Public(|d, v| put_number(&mut d.config.limits.max_requests, v, 100, 100_000_000))).live(),
+        Public(|d, v| put_number(&mut d.config.limits.max_requests, v, 100, 100_000_000)))
+        .at_least(100).at_most(100_000_000).live(),
     key("forward.max.bytes", Long, Some("67108864"),
         "Maximum bytes of requests in flight from one shard to another.",
         Public(|d, v| put_number(&mut d.config.limits.max_forward_bytes, v, 4096, 1 << 40))),
@@ -538,19 +555,23 @@ pub const KEYS: &[Key] = &[
         Public(|d, v| put_number(&mut d.config.limits.max_fetch_wait_ms, v, 1, 86_400_000))),
     key("replica.lag.time.max.ms", Long, Some("10000"),
         "A follower that lags for this long is removed from the ISR.",
-        Public(|d, v| put_number(&mut d.config.limits.replica_lag_ms, v, 100, 86_400_000))).live(),
+        Public(|d, v| put_number(&mut d.config.limits.replica_lag_ms, v, 100, 86_400_000)))
+        .at_least(100).at_most(86_400_000).live(),
     key("slow.broker.eviction.enable", Boolean, Some("true"),
         "Whether a broker that is much slower than the others, or cut off from them, gives up its leadership and leaves ISRs.",
         Field(|s, v| put(&mut s.evicts_slow_brokers, super::parse::truth(v)?))).live(),
     key("num.replica.fetchers", Int, Some("1"),
         "Connections from each follower shard to each leader shard.",
-        Public(|d, v| put_number(&mut d.config.limits.replica_fetchers, v, 1, 64))),
+        Public(|d, v| put_number(&mut d.config.limits.replica_fetchers, v, 1, 64)))
+        .at_most(64),
     key("leader.replication.throttled.rate", Long, Some("0"),
         "Bytes per second that this broker sends to replicas outside an ISR that has its minimum size; 0 is unlimited. The throttle of a move replaces it.",
-        Public(|d, v| put_number(&mut d.config.limits.catch_up_rate, v, 0, 1 << 40))),
+        Public(|d, v| put_number(&mut d.config.limits.catch_up_rate, v, 0, 1 << 40)))
+        .at_most(1 << 40),
     key("fetch.max.bytes", Int, Some("67108864"),
         "Maximum bytes in a fetch response.",
-        Public(|d, v| put_number(&mut d.config.limits.max_fetch_bytes, v, 1024, 1 << 30))).live(),
+        Public(|d, v| put_number(&mut d.config.limits.max_fetch_bytes, v, 1024, 1 << 30)))
+        .at_most(1 << 30).live(),
     key("request.timeout.limit.ms", Long, Some("300000"),
         "Upper limit on the timeout of produce requests and Kafka admin requests.",
         Public(|d, v| put_number(&mut d.config.limits.max_request_timeout_ms, v, 1, 86_400_000))),

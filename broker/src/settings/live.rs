@@ -2,23 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ringfence_engine::limits::MAX_BATCH_BYTES;
+
 use super::agreement::{EXTRAS, RULES};
 use super::draft::check_message_size;
 use super::goal::MIN_ISR;
 use super::min_isr::MinIsrDefault;
-use super::{BrokerSettings, Config, Draft, KEYS, Key, conflicts, foreign, suggestion, units};
+use super::{BrokerSettings, Config, Draft, KEYS, Key, conflicts, foreign, inert, suggestion, units};
 use crate::ordered::CollectTree;
 
 const MAX_VALUE_BYTES: usize = 16 << 10;
-/// Kafka changes these at run time. They tune what does not exist here, so they are stored without any effect.
-const INERT: [&str; 6] = [
-    "background.threads",
-    "log.cleaner.threads",
-    "num.io.threads",
-    "num.network.threads",
-    "num.recovery.threads.per.data.dir",
-    "sasl.kerberos.min.time.before.relogin",
-];
 
 /// Valid values by key.
 pub(crate) type Overrides = BTreeMap<String, String>;
@@ -70,8 +63,13 @@ fn rows(overrides: &Overrides) -> impl Iterator<Item = (&'static Key, &String)> 
     live.filter_map(|key| Some((key, overrides.get(key.name)?)))
 }
 
+/// Whether it can be set at run time, even if without effect.
 pub(crate) fn is_live(name: &str) -> bool {
-    Key::find(name).is_some_and(Key::is_live) || INERT.contains(&name)
+    has_live_row(name) || inert::of_broker(name).is_some()
+}
+
+fn has_live_row(name: &str) -> bool {
+    Key::find(name).is_some_and(Key::is_live)
 }
 
 /// The other spellings of a setting that take precedence over this one.
@@ -88,17 +86,13 @@ pub(crate) fn validate(name: &str, value: &str) -> Result<String, String> {
     let (value, invalid) = (value.trim(), |reason: String| {
         format!("invalid value of '{name}': {reason}")
     });
-    match Key::find(name) {
+    match Key::find(foreign::canonical(name)) {
         _ if value.len() > MAX_VALUE_BYTES => {
             Err(invalid(format!("it is longer than {MAX_VALUE_BYTES} bytes")))
         }
         Some(key) if key.is_live() => {
-            let value = match (name, value) {
-                // Kafka's "unlimited". In a file it stands for the default, which here could lower the limit.
-                ("max.connections", "2147483647") => "10000000",
-                _ => value,
-            };
-            let value = units::normalize(name, value).map_err(invalid)?;
+            let nearest = key.nearest(value);
+            let value = units::normalize(name, nearest.as_deref().unwrap_or(value)).map_err(invalid)?;
             let mut draft = Draft::default();
             key.set(&mut draft, &value).map_err(invalid)?;
             check_intent(key, &value).map_err(|why| invalid(why.to_owned()))?;
@@ -107,10 +101,10 @@ pub(crate) fn validate(name: &str, value: &str) -> Result<String, String> {
         Some(_) => Err(format!(
             "'{name}' is read at startup: change the configuration file or flags, and restart the broker"
         )),
-        None if INERT.contains(&name) => super::parse::number::<u32>(value, 0, u32::MAX.into())
-            .map(|it| it.to_string())
-            .map_err(invalid),
-        None => Err(why_unknown(name)),
+        None => match inert::of_broker(name) {
+            Some(allowed) => allowed.canonical(value).map_err(invalid),
+            None => Err(why_unknown(name)),
+        },
     }
 }
 
@@ -321,7 +315,8 @@ impl LiveSettings {
         if bytes <= old.topic_defaults.max_message_bytes {
             return Ok(());
         }
-        if bytes > most.max(before.base.topic_defaults.max_message_bytes) {
+        // The largest value means as much as the journal takes.
+        if bytes != MAX_BATCH_BYTES && bytes > most.max(before.base.topic_defaults.max_message_bytes) {
             return Err(format!(
                 "message.max.bytes ({bytes}) is more than the journal takes ({most}); restart with a larger log.journal.bytes first"
             ));
@@ -338,13 +333,13 @@ impl LiveSettings {
             .filter(|name| old.get(*name) != new.get(*name))
             .collect_tree();
         let (changed, need_restart): (Vec<String>, _) =
-            names.into_iter().cloned().partition(|name| is_live(name));
+            names.into_iter().cloned().partition(|name| has_live_row(name));
         let defaults = KEYS
             .iter()
             .filter_map(|key| Some((key.name.to_owned(), key.default_value()?)))
             .collect_tree();
         let mut reset = overlay(&self.base, &defaults);
-        reset.given.retain(|name, _| !is_live(name));
+        reset.given.retain(|name, _| !has_live_row(name));
         let settings = LiveSettings::new(overlay(&reset, new), self.stored.clone(), self.max_batch_bytes)
             .on_host(self.host_defaults.clone());
         settings.check(self)?;
@@ -516,6 +511,8 @@ mod tests {
             ("replica.selector.class", "com.example.Nearest", "plugins"),
             ("log.level", "loud", "a level is one of"),
             ("broker.rack", "a", "restart"),
+            ("broker.id", "2", "restart"),
+            ("log.preallocate", "yes", "true or false"),
             ("log.cleanup.policy", "compacted", "expected delete"),
             ("log.retention.mss", "1", "log.retention.ms'"),
         ] {

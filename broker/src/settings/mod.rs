@@ -24,6 +24,8 @@ pub(crate) mod forecast;
 mod foreign;
 pub(crate) mod goal;
 pub(crate) mod group;
+mod inert;
+mod java_pattern;
 mod key;
 mod keys;
 mod layer;
@@ -56,10 +58,15 @@ pub use draft::Draft;
 pub use environment::ENV_PREFIX;
 pub use error::ConfigError;
 pub(crate) use exposure::Exposure;
-pub(crate) use foreign::{is_typo, suggestion};
+pub(crate) use foreign::{is_alias, is_typo, suggestion};
+pub(crate) use inert::LOG_DIRS_THROTTLE;
 pub use key::Key;
 pub use keys::KEYS;
 pub use layer::{Layer, Source};
-pub(crate) use topic::{COMMIT_RULE, Holder, Inheritance, Inherited, MAX_MESSAGE_BYTES, ValueSource};
+pub(crate) use topic::{
+    COMMIT_RULE, Holder, Inheritance, Inherited, MAX_MESSAGE_BYTES, RECORD_LIMIT, ValueSource,
+};
 pub use topic::{Durability, TopicConfig, TopicConfigError, TopicNameError, TopicSettings, check_topic_name};
-pub(crate) use topic::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC, TopicOptions, TopicValues, is_internal_topic};
+pub(crate) use topic::{
+    KRAFT_TOPIC, OFFSETS_TOPIC, TRANSACTIONS_TOPIC, TopicOptions, TopicValues, is_internal_topic,
+};

@@ -9,6 +9,7 @@ use super::{Cores, MetadataChoice};
 /// The largest values of Kafka's types.
 pub(super) const INT_MAX: u64 = i32::MAX as u64;
 pub(super) const LONG_MAX: u64 = i64::MAX as u64;
+pub(super) const UNLIMITED: &str = "9223372036854775807";
 
 /// Stores a value; the last step of every setting.
 pub(super) fn put<T>(slot: &mut T, value: T) -> Result<(), String> {

@@ -63,7 +63,7 @@ fn bad_values_are_refused_by_name() {
         ("shard.cores", "1,1", "twice"),
         ("shard.cores", "5-2", "range"),
         ("log.segment.bytes", "10", "between"),
-        ("log.retention.ms", "-2", "-1"),
+        ("log.retention.ms", "-0.5", "-1"),
         ("listeners", "OTHER://127.0.0.1:1", "NATIVE"),
         ("listeners", "NATIVE://nonsense", "HOST:PORT"),
         (
@@ -99,6 +99,87 @@ fn bad_values_are_refused_by_name() {
         ]),
         Err(ConfigError::Contradiction(_))
     ));
+}
+
+#[test]
+fn a_value_of_kafkas_beyond_our_range_is_taken_as_the_nearest() {
+    for (key, kafkas, ours) in [
+        ("log.retention.hours", "-5", "-1"),
+        ("log.retention.bytes", "-2", "-1"),
+        ("message.max.bytes", "104857600", "67108864"),
+        ("broker.session.timeout.ms", "600000", "60000"),
+        ("queued.max.requests", "50", "100"),
+        ("queued.max.request.bytes", "0", "268435456"),
+        ("connections.max.idle.ms", "-2", "9223372036854775807"),
+        ("ssl.enabled.protocols", "TLSv1.2, TLSv1.1,TLSv1", "TLSv1.2"),
+    ] {
+        let key = Key::find(key).unwrap();
+        assert_eq!(
+            foreign::substitute(key, kafkas).as_deref(),
+            Some(ours),
+            "{}",
+            key.name
+        );
+    }
+    assert!(build(&[("ssl.enabled.protocols", "TLSv1.1")]).is_err());
+    for key in KEYS {
+        for nearest in ["0", parse::UNLIMITED]
+            .into_iter()
+            .filter_map(|it| key.nearest(it))
+        {
+            assert_eq!(key.set(&mut Draft::default(), &nearest), Ok(()), "{}", key.name);
+        }
+    }
+}
+
+#[test]
+fn what_kafka_accepts_is_accepted_unless_it_could_not_be_honored() {
+    let refused = [
+        // No cluster could work with these.
+        "min.insync.replicas=2147483647",
+        "num.partitions=2147483647",
+        "offsets.topic.replication.factor=32767",
+        "socket.request.max.bytes=1",
+        // The feature does not exist.
+        "errors.deadletterqueue.group.enable=True",
+    ];
+    let only_in_a_file = [
+        // They have an effect, and are read at startup.
+        "log.cleaner.dedupe.buffer.size",
+        "log.segment.delete.delay.ms",
+        "num.replica.fetchers",
+        "producer.id.expiration.ms",
+        "remote.log.manager.copy.max.bytes.per.second",
+        "remote.log.manager.fetch.max.bytes.per.second",
+        // Their user relies on an effect, and only a file's settings get a warning.
+        "cordoned.log.dirs",
+        "max.connection.creation.rate",
+        "metric.reporters",
+    ];
+    let groups = build(&[]).unwrap().settings().groups;
+    let mut wrong = Vec::new();
+    for line in include_str!("kafka_values.txt")
+        .lines()
+        .filter(|it| !it.starts_with('#'))
+    {
+        let [scope, key, values @ ..] = &Vec::from_iter(line.split(' '))[..] else {
+            panic!("{line}");
+        };
+        for value in values.iter().map(|it| it.trim_matches('"')) {
+            let is_accepted = match *scope {
+                "topic" => TopicConfig::new([(*key, value)]).is_ok(),
+                "group" => groups.check_override(key, value).is_ok(),
+                _ => build(&[(key, value)]).is_ok(),
+            };
+            let is_wanted = !refused.contains(&&*format!("{key}={value}"));
+            let is_live = is_wanted && !only_in_a_file.contains(key);
+            if is_accepted != is_wanted || (*scope == "live" && live::validate(key, value).is_ok() != is_live)
+            {
+                wrong.push(format!("{scope} {key}={value}"));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
 #[test]

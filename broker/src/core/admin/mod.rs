@@ -6,6 +6,7 @@
 mod relay;
 mod report;
 mod requests;
+mod single_node;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -127,6 +128,8 @@ pub(crate) struct AdminService<S> {
     factors: Factors,
     /// A single node's partitions per shard; counted when a topic is first created.
     shard_load: Option<ShardLoad>,
+    /// A single node's replication throttle.
+    own_throttle: u64,
     open: HashMap<u64, PendingJob>,
     next_token: u64,
     fenced: BTreeSet<ShardId>,
@@ -162,6 +165,7 @@ impl<S: MetadataStore> AdminService<S> {
             relay: Relay::default(),
             shard_count: node.shards,
             shard_load: None,
+            own_throttle: 0,
             factors: Factors::new(&BrokerSettings::of(&node.settings)),
             // Already for the first heartbeat.
             fenced: (0..node.shards)
@@ -216,6 +220,7 @@ impl<S: MetadataStore> AdminService<S> {
             deletions = tombstones.len(),
             "metadata read"
         );
+        self.send_throttle(self.catalog.throttle()?, commands);
         self.send_topics(Job::Start, topics, commands);
         for (topic, tombstone) in tombstones {
             self.send_drop(

@@ -131,7 +131,7 @@ impl<S: MetadataStore> AdminService<S> {
                 .collect(),
             partitions,
             shards,
-            throttle: self.records.as_ref().map_or(0, Records::throttle),
+            throttle: self.records.as_ref().map_or(self.own_throttle, Records::throttle),
         })
     }
 }

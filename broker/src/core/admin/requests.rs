@@ -15,7 +15,7 @@ use crate::core::metadata::shard_load::ShardLoad;
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::topic_state::partition_infos;
 use crate::core::metadata::validation::TopicError;
-use crate::ordered::CollectTree;
+use crate::ordered::{CollectTree, SharedSort};
 use crate::protocol::error::WireError;
 use crate::protocol::native::{
     AddPartitions, AlterTopic, CreateTopic, DeleteTopic, PartitionInfo, Refusal, Request, Response,
@@ -51,13 +51,35 @@ impl<S: MetadataStore> AdminService<S> {
                 self.request_report(origin, commands);
                 Ok(())
             }
-            other => {
-                let refusal = Refusal::because(
-                    WireError::InvalidRequest,
-                    format!("{} is not served by the control thread", other.api().name()),
+            Request::Throttle(request) => self.throttle(origin, request.bytes_per_second, commands),
+            Request::Elect(request) => return respond_with(origin, self.elect(&request), commands),
+            Request::Reassign(request) => return respond_with(origin, self.reassign(&request), commands),
+            Request::ForgetBroker(request) => {
+                return respond_with(origin, Err(self.forget(request.node)), commands);
+            }
+            // Listed, so that the compiler asks what a single node does with a new request.
+            Request::Hello(_)
+            | Request::Metadata(_)
+            | Request::Produce(_)
+            | Request::Fetch(_)
+            | Request::FetchAck(_)
+            | Request::EpochEnd(_)
+            | Request::ListOffsets(_)
+            | Request::InitProducer
+            | Request::DeleteRecords(_)
+            | Request::DescribeProducers(_)
+            | Request::FaultAdd(_)
+            | Request::FaultList
+            | Request::FaultClear(_)
+            | Request::Inspect(_)
+            | Request::Repair(_)
+            | Request::Session(_) => {
+                let message = format!("{} is not an admin request", request.api().name());
+                return respond_with(
+                    origin,
+                    Err(Refusal::because(WireError::InvalidRequest, message)),
+                    commands,
                 );
-                respond(origin, Response::Refused(refusal), commands);
-                Ok(())
             }
         };
         if let Err(error) = result {
@@ -227,7 +249,8 @@ impl<S: MetadataStore> AdminService<S> {
     }
 
     fn list(&self) -> Result<Response<BufSlice>, TopicError> {
-        let topics = self.topics()?;
+        let mut topics = self.topics()?;
+        topics.order_by(|a, b| a.name.cmp(&b.name));
         let listed = |topic: &Arc<Topic>| TopicListed {
             name: topic.name.clone(),
             id: topic.id,
@@ -285,4 +308,8 @@ impl<S: MetadataStore> AdminService<S> {
         }
         infos
     }
+}
+
+fn respond_with(origin: RequestOrigin, result: Result<Response<BufSlice>, Refusal>, commands: &mut Commands) {
+    respond(origin, result.unwrap_or_else(Response::Refused), commands);
 }

@@ -136,6 +136,9 @@ impl Controller {
         if level < FeatureLevel::TIERING && self.topics().any(|it| it.config.needs_tiering()) {
             return Some("tiered storage");
         }
+        if level < FeatureLevel::RECORD_LIMIT && self.topics().any(|it| it.config.has_record_limit()) {
+            return Some(crate::settings::RECORD_LIMIT);
+        }
         if level < FeatureLevel::DRIVES && self.brokers.have_several_drives() {
             return Some("several log.dirs");
         }

@@ -277,6 +277,13 @@ impl Controller {
                 WireError::InvalidConfig,
             )?;
         }
+        if config.has_record_limit() {
+            self.require(
+                FeatureLevel::RECORD_LIMIT,
+                crate::settings::RECORD_LIMIT,
+                WireError::InvalidConfig,
+            )?;
+        }
         if config.has_share_groups() {
             self.require(
                 FeatureLevel::SHARE_GROUPS,

@@ -11,7 +11,7 @@ use crate::protocol::error::WireError;
 use crate::protocol::native::{
     Acks, AlterTopic, CreateTopic, FetchPartition, Isolation, ProduceBatch, Refusal, Request,
 };
-use crate::settings::is_internal_topic;
+use crate::settings::{KRAFT_TOPIC, is_internal_topic};
 
 /// The size of each read while the coordinator loads a partition.
 const READ_BYTES: u32 = 256 << 10;
@@ -23,6 +23,10 @@ const ADJUSTABLE: [&str; 4] = [
     "leader.replication.throttled.replicas",
     "follower.replication.throttled.replicas",
 ];
+
+pub(super) fn is_adjustable(key: &str) -> bool {
+    ADJUSTABLE.contains(&key)
+}
 
 /// Whether an operation of this kind and origin may not touch a topic.
 pub(super) fn is_protected(
@@ -49,12 +53,16 @@ pub(super) fn admit(request: &Request<BufSlice>) -> Result<(), Refusal> {
         return Err(Refusal::because(WireError::InvalidConfig, message));
     }
     let name = match request {
+        Request::CreateTopic(topic) if topic.name == KRAFT_TOPIC => {
+            let message = format!("Kafka reserves the name {KRAFT_TOPIC}; choose another");
+            return Err(Refusal::because(WireError::InvalidRequest, message));
+        }
         Request::CreateTopic(topic) => &topic.name,
         Request::DeleteTopic(topic) => &topic.name,
         Request::AddPartitions(topic) => &topic.name,
         Request::AlterTopic(change) => {
             let mut keys = change.set.iter().map(|setting| &setting.key).chain(&change.unset);
-            if keys.all(|key| ADJUSTABLE.contains(&&**key)) {
+            if keys.all(|key| is_adjustable(key)) {
                 return Ok(());
             }
             &change.name

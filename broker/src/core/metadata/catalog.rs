@@ -11,9 +11,9 @@ use ringfence_engine::types::{LeaderEpoch, TopicId};
 use super::assignment::{Assignable, check_added};
 use super::records::{
     BOOT, BootRecord, CHUNK, CLEAN_SHUTDOWN, CLUSTER, CleanShutdownRecord, FOLLOWED, FollowedRecord,
-    PRODUCER_IDS, PartitionChunk, PartitionRecord, ProducerIdRecord, TIERING_FORMAT, TOMBSTONES, TOPICS,
-    Tombstone, TopicRecord, decode, encode, fetch, partitions_key, partitions_prefix, raise_cluster_format,
-    tombstone_key, topic_id, topic_key,
+    PRODUCER_IDS, PartitionChunk, PartitionRecord, ProducerIdRecord, THROTTLE, TIERING_FORMAT, TOMBSTONES,
+    TOPICS, ThrottleRecord, Tombstone, TopicRecord, decode, encode, fetch, partitions_key, partitions_prefix,
+    raise_cluster_format, tombstone_key, topic_id, topic_key,
 };
 use super::shutdown::{LastShutdown, StoppedLogs};
 use super::topic::Topic;
@@ -388,6 +388,16 @@ impl<S: MetadataStore> Catalog<S> {
     /// When the store fails.
     pub fn follow(&mut self, followed: FollowedRecord) -> Result<(), MetadataError> {
         self.put_record(FOLLOWED, encode(followed))
+    }
+
+    /// A single node's replication throttle; 0 is none.
+    pub(crate) fn throttle(&self) -> Result<u64, MetadataError> {
+        let found = fetch::<ThrottleRecord>(&self.store, THROTTLE)?;
+        Ok(found.map_or(0, |(record, _)| record.bytes_per_second))
+    }
+
+    pub(crate) fn set_throttle(&mut self, bytes_per_second: u64) -> Result<(), MetadataError> {
+        self.put_record(THROTTLE, encode(ThrottleRecord { bytes_per_second }))
     }
 
     /// Records that the cluster has verified this node's replicas ([`BootRecord::mark_verified`]).

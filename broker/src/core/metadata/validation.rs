@@ -72,6 +72,8 @@ impl TopicLimits {
         };
         let most = self.message_bytes;
         match own_limit(config) {
+            // It stands for Kafka's larger values, which no journal takes, and means as much as this one does.
+            Some(MAX_BATCH_BYTES) => Ok(()),
             Some(asked) if asked > most && Some(asked) > own_limit(stored) => {
                 Err(TopicError::MessageBytes { asked, most })
             }

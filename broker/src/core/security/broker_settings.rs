@@ -14,9 +14,9 @@ use crate::core::features::FeatureLevel;
 use crate::core::metadata::records::encode;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{Refusal, Setting};
-use crate::settings::GroupConfig;
 use crate::settings::live::{self, LiveSettings, Overrides, Scope};
 use crate::settings::memory::StateKind;
+use crate::settings::{GroupConfig, RECORD_LIMIT};
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct SettingsRecord {
@@ -40,6 +40,7 @@ impl SettingsChange {
         };
         let feature = |setting: &Setting| match setting.key.as_str() {
             "log.commit.rule" => Some((FeatureLevel::QUORUM_COMMIT, "quorum commit")),
+            RECORD_LIMIT => Some((FeatureLevel::RECORD_LIMIT, RECORD_LIMIT)),
             key => live::is_topic_default(key)
                 .then_some((FeatureLevel::STORED_DEFAULTS, "stored topic defaults")),
         };

@@ -7,10 +7,10 @@ use serde::{Deserialize, Deserializer, Serialize};
 use thiserror::Error;
 
 use super::{
-    InertKey, Inheritance, Inherited, TOPIC_KEYS, TopicKey, TopicOptions, TopicSettings, TopicValues,
-    ValueSource,
+    Inheritance, Inherited, TOPIC_KEYS, TopicKey, TopicOptions, TopicSettings, TopicValues, ValueSource,
 };
 use crate::settings::goal::{MIN_ISR, ReplicaGoal};
+use crate::settings::inert::InertKey;
 use crate::settings::memory::TOPIC_MEMORY;
 use crate::settings::suggestion;
 
@@ -109,7 +109,7 @@ impl TopicConfig {
             options: self.options,
         };
         let stored = match InertKey::find(key) {
-            Some(inert) => inert.check(value).map(|()| value.to_owned()),
+            Some(inert) => inert.allowed.canonical(value),
             None => {
                 let known = find(key)?;
                 known.set(&mut values, value).map(|()| (known.canonical)(value))
@@ -222,6 +222,16 @@ impl TopicConfig {
     /// The codec of `compression.type`; `None` keeps the producer's.
     pub(crate) fn codec(&self, defaults: &TopicOptions) -> Option<u16> {
         self.options.compression.over(defaults.compression).0
+    }
+
+    /// `max.decompressed.message.bytes`, if it is a limit.
+    pub(crate) fn record_limit(&self, defaults: &TopicOptions) -> Option<usize> {
+        let most = self.options.max_record_bytes.over(defaults.max_record_bytes);
+        (most < super::value::NO_RECORD_LIMIT).then_some(most)
+    }
+
+    pub(crate) fn has_record_limit(&self) -> bool {
+        self.record_limit(TopicOptions::built_in()).is_some()
     }
 
     /// The complete settings over the node's `defaults`.
@@ -351,6 +361,30 @@ mod tests {
         assert_eq!(serde_json::from_str::<TopicConfig>(&text).unwrap(), config);
     }
 
+    /// A broker of an earlier release discards all settings of a topic if it refuses one.
+    #[test]
+    fn kafkas_other_spellings_are_stored_as_earlier_releases_take_them() {
+        for (key, given, stored) in [
+            ("retention.bytes", "-2", "-1"),
+            ("max.message.bytes", "0", "61"),
+            ("max.message.bytes", "2147483647", "67108864"),
+            ("max.decompressed.message.bytes", "+2147483639", "2147483639"),
+            ("min.cleanable.dirty.ratio", ".5d", "0.5"),
+            ("errors.deadletterqueue.group.enable", "FALSE", "false"),
+            ("preallocate", " True ", "true"),
+            ("flush.ms", "+007", "7"),
+            ("leader.replication.throttled.replicas", "0:1 , 1:2", "0:1,1:2"),
+        ] {
+            let config = TopicConfig::new([(key, given)]).unwrap();
+            assert_eq!(Vec::from_iter(config.overrides()), [(key, stored)]);
+            assert_eq!(
+                config.describe(&config.over(&TopicSettings::default()))[key],
+                stored
+            );
+            assert!(!config.has_record_limit());
+        }
+    }
+
     #[test]
     fn bad_settings_change_nothing() {
         let mut config = TopicConfig::default();
@@ -360,7 +394,8 @@ mod tests {
             ("segment.bytes", "1"),
             ("segment.bytes", "99999999999"),
             ("segment.ms", "0"),
-            ("max.message.bytes", "0"),
+            ("max.message.bytes", "-1"),
+            ("max.decompressed.message.bytes", "0"),
             ("min.insync.replicas", "0"),
             ("message.timestamp.type", "createtime"),
             ("message.timestamp.after.max.ms", "-1"),

@@ -1,19 +1,18 @@
 //! The table of topic settings, in the order of the reference.
 
-use ringfence_engine::limits::MAX_BATCH_BYTES;
-
 use super::key::{Field, Ranking, TopicKey, field, is_same, key};
 use super::value::{
-    CommitRule, Compression, Rank, Ratio, Show, durability, limit, segment_bytes, timestamp_type,
+    CommitRule, Compression, NO_RECORD_LIMIT, Rank, Ratio, Show, batch_bytes, durability, limit,
+    segment_bytes, shown, size_limit, timestamp_type,
 };
 use crate::settings::compaction::Cleanup;
 use crate::settings::deletion::Deletes;
 use crate::settings::key::ValueType::{Boolean, Double, Int, List, Long, Text};
-use crate::settings::parse::{LONG_MAX, number, truth};
+use crate::settings::parse::{LONG_MAX, UNLIMITED, number, truth};
 use crate::settings::tier::{self, LocalLimit};
 
 pub(crate) const COMMIT_RULE: &str = "commit.rule";
-pub(super) const UNLIMITED: &str = "9223372036854775807";
+pub(crate) const RECORD_LIMIT: &str = "max.decompressed.message.bytes";
 
 #[rustfmt::skip]
 pub(in crate::settings) const TOPIC_KEYS: &[TopicKey] = &[
@@ -22,16 +21,22 @@ pub(in crate::settings) const TOPIC_KEYS: &[TopicKey] = &[
         field!(settings.retention_ms, limit, agreed = 1)),
     key("retention.bytes", Long, "-1", Deletes::BySize,
         "Partition size above which the oldest segments are deleted; -1 is unlimited.",
-        field!(settings.retention_bytes, limit, agreed = 2)),
+        field!(settings.retention_bytes, size_limit, agreed = 2))
+        .stored_as(|v| shown(v, size_limit)),
     key("segment.bytes", Int, "1073741824", Deletes::ByRolling,
-        "Size at which a segment rolls; up to 0.4% earlier from 256 MiB on.",
+        "Size at which a segment rolls.",
         field!(settings.segment_bytes, segment_bytes, agreed = 3)),
     key("segment.ms", Long, "604800000", Deletes::ByRolling,
         "Age at which a segment rolls.",
         field!(settings.segment_ms, |v| number::<u64>(v, 1, LONG_MAX), agreed = 4)),
     key("max.message.bytes", Int, "1048588", Deletes::Never,
         "Maximum size of a record batch.",
-        field!(settings.max_message_bytes, |v| number::<usize>(v, 61, MAX_BATCH_BYTES as u64), agreed = 5)),
+        field!(settings.max_message_bytes, batch_bytes, agreed = 5))
+        .stored_as(|v| shown(v, batch_bytes)),
+    key(RECORD_LIMIT, Int, "2147483639", Deletes::Never,
+        "Maximum size of one record of a compressed batch, when it is produced.",
+        field!(options.max_record_bytes, |v| number::<usize>(v, 1, NO_RECORD_LIMIT as u64)))
+        .stored_as(|v| shown(v, |v| number::<usize>(v, 1, LONG_MAX))),
     key("min.insync.replicas", Int, "1", Deletes::Never,
         "Smallest ISR that accepts acks=all. Unless set, it follows the default and the replication factor: 2 for three replicas.",
         field!(settings.min_insync_replicas, |v| number::<u32>(v, 1, 1000), agreed = 6)),

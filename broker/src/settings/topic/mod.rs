@@ -4,7 +4,6 @@
 //! default applies to every topic that does not override it.
 
 mod config;
-mod inert;
 mod inherited;
 mod key;
 mod keys;
@@ -13,12 +12,11 @@ mod value;
 mod values;
 
 pub use config::{TopicConfig, TopicConfigError};
-pub(super) use inert::{INERT_KEYS, InertKey};
 pub(crate) use inherited::{Holder, Inheritance, Inherited, MAX_MESSAGE_BYTES, ValueSource};
 pub(super) use key::{Ranking, TopicKey};
-pub(crate) use keys::COMMIT_RULE;
 pub(super) use keys::TOPIC_KEYS;
-pub(crate) use name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC, is_internal_topic};
+pub(crate) use keys::{COMMIT_RULE, RECORD_LIMIT};
+pub(crate) use name::{KRAFT_TOPIC, OFFSETS_TOPIC, TRANSACTIONS_TOPIC, is_internal_topic};
 pub use name::{TopicNameError, check_topic_name};
 pub use values::{Durability, TopicSettings};
 pub(crate) use values::{TopicOptions, TopicValues};

@@ -11,6 +11,9 @@ pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
 /// The internal topic that stores transactions.
 pub(crate) const TRANSACTIONS_TOPIC: &str = "__transaction_state";
 
+/// The name of KRaft's log, which Kafka lets nobody create. A topic that an earlier release has given it is an ordinary one.
+pub(crate) const KRAFT_TOPIC: &str = "__cluster_metadata";
+
 /// Kafka's internal topics, which users must not create.
 const INTERNAL_TOPICS: [&str; 2] = [OFFSETS_TOPIC, TRANSACTIONS_TOPIC];
 

@@ -2,8 +2,8 @@
 
 use std::str::FromStr;
 
-use ringfence_engine::batch::TimestampType;
-use ringfence_engine::limits::{BLOCK, MAX_SEGMENT_BYTES};
+use ringfence_engine::batch::{HEADER_BYTES, TimestampType};
+use ringfence_engine::limits::{BLOCK, MAX_BATCH_BYTES, MAX_SEGMENT_BYTES};
 
 use super::Durability;
 use crate::settings::compaction::Cleanup;
@@ -12,6 +12,9 @@ use crate::settings::tier::LocalLimit;
 
 /// Values of `compression.type`, in the order of the codecs' numbers in a batch.
 const CODECS: [&str; 5] = ["uncompressed", "gzip", "snappy", "lz4", "zstd"];
+
+/// The default of `max.decompressed.message.bytes`: Java's largest array.
+pub(super) const NO_RECORD_LIMIT: usize = 2_147_483_639;
 
 /// A value as its row's parser reads it.
 pub(super) trait Show {
@@ -112,6 +115,24 @@ impl Rank for bool {
 /// Kafka's maximum is one block above ours, so the value is clamped.
 pub(super) fn segment_bytes(text: &str) -> Result<u64, String> {
     Ok(number::<u64>(text, BLOCK as u64, INT_MAX)?.min(MAX_SEGMENT_BYTES))
+}
+
+/// Kafka takes any size. No record fits the smallest batch, and the largest stands for all that the journal takes.
+pub(super) fn batch_bytes(text: &str) -> Result<usize, String> {
+    Ok(number::<usize>(text, 0, INT_MAX)?.clamp(HEADER_BYTES, MAX_BATCH_BYTES))
+}
+
+/// The value in effect. It is what gets stored, because earlier releases refuse the other spellings.
+pub(super) fn shown<T: Show>(text: &str, parse: fn(&str) -> Result<T, String>) -> String {
+    parse(text).map_or_else(|_| text.to_owned(), |value| value.show())
+}
+
+/// As in Kafka, every negative size is unlimited.
+pub(super) fn size_limit(text: &str) -> Result<Option<u64>, String> {
+    match i64::from_str(text) {
+        Ok(..0) => Ok(None),
+        _ => limit(text),
+    }
 }
 
 /// -1 is unlimited.
@@ -305,7 +326,8 @@ impl Eq for Ratio {}
 
 impl Ratio {
     pub(super) fn parse(text: &str) -> Result<Ratio, String> {
-        let ratio = f64::from_str(text)
+        // Java allows the letter of the type after a number.
+        let ratio = f64::from_str(text.strip_suffix(['d', 'D', 'f', 'F']).unwrap_or(text))
             .ok()
             .filter(|ratio| (0.0..=1.0).contains(ratio));
         Ok(Ratio(ratio.ok_or("expected a number between 0 and 1")?))
@@ -313,7 +335,7 @@ impl Ratio {
 
     /// Always with a fraction.
     pub(super) fn canonical(text: &str) -> String {
-        f64::from_str(text).map_or_else(|_| text.to_owned(), |ratio| format!("{ratio:?}"))
+        Ratio::parse(text).map_or_else(|_| text.to_owned(), |Ratio(ratio)| format!("{ratio:?}"))
     }
 }
 

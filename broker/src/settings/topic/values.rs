@@ -35,6 +35,7 @@ pub(crate) struct TopicOptions {
     pub(crate) max_lag_ms: Layered<u64>,
     pub(crate) delete_retention_ms: Layered<u64>,
     pub(crate) commit_rule: Layered<CommitRule>,
+    pub(super) max_record_bytes: Layered<usize>,
     pub(crate) tier: TierOptions,
 }
 

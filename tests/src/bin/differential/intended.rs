@@ -210,7 +210,6 @@ pub(crate) const INTENDED: &[Intended] = &[
         evidence: Evidence::Examples(|topic| {
             vec![
                 (validate(2, topic, "min.insync.replicas", "2"), json!([0, 40])),
-                (validate(2, topic, "retention.bytes", "-2"), json!([0, 40])),
                 (validate(2, topic, "segment.bytes", "65536"), json!([40, 0])),
             ]
         }),

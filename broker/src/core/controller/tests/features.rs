@@ -79,3 +79,15 @@ fn quorum_commit_keeps_old_brokers_out() {
     rig.create("t", 1, &[("commit.rule", "quorum")]);
     assert_keeps_out(&mut rig, 3, "uses quorum commit");
 }
+
+#[test]
+fn a_record_limit_waits_for_every_broker_and_then_keeps_old_ones_out() {
+    const KEY: &str = "max.decompressed.message.bytes";
+    let mut rig = Rig::new(3);
+    rig.create("unlimited", 1, &[(KEY, "2147483639")]);
+    let (_, message) = refusal(rig.response(create("t", 1, &[(KEY, "1000")]))).unwrap();
+    assert!(message.contains(&format!("without {KEY}")), "{message}");
+    (1..=3).for_each(|node| restart(&mut rig, node, true));
+    rig.create("t", 1, &[(KEY, "1000")]);
+    assert_keeps_out(&mut rig, 3, &format!("uses {KEY}"));
+}

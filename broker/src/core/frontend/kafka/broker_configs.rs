@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::configs::{Change, DELETE, SET, set_and_unset};
+use super::configs::{Change, DELETE, SET, is_described, set_and_unset};
 use super::handler::Handler;
 use crate::core::frontend::operation::Operation;
 use crate::core::security::broker_settings::{BrokerChange, SettingsChange};
@@ -12,9 +12,9 @@ use crate::protocol::native::{Refusal, Request, Setting, ThrottleRequest};
 use crate::settings::describe::{Described, Describer, Origin, ValueType};
 use crate::settings::forecast::meaning;
 use crate::settings::goal::{DEFAULT_FACTOR, Factors, OFFSETS_FACTOR};
-use crate::settings::live::{self, is_live};
+use crate::settings::live::{self, Scope, is_live};
 use crate::settings::log_levels::{LOG_LEVEL, LogLevels, ROOT};
-use crate::settings::{Durability, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use crate::settings::{Durability, LOG_DIRS_THROTTLE, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 
 /// Kafka's reassignment tool sets these on every broker. Here they are one throttle for the whole cluster.
 const THROTTLES: [&str; 2] = [
@@ -26,16 +26,26 @@ fn invalid(message: impl Into<String>) -> Refusal {
     Refusal::because(WireError::InvalidRequest, message.into())
 }
 
-/// Takes the throttle out of a change; 0 if it is deleted.
-fn take_throttle(set: &mut Vec<Setting>, unset: &[String]) -> Result<Option<u64>, Refusal> {
-    let mut wanted = unset.iter().any(|key| THROTTLES.contains(&&**key)).then_some(0);
-    for Setting { key, value } in set.extract_if(.., |it| THROTTLES.contains(&&*it.key)) {
-        let rate = value.parse().ok().filter(|rate| *rate > 0);
-        wanted = Some(
-            rate.ok_or_else(|| invalid(format!("'{key}' takes a positive number of bytes per second")))?,
-        );
+pub(super) fn is_throttle(key: &str) -> bool {
+    THROTTLES.contains(&key)
+}
+
+/// Takes the throttle out of a change: the lower of its rates, or 0 for none.
+fn take_throttle(set: &mut Vec<Setting>, is_deleted: bool) -> Result<Option<u64>, Refusal> {
+    let mut rates = Vec::from_iter(is_deleted.then_some(0));
+    for Setting { key, value } in set.extract_if(.., |it| is_throttle(&it.key)) {
+        let rate = value
+            .trim()
+            .parse()
+            .ok()
+            .and_then(|it: i64| u64::try_from(it).ok());
+        rates.push(rate.ok_or_else(|| {
+            invalid(format!(
+                "'{key}' takes a number of bytes per second, or 0 for no throttle"
+            ))
+        })?);
     }
-    Ok(wanted)
+    Ok(rates.into_iter().min_by_key(|rate| (*rate == 0, *rate)))
 }
 
 impl Handler<'_> {
@@ -67,6 +77,8 @@ impl Handler<'_> {
                 }),
             }
         }
+        // As in Kafka, a broker without a throttle describes none. Tools would take 0 for one that stops all copying.
+        settings.retain(|it| !is_throttle(&it.name) || it.origin() != Origin::Default);
         settings
             .iter_mut()
             .for_each(|setting| self.resolve_value(setting));
@@ -125,11 +137,19 @@ impl Handler<'_> {
 
     pub(super) fn alter_broker_incrementally(&self, name: &str, changes: &[SettingChange]) -> Change {
         // Kafka checks the broker first. The throttle is the cluster's, so any broker takes it.
-        if !name.is_empty() && !changes.iter().any(|it| THROTTLES.contains(&&*it.name)) {
+        if !name.is_empty() && !changes.iter().any(|it| is_throttle(&it.name)) {
             self.own_node(name)?;
         }
-        let (set, unset) = set_and_unset(changes)?;
+        let (set, unset) = set_and_unset(changes, |key| self.broker_list(name, key))?;
         self.alter_broker(name, set, Some(unset))
+    }
+
+    /// The present value of a list. For all brokers, that is their stored one, or else this broker's.
+    fn broker_list(&self, name: &str, key: &str) -> Option<String> {
+        let describer = Describer::live(self.metadata.live_settings());
+        let stored = describer.cluster().into_iter().filter(|_| name.is_empty());
+        let setting = stored.chain(describer.broker()).find(|it| it.name == key)?;
+        (setting.value_type == ValueType::List).then(|| setting.value.unwrap_or_default())
     }
 
     /// With `unset` as `None`, `set` replaces all stored settings.
@@ -139,26 +159,50 @@ impl Handler<'_> {
         mut set: Vec<Setting>,
         mut unset: Option<Vec<String>>,
     ) -> Change {
-        let throttle = take_throttle(&mut set, unset.as_deref().unwrap_or_default())?;
-        let throttle = throttle.filter(|rate| *rate != self.metadata.throttle());
+        let deletes_throttle = match &unset {
+            Some(unset) => unset.iter().any(|key| is_throttle(key)),
+            // It is described as a setting of each broker.
+            None => !name.is_empty(),
+        };
+        let throttle = take_throttle(&mut set, deletes_throttle)?;
+        if !name.is_empty() && set.iter().any(|it| !is_live(&it.key)) {
+            let described = self.broker_settings(name)?;
+            set.retain(|it| is_live(&it.key) || !is_described(it, &described));
+        }
         if let Some(unset) = &mut unset {
-            // The reassignment tool also deletes settings that were never set.
-            let fixed = unset
-                .extract_if(.., |key| !is_live(key))
-                .filter(|key| !THROTTLES.contains(&&**key));
-            for key in fixed.filter(|key| self.metadata.node().settings.contains_key(key)) {
+            self.drop_idle_deletions(name, unset)?;
+        }
+        let mut operations = Vec::new();
+        if !set.is_empty() || unset.as_ref().is_none_or(|unset| !unset.is_empty()) {
+            operations.push(self.store_settings(name, set, unset)?);
+        }
+        if let Some(bytes_per_second) = throttle.filter(|rate| *rate != self.metadata.throttle()) {
+            operations.push(Request::Throttle(ThrottleRequest { bytes_per_second }).into());
+        }
+        Ok(operations)
+    }
+
+    /// The reassignment tool also deletes settings that were never set. One from the broker's file is refused.
+    fn drop_idle_deletions(&self, name: &str, unset: &mut Vec<String>) -> Result<(), Refusal> {
+        let scope = name.parse().map_or(Scope::Cluster, |id| {
+            Scope::Broker(self.view().node_of(id).cast_unsigned())
+        });
+        let stored = self.metadata.live_settings().stored().of(scope);
+        unset.retain(|key| key != LOG_DIRS_THROTTLE || stored.contains_key(key));
+        for key in unset.extract_if(.., |key| !is_live(key)) {
+            if !is_throttle(&key) && self.metadata.node().settings.contains_key(&key) {
                 live::validate(&key, "").map_err(invalid)?;
             }
         }
-        if set.is_empty() && unset.as_ref().is_some_and(Vec::is_empty) {
-            return Ok(throttle
-                .map(|bytes_per_second| Request::Throttle(ThrottleRequest { bytes_per_second }).into()));
-        }
-        if throttle.is_some() {
-            return Err(invalid(
-                "the replication throttle applies to the whole cluster; change it in an incremental request of its own",
-            ));
-        }
+        Ok(())
+    }
+
+    fn store_settings(
+        &self,
+        name: &str,
+        mut set: Vec<Setting>,
+        unset: Option<Vec<String>>,
+    ) -> Result<Operation, Refusal> {
         self.check_durability(&set)?;
         if set.iter().filter(|it| live::is_topic_default(&it.key)).count() > 1 {
             self.drop_overridden_spellings(&mut set);
@@ -175,9 +219,7 @@ impl Handler<'_> {
             .security()
             .map(|state| change.plan(state))
             .transpose()?;
-        Ok(Some(Operation::AlterSettings(Box::new(SettingsChange::Broker(
-            change,
-        )))))
+        Ok(Operation::AlterSettings(Box::new(SettingsChange::Broker(change))))
     }
 
     /// Topics with `durability=memory` refuse transactions, so that default would stop running applications.
@@ -211,7 +253,7 @@ impl Handler<'_> {
         if changes.iter().any(|it| !matches!(it.operation, SET | DELETE)) {
             return Err(invalid("the level of a logger can only be set or deleted"));
         }
-        let (set, unset) = set_and_unset(changes)?;
+        let (set, unset) = set_and_unset(changes, |_| None)?;
         if unset.iter().any(|logger| logger == ROOT) {
             return Err(invalid("the root logger needs a level; set it to INFO"));
         }

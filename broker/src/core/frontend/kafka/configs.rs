@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::handler::{AdminItem, Handler, Outcome, code_and_message};
+use super::broker_configs::is_throttle;
+use super::handler::{Handler, Outcome, code_and_message};
 use super::plan::Plan;
 use super::sliced;
 use super::topics::{check_name, dedup_by_name};
@@ -27,7 +28,7 @@ use crate::protocol::native::{AlterTopic, Refusal, Request, Setting};
 use crate::settings::describe::{Described, Describer, Origin, ValueType, topic_value_type};
 use crate::settings::live::is_live;
 use crate::settings::tier::{STATE, TierSupport};
-use crate::settings::{MAX_MESSAGE_BYTES, TopicConfig, TopicSettings};
+use crate::settings::{MAX_MESSAGE_BYTES, TopicConfig, TopicSettings, is_internal_topic};
 
 /// Kinds of resources.
 const TOPIC: i8 = 2;
@@ -50,8 +51,8 @@ pub(super) const RESOURCE_BYTES: usize = 1536;
 const TOO_MANY: &str = "the response would exceed queued.max.request.bytes; describe fewer resources at once";
 
 const RESOURCE_TWICE: &str = "it is named twice in this request";
-/// The request that changes one resource, or why it is refused; `None` if nothing changes.
-pub(super) type Change = AdminItem<Operation>;
+/// The requests that change one resource, or why it is refused.
+pub(super) type Change = Result<Vec<Operation>, Refusal>;
 
 /// Each kind of resource has its own code for a denial.
 fn code_for(kind: i8, error: i16) -> i16 {
@@ -186,13 +187,13 @@ impl Handler<'_> {
         let changes = request.resources.into_iter().map(|resource| {
             let change = match resource.kind {
                 // `alter` refuses it. Until then, each repetition could hold a copy of a stored list.
-                kind if !seen.insert((kind, resource.name.clone())) => Ok(None),
+                kind if !seen.insert((kind, resource.name.clone())) => Ok(Vec::new()),
                 BROKER => self.alter_broker_incrementally(&resource.name, &resource.changes),
                 BROKER_LOGGER => self.alter_loggers(&resource.name, &resource.changes),
-                GROUP => set_and_unset(&resource.changes)
+                GROUP => set_and_unset(&resource.changes, |_| None)
                     .and_then(|(set, unset)| self.alter_group(resource.name.clone(), set, Some(unset))),
                 TOPIC => self.alter_topic(&resource.name, |topic| {
-                    incremental_changes(&resource.name, topic, &resource.changes)
+                    topic_changes(&resource.name, topic, &resource.changes)
                 }),
                 kind => Err(unsupported(kind)),
             };
@@ -227,23 +228,28 @@ impl Handler<'_> {
         change: impl FnOnce(Option<&Topic>) -> Result<AlterTopic, Refusal>,
     ) -> Change {
         let topic = self.metadata.named(name).map(|topic| &**topic);
-        let change = change(topic)?;
+        let mut change = change(topic)?;
         if name.is_empty() {
             let message = "topics have no default resource; name a topic, or set the default on the brokers";
             return Err(Refusal::because(WireError::InvalidRequest, message));
         }
         check_name(name)?;
         parse_settings(&change.set)?;
-        topic.ok_or_else(|| Refusal::of(WireError::UnknownTopicOrPartition))?;
-        Ok(Some(Request::AlterTopic(change).into()))
+        let topic = topic.ok_or_else(|| Refusal::of(WireError::UnknownTopicOrPartition))?;
+        if is_internal_topic(name) {
+            let described = self.topic_settings(topic);
+            (change.set)
+                .retain(|it| internal_topics::is_adjustable(&it.key) || !is_described(it, &described));
+        }
+        Ok(vec![Request::AlterTopic(change).into()])
     }
 
     fn alter_group(&self, group: String, set: Vec<Setting>, unset: Option<Vec<String>>) -> Change {
         let change = GroupChange { group, set, unset };
         self.check_group_change(&change)?;
-        Ok(Some(Operation::AlterSettings(Box::new(SettingsChange::Group(
+        Ok(vec![Operation::AlterSettings(Box::new(SettingsChange::Group(
             change,
-        )))))
+        )))])
     }
 
     /// The controller's checks, for a change that is only validated and so never reaches it.
@@ -269,6 +275,16 @@ impl Handler<'_> {
         check_replicas(&config.over(&TopicSettings::default()), factor, factor)
     }
 
+    fn validate(&self, operation: &Operation) -> Result<(), Refusal> {
+        if let Operation::Admin(request, _) = operation
+            && let Request::AlterTopic(change) = &**request
+        {
+            internal_topics::admit(request)?;
+            self.check_topic_change(change).map_err(|error| error.refusal())?;
+        }
+        Ok(())
+    }
+
     fn alter(
         &self,
         right: AclOperation,
@@ -283,26 +299,27 @@ impl Handler<'_> {
                 true => Err(Refusal::because(WireError::InvalidRequest, RESOURCE_TWICE)),
                 false => self.authorize(right, kind, &resource.1).and(change),
             };
-            admin_items.push(change.and_then(|change| {
-                match change {
-                    Some(Operation::Admin(request, _)) if validate_only => match &*request {
-                        Request::AlterTopic(change) => internal_topics::admit(&request)
-                            .and_then(|()| self.check_topic_change(change).map_err(|error| error.refusal()))
-                            .map(|()| None),
-                        _ => Ok(None),
-                    },
-                    change => Ok(change.filter(|_| !validate_only)),
+            let before = admin_items.len();
+            match change {
+                Ok(all) if validate_only => {
+                    admin_items.extend(all.iter().map(|it| self.validate(it).map(|()| None)));
                 }
-            }));
-            resources.push(resource);
+                Ok(all) => admin_items.extend(all.into_iter().map(|it| Ok(Some(it)))),
+                Err(refusal) => admin_items.push(Err(refusal)),
+            }
+            resources.push((resource, admin_items.len() - before));
         }
-        let respond = move |_: &Handler<'_>, outcomes: Vec<_>| {
-            let resources = resources.into_iter().zip(outcomes);
-            let resources = resources.map(|((kind, name), Outcome { error, message, .. })| ResourceAltered {
-                error: code_for(kind, error),
-                message,
-                kind,
-                name,
+        let respond = move |_: &Handler<'_>, outcomes: Vec<Outcome>| {
+            let mut outcomes = outcomes.into_iter();
+            let resources = resources.into_iter().map(|((kind, name), count)| {
+                let failed = outcomes.by_ref().take(count).filter(|it| it.error != 0);
+                let Outcome { error, message, .. } = failed.last().unwrap_or_default();
+                ResourceAltered {
+                    error: code_for(kind, error),
+                    message,
+                    kind,
+                    name,
+                }
             });
             Box::new(AlterConfigsResponse {
                 throttle_ms: 0,
@@ -311,6 +328,11 @@ impl Handler<'_> {
         };
         Plan::admin_each(admin_items, respond)
     }
+}
+
+/// Whether the value is the one in effect. Tools give back all that they have read, even what cannot be changed.
+pub(super) fn is_described(given: &Setting, described: &[Described]) -> bool {
+    (described.iter()).any(|it| it.name == given.key && it.value.as_deref() == Some(given.value.trim()))
 }
 
 fn to_wire(setting: Described, resource: i8, request: &DescribeConfigsRequest) -> SettingDescribed {
@@ -327,7 +349,10 @@ fn to_wire(setting: Described, resource: i8, request: &DescribeConfigsRequest) -
         source: candidate.origin as i8,
     });
     SettingDescribed {
-        read_only: resource == BROKER && source != Origin::DynamicBroker as i8 && !is_live(&setting.name),
+        read_only: resource == BROKER
+            && source != Origin::DynamicBroker as i8
+            && !is_live(&setting.name)
+            && !is_throttle(&setting.name),
         name: setting.name,
         value: setting.value,
         source,
@@ -360,20 +385,11 @@ fn check_entries<'a>(entries: impl Iterator<Item = (&'a str, bool)>) -> Result<(
     Ok(())
 }
 
-/// The changes of a resource without lists: its new values, and the keys to delete.
-pub(super) fn set_and_unset(changes: &[SettingChange]) -> Result<(Vec<Setting>, Vec<String>), Refusal> {
-    let unset = changes.iter().filter(|change| change.operation == DELETE);
-    Ok((
-        incremental_changes("", None, changes)?.set,
-        unset.map(|change| change.name.clone()).collect(),
-    ))
-}
-
-fn incremental_changes(
-    name: &str,
-    topic: Option<&Topic>,
+/// The new values of a resource, and the keys to delete. `list` gives the present value of a setting that is a list.
+pub(super) fn set_and_unset(
     changes: &[SettingChange],
-) -> Result<AlterTopic, Refusal> {
+    list: impl Fn(&str) -> Option<String>,
+) -> Result<(Vec<Setting>, Vec<String>), Refusal> {
     check_entries(changes.iter().map(|change| {
         (
             &*change.name,
@@ -385,19 +401,32 @@ fn incremental_changes(
         let (key, value) = (change.name.clone(), change.value.clone().unwrap_or_default());
         match change.operation {
             SET => set.push(Setting { key, value }),
-            // As in Kafka, deleting an unknown key changes nothing.
-            DELETE => unset.extend(TopicConfig::default().unset(&key).is_ok().then_some(key)),
-            APPEND | SUBTRACT if topic_value_type(&key) == ValueType::List => {
-                let present = topic.and_then(|topic| topic.config.describe(&topic.settings).remove(&*key));
-                let value = changed_list(&present.unwrap_or_default(), change.operation == APPEND, &value);
+            DELETE => unset.push(key),
+            operation => {
+                let present = list(&key).filter(|_| matches!(operation, APPEND | SUBTRACT));
+                let present = present.ok_or_else(|| {
+                    let message = format!("'{key}' is not a list: it can only be set or deleted");
+                    Refusal::because(WireError::InvalidConfig, message)
+                })?;
+                let value = changed_list(&present, operation == APPEND, &value);
                 set.push(Setting { key, value });
-            }
-            _ => {
-                let message = format!("'{key}' is not a list: it can only be set or deleted");
-                return Err(Refusal::because(WireError::InvalidConfig, message));
             }
         }
     }
+    Ok((set, unset))
+}
+
+fn topic_changes(
+    name: &str,
+    topic: Option<&Topic>,
+    changes: &[SettingChange],
+) -> Result<AlterTopic, Refusal> {
+    let (set, mut unset) = set_and_unset(changes, |key| {
+        let present = || topic?.config.describe(&topic?.settings).remove(key);
+        (topic_value_type(key) == ValueType::List).then(|| present().unwrap_or_default())
+    })?;
+    // As in Kafka, deleting an unknown key changes nothing.
+    unset.retain(|key| TopicConfig::default().unset(key).is_ok());
     Ok(AlterTopic {
         name: name.to_owned(),
         set,
@@ -408,8 +437,8 @@ fn incremental_changes(
 /// A list with items appended or removed; the others keep their order.
 fn changed_list(present: &str, append: bool, items: &str) -> String {
     let (added, removed) = if append { (items, "") } else { ("", items) };
-    let mut skipped: BTreeSet<&str> = removed.split(',').collect_tree();
-    let all = present.split(',').chain(added.split(','));
+    let mut skipped: BTreeSet<&str> = removed.split(',').map(str::trim).collect_tree();
+    let all = present.split(',').chain(added.split(',')).map(str::trim);
     let kept: Vec<&str> = all
         .filter(|item| !item.is_empty() && skipped.insert(item))
         .collect();
@@ -467,6 +496,7 @@ mod tests {
             ("0:1,1:2", true, "0:1", "0:1,1:2"),
             ("0:1,1:2", false, "0:1", "1:2"),
             ("delete", true, "delete", "delete"),
+            ("0:1, 1:2,2:3", false, "1:2, 2:3", "0:1"),
         ] {
             assert_eq!(
                 changed_list(present, append, items),

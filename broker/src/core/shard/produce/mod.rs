@@ -338,6 +338,7 @@ impl Produces {
             rules.codec = topic.config.codec(defaults);
             rules.is_compacted = topic.config.cleanup(defaults).compacts;
             rules.max_recompressed_bytes = topic.settings.max_message_bytes;
+            rules.max_decompressed_record_bytes = topic.config.record_limit(defaults);
             rules.timestamp_type = topic.settings.timestamp_type;
             rules.timestamps = time.earliest().saturating_sub(before)..=time.stamp().saturating_add(after);
         }
