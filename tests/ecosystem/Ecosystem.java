@@ -16,6 +16,7 @@ final class Ecosystem {
                 case "streams" -> new StreamsStage(cluster, work).run(checks);
                 case "connect" -> new ConnectStage(cluster, work).run(checks);
                 case "mirror" -> new MirrorStage(new Topics(property("kafka")), cluster, work).run(checks);
+                case "mirror-back" -> new MirrorBackStage(new Topics(property("kafka")), cluster, work).run(checks);
                 default -> throw new IllegalArgumentException("there is no stage " + arguments[0]);
             }
         } catch (Exception | AssertionError error) {

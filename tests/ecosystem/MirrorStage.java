@@ -1,17 +1,12 @@
-import java.io.StringReader;
 import java.nio.charset.StandardCharsets;
-import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.Comparator;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.Properties;
 import java.util.Set;
 import java.util.TreeMap;
-import java.util.regex.Matcher;
-import java.util.regex.Pattern;
 import java.util.stream.IntStream;
 import org.apache.kafka.clients.admin.AlterConfigOp;
 import org.apache.kafka.clients.admin.ConfigEntry;
@@ -23,7 +18,6 @@ import org.apache.kafka.common.config.ConfigResource;
 
 /** The migration of docs/migrating.md, from a real Kafka, with the settings on that page. */
 final class MirrorStage {
-    private static final Path MANUAL = Path.of("docs/migrating.md");
     private static final String PLAIN = "orders";
     private static final String COMPACTED = "customers";
     /** Groups on the plain topic: one has read everything at the cut-over, the other stops early. */
@@ -78,13 +72,7 @@ final class MirrorStage {
     }
 
     private String records() throws Exception {
-        Matcher block = Pattern.compile("```properties\n(.*?)```", Pattern.DOTALL).matcher(Files.readString(MANUAL));
-        Checks.require(block.find(), MANUAL + " has no properties block");
-        Properties settings = new Properties();
-        settings.load(new StringReader(block.group(1)));
-        Checks.require(settings.replace("kafka.bootstrap.servers", kafka.bootstrap) != null
-                && settings.replace("ringfence.bootstrap.servers", ringfence.bootstrap) != null, MANUAL + " names other clusters");
-        mirrorMaker = new Jvm("mirror-maker", "org.apache.kafka.connect.mirror.MirrorMaker", settings, work);
+        mirrorMaker = new Jvm("mirror-maker", "org.apache.kafka.connect.mirror.MirrorMaker", Recipe.read(1, kafka, ringfence), work);
         String copied = awaitCopy();
         Checks.eventually(() -> ringfence.requireCaughtUp(LAGGING, PLAIN));
         return copied;

@@ -3,6 +3,7 @@
 //! `UPDATE_DOCS=1 cargo test -p ringfence-tests --test docs` regenerates the tables.
 
 mod links;
+mod migrating;
 mod reference;
 
 use std::path::Path;
