@@ -129,6 +129,7 @@ mod tests {
         for (line, part) in [
             ("log.retension.ms=1", "did you mean 'log.retention.ms'"),
             ("delegation.token.secret.key=hunter2", "security setting"),
+            ("listener.name.kafka.max.connections=5", "for the whole broker"),
             (
                 "listeners=PLAINTEXT://:1\nlistener.security.protocol.map=PLAINTEXT:SSL",
                 "SSL",

@@ -2,6 +2,8 @@
 
 use regex_lite::{Captures, Regex};
 
+use super::java_pattern::translate;
+
 const SYNTAX: &str = r"^\s*(?:DEFAULT|RULE:((?:\\.|[^\\/])*)/((?:\\.|[^\\/])*)/([LU]?))\s*(?:,|$)";
 
 #[derive(Debug, Clone)]
@@ -24,13 +26,13 @@ impl Default for PrincipalRules {
     }
 }
 
-fn compile(pattern: &str) -> Result<Regex, String> {
-    Regex::new(pattern).map_err(|error| format!("rewrite the pattern {pattern}: {error}"))
+fn compile(pattern: &str, finish: fn(String) -> String) -> Result<Regex, String> {
+    Regex::new(&finish(translate(pattern))).map_err(|error| format!("rewrite the pattern {pattern}: {error}"))
 }
 
 impl PrincipalRules {
     pub(super) fn parse(mut text: &str) -> Result<PrincipalRules, String> {
-        let (syntax, mut rules) = (compile(SYNTAX)?, Vec::new());
+        let (syntax, mut rules) = (compile(SYNTAX, |it| it)?, Vec::new());
         while rules.is_empty() || !text.trim().is_empty() {
             let rule = syntax
                 .captures(text)
@@ -39,8 +41,8 @@ impl PrincipalRules {
             rules.push(match rule.get(1).map(|it| it.as_str()) {
                 None => Rule::Default,
                 Some(pattern) => Rule::Replace {
-                    pattern: compile(pattern)?,
-                    whole: compile(&format!("^(?:{pattern})$"))?,
+                    pattern: compile(pattern, |it| it)?,
+                    whole: compile(pattern, |it| format!("^(?:{it})$"))?,
                     replacement: rule[2].to_owned(),
                     case: match &rule[3] {
                         "L" => str::to_lowercase,
@@ -114,6 +116,7 @@ mod tests {
             ),
             (r"RULE:CN=(\w{1,9}),OU=a\/b/$10\/$7\$1/U", Some("ANN0/$7$1")),
             ("RULE:CN=(?<user>[^,]*).*/${user}/", Some("Ann")),
+            (r"RULE:^CN=([\w-.]+),OU=\p{Lower}\/.*$/$1/L", Some("ann")),
             ("RULE:CN=Ann/admin/", None),
         ] {
             assert_eq!(

@@ -164,6 +164,11 @@ impl<'a> Translator<'a> {
                 self.literal(char::from_u32(code)?);
             }
             first @ '0'..='7' => self.octal(first)?,
+            // A hyphen after a class forms no range, as in `[\w-.]`.
+            letter @ ('d' | 'D' | 's' | 'S' | 'w' | 'W') if is_in_class && self.skip("-") => {
+                self.out.extend(['\\', letter]);
+                self.out.push_str("\\x2d-\\x2d");
+            }
             letter if letter.is_ascii_alphanumeric() => self.out.extend(['\\', letter]),
             letter => self.literal(letter),
         }
@@ -224,6 +229,7 @@ mod tests {
             (r"[\p{Nd}_]+", "1_2", "1-2"),
             (r"[\p{Lu}-]+", "A-B", "A_B"),
             (r"[^\p{L}]", "7", "x"),
+            (r"[\d-.]+", "1-2.3", "1_2"),
             (r"a\p{Greek}*", "a", "aa"),
             (r"[[:alpha:]&&]{2}", "ab", "a1"),
             (r"[]a[]", "a", "b"),
