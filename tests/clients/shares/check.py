@@ -26,6 +26,7 @@ PARTITIONS = 3
 TIMEOUT = 120
 SETTINGS = {
     "share.auto.offset.reset": "earliest",
+    "share.isolation.level": "read_committed",
     "share.record.lock.duration.ms": "15000",
     "share.session.timeout.ms": "10000",
     "share.heartbeat.interval.ms": "1000",
@@ -106,6 +107,19 @@ def expect(groups, name, holds, meanwhile=lambda: None):
             groups.remove(group)
 
 
+def transact():
+    """Each partition ends with an abort marker. Returns the committed jobs."""
+    producer = Producer({**COMMON, "transactional.id": "jobs"})
+    producer.init_transactions(TIMEOUT)
+    producer.begin_transaction()
+    committed = produce(producer, *["accept"] * PARTITIONS)
+    producer.commit_transaction(TIMEOUT)
+    producer.begin_transaction()
+    produced.difference_update(produce(producer, *["accept"] * PARTITIONS))
+    producer.abort_transaction(TIMEOUT)
+    return set(committed)
+
+
 def acknowledge(groups, producer):
     *finished, poison = produce(producer, "accept", "reject", "retry", "poison")
     expect(groups, "accept, reject and release", lambda group: group.jobs("done") == set(finished))
@@ -113,6 +127,9 @@ def acknowledge(groups, producer):
     # Alone: Java 4.4 loses a renewal in a commit that goes to several brokers, unless that response is the last.
     [slow] = produce(producer, "slow")
     expect([group for group in groups if group.client != "confluent"], "renew", lambda group: slow in group.jobs("done"))
+    committed = transact()
+    expect(groups, "transactions", lambda group: committed <= group.jobs("done"))
+    # A marker that a client does not acknowledge would be locked, and then redelivered.
     expect(groups, "counts", lambda group: group.totals("lag", "in_flight", "redelivered", "reached_delivery_limit") == [0, 0, 5, 1])
 
 

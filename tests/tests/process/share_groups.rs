@@ -1,5 +1,6 @@
 //! Share groups together with restarts, deletions, compaction, moves, limits and the command line.
 
+mod attempts;
 mod events;
 
 use std::ops::Range;

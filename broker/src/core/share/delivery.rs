@@ -5,6 +5,7 @@ use std::ops::Range;
 use ringfence_engine::batch::BatchHeader;
 
 use super::message::{Allowance, Outcome};
+use super::pace::{Candidates, Pace};
 use super::window::{Lock, Window};
 use crate::canary::Mutant;
 use crate::core::pieces::{headers, select};
@@ -21,6 +22,7 @@ pub(super) struct Delivery<'a> {
     pub(super) lock: Lock,
     /// The locks that there is memory for.
     pub(super) room: u64,
+    pub(super) pace: &'a mut Pace,
     pub(super) allowance: &'a mut Allowance,
     pub(super) outcome: &'a mut Outcome,
 }
@@ -36,9 +38,12 @@ impl Delivery<'_> {
     /// Returns the offset after the read, unless a limit has kept it from getting there.
     pub(super) fn run(mut self, from: u64, read: &FetchResult) -> Option<u64> {
         let is_withheld = read.extra.marker_or_aborted();
-        // Empty batches stand for compacted or given-up offsets.
-        let is_hidden = |it: &BatchHeader| {
-            it.count == 0 || (is_withheld(it) && (it.is_marker() || !Mutant::ShareDeliversAborted.is_on()))
+        let takes_markers = self.allowance.takes_markers;
+        let is_hidden = |it: &BatchHeader| match it {
+            // Empty batches stand for compacted or given-up offsets.
+            BatchHeader { count: 0, .. } => true,
+            _ if it.is_marker() => !takes_markers,
+            _ => is_withheld(it) && !Mutant::ShareDeliversAborted.is_on(),
         };
         let (mut next, mut position, mut sent) = (from, 0, Vec::<Range<usize>>::new());
         let is_whole = headers(&read.records).all(|header| {
@@ -95,6 +100,15 @@ impl Delivery<'_> {
             if !fits || end <= free.start {
                 return false;
             }
+            let candidates = Candidates {
+                offsets: free.start..end,
+                failed,
+                batch_end: offsets.end,
+            };
+            let limits = (self.allowance.lot_size.into(), self.settings.delivery_limit);
+            let Some(end) = self.pace.admit(self.window, &candidates, limits) else {
+                return false;
+            };
             if !std::mem::replace(&mut is_sent, true) {
                 self.allowance.bytes = self.allowance.bytes.saturating_sub(bytes);
             }
@@ -126,7 +140,8 @@ impl Delivery<'_> {
         (self.allowance.has_records, self.allowance.min_bytes) = (true, 0);
         let (first, last) = (offsets.start.cast_signed(), offsets.end.cast_signed() - 1);
         let delivery_count = i16::from(failed) + 1;
-        match self.outcome.acquired.last_mut() {
+        let continues_lot = !self.pace.begins_lot(offsets.start);
+        match self.outcome.acquired.last_mut().filter(|_| continues_lot) {
             Some(before) if (before.last + 1, before.delivery_count) == (first, delivery_count) => {
                 before.last = last;
             }

@@ -62,6 +62,10 @@ pub(crate) struct Allowance {
     pub(crate) min_bytes: u32,
     /// `records` may split a batch (KIP-1206).
     pub(crate) is_strict: bool,
+    /// A [lot](super::lots) that it begins ends with the batch that brings it to so many offsets.
+    pub(crate) lot_size: u32,
+    /// As in Kafka, the client gets transaction markers, and acknowledges them as gaps.
+    pub(crate) takes_markers: bool,
     pub(crate) has_records: bool,
 }
 

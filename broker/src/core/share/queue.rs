@@ -12,6 +12,7 @@ use super::acknowledgements::Acknowledgements;
 use super::context::{Context, LogView, Purpose, ShareIo};
 use super::delivery::{Delivery, horizon};
 use super::message::{Allowance, Interest, Outcome, SessionEvent};
+use super::pace::Pace;
 use super::window::{Lock, Window};
 use crate::canary::Mutant;
 use crate::core::budget::{Budget, Charge, Owner};
@@ -327,7 +328,7 @@ impl Queue {
         now: Now,
         (member, from): (&Arc<str>, u64),
         read: &FetchResult,
-        (allowance, outcome): (&mut Allowance, &mut Outcome),
+        (pace, allowance, outcome): (&mut Pace, &mut Allowance, &mut Outcome),
     ) -> Option<u64> {
         self.is_reading = false;
         if allowance.is_spent() {
@@ -349,6 +350,7 @@ impl Queue {
             window: &mut self.window,
             settings: &self.settings,
             room,
+            pace,
             allowance,
             outcome,
         };

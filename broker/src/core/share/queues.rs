@@ -8,6 +8,7 @@ use ringfence_engine::types::PartitionId;
 use super::acknowledgements::Acknowledgements;
 use super::context::{Context, LogView, Purpose};
 use super::message::{Interest, OwnerMessage, SessionEvent, SessionKey, Visited};
+use super::pace::Pace;
 use super::queue::{Identity, Offer, Queue};
 use crate::core::budget::Budget;
 use crate::core::call::CallRef;
@@ -25,12 +26,18 @@ struct Visit {
     settings: ShareSettings,
     /// The index of the current partition, and the offset that it has reached there.
     position: (usize, u64),
+    pace: Pace,
     found: Visited,
 }
 
 impl Visit {
     fn next_partition(&mut self) {
-        self.position = (self.position.0 + 1, 0);
+        self.position.0 += 1;
+        self.begin_partition();
+    }
+
+    fn begin_partition(&mut self) {
+        (self.position.1, self.pace) = (0, Pace::default());
     }
 }
 
@@ -98,6 +105,7 @@ impl Queues {
                     settings: cx.metadata.share_settings(&interest.key.group),
                     interest,
                     position: (0, 0),
+                    pace: Pace::default(),
                     found: Visited {
                         allowance,
                         ..Visited::default()
@@ -201,14 +209,14 @@ impl Queues {
             outcomes.entry(read.partition).or_default(),
         );
         match self.update(cx, id, |queue, cx, _| {
-            queue.on_read(cx.now, reader, &read, (allowance, outcome))
+            queue.on_read(cx.now, reader, &read, (&mut visit.pace, allowance, outcome))
         }) {
             Some(Some(next)) => visit.position.1 = next,
             Some(None) => visit.next_partition(),
             // The locks of earlier reads have ended with the queue.
             None => {
                 outcomes.remove(&read.partition);
-                visit.position.1 = 0;
+                visit.begin_partition();
             }
         }
         self.proceed(cx, visit);

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::acknowledgements::{Acknowledgements, Verdict};
+use super::lots::Lots;
 use crate::canary::Mutant;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::share::DeliveryCounts;
@@ -66,6 +67,8 @@ pub(super) struct Window {
     start: u64,
     /// Contiguous from `start`. Later offsets are available.
     spans: Vec<Span>,
+    /// Not stored. As in Kafka, each loaded run that has failed is one.
+    pub(super) lots: Lots,
     /// See [`Progress::epoch`].
     epoch: (i32, u64),
     counts: DeliveryCounts,
@@ -85,8 +88,12 @@ impl Window {
             ..Window::default()
         };
         for run in &progress.runs {
+            let offsets = window.end()..window.end() + run.length.cast_unsigned();
+            if run.attempts > 0 {
+                window.lots.add(offsets.clone(), None);
+            }
             window.spans.push(Span {
-                offsets: window.end()..window.end() + run.length.cast_unsigned(),
+                offsets,
                 state: if run.attempts == FINISHED {
                     State::Finished
                 } else {
@@ -141,6 +148,10 @@ impl Window {
 
     /// The most memory that acknowledgements can make it take.
     pub(super) fn weight(&self) -> usize {
+        self.spans_weight() + self.lots.weight()
+    }
+
+    fn spans_weight(&self) -> usize {
         Window::SPAN_BYTES * (self.spans.len() + self.counts.in_flight as usize)
     }
 
@@ -158,6 +169,16 @@ impl Window {
                 _ => None,
             });
         found.unwrap_or((self.end().max(from)..u64::MAX, 0))
+    }
+
+    /// The most failed deliveries of any that is available.
+    pub(super) fn most_failed(&self, offsets: Range<u64>) -> i8 {
+        let spans = self.spans[self.position(offsets.start)..].iter();
+        let within = spans.take_while(|span| span.offsets.start < offsets.end);
+        within.fold(0, |most, span| match span.state {
+            State::Available(failed) => most.max(failed),
+            _ => most,
+        })
     }
 
     /// Notes the epoch of a batch before it is acquired or skipped.
@@ -254,6 +275,7 @@ impl Window {
         if end < self.end() {
             let kept = self.split(end);
             self.spans.truncate(kept);
+            self.lots.truncate(end);
             (self.start, self.epoch) = (self.start.min(end), (epoch, self.epoch.1.min(end)));
             self.version += 1;
             self.settle();
@@ -280,7 +302,8 @@ impl Window {
         let total = |counts: fn(&&Span) -> bool| self.spans.iter().filter(counts).map(Span::len).sum();
         self.counts.finished = total(|span| span.state == State::Finished);
         self.counts.in_flight = total(|span| span.lock().is_some());
-        self.spans.shrink_to(self.weight() / size_of::<Span>() + 4);
+        self.spans.shrink_to(self.spans_weight() / size_of::<Span>() + 4);
+        self.lots.advance_to(self.start);
     }
 
     /// The index of the first span that ends after `offset`.

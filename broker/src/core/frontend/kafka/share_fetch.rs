@@ -59,7 +59,7 @@ fn by_partition(topics: Vec<AcknowledgedTopic>) -> BTreeMap<PartitionId, Vec<Ack
     all
 }
 
-fn fetch_options(request: &ShareFetchRequest) -> Result<FetchOptions, GroupError> {
+fn fetch_options(request: &ShareFetchRequest, is_librdkafka: bool) -> Result<FetchOptions, GroupError> {
     let limits = [
         request.max_wait_ms,
         request.min_bytes,
@@ -69,6 +69,7 @@ fn fetch_options(request: &ShareFetchRequest) -> Result<FetchOptions, GroupError
     RENEWAL_FETCHES.unless(!request.renews || limits == [0; 4])?;
     BAD_MODE.unless((0..=RECORD_LIMIT_MODE).contains(&request.acquire_mode))?;
     let [max_wait_ms, min_bytes, bytes, records] = limits.map(at_least_0);
+    let is_strict = request.acquire_mode == RECORD_LIMIT_MODE;
     let added = request
         .topics
         .iter()
@@ -86,7 +87,13 @@ fn fetch_options(request: &ShareFetchRequest) -> Result<FetchOptions, GroupError
             records,
             bytes,
             min_bytes,
-            is_strict: request.acquire_mode == RECORD_LIMIT_MODE,
+            is_strict,
+            lot_size: match at_least_0(request.batch_size) {
+                size @ 1.. if !is_strict => size,
+                _ => u32::MAX,
+            },
+            // librdkafka 2.16 acknowledges nothing of a response without records. The lock would hold up the partition.
+            takes_markers: !is_librdkafka,
             has_records: false,
         },
     })
@@ -94,7 +101,7 @@ fn fetch_options(request: &ShareFetchRequest) -> Result<FetchOptions, GroupError
 
 impl Handler<'_> {
     pub(super) fn share_fetch(&self, right: AclOperation, request: ShareFetchRequest) -> Plan {
-        let options = fetch_options(&request);
+        let options = fetch_options(&request, self.is_librdkafka);
         let ShareFetchRequest {
             group,
             member,

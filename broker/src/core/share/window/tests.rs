@@ -118,6 +118,24 @@ fn a_start_that_deletions_have_moved_is_truncated_like_a_delivered_one() {
 }
 
 #[test]
+fn lots_never_overlap_and_go_with_their_offsets() {
+    let mut window = Window::default();
+    let lots = &mut window.lots;
+    assert_eq!([lots.add(10..14, None), lots.add(0..2, None)], [10..14, 0..2]);
+    assert_eq!([lots.add(3..5, Some(0)), lots.add(6..12, None)], [0..5, 6..10]);
+    assert_eq!([4, 5, 14].map(|it| lots.containing(it)), [Some(0..5), None, None]);
+    window.advance_to(7);
+    window.acquire(7..14, &lock("a", 1));
+    window.truncate(0, 9);
+    assert_eq!(
+        [4, 7, 9].map(|it| window.lots.containing(it)),
+        [None, Some(6..9), None]
+    );
+    window.advance_to(9);
+    assert_eq!(window.weight(), 0);
+}
+
+#[test]
 fn malformed_acknowledgements_are_refused() {
     let batch = |first, last, types: &[i8]| AcknowledgementBatch {
         first,

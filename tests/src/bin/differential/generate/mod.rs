@@ -34,6 +34,10 @@ pub(crate) fn has_acls(seed: u64) -> bool {
     matches!(seed % SEED_CYCLE, 40..52 | 65 | 70..)
 }
 
+fn has_shares(seed: u64) -> bool {
+    seed % SEED_CYCLE >= 66
+}
+
 fn has_transactions(seed: u64) -> bool {
     (52..62).contains(&(seed % SEED_CYCLE))
 }
@@ -136,7 +140,7 @@ impl Generator {
             planned: planned.into(),
             generators: match seed % SEED_CYCLE {
                 0..32 | 40..48 => GENERATORS.to_vec(),
-                66.. => shares::GENERATORS.to_vec(),
+                _ if has_shares(seed) => shares::GENERATORS.to_vec(),
                 62..66 => [broker_configs::GENERATORS, quotas::GENERATORS].concat(),
                 _ if has_transactions(seed) => transactions::GENERATORS.to_vec(),
                 _ => groups::GENERATORS.to_vec(),
@@ -152,7 +156,7 @@ impl Generator {
                 .planned
                 .extend(transactions::first_requests(&generator.prefix));
         }
-        if seed % SEED_CYCLE >= 66 {
+        if has_shares(seed) {
             let requests = shares::first_requests(&mut generator);
             generator.planned.extend(requests);
         }
@@ -195,6 +199,10 @@ impl Generator {
             *weight = (*weight).clamp(3, 8);
         }
         self.generators.extend(security::GENERATORS);
+        if has_shares(seed) {
+            self.planned
+                .extend(security::reset_without_topic_rights(&self.prefix));
+        }
         let acls = security::first_acls(self, seed);
         // Random requests reach this access check too rarely.
         let body = json!({"TransactionalId": "", "TransactionTimeoutMs": 1000});

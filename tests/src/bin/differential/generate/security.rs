@@ -57,6 +57,25 @@ pub(super) fn first_acls(g: &mut Generator, seed: u64) -> Request {
     Request::new("CreateAcls", 3, json!({"Creations": creations}))
 }
 
+/// A client that has a share group, but no right on any topic, moves its start. Random requests get that far too rarely.
+pub(super) fn reset_without_topic_rights(prefix: &str) -> [Request; 2] {
+    let group = format!("{prefix}idle");
+    let acl = json!({
+        "ResourceType": GROUP, "ResourceName": group, "ResourcePatternType": LITERAL,
+        "Principal": "User:*", "Host": "*", "Operation": READ, "PermissionType": ALLOW,
+    });
+    let topic = json!({"TopicName": format!("{prefix}a"), "Partitions": [{}]});
+    let reset = Request::new(
+        "AlterShareGroupOffsets",
+        0,
+        json!({"GroupId": group, "Topics": [topic]}),
+    );
+    [
+        Request::new("CreateAcls", 3, json!({"Creations": [acl]})),
+        reset.sent_by(Sender::Restricted),
+    ]
+}
+
 /// A filter that matches every ACL.
 pub(crate) fn any_acl() -> Value {
     json!({

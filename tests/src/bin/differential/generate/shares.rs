@@ -2,7 +2,7 @@
 //!
 //! Kafka releases records in the background unless ShareAcknowledge asks for it, so nothing else releases any.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
@@ -53,8 +53,7 @@ const RENEW: i64 = 4;
 #[derive(Clone, Default)]
 struct Consumer {
     epoch: i64,
-    /// Offsets, with their delivery counts.
-    held: BTreeMap<i64, i64>,
+    held: BTreeSet<i64>,
 }
 
 #[derive(Default)]
@@ -80,15 +79,13 @@ impl Consumers {
                 .into_iter()
                 .flat_map(items)
             {
-                consumer.held.retain(|offset, _| {
+                consumer.held.retain(|offset| {
                     !(int(&batch["FirstOffset"])..=int(&batch["LastOffset"])).contains(offset)
                 });
             }
         }
         let acquired = find(response, "AcquiredRecords").into_iter().flat_map(items);
-        consumer
-            .held
-            .extend(acquired.map(|it| (int(&it["FirstOffset"]), int(&it["DeliveryCount"]))));
+        consumer.held.extend(acquired.map(|it| int(&it["FirstOffset"])));
     }
 }
 
@@ -98,6 +95,7 @@ pub(super) fn first_requests(g: &mut Generator) -> [Request; 4] {
     let settings = [
         ("share.auto.offset.reset", "earliest"),
         ("share.record.lock.duration.ms", "600000"),
+        ("share.delivery.count.limit", g.pick(&["3", "4", "5"])),
     ];
     let settings = settings.map(|(name, value)| json!({"Name": name, "Value": value}));
     let resource = json!({"ResourceType": 32, "ResourceName": group, "Configs": settings});
@@ -140,18 +138,17 @@ fn produce(g: &mut Generator, version: i16) -> Value {
 /// Of some records that the consumer holds, and sometimes with a flaw.
 fn acknowledgements(g: &mut Generator, consumer: &Consumer, types: &[i64]) -> Vec<Value> {
     let mut batches = Vec::new();
-    for (offset, count) in consumer.held.iter().take(g.between(0, 9) as usize) {
-        // From the fourth attempt on, Kafka delivers fewer records at once.
-        let code = Some(g.pick(types)).filter(|it| *it != RELEASE || *count < 3);
-        batches.push(json!({"FirstOffset": offset, "LastOffset": offset, "AcknowledgeTypes": [code.unwrap_or(ACCEPT)]}));
+    for offset in consumer.held.iter().take(g.between(0, 9) as usize) {
+        batches
+            .push(json!({"FirstOffset": offset, "LastOffset": offset, "AcknowledgeTypes": [g.pick(types)]}));
     }
     let others = g
         .share_consumers
         .0
         .values()
-        .flat_map(|it| it.held.keys())
+        .flat_map(|it| &it.held)
         .copied()
-        .find(|it| !consumer.held.contains_key(it));
+        .find(|it| !consumer.held.contains(it));
     match (batches.last_mut(), others, g.between(0, 15)) {
         (Some(last), _, 0) => last["AcknowledgeTypes"] = g.pick(&[json!([]), json!([1, 1]), json!([9])]),
         (Some(last), _, 1) => last["LastOffset"] = json!(g.pick(&[-1, 100_000])),
@@ -196,7 +193,7 @@ fn fetch(g: &mut Generator, version: i16) -> Value {
         ("MinBytes", 1),
         ("MaxBytes", 1 << 20),
         ("MaxRecords", limit),
-        ("BatchSize", limit),
+        ("BatchSize", g.pick(&[1, 4, limit])),
     ] {
         request[field] = json!(value * fetches);
     }
@@ -209,7 +206,9 @@ fn fetch(g: &mut Generator, version: i16) -> Value {
 }
 
 fn acknowledge(g: &mut Generator, version: i16) -> Value {
-    in_session(g, version, &[ACCEPT, RELEASE, REJECT])
+    // Records must fail often enough to be throttled.
+    let types = g.pick(&[&[ACCEPT, RELEASE, REJECT][..], &[RELEASE], &[RELEASE]]);
+    in_session(g, version, types)
 }
 
 /// Of a group's only member, to which Kafka too assigns every partition.

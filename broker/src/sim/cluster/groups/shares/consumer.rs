@@ -90,6 +90,7 @@ impl ShareConsumer {
             (request.max_wait_ms, request.min_bytes) = (*rng.pick(&[0, 300, 300]), *rng.pick(&[1, 1, 600]));
             (request.max_records, request.max_bytes) =
                 (*rng.pick(&[1, 5, 500]), *rng.pick(&[1, 1_500, 1 << 20]));
+            request.batch_size = request.max_records.min(20);
             request.acquire_mode = rng.below(2) as i8;
         }
         encode(Api::ShareFetch, &request)
@@ -166,6 +167,9 @@ impl ShareConsumer {
         for found in batch::batches(&bytes) {
             let (header, bytes) = found.map_err(malformed)?;
             sent.push(header.base_offset.0..header.next_offset().0);
+            if header.is_marker() {
+                continue;
+            }
             for record in batch::records(bytes).map_err(malformed)? {
                 let record = record.map_err(malformed)?;
                 if record.value != Some(Feeder::VALUE) {
