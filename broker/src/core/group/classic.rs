@@ -133,6 +133,17 @@ impl ClassicGroup {
             assignment: Blob::default(),
             ..first
         });
+        let mut group = ClassicGroup::take_over_stable(cx, value, protocols)?;
+        group.remove(cx, &departed, "the last KIP-848 member left");
+        Ok(group)
+    }
+
+    /// Takes over the members of a KIP-848 group with their generation and assignment, and stores them.
+    pub(super) fn take_over_stable(
+        cx: &mut Context<'_>,
+        value: ClassicValue,
+        mut protocols: BTreeMap<String, Vec<JoinProtocol>>,
+    ) -> Result<ClassicGroup, GroupError> {
         let mut group = ClassicGroup::restore(value);
         for (id, member) in &mut group.members {
             member.protocols = protocols.remove(id).unwrap_or_default();
@@ -142,7 +153,6 @@ impl ClassicGroup {
         group.protocol = group.elect_protocol();
         group.enter(cx.env, Phase::Stable);
         group.store(cx)?;
-        group.remove(cx, &departed, "the last KIP-848 member left");
         Ok(group)
     }
 
@@ -507,21 +517,30 @@ impl ClassicGroup {
         self.members_weight += member.weight(&id);
         member.assignment = previous.assignment;
         member.update(cx.env, request);
-        let leads = self.leader == old;
-        if leads {
+        if self.leader == old {
             self.leader = id.clone();
         }
         if self.phase != Phase::Stable || self.elect_protocol() != self.protocol || self.store(cx).is_err() {
             self.await_rebalance(cx, ticket, &id, "a static member restarted");
             return Ok(());
         }
-        let mut response = self.join_response(&id);
-        response.skip_assignment = leads;
-        if leads && client.version < SKIPS_ASSIGNMENT {
-            (response.leader, response.members) = (old, Vec::new());
-        }
+        let response = self.replacement_response(client, (old, &id));
         cx.respond(ticket, Ok(GroupResponse::Join(response)));
         Ok(())
+    }
+
+    /// For a static member that keeps the assignment of the id `old`. A leader must not assign again.
+    pub(super) fn replacement_response(
+        &self,
+        client: &Client,
+        (old, id): (String, &str),
+    ) -> JoinGroupResponse {
+        let mut response = self.join_response(id);
+        response.skip_assignment = self.leader == id;
+        if response.skip_assignment && client.version < SKIPS_ASSIGNMENT {
+            (response.leader, response.members) = (old, Vec::new());
+        }
+        response
     }
 
     fn await_rebalance(&mut self, cx: &mut Context<'_>, ticket: Ticket, id: &str, reason: &str) {

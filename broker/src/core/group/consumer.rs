@@ -342,7 +342,10 @@ impl ConsumerGroup {
 
     fn update_member(&mut self, cx: &mut Context<'_>, id: &str, info: MemberValue) {
         let old = &self.entry(id).info;
-        if (&old.topics, &old.regex, &old.assignor) != (&info.topics, &info.regex, &info.assignor) {
+        // An empty pattern is none, and a classic member has no say in the assignor.
+        let [old_regex, regex] = [old, &info].map(|it| it.regex.as_deref().unwrap_or_default());
+        let has_other_assignor = info.classic.is_none() && old.assignor != info.assignor;
+        if (&old.topics, old_regex) != (&info.topics, regex) || has_other_assignor {
             self.bump_epoch(cx);
         }
         cx.store(Key::Member(id.to_owned()), &info);

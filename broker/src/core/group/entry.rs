@@ -23,8 +23,8 @@ use super::{
 use crate::core::budget::Charge;
 use crate::protocol::group_error::GroupError;
 use crate::protocol::kafka::groups::{
-    ConsumerHeartbeatRequest, HeartbeatRequest, JoinGroupRequest, LeavingMember, LeftMember, ListedGroup,
-    OffsetCommitRequest, OffsetFetchGroup, TopicPartitions,
+    ConsumerHeartbeatRequest, HeartbeatRequest, JoinGroupRequest, JoinGroupResponse, LeavingMember,
+    LeftMember, ListedGroup, OffsetCommitRequest, OffsetFetchGroup, TopicPartitions,
 };
 
 /// From this version on OffsetCommit knows KIP-848 and its errors.
@@ -501,7 +501,12 @@ impl Membership {
             Membership::Classic(group) => group.join(cx, ticket, client, request),
             Membership::Share(_) => Err(GroupError::INCONSISTENT_PROTOCOL),
             Membership::Consumer(group) => {
-                let response = group.join_classic(cx, client, request)?;
+                let (replaced, epoch) = (group.last_replaced_by(&request), group.epoch());
+                let mut response = group.join_classic(cx, client, request)?;
+                if let Some(old) = replaced.filter(|_| group.is_settled_at(epoch, &response.member)) {
+                    let kept = self.downgrade_in_place(cx, client, (old, &response.member));
+                    response = kept.unwrap_or(response);
+                }
                 cx.respond(ticket, Ok(GroupResponse::Join(response)));
                 Ok(())
             }
@@ -539,10 +544,34 @@ impl Membership {
             && let (value, protocols) = group.to_classic(cx.env)
             && let Ok(classic) = ClassicGroup::take_over(cx, value, protocols)
         {
-            tracing::info!(group = ?cx.group, "group changes to group.protocol=classic");
-            cx.erase_all_but(&Key::Classic);
-            *self = Membership::Classic(classic);
+            self.become_classic(cx, classic);
         }
+    }
+
+    /// The same without a rebalance, once the static member `id` has taken the place of `old`.
+    ///
+    /// It becomes the leader, because only a leader that has seen the subscriptions watches their topics for new partitions.
+    fn downgrade_in_place(
+        &mut self,
+        cx: &mut Context<'_>,
+        client: &Client,
+        (old, id): (String, &str),
+    ) -> Option<JoinGroupResponse> {
+        let Membership::Consumer(group) = self else {
+            return None;
+        };
+        let (mut value, protocols) = group.to_classic(cx.env);
+        value.leader = Some(id.to_owned());
+        let classic = ClassicGroup::take_over_stable(cx, value, protocols).ok()?;
+        let response = classic.replacement_response(client, (old, id));
+        self.become_classic(cx, classic);
+        Some(response)
+    }
+
+    fn become_classic(&mut self, cx: &mut Context<'_>, classic: ClassicGroup) {
+        tracing::info!(group = ?cx.group, "group changes to group.protocol=classic");
+        cx.erase_all_but(&Key::Classic);
+        *self = Membership::Classic(classic);
     }
 
     fn consumer_heartbeat(

@@ -153,6 +153,23 @@ impl ConsumerGroup {
         !self.is_empty() && self.classic.members() == self.members.len()
     }
 
+    /// The id of the last KIP-848 member, if a classic one joins in its place.
+    pub(in crate::core::group) fn last_replaced_by(&self, request: &JoinGroupRequest) -> Option<String> {
+        let (id, member) = self.instance(request.instance.as_deref()?)?;
+        (member.info.classic().is_none() && self.classic.members() + 1 == self.len()).then(|| id.clone())
+    }
+
+    pub(in crate::core::group) fn epoch(&self) -> i32 {
+        self.epoch
+    }
+
+    /// Whether all members have their targets of this epoch, which is the latest, and all but `joining` know them.
+    pub(in crate::core::group) fn is_settled_at(&self, epoch: i32, joining: &str) -> bool {
+        let mut members = self.members.iter();
+        self.epoch == epoch
+            && members.all(|(id, it)| it.is_reconciled(epoch) && (id == joining || !it.owes_response()))
+    }
+
     /// The group as a classic one, with the protocols of its members.
     pub(in crate::core::group) fn to_classic(
         &self,

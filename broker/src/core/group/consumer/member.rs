@@ -70,6 +70,10 @@ impl Member {
             .get_or_insert_with(|| env.after(self.info.rebalance_timeout_ms));
     }
 
+    pub(super) fn owes_response(&self) -> bool {
+        self.respond_by.is_some()
+    }
+
     pub(super) fn stop_response_timer(&mut self) {
         self.respond_by = None;
     }

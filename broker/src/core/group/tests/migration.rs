@@ -10,6 +10,8 @@ struct Classic {
     instance: Option<String>,
     owned: Vec<i32>,
     is_cooperative: bool,
+    /// Uses the latest JoinGroup.
+    is_recent: bool,
 }
 
 fn named(partitions: &[i32]) -> Vec<TopicPartitions> {
@@ -43,13 +45,21 @@ impl Classic {
             }],
             ..Default::default()
         };
-        rig.send("g", 3, GroupRequest::Join(request))
+        rig.send(
+            "g",
+            if self.is_recent { 9 } else { 3 },
+            GroupRequest::Join(request),
+        )
     }
 
     /// Joins and syncs. As the leader it takes all partitions, with this user data.
     fn rejoin_with(&mut self, rig: &mut Rig, user_data: &[u8]) {
         let call = self.send_join(rig);
         let joined = rig.joined(call);
+        self.sync(rig, joined, user_data);
+    }
+
+    fn sync(&mut self, rig: &mut Rig, joined: JoinGroupResponse, user_data: &[u8]) {
         (self.id, self.generation) = (joined.member, joined.generation);
         let assignments = joined.members.into_iter().map(|it| SyncAssignment {
             member: it.member,
@@ -193,6 +203,90 @@ fn a_static_member_restarts_with_the_other_protocol() {
         (back.owned, group_type(&mut rig)),
         (vec![0, 1, 2, 3], "classic".into())
     );
+}
+
+/// A group of a classic member and a static KIP-848 one, whose partitions are the last result. That has stopped.
+fn mixed(topics: &[&str], is_settled: bool) -> (Rig, Classic, Vec<i32>) {
+    let (mut rig, mut other) = alone(Classic::default());
+    let beat = |rig: &mut Rig, member_epoch| {
+        let request = ConsumerHeartbeatRequest {
+            member: "new".into(),
+            member_epoch,
+            instance: Some("instance".into()),
+            rebalance_timeout_ms: 20_000,
+            topics: Some(topics.iter().map(|&it| it.into()).collect()),
+            // As from librdkafka.
+            regex: Some(String::new()),
+            assignor: Some("range".into()),
+            owned: Some(Vec::new()),
+            ..Default::default()
+        };
+        match rig.call("g", GroupRequest::ConsumerHeartbeat(Box::new(request))) {
+            Ok(GroupResponse::ConsumerHeartbeat { response, .. }) => response,
+            other => panic!("{other:?}"),
+        }
+    };
+    let epoch = beat(&mut rig, 0).member_epoch;
+    if is_settled {
+        other.rejoin(&mut rig);
+    }
+    let topics = beat(&mut rig, epoch).assignment.0.unwrap_or_default().topics;
+    beat(&mut rig, -2);
+    (
+        rig,
+        other,
+        topics.into_iter().flat_map(|it| it.partitions).collect(),
+    )
+}
+
+fn successor(is_recent: bool) -> Classic {
+    Classic {
+        instance: Some("instance".into()),
+        is_recent,
+        ..Classic::default()
+    }
+}
+
+#[test]
+fn a_static_member_replaces_the_last_of_the_other_protocol_without_a_rebalance() {
+    for is_recent in [false, true] {
+        let (mut rig, other, held) = mixed(&["topic-1"], true);
+        let mut back = successor(is_recent);
+        let call = back.send_join(&mut rig);
+        let joined = rig.joined(call);
+        assert_eq!(
+            (joined.generation, group_type(&mut rig)),
+            (other.generation, "classic".into())
+        );
+        // Only a client that can be told not to assign learns that it leads.
+        let leads = (joined.leader == joined.member, joined.members.len());
+        assert_eq!(leads, if is_recent { (true, 2) } else { (false, 0) });
+        assert!(joined.skip_assignment);
+        back.sync(&mut rig, joined, b"");
+        assert_eq!((back.owned.len(), &back.owned), (2, &held));
+        rig.fail_over();
+        for _ in 0..3 {
+            rig.run(6_000);
+            assert_eq!([other.heartbeat(&mut rig), back.heartbeat(&mut rig)], [Ok(()); 2]);
+        }
+        back.send_join(&mut rig);
+        assert_eq!(
+            other.heartbeat(&mut rig),
+            REJOIN,
+            "the leader can start a rebalance"
+        );
+    }
+}
+
+#[test]
+fn a_replacement_rebalances_a_group_whose_assignment_is_incomplete_or_outdated() {
+    for (topics, is_settled) in [(&["topic-1"][..], false), (&["topic-1", "other"], true)] {
+        let (mut rig, other, _) = mixed(topics, is_settled);
+        let call = successor(true).send_join(&mut rig);
+        assert!(!rig.joined(call).skip_assignment);
+        assert_eq!(group_type(&mut rig), "classic");
+        assert!(other.heartbeat(&mut rig).is_err());
+    }
 }
 
 #[test]
