@@ -423,3 +423,30 @@ impl Concat for Vec<ringfence_engine::io::buf::BufSlice> {
         self.iter().flat_map(|piece| piece.to_vec()).collect()
     }
 }
+
+#[test]
+fn the_name_of_kafkas_metadata_log_is_reserved() {
+    use kafka_protocol::ResponseError::{InvalidRequest, UnknownTopicOrPartition};
+    use kafka_protocol::messages::MetadataRequest;
+    use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+    use ringfence_tests::kafka::{Client, topic_name};
+
+    const NAME: &str = "__cluster_metadata";
+    let f = Fixture::with(|setup| setup.small().config("auto.create.topics.enable", "true"));
+    super::assert_refused(
+        &f.broker,
+        &format!("topics create {NAME}"),
+        "Kafka reserves the name",
+    );
+    let mut client = Client::connect(f.broker.setup.kafka).expect("a connection");
+    assert_eq!(
+        client.create_topic(NAME, 1, 1, &[]).error_code,
+        InvalidRequest.code()
+    );
+    let named = MetadataRequestTopic::default().with_name(Some(topic_name(NAME)));
+    let request = MetadataRequest::default().with_topics(Some(vec![named]));
+    let response = client
+        .call(12, &request.with_allow_auto_topic_creation(true))
+        .expect("a response");
+    assert_eq!(response.topics[0].error_code, UnknownTopicOrPartition.code());
+}

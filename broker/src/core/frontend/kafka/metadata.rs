@@ -22,7 +22,7 @@ use crate::protocol::kafka::metadata::{
 };
 use crate::protocol::kafka::{self, Addressee};
 use crate::protocol::native::{CreateTopic, Request};
-use crate::settings::check_topic_name;
+use crate::settings::{KRAFT_TOPIC, check_topic_name};
 
 /// The maximum number of topics that one request auto-creates.
 const MAX_AUTO_CREATED: usize = 100;
@@ -99,7 +99,7 @@ impl Handler<'_> {
         let (mut missing, denied): (Vec<String>, Vec<String>) = missing
             .into_iter()
             .partition(|name| self.access.sees(name) && self.access.may_create(name));
-        missing.retain(|name| check_topic_name(name).is_ok());
+        missing.retain(|name| check_topic_name(name).is_ok() && name != KRAFT_TOPIC);
         if missing.is_empty() && denied.is_empty() {
             return Plan::Sliced(self.metadata_response(right, request, all, Vec::new()));
         }
