@@ -312,8 +312,9 @@ impl Handler<'_> {
         let respond = move |_: &Handler<'_>, outcomes: Vec<Outcome>| {
             let mut outcomes = outcomes.into_iter();
             let resources = resources.into_iter().map(|((kind, name), count)| {
-                let failed = outcomes.by_ref().take(count).filter(|it| it.error != 0);
-                let Outcome { error, message, .. } = failed.last().unwrap_or_default();
+                let own = Vec::from_iter(outcomes.by_ref().take(count));
+                let Outcome { error, message, .. } =
+                    own.into_iter().find(|it| it.error != 0).unwrap_or_default();
                 ResourceAltered {
                     error: code_for(kind, error),
                     message,
