@@ -34,13 +34,6 @@ const LISTENER_LIMITS: [&str; 3] = [
     ".num.network.threads",
 ];
 
-/// What Kafka can set for one listener apart from its security.
-const LISTENER_LIMITS: [&str; 3] = [
-    ".max.connections",
-    ".max.connection.creation.rate",
-    ".num.network.threads",
-];
-
 /// Systems beside Kafka that have security settings of their own.
 const OTHER_SYSTEMS: [&str; 4] = ["zookeeper.", "confluent.", "remote.", "config.providers"];
 
@@ -159,9 +152,6 @@ pub(super) fn is_ignorable(key: &str, value: &str) -> Result<bool, String> {
             "there are no dedicated controllers; run etcd on this host instead"
         }
         _ if is_security_default(key, value) => return Ok(true),
-        _ if key.starts_with("listener.name.") && LISTENER_LIMITS.iter().any(|it| key.ends_with(it)) => {
-            "a listener has no limits or threads of its own; remove it, and set max.connections or max.connections.per.ip for the whole broker"
-        }
         _ if key.starts_with("listener.name.") && LISTENER_LIMITS.iter().any(|it| key.ends_with(it)) => {
             "a listener has no limits or threads of its own; remove it, and set max.connections or max.connections.per.ip for the whole broker"
         }

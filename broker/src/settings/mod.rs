@@ -26,7 +26,6 @@ pub(crate) mod goal;
 pub(crate) mod group;
 mod inert;
 mod java_pattern;
-mod java_pattern;
 mod key;
 mod keys;
 mod layer;
