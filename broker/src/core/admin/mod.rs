@@ -213,7 +213,7 @@ impl<S: MetadataStore> AdminService<S> {
     pub(crate) fn start(&mut self, commands: &mut Commands) -> Result<(), MetadataError> {
         let mut topics = self.catalog.topics()?;
         topics.iter_mut().for_each(|topic| self.migrate(topic));
-        Self::note_tiering(&mut self.catalog, &topics);
+        Self::note_settings(&mut self.catalog, &topics);
         let tombstones = self.catalog.tombstones()?;
         tracing::info!(
             topics = topics.len(),
@@ -269,9 +269,9 @@ impl<S: MetadataStore> AdminService<S> {
         }
     }
 
-    fn note_tiering(catalog: &mut Catalog<S>, topics: &[Arc<Topic>]) {
-        if let Err(error) = topics.iter().try_for_each(|it| catalog.note_tiering(&it.config)) {
-            tracing::warn!(%error, "cannot mark the data directory as holding tiered topics; do not downgrade this broker");
+    fn note_settings(catalog: &mut Catalog<S>, topics: &[Arc<Topic>]) {
+        if let Err(error) = topics.iter().try_for_each(|it| catalog.note_settings(&it.config)) {
+            tracing::warn!(%error, "cannot mark the data directory as holding topics that earlier releases would misread; do not downgrade this broker");
         }
     }
 
@@ -436,7 +436,7 @@ impl<S: MetadataStore> AdminService<S> {
         {
             tracing::warn!(%error, "cannot mark the data directory as holding share groups; do not downgrade this broker");
         }
-        Self::note_tiering(&mut self.catalog, &update.topics);
+        Self::note_settings(&mut self.catalog, &update.topics);
         if !self.is_verified && records.are_replicas_verified(self.node.node.0) {
             self.catalog.mark_verified()?;
             self.is_verified = true;

@@ -11,9 +11,9 @@ use ringfence_engine::types::{LeaderEpoch, TopicId};
 use super::assignment::{Assignable, check_added};
 use super::records::{
     BOOT, BootRecord, CHUNK, CLEAN_SHUTDOWN, CLUSTER, CleanShutdownRecord, FOLLOWED, FollowedRecord,
-    PRODUCER_IDS, PartitionChunk, PartitionRecord, ProducerIdRecord, THROTTLE, TIERING_FORMAT, TOMBSTONES,
-    TOPICS, ThrottleRecord, Tombstone, TopicRecord, decode, encode, fetch, partitions_key, partitions_prefix,
-    raise_cluster_format, tombstone_key, topic_id, topic_key,
+    PRODUCER_IDS, PartitionChunk, PartitionRecord, ProducerIdRecord, THROTTLE, TOMBSTONES,
+    TOPIC_SETTINGS_FORMAT, TOPICS, ThrottleRecord, Tombstone, TopicRecord, decode, encode, fetch,
+    partitions_key, partitions_prefix, raise_cluster_format, tombstone_key, topic_id, topic_key,
 };
 use super::shutdown::{LastShutdown, StoppedLogs};
 use super::topic::Topic;
@@ -207,7 +207,7 @@ impl<S: MetadataStore> Catalog<S> {
         };
         let states = vec![PartitionRecord::single(self.node, self.epoch); new.partitions as usize];
         if !validate_only {
-            self.note_tiering(&record.settings)?;
+            self.note_settings(&record.settings)?;
             let mut transaction = Transaction::default();
             transaction.guard(&key, Version(0));
             transaction.put(&key, encode(&record));
@@ -299,7 +299,7 @@ impl<S: MetadataStore> Catalog<S> {
         check_replicas(&topic.settings, topic.replication_factor(), NODES)?;
         let shape = TopicShape::of(&topic);
         self.check_memory(Some(shape.with_config(&stored)), shape)?;
-        self.note_tiering(&record.settings)?;
+        self.note_settings(&record.settings)?;
         let mut transaction = Transaction::default();
         transaction.guard(topic_key(name), version);
         transaction.put(topic_key(name), encode(&record));
@@ -442,9 +442,9 @@ impl<S: MetadataStore> Catalog<S> {
         raised.map_or(Ok(()), |value| self.put_record(CLUSTER, value))
     }
 
-    pub(crate) fn note_tiering(&mut self, config: &TopicConfig) -> Result<(), MetadataError> {
-        match config.needs_tiering() {
-            true => self.bar_downgrade(TIERING_FORMAT),
+    pub(crate) fn note_settings(&mut self, config: &TopicConfig) -> Result<(), MetadataError> {
+        match config.needs_tiering() || config.has_record_limit() {
+            true => self.bar_downgrade(TOPIC_SETTINGS_FORMAT),
             false => Ok(()),
         }
     }
@@ -582,6 +582,20 @@ mod tests {
             boot,
             Catalog::new(store, 1, epoch, TopicSettings::default(), limits),
         )
+    }
+
+    #[test]
+    fn a_topic_with_a_record_limit_keeps_earlier_releases_out() {
+        let dir = tempfile::tempdir().unwrap();
+        let (_, mut catalog) = start(&dir.path().join("metadata.redb"));
+        catalog.create(new("orders", 1, 1), 5, false).unwrap();
+        for (limit, format) in [("2147483639", 1), ("1000", TOPIC_SETTINGS_FORMAT)] {
+            let setting = (crate::settings::RECORD_LIMIT, limit);
+            catalog.alter("orders", [setting], []).unwrap();
+            let stored = catalog.store.read(CLUSTER).unwrap().unwrap();
+            let record: serde_json::Value = serde_json::from_slice(&stored.value).unwrap();
+            assert_eq!(record["format"], format);
+        }
     }
 
     #[test]
