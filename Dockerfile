@@ -8,7 +8,7 @@ RUN mkdir -p .git/objects .git/refs \
     && cargo build --locked --release -p ringfence-broker -p ringfence-bench --bin ringfence --bin ringfence-bench \
     && install -Dst /out target/release/ringfence target/release/ringfence-bench
 
-# For the Helm chart's own etcd: build with --target etcd.
+# For Compose and the Helm chart: build with --target etcd.
 FROM debian:bookworm-slim AS etcd
 RUN apt-get update && apt-get install -y --no-install-recommends etcd-server etcd-client && rm -r /var/lib/apt/lists/*
 USER 999

@@ -17,11 +17,10 @@ x-settings: &settings
 
 services:
   etcd:
-    build:
-      dockerfile_inline: |
-        FROM debian:bookworm-slim
-        RUN apt-get update && apt-get install -y --no-install-recommends etcd-server
-    command: etcd --data-dir /data --listen-client-urls http://0.0.0.0:2379 --advertise-client-urls http://etcd:2379
+    build: { context: .., target: etcd }
+    # A new volume belongs to root.
+    user: root
+    command: --data-dir /data --listen-client-urls http://0.0.0.0:2379 --advertise-client-urls http://etcd:2379
     volumes: ["etcd:/data"]
   broker1:
     <<: *broker

@@ -91,7 +91,8 @@ def flakey(work, device):
 def unplug(work, *devices):
     """The second drive is removed from the bus. Its partition fails, the other serves, and its return restores all."""
     points = [work / "first", work / "second"]
-    broker = Broker(",".join(map(str, points)), work / "log", f"--set=metadata.log.dir={work}/metadata")
+    flags = "--pretend-cores=2", f"--set=metadata.log.dir={work}/metadata"
+    broker = Broker(",".join(map(str, points)), work / "log", *flags)
     with ExitStack() as stack:
         for device, point in zip(devices, points, strict=True):
             stack.enter_context(formatted(device, "xfs", point))

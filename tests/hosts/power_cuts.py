@@ -23,7 +23,7 @@ FLUSH, FUA, DISCARD, MARK = 1, 2, 4, 8
 LOG_MAGIC = 0x6A736677736872
 DM_TARGET_MSG = 0xC138FD0E
 # With little memory, checkpoints come soon.
-SETTINGS = ["--cores=2", "--memory-bytes=16MiB", "--set=broker.session.timeout.ms=10000"]
+SETTINGS = ["--cores=2", "--pretend-cores=2", "--memory-bytes=16MiB", "--set=broker.session.timeout.ms=10000"]
 Entry = namedtuple("Entry", "position length flags data_at mark")
 
 
@@ -36,7 +36,7 @@ class Recorder:
     def mark(self, text):
         # Not through dmsetup: while that starts, a later flush could hide a missing one.
         message = struct.pack("=Q", 0) + f"mark {text}\0".encode()
-        header = struct.pack("=3I2I16xQ128s129s7x", 4, 0, 0, 312 + len(message), 312, 0, self.name.encode(), b"")
+        header = struct.pack("=3I2I20xQ128s129s7x", 4, 0, 0, 312 + len(message), 312, 0, self.name.encode(), b"")
         with open("/dev/mapper/control", "rb") as control:
             fcntl.ioctl(control, DM_TARGET_MSG, bytearray(header + message))
 
@@ -65,7 +65,7 @@ def truncate(recorder, first, second):
     Writer(first).write("forked", [("given up", b"y" * 3000)] * 20)
     first.stop()
     second.start()
-    second.cli("elect", "--type=unclean", "--topic=forked", "--yes")
+    second.cli("elect", "--type=unclean", "--topic=forked", "--confirm")
     writer = Writer(second)
     writer.write("forked", [(f"forked/{offset}", b"x") for offset in range(5, 8)])
     recorder.counts["forked"] = 8
