@@ -1,13 +1,17 @@
 """Brokers and an etcd on loopback, for the tests of block devices. The programs are found in PATH."""
 
+import random
 import re
 import socket
 import subprocess
 import time
 import urllib.error
 import urllib.request
+from contextlib import suppress
 
 PATIENCE = 300
+# Each is given out once. They lie below those of outgoing connections, which could take one before its server does.
+PORTS = iter(random.sample(range(10_000, 20_000), 10_000))
 
 
 def run(*command, **options):
@@ -24,8 +28,10 @@ def until(what, condition):
 
 
 def free_address():
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        return f"127.0.0.1:{probe.getsockname()[1]}"
+    for port in PORTS:
+        with suppress(OSError), socket.create_server(("127.0.0.1", port)):
+            return f"127.0.0.1:{port}"
+    raise AssertionError("no port is free")
 
 
 def get(address, path):

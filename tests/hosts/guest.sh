@@ -58,9 +58,9 @@ run_guest() {
     rm -f "$work/job.img"
     mkfs.ext4 -q -d "$job" "$work/job.img" 4G >/dev/null
     qemu-img create -q -f qcow2 -F raw -b "$home/guest/root.img" "$work/root.qcow2"
-    # One thread for both CPUs: with two, QEMU 7.2 can hang as the guest's kernel patches its code for a trace point.
+    # With several threads, QEMU 7.2 can hang as the guest's kernel patches its code. On one thread, one CPU is far faster than two.
     timeout --foreground "${HOSTS_SECONDS:-3600}" qemu-system-x86_64 "${guest_qemu[@]}" \
-        -accel tcg,thread=single,tb-size=1024 -cpu Westmere -smp "${guest_cpus:-2}" -m 6G \
+        -accel tcg,thread=single,tb-size=1024 -cpu Westmere -smp "${guest_cpus:-1}" -m 6G \
         -serial "file:$home/console.log" -serial stdio -kernel "$home/guest/kernel" -initrd "$home/guest/initrd" \
         -append 'root=/dev/vda rw console=ttyS0 quiet mitigations=off no_timer_check cryptomgr.notests fsck.mode=skip systemd.mask=serial-getty@ttyS0.service systemd.wants=job.service' \
         -drive "file=$work/root.qcow2,if=none,id=root,cache=unsafe" -device virtio-blk-pci,drive=root \
