@@ -20,7 +20,7 @@ pub(in crate::settings) const TOPIC_KEYS: &[TopicKey] = &[
         "Age after which a segment is deleted; -1 is unlimited.",
         field!(settings.retention_ms, limit, agreed = 1)),
     key("retention.bytes", Long, "-1", Deletes::BySize,
-        "Partition size above which the oldest segments are deleted; -1 is unlimited.",
+        "Partition size above which old segments are deleted; -1 is unlimited.",
         field!(settings.retention_bytes, size_limit, agreed = 2))
         .stored_as(|v| shown(v, size_limit)),
     key("segment.bytes", Int, "1073741824", Deletes::ByRolling,
@@ -34,7 +34,7 @@ pub(in crate::settings) const TOPIC_KEYS: &[TopicKey] = &[
         field!(settings.max_message_bytes, batch_bytes, agreed = 5))
         .stored_as(|v| shown(v, batch_bytes)),
     key(RECORD_LIMIT, Int, "2147483639", Deletes::Never,
-        "Maximum size of one record of a compressed batch, when it is produced.",
+        "Maximum size of a decompressed record.",
         field!(options.max_record_bytes, |v| number::<usize>(v, 1, NO_RECORD_LIMIT as u64)))
         .stored_as(|v| shown(v, |v| number::<usize>(v, 1, LONG_MAX))),
     key("min.insync.replicas", Int, "1", Deletes::Never,
@@ -54,7 +54,7 @@ pub(in crate::settings) const TOPIC_KEYS: &[TopicKey] = &[
         field!(options.cleanup, Cleanup::parse, agreed = 108))
         .of_compaction().stored_as(Cleanup::canonical),
     key("min.cleanable.dirty.ratio", Double, "0.5", Deletes::ByCompaction,
-        "Share of a compacted log that is not cleaned yet at which cleaning begins.",
+        "Uncleaned share of a compacted log at which cleaning begins.",
         field!(options.min_dirty_ratio, Ratio::parse, agreed = 103))
         .of_compaction().stored_as(Ratio::canonical),
     key("min.compaction.lag.ms", Long, "0", Deletes::ByCompaction,
