@@ -427,6 +427,12 @@ pub enum Mutant {
     CatchUpIgnoresDistance,
     /// The high watermark never waits for a follower that is about to join the ISR.
     JoinerIsNeverAwaited,
+    /// A follower waits for ever for a bad sector of its leader, which only its own copy can repair.
+    FollowerAwaitsBadSector,
+    /// Before each step of a truncation, a fork check waits again for records that it knows to be unreadable.
+    ForkCheckForgetsErrors,
+    /// A follower that cannot read its last batches stays eligible, and so may never truncate them.
+    UnreadTailStaysEligible,
 }
 
 #[cfg(feature = "canary")]

@@ -1150,6 +1150,18 @@ fn a_restored_follower_that_replaces_an_unreadable_leader_is_caught() {
 }
 
 #[test]
+fn a_follower_that_waits_for_a_bad_sector_is_caught() {
+    let mode = RECORDS.with_scenario(Some(Scenario::UnreadableTail));
+    for mutant in [
+        Mutant::FollowerAwaitsBadSector,
+        Mutant::ForkCheckForgetsErrors,
+        Mutant::UnreadTailStaysEligible,
+    ] {
+        assert_mode_catches(Canary::Mutant(mutant), mode, "the follower rejoins");
+    }
+}
+
+#[test]
 fn a_fork_that_outvotes_the_committed_records_is_caught() {
     let mode = with_quorum(Scenario::ResumedSnapshot);
     for mutant in [

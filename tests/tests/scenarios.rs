@@ -465,6 +465,11 @@ fn only_a_broker_that_is_slower_than_the_others_leaves_and_it_returns() {
 }
 
 #[test]
+fn a_bad_sector_in_the_newest_records_keeps_no_follower_out() {
+    told(Scenario::UnreadableTail, 3);
+}
+
+#[test]
 fn an_isolated_leader_yields() {
     told(Scenario::IsolatedLeader, 2);
 }

@@ -53,6 +53,7 @@ mod tiering;
 mod topology;
 mod two_restored;
 mod unmounted;
+mod unreadable_tail;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

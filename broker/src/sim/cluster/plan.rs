@@ -167,6 +167,7 @@ impl Plan {
                     | Scenario::UnreadableWinner
                     | Scenario::PartialCopy
                     | Scenario::SharedDamage
+                    | Scenario::UnreadableTail
                     | Scenario::Drives
             )
         );

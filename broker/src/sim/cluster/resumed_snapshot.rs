@@ -271,7 +271,7 @@ pub(super) fn write_fork(cluster: &mut Cluster, node: u32, count: u64) -> Result
     })
 }
 
-fn produce(partition: PartitionId) -> Request<BufSlice> {
+pub(super) fn produce(partition: PartitionId) -> Request<BufSlice> {
     let mut builder = BatchBuilder::new();
     let record = NewRecord {
         key: Some(b"fork"),

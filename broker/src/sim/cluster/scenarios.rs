@@ -145,6 +145,8 @@ pub enum Scenario {
     RestoredBesideBucket,
     /// A healthy cluster under a steady load acknowledges in one round trip. Seeds 1 to 19 choose its size and its kind of topic.
     RoundTrips,
+    /// A follower returns without knowing that its last batches are committed. It or the leader has a bad sector there.
+    UnreadableTail,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -202,6 +204,7 @@ impl Cluster {
             Scenario::DamagedFork => self.lose_fork(),
             Scenario::DamagedWinner => super::damaged_winner::run(self),
             Scenario::UnreadableWinner => super::damaged_winner::run_with_restore(self),
+            Scenario::UnreadableTail => super::unreadable_tail::run(self),
             Scenario::SharedDamage => super::shared_damage::run(self),
             Scenario::PartialCopy => super::damaged_winner::run_with_partial_copy(self),
             Scenario::DamagedEligible => self.damage_eligible(),

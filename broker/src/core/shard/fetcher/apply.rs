@@ -138,6 +138,7 @@ impl Fetcher {
                 Probed::Comparing => self.apply_step(cx, from, Step::Rest, &fetched),
                 Probed::Forked(fork) => self.on_fetched(cx, &id, from, &fork.as_response(epoch, part)),
                 Probed::LeaderUnreadable => self.claim_unreadable(cx, from, fetched.slot),
+                Probed::OwnUnreadable => self.withdraw(cx, from, &fetched),
             };
         }
         step = self.review_stop(cx, step, part);
@@ -175,6 +176,14 @@ impl Fetcher {
             state.follower_mut().into_iter().for_each(Follower::claim);
             cx.stats.replicas_stopped.add(1);
         }
+    }
+
+    /// An ISR member leaves by its lag, and comes here again if that makes it eligible.
+    fn withdraw(&mut self, cx: &mut Context<'_>, leader: u32, fetched: &Fetched<'_>) {
+        let follower = cx.partitions.get(fetched.slot).and_then(|state| state.follower());
+        let request = follower.and_then(|it| leave_eligible_request(fetched.part.partition, it));
+        cx.out.messages.extend(request);
+        self.apply_step(cx, leader, Step::Rest, fetched);
     }
 
     pub(in crate::core::shard) fn with_diverged_tails<T>(

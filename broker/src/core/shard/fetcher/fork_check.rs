@@ -43,6 +43,8 @@ pub(super) struct OwnLog {
     pub(super) accepted: Option<LeaderEpoch>,
     /// The newest epoch that this process has led, and of which it therefore knows every commit.
     pub(super) led: Option<LeaderEpoch>,
+    /// The previous check has waited in vain for its last batches, so this one does not wait again.
+    pub(super) has_unreadable_tail: bool,
 }
 
 /// The first offset from which the logs may differ.
@@ -90,7 +92,7 @@ impl Fork {
 
 /// The log that a read of a check goes to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Side {
+pub(super) enum Side {
     Own,
     Leader,
 }
@@ -113,12 +115,20 @@ pub(super) enum Resolution {
     Truncate(Fork),
     /// The leader cannot read them, so a candidate should lead.
     TakeOver,
+    /// The follower cannot read them, and may truncate them only once no election relies on it.
+    Withdraw,
     Retry,
 }
 
 impl Uncompared {
-    /// Until the leader has committed its side, this side may be the committed one.
-    pub(super) fn resolve(self, leader_high_watermark: Option<Offset>, accepts_loss: bool) -> Resolution {
+    /// Until the leader has committed its side, this side may be the committed one. `is_last_resort` means that the leader's
+    /// disk has had time to recover, and that no other ISR member can repair it.
+    pub(super) fn resolve(
+        self,
+        leader_high_watermark: Option<Offset>,
+        accepts_loss: bool,
+        is_last_resort: bool,
+    ) -> Resolution {
         let is_decided = accepts_loss || leader_high_watermark >= Some(self.end);
         // Even a candidate's may: it could be the former leader that was rolled back.
         let is_trusted = self.is_candidate && Mutant::CandidateTrustsUnreadTail.is_on();
@@ -129,11 +139,12 @@ impl Uncompared {
             }
             Side::Leader if !is_decided && self.is_candidate => Resolution::TakeOver,
             _ if !is_decided => Resolution::Retry,
+            // The leader's repair needs this copy, which is served only once it is known to be committed.
+            Side::Leader if is_last_resort && !Mutant::FollowerAwaitsBadSector.is_on() => Resolution::Pass,
             // It may neither trust nor truncate them until the quorum has ended without it.
             _ if self.is_voter && self.uncommitted < self.end && !accepts_loss => Resolution::Retry,
             Side::Leader if !self.is_candidate && !accepts_loss => Resolution::Retry,
-            // Elections rely on its log until the ISR is complete without it.
-            Side::Own if may_differ && self.is_candidate && !accepts_loss => Resolution::Retry,
+            Side::Own if may_differ && self.is_candidate && !accepts_loss => Resolution::Withdraw,
             Side::Own if may_differ => Resolution::Truncate(Fork {
                 offset: self.uncommitted,
                 leader_prevails: true,
@@ -247,6 +258,11 @@ impl ForkCheck {
 
     pub(super) fn reads_own_log(&self) -> bool {
         matches!(self.piece, Piece::Own { .. })
+    }
+
+    /// Whose lasting I/O errors have made the check skip its last offsets.
+    pub(super) fn unread(&self) -> Option<Side> {
+        self.unread
     }
 
     /// A fork may begin in the unreadable offsets before it, unless they are committed.
@@ -381,7 +397,12 @@ impl ForkCheck {
 
     /// Unlike damaged batches, which a repair replaces, these may become readable again.
     fn on_io_error(&mut self, now: Now, side: Side) -> bool {
-        let gives_up = self.on_failure(now, side);
+        let is_known =
+            side == Side::Own && self.own.has_unreadable_tail && !Mutant::ForkCheckForgetsErrors.is_on();
+        if is_known {
+            self.skip_some();
+        }
+        let gives_up = is_known || self.on_failure(now, side);
         if gives_up && self.unread != Some(Side::Leader) {
             self.unread = Some(side);
         }
@@ -536,6 +557,7 @@ mod tests {
             committed: Offset(committed),
             accepted: Some(view.epoch),
             led: None,
+            has_unreadable_tail: false,
         };
         let mut check = ForkCheck::new(own, probe);
         check.on_probed(probe);

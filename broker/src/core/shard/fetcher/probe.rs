@@ -5,7 +5,7 @@ use ringfence_engine::scheduler::IoClass;
 use ringfence_engine::store::{Outbox, ReadRequest, Store};
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
-use super::fork_check::{Fork, ForkCheck, Next, OwnLog, PIECE_BYTES, Resolution, Uncompared};
+use super::fork_check::{Fork, ForkCheck, Next, OwnLog, PIECE_BYTES, Resolution, Side, Uncompared};
 use super::link::MAX_IN_FLIGHT;
 use crate::core::shard::peer_reads::{PeerRead, PeerReads, Purpose};
 use crate::core::wire::replication::ReplicaRead;
@@ -33,7 +33,7 @@ pub(super) struct Context<'a> {
 }
 
 impl Context<'_> {
-    fn own_log(&self) -> Option<OwnLog> {
+    fn own_log(&self, has_unreadable_tail: bool) -> Option<OwnLog> {
         // After a stop, the leader may have committed its side of the fork.
         let doubted = u64::from(self.store.has_stopped(self.id));
         Some(OwnLog {
@@ -44,6 +44,7 @@ impl Context<'_> {
             is_voter: self.follower.is_voter(),
             accepted: self.store.accepted_epoch(self.id),
             led: self.led_epoch,
+            has_unreadable_tail,
         })
     }
 
@@ -52,6 +53,14 @@ impl Context<'_> {
         let is_candidate = self.follower.is_in_sync() || self.follower.is_eligible();
         let record = self.metadata.partition(self.id);
         !is_candidate && record.is_some_and(|record| record.isr.len() > 1)
+    }
+
+    /// Whether the leader could repair its log from another follower in the ISR.
+    fn has_other_copy(&self) -> bool {
+        let me = self.metadata.node().node.0;
+        let is_other = |node: &u32| *node != me && Some(*node) != self.follower.leader();
+        let record = self.metadata.partition(self.id);
+        record.is_some_and(|record| record.isr.iter().any(is_other))
     }
 }
 
@@ -62,6 +71,8 @@ pub(super) enum Probed {
     Forked(Fork),
     /// The leader cannot read records that this candidate has.
     LeaderUnreadable,
+    /// This candidate cannot read records that the leader has committed.
+    OwnUnreadable,
 }
 
 /// How far a partition is checked in this epoch and on this connection.
@@ -71,6 +82,8 @@ pub(super) struct Probing {
     check: Option<Box<ForkCheck>>,
     /// Probes whose response may still come, because a late error for an older epoch can take its place.
     outstanding: usize,
+    /// Whose I/O errors the previous check has waited out. A retry, and each step of a truncation, follows a new check.
+    awaited: Option<Side>,
 }
 
 impl Probing {
@@ -103,7 +116,7 @@ impl Probing {
         cx: &mut Context<'_>,
         probe: &FetchedPartition<BufSlice>,
     ) -> Option<Probed> {
-        let own = cx.own_log()?;
+        let own = cx.own_log(self.awaited == Some(Side::Own))?;
         if probe.epoch.is_some_and(|epoch| epoch != cx.follower.epoch()) {
             return None;
         }
@@ -117,22 +130,32 @@ impl Probing {
         Some(match self.poll(cx) {
             Some(Next::Passed) => Probed::Passed,
             Some(Next::Forked(fork)) if !(fork.awaits_commit(probe) && cx.has_other_witness()) => {
-                self.check = None;
+                self.end_check();
                 Probed::Forked(fork)
             }
-            Some(Next::Unreadable(offsets)) => self.resolve(cx.follower, offsets, probe),
+            Some(Next::Unreadable(offsets)) => self.resolve(cx, offsets, probe),
             _ => Probed::Comparing,
         })
     }
 
+    fn end_check(&mut self) {
+        self.awaited = self.check.take().and_then(|check| check.unread());
+    }
+
     fn resolve(
         &mut self,
-        follower: &Follower,
+        cx: &Context<'_>,
         offsets: Uncompared,
         probe: &FetchedPartition<BufSlice>,
     ) -> Probed {
-        self.check = None;
-        match offsets.resolve(probe.high_watermark, follower.may_lose_committed()) {
+        let is_last_resort = self.awaited == Some(Side::Leader) && !cx.has_other_copy();
+        self.end_check();
+        let follower = cx.follower;
+        match offsets.resolve(
+            probe.high_watermark,
+            follower.may_lose_committed(),
+            is_last_resort,
+        ) {
             Resolution::Pass => {
                 self.has_passed = true;
                 Probed::Passed
@@ -141,7 +164,8 @@ impl Probing {
             Resolution::TakeOver if follower.is_in_sync() || follower.is_eligible() => {
                 Probed::LeaderUnreadable
             }
-            Resolution::TakeOver | Resolution::Retry => Probed::Comparing,
+            Resolution::Withdraw if !Mutant::UnreadTailStaysEligible.is_on() => Probed::OwnUnreadable,
+            Resolution::TakeOver | Resolution::Withdraw | Resolution::Retry => Probed::Comparing,
         }
     }
 

@@ -105,7 +105,7 @@ fn a_candidate_confirms_no_record_that_could_not_be_compared() {
     }
 }
 
-/// The controller keeps the follower eligible until the ISR has its minimum without it.
+/// The follower's withdrawal does not reach the controller, so it stays eligible until the ISR has its minimum without it.
 #[test]
 fn a_lower_minimum_releases_a_follower_whose_tail_stays_unreadable() {
     let mut nodes = forked(&[1, 2], BYTES, |node, disk| {
@@ -137,8 +137,8 @@ fn a_fork_that_begins_in_unreadable_batches_is_truncated_whole() {
             }
         });
         nodes.stalled = None;
-        // The check, the save and a second check after the failed truncation each wait for an outage to end.
-        nodes.wait(100);
+        // The check and the save each wait for an outage to end.
+        nodes.wait(70);
         assert!(nodes.log(1) == nodes.log(2), "the logs differ");
         assert_eq!(saved(&mut nodes, 2), Vec::from_iter(3..END.0));
     }
@@ -160,4 +160,29 @@ fn damage_on_the_leader_delays_only_a_follower_that_may_lack_the_record() {
         assert_eq!(high_watermark(&mut nodes, 2), END);
         assert!(nodes.log(1).is_ok() && nodes.log(1) == nodes.log(2), "{isr:?}");
     }
+}
+
+#[test]
+fn an_unreadable_leader_holds_up_a_follower_only_while_the_isr_has_another_copy() {
+    let mut nodes = forked(&[1], BYTES, |_, _| ());
+    nodes.disk(1).add_fault(read_errors());
+    nodes.lead(1, 1, &[1, 3], &[1, 2]);
+    nodes.stalled = None;
+    nodes.wait(100);
+    assert!(high_watermark(&mut nodes, 2) < END);
+    nodes.lead(1, 1, &[1], &[1, 2]);
+    nodes.wait(35);
+    assert_eq!(high_watermark(&mut nodes, 2), END);
+}
+
+#[test]
+fn a_lone_leaders_outage_of_less_than_a_minute_hides_no_fork() {
+    let mut nodes = forked(&[1], BYTES + 1, |_, _| ());
+    nodes.disk(1).add_fault(read_errors());
+    nodes.stalled = None;
+    nodes.wait(55);
+    nodes.disk(1).clear_faults();
+    nodes.wait(2);
+    assert!(nodes.log(1) == nodes.log(2), "the logs differ");
+    assert_eq!(saved(&mut nodes, 2), Vec::from_iter(2..END.0));
 }
