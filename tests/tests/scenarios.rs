@@ -209,7 +209,7 @@ fn damage_where_the_followers_end_costs_no_committed_record() {
     told(Scenario::DamagedWinner, 8);
     told(Scenario::UnreadableWinner, 2);
     told(Scenario::PartialCopy, 6);
-    with_sick_brokers(Scenario::UnreadableWinner, 40, [8, 6_814_052]);
+    with_sick_brokers(Scenario::UnreadableWinner, 40, [8, 6_814_052, 7_020_205]);
     with_sick_brokers(Scenario::DamagedWinner, 40, [15, 6_630_158, 6_660_857, 6_706_670]);
 }
 

@@ -7,7 +7,7 @@ use ringfence_engine::types::{Offset, PartitionId};
 
 use super::resumed_snapshot::write_fork;
 use super::two_restored::await_next_commit;
-use super::{Cluster, MS, SECOND};
+use super::{CONVERGENCE_NS, Cluster, MS, SECOND};
 use crate::protocol::native::{RepairCommand, RepairKind, Request};
 use crate::sim::Violation;
 
@@ -198,6 +198,12 @@ fn give_up(cluster: &mut Cluster, at: PartitionId, leader: u32) -> Result<(), Vi
             cluster.send_requests(leader, [skip_damaged(at)]);
         }
     }
+    if !cluster.wait(CONVERGENCE_NS, |cluster| cluster.has_in_sync(3))?
+        && has_follower_in_doubt(cluster, at, leader)
+    {
+        cluster.count("follower released by the operator");
+        cluster.alter(&[("unclean.leader.election.enable", "true".to_owned())]);
+    }
     cluster.await_isr(3)?;
     cluster.clients.resume();
     cluster.run_for(300 * MS)?;
@@ -216,4 +222,28 @@ fn give_up(cluster: &mut Cluster, at: PartitionId, leader: u32) -> Result<(), Vi
             .extend(loss.offsets.map(|offset| (at, offset)));
     }
     Ok(())
+}
+
+/// Whether a commit may have skipped a follower whose newest records the leader can neither read nor commit. Its copy might be the
+/// committed side of a fork, so it waits.
+fn has_follower_in_doubt(cluster: &Cluster, at: PartitionId, leader: u32) -> bool {
+    let process = |node: u32| cluster.hosts[&node].process.as_ref().expect("all run");
+    let losses = process(leader).store(at).losses(at);
+    let is_unreadable = |offset: Offset| {
+        losses
+            .iter()
+            .any(|it| it.cause == Cause::Unreadable && it.offsets.contains(&offset.0))
+    };
+    let Some(record) = cluster.record(at) else {
+        return false;
+    };
+    let may_be_skipped =
+        |node: &u32| !record.isr.contains(node) && (record.has_voters() || !record.eligible.contains(node));
+    let mut views = cluster
+        .nodes()
+        .into_iter()
+        .filter(may_be_skipped)
+        .filter_map(|node| process(node).view(at));
+    let committed = process(leader).view(at).map(|view| view.high_watermark);
+    views.any(|view| committed < Some(view.log_end) && is_unreadable(Offset(view.log_end.0 - 1)))
 }
