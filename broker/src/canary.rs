@@ -433,6 +433,8 @@ pub enum Mutant {
     ForkCheckForgetsErrors,
     /// A follower that cannot read its last batches stays eligible, and so may never truncate them.
     UnreadTailStaysEligible,
+    /// A follower that cannot read its last batches waits for their commit, although each commit needs it.
+    UnreadTailBlocksCommit,
 }
 
 #[cfg(feature = "canary")]

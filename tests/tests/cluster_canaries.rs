@@ -1156,6 +1156,7 @@ fn a_follower_that_waits_for_a_bad_sector_is_caught() {
         Mutant::FollowerAwaitsBadSector,
         Mutant::ForkCheckForgetsErrors,
         Mutant::UnreadTailStaysEligible,
+        Mutant::UnreadTailBlocksCommit,
     ] {
         assert_mode_catches(Canary::Mutant(mutant), mode, "the follower rejoins");
     }

@@ -466,7 +466,7 @@ fn only_a_broker_that_is_slower_than_the_others_leaves_and_it_returns() {
 
 #[test]
 fn a_bad_sector_in_the_newest_records_keeps_no_follower_out() {
-    told(Scenario::UnreadableTail, 3);
+    told(Scenario::UnreadableTail, 4);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use super::resumed_snapshot::produce;
 use super::{CONVERGENCE_NS, Cluster, MS, SECOND};
 use crate::sim::Violation;
 
-/// The third replica is down, so the other two must recover without it and without an operator.
+/// The replicas must recover without an operator.
 pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     let (leader, followers) = cluster.await_leader()?;
     let (at, follower) = (cluster.partitions()[0], followers[0]);
@@ -17,12 +17,55 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.run_for(SECOND)?;
     cluster.clients.only_retry();
     cluster.await_idle_clients()?;
+    cluster.judge.accepts_unnumbered = true;
+    if cluster.plan.seed % 4 == 3 {
+        spoil_uncommitted(cluster, at, leader, [follower, followers[1]])?;
+    } else {
+        spoil_committed(cluster, at, leader, follower)?;
+    }
+    cluster.clients.resume();
+    cluster.run_for(300 * MS)
+}
+
+/// Each commit needs all three replicas, so the third one's return decides nothing.
+fn spoil_uncommitted(
+    cluster: &mut Cluster,
+    at: PartitionId,
+    leader: u32,
+    [follower, absent]: [u32; 2],
+) -> Result<(), Violation> {
+    cluster.set_minimum(3);
+    cluster.run_for(SECOND)?;
+    cluster.send_requests(leader, [produce(at)]);
+    cluster.run_for(SECOND)?;
+    let end = seal(cluster, follower, at)?;
+    cluster.crash(follower, Crash::Kill);
+    cluster.rotting = Some(follower);
+    cluster.spoil_batch(follower, at, end - 1);
+    cluster.start(follower);
+    cluster.start(absent);
+    cluster.expect("the follower rejoins", |cluster| {
+        let view = cluster.hosts[&follower]
+            .process
+            .as_ref()
+            .and_then(|it| it.view(at));
+        cluster.has_in_sync(3) && view.is_some_and(|view| view.high_watermark.0 >= end)
+    })
+}
+
+/// The third replica stays down.
+fn spoil_committed(
+    cluster: &mut Cluster,
+    at: PartitionId,
+    leader: u32,
+    follower: u32,
+) -> Result<(), Violation> {
     let end = hide_commit(cluster, at, [leader, follower])?;
     seal(cluster, leader, at)?;
     seal(cluster, follower, at)?;
     cluster.crash(follower, Crash::Kill);
     cluster.await_isr(1)?;
-    let (damaged, stays_eligible) = match cluster.plan.seed % 3 {
+    let (damaged, stays_eligible) = match cluster.plan.seed % 4 {
         0 => (leader, false),
         1 => (follower, false),
         _ => (follower, true),
@@ -40,9 +83,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     if damaged != follower {
         cluster.start(follower);
     }
-    cluster.expect("the follower rejoins", |cluster| cluster.has_in_sync(2))?;
-    cluster.clients.resume();
-    cluster.run_for(300 * MS)
+    cluster.expect("the follower rejoins", |cluster| cluster.has_in_sync(2))
 }
 
 /// Commits a batch and cuts the link before the follower learns of that. Returns the end of both logs.
@@ -55,7 +96,6 @@ fn hide_commit(
         let process = cluster.hosts[&node].process.as_ref();
         process.and_then(|it| it.view(at)).expect("it has a replica")
     };
-    cluster.judge.accepts_unnumbered = true;
     let deadline = cluster.now + CONVERGENCE_NS;
     while cluster.now < deadline {
         let end = view(cluster, leader).log_end.plus(1);

@@ -120,14 +120,22 @@ pub(super) enum Resolution {
     Retry,
 }
 
+/// Why waiting for the other replicas would not end.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Needed {
+    /// The leader's disk has had time to recover, and no other ISR member can repair it.
+    pub(super) for_repair: bool,
+    /// `min.insync.replicas` counts every replica.
+    pub(super) for_commit: bool,
+}
+
 impl Uncompared {
-    /// Until the leader has committed its side, this side may be the committed one. `is_last_resort` means that the leader's
-    /// disk has had time to recover, and that no other ISR member can repair it.
+    /// Until the leader has committed its side, this side may be the committed one.
     pub(super) fn resolve(
         self,
         leader_high_watermark: Option<Offset>,
         accepts_loss: bool,
-        is_last_resort: bool,
+        needed: Needed,
     ) -> Resolution {
         let is_decided = accepts_loss || leader_high_watermark >= Some(self.end);
         // Even a candidate's may: it could be the former leader that was rolled back.
@@ -138,9 +146,13 @@ impl Uncompared {
                 Resolution::Pass
             }
             Side::Leader if !is_decided && self.is_candidate => Resolution::TakeOver,
+            // Nothing else would decide. As for damaged batches, a repair replaces them with the leader's.
+            Side::Own if !is_decided && needed.for_commit && !Mutant::UnreadTailBlocksCommit.is_on() => {
+                Resolution::Pass
+            }
             _ if !is_decided => Resolution::Retry,
             // The leader's repair needs this copy, which is served only once it is known to be committed.
-            Side::Leader if is_last_resort && !Mutant::FollowerAwaitsBadSector.is_on() => Resolution::Pass,
+            Side::Leader if needed.for_repair && !Mutant::FollowerAwaitsBadSector.is_on() => Resolution::Pass,
             // It may neither trust nor truncate them until the quorum has ended without it.
             _ if self.is_voter && self.uncommitted < self.end && !accepts_loss => Resolution::Retry,
             Side::Leader if !self.is_candidate && !accepts_loss => Resolution::Retry,

@@ -5,7 +5,7 @@ use ringfence_engine::scheduler::IoClass;
 use ringfence_engine::store::{Outbox, ReadRequest, Store};
 use ringfence_engine::types::{LeaderEpoch, Now, Offset, PartitionId};
 
-use super::fork_check::{Fork, ForkCheck, Next, OwnLog, PIECE_BYTES, Resolution, Side, Uncompared};
+use super::fork_check::{Fork, ForkCheck, Needed, Next, OwnLog, PIECE_BYTES, Resolution, Side, Uncompared};
 use super::link::MAX_IN_FLIGHT;
 use crate::core::shard::peer_reads::{PeerRead, PeerReads, Purpose};
 use crate::core::wire::replication::ReplicaRead;
@@ -61,6 +61,16 @@ impl Context<'_> {
         let is_other = |node: &u32| *node != me && Some(*node) != self.follower.leader();
         let record = self.metadata.partition(self.id);
         record.is_some_and(|record| record.isr.iter().any(is_other))
+    }
+
+    fn commits_need_every_replica(&self) -> bool {
+        let placed = self
+            .metadata
+            .topic(self.id.topic)
+            .zip(self.metadata.partition(self.id));
+        placed.is_some_and(|(topic, record)| {
+            topic.settings.min_insync_replicas as usize >= record.replicas.len()
+        })
     }
 }
 
@@ -148,14 +158,13 @@ impl Probing {
         offsets: Uncompared,
         probe: &FetchedPartition<BufSlice>,
     ) -> Probed {
-        let is_last_resort = self.awaited == Some(Side::Leader) && !cx.has_other_copy();
+        let needed = Needed {
+            for_repair: self.awaited == Some(Side::Leader) && !cx.has_other_copy(),
+            for_commit: cx.commits_need_every_replica(),
+        };
         self.end_check();
         let follower = cx.follower;
-        match offsets.resolve(
-            probe.high_watermark,
-            follower.may_lose_committed(),
-            is_last_resort,
-        ) {
+        match offsets.resolve(probe.high_watermark, follower.may_lose_committed(), needed) {
             Resolution::Pass => {
                 self.has_passed = true;
                 Probed::Passed

@@ -129,6 +129,31 @@ fn a_lower_minimum_releases_a_follower_whose_tail_stays_unreadable() {
 }
 
 #[test]
+fn a_follower_that_each_commit_needs_waits_for_no_commit_of_its_unreadable_tail() {
+    let mut nodes = Nodes::new(2);
+    nodes.settings[0] = ("min.insync.replicas", "2");
+    nodes.lead(1, 1, &[1, 2], &[1, 2]);
+    nodes.write(1, 2, BYTES);
+    nodes.run(300 * MS);
+    nodes.record.eligible = vec![2];
+    nodes.lead(1, 1, &[1], &[1, 2]);
+    nodes.write(1, 6, BYTES);
+    nodes.run_until("it is copied", |n| n.log_end(2) == END);
+    nodes.store(2).request_checkpoint();
+    nodes.wait(1);
+    nodes.restart(2, |disk| (2..END.0).for_each(|offset| spoil(disk, offset)));
+    nodes.record.eligible.clear();
+    nodes.lead(1, 1, &[1, 2], &[1, 2]);
+    nodes.write(1, 1, BYTES);
+    nodes.wait(25);
+    assert_eq!(nodes.log_end(2), END, "its disk may recover");
+    nodes.wait(10);
+    assert_eq!(high_watermark(&mut nodes, 2), END.plus(1));
+    nodes.wait(100);
+    assert!(nodes.log(1).is_ok() && nodes.log(1) == nodes.log(2));
+}
+
+#[test]
 fn a_fork_that_begins_in_unreadable_batches_is_truncated_whole() {
     for damage in [rot, spoil] {
         let mut nodes = forked(&[1], BYTES + 1, |node, disk| {
