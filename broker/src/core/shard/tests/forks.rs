@@ -142,10 +142,13 @@ fn a_follower_that_each_commit_needs_waits_for_no_commit_of_its_unreadable_tail(
     nodes.store(2).request_checkpoint();
     nodes.wait(1);
     nodes.restart(2, |disk| (2..END.0).for_each(|offset| spoil(disk, offset)));
+    // Otherwise the leader would commit what the follower had confirmed before.
+    nodes.restart(1, |_| ());
     nodes.record.eligible.clear();
     nodes.lead(1, 1, &[1, 2], &[1, 2]);
     nodes.write(1, 1, BYTES);
     nodes.wait(25);
+    assert_eq!(high_watermark(&mut nodes, 1), Offset(2));
     assert_eq!(nodes.log_end(2), END, "its disk may recover");
     nodes.wait(10);
     assert_eq!(high_watermark(&mut nodes, 2), END.plus(1));
