@@ -44,13 +44,26 @@ func committed(value []byte) {
 	}
 }
 
-// The session rewinds by itself, and sends offsets only with a commit.
+// runFranz outlasts a failover: franz-go gives up on finding a coordinator if it asks the dead broker twice in a row, as it may
+// when that broker is a seed too. No error of a session can be retried, so a new one continues from the committed offset.
 func runFranz() {
+	for {
+		err := copyFranz()
+		if network := new(net.OpError); !errors.As(err, &network) || network.Op != "dial" {
+			log.Panic(err)
+		}
+		log.Print(err)
+	}
+}
+
+// The session rewinds by itself, and sends offsets only with a commit.
+func copyFranz() error {
 	ctx := context.Background()
 	session := must(kgo.NewGroupTransactSession(kgo.SeedBrokers(brokers...), kgo.TransactionalID(name), kgo.ConsumerGroup(name),
 		kgo.ConsumeTopics(source), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.FetchMaxPartitionBytes(1000),
 		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MetadataMinAge(250*time.Millisecond),
 		kgo.WithLogger(kgo.BasicLogger(os.Stderr, kgo.LogLevelWarn, nil))))
+	defer session.Close()
 	for round := 1; ; round++ {
 		records := session.PollRecords(ctx, batch).Records()
 		if len(records) == 0 {
@@ -64,7 +77,11 @@ func runFranz() {
 		check(session.Begin())
 		check(session.ProduceSync(ctx, copies...).FirstErr())
 		time.Sleep(open)
-		if must(session.End(ctx, round%3 != 0)) {
+		isCommitted, err := session.End(ctx, round%3 != 0)
+		if err != nil {
+			return err
+		}
+		if isCommitted {
 			committed(records[len(records)-1].Value)
 		}
 	}
