@@ -1,14 +1,14 @@
 //! `ringfence-bench host` on real drives and brokers.
 
 mod older;
+mod replicas;
 
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use ringfence_harness::certificates::Authority;
-use ringfence_harness::etcd::Etcd;
-use ringfence_harness::process::{Setup, free_address, program, scratch, skip, wait_until};
+use ringfence_harness::process::{Setup, free_address, program, scratch, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -79,26 +79,6 @@ fn a_host_and_a_running_cluster_share_one_page() {
     assert_eq!(bench(&render).code, 0);
     assert!(written(again.path()).1.contains("[2] Ringfence, 1 core"));
     refused(&render, "already holds results");
-}
-
-#[test]
-fn three_local_replicas_are_measured_with_and_without_tls() {
-    if !Etcd::is_installed() {
-        return skip("host_replicas", "there is no etcd in PATH");
-    }
-    let [data, out] = [(); 2].map(|()| scratch());
-    let output = Command::new(env!("CARGO_BIN_EXE_ringfence-bench")).args(local(data.path(), out.path()).split(' '))
-.args("--production --cores 1 --only batches-consumers --seconds 0.5".split(' ')).args(["--memory-bytes", "128MiB", "--max-bytes", "16MiB"])
-// On a busy machine, an eviction would move the leaders during the run.
-.env("RINGFENCE_SLOW_BROKER_EVICTION_ENABLE", "false").env_remove("RINGFENCE_COMMAND_CONFIG").output().expect("the program starts");
-    assert!(output.status.success(), "{output:?}");
-    let system = &written(out.path()).0["systems"][2];
-    assert_eq!(system["title"], "Ringfence, 3 replicas × 1 core, TLS");
-    assert!(
-        system["runs"]["batches-consumers"][0]["end_to_end"]["count"].as_u64() > Some(0),
-        "{system}"
-    );
-    assert_eq!(entries(data.path()), 0);
 }
 
 #[test]

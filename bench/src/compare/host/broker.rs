@@ -47,10 +47,12 @@ impl LocalCluster {
                     setup = setup.config("log.memory.bytes", &bytes.to_string());
                 }
                 if let Some(etcd) = &etcd {
-                    setup = setup.config("node.id", &node.to_string())
-.text("metadata.store", format!("etcd://{}", etcd.address))
-// A saturated host must not move leaders.
-.config("broker.session.timeout.ms", "60000");
+                    setup = setup
+                        .config("node.id", &node.to_string())
+                        .text("metadata.store", format!("etcd://{}", etcd.address))
+                        // A saturated host must neither move leaders nor leave two replicas to be measured.
+                        .config("broker.session.timeout.ms", "60000")
+                        .config("slow.broker.eviction.enable", "false");
                 }
                 tls.configure_ringfence(setup)
             };
