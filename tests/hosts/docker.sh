@@ -1,19 +1,10 @@
 #!/usr/bin/env bash
-# In the guest: the image and the Compose file on Debian 12's Docker. Nothing can be built without a network, so the images are loaded.
+# In a guest with two CPUs: single containers on Debian 12's Docker.
 source tests/hosts/checks.sh
+source tests/hosts/images.sh
 
 is_healthy() {
     [[ $(docker inspect --format '{{.State.Health.Status}}' "$1") == healthy ]]
-}
-
-load_images() {
-    local name
-    systemctl start docker
-    docker load <ringfence.tar && docker load <ringfence-etcd.tar || return
-    for name in ringfence ringfence-broker{1,2,3}; do
-        docker tag localhost/ringfence "$name"
-    done
-    docker tag localhost/ringfence-etcd ringfence-etcd
 }
 
 # The manual's command stays in the foreground.
@@ -55,34 +46,21 @@ try_dev() {
     check "it stops" docker-compose --project-directory dev down
 }
 
-compose() {
-    docker-compose --project-directory packaging "$@"
+shard_may_use_all_cpus() {
+    local shard
+    shard=$(ps -eL -o tid=,comm= | awk '$2 == "shard-0" { print $1 }')
+    grep $'^Cpus_allowed_list:\t0-1$' "/proc/$shard/status"
 }
 
-shards_may_use_all_cpus() {
-    local shards
-    shards=$(ps -eL -o tid=,comm= | awk '$2 == "shard-0" { print "/proc/" $1 "/status" }')
-    # shellcheck disable=SC2086
-    [[ $(cat $shards | grep -c $'^Cpus_allowed_list:\t0-1$') == 3 ]]
-}
-
-try_compose() {
-    kafka=127.0.0.1:19092,127.0.0.1:29092
-    check "Compose starts" compose up --detach --no-build --wait
-    check "the cluster forms" eventually compose exec -T broker1 ringfence cluster wait
-    check "its shards may use every CPU" shards_may_use_all_cpus
-    check "a replicated topic" compose exec -T broker1 ringfence topics create orders --partitions 3 --replication-factor 3
-    check "it takes records" put 1 100
-    check "a broker is killed" compose kill broker3
-    check "the others take records" put 101 200
-    check "the broker starts again" compose start broker3
-    check "it rejoins" eventually compose exec -T broker3 ringfence cluster wait
-    check "another is killed" compose kill broker1
-    kafka=127.0.0.1:29092,127.0.0.1:39092
-    check "every record is there" eventually has 200
+# Compose's brokers share a host, so they must not all pin their shard to its first CPU.
+try_compose_broker() {
+    check "a broker of the Compose file starts alone" \
+        compose run --detach --no-deps --name alone --env RINGFENCE_METADATA_STORE=embedded broker1
+    check "it is healthy" eventually is_healthy alone
+    check "its shard may use every CPU" shard_may_use_all_cpus
 }
 
 check "the images load" load_images
 try_container
 try_dev
-try_compose
+try_compose_broker

@@ -69,6 +69,12 @@ run_guest() {
     guest_status "$work/output"
 }
 
+# run_cluster_guest SCRIPT [ARGUMENT]...: the same with a clock that counts 2 ns per instruction while the guest is busy. By the
+# host's clock, an emulated cluster misses its timeouts. Under QEMU 7.2, such a guest makes progress only with one CPU.
+run_cluster_guest() {
+    guest_cpus=1 run_guest "$1" -icount shift=1 "${@:2}"
+}
+
 # install_arm_guest DIRECTORY: nothing of another architecture runs here, so the packages are only unpacked.
 install_arm_guest() {
     local root=$1/root
