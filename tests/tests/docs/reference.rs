@@ -15,12 +15,19 @@ const LATE_METRICS: [&str; 3] = ["follower_lag_bytes", "disk_free_bytes", "etcd_
 /// Exported only with some versions of etcd, so the page describes it outside the table.
 const OPTIONAL_METRIC: &str = "etcd_quota_bytes ";
 
-/// The test's brokers may have no samples of these, which need a group, an ISR change, a request, TLS or a slow broker, so their labels are given here.
-const SPARSE_METRICS: [(&str, &[&str]); 13] = [
+/// The test's brokers may have no samples of these, which need a group, an ISR change, a request, TLS, several drives or a slow broker, so their labels are given here.
+const SPARSE_METRICS: [(&str, &[&str]); 17] = [
     ("broker_slow", &["node", "part"]),
+    ("drive_free_bytes", &["drive", "path"]),
+    ("drive_online", &["drive", "path"]),
+    ("drive_total_bytes", &["drive", "path"]),
     ("group_lag_records", &["group", "topic"]),
     ("partition_isr_changes", &["partition", "topic"]),
     ("request_seconds", &["api", "protocol"]),
+    (
+        "shard_partition_bytes_per_second",
+        &["partition", "shard", "topic"],
+    ),
     ("share_delivery_limit_records", &["group", "topic"]),
     ("share_records_in_flight", &["group", "topic"]),
     ("share_redelivered_records", &["group", "topic"]),
