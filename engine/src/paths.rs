@@ -51,7 +51,7 @@ pub mod stall {
 
 /// Tiered storage: see [`crate::store::Store::set_tiered`].
 pub mod tiering {
-    pub use crate::partition::remote_span::RemoteSpan;
+    pub use crate::formats::remote_span::RemoteSpan;
 }
 
 /// What a partition knows of Kafka's transactions: see [`crate::store::Store::stable_offset`].

@@ -15,7 +15,9 @@ use crate::config::StoreConfig;
 use crate::io::buf::BufSlice;
 use crate::io::scheduler::DeviceQueue;
 use crate::io::{DiskOp, FileId, OpId};
-use crate::journal::{Body, Directory, FRAME_HEADER_BYTES, FileHeader, FrameStamp, Group, Limits, Record};
+use crate::journal::{
+    Body, Directory, FRAME_HEADER_BYTES, FileHeader, FrameStamp, Group, Limits, Record, RedoRecord,
+};
 use crate::limits::MAX_FRAMES_IN_FLIGHT;
 use crate::types::LogNo;
 use crate::types::{Lsn, Now, Offset, Pos};
@@ -375,6 +377,10 @@ impl Commit {
 
     /// Adds a record to the group.
     pub fn push(&mut self, now: Now, record: Record, body: Body, effect: Effect) {
+        self.push_record(now, record.into(), body, effect);
+    }
+
+    pub(crate) fn push_record(&mut self, now: Now, record: RedoRecord, body: Body, effect: Effect) {
         self.push_pieces(now, record, body.into_pieces(), effect);
     }
 
@@ -382,7 +388,7 @@ impl Commit {
     pub(crate) fn push_pieces(
         &mut self,
         now: Now,
-        record: Record,
+        record: RedoRecord,
         body: impl IntoIterator<Item = BufSlice>,
         effect: Effect,
     ) {
@@ -427,7 +433,7 @@ impl Commit {
             }
         }
         if self.mark_due(now) && self.is_within_budget(now) {
-            self.group.push(Record::Mark, None);
+            self.group.push(RedoRecord::Mark, None);
             self.effects.push_back(Effect::None);
             if self.issue_frame(now, new_op, ops) {
                 self.stats.marks += 1;

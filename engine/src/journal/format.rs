@@ -6,6 +6,8 @@
 //! input. For the layout, see `docs/internals/formats.md`, section "Journal".
 
 mod group;
+mod record;
+mod released;
 pub(crate) mod watermarks;
 mod writer;
 
@@ -17,8 +19,10 @@ use crate::formats::batch;
 use crate::formats::codec::{Put, Reader};
 use crate::io::buf::{AppendBuf, BufSlice};
 use crate::limits::{BLOCK, FORMAT_VERSION};
-use crate::types::{LeaderEpoch, Lsn, Offset, PartitionId, Pos, Term, TopicId};
+use crate::types::{Lsn, Offset, PartitionId, Pos, Term};
 pub(crate) use group::{Group, Limits, body_room};
+pub use record::RedoRecord;
+pub use released::{Record, encode_frame, frame_len};
 
 const FILE_MAGIC: u32 = u32::from_le_bytes(*b"RFJH");
 const FRAME_MAGIC: u32 = u32::from_le_bytes(*b"RFJF");
@@ -28,8 +32,6 @@ pub const FILE_HEADER_BYTES: usize = 96;
 pub const FRAME_HEADER_BYTES: usize = 128;
 /// The maximum number of records in one frame; bounds the directory.
 pub const MAX_RECORDS: usize = 16_384;
-/// The kind and the partition, with which every record begins.
-const RECORD_HEAD_BYTES: usize = 24;
 const PLACED_BATCH_BYTES: usize = 44;
 
 /// Why journal bytes cannot be decoded. Recovery decides whether that is a torn tail or damage.
@@ -206,247 +208,6 @@ impl PlacedBatch {
         let start = self.body_at as usize;
         let end = start.saturating_add(self.len as usize);
         start.saturating_add(batch::LABEL_BYTES).min(end)..end
-    }
-}
-
-/// One physical redo record. Replay is idempotent and does not depend on history.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Record {
-    /// One batch; the frame holds its bytes.
-    Append { batch: PlacedBatch },
-    /// One batch whose whole blocks were written to the segment before this record ([`ExtentPlace`]). The frame holds
-    /// its header and the bytes after its last whole block.
-    Extent { batch: PlacedBatch },
-    /// Leader epoch `epoch` begins at `start`. Also creates the partition if it is new.
-    EpochStart {
-        partition: PartitionId,
-        epoch: LeaderEpoch,
-        start: Offset,
-    },
-    /// The log is truncated to `offset`, which is at `pos` of `segment`. `prefix` repeats the bytes of that block
-    /// before `pos`. With the highest possible offset, it holds the remote span of a tiered log instead.
-    Truncate {
-        partition: PartitionId,
-        offset: Offset,
-        segment: Offset,
-        pos: Pos,
-        prefix: Vec<u8>,
-    },
-    /// The log starts at `offset`.
-    LogStart { partition: PartitionId, offset: Offset },
-    /// The partition is deleted.
-    Drop { partition: PartitionId },
-    /// The operator gave the damaged offsets `from..to` up, at that wall time (ms since 1970). With `from >= to` it
-    /// holds the horizon of a compacted log instead: `removed`, `purged`, and the epoch of the leader that it was copied from.
-    GiveUp {
-        partition: PartitionId,
-        from: Offset,
-        to: Offset,
-        wall_ms: i64,
-    },
-    /// The operator accepted an unidentified loss of records after the log end, so the partition is no longer fenced.
-    AcceptLoss { partition: PartitionId },
-    /// The log is emptied and restarts at `offset`, for the full resync of a follower.
-    StartAt { partition: PartitionId, offset: Offset },
-    /// A process start.
-    Start { term: Term },
-    /// No fields: its frame records a `durable_lsn`, and may hold high watermarks.
-    Mark,
-}
-
-/// [`Record`] can get no further variant, so a remote span is the prefix of a truncation to this offset.
-pub(crate) const SPAN_CARRIER: Offset = Offset(u64::MAX);
-
-const KIND_APPEND: u8 = 1;
-const KIND_EPOCH: u8 = 2;
-const KIND_TRUNCATE: u8 = 3;
-const KIND_LOG_START: u8 = 4;
-const KIND_DROP: u8 = 5;
-const KIND_START: u8 = 6;
-const KIND_MARK: u8 = 7;
-const KIND_EXTENT: u8 = 8;
-const KIND_GIVE_UP: u8 = 9;
-const KIND_ACCEPT_LOSS: u8 = 10;
-const KIND_START_AT: u8 = 11;
-const KIND_REMOTE_SPAN: u8 = 12;
-
-impl Record {
-    /// The partition the record is about.
-    #[must_use]
-    pub fn partition(&self) -> Option<PartitionId> {
-        match self {
-            Record::Append { batch } | Record::Extent { batch } => Some(batch.partition),
-            Record::EpochStart { partition, .. }
-            | Record::Truncate { partition, .. }
-            | Record::LogStart { partition, .. }
-            | Record::StartAt { partition, .. }
-            | Record::Drop { partition }
-            | Record::GiveUp { partition, .. }
-            | Record::AcceptLoss { partition } => Some(*partition),
-            Record::Start { .. } | Record::Mark => None,
-        }
-    }
-
-    /// The record's batch, if the frame holds all of its bytes.
-    fn full_batch(&self) -> Option<&PlacedBatch> {
-        match self {
-            Record::Append { batch } => Some(batch),
-            _ => None,
-        }
-    }
-
-    fn kind(&self) -> u8 {
-        match self {
-            Record::Append { .. } => KIND_APPEND,
-            Record::Extent { .. } => KIND_EXTENT,
-            Record::EpochStart { .. } => KIND_EPOCH,
-            Record::Truncate {
-                offset: SPAN_CARRIER, ..
-            } => KIND_REMOTE_SPAN,
-            Record::Truncate { .. } => KIND_TRUNCATE,
-            Record::LogStart { .. } => KIND_LOG_START,
-            Record::Drop { .. } => KIND_DROP,
-            Record::Start { .. } => KIND_START,
-            Record::Mark => KIND_MARK,
-            Record::GiveUp { .. } => KIND_GIVE_UP,
-            Record::AcceptLoss { .. } => KIND_ACCEPT_LOSS,
-            Record::StartAt { .. } => KIND_START_AT,
-        }
-    }
-
-    /// Bytes of the record in a directory.
-    #[must_use]
-    #[inline]
-    pub fn dir_bytes(&self) -> usize {
-        RECORD_HEAD_BYTES
-            + match self {
-                Record::Append { .. } | Record::Extent { .. } => PLACED_BATCH_BYTES,
-                Record::EpochStart { .. } => 12,
-                Record::Truncate { prefix, .. } => 28 + prefix.len(),
-                Record::LogStart { .. } | Record::StartAt { .. } | Record::Start { .. } => 8,
-                Record::GiveUp { .. } => 24,
-                Record::Drop { .. } | Record::AcceptLoss { .. } | Record::Mark => 0,
-            }
-    }
-
-    #[inline(always)]
-    fn encode(&self, out: &mut Vec<u8>) {
-        match self.full_batch() {
-            // Nearly all records. One write checks the capacity once.
-            Some(batch) => {
-                let mut bytes = [0; RECORD_HEAD_BYTES + PLACED_BATCH_BYTES];
-                let mut rest = &mut bytes[..];
-                self.encode_head(&mut rest);
-                rest.put(batch.encode());
-                out.put(bytes);
-            }
-            None => self.encode_by_field(out),
-        }
-    }
-
-    #[inline(always)]
-    fn encode_head(&self, out: &mut impl Put) {
-        let partition = self.partition().unwrap_or_default();
-        out.put([self.kind(), 0, 0, 0]);
-        out.put_u32(partition.index);
-        out.put(partition.topic.0);
-    }
-
-    #[inline(never)]
-    fn encode_by_field(&self, out: &mut Vec<u8>) {
-        self.encode_head(out);
-        match self {
-            Record::Append { batch } | Record::Extent { batch } => out.put(batch.encode()),
-            Record::EpochStart { epoch, start, .. } => {
-                out.put_u32(epoch.0);
-                out.put_u64(start.0);
-            }
-            Record::Truncate {
-                offset,
-                segment,
-                pos,
-                prefix,
-                ..
-            } => {
-                out.put_u64(offset.0);
-                out.put_u64(segment.0);
-                out.put_u64(pos.0);
-                out.put_u32(prefix.len() as u32);
-                out.extend_from_slice(prefix);
-            }
-            Record::LogStart { offset, .. } | Record::StartAt { offset, .. } => out.put_u64(offset.0),
-            Record::Start { term } => out.put_u64(term.0),
-            Record::GiveUp {
-                from, to, wall_ms, ..
-            } => {
-                out.put_u64(from.0);
-                out.put_u64(to.0);
-                out.put_i64(*wall_ms);
-            }
-            Record::Drop { .. } | Record::AcceptLoss { .. } | Record::Mark => {}
-        }
-    }
-
-    fn decode(reader: &mut Reader<'_>) -> Result<Record, JournalError> {
-        const SHORT: JournalError = JournalError::Length("directory");
-        let kind = reader.u8().ok_or(SHORT)?;
-        let _reserved = reader.bytes(3).ok_or(SHORT)?;
-        let index = reader.u32().ok_or(SHORT)?;
-        let partition = PartitionId {
-            topic: TopicId(reader.array().ok_or(SHORT)?),
-            index,
-        };
-        Record::decode_rest(kind, partition, reader)
-            .ok_or(SHORT)?
-            .ok_or(JournalError::Kind(kind))
-    }
-
-    /// Outer `None`: bytes ran out; inner `None`: unknown kind.
-    fn decode_rest(kind: u8, partition: PartitionId, reader: &mut Reader<'_>) -> Option<Option<Record>> {
-        Some(Some(match kind {
-            KIND_APPEND => Record::Append {
-                batch: PlacedBatch::decode(partition, reader)?,
-            },
-            KIND_EXTENT => Record::Extent {
-                batch: PlacedBatch::decode(partition, reader)?,
-            },
-            KIND_EPOCH => Record::EpochStart {
-                partition,
-                epoch: LeaderEpoch(reader.u32()?),
-                start: Offset(reader.u64()?),
-            },
-            KIND_TRUNCATE | KIND_REMOTE_SPAN => Record::Truncate {
-                partition,
-                offset: Offset(reader.u64()?),
-                segment: Offset(reader.u64()?),
-                pos: Pos(reader.u64()?),
-                prefix: {
-                    let len = reader.u32()? as usize;
-                    reader.bytes(len)?.to_vec()
-                },
-            },
-            KIND_LOG_START => Record::LogStart {
-                partition,
-                offset: Offset(reader.u64()?),
-            },
-            KIND_DROP => Record::Drop { partition },
-            KIND_START => Record::Start {
-                term: Term(reader.u64()?),
-            },
-            KIND_MARK => Record::Mark,
-            KIND_GIVE_UP => Record::GiveUp {
-                partition,
-                from: Offset(reader.u64()?),
-                to: Offset(reader.u64()?),
-                wall_ms: reader.i64()?,
-            },
-            KIND_ACCEPT_LOSS => Record::AcceptLoss { partition },
-            KIND_START_AT => Record::StartAt {
-                partition,
-                offset: Offset(reader.u64()?),
-            },
-            _ => return Some(None),
-        }))
     }
 }
 
@@ -686,13 +447,12 @@ impl Directory {
     }
 
     /// Encodes `records` for recovery's first frame.
-    #[must_use]
-    pub fn of(records: &[Record]) -> Directory {
+    pub(crate) fn of_records(records: &[RedoRecord]) -> Directory {
         Directory::encode(Vec::new(), records.iter())
     }
 
     /// Reuses the allocation of `bytes`.
-    fn encode<'r>(mut bytes: Vec<u8>, records: impl ExactSizeIterator<Item = &'r Record>) -> Directory {
+    fn encode<'r>(mut bytes: Vec<u8>, records: impl ExactSizeIterator<Item = &'r RedoRecord>) -> Directory {
         let count = records.len() as u32;
         bytes.clear();
         for record in records {
@@ -706,35 +466,9 @@ impl Directory {
     }
 }
 
-/// Length of the frame that `records` with a previous directory of `prev_dir` bytes will have.
-#[must_use]
-pub fn frame_len(records: &[(Record, Body)], prev_dir: usize, grain: usize) -> usize {
-    Group::of(records, prev_dir, grain).1.frame_bytes
-}
-
-/// Encodes one frame; sets `body_at` of each record with a body. Returns the buffers to write, in order, and the directory.
-#[must_use]
-pub fn encode_frame(
-    stamp: FrameStamp,
-    records: &mut [(Record, Body)],
-    prev: &Directory,
-    grain: usize,
-) -> (Vec<BufSlice>, Directory) {
-    assert!(
-        records.len() <= MAX_RECORDS,
-        "the group is split before it has too many records"
-    );
-    let (mut group, layout) = Group::of(records, prev.len(), grain);
-    for ((record, _), placed) in records.iter_mut().zip(group.records()) {
-        record.clone_from(placed);
-    }
-    let mut directory = prev.clone();
-    (group.encode(&layout, stamp, 0, &mut directory), directory)
-}
-
 /// Checksum of the body that begins `at` a position of `frame`, without the bytes that the batches' own CRCs cover.
-fn body_crc(frame: &[u8], mut at: usize, records: &[Record]) -> u32 {
-    let batches = records.iter().filter_map(Record::full_batch);
+fn body_crc(frame: &[u8], mut at: usize, records: &[RedoRecord]) -> u32 {
+    let batches = records.iter().filter_map(RedoRecord::full_batch);
     let mut covered: Vec<_> = batches.map(PlacedBatch::crc_covered).collect();
     covered.sort_unstable_by_key(|range| range.start);
     let mut crc = crc32fast::Hasher::new();
@@ -770,7 +504,7 @@ impl<'a> Frame<'a> {
     ///
     /// # Errors
     /// When the directory is damaged.
-    pub fn directory(&self) -> Result<Vec<Record>, JournalError> {
+    pub fn records(&self) -> Result<Vec<RedoRecord>, JournalError> {
         let h = &self.header;
         let end = FRAME_HEADER_BYTES + h.dir_len as usize;
         decode_directory(&self.bytes[FRAME_HEADER_BYTES..end], h.records, h.dir_crc)
@@ -780,20 +514,20 @@ impl<'a> Frame<'a> {
     ///
     /// # Errors
     /// When the copy is damaged.
-    pub fn previous_directory(&self) -> Result<Vec<Record>, JournalError> {
+    pub fn previous_records(&self) -> Result<Vec<RedoRecord>, JournalError> {
         let h = &self.header;
         let start = FRAME_HEADER_BYTES + h.dir_len as usize;
         decode_directory(&self.bytes[start..h.dirs_end()], h.prev_records, h.prev_dir_crc)
     }
 
-    /// Checks the body's checksum, and the batches' own. `records` is the frame's [directory](Frame::directory).
+    /// Checks the body's checksum, and the batches' own. `records` are the frame's [own](Frame::records).
     ///
     /// # Errors
     /// When one does not match.
-    pub fn check_body(&self, records: &[Record]) -> Result<(), JournalError> {
+    pub fn verify_body(&self, records: &[RedoRecord]) -> Result<(), JournalError> {
         let is_whole = |batch: &PlacedBatch| self.body(batch.body_at, batch.len).is_ok_and(batch::verify_crc);
         match body_crc(self.bytes, self.header.dirs_end(), records) == self.header.body_crc
-            && records.iter().filter_map(Record::full_batch).all(is_whole)
+            && records.iter().filter_map(RedoRecord::full_batch).all(is_whole)
         {
             true => Ok(()),
             false => Err(JournalError::Checksum("body")),
@@ -816,14 +550,14 @@ impl<'a> Frame<'a> {
     }
 }
 
-fn decode_directory(bytes: &[u8], count: u32, crc: u32) -> Result<Vec<Record>, JournalError> {
+fn decode_directory(bytes: &[u8], count: u32, crc: u32) -> Result<Vec<RedoRecord>, JournalError> {
     if crc32fast::hash(bytes) != crc {
         return Err(JournalError::Checksum("directory"));
     }
     let mut reader = Reader::new(bytes);
     let mut records = Vec::with_capacity((count as usize).min(bytes.len() / 24 + 1));
     for _ in 0..count {
-        records.push(Record::decode(&mut reader)?);
+        records.push(RedoRecord::decode(&mut reader)?);
     }
     if reader.rest().is_empty() {
         Ok(records)

@@ -1,7 +1,6 @@
 //! The compaction state of a log, and the rules for copying between replicas that are cleaned differently.
 //!
-//! The horizon is journaled as a `GiveUp` record with an empty range, which releases without compaction ignore.
-//! Snapshots hold the whole state after the append times. See `docs/internals/formats.md` for the formats and
+//! The horizon is journaled, and snapshots hold the whole state after the append times. See `docs/internals/formats.md` for the formats and
 //! `docs/internals/cleaner.md` for the reasons for the rules.
 use std::collections::HashMap;
 use std::ops::Range;
@@ -9,7 +8,7 @@ use std::ops::Range;
 use crate::canary::Mutant;
 use crate::clock::{Correction, WallTime};
 use crate::formats::codec::{Put, Reader};
-use crate::journal::Record;
+use crate::journal::RedoRecord;
 use crate::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 
 /// More marks are merged into the last one, which only delays purging.
@@ -196,18 +195,18 @@ impl Progress {
         }
     }
 
-    pub(crate) fn record(&self, partition: PartitionId) -> Record {
-        Record::GiveUp {
+    pub(crate) fn record(&self, partition: PartitionId) -> RedoRecord {
+        RedoRecord::Horizon {
             partition,
-            from: self.removed,
-            to: self.purged,
-            wall_ms: self.source_epoch.0.into(),
+            removed: self.removed,
+            purged: self.purged,
+            source_epoch: self.source_epoch,
         }
     }
 
     /// Applies the fields of [`Progress::record`].
-    pub(crate) fn replay(&mut self, removed: Offset, purged: Offset, source_epoch: i64) {
-        self.set(removed, purged, LeaderEpoch(source_epoch as u32));
+    pub(crate) fn replay(&mut self, removed: Offset, purged: Offset, source_epoch: LeaderEpoch) {
+        self.set(removed, purged, source_epoch);
     }
 
     /// Appends the log's part of a snapshot's section, and begins the section if `out` is empty.

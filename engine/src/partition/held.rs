@@ -2,13 +2,13 @@
 
 use crate::io::buf::BufSlice;
 use crate::journal::commit::Effect;
-use crate::journal::{Body, ExtentPlace, Record, body_room};
+use crate::journal::{Body, ExtentPlace, RedoRecord, body_room};
 use crate::types::{LogNo, Offset};
 
 /// A record that may not enter the journal yet.
 #[derive(Debug)]
 pub(crate) struct Held {
-    pub(crate) record: Record,
+    pub(crate) record: RedoRecord,
     pub(crate) body: Body,
     pub(crate) effect: Effect,
     /// Set while the batch is written directly to its segment, as an extent. The journal gets this form once that write
@@ -18,7 +18,7 @@ pub(crate) struct Held {
 
 #[derive(Debug)]
 pub(crate) struct DirectWrite {
-    pub(crate) record: Record,
+    pub(crate) record: RedoRecord,
     /// The batch's header, and the bytes after its last whole block.
     pub(crate) rest: BufSlice,
     pub(crate) segment: Offset,

@@ -23,13 +23,13 @@ use crate::partition::compaction::Compaction;
 use crate::partition::damage::{Damage, GivenUp};
 use crate::partition::held::Held;
 use crate::partition::producer_rebuild::Rebuild;
-use crate::partition::remote_span::Tiering;
 use crate::partition::repair::in_place::Restoring;
 use crate::partition::repair::new_file::Refill;
 use crate::partition::requests::Waiting;
 use crate::partition::segment::{FileState, IndexState, Segment, SegmentState};
 use crate::partition::settings::LogSettings;
 use crate::partition::snapshot::Entry;
+use crate::partition::tiering::Tiering;
 pub use crate::types::LogNo;
 use crate::types::{LeaderEpoch, Now, Offset, PartitionId, Pos, staggered};
 

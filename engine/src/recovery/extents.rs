@@ -10,7 +10,7 @@ use std::collections::{BTreeSet, VecDeque};
 use super::{Files, RecoverError};
 use crate::formats::batch::{BatchHeader, HEADER_BYTES, peek};
 use crate::io::{DiskOp, FileClass, FileId, OpenHow};
-use crate::journal::{ExtentPlace, PlacedBatch, Record};
+use crate::journal::{ExtentPlace, PlacedBatch, RedoRecord};
 use crate::limits::BLOCK;
 use crate::partition::segment::Extent;
 use crate::types::{Offset, PartitionId, Pos};
@@ -40,10 +40,10 @@ pub(super) struct FrameBytes<'a> {
 
 impl<'a> FrameBytes<'a> {
     /// How many bytes a record needs from the start of its frame.
-    pub(super) fn needed(record: &Record) -> usize {
+    pub(super) fn needed(record: &RedoRecord) -> usize {
         match record {
-            Record::Append { batch } => batch.body_at as usize + batch.len as usize,
-            Record::Extent { batch } => {
+            RedoRecord::Append { batch } => batch.body_at as usize + batch.len as usize,
+            RedoRecord::Extent { batch } => {
                 let rest = ExtentPlace::of(batch).map_or(0, |place| place.rest);
                 batch.body_at as usize + HEADER_BYTES + rest
             }
@@ -78,11 +78,11 @@ impl ExtentFiles {
     pub(super) fn find<'f>(
         &mut self,
         files: &mut Files<'_>,
-        record: &Record,
+        record: &RedoRecord,
         frame: FrameBytes<'f>,
     ) -> Result<Found<'f>, RecoverError> {
         match record {
-            Record::Append { batch } => {
+            RedoRecord::Append { batch } => {
                 let bytes = frame.body(batch, batch.len as usize);
                 let good = bytes.filter(|bytes| frame.whole || batch.is(bytes));
                 let bytes = match good {
@@ -94,7 +94,7 @@ impl ExtentFiles {
                     ..Found::default()
                 })
             }
-            Record::Extent { batch } => self.find_extent(files, batch, frame),
+            RedoRecord::Extent { batch } => self.find_extent(files, batch, frame),
             _ => Ok(Found::default()),
         }
     }

@@ -26,9 +26,10 @@ use thiserror::Error;
 
 use crate::canary::Canary;
 use crate::config::{ConfigError, StoreConfig};
+use crate::formats::remote_span::RemoteSpan;
 use crate::io::{DirEntry, Disk, DiskError, DiskGone, DiskOp, Done, FileClass, FileId, OpenHow};
 use crate::journal::commit::{Commit, Effect};
-use crate::journal::{Body, Record};
+use crate::journal::{Body, RedoRecord};
 use crate::limits::BLOCK;
 use crate::names;
 use crate::names::DELETE_SUFFIX;
@@ -36,7 +37,6 @@ use crate::names::SNAPSHOT_FILES;
 use crate::partition::append_times::{self, AppendTimes};
 use crate::partition::compaction::Progress;
 use crate::partition::log::Log;
-use crate::partition::remote_span::RemoteSpan;
 use crate::partition::snapshot::{Entry, SnapshotHeader, decode_body};
 use crate::store::checkpoint::{Checkpointer, INITIAL_SNAPSHOT_BYTES};
 use crate::store::{Ops, Pending, Store};
@@ -412,8 +412,8 @@ impl Store {
     /// Makes a `Start` record of the new term durable at the journal's end. After that, stale frames of earlier terms
     /// cannot be replayed.
     fn write_start(&mut self, disk: &mut dyn Disk, now: Now) -> Result<(), RecoverError> {
-        let start = Record::Start { term: self.cfg.term };
-        self.commit.push(now, start, Body::None, Effect::None);
+        let start = RedoRecord::Start { term: self.cfg.term };
+        self.commit.push_record(now, start, Body::None, Effect::None);
         let mut issued = Vec::new();
         let ops = &mut self.ops;
         // No other record will join the frame, so skip the linger.

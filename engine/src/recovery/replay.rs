@@ -21,13 +21,12 @@ use crate::io::buf::BufSlice;
 use crate::io::{DiskOp, Done};
 use crate::journal::commit::{Resume, RingFile, RingState};
 use crate::journal::{
-    Directory, FRAME_HEADER_BYTES, FileHeader, Frame, FrameHeader, PlacedBatch, Record, frame_time,
+    Directory, FRAME_HEADER_BYTES, FileHeader, Frame, FrameHeader, PlacedBatch, RedoRecord, frame_time,
     watermarks,
 };
 use crate::names;
 use crate::partition::damage::{Cause, Damage};
 use crate::partition::log::Log;
-use crate::partition::remote_span::RemoteSpan;
 use crate::partition::segment::{Segment, SegmentState};
 use crate::types::{Lsn, Now, Offset, PartitionId, Pos, Term};
 
@@ -162,10 +161,10 @@ enum FrameRead {
     Frame {
         header: FrameHeader,
         bytes: Vec<u8>,
-        records: Vec<Record>,
+        records: Vec<RedoRecord>,
     },
     Bad {
-        header: Option<(FrameHeader, Option<Vec<Record>>)>,
+        header: Option<(FrameHeader, Option<Vec<RedoRecord>>)>,
     },
 }
 
@@ -174,7 +173,7 @@ struct ScanResult {
     /// The highest durable LSN that any later frame records.
     known_durable: Lsn,
     /// The bad frame's records, from the directory copy in the next frame. That frame may be otherwise damaged.
-    bad_records: Option<Vec<Record>>,
+    bad_records: Option<Vec<RedoRecord>>,
     /// The first good frame.
     next: Option<NextFrame>,
 }
@@ -183,7 +182,7 @@ struct NextFrame {
     cursor: Cursor,
     prev_lsn: Lsn,
     /// The records of the frame before it.
-    prev_records: Option<Vec<Record>>,
+    prev_records: Option<Vec<RedoRecord>>,
 }
 
 /// Checks that the snapshot and the journal fit together, and returns a cursor at the snapshot's LSN.
@@ -467,7 +466,7 @@ impl Replay<'_> {
         &mut self,
         files: &mut Files<'_>,
         lsn: Lsn,
-        records: &[Record],
+        records: &[RedoRecord],
         frame: FrameBytes<'_>,
     ) -> Result<(), RecoverError> {
         let written = frame_time(frame.bytes).filter(|_| frame.whole);
@@ -480,7 +479,7 @@ impl Replay<'_> {
                     self.extents.find(files, record, frame)?
                 }
             };
-            if let Record::Append { batch } | Record::Extent { batch } = record
+            if let RedoRecord::Append { batch } | RedoRecord::Extent { batch } = record
                 && let Some(header) = found.bytes.as_deref().and_then(peek)
             {
                 self.fill_gap_from_segments(files, batch, &header)?;
@@ -490,7 +489,7 @@ impl Replay<'_> {
                 let logs = self.state.logs.values_mut().map(|(log, _)| log);
                 self.spill.enforce(files, logs.collect())?;
             }
-            if matches!(record, Record::Mark) && frame.whole && !Mutant::ReplayForgetsWatermarks.is_on() {
+            if matches!(record, RedoRecord::Mark) && frame.whole && !Mutant::ReplayForgetsWatermarks.is_on() {
                 for (id, offset, is_stopped) in watermarks::decode(frame.bytes) {
                     self.state.raise_high_watermark(lsn, id, offset);
                     self.state.set_stopped(lsn, id, is_stopped);
@@ -547,7 +546,7 @@ impl Replay<'_> {
         &mut self,
         files: &mut Files<'_>,
         lsn: Lsn,
-        records: &[Record],
+        records: &[RedoRecord],
     ) -> Result<Vec<u8>, RecoverError> {
         let file_bytes = self.cfg.journal_file_bytes;
         let pos = self.grain + (lsn.0 - self.cursor.first.0);
@@ -558,12 +557,12 @@ impl Replay<'_> {
         self.window.get(files, &self.ring, pos, len, file_bytes)
     }
 
-    fn accept(&mut self, header: &FrameHeader, records: &[Record]) {
+    fn accept(&mut self, header: &FrameHeader, records: &[RedoRecord]) {
         self.report.frames += 1;
         self.report.bytes += u64::from(header.frame_len);
         self.term = header.term;
         self.prev_lsn = header.lsn;
-        self.directory = Directory::of(records);
+        self.directory = Directory::of_records(records);
         self.cursor.lsn = header.lsn.plus(u64::from(header.frame_len));
     }
 
@@ -596,8 +595,8 @@ impl Replay<'_> {
                 header: Some((header, None)),
             });
         };
-        Ok(match frame.directory().ok() {
-            Some(records) if frame.check_body(&records).is_ok() => FrameRead::Frame {
+        Ok(match frame.records().ok() {
+            Some(records) if frame.verify_body(&records).is_ok() => FrameRead::Frame {
                 header,
                 bytes,
                 records,
@@ -639,7 +638,7 @@ impl Replay<'_> {
     fn handle_bad_frame(
         &mut self,
         files: &mut Files<'_>,
-        bad: Option<(FrameHeader, Option<Vec<Record>>)>,
+        bad: Option<(FrameHeader, Option<Vec<RedoRecord>>)>,
     ) -> Result<bool, RecoverError> {
         let at = self.cursor.lsn;
         let ScanResult {
@@ -745,10 +744,10 @@ impl Replay<'_> {
                     let bytes = window.get(files, &self.ring, pos, len, file_bytes)?;
                     let frame = Frame::new(found, &bytes).ok();
                     if found.prev_lsn == self.cursor.lsn {
-                        later.bad_records = frame.and_then(|frame| frame.previous_directory().ok());
+                        later.bad_records = frame.and_then(|frame| frame.previous_records().ok());
                     }
                     let good =
-                        frame.filter(|f| f.directory().and_then(|records| f.check_body(&records)).is_ok());
+                        frame.filter(|f| f.records().and_then(|records| f.verify_body(&records)).is_ok());
                     later.next = good.map(|frame| NextFrame {
                         cursor: Cursor {
                             file,
@@ -757,7 +756,7 @@ impl Replay<'_> {
                             lsn,
                         },
                         prev_lsn: found.prev_lsn,
-                        prev_records: frame.previous_directory().ok(),
+                        prev_records: frame.previous_records().ok(),
                     });
                 }
             }
@@ -868,11 +867,11 @@ impl State {
     }
 
     /// Whether the snapshot or an earlier record already covers `record`.
-    fn is_applied(&self, lsn: Lsn, record: &Record) -> bool {
+    fn is_applied(&self, lsn: Lsn, record: &RedoRecord) -> bool {
         let known = record.partition().and_then(|id| self.logs.get(&id));
         known.is_some_and(|(log, applied)| match record {
             _ if lsn < *applied => true,
-            Record::Append { batch } | Record::Extent { batch } => {
+            RedoRecord::Append { batch } | RedoRecord::Extent { batch } => {
                 batch.next <= log.log_end() && batch.segment <= log.active().base
             }
             _ => false,
@@ -880,27 +879,26 @@ impl State {
     }
 
     /// Applies one record with the bytes that were found for it. A batch without its bytes becomes a damaged range.
-    fn apply(&mut self, lsn: Lsn, record: &Record, found: Found<'_>, wall_ms: i64) {
+    fn apply(&mut self, lsn: Lsn, record: &RedoRecord, found: Found<'_>, wall_ms: i64) {
         let Some(id) = record.partition() else { return };
         if self.logs.get(&id).is_some_and(|(_, applied)| lsn < *applied) {
             return;
         }
-        if *record == (Record::Drop { partition: id }) {
+        if *record == (RedoRecord::Drop { partition: id }) {
             self.logs.remove(&id);
             self.suspect.remove(&id);
             self.dropped.push(id);
             return;
         }
-        if let Some(span) = RemoteSpan::of(record) {
-            self.log(id).0.tiering.recorded = Some(Box::new(span));
-            return;
+        if settles_log_end(record, self.log(id).0.log_end()) {
+            self.suspect.remove(&id);
         }
-        let suspect = self.suspect.remove(&id);
         let (log, _) = self.log(id);
         match record {
-            Record::Append { batch } | Record::Extent { batch } => append_to(log, batch, &found, wall_ms),
-            Record::EpochStart { epoch, start, .. } => {
-                let proves = *start == log.log_end();
+            RedoRecord::Append { batch } | RedoRecord::Extent { batch } => {
+                append_to(log, batch, &found, wall_ms)
+            }
+            RedoRecord::EpochStart { epoch, start, .. } => {
                 // An epoch that is not above the table's was captured by the snapshot already.
                 let _known = log.epochs.assign(*epoch, *start);
                 log.epochs_dirty = true;
@@ -908,11 +906,8 @@ impl State {
                 if epoch.0 == 0 {
                     log.epochs.set_accepted(*epoch);
                 }
-                if suspect && !proves {
-                    self.suspect.insert(id);
-                }
             }
-            Record::Truncate {
+            RedoRecord::Truncate {
                 offset,
                 segment,
                 pos,
@@ -924,33 +919,27 @@ impl State {
                 log.leftovers |= !gone.is_empty();
                 log.stale_indexes.extend(gone.iter().map(|s| s.base));
             }
-            Record::StartAt { offset, .. } => {
+            RedoRecord::StartAt { offset, .. } => {
                 let gone = log.begin_at(*offset);
                 log.leftovers |= !gone.is_empty();
                 log.stale_indexes.extend(gone.iter().map(|s| s.base));
             }
-            Record::LogStart { offset, .. } => {
-                log.raise_start(*offset);
-                if suspect {
-                    self.suspect.insert(id);
-                }
-            }
-            Record::GiveUp {
+            RedoRecord::LogStart { offset, .. } => log.raise_start(*offset),
+            RedoRecord::GiveUp {
                 from, to, wall_ms, ..
-            } => {
-                match from < to {
-                    true => log.give_up(from.0..to.0, *wall_ms),
-                    false => log.compaction.progress.replay(*from, *to, *wall_ms),
-                }
-                if suspect {
-                    self.suspect.insert(id);
-                }
-            }
-            Record::AcceptLoss { .. } => {
+            } => log.give_up(from.0..to.0, *wall_ms),
+            RedoRecord::Horizon {
+                removed,
+                purged,
+                source_epoch,
+                ..
+            } => log.compaction.progress.replay(*removed, *purged, *source_epoch),
+            RedoRecord::RemoteSpan { span, .. } => log.tiering.recorded = Some(Box::new(*span)),
+            RedoRecord::AcceptLoss { .. } => {
                 log.fenced = None;
                 log.unnamed_loss = 0;
             }
-            Record::Drop { .. } | Record::Start { .. } | Record::Mark => {}
+            RedoRecord::Drop { .. } | RedoRecord::Start { .. } | RedoRecord::Mark => {}
         }
     }
 
@@ -999,6 +988,25 @@ impl State {
             found.for_each(|damage| damage.since_ms = now.wall_ms);
         }
         logs
+    }
+}
+
+/// Whether `record` shows where its log ends, so that a frame lost before it cannot have held the log's last records.
+fn settles_log_end(record: &RedoRecord, log_end: Offset) -> bool {
+    match record {
+        RedoRecord::EpochStart { start, .. } => *start == log_end,
+        RedoRecord::Append { .. }
+        | RedoRecord::Extent { .. }
+        | RedoRecord::Truncate { .. }
+        | RedoRecord::StartAt { .. }
+        | RedoRecord::Drop { .. }
+        | RedoRecord::AcceptLoss { .. } => true,
+        RedoRecord::LogStart { .. }
+        | RedoRecord::GiveUp { .. }
+        | RedoRecord::Horizon { .. }
+        | RedoRecord::RemoteSpan { .. }
+        | RedoRecord::Start { .. }
+        | RedoRecord::Mark => false,
     }
 }
 

@@ -18,7 +18,7 @@ use crate::formats::batch::marker::Marker;
 use crate::io::buf::BufSlice;
 use crate::io::scheduler::IoClass;
 use crate::journal::commit::Effect;
-use crate::journal::{Body, PlacedBatch, Record};
+use crate::journal::{Body, PlacedBatch, RedoRecord};
 use crate::limits::{BLOCK, MAX_BATCH_BYTES};
 use crate::partition::append::Pushed;
 use crate::partition::log::{Log, LogState};
@@ -363,7 +363,7 @@ impl Store {
             .assign(epoch, start)
             .expect("a higher epoch at the log's end follows every entry");
         log.epochs_dirty = true;
-        let record = Record::EpochStart {
+        let record = RedoRecord::EpochStart {
             partition,
             epoch,
             start,
@@ -401,8 +401,12 @@ impl Store {
 
         match view {
             Some(view) if route == Route::Journal && log.held.is_empty() => {
-                self.commit
-                    .push_pieces(now, Record::Append { batch }, Some(view), effect_of(no, &batch));
+                self.commit.push_pieces(
+                    now,
+                    RedoRecord::Append { batch },
+                    Some(view),
+                    effect_of(no, &batch),
+                );
             }
             _ => self.commit_from_tail(now, no, batch, route, request.is_awaited),
         }
@@ -422,7 +426,7 @@ impl Store {
         if route == Route::Journal && log.held.is_empty() {
             return self
                 .commit
-                .push_pieces(now, Record::Append { batch }, pieces, effect);
+                .push_pieces(now, RedoRecord::Append { batch }, pieces, effect);
         }
         let body = Body::Inline(pieces.collect());
         let class = if is_awaited {
@@ -432,7 +436,7 @@ impl Store {
         };
         match route {
             Route::Gathered | Route::Direct => self.hold_extent(now, no, batch, body, effect, (route, class)),
-            Route::Journal => self.journal(now, no, Record::Append { batch }, body, effect),
+            Route::Journal => self.journal(now, no, RedoRecord::Append { batch }, body, effect),
         }
     }
 }

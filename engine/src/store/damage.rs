@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use crate::error::{CommandError, FenceReason};
 use crate::journal::commit::Effect;
-use crate::journal::{Body, Record};
+use crate::journal::{Body, RedoRecord};
 use crate::partition::damage::{Cause, Damage, GivenUp};
 use crate::partition::log::Log;
 use crate::partition::log::LogState;
@@ -209,7 +209,7 @@ impl Store {
             {
                 return Err(CommandError::Busy);
             }
-            let record = Record::GiveUp {
+            let record = RedoRecord::GiveUp {
                 partition,
                 from: Offset(offsets.start),
                 to: Offset(offsets.end),
@@ -244,7 +244,7 @@ impl Store {
                 self.pending_removals.leftovers.push(no);
             }
             let effect = Effect::Command { log: no, token };
-            self.journal(now, no, Record::AcceptLoss { partition }, Body::None, effect);
+            self.journal(now, no, RedoRecord::AcceptLoss { partition }, Body::None, effect);
             self.queue_write_back(no);
             Ok(())
         });

@@ -23,7 +23,7 @@ use crate::io::buf::AppendBuf;
 use crate::io::scheduler::IoClass;
 use crate::io::{DiskError, DiskOp, Done};
 use crate::journal::commit::Effect;
-use crate::journal::{Body, ExtentPlace, PlacedBatch, Record};
+use crate::journal::{Body, ExtentPlace, PlacedBatch, RedoRecord};
 use crate::partition::held::{DirectWrite, Held};
 use crate::partition::log::Log;
 use crate::partition::requests::AppendRequest;
@@ -56,9 +56,9 @@ impl Run {
 
 impl Store {
     /// Passes a log's record to the group commit, or holds it behind the log's pending extents.
-    pub(crate) fn journal(&mut self, now: Now, no: LogNo, record: Record, body: Body, effect: Effect) {
+    pub(crate) fn journal(&mut self, now: Now, no: LogNo, record: RedoRecord, body: Body, effect: Effect) {
         if self.log(no).is_none_or(|log| log.held.is_empty()) {
-            self.commit.push(now, record, body, effect);
+            self.commit.push_record(now, record, body, effect);
             return;
         }
         let held = Held {
@@ -92,7 +92,7 @@ impl Store {
                 }
                 None => (held.record, held.body),
             };
-            self.commit.push(now, record, body, held.effect);
+            self.commit.push_record(now, record, body, held.effect);
         }
     }
 
@@ -194,7 +194,7 @@ impl Store {
             now,
             no,
             Held {
-                record: Record::Append { batch },
+                record: RedoRecord::Append { batch },
                 body,
                 effect,
                 direct,
@@ -374,7 +374,7 @@ impl DirectWrite {
         let behind = slices(place.to, batch.end());
         header.iter().chain(&behind).for_each(|slice| rest.append(slice));
         DirectWrite {
-            record: Record::Extent { batch },
+            record: RedoRecord::Extent { batch },
             rest: rest.freeze(),
             segment: batch.segment,
             place,

@@ -2,10 +2,10 @@
 
 use crate::canary::Mutant;
 use crate::error::CommandError;
+use crate::formats::remote_span::RemoteSpan;
 use crate::journal::commit::Effect;
-use crate::journal::{Body, Record};
+use crate::journal::{Body, RedoRecord};
 use crate::partition::log::Log;
-use crate::partition::remote_span::RemoteSpan;
 use crate::partition::segment::{FileState, SegmentState};
 use crate::store::writeback::Usage;
 use crate::store::{Outbox, Store, StoreEvent};
@@ -46,7 +46,10 @@ impl Store {
     fn record_span(&mut self, now: Now, no: LogNo, span: RemoteSpan) {
         let Some(log) = self.log_mut(no) else { return };
         log.tiering.recorded = Some(Box::new(span));
-        let record = span.record(log.id);
+        let record = RedoRecord::RemoteSpan {
+            partition: log.id,
+            span,
+        };
         self.journal(now, no, record, Body::None, Effect::None);
     }
 
@@ -67,7 +70,7 @@ impl Store {
     pub(crate) fn raise_log_start(&mut self, now: Now, no: LogNo, start: Offset, token: Option<u64>) {
         let Some(log) = self.log_mut(no) else { return };
         log.raise_start(start);
-        let record = Record::LogStart {
+        let record = RedoRecord::LogStart {
             partition: log.id,
             offset: start,
         };

@@ -65,7 +65,7 @@ use crate::formats::producers::ProducerTable;
 use crate::io::scheduler::{DeviceQueue, IoClass, IoScheduler};
 use crate::io::{Completion, DiskError, DiskOp, Done, OpId};
 use crate::journal::commit::{Commit, Effect};
-use crate::journal::{Body, Record};
+use crate::journal::{Body, RedoRecord};
 use crate::maintenance::cleaner::Cleaner;
 use crate::maintenance::inventory::Inventory;
 use crate::maintenance::prerequisites::Prerequisites;
@@ -443,7 +443,7 @@ impl Store {
         if log.compaction.progress.end_at(start) {
             self.record_horizon(now, no);
         }
-        let record = Record::EpochStart {
+        let record = RedoRecord::EpochStart {
             partition,
             epoch,
             start,
@@ -576,9 +576,9 @@ impl Store {
                 log.state = LogState::Dropping { token };
                 self.cancel_extents(no);
                 self.release(now, no);
-                self.commit.push(
+                self.commit.push_record(
                     now,
-                    Record::Drop { partition },
+                    RedoRecord::Drop { partition },
                     Body::None,
                     Effect::Dropped { log: no },
                 );

@@ -13,7 +13,7 @@ use crate::error::{CommandError, FenceReason, ReadError};
 use crate::formats::batch::{self, BatchHeader};
 use crate::io::{DiskError, FileClass};
 use crate::journal::commit::{Commit, Effect};
-use crate::journal::{Body, Record};
+use crate::journal::{Body, RedoRecord};
 use crate::limits::BLOCK;
 use crate::names::{DIVERGED, SegmentName};
 use crate::partition::log::{DirState, Log, LogState, Reach};
@@ -109,12 +109,12 @@ impl Log {
     fn withdraw_accepted_epoch(&mut self, now: Now, commit: &mut Commit) {
         let (partition, epoch, start) = (self.id, LeaderEpoch(0), self.log_end());
         self.epochs.set_accepted(epoch);
-        let record = Record::EpochStart {
+        let record = RedoRecord::EpochStart {
             partition,
             epoch,
             start,
         };
-        commit.push(now, record, Body::None, Effect::None);
+        commit.push_record(now, record, Body::None, Effect::None);
     }
 }
 
@@ -420,7 +420,7 @@ impl Store {
         if awaited.is_some() {
             self.checkpoint.restart(&mut self.logs);
         }
-        let record = Record::StartAt { partition, offset };
+        let record = RedoRecord::StartAt { partition, offset };
         self.commit
             .push(now, record, Body::None, Effect::Truncated { log: no });
         self.pending_removals.truncating.push((no, self.commit.taken()));
@@ -487,7 +487,7 @@ impl Store {
             true => vec![0; prefix.len()],
             false => prefix,
         };
-        let record = Record::Truncate {
+        let record = RedoRecord::Truncate {
             partition,
             offset,
             segment,

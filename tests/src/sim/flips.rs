@@ -13,7 +13,7 @@ use ringfence_engine::config::StoreConfig;
 use ringfence_engine::error::ReadError;
 use ringfence_engine::io::buf::BufSlice;
 use ringfence_engine::io::sim::{Crash, SimConfig, SimDisk};
-use ringfence_engine::journal::{FileHeader, Frame, FrameHeader, Record};
+use ringfence_engine::journal::{FileHeader, Frame, FrameHeader, RedoRecord};
 use ringfence_engine::limits::BLOCK;
 use ringfence_engine::store::{AppendRequest, LogSettings, ReadRequest, StoreEvent};
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId, ShardId, TopicId};
@@ -687,9 +687,9 @@ fn journal_batches(bytes: &[u8]) -> Vec<(u64, u64, PartitionId, u64)> {
         let Ok(header) = FrameHeader::decode(&bytes[pos..], (bytes.len() - pos) as u64) else {
             break;
         };
-        let frame = Frame::new(header, &bytes[pos..]).and_then(|frame| frame.directory());
+        let frame = Frame::new(header, &bytes[pos..]).and_then(|frame| frame.records());
         for record in frame.unwrap_or_default() {
-            if let Record::Append { batch } = record {
+            if let RedoRecord::Append { batch } = record {
                 let from = pos as u64 + u64::from(batch.body_at);
                 batches.push((from, from + u64::from(batch.len), batch.partition, batch.base.0));
             }

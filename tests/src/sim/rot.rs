@@ -1,7 +1,7 @@
 //! Corruption at rest: targeted bit flips while the process is down.
 
 use ringfence_engine::io::sim::{Rng, SimDisk};
-use ringfence_engine::journal::{FileHeader, Frame, FrameHeader, Record};
+use ringfence_engine::journal::{FileHeader, Frame, FrameHeader, RedoRecord};
 use ringfence_engine::snapshot::SnapshotHeader;
 
 /// The target of a bit flip.
@@ -90,8 +90,9 @@ fn journal_ranges(disk: &SimDisk, dir: &str) -> Vec<(u64, ByteRange, bool)> {
                 break;
             };
             let end = pos + u64::from(frame.frame_len);
-            let records = Frame::new(frame, &bytes[pos as usize..]).and_then(|frame| frame.directory());
-            let batch = |record: &Record| matches!(record, Record::Append { .. } | Record::Extent { .. });
+            let records = Frame::new(frame, &bytes[pos as usize..]).and_then(|frame| frame.records());
+            let batch =
+                |record: &RedoRecord| matches!(record, RedoRecord::Append { .. } | RedoRecord::Extent { .. });
             let has_batch = records.is_ok_and(|records| records.iter().any(batch));
             ranges.push((lsn, (path.clone(), pos, end), has_batch));
             pos = end;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use ringfence_engine::journal::Record;
+use ringfence_engine::journal::RedoRecord;
 use ringfence_engine::types::PartitionId;
 
 use super::{Kind, collect, journal, small};
@@ -101,28 +101,28 @@ impl Discarded {
     }
 }
 
-fn follow(held: &mut Range<u64>, record: &Record) {
+fn follow(held: &mut Range<u64>, record: &RedoRecord) {
     match record {
-        Record::Append { batch } | Record::Extent { batch } => held.end = batch.next.0,
-        Record::LogStart { offset, .. } => held.start = held.start.max(offset.0),
-        Record::Truncate { offset, .. } => *held = held.start.min(offset.0)..offset.0,
-        Record::StartAt { offset, .. } => *held = offset.0..offset.0,
-        Record::Drop { .. } => *held = 0..0,
+        RedoRecord::Append { batch } | RedoRecord::Extent { batch } => held.end = batch.next.0,
+        RedoRecord::LogStart { offset, .. } => held.start = held.start.max(offset.0),
+        RedoRecord::Truncate { offset, .. } => *held = held.start.min(offset.0)..offset.0,
+        RedoRecord::StartAt { offset, .. } => *held = offset.0..offset.0,
+        RedoRecord::Drop { .. } => *held = 0..0,
         _ => {}
     }
 }
 
-fn apply(ranges: &mut Vec<Range<u64>>, record: &Record) {
+fn apply(ranges: &mut Vec<Range<u64>>, record: &RedoRecord) {
     match record {
-        Record::GiveUp { from, to, .. } if from < to => ranges.push(from.0..to.0),
-        Record::LogStart { offset, .. } => ranges.push(0..offset.0),
-        Record::Drop { .. } => ranges.push(0..u64::MAX),
-        Record::StartAt { offset, .. } => {
+        RedoRecord::GiveUp { from, to, .. } => ranges.push(from.0..to.0),
+        RedoRecord::LogStart { offset, .. } => ranges.push(0..offset.0),
+        RedoRecord::Drop { .. } => ranges.push(0..u64::MAX),
+        RedoRecord::StartAt { offset, .. } => {
             ranges.clear();
             ranges.push(0..offset.0);
         }
         // The log is rewritten from this offset on.
-        Record::Truncate { offset, .. } | Record::EpochStart { start: offset, .. } => {
+        RedoRecord::Truncate { offset, .. } | RedoRecord::EpochStart { start: offset, .. } => {
             ranges
                 .iter_mut()
                 .for_each(|range| range.end = range.end.min(offset.0));

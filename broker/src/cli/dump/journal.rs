@@ -6,10 +6,9 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use ringfence_engine::journal::{
-    FILE_HEADER_BYTES, FRAME_HEADER_BYTES, FileHeader, Frame, FrameHeader, PlacedBatch, Record,
+    FILE_HEADER_BYTES, FRAME_HEADER_BYTES, FileHeader, Frame, FrameHeader, PlacedBatch, RedoRecord,
 };
 use ringfence_engine::limits::BLOCK;
-use ringfence_engine::tiering::RemoteSpan;
 use ringfence_engine::types::{Lsn, Term};
 use serde_json::{Value, json};
 
@@ -73,7 +72,7 @@ pub(super) fn dump(report: &mut Report, path: &Path) -> Result<(), DumpError> {
 }
 
 /// The records of a file up to its first bad frame. Consecutive appends to a partition become one with all their offsets.
-pub(super) fn changes(path: &Path) -> std::io::Result<Vec<(Lsn, Record)>> {
+pub(super) fn changes(path: &Path) -> std::io::Result<Vec<(Lsn, RedoRecord)>> {
     let file = File::open(path)?;
     let mut head = vec![0; FILE_HEADER_BYTES];
     file.read_exact_at(&mut head, 0)?;
@@ -86,7 +85,7 @@ pub(super) fn changes(path: &Path) -> std::io::Result<Vec<(Lsn, Record)>> {
     let (mut at, mut term, mut found) = (
         u64::from(frames.header.grain),
         Term(0),
-        Vec::<(Lsn, Record)>::new(),
+        Vec::<(Lsn, RedoRecord)>::new(),
     );
     let mut latest = HashMap::new();
     while let Some(header) = frames.header_at(at, term)?.filter(|header| header.frame_len > 0)
@@ -94,8 +93,8 @@ pub(super) fn changes(path: &Path) -> std::io::Result<Vec<(Lsn, Record)>> {
     {
         for record in records {
             let Some(id) = record.partition() else { continue };
-            if let Record::Append { batch } | Record::Extent { batch } = &record
-                && let Some((lsn, Record::Append { batch: run } | Record::Extent { batch: run })) =
+            if let RedoRecord::Append { batch } | RedoRecord::Extent { batch } = &record
+                && let Some((lsn, RedoRecord::Append { batch: run } | RedoRecord::Extent { batch: run })) =
                     latest.get(&id).and_then(|at: &usize| found.get_mut(*at))
             {
                 (*lsn, run.next) = (header.lsn, batch.next);
@@ -135,13 +134,13 @@ impl Frames<'_> {
     }
 
     /// The frame at `at`: its header and records, or what is wrong with it.
-    fn frame_at(&self, at: u64, header: FrameHeader) -> std::io::Result<Result<Vec<Record>, String>> {
+    fn frame_at(&self, at: u64, header: FrameHeader) -> std::io::Result<Result<Vec<RedoRecord>, String>> {
         let mut bytes = vec![0; header.frame_len as usize];
         self.file.read_exact_at(&mut bytes, at)?;
         let checked = Frame::new(header, &bytes).and_then(|frame| {
-            frame.previous_directory()?;
-            let records = frame.directory()?;
-            frame.check_body(&records)?;
+            frame.previous_records()?;
+            let records = frame.records()?;
+            frame.verify_body(&records)?;
             Ok(records)
         });
         Ok(checked.map_err(|error| error.to_string()))
@@ -202,7 +201,7 @@ fn later_durable_lsn(frames: &Frames<'_>, at: u64, term: Term) -> std::io::Resul
     Ok(found)
 }
 
-fn show(report: &mut Report, header: &FrameHeader, records: &[Record]) -> Result<(), DumpError> {
+fn show(report: &mut Report, header: &FrameHeader, records: &[RedoRecord]) -> Result<(), DumpError> {
     report.item(
         "frame",
         vec![
@@ -234,25 +233,15 @@ fn place(batch: &PlacedBatch) -> Vec<(&'static str, Value)> {
     ]
 }
 
-fn describe(record: &Record) -> (&'static str, Vec<(&'static str, Value)>) {
-    if let Some(span) = RemoteSpan::of(record) {
-        return (
-            "remote span",
-            vec![
-                ("start_offset", json!(span.start.0)),
-                ("end_offset", json!(span.end.0)),
-                ("bytes", json!(span.bytes)),
-            ],
-        );
-    }
+fn describe(record: &RedoRecord) -> (&'static str, Vec<(&'static str, Value)>) {
     match record {
-        Record::Append { batch } => ("append", place(batch)),
-        Record::Extent { batch } => ("extent", place(batch)),
-        Record::EpochStart { epoch, start, .. } => (
+        RedoRecord::Append { batch } => ("append", place(batch)),
+        RedoRecord::Extent { batch } => ("extent", place(batch)),
+        RedoRecord::EpochStart { epoch, start, .. } => (
             "epoch start",
             vec![("epoch", json!(epoch.0)), ("start_offset", json!(start.0))],
         ),
-        Record::Truncate {
+        RedoRecord::Truncate {
             offset,
             segment,
             pos,
@@ -267,15 +256,25 @@ fn describe(record: &Record) -> (&'static str, Vec<(&'static str, Value)>) {
                 ("prefix_bytes", json!(prefix.len())),
             ],
         ),
-        Record::LogStart { offset, .. } => ("log start", vec![("offset", json!(offset.0))]),
-        Record::StartAt { offset, .. } => ("start at", vec![("offset", json!(offset.0))]),
-        Record::Drop { .. } => ("drop", vec![]),
-        // An empty range records the compaction horizon.
-        Record::GiveUp { from, to, .. } if from >= to => (
-            "horizon",
-            vec![("removed_below", json!(from.0)), ("purged_below", json!(to.0))],
+        RedoRecord::LogStart { offset, .. } => ("log start", vec![("offset", json!(offset.0))]),
+        RedoRecord::StartAt { offset, .. } => ("start at", vec![("offset", json!(offset.0))]),
+        RedoRecord::Drop { .. } => ("drop", vec![]),
+        RedoRecord::RemoteSpan { span, .. } => (
+            "remote span",
+            vec![
+                ("start_offset", json!(span.start.0)),
+                ("end_offset", json!(span.end.0)),
+                ("bytes", json!(span.bytes)),
+            ],
         ),
-        Record::GiveUp {
+        RedoRecord::Horizon { removed, purged, .. } => (
+            "horizon",
+            vec![
+                ("removed_below", json!(removed.0)),
+                ("purged_below", json!(purged.0)),
+            ],
+        ),
+        RedoRecord::GiveUp {
             from, to, wall_ms, ..
         } => (
             "give up",
@@ -285,8 +284,9 @@ fn describe(record: &Record) -> (&'static str, Vec<(&'static str, Value)>) {
                 ("time", json!(wall_ms)),
             ],
         ),
-        Record::AcceptLoss { .. } => ("accept loss", vec![]),
-        Record::Start { term } => ("start", vec![("term", json!(term.0))]),
-        Record::Mark => ("mark", vec![]),
+        RedoRecord::AcceptLoss { .. } => ("accept loss", vec![]),
+        RedoRecord::Start { term } => ("start", vec![("term", json!(term.0))]),
+        RedoRecord::Mark => ("mark", vec![]),
+        other => ("other", vec![("record", json!(format!("{other:?}")))]),
     }
 }

@@ -98,7 +98,8 @@ fn sealed_index(segment: &[u8]) -> Vec<u8> {
     file
 }
 
-fn journal() -> (Vec<u8>, Vec<usize>) {
+/// A journal file with three frames of one batch each, and their positions. The last frame also holds `last`.
+fn journal(last: Option<Record>) -> (Vec<u8>, Vec<usize>) {
     const GRAIN: usize = BLOCK;
     let file_bytes = 8 * GRAIN;
     let header = FileHeader {
@@ -142,7 +143,12 @@ fn journal() -> (Vec<u8>, Vec<usize>) {
             prev_lsn: durable,
         };
         durable = lsn;
-        let mut records = [(append, Body::Inline(vec![BufSlice::copy_of(bytes)]))];
+        let mut records = vec![(append, Body::Inline(vec![BufSlice::copy_of(bytes)]))];
+        records.extend(
+            last.clone()
+                .filter(|_| starts.len() == 3)
+                .map(|last| (last, Body::None)),
+        );
         let (frame, directory) = encode_frame(stamp, &mut records, &previous, GRAIN);
         previous = directory;
         frame.iter().for_each(|piece| file.extend_from_slice(piece));
@@ -221,8 +227,27 @@ fn a_cleaned_segment_must_reach_the_end_in_its_name() {
 }
 
 #[test]
+fn a_remote_span_adds_no_offsets_to_those_in_the_journal() {
+    let span = Record::Truncate {
+        partition: PARTITION,
+        offset: Offset(u64::MAX),
+        segment: Offset(u64::MAX),
+        pos: Pos(0),
+        prefix: vec![0; 45],
+    };
+    assert!(ringfence_engine::tiering::RemoteSpan::of(&span).is_some());
+    let root = tempfile::tempdir().unwrap();
+    let shard = root.path().join("journal/1/0");
+    fs::create_dir_all(&shard).unwrap();
+    fs::write(shard.join("000"), journal(Some(span)).0).unwrap();
+    let left_out = SegmentEnds::default().left_out(root.path(), &mut Discarded::default());
+    let dir = root.path().join("logs").join(PARTITION.dir_name());
+    assert_eq!(left_out, [(dir, 0..6)]);
+}
+
+#[test]
 fn journal_damage_is_told_from_a_torn_tail() {
-    let (file, starts) = journal();
+    let (file, starts) = journal(None);
     // The first two frames are below the durable LSN that the third declares.
     check(
         "000",

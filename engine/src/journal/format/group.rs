@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::mem;
 
 use super::writer::FrameWriter;
-use super::{Body, Directory, FRAME_HEADER_BYTES, FrameHeader, FrameStamp, MAX_RECORDS, Record};
+use super::{Body, Directory, FRAME_HEADER_BYTES, FrameHeader, FrameStamp, MAX_RECORDS, RedoRecord};
 use crate::formats::batch::LABEL_BYTES;
 use crate::io::buf::{BufSlice, prefetch};
 use crate::limits::BLOCK;
@@ -28,7 +28,7 @@ pub(crate) fn body_room(len: usize) -> usize {
 
 #[derive(Debug)]
 struct Entry {
-    record: Record,
+    record: RedoRecord,
     /// The bytes of its body, and the number of pieces that hold them.
     len: usize,
     pieces: usize,
@@ -49,8 +49,8 @@ struct Totals {
 
 impl Totals {
     #[inline(always)]
-    fn add(&mut self, record: &Record, len: usize) {
-        self.marks += usize::from(matches!(record, Record::Mark));
+    fn add(&mut self, record: &RedoRecord, len: usize) {
+        self.marks += usize::from(matches!(record, RedoRecord::Mark));
         self.body_bytes += len;
         self.dir_bytes += record.dir_bytes();
         self.room += record.dir_bytes() + body_room(len);
@@ -115,21 +115,21 @@ pub(crate) struct Group {
 
 impl Group {
     /// Lays out all `records` as one frame.
-    pub(super) fn of(records: &[(Record, Body)], prev_dir: usize, grain: usize) -> (Group, Layout) {
-        let mut group = Group::default();
+    pub(super) fn of(records: Vec<(RedoRecord, Body)>, prev_dir: usize, grain: usize) -> (Group, Layout) {
+        let (mut group, count) = (Group::default(), records.len());
         for (record, body) in records {
-            group.push(record.clone(), body.clone().into_pieces());
+            group.push(record, body.into_pieces());
         }
         let limits = Limits {
             bytes: usize::MAX,
             room: usize::MAX,
         };
-        let mut layout = group.select(records.len(), limits);
+        let mut layout = group.select(count, limits);
         group.place(&mut layout, prev_dir, grain);
         (group, layout)
     }
 
-    pub(super) fn records(&self) -> impl Iterator<Item = &Record> {
+    pub(super) fn records(&self) -> impl Iterator<Item = &RedoRecord> {
         self.entries.iter().map(|entry| &entry.record)
     }
 
@@ -143,7 +143,7 @@ impl Group {
     }
 
     #[inline(always)]
-    pub(crate) fn push(&mut self, record: Record, body: impl IntoIterator<Item = BufSlice>) {
+    pub(crate) fn push(&mut self, record: RedoRecord, body: impl IntoIterator<Item = BufSlice>) {
         let (mut len, mut pieces, mut lead) = (0, 0, None);
         for piece in body {
             lead = match pieces {
@@ -172,7 +172,7 @@ impl Group {
     pub(crate) fn push_watermarks(&mut self, table: BufSlice) {
         assert!(!self.has_watermarks, "a frame header locates only one table");
         self.has_watermarks = true;
-        self.push(Record::Mark, Some(table));
+        self.push(RedoRecord::Mark, Some(table));
     }
 
     /// Chooses the records of the next frame, and sets their `body_at`. They stay in the group.
@@ -214,9 +214,9 @@ impl Group {
                 at += gap;
                 layout.shared_bytes += entry.len.saturating_sub(entry.pieces * 2 * BLOCK);
             }
-            if let Record::Append { batch } | Record::Extent { batch } = &mut entry.record {
+            if let RedoRecord::Append { batch } | RedoRecord::Extent { batch } = &mut entry.record {
                 batch.body_at = at as u32;
-            } else if entry.len > 0 && matches!(entry.record, Record::Mark) {
+            } else if entry.len > 0 && matches!(entry.record, RedoRecord::Mark) {
                 layout.watermarks = (at as u32, entry.len as u32);
             }
             at += entry.len;

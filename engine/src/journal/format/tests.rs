@@ -3,7 +3,9 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::formats::remote_span::RemoteSpan;
 use crate::partition::segment::Tail;
+use crate::types::{LeaderEpoch, TopicId};
 
 fn partition(index: u32) -> PartitionId {
     PartitionId {
@@ -122,6 +124,70 @@ fn a_frame_round_trips_with_inline_and_block_bodies() {
 }
 
 #[test]
+fn spans_and_horizons_keep_their_released_bytes_and_shapes() {
+    let partition = partition(4);
+    let span = RemoteSpan {
+        generation: 1,
+        start: Offset(2),
+        is_start_inherited: true,
+        end: Offset(3),
+        bytes: 4,
+        newest_ms: 5,
+        directory: 6,
+    };
+    let words = |words: &[u64]| {
+        words
+            .iter()
+            .flat_map(|word| word.to_le_bytes())
+            .collect::<Vec<_>>()
+    };
+    let prefix = [vec![1, 0, 0, 0, 1], words(&[2, 3, 4, 5, 6])].concat();
+    let span_fields = [words(&[u64::MAX, u64::MAX, 0]), vec![45, 0, 0, 0], prefix.clone()].concat();
+    let (highest, pos) = (Offset(u64::MAX), Pos(0));
+    let (removed, purged) = (Offset(9), Offset(6));
+    for (record, released, kind, fields) in [
+        (
+            RedoRecord::RemoteSpan { partition, span },
+            Record::Truncate {
+                partition,
+                offset: highest,
+                segment: highest,
+                pos,
+                prefix,
+            },
+            12,
+            span_fields,
+        ),
+        (
+            RedoRecord::Horizon {
+                partition,
+                removed,
+                purged,
+                source_epoch: LeaderEpoch(7),
+            },
+            Record::GiveUp {
+                partition,
+                from: removed,
+                to: purged,
+                wall_ms: 7,
+            },
+            9,
+            words(&[9, 6, 7]),
+        ),
+    ] {
+        let stored = [vec![kind, 0, 0, 0, 4, 0, 0, 0], vec![7; 16], fields].concat();
+        assert_eq!(Directory::of_records(std::slice::from_ref(&record)).bytes, stored);
+        assert_eq!(record.dir_bytes(), stored.len());
+        assert_eq!(
+            RedoRecord::decode(&mut Reader::new(&stored)).as_ref(),
+            Ok(&record)
+        );
+        assert_eq!(Record::from(record.clone()), released);
+        assert_eq!(RedoRecord::from(released), record);
+    }
+}
+
+#[test]
 fn file_header_round_trips() {
     let header = FileHeader {
         node: 1,
@@ -183,7 +249,7 @@ fn journal_through_tails(values: &[(usize, usize)], frame_bytes: usize) -> (usiz
         let (tail, batch) = (&mut tails[tail], bytes(index, value));
         let from = tail.end();
         tail.append(&batch);
-        group.push(append(index, value).0, tail.slices(from, tail.end()));
+        group.push(append(index, value).0.into(), tail.slices(from, tail.end()));
         expected.push_back(batch);
     }
     let chunks: Vec<BufSlice> = tails
@@ -212,10 +278,10 @@ fn journal_through_tails(values: &[(usize, usize)], frame_bytes: usize) -> (usiz
         assert_eq!(bytes.len(), layout.frame_bytes);
         assert!(bytes.len() <= (reserved - group.room()).next_multiple_of(BLOCK));
         let frame = Frame::new(FrameHeader::decode(&bytes, u64::MAX).unwrap(), &bytes).unwrap();
-        let records = frame.directory().unwrap();
-        frame.previous_directory().unwrap();
-        frame.check_body(&records).unwrap();
-        for batch in records.iter().filter_map(Record::full_batch) {
+        let records = frame.records().unwrap();
+        frame.previous_records().unwrap();
+        frame.verify_body(&records).unwrap();
+        for batch in records.iter().filter_map(RedoRecord::full_batch) {
             assert!(frame.body(batch.body_at, batch.len).unwrap() == expected.pop_front().unwrap());
         }
         total += bytes.len();

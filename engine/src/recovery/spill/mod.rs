@@ -13,7 +13,7 @@ use std::collections::{HashMap, VecDeque};
 use super::{Files, RecoverError, Replayed};
 use crate::canary::Mutant;
 use crate::config::StoreConfig;
-use crate::journal::{Record, SPAN_CARRIER};
+use crate::journal::RedoRecord;
 use crate::limits::BLOCK;
 use crate::partition::log::Log;
 use crate::partition::segment::Segment;
@@ -71,22 +71,19 @@ impl Spill {
     }
 
     /// Takes note of a record that is being applied.
-    pub(super) fn observe(&mut self, record: &Record) {
+    pub(super) fn observe(&mut self, record: &RedoRecord) {
         let (id, cut) = match record {
-            Record::Append { batch } | Record::Extent { batch } => {
+            RedoRecord::Append { batch } | RedoRecord::Extent { batch } => {
                 self.unmeasured = self.unmeasured.saturating_add(batch.len.into());
                 return;
             }
-            Record::Truncate {
-                offset: SPAN_CARRIER, ..
-            } => return,
-            Record::Truncate {
+            RedoRecord::Truncate {
                 partition,
                 segment,
                 pos,
                 ..
             } => (partition, (*segment, *pos)),
-            Record::StartAt { partition, .. } | Record::Drop { partition } => {
+            RedoRecord::StartAt { partition, .. } | RedoRecord::Drop { partition } => {
                 (partition, (Offset(0), Pos(0)))
             }
             _ => return,

@@ -2,8 +2,7 @@
 
 use crate::clock::WallTime;
 use crate::formats::codec::{Put, Reader};
-use crate::journal::{Record, SPAN_CARRIER};
-use crate::types::{Offset, PartitionId, Pos};
+use crate::types::Offset;
 
 /// The part of a tiered log that its bucket must hold. The store keeps it durable, and its retention raises `start`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -26,36 +25,13 @@ pub struct RemoteSpan {
 }
 
 impl RemoteSpan {
+    /// The length of its encoding.
+    pub(crate) const BYTES: usize = 45;
+
     /// Raises the start for retention or a client.
     pub fn delete_below(&mut self, start: Offset) {
         if self.start < start {
             (self.start, self.is_start_inherited) = (start, false);
-        }
-    }
-
-    /// The span in a journal record, if it is one.
-    #[must_use]
-    pub fn of(record: &Record) -> Option<RemoteSpan> {
-        match record {
-            Record::Truncate {
-                offset: SPAN_CARRIER,
-                prefix,
-                ..
-            } => RemoteSpan::decode(&mut Reader::new(prefix)),
-            _ => None,
-        }
-    }
-
-    pub(crate) fn record(self, partition: PartitionId) -> Record {
-        let mut prefix = Vec::new();
-        self.encode(&mut prefix);
-        Record::Truncate {
-            partition,
-            offset: SPAN_CARRIER,
-            // Code that takes it for a truncation then finds nothing to remove.
-            segment: SPAN_CARRIER,
-            pos: Pos(0),
-            prefix,
         }
     }
 
@@ -88,24 +64,5 @@ impl RemoteSpan {
     /// Retention by time stops at the first record that is too young, which may be in the bucket.
     pub(crate) fn holds_back(self, local_start: Offset, keep_ms: u64, time: WallTime) -> bool {
         self.start < local_start && (self.end < local_start || !time.has_outlived(self.newest_ms, keep_ms))
-    }
-}
-
-/// A log's recorded span, and whether its topic is tiered now.
-#[derive(Debug, Default)]
-pub(crate) struct Tiering {
-    pub(crate) generation: Option<u32>,
-    pub(crate) recorded: Option<Box<RemoteSpan>>,
-}
-
-impl Tiering {
-    #[inline]
-    pub(crate) fn span(&self) -> Option<RemoteSpan> {
-        let generation = self.generation?;
-        let recorded = self.recorded.as_deref().filter(|it| it.generation == generation);
-        Some(recorded.copied().unwrap_or(RemoteSpan {
-            generation,
-            ..RemoteSpan::default()
-        }))
     }
 }
