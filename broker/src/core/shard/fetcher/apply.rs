@@ -2,17 +2,18 @@
 
 use std::task::Poll;
 
-use ringfence_engine::batch::{self, BatchHeader};
-use ringfence_engine::compaction::{Horizon, MustResync};
+use ringfence_engine::batch;
+use ringfence_engine::compaction::MustResync;
 use ringfence_engine::epochs::EpochOf;
 use ringfence_engine::error::{AppendError, CommandError};
 use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::store::{AppendRequest, Appended, LogHandle, Store, Unread};
+use ringfence_engine::store::{AppendRequest, Appended, LogHandle, Unread};
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
 use ringfence_engine::validation::Checked;
 
-use super::diverged_tails::{self, DivergedTails, Tail};
+use super::diverged_tails::{self, DivergedTails};
 use super::probe::Probed;
+use super::steps::{self, Fetched};
 use super::{Context, Fetcher, STORE_ERROR_BACKOFF_MS, tiered};
 use crate::canary::Mutant;
 use crate::core::command::ShardEvent;
@@ -46,28 +47,6 @@ fn leave_isr_request(partition: PartitionId, follower: &Follower) -> (Peer, Mess
     (Peer::Control, Message::ShardEvent(request))
 }
 
-/// Why a log needs a full resync, for example because the leader's compaction (`source`) has purged tombstones that this
-/// replica never fetched.
-#[inline]
-pub(super) fn resync_reason(
-    store: &Store,
-    log: LogHandle,
-    epoch: LeaderEpoch,
-    source: Horizon,
-) -> Option<MustResync> {
-    let reason = store.check_source_at(log, epoch, source).err()?;
-    (reason != MustResync::MissedTombstones || !Mutant::FollowerMissesTombstones.is_on()).then_some(reason)
-}
-
-/// A partition of a response, resolved to the local replica.
-struct Fetched<'a> {
-    part: &'a FetchedPartition<BufSlice>,
-    slot: Slot,
-    log: LogHandle,
-    /// The header of the first batch.
-    first: Option<BatchHeader>,
-}
-
 impl Fetcher {
     pub(in crate::core::shard) fn on_fetched(
         &mut self,
@@ -86,8 +65,7 @@ impl Fetcher {
         let Some(view) = cx.store.view_at(log).filter(|_| is_awaited) else {
             return;
         };
-        let (id, epoch) = (part.partition, follower.epoch());
-        let has_span = state.tier.leader_span.is_some();
+        let id = part.partition;
         if let Some(committed) = part.high_watermark.filter(|_| !follower.is_in_sync()) {
             cx.latency_probe
                 .backlog
@@ -109,65 +87,34 @@ impl Fetcher {
             part,
             slot: state.slot(),
             log,
+            epoch: follower.epoch(),
             first: part.records.first().and_then(|piece| batch::peek(piece)),
+            has_span: state.tier.leader_span.is_some(),
         };
-        let mut step = follower.next_step(part, &view, |_| own_end);
-        // If the leader's records are older than the newest local epoch, that epoch is empty. Truncating at the log end
-        // removes it.
-        let oldest = fetched.first.as_ref().and_then(|header| header.leader_epoch);
-        if step == Step::Take && oldest.is_some_and(|epoch| epoch < view.epoch) {
-            step = Step::Cut(view.log_end);
-        }
-        // The replicas of a restored topic are in sync from the start, and empty.
-        if step == Step::Rest
-            && (view.log_end, part.error, part.epoch)
-                == (Offset(0), Some(WireError::OffsetOutOfRange), Some(epoch))
-            && cx
-                .metadata
-                .topic(id.topic)
-                .is_some_and(|it| it.config.tier_state().restored.is_some())
-        {
-            step = part.log_start.map_or(step, Step::StartAt);
-        }
+        let step = steps::propose(cx.metadata, follower, &fetched, &view, own_end);
         let to_save = common_epoch.and_then(|common| follower.offsets_to_save(step, common, &view));
         if part.error == Some(WireError::OffsetOutOfRange)
             && let Some(Some(probed)) = self.with_probing(cx, id, |probing, cx| probing.on_probed(cx, part))
         {
-            return match probed {
-                Probed::Passed => self.apply_step(cx, from, Step::Again, &fetched),
-                Probed::Comparing => self.apply_step(cx, from, Step::Rest, &fetched),
-                Probed::Forked(fork) => self.on_fetched(cx, &id, from, &fork.as_response(epoch, part)),
-                Probed::LeaderUnreadable => self.claim_unreadable(cx, from, fetched.slot),
-                Probed::OwnUnreadable => self.withdraw(cx, from, &fetched),
-            };
+            return self.follow_probe(cx, from, probed, &fetched);
         }
-        step = self.review_stop(cx, step, part);
-        if let Some(offsets) = to_save
-            && step != Step::Stop
-            && !self.with_diverged_tails(cx, |tails, cx| {
-                tails.ensure_saved(cx, id, Tail { epoch, offsets })
-            })
-        {
-            step = Step::Rest;
+        match steps::prepare(cx, &mut self.diverged_tails, step, &fetched, to_save) {
+            Ok(step) => self.apply_step(cx, from, step, &fetched),
+            Err(reason) => self.resync(cx, id, reason),
         }
-        if let Step::StartAt(_) = step {
-            match (part.error.is_none() || tiered::may_restart(cx, id)) && tiered::adopt_span(cx, id, true) {
-                true => cx.tier.unfollow(id),
-                false => step = Step::Rest,
+    }
+
+    fn follow_probe(&mut self, cx: &mut Context<'_>, from: u32, probed: Probed, fetched: &Fetched<'_>) {
+        let part = fetched.part;
+        match probed {
+            Probed::Passed => self.apply_step(cx, from, Step::Again, fetched),
+            Probed::Comparing => self.apply_step(cx, from, Step::Rest, fetched),
+            Probed::Forked(fork) => {
+                self.on_fetched(cx, &part.partition, from, &fork.as_response(fetched.epoch, part))
             }
-        } else if has_span && step == Step::Take && !tiered::adopt_span(cx, id, false) {
-            step = Step::Rest;
+            Probed::LeaderUnreadable => self.claim_unreadable(cx, from, fetched.slot),
+            Probed::OwnUnreadable => self.withdraw(cx, from, fetched),
         }
-        if step == Step::Take && !part.records.is_empty() {
-            let source = outcome.horizon();
-            if let Some(reason) = resync_reason(cx.store, log, epoch, source) {
-                return self.resync(cx, id, reason);
-            }
-            if cx.store.inherit_horizon(cx.now, id, epoch, source).is_err() {
-                step = Step::Rest;
-            }
-        }
-        self.apply_step(cx, from, step, &fetched);
     }
 
     fn claim_unreadable(&mut self, cx: &mut Context<'_>, leader: u32, slot: Slot) {
@@ -191,33 +138,7 @@ impl Fetcher {
         cx: &mut Context<'_>,
         call: impl FnOnce(&mut DivergedTails, &mut diverged_tails::Context<'_>) -> T,
     ) -> T {
-        let mut cx = diverged_tails::Context {
-            now: cx.now,
-            store: cx.store,
-            store_calls: cx.store_calls,
-            stats: cx.stats,
-            out: &mut cx.out.disk,
-        };
-        let result = call(&mut self.diverged_tails, &mut cx);
-        self.diverged_tails.begin_queued(&mut cx);
-        result
-    }
-
-    /// Ends or renews an earlier stop. A leader that has deleted the offsets cannot show that it ever had the records.
-    fn review_stop(&mut self, cx: &mut Context<'_>, step: Step, part: &FetchedPartition<BufSlice>) -> Step {
-        let id = part.partition;
-        if !cx.store.has_stopped(id) || matches!(step, Step::Again | Step::Rest) {
-            return step;
-        }
-        if cx.stopped_at(id).is_some_and(|last| part.log_start > Some(last))
-            && !Mutant::StopEndsAtLogStart.is_on()
-        {
-            return Step::Stop;
-        }
-        if step == Step::Take {
-            cx.store.set_stopped(id, false);
-        }
-        step
+        steps::with_diverged_tails(cx, &mut self.diverged_tails, call)
     }
 
     /// Takes the high watermark from a response whose fetch was already ended by a late error for an older epoch. The

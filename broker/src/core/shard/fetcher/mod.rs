@@ -23,6 +23,7 @@ mod links;
 mod open_fetch;
 mod probe;
 mod pushes;
+mod steps;
 mod tiered;
 
 use ringfence_engine::compaction::Horizon;
@@ -504,7 +505,7 @@ impl Fetcher {
             return None;
         }
         // Check before the fetch, which could bring the replica into the ISR.
-        if let Some(reason) = apply::resync_reason(cx.store, log, follower.epoch(), Horizon::default()) {
+        if let Some(reason) = steps::resync_reason(cx.store, log, follower.epoch(), Horizon::default()) {
             self.resync(cx, id, reason);
             return None;
         }
