@@ -58,12 +58,12 @@ def request(server, tls, timeout, *message):
 
 
 def create_ca(directory):
-    run("bash", "-ec", 'source scripts/lib.sh; source scripts/secure.sh; secure_setup "$0"', directory)
+    run("bash", "-ec", 'source scripts/lib/common.sh; source scripts/lib/secure.sh; secure_setup "$0"', directory)
 
 
 def issue(directory, name, names):
     """Writes NAME.pem and NAME.key, and returns their texts."""
     options = ["-CA", directory / "ca.pem", "-CAkey", directory / "ca.key", "-addext", "authorityKeyIdentifier=keyid"]
     options += ["-addext", "extendedKeyUsage=serverAuth,clientAuth", "-addext", f"subjectAltName={names}"]
-    run("bash", "-ec", 'source scripts/secure.sh; certificate "$0" "$@"', directory, name, *options)
+    run("bash", "-ec", 'source scripts/lib/secure.sh; certificate "$0" "$@"', directory, name, *options)
     return (directory / f"{name}.pem").read_text(), (directory / f"{name}.key").read_text()

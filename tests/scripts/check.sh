@@ -15,7 +15,7 @@ enter_clone() {
     cd "$base/$1"
     cp -r "$root/scripts" .
     printf '%s\n' '# A reason.' 'demo listed: *' >tests/expected-skips.txt
-    source scripts/lib.sh
+    source scripts/lib/common.sh
 }
 
 fails() {
@@ -24,7 +24,7 @@ fails() {
 
 # stage NAME COMMANDS: runs scripts/test with these commands as that stage.
 stage() {
-    echo "need_rust() { :; }; perform() { $2; }" >>scripts/stages.sh
+    echo "need_rust() { :; }; perform() { $2; }" >>scripts/lib/stages.sh
     bash scripts/test "$1" | tee shown
 }
 
@@ -48,17 +48,48 @@ test_a_line_shows_cpu_time_and_searched_seeds() {
 }
 
 test_a_build_gives_the_ratio_or_ends_the_run() {
-    echo 'build_for() { echo $((1000 * $(getconf CLK_TCK))) >>"$RINGFENCE_CPU_TICKS"; }' >>scripts/stages.sh
+    echo 'build_for() { echo $((1000 * $(getconf CLK_TCK))) >>"$RINGFENCE_CPU_TICKS"; }' >>scripts/lib/stages.sh
     stage short build_for
     grep -E "(4.00|3.99) times the test build's" shown
-    echo 'build_for() { false; }' >>scripts/stages.sh
+    echo 'build_for() { false; }' >>scripts/lib/stages.sh
     fails stage short true
+}
+
+test_a_failure_is_shown_while_its_stage_and_others_still_run() {
+    local until_shown='until grep -q "$1" shown; do sleep 0.1; done'
+    echo "build_for() { :; }; need_rust() { :; }; await() { $until_shown; }" >>scripts/lib/stages.sh
+    echo 'perform() { case $1 in
+        models) echo "test a::b ... FAILED" && await "^models  *fails: test a::b" && false ;;
+        demo) await "^models  *FAILED" ;;
+    esac; }' >>scripts/lib/stages.sh
+    fails timeout 20 bash scripts/test demo models >shown
+    grep '^demo  *ok' shown
+}
+
+test_only_what_failed_is_repeated() {
+    local one_fails='printf "test a::b ... FAILED\ntest result: FAILED. 7 passed; 1 failed; 0 ignored;\n"'
+    local list='echo "$1:$RINGFENCE_TESTS" >>repeated'
+    stage run true
+    fails stage demo false
+    fails stage unit "$one_fails"
+    fails stage models "$one_fails; echo \"process didn't exit successfully\""
+    echo 'build_for() { :; }' >>scripts/lib/stages.sh
+    stage failed "$list"
+    [[ $(sort repeated | xargs) == 'demo: models: unit:a::b' ]]
+    stage failed false | grep 'no stage has failed'
+}
+
+test_the_index_names_every_script() {
+    local script
+    for script in scripts/* scripts/lib/*; do
+        [[ -d $script || $script == */README.md ]] || grep -F "\`${script#scripts/}\`" scripts/README.md
+    done
 }
 
 test_a_client_that_does_not_compile_fails() {
     local tool
     cp -r "$root/tests/clients" tests
-    echo 'create_venv() { :; }' >>scripts/lib.sh
+    echo 'create_venv() { :; }' >>scripts/lib/common.sh
     mkdir bin
     for tool in kcat python3 node npm go mvn javac jar; do
         printf '#!/bin/sh\n[ "%s $1" != "$BROKEN" ]\n' "$tool" | install /dev/stdin "bin/$tool"

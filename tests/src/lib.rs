@@ -4,6 +4,8 @@
 
 pub mod campaign;
 pub mod conformance;
+#[cfg(test)]
+mod layers;
 pub mod load;
 pub mod node_files;
 #[doc(hidden)]

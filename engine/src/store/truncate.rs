@@ -422,7 +422,7 @@ impl Store {
         }
         let record = RedoRecord::StartAt { partition, offset };
         self.commit
-            .push(now, record, Body::None, Effect::Truncated { log: no });
+            .push_record(now, record, Body::None, Effect::Truncated { log: no });
         self.pending_removals.truncating.push((no, self.commit.taken()));
     }
 
@@ -495,7 +495,7 @@ impl Store {
             prefix,
         };
         self.commit
-            .push(now, record, Body::None, Effect::Truncated { log: no });
+            .push_record(now, record, Body::None, Effect::Truncated { log: no });
         self.pending_removals.truncating.push((no, self.commit.taken()));
         if reach == Reach::Readable
             && offset < to

@@ -36,15 +36,17 @@ enum Release {
     Third,
     Fourth,
     Fifth,
+    Sixth,
 }
 
 impl Release {
-    const ALL: [Release; 5] = [
+    const ALL: [Release; 6] = [
         Release::First,
         Release::Second,
         Release::Third,
         Release::Fourth,
         Release::Fifth,
+        Release::Sixth,
     ];
 
     fn commit(self) -> &'static str {
@@ -54,6 +56,7 @@ impl Release {
             Release::Third => "2f88c1d",
             Release::Fourth => "3e29998",
             Release::Fifth => "80b86ff",
+            Release::Sixth => "445eb68",
         }
     }
 
@@ -100,7 +103,7 @@ macro_rules! for_releases {
 }
 
 for_releases! {
-    [first: First, second: Second, third: Third, fourth: Fourth, fifth: Fifth]
+    [first: First, second: Second, third: Third, fourth: Fourth, fifth: Fifth, sixth: Sixth]
     a_stopped_node_opens_whole: |release| upgrade_single_node(release, |old| assert!(old.stop().success()), Setup::small_server);
     a_killed_node_opens_whole: |release| upgrade_single_node(release, Broker::kill, Setup::small_server);
     a_killed_node_opens_whole_on_fewer_shards: |release| upgrade_single_node(release, Broker::kill, |setup| setup.cores("1"));
@@ -111,7 +114,7 @@ for_releases! {
 }
 
 for_releases! {
-    [third: Third, fourth: Fourth, fifth: Fifth]
+    [third: Third, fourth: Fourth, fifth: Fifth, sixth: Sixth]
     an_upgrade_keeps_settings_users_and_acls_throughout: registry::upgrade_cluster;
     a_release_replays_the_current_journal: downgrade::replay_journal;
     a_release_opens_a_stopped_replica: downgrade::open_stopped_replica;
@@ -133,7 +136,7 @@ for_releases! {
 }
 
 for_releases! {
-    [fifth: Fifth]
+    [fifth: Fifth, sixth: Sixth]
     a_tiered_cluster_upgrades_one_broker_at_a_time: tiering::upgrade_tiered_cluster;
 }
 

@@ -17,10 +17,8 @@ use tempfile::TempDir;
 
 use super::{PARTITIONS, Release, fill, kafka, native, output, partitions};
 
-const CLEANUP_DEFAULT_FORMAT: u32 = 4;
-
 /// The first release that has the feature, a command, and its input.
-const CHANGES: [(Release, &str, &str); 11] = [
+const CHANGES: [(Release, &str, &str); 12] = [
     (
         Release::First,
         "topics create queue --partitions 1 --config retention.ms=-1 --config segment.bytes=7654321",
@@ -48,10 +46,15 @@ const CHANGES: [(Release, &str, &str); 11] = [
     ),
     (Release::Fourth, "produce jobs", "a\nb\nc\n"),
     (Release::Fifth, "config set log.cleanup.policy=delete", ""),
+    (
+        Release::Sixth,
+        "topics alter jobs --config max.decompressed.message.bytes=3456789",
+        "",
+    ),
 ];
 
 /// The first release that has the feature, a command, and a part of its output.
-const EXPECTED: [(Release, &str, &str); 10] = [
+const EXPECTED: [(Release, &str, &str); 11] = [
     (Release::First, "topics describe queue", "7654321"),
     (Release::First, "consume queue --from beginning", "0\n1\n2\n"),
     (
@@ -74,6 +77,7 @@ const EXPECTED: [(Release, &str, &str); 10] = [
         "config list log.cleanup.policy --json",
         r#""source":"cluster""#,
     ),
+    (Release::Sixth, "topics describe jobs", "3456789"),
 ];
 
 /// The files of a node or a cluster, unpacked.
@@ -127,7 +131,12 @@ impl Archive {
     }
 
     /// Checks that the `cluster` record of node 1 has the format that the archive is there to cover.
-    fn assert_format(&self, format: u32) {
+    fn assert_format(&self, release: Release, of_fifth: u32) {
+        let format = match release {
+            Release::Fifth => of_fifth,
+            Release::Sixth => 6,
+            _ => return,
+        };
         let file = fs::read(self.path("1/metadata.redb")).expect("readable");
         let record = format!(r#"{{"format":{format},"cluster_id""#);
         assert!(String::from_utf8_lossy(&file).contains(&record), "{record}");
@@ -272,9 +281,7 @@ fn a_node_of_every_release_opens_whole() {
             Archive::open(release, "node", |it| store_node(it, |setup| setup)),
             scratch(),
         );
-        if release >= Release::Fifth {
-            archive.assert_format(CLEANUP_DEFAULT_FORMAT);
-        }
+        archive.assert_format(release, 4);
         let setup = ageless(Setup::new(dir.path()).small().small_server());
         replace(&archive.path(1), &setup.data);
         let mut broker = setup.start();
@@ -305,9 +312,7 @@ fn the_drives_of_every_release_open_whole() {
 fn a_cluster_of_every_release_opens_whole() {
     for release in Release::ALL {
         let archive = Archive::open(release, "cluster", store_cluster);
-        if release >= Release::Fifth {
-            archive.assert_format(CLEANUP_DEFAULT_FORMAT);
-        }
+        archive.assert_format(release, 4);
         let members = archive.start_cluster(|setup| release.server_or_cores(ageless(setup), "1"));
         archive.assert_digest(&cluster_digest(&members));
         assert_changed(release, &members.brokers);

@@ -94,6 +94,8 @@ pub(super) fn upgrade_tiered_cluster(release: Release) {
     wait_until("the identity", || {
         marks.join(format!("identity-{topic}")).exists()
     });
-    assert!(members.node(1).stop().success());
-    assert_refuses_format(release, members.node(1), 6);
+    if release < Release::Sixth {
+        assert!(members.node(1).stop().success());
+        assert_refuses_format(release, members.node(1), 6);
+    }
 }

@@ -10,7 +10,6 @@ use ringfence_tests::process::{Broker, Setup, scratch, wait_until};
 use super::{Archive, abort_and_commit, digest, replace};
 use crate::{Release, kafka};
 
-const TIERING_FORMAT: u32 = 5;
 const EARLIEST_LOCAL: i64 = -4;
 const REMOTE_LINES: u32 = 2_000;
 const ALL_LINES: u32 = 2_100;
@@ -108,7 +107,7 @@ fn assert_committed(broker: &Broker, lines: u32) {
 #[test]
 fn a_tiered_topic_of_every_release_is_read_whole_and_restored() {
     for release in releases() {
-        assert_read_whole(&Archive::open(release, "tiered", store));
+        assert_read_whole(release, &Archive::open(release, "tiered", store));
         assert_restored(&Archive::open(release, "tiered", store));
     }
 }
@@ -169,8 +168,8 @@ fn wait_for_start(members: &Members, start: i64) {
     });
 }
 
-fn assert_read_whole(archive: &Archive) {
-    archive.assert_format(TIERING_FORMAT);
+fn assert_read_whole(release: Release, archive: &Archive) {
+    archive.assert_format(release, 5);
     let members = archive.start_cluster(|setup| with_bucket(setup, &archive.path("bucket")));
     archive.assert_digest(&ledger_digest(&members));
     assert!(is_history_remote(&members));

@@ -1,4 +1,4 @@
-# Sourced by lib.sh: keeps installations and compiled dependencies in RINGFENCE_CACHE, which clones may share.
+# Sourced by common.sh: keeps installations and compiled dependencies in RINGFENCE_CACHE, which clones may share.
 # shellcheck shell=bash
 
 [[ ${RINGFENCE_CACHE:-/} == /* ]] || RINGFENCE_CACHE=$PWD/$RINGFENCE_CACHE

@@ -1,4 +1,4 @@
-# Sourced after lib.sh: certificates, users and settings for secured brokers on this machine. All files go into one directory.
+# Sourced after common.sh: certificates, users and settings for secured brokers on this machine. All files go into one directory.
 # shellcheck shell=bash
 
 # certificate DIR NAME OPTION...: writes NAME.pem and NAME.key.

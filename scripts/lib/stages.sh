@@ -1,15 +1,18 @@
 # Sourced by scripts/test: what each of its stages does.
 # shellcheck shell=bash
 
-source scripts/lib.sh
+source scripts/lib/common.sh
+source scripts/lib/report.sh
 
-logs=$PWD/target/test-logs
 # The stage `seeds` runs the first few seeds of each simulator, and the simulator's own stage runs the others.
 sim_seeds=334 first_sim_seeds=12
 cluster_seeds=400 mode_seeds=100 first_cluster_seeds=4
 harsh_seeds=8
 # Integration tests that run in simulated time only.
 clockless=(model property scenarios)
+unit_tests=(--exclude ringfence-bench --lib)
+# Without the tests' package, the dependencies would get other features. The stage `unit` runs the tests of its library.
+tool_tests=(--exclude ringfence-{engine,broker,harness} --lib --bins -- --skip layers:: --skip sim::model::)
 
 # first_steps [CLIENT]: does what the README begins with: starts a broker, types what it says, and stops it like Ctrl-C.
 first_steps() {
@@ -67,7 +70,7 @@ integration() {
     need_integration_tools || return
     for file in {engine,bench,tests}/tests/*.rs tests/tests/*/main.rs; do
         file=$(basename "${file%/main.rs}" .rs)
-        [[ $file == *canaries || " compat layers ${clockless[*]} " == *" $file "* ]] || targets+=(--test "$file")
+        [[ $file == *canaries || " compat ${clockless[*]} " == *" $file "* ]] || targets+=(--test "$file")
     done
     cargo_test "${targets[@]}" || status=$?
     cargo_test --doc && return "$status"
@@ -99,14 +102,18 @@ other_seeds() {
     simulate_clusters 1001 $((1000 + harsh_seeds)) 40 "${@:2}" && return "$status"
 }
 
-# build_for STAGE...: one build for all of them, which then need not wait for cargo.
+# build_for STAGE...: one build for all of them, which then need not wait for cargo. The short tier gets only what it runs.
 build_for() {
-    local targets=(--test layers)
-    [[ " $* " != *" unit "* ]] || targets+=(--lib --bins)
-    [[ " $* " != *" integration "* ]] || targets+=(--test '*')
+    local name programs=(--bin={ringfence,sim,cluster,demo})
     [[ -x target/debug/ringfence ]] || echo "compiling; the first time that takes minutes" >&2
-    cargo_test --quiet --no-run "${targets[@]}" && cargo build --quiet "${test_build[@]}" --bins --test layers || return
-    [[ " $* " != *" examples "* ]] || cargo build --quiet "${test_build[@]}" --examples
+    for name in "$@"; do
+        [[ " unit seeds run demo " == *" $name "* ]] || programs=(--bins)
+    done
+    [[ " $* " != *" unit "* ]] || cargo_test --quiet --no-run "${unit_tests[@]}" || return
+    [[ " $* " != *" tools "* ]] || cargo_test --quiet --no-run "${tool_tests[@]}" || return
+    [[ " $* " != *" integration "* ]] || cargo_test --quiet --no-run --test '*' || return
+    [[ " $* " != *" examples "* ]] || programs+=(--examples)
+    cargo build --quiet "${test_build[@]}" "${programs[@]}" --test descriptors
 }
 
 # perform STAGE
@@ -115,7 +122,8 @@ perform() {
     scripts)
         tests/scripts/check.sh || return
         need shellcheck shellcheck || { skipped scripts "shellcheck is not installed" && return; }
-        shellcheck -x scripts/* .ci/run packaging/debian/p* packaging/healthcheck tests/clients/groups/member.sh tests/clients/cleaned/read.sh \
+        find scripts -type f ! -name README.md -exec shellcheck -x {} + || return
+        shellcheck -x .ci/run packaging/debian/p* packaging/healthcheck tests/clients/groups/member.sh tests/clients/cleaned/read.sh \
             tests/clients/transactions/copier.sh tests/clients/shares/worker.sh tests/scripts/check.sh tests/hosts/*.sh
         ;;
     fmt) need_component rustfmt rustfmt && cargo fmt --all --check ;;
@@ -125,7 +133,8 @@ perform() {
             cargo clippy "${test_build[@]}" --test compat -- -D warnings
         ;;
     rustdoc) scripts/compat --newest rustdoc ;;
-    unit) cargo_test --lib --bins --test layers ;;
+    unit) cargo_test "${unit_tests[@]}" ;;
+    tools) cargo_test "${tool_tests[@]}" ;;
     integration) integration ;;
     seeds) first_seeds ;;
     sim) simulate_storage $((first_sim_seeds + 1)) "$sim_seeds" ;;
@@ -163,11 +172,17 @@ measure() (
     echo "$verdict $((SECONDS - start)) $cpu" >"$logs/$1.result"
 )
 
-# run_stages STAGE...: leaves each one's log, list of skips, and result.
+# perform_watched STAGE: with its output in its log.
+perform_watched() {
+    announce_failures "$1"
+    RINGFENCE_SKIPS=$logs/$1.skipped RINGFENCE_TESTS=$(<"$logs/$1.chosen") perform "$1" >>"$logs/$1.log" 2>&1
+}
+
+# run_stages STAGE...: leaves each one's log, list of skips and result, and reports it as soon as it ends.
 run_stages() {
     local name
     for name in "$@"; do
-        export RINGFENCE_SKIPS=$logs/$name.skipped
-        measure "$name" perform "$name" >"$logs/$name.log" 2>&1
+        measure "$name" perform_watched "$name"
+        report "$name"
     done
 }

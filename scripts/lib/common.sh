@@ -1,7 +1,7 @@
 # Sourced by the other scripts: installs what a fresh Debian machine lacks, and nothing that is there; and asks servers.
 # shellcheck shell=bash
 
-# shellcheck source=scripts/cache.sh
+# shellcheck source=scripts/lib/cache.sh
 source "$(dirname "${BASH_SOURCE[0]}")/cache.sh"
 
 # need COMMAND PACKAGE...: makes sure COMMAND exists; installs the packages when root, else says what to type.
@@ -78,7 +78,7 @@ test_build=(--locked --workspace --features ringfence-tests/canary)
 
 # build PROFILE PROGRAM...: compiles these programs, unless RINGFENCE_BUILT says that the caller has.
 build() {
-    local profile=$1 program packages=(--locked)
+    local profile=$1 program packages=(--locked) quiet=(--quiet)
     shift
     [[ -z ${RINGFENCE_BUILT:-} ]] || return 0
     # Only the tests' package brings the simulator along.
@@ -91,8 +91,23 @@ build() {
     done
     # One small test selects the dependency features of the test build, so nothing is compiled twice.
     [[ $profile != dev ]] || packages=("${test_build[@]}" --test descriptors)
-    [[ -x target/${profile/dev/debug}/$1 ]] || echo "compiling; the first time that takes minutes" >&2
-    cargo build --quiet "${packages[@]}" --profile "$profile" "${@/#/--bin=}"
+    if [[ ! -x target/${profile/dev/debug}/$1 ]]; then
+        echo "compiling; the first time that takes minutes" >&2
+        [[ ! -t 2 ]] || quiet=()
+    fi
+    if [[ $profile == quick ]]; then
+        cargo_quick build "${quiet[@]}" "${packages[@]}" "${@/#/--bin=}" && ln -f "${@/#/target/quick/debug/}" target/quick
+    else
+        cargo build "${quiet[@]}" "${packages[@]}" --profile "$profile" "${@/#/--bin=}"
+    fi
+}
+
+# cargo_quick ARGUMENT...: the profile `quick` on the dependencies of the development build, with results in target/quick/debug.
+# Cargo shares nothing between profiles, so this passes what differs as settings of `dev`.
+cargo_quick() {
+    mkdir -p target/quick
+    sed -n '/^\[profile.quick.package\]/,/^$/ { s/profile.quick/profile.dev/; p }' Cargo.toml >target/quick/profile.toml
+    CARGO_BUILD_BUILD_DIR=$PWD/target CARGO_TARGET_DIR=$PWD/target/quick cargo "$@" --config target/quick/profile.toml
 }
 
 # name_commit PROFILE: the next build reports HEAD, even if no code has changed. That rebuilds the broker, so `dev` is spared.
@@ -103,9 +118,15 @@ name_commit() {
     fi
 }
 
-# cargo_test ARGUMENT...: runs tests of the shared build.
+# cargo_test ARGUMENT...: runs tests of the shared build; only those that RINGFENCE_TESTS names, if it is set.
 cargo_test() {
-    RUSTC_WRAPPER=${RUSTC_WRAPPER:-$PWD/scripts/rustc-for-tests} cargo test "${test_build[@]}" --no-fail-fast "$@"
+    local names
+    read -ra names <<<"${RINGFENCE_TESTS:-}"
+    if ((${#names[@]} > 0)); then
+        [[ " $* " == *" -- "* ]] || set -- "$@" --
+        set -- "$@" --exact "${names[@]}"
+    fi
+    RUSTC_WRAPPER=${RUSTC_WRAPPER:-$PWD/scripts/lib/rustc-for-tests} cargo test "${test_build[@]}" --no-fail-fast "$@"
 }
 
 # need_rust: cargo in reach, and what it runs besides: a linker, and protoc with its own files for the client of etcd.
