@@ -7,9 +7,8 @@ mod subject;
 
 use std::cell::Ref;
 
-use ringfence_engine::io::rng::Rng;
-
 use super::control::Outcome;
+use super::fault_rng::FaultRng;
 use super::{Cluster, MS, Plan, RETENTION_BYTES};
 use crate::core::quota::Resource;
 use crate::core::security::registry::Mirror;
@@ -33,7 +32,7 @@ const SUBJECTS: [Subject; 8] = [
 ];
 
 pub(super) struct Administrator {
-    rng: Rng,
+    rng: FaultRng,
     /// The time of the next random change.
     next_at: u64,
     /// The topic setting that limits retention.
@@ -46,7 +45,7 @@ pub(super) struct Administrator {
 
 impl Administrator {
     pub(super) fn new(plan: Plan) -> Administrator {
-        let mut rng = Rng::new(plan.seed.rotate_left(41) ^ 0xad31);
+        let mut rng = FaultRng::new(plan.seed.rotate_left(41) ^ 0xad31);
         let is_enabled = !plan.plain && !plan.is_scripted() && plan.faults > 0 && rng.odds(1, 2);
         Administrator {
             rng,
@@ -94,6 +93,7 @@ impl Cluster {
         if self.healed || self.administrator.pending.is_some() || self.now < self.administrator.next_at {
             return Ok(());
         }
+        self.administrator.rng.next_fault();
         self.administrator.next_at = self.now + self.administrator.rng.between(1, 600) * MS;
         // A random restore of both the store and directories may lose the change that made a later one safe.
         let varies_retention = !(self.plan.groups

@@ -89,6 +89,7 @@ impl BalancingOperator<'_> {
     }
 
     fn act_amid_faults(&mut self) -> Result<(), Violation> {
+        self.cluster.rng.next_fault();
         let (node, force) = (*self.rng.pick(&self.cluster.nodes()), self.rng.odds(1, 2));
         let throttle = *self.rng.pick(&[None, Some(0), Some(50_000)]);
         self.cluster.count("balancer used");

@@ -297,7 +297,7 @@ impl Cluster {
         } else {
             self.accept(node, conn, 0);
             // A Hello that names a shard moves the connection there.
-            let shard = self.shards(node).nth(self.variety.rng().index(4));
+            let shard = self.shards(node).nth(self.jitter.index(4));
             let (codec, hello) = Native::open(shard.map(|shard| shard.0));
             self.network.send_from_client(self.now, wire, hello);
             Box::new(codec)

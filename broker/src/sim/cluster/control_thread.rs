@@ -66,10 +66,7 @@ impl Cluster {
             session.member.stop_reaching_peers();
         }
         let damaged = ShardEvent::ReplicasFailed(process.failed_in_recovery.clone());
-        // The other runs leave this out only so that recorded seeds keep their timelines.
-        if self.plan.has_server_layout || self.plan.has_small_thresholds {
-            self.command_now(node, Member::first_commands(self.all_shards(node).len() as u16));
-        }
+        self.command_now(node, Member::first_commands(self.all_shards(node).len() as u16));
         self.on_shard_event(node, ShardId(0), damaged);
     }
 
@@ -103,7 +100,7 @@ impl Cluster {
                     shard,
                     socket,
                 };
-                let delay = self.rng.between(100_000, 3 * MS) + lookup.unwrap_or(0);
+                let delay = self.jitter.between(100_000, 3 * MS) + lookup.unwrap_or(0);
                 self.post(delay, node, Delivery::command(from, command));
             }
             ShardEvent::AlterIsr { .. } | ShardEvent::LogEnds(_) => {
@@ -156,7 +153,7 @@ impl Cluster {
             && !self.isolated.contains(&node)
             && !self.is_lost(20)
         {
-            let (delay, heartbeat) = (self.rng.between(50_000, 10 * MS), Box::new(heartbeat));
+            let (delay, heartbeat) = (self.jitter.between(50_000, 10 * MS), Box::new(heartbeat));
             self.schedule(delay, SimEvent::Session { from, heartbeat });
         }
     }
@@ -278,7 +275,8 @@ impl Cluster {
             .is_some_and(Process::is_stopped)
         {
             self.crash(node, Crash::Power);
-            if self.restarts_nodes && (self.healed || self.rng.odds(1, 2)) {
+            let host = self.hosts.get_mut(&node).expect("it has just stopped");
+            if self.restarts_nodes && (self.healed || host.crash_rng.odds(1, 2)) {
                 self.start(node);
             }
         }

@@ -19,7 +19,7 @@ pub(super) fn elect(cluster: &mut Cluster) {
     let mut candidates = cluster.nodes();
     candidates.retain(|node| reaches_store(cluster, *node));
     if !candidates.is_empty() {
-        let winner = NodeId(*cluster.rng.pick(&candidates));
+        let winner = NodeId(*cluster.jitter.pick(&candidates));
         cluster.control.take_over(now, Some(winner));
     }
 }

@@ -7,9 +7,9 @@ mod clocks;
 mod limits;
 mod resources;
 
-use ringfence_engine::io::rng::Rng;
 use ringfence_engine::types::PartitionId;
 
+use super::fault_rng::FaultRng;
 use super::{CONVERGENCE_NS, Cluster, MS, Plan, TOPIC};
 use crate::protocol::native::CreateTopic;
 use crate::sim::Violation;
@@ -57,7 +57,7 @@ pub(super) enum Drill {
 }
 
 pub(super) struct Environment {
-    rng: Rng,
+    rng: FaultRng,
     is_enabled: bool,
     pub(super) drill: Option<Drill>,
     /// `u64::MAX` until the drill is over.
@@ -69,7 +69,7 @@ pub(super) struct Environment {
 
 impl Environment {
     pub(super) fn new(plan: Plan) -> Environment {
-        let mut rng = Rng::new(plan.seed.rotate_left(29) ^ 0xe2f1);
+        let mut rng = FaultRng::new(plan.seed.rotate_left(29) ^ 0xe2f1);
         let is_enabled = !plan.plain && !plan.is_scripted() && plan.faults > 0;
         let drills = [
             Some(Drill::FullDisks),
@@ -142,6 +142,7 @@ impl Cluster {
             return;
         }
         let (nodes, rng) = (self.nodes(), &mut self.environment.rng);
+        rng.next_fault();
         self.environment.next_fault_at = self.now + rng.between(100, 3_000) * MS;
         let (node, until) = (*rng.pick(&nodes), self.now + rng.between(50, 6_000) * MS);
         match rng.below(8) {

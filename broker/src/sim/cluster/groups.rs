@@ -99,6 +99,7 @@ impl GroupRun<'_> {
             return run.fill_budget(Hoard::TransactionalIds);
         }
         for _ in 0..run.cluster.plan.faults {
+            run.cluster.rng.next_fault();
             for _ in 0..run.cluster.rng.between(20, 300) {
                 run.step()?;
             }
@@ -231,7 +232,7 @@ impl GroupRun<'_> {
                 Some(next) => {
                     (client.is_waiting, client.due) = (
                         false,
-                        self.cluster.now + self.cluster.rng.between(0, client.member.longest_pause()),
+                        self.cluster.now + self.cluster.jitter.between(0, client.member.longest_pause()),
                     );
                     client.succeeded_at = if next == Next::Served {
                         self.cluster.now
@@ -282,7 +283,7 @@ impl GroupRun<'_> {
             return self.disconnect(number, 50 * MS);
         };
         let (client, now) = (&mut self.clients[number], self.cluster.now);
-        let frame = client.member.request(&mut self.cluster.rng, &mut self.owners);
+        let frame = client.member.request(&mut self.cluster.jitter, &mut self.owners);
         self.cluster.network.send_from_client(now, wire, frame);
         (client.wire, client.is_waiting, client.due) = (Some(wire), true, now + TIMEOUT_NS);
     }

@@ -221,7 +221,7 @@ impl Load {
 
     /// Sends a batch to a random partition.
     pub(super) fn send(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
-        let index = cluster.rng.index(self.sequences.len());
+        let index = cluster.jitter.index(self.sequences.len());
         self.send_to(cluster, index)
     }
 

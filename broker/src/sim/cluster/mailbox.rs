@@ -74,7 +74,7 @@ impl Cluster {
     fn send_message(&mut self, node: u32, delivery: Delivery) {
         let delay = match delivery.to {
             to if to == delivery.from => return self.dispatch(node, delivery),
-            Peer::Control => self.rng.between(50_000, 10 * MS),
+            Peer::Control => self.jitter.between(50_000, 10 * MS),
             Peer::Shard(to) => self.shard_delay(node, to),
         };
         self.post(delay, node, delivery);
@@ -82,7 +82,7 @@ impl Cluster {
 
     /// Draws the delay of a message between shards.
     fn shard_delay(&mut self, node: u32, to: ShardId) -> u64 {
-        let at = self.now + self.variety.rng().between(1_000, 200_000);
+        let at = self.now + self.jitter.between(1_000, 200_000);
         self.process(node)
             .map_or(at, |process| process.message_arrival(to, at))
             - self.now

@@ -19,6 +19,7 @@ mod damaged_winner;
 mod drives;
 mod early_failure;
 mod environment;
+mod fault_rng;
 mod faults;
 mod groups;
 mod invariants;
@@ -78,6 +79,7 @@ use broker_session::{BrokerSession, Sender};
 use clients::Clients;
 use control::{Control, ControllerOutput};
 use environment::Environment;
+use fault_rng::FaultRng;
 use invariants::Invariants;
 use judge::Judge;
 use mailbox::Delivery;
@@ -146,6 +148,8 @@ struct Host {
     /// The offset of the monotonic clock from simulated time. A reboot restarts that clock at 0.
     clock: i64,
     persisted: PersistedState,
+    /// Decides what each of its crashes leaves behind, and who notices it.
+    crash_rng: Rng,
     /// The session with the controller; `None` until the shards have recovered.
     session: Option<BrokerSession>,
 }
@@ -194,7 +198,10 @@ struct Cluster {
     #[cfg(feature = "canary")]
     canary: Option<ringfence_engine::canary::Canary>,
     plan: Plan,
-    rng: Rng,
+    /// For faults and the choices of scripts alone.
+    rng: FaultRng,
+    /// For delays, lost messages, and all else whose number of draws depends on timing.
+    jitter: Rng,
     now: u64,
     variety: Variety,
     environment: Environment,
@@ -319,6 +326,7 @@ impl Cluster {
                     .unwrap_or(rng.between(0, 20_000) as i64 - 10_000),
                 clock: u64::from(*node) as i64 * 7_000_000_001,
                 persisted: PersistedState::new(u64::from(*node)),
+                crash_rng: rng.fork(),
                 session: None,
             };
             (*node, host)
@@ -370,7 +378,8 @@ impl Cluster {
             rotting: plan
                 .has_rot()
                 .then(|| nodes[(plan.seed / 3) as usize % nodes.len()]),
-            rng,
+            rng: FaultRng::new(rng.bits()),
+            jitter: rng,
         };
         cluster.judge.rewinds = plan.is_tiered() && plan.scenario != Some(Scenario::Tiered);
         cluster.add_wide_clients();
@@ -510,7 +519,6 @@ impl Cluster {
 
     fn crash(&mut self, node: u32, kind: Crash) {
         tracing::debug!(us = self.now / 1000, node, ?kind, "crash");
-        let seed = self.rng.bits();
         let Some(host) = self.hosts.get_mut(&node) else {
             return;
         };
@@ -520,6 +528,7 @@ impl Cluster {
             self.control.kill();
         }
         if let Some(mut process) = host.process.take() {
+            let seed = host.crash_rng.bits();
             self.summary.cuts += process.total(|stats| stats.cuts[TruncationKind::Diverged as usize].get());
             if self.plan.compaction.is_some() {
                 compaction::add_totals(&mut self.summary, &process);
@@ -613,7 +622,7 @@ impl Cluster {
 
     /// Draws whether a message between a node and the controller is lost. None is lost after healing.
     fn is_lost(&mut self, one_in: u64) -> bool {
-        !self.healed && self.rng.odds(1, one_in)
+        !self.healed && self.jitter.odds(1, one_in)
     }
 
     fn tick(&mut self) {
@@ -654,7 +663,7 @@ impl Cluster {
     /// Schedules the delivery of the controller's outgoing messages.
     fn flush_controller(&mut self) {
         for output in std::mem::take(&mut self.control.out) {
-            let delay = self.rng.between(50_000, 20 * MS);
+            let delay = self.jitter.between(50_000, 20 * MS);
             match output {
                 ControllerOutput::Response { to, response } => {
                     if !self.is_lost(20) {
@@ -681,7 +690,7 @@ impl Cluster {
                 ControllerOutput::Probe { broker } => {
                     let (node, generation) = (broker.node.0, broker.generation);
                     // A host without power does not refuse connections, so some probes get no result.
-                    if !self.is_running(node, generation) && self.rng.odds(2, 3) {
+                    if !self.is_running(node, generation) && self.jitter.odds(2, 3) {
                         self.schedule(delay, SimEvent::Refused { node, generation });
                     }
                 }
@@ -693,7 +702,7 @@ impl Cluster {
                 .values()
                 .any(|event| matches!(event, SimEvent::TakeOver))
         {
-            let delay = self.rng.between(20, 800) * MS;
+            let delay = self.jitter.between(20, 800) * MS;
             self.schedule(delay, SimEvent::TakeOver);
         }
     }
@@ -753,7 +762,7 @@ impl Cluster {
                 transaction,
             } => {
                 let now = self.now_at(0);
-                let loss_rng = (!self.healed).then_some(&mut self.rng);
+                let loss_rng = (!self.healed).then_some(&mut self.jitter);
                 self.control.commit(now, term, write, transaction, loss_rng);
                 self.flush_controller();
             }
@@ -791,7 +800,7 @@ impl Cluster {
         } else {
             self.shards(node).len()
         };
-        let shard = ShardId(self.variety.rng().index(shards) as u16);
+        let shard = ShardId(self.jitter.index(shards) as u16);
         self.process(node)
             .expect("the caller knows that it is up")
             .next_conn(shard)

@@ -4,11 +4,11 @@
 
 use std::collections::BTreeMap;
 
-use ringfence_engine::io::rng::Rng;
 use ringfence_engine::io::sim::{Crash, SimDisk};
 use ringfence_engine::types::{PartitionId, TopicId};
 
 use super::broker_session::BrokerSession;
+use super::fault_rng::FaultRng;
 use super::persisted::PersistedState;
 use super::{CONVERGENCE_NS, Cluster, MS};
 use crate::core::controller::Event as ControlEvent;
@@ -29,14 +29,14 @@ pub(super) struct Backup {
 }
 
 pub(super) struct Operator {
-    rng: Rng,
+    rng: FaultRng,
     backups: BTreeMap<u32, Backup>,
 }
 
 impl Operator {
     pub(super) fn new(seed: u64) -> Operator {
         Operator {
-            rng: Rng::new(seed.rotate_left(32)),
+            rng: FaultRng::new(seed.rotate_left(32)),
             backups: BTreeMap::new(),
         }
     }
@@ -44,6 +44,7 @@ impl Operator {
     /// Performs a random action between two faults.
     pub(super) fn act(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
         let nodes: Vec<u32> = cluster.hosts.keys().copied().collect();
+        self.rng.next_fault();
         let node = *self.rng.pick(&nodes);
         match self.rng.below(10) {
             0..2 => nodes.iter().for_each(|node| self.back_up(cluster, *node)),

@@ -195,7 +195,7 @@ fn measure(cluster: &mut Cluster, case: Case) -> Result<Vec<u64>, Violation> {
 
 fn send(cluster: &mut Cluster, load: &mut Load) -> Result<(), Violation> {
     load.send(cluster)?;
-    let pause = cluster.rng.between(1, 2 * PAUSE_NS);
+    let pause = cluster.jitter.between(1, 2 * PAUSE_NS);
     cluster.run_for(pause)
 }
 

@@ -615,6 +615,7 @@ impl Cluster {
         let restores = self.plan.scenario.is_none() && !self.plan.rots && !self.plan.plain;
         let mut operator = restores.then(|| Operator::new(self.plan.seed));
         for _ in 0..faults {
+            self.rng.next_fault();
             if let Some(operator) = &mut operator {
                 operator.act(self)?;
             }

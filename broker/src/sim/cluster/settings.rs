@@ -85,10 +85,6 @@ impl Variety {
         }
     }
 
-    pub(super) fn rng(&mut self) -> &mut Rng {
-        &mut self.rng
-    }
-
     pub(super) fn settings(&mut self) -> NodeSettings {
         let seed = self.plan.seed as usize;
         let mut flags = BTreeMap::from([

@@ -3,10 +3,10 @@
 //! A restore can only be noticed through a broker that has seen newer metadata, so one such broker stays within reach until the controller has
 //! acted. The others may be down, and may know more. The judge allows no loss.
 
-use ringfence_engine::io::rng::Rng;
 use ringfence_engine::types::TopicId;
 
 use super::environment::Workload;
+use super::fault_rng::FaultRng;
 use super::{Cluster, Plan, Process};
 use crate::core::metadata::memory::Memory;
 use crate::core::metadata::topic::Topic;
@@ -24,7 +24,7 @@ pub(super) struct Backup {
 }
 
 pub(super) struct StoreOperator {
-    rng: Rng,
+    rng: FaultRng,
     is_enabled: bool,
     backup: Option<Backup>,
     restores: u32,
@@ -32,7 +32,7 @@ pub(super) struct StoreOperator {
 
 impl StoreOperator {
     pub(super) fn new(plan: Plan) -> StoreOperator {
-        let mut rng = Rng::new(plan.seed.rotate_left(17) ^ 0x5707e);
+        let mut rng = FaultRng::new(plan.seed.rotate_left(17) ^ 0x5707e);
         StoreOperator {
             is_enabled: !plan.plain && !plan.is_scripted() && rng.odds(1, 2),
             rng,
@@ -57,6 +57,7 @@ pub(super) fn act(workload: &mut impl Workload) -> Result<(), Violation> {
         return Ok(());
     }
     let topic = cluster.topic;
+    cluster.store_operator.rng.next_fault();
     let backup = match cluster.store_operator.rng.below(24) {
         0..4 => {
             cluster.store_operator.backup = Some(cluster.back_up_store());

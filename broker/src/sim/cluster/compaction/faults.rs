@@ -18,6 +18,7 @@ impl Cluster {
         let restores = !self.plan.is_scripted() && !self.plan.rots && !self.plan.plain;
         let mut operator = restores.then(|| Operator::new(self.plan.seed));
         for _ in 0..faults {
+            self.rng.next_fault();
             self.set_policy_when_due();
             if let Some(operator) = &mut operator {
                 operator.act(self)?;

@@ -316,6 +316,7 @@ fn replace_replicas(cluster: &mut Cluster) -> Result<(), Violation> {
 
 /// A wipe among the usual faults replaces one drive.
 fn random_fault(cluster: &mut Cluster) -> Result<(), Violation> {
+    cluster.rng.next_fault();
     let target = Target::random(cluster);
     // While an emptied replica is in the ISR, the others must not leave it.
     let is_safe = cluster.data_lost.is_empty();

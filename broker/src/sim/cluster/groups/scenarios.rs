@@ -98,7 +98,7 @@ impl GroupRun<'_> {
         }
         let replicas = self.cluster.record(at)?.replicas;
         let unaware = replicas.iter().find(|node| self.cluster.isolated.contains(node));
-        Some(*unaware.unwrap_or(self.cluster.rng.pick(&replicas))).filter(|node| self.cluster.is_up(*node))
+        Some(*unaware.unwrap_or(self.cluster.jitter.pick(&replicas))).filter(|node| self.cluster.is_up(*node))
     }
 
     pub(super) fn run_between(&mut self, least_ms: u64, most_ms: u64) -> Result<(), Violation> {

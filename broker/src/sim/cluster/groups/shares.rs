@@ -116,6 +116,7 @@ impl GroupRun<'_> {
             .map(Client::new)
             .collect();
         for _ in 0..self.cluster.plan.faults {
+            self.cluster.rng.next_fault();
             self.run_between(50, 600)?;
             store::act(self)?;
             match grows.then(|| self.cluster.rng.below(4)) {

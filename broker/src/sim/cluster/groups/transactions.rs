@@ -34,6 +34,7 @@ impl GroupRun<'_> {
         self.owners.ledger.has_rot = self.cluster.rotting.is_some();
         self.begin_transactions(scenario)?;
         for _ in 0..self.cluster.plan.faults {
+            self.cluster.rng.next_fault();
             self.run_between(50, 600)?;
             store::act(self)?;
             self.inject(scenario)?;

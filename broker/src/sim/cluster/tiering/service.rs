@@ -27,7 +27,9 @@ pub(super) enum Refused {
 }
 
 pub(super) struct Service {
+    /// For single requests.
     rng: Rng,
+    trouble_rng: Rng,
     /// What happens to one request in so many, and until when.
     trouble: (Fate, u64),
     trouble_until: u64,
@@ -37,8 +39,10 @@ pub(super) struct Service {
 
 impl Service {
     pub(super) fn new(plan: Plan) -> Service {
+        let mut rng = Rng::new(plan.seed.rotate_left(41));
         Service {
-            rng: Rng::new(plan.seed.rotate_left(41)),
+            trouble_rng: rng.fork(),
+            rng,
             trouble: (Fate::Served, 1),
             trouble_until: if plan.scripts_bucket() { u64::MAX } else { SECOND },
             stalled_until: 0,
@@ -58,7 +62,7 @@ impl Service {
     pub(super) fn draw(&mut self, now: u64, is_healed: bool) -> (Fate, u64) {
         if self.trouble_until <= now {
             self.trouble = (
-                *self.rng.pick(&[
+                *self.trouble_rng.pick(&[
                     Fate::Served,
                     Fate::Served,
                     Fate::Slow,
@@ -66,9 +70,9 @@ impl Service {
                     Fate::Late,
                     Fate::Corrupted,
                 ]),
-                *self.rng.pick(&[1, 5, 20]),
+                *self.trouble_rng.pick(&[1, 5, 20]),
             );
-            self.trouble_until = now + self.rng.between(100, 1_500) * MS;
+            self.trouble_until = now + self.trouble_rng.between(100, 1_500) * MS;
         }
         let fate = if !is_healed && self.rng.odds(1, self.trouble.1) {
             self.trouble.0
