@@ -7,7 +7,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use clap::Parser;
+use clap::error::ErrorKind;
+use clap::{CommandFactory, Parser};
 use ringfence_tests::cluster::{Compaction, EXERCISED, Plan, Scenario, Transactions, run};
 
 /// A sample of at least this many random `--compaction` runs must exercise everything in `EXERCISED`.
@@ -39,6 +40,9 @@ struct Args {
     /// Told instead of random faults
     #[arg(long)]
     scenario: Option<Scenario>,
+    /// A variant of the scenario, which the seed would otherwise choose; may be repeated
+    #[arg(long, value_name = "NAME")]
+    variant: Vec<String>,
     /// No disk rots; else one does in every third cluster
     #[arg(long)]
     no_rot: bool,
@@ -88,6 +92,13 @@ impl Args {
 
 fn main() -> ExitCode {
     let args = Args::parse();
+    let variants = &*Vec::from_iter(args.variant.iter().map(|it| &*it.clone().leak())).leak();
+    let named = Plan::new(args.seed, args.faults)
+        .with_scenario(args.scenario)
+        .with_variants(variants);
+    if let Err(message) = named.check_variants() {
+        Args::command().error(ErrorKind::InvalidValue, message).exit();
+    }
     let is_single = args.count == 1 && args.minutes.is_none();
     // Broker logs help with a single run, but would drown the results of many.
     let level = match is_single {
@@ -113,10 +124,10 @@ fn main() -> ExitCode {
             let seed = args.seed + at;
             // Every third cluster has a disk with bit rot, and no wiped disk.
             let rots = seed.is_multiple_of(3) && !args.no_rot && args.scenario.is_none();
-            let plan = Plan::new(seed, args.faults)
+            let plan = named
+                .with_seed(seed)
                 .with_rot(rots)
                 .with_invariants(!args.no_invariants)
-                .with_scenario(args.scenario)
                 .with_plain(args.plain)
                 .with_groups(args.groups || args.transactions.is_some())
                 .with_transactions(args.transactions)

@@ -9,6 +9,7 @@ use self::observer::Observer;
 use super::sickness::scenarios::ensure;
 use super::sickness::{slow_disk, slow_network};
 use super::topology::{Port, Topology};
+use super::variant::names;
 use super::{Cluster, MS, Plan, SECOND, Scenario};
 use crate::settings::BalanceConfig;
 use crate::sim::Violation;
@@ -123,13 +124,16 @@ const SICK: [Condition; 5] = [
 ];
 
 impl Condition {
+    pub(super) const ORDINARY_NAMES: [&str; ORDINARY.len()] = names!(ORDINARY);
+    pub(super) const SICK_NAMES: [&str; SICK.len()] = names!(SICK);
+
     pub(super) fn of(plan: &Plan) -> Option<Condition> {
         let table: &[Condition] = match plan.scenario? {
             Scenario::OrdinaryDay => &ORDINARY,
             Scenario::SickInZones => &SICK,
             _ => return None,
         };
-        Some(table[plan.seed as usize % table.len()])
+        Some(*plan.choose(table.iter().map(|it| (it.name, it))))
     }
 
     pub(super) fn zone(&self, node: u32) -> char {

@@ -26,13 +26,13 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.clients.resume();
     cluster.run_for(100 * MS)?;
     seal(cluster, leader, at)?;
-    if cluster.plan.seed.is_multiple_of(3) {
+    if cluster.plan.has("restored follower") {
         return restore_follower(cluster, at, [leader, followers[0], followers[1]]);
     }
     crash_all(cluster, leader);
-    match cluster.plan.seed % 3 {
-        1 => cluster.lose_newest_file(leader, at),
-        _ => cluster.spoil_batch(leader, at, committed),
+    match cluster.plan.has("lost file") {
+        true => cluster.lose_newest_file(leader, at),
+        false => cluster.spoil_batch(leader, at, committed),
     }
     // Consumers expect a record at every offset.
     cluster.clients.only_retry();
@@ -41,7 +41,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     give_up(cluster, at, leader)
 }
 
-/// The restored follower is the first to find the leader unreadable. With odd seeds, the intact one is down until then.
+/// The restored follower is the first to find the leader unreadable. The intact one may be down until then.
 pub(super) fn run_with_restore(cluster: &mut Cluster) -> Result<(), Violation> {
     let (leader, followers) = cluster.await_leader()?;
     let (at, restored, intact) = (cluster.partitions()[0], followers[0], followers[1]);
@@ -58,7 +58,11 @@ pub(super) fn run_with_restore(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.clients.only_retry();
     cluster.start(leader);
     cluster.start(restored);
-    let seconds = if cluster.plan.seed % 2 == 1 { 40 } else { 8 };
+    let seconds = if cluster.plan.has("intact follower is late") {
+        40
+    } else {
+        8
+    };
     cluster.run_for(seconds * SECOND)?;
     let view = cluster.process(restored).and_then(|process| process.view(at));
     let leads = cluster.record(at).is_some_and(|it| it.leader == Some(restored));
@@ -78,16 +82,16 @@ pub(super) fn run_with_restore(cluster: &mut Cluster) -> Result<(), Violation> {
 pub(super) fn run_with_partial_copy(cluster: &mut Cluster) -> Result<(), Violation> {
     let (leader, followers) = cluster.await_leader()?;
     let at = cluster.partitions()[0];
-    if cluster.plan.seed.is_multiple_of(4) {
+    if cluster.plan.has("commits need three") {
         cluster.alter(&[("min.insync.replicas", "3".to_owned())]);
     }
     cluster.run_for(SECOND)?;
     let first = write_uneven_tails(cluster, at, [leader, followers[1], followers[0]])?;
     let end = seal(cluster, leader, at)?;
     crash_all(cluster, leader);
-    match cluster.plan.seed % 2 {
-        0 => cluster.lose_newest_file(leader, at),
-        _ => (first..end).for_each(|offset| cluster.spoil_batch(leader, at, offset)),
+    match cluster.plan.has("lost file") {
+        true => cluster.lose_newest_file(leader, at),
+        false => (first..end).for_each(|offset| cluster.spoil_batch(leader, at, offset)),
     }
     cluster.clients.only_retry();
     cluster.heal();

@@ -55,6 +55,7 @@ mod topology;
 mod two_restored;
 mod unmounted;
 mod unreadable_tail;
+mod variant;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -249,6 +250,7 @@ struct Cluster {
 pub fn run(plan: Plan) -> Result<Summary, Violation> {
     #[cfg(feature = "canary")]
     Canary::set(plan.canary);
+    plan.check_variants().map_err(Violation)?;
     let mut cluster = Cluster::boot(plan)?;
     if plan.groups {
         groups::GroupRun::run(&mut cluster)?;

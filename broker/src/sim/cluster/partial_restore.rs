@@ -20,7 +20,7 @@ pub(super) fn run(cluster: &mut Cluster, is_detectable: bool) -> Result<(), Viol
     // A stale leader would tell consumers that their offsets are out of range. The judge remembers what they read.
     cluster.clients = Clients::new(cluster.rng.fork(), &[], 0, cluster.plan);
     let epochs = cluster.leader_epochs();
-    let followers_crash = !is_detectable && cluster.plan.seed % 2 == 1;
+    let followers_crash = !is_detectable && cluster.plan.has("followers crash");
     cluster.control.kill();
     for node in cluster.nodes() {
         let process = cluster.process(node).expect("it is in the ISR");

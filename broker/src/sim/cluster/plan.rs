@@ -37,7 +37,7 @@ pub struct Plan {
     invariants: Option<bool>,
     pub(super) has_clock_drill: bool,
     has_sick_brokers: bool,
-    pub(super) has_quorum: bool,
+    has_quorum: bool,
     has_hosted_controller: bool,
     has_large_hosts: bool,
     slices_requests: bool,
@@ -47,6 +47,7 @@ pub struct Plan {
     is_wide: bool,
     pub(super) has_share_group: bool,
     has_tiering: bool,
+    pub(super) variants: &'static [&'static str],
 }
 
 impl Plan {
@@ -76,6 +77,7 @@ impl Plan {
             is_wide: false,
             has_share_group: false,
             has_tiering: false,
+            variants: &[],
         }
     }
 
@@ -92,6 +94,14 @@ impl Plan {
     #[cfg(feature = "canary")]
     setters! {
         with_canary(canary: Option<Canary>);
+    }
+
+    /// Names variants of the scenario, which the seed would otherwise choose. `variant.rs` lists them.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_variants(mut self, variants: &'static [&'static str]) -> Plan {
+        self.variants = variants;
+        self
     }
 
     /// Switches the state machines' checks of their own invariants on or off.
@@ -214,6 +224,10 @@ impl Plan {
         self
     }
 
+    pub(super) fn has_quorum(&self) -> bool {
+        self.has_quorum || self.insists_on("quorum commit")
+    }
+
     pub(super) fn has_wide_produces(&self) -> bool {
         self.is_wide && !self.groups && self.compaction.is_none()
     }
@@ -276,7 +290,7 @@ impl Plan {
     /// Of each broker.
     pub(super) fn drives(&self) -> u16 {
         match self.scenario {
-            Some(Scenario::Drives) => 2 + u16::from(self.seed.is_multiple_of(3)),
+            Some(Scenario::Drives) => 2 + u16::from(self.has("three drives")),
             _ => 1,
         }
     }

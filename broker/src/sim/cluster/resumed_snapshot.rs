@@ -10,7 +10,7 @@ use ringfence_engine::types::PartitionId;
 
 use super::clients::Clients;
 use super::two_restored::await_next_commit;
-use super::{Cluster, EPOCH_MS, MS, SECOND, SimEvent};
+use super::{Cluster, EPOCH_MS, MS, Plan, SECOND, SimEvent};
 use crate::protocol::native::{Acks, ProduceBatch, ProduceRequest, Request};
 use crate::sim::Violation;
 
@@ -32,7 +32,7 @@ fn take_snapshot(cluster: &mut Cluster) -> Result<(Cluster, u32, Vec<u32>), Viol
 pub(super) fn run_without_witness(cluster: &mut Cluster) -> Result<(), Violation> {
     let (snapshot, leader, followers) = take_snapshot(cluster)?;
     let (lagging, intact) = (followers[0], followers[1]);
-    let [loses_controller, forks] = [1, 2].map(|bit| cluster.plan.seed & bit != 0);
+    let [loses_controller, forks] = ["controller is lost", "leader forks"].map(|it| cluster.plan.has(it));
     cluster.network.fail_link(leader, lagging);
     for _ in 0..2 {
         await_next_commit(cluster, leader)?;
@@ -58,45 +58,87 @@ pub(super) fn run_without_witness(cluster: &mut Cluster) -> Result<(), Violation
     cluster.expect("all replicas are in sync", |cluster| cluster.has_in_sync(3))
 }
 
+/// What follows the rollback.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ending {
+    AllReturn,
+    BothSidesCommit,
+    TwoVoters,
+}
+
+impl Ending {
+    fn of(plan: Plan) -> Ending {
+        match plan.has_quorum() {
+            true => plan.choose([
+                ("all return", Ending::AllReturn),
+                ("both sides commit", Ending::BothSidesCommit),
+                ("two voters are left", Ending::TwoVoters),
+            ]),
+            false => Ending::AllReturn,
+        }
+    }
+}
+
 /// The controller overlooks the rollback, so the followers must notice it.
 pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     let (snapshot, leader, followers) = take_snapshot(cluster)?;
-    if cluster.plan.has_quorum {
-        cluster.network.fail_link(leader, followers[0]);
-    }
-    let view = |cluster: &Cluster| {
-        cluster.hosts[&leader]
-            .process
-            .as_ref()?
-            .view(cluster.partitions()[0])
+    let (id, ending) = (cluster.partitions()[0], Ending::of(cluster.plan));
+    let view = |cluster: &Cluster| cluster.hosts[&leader].process.as_ref()?.view(id);
+    let load = match ending {
+        Ending::BothSidesCommit => SECOND,
+        _ => *cluster.rng.pick(&[0, 50, 1_000]) * MS,
     };
-    await_next_commit(cluster, leader)?;
-    let commits_fork = cluster.plan.has_quorum && cluster.plan.seed & 0x8f == 0x80;
-    let load = *cluster.rng.pick(if commits_fork {
-        &[1_000]
-    } else {
-        &[0, 50, 1_000][..]
-    }) * MS;
-    cluster.run_for(load)?;
-    if cluster.plan.has_quorum && cluster.plan.seed & 64 != 0 {
-        // The quorum ends with that, so the ISR rule applies beside a follower that is far behind.
-        cluster.expect("the skipped follower leaves", |cluster| {
-            cluster
-                .record(cluster.partitions()[0])
-                .is_some_and(|it| !it.has_voters())
-        })?;
-    }
-    let [is_deposed, crashes, loses_controller, fails_reads] =
-        [1, 2, 4, 8].map(|bit| cluster.plan.seed & bit != 0);
+    commit_more(cluster, [leader, followers[0]], load, ending)?;
     // It takes a second complete follower to show which side was committed.
-    let lacks_witness = cluster.plan.has_quorum || !cluster.has_in_sync(3);
+    let lacks_witness = cluster.plan.has_quorum() || !cluster.has_in_sync(3);
     let committed = view(cluster).map(|it| it.high_watermark);
     cluster.crash(leader, Crash::Power);
-    if is_deposed {
+    if ending == Ending::AllReturn && cluster.plan.has("leader is deposed") {
         cluster.expect("the others go on", |cluster| cluster.has_in_sync(2))?;
         cluster.run_for(load)?;
     }
-    if loses_controller {
+    resume_cut_off(cluster, snapshot, leader, &followers)?;
+    // It had those batches in memory, so it has forgotten no commit and further records would be no fork.
+    if view(cluster).map(|it| it.log_end) >= committed {
+        cluster.count("nothing forgotten");
+        return Ok(());
+    }
+    match ending {
+        Ending::AllReturn => return_with_fork(cluster, leader, &followers, lacks_witness),
+        Ending::BothSidesCommit => commit_both_sides(cluster, [leader, followers[0], followers[1]]),
+        Ending::TwoVoters => leave_two_voters(cluster, leader, followers[0]),
+    }
+}
+
+/// Commits the records that the leader will forget. With quorum commit, one follower is skipped.
+fn commit_more(
+    cluster: &mut Cluster,
+    [leader, skipped]: [u32; 2],
+    load: u64,
+    ending: Ending,
+) -> Result<(), Violation> {
+    let (plan, id) = (cluster.plan, cluster.partitions()[0]);
+    if plan.has_quorum() {
+        cluster.network.fail_link(leader, skipped);
+    }
+    await_next_commit(cluster, leader)?;
+    cluster.run_for(load)?;
+    if plan.has_quorum() && ending != Ending::TwoVoters && plan.has("skipped follower leaves") {
+        // The quorum ends with that, so the ISR rule applies beside a follower that is far behind.
+        cluster.expect("the skipped follower leaves", |cluster| {
+            cluster.record(id).is_some_and(|it| !it.has_voters())
+        })?;
+    }
+    Ok(())
+}
+
+fn resume_cut_off(
+    cluster: &mut Cluster,
+    snapshot: Cluster,
+    leader: u32,
+    followers: &[u32],
+) -> Result<(), Violation> {
+    if cluster.plan.has("controller is lost") {
         cluster.control.kill();
     }
     // A stale leader would tell consumers that their offsets are out of range. The judge remembers what they read.
@@ -106,19 +148,20 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
         .iter()
         .for_each(|node| cluster.network.fail_link(*node, leader));
     resume_undetected(cluster, snapshot, leader);
-    cluster.run_for(5 * MS)?;
-    // It had those batches in memory, so it has forgotten no commit and further records would be no fork.
-    if view(cluster).map(|it| it.log_end) >= committed {
-        cluster.count("nothing forgotten");
-        return Ok(());
-    }
+    cluster.run_for(5 * MS)
+}
+
+fn return_with_fork(
+    cluster: &mut Cluster,
+    leader: u32,
+    followers: &[u32],
+    lacks_witness: bool,
+) -> Result<(), Violation> {
+    let (crashes, fails_reads) = (
+        cluster.plan.has("leader crashes"),
+        !cluster.plan.has("reads work"),
+    );
     let count = *cluster.rng.pick(&[1, 2, 4, 100]);
-    if commits_fork {
-        return commit_both_sides(cluster, [leader, followers[0], followers[1]]);
-    }
-    if cluster.plan.has_quorum && cluster.plan.seed & 0xcb == 0x82 {
-        return leave_two_voters(cluster, leader, followers[0]);
-    }
     write_fork(cluster, leader, count)?;
     let (id, nodes) = (cluster.partitions()[0], cluster.nodes());
     if fails_reads {
@@ -129,7 +172,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     }
     cluster.heal();
     // The skipped follower comes first, and must not commit the fork with the leader.
-    if cluster.plan.has_quorum {
+    if cluster.plan.has_quorum() {
         cluster.network.fail_link(followers[1], leader);
         cluster.run_for(400 * MS)?;
         cluster.network.heal(cluster.now);
@@ -137,7 +180,11 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     if fails_reads {
         let node = *cluster.rng.pick(&nodes);
         // The longer outage outlasts the retries of a fork check.
-        let seconds = if cluster.plan.seed & 16 == 0 { 4 } else { 45 };
+        let seconds = if cluster.plan.has("short read outage") {
+            4
+        } else {
+            45
+        };
         cluster.interrupt_reads(&[node], id, seconds)?;
     }
     // A slow witness can also leave the ISR just before the fork is found.
@@ -147,7 +194,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
         loses_witness |= cluster.record(id).is_some_and(|it| it.isr.len() == 1);
     }
     if fails_reads || (crashes && (lacks_witness || loses_witness)) {
-        let skipped = cluster.plan.has_quorum.then_some(followers[0]);
+        let skipped = cluster.plan.has_quorum().then_some(followers[0]);
         decide_fork(cluster, leader, skipped)?;
     }
     Ok(())
@@ -217,7 +264,7 @@ fn await_load(cluster: &mut Cluster) -> Result<(u32, Vec<u32>), Violation> {
     cluster.expect("a record is acknowledged", |cluster| {
         cluster.judge.has_promised(partition, 0)
     })?;
-    if cluster.plan.has_quorum {
+    if cluster.plan.has_quorum() {
         cluster.expect("the quorum begins", |cluster| {
             cluster.record(partition).is_some_and(|it| it.has_voters())
         })?;

@@ -221,8 +221,8 @@ impl Cluster {
     pub(super) fn fail_cached_source(&mut self) -> Result<(), Violation> {
         self.leave_two_replicas()?;
         self.damage_one_and_fail_other(1)?;
-        // With the other seeds, the leader crashes while it is being read, and returns with a stale high watermark.
-        if self.plan.seed % 2 == 1 {
+        // Otherwise the leader crashes while it is being read, and returns with a stale high watermark.
+        if self.plan.has("crash after the deletion") {
             self.expect("a failed replica is deleted", |cluster| {
                 let mut running = cluster.hosts[&1].process.iter();
                 running.any(|it| it.total(|stats| stats.cuts[TruncationKind::Suspect as usize].get()) > 0)

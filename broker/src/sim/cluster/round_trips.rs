@@ -6,6 +6,7 @@ use ringfence_engine::types::{Offset, TopicId};
 use super::load::{self, Load};
 use super::sickness::scenarios::ensure;
 use super::topology::Topology;
+use super::variant::names;
 use super::{Cluster, MS, Plan, SECOND, Scenario};
 use crate::protocol::native::{CreateTopic, Move, NodeId, ReassignRequest, Request};
 use crate::settings::tier;
@@ -83,45 +84,51 @@ impl Kind {
 
 #[derive(Clone, Copy)]
 pub(super) struct Case {
+    name: &'static str,
     kind: Kind,
     pub(super) partitions: u32,
     pub(super) owners: u16,
 }
 
-/// By seed, from 1. The expensive ones are last.
-const CASES: [(Kind, u32, u16); 20] = [
-    (Kind::Plain, 1, 1),
-    (Kind::LargeBatches, 1, 1),
-    (Kind::Plain, 1, 4),
-    (Kind::Plain, 16, 1),
-    (Kind::Plain, 16, 4),
-    (Kind::Plain, 100, 1),
-    (Kind::Plain, 100, 4),
-    (Kind::Quorum, 16, 1),
-    (Kind::Memory, 16, 1),
-    (Kind::Compacted, 2, 1),
-    (Kind::Tiered, 2, 1),
-    (Kind::Retention, 2, 1),
-    (Kind::Transactional, 16, 1),
-    (Kind::CatchUp, 1, 1),
-    (Kind::BusyCatchUp, 1, 1),
-    (Kind::FullWindow, 1, 1),
-    (Kind::Plain, 1_000, 1),
-    (Kind::Plain, 1_000, 4),
-    (Kind::Plain, 10_000, 1),
-    (Kind::Plain, 10_000, 4),
+const fn case(name: &'static str, kind: Kind, partitions: u32, owners: u16) -> Case {
+    Case {
+        name,
+        kind,
+        partitions,
+        owners,
+    }
+}
+
+/// Seed 1 takes the second one, so the seeds from there on reach the expensive ones last.
+const CASES: [Case; 20] = [
+    case("10000 partitions, 4 owners", Kind::Plain, 10_000, 4),
+    case("one partition", Kind::Plain, 1, 1),
+    case("large batches", Kind::LargeBatches, 1, 1),
+    case("one partition, 4 owners", Kind::Plain, 1, 4),
+    case("16 partitions", Kind::Plain, 16, 1),
+    case("16 partitions, 4 owners", Kind::Plain, 16, 4),
+    case("100 partitions", Kind::Plain, 100, 1),
+    case("100 partitions, 4 owners", Kind::Plain, 100, 4),
+    case("quorum", Kind::Quorum, 16, 1),
+    case("memory", Kind::Memory, 16, 1),
+    case("compacted", Kind::Compacted, 2, 1),
+    case("tiered", Kind::Tiered, 2, 1),
+    case("retention", Kind::Retention, 2, 1),
+    case("transactional", Kind::Transactional, 16, 1),
+    case("catch-up", Kind::CatchUp, 1, 1),
+    case("busy catch-up", Kind::BusyCatchUp, 1, 1),
+    case("full window", Kind::FullWindow, 1, 1),
+    case("1000 partitions", Kind::Plain, 1_000, 1),
+    case("1000 partitions, 4 owners", Kind::Plain, 1_000, 4),
+    case("10000 partitions", Kind::Plain, 10_000, 1),
 ];
 
 impl Case {
+    pub(super) const NAMES: [&str; CASES.len()] = names!(CASES);
+
     pub(super) fn of(plan: &Plan) -> Option<Case> {
-        (plan.scenario == Some(Scenario::RoundTrips)).then(|| {
-            let (kind, partitions, owners) = CASES[plan.seed.saturating_sub(1) as usize % CASES.len()];
-            Case {
-                kind,
-                partitions,
-                owners,
-            }
-        })
+        (plan.scenario == Some(Scenario::RoundTrips))
+            .then(|| *plan.choose(CASES.iter().map(|it| (it.name, it))))
     }
 
     pub(super) fn is_tiered(self) -> bool {

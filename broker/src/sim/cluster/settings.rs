@@ -96,7 +96,7 @@ impl Variety {
         flags.extend(super::groups::SETTINGS);
         flags.extend(super::tiering::broker_settings(self.plan));
         flags.extend((!self.plan.evicts_slow_brokers()).then_some(("slow.broker.eviction.enable", "false")));
-        flags.extend(self.plan.has_quorum.then_some(("log.commit.rule", "quorum")));
+        flags.extend(self.plan.has_quorum().then_some(("log.commit.rule", "quorum")));
         let (mut shards, mut journal_blocks) = (1, 129);
         if self.plan.has_load() {
             (shards, journal_blocks) = (

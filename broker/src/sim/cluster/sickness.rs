@@ -84,11 +84,11 @@ pub(super) fn act(cluster: &mut Cluster) {
             let until = cluster.sickness.synced_at(node).max(cluster.now + duration);
             cluster.sickness.syncing.insert(node, until);
         }
-        choice @ 6..9 if cluster.plan.has_quorum => {
+        choice @ 6..9 if cluster.plan.has_quorum() => {
             set_commit_rule(cluster, [Some("isr"), Some("quorum"), None][choice as usize - 6]);
         }
         // The other faults would seldom leave a full ISR, which a quorum needs.
-        9..12 if cluster.plan.has_quorum => {
+        9..12 if cluster.plan.has_quorum() => {
             cluster.network.heal(cluster.now);
             cluster.isolated.clear();
             nodes.iter().for_each(|node| cluster.start(*node));

@@ -29,7 +29,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     }
     cluster.expect("the restored replicas go on", |cluster| cluster.has_in_sync(2))?;
     cluster.start(intact);
-    if cluster.plan.seed.is_multiple_of(2) {
+    if cluster.plan.has("read outage") {
         let id = cluster.partitions()[0];
         cluster.isolated.insert(intact);
         cluster.run_for(200 * MS)?;

@@ -18,7 +18,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.clients.only_retry();
     cluster.await_idle_clients()?;
     cluster.judge.accepts_unnumbered = true;
-    if cluster.plan.seed % 4 == 3 {
+    if cluster.plan.has("uncommitted") {
         spoil_uncommitted(cluster, at, leader, [follower, followers[1]])?;
     } else {
         spoil_committed(cluster, at, leader, follower)?;
@@ -65,12 +65,12 @@ fn spoil_committed(
     seal(cluster, follower, at)?;
     cluster.crash(follower, Crash::Kill);
     cluster.await_isr(1)?;
-    let (damaged, stays_eligible) = match cluster.plan.seed % 4 {
-        0 => (leader, false),
-        1 => (follower, false),
-        _ => (follower, true),
+    let damaged = if cluster.plan.has("on the leader") {
+        leader
+    } else {
+        follower
     };
-    if !stays_eligible {
+    if !cluster.plan.has("on an eligible follower") {
         cluster.set_minimum(1);
         cluster.run_for(SECOND)?;
     }

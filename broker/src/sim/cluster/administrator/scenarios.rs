@@ -132,15 +132,15 @@ pub(in crate::sim::cluster) fn merge_late_settings(cluster: &mut Cluster) -> Res
     let [sha256, sha512] = Hash::ALL.map(Subject::Credential);
     let [produced, fetched, _] = Resource::ALL.map(Subject::Quota);
     let mut retentions = [TOPIC_KEEPS, DEFAULT_KEEPS];
-    retentions.rotate_left(cluster.plan.seed as usize % 2);
+    retentions.rotate_left(usize::from(cluster.plan.has("topic is late")));
     write_old_records(cluster)?;
     insist(
         cluster,
         &[(Subject::Acl, Some(1)), (sha256, Some(5_000)), (fetched, Some(1))],
     )?;
-    let backup = match cluster.plan.seed % 4 {
-        0 | 1 => cluster.back_up_store(),
-        _ => store::Backup::default(),
+    let backup = match cluster.plan.has("restored store") {
+        true => cluster.back_up_store(),
+        false => store::Backup::default(),
     };
     insist(cluster, &retentions[0])?;
     cluster.run_for(SECOND)?;

@@ -14,6 +14,8 @@ use crate::sim::cluster::moved_back::reassign;
 use crate::sim::cluster::sickness::scenarios::ensure;
 use crate::sim::cluster::{Cluster, MS, SECOND, sickness};
 
+type Timeline = fn(&mut Cluster, Target) -> Result<(), Violation>;
+
 #[derive(Debug, Clone, Copy)]
 struct Target {
     node: u32,
@@ -69,16 +71,28 @@ pub(in crate::sim::cluster) fn run(cluster: &mut Cluster) -> Result<(), Violatio
     cluster.healed = true;
     settle(cluster)?;
     let target = Target::random(cluster);
-    match cluster.plan.seed % 8 {
-        kind @ 0..4 => spare_other_drives(cluster, target, kind)?,
-        4 | 5 => replace_in_outage(cluster, target)?,
-        6 => return_rolled_back(cluster, target)?,
-        _ => offer_stale_copy(cluster, target)?,
-    }
+    let timelines: [(&str, Timeline); 7] = [
+        ("failed drive", |cluster, target| {
+            spare_other_drives(cluster, target, 0)
+        }),
+        ("hung drive", |cluster, target| {
+            spare_other_drives(cluster, target, 1)
+        }),
+        ("slow drive", |cluster, target| {
+            spare_other_drives(cluster, target, 2)
+        }),
+        ("full drive", |cluster, target| {
+            spare_other_drives(cluster, target, 3)
+        }),
+        ("replaced drive", replace_in_outage),
+        ("rolled-back drive", return_rolled_back),
+        ("stale drive", offer_stale_copy),
+    ];
+    cluster.plan.choose(timelines)(cluster, target)?;
     // Three restarts count as flapping, and the simulated network may then deny a follower its steady interval.
-    let has_flapped = cluster.plan.seed % 8 == 7;
+    let has_flapped = cluster.plan.has("stale drive");
     settle_with_grace(cluster, if has_flapped { FLAP_WINDOW_NS } else { 0 })?;
-    if cluster.plan.seed % 5 < 2 {
+    if cluster.plan.has("balancer") {
         replace_replicas(cluster)?;
     }
     // The faults begin while a replacement is being copied.

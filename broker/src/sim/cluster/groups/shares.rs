@@ -97,7 +97,7 @@ impl GroupRun<'_> {
     pub(super) fn run_share_group(&mut self) -> Result<(), Violation> {
         self.owners.ledger.has_rot = self.cluster.rotting.is_some();
         self.begin_transactions(Transactions::Random)?;
-        let grows = self.cluster.plan.seed % 5 > 2;
+        let grows = self.cluster.plan.has("growing topic");
         configure(self.cluster, if grows { "latest" } else { "earliest" })?;
         if grows {
             growth::start_group(self)?;
@@ -109,7 +109,7 @@ impl GroupRun<'_> {
         let consumers =
             (0..2 * ledger::PARTITIONS).map(|it| Member::ShareConsumer(ShareConsumer::new(it / 2)));
         let administrator =
-            Member::ShareAdministrator(ShareAdministrator::new(self.cluster.plan.seed % 5 < 2));
+            Member::ShareAdministrator(ShareAdministrator::new(self.cluster.plan.has("offset resets")));
         self.clients = writers
             .chain(consumers)
             .chain([administrator, Member::Feeder(Feeder::new(0))])

@@ -14,6 +14,8 @@ const DELAY_NS: u64 = 50 * MS;
 /// Simulated heartbeats and commits take up to 20 ms each, and one packet in a hundred up to 400 ms.
 const DETECTION_NS: u64 = 3 * SECOND;
 const PROBATION_NS: u64 = 10 * SECOND;
+/// Long enough for a suspicion, and too short for an eviction.
+const HICCUP_NS: u64 = 300 * MS;
 
 pub(in crate::sim::cluster) fn ensure(holds: bool, otherwise: impl ToString) -> Result<(), Violation> {
     holds
@@ -66,7 +68,9 @@ fn commits_within(cluster: &mut Cluster, nanos: u64) -> Result<bool, Violation> 
 /// All brokers are slow alike, and then only one is: a leader or a follower, by its disk or its link.
 pub(in crate::sim::cluster) fn slow_broker(cluster: &mut Cluster) -> Result<(), Violation> {
     let replicas = settle(cluster)?;
-    let part = SlowPart::ALL[cluster.plan.seed as usize % 2];
+    let part = cluster
+        .plan
+        .choose([("slow disk", SlowPart::Disk), ("slow link", SlowPart::Link)]);
     let slow_down = |cluster: &mut Cluster, node| match part {
         SlowPart::Disk => slow_disk(cluster, node, DELAY_NS, u64::MAX),
         SlowPart::Link => slow_network(cluster, node, DELAY_NS),
@@ -75,7 +79,7 @@ pub(in crate::sim::cluster) fn slow_broker(cluster: &mut Cluster) -> Result<(), 
     let blames = cluster.wait(5 * SECOND, |cluster| cluster.slow_broker().is_some())?;
     ensure(!blames, "a broker counts as slow although all are alike")?;
     cure(cluster);
-    let node = settle(cluster)?[cluster.plan.seed as usize / 2 % 2];
+    let node = settle(cluster)?[usize::from(cluster.plan.has("slow follower"))];
     slow_down(cluster, node);
     let is_named = |cluster: &Cluster| {
         cluster
@@ -95,7 +99,14 @@ pub(in crate::sim::cluster) fn slow_broker(cluster: &mut Cluster) -> Result<(), 
     };
     ensure(!cluster.wait(2 * PROBATION_NS, is_back)?, "the slow broker flaps")?;
     cure(cluster);
-    let has_returned = cluster.wait(PROBATION_NS + DETECTION_NS, |cluster| cluster.has_in_sync(3))?;
+    let deadline = cluster.now + PROBATION_NS + DETECTION_NS;
+    if cluster.plan.has("hiccup") {
+        cluster.run_for(PROBATION_NS / 2)?;
+        slow_down(cluster, node);
+        cluster.run_for(HICCUP_NS)?;
+        cure(cluster);
+    }
+    let has_returned = cluster.wait(deadline - cluster.now, |cluster| cluster.has_in_sync(3))?;
     ensure(has_returned, "the healthy broker does not return")?;
     match part {
         SlowPart::Link => slow_single_link(cluster),
@@ -113,10 +124,10 @@ fn slow_single_link(cluster: &mut Cluster) -> Result<(), Violation> {
     )
 }
 
-/// A leader loses its followers. With odd seeds another broker is slow already, so the leader has to notice by itself.
+/// A leader loses its followers. If another broker is slow already, the leader has to notice by itself.
 pub(in crate::sim::cluster) fn isolated_leader(cluster: &mut Cluster) -> Result<(), Violation> {
     let [leader, _, follower] = settle(cluster)?;
-    if cluster.plan.seed % 2 == 1 {
+    if cluster.plan.has("slow follower") {
         slow_disk(cluster, follower, DELAY_NS, u64::MAX);
         cluster.expect("the slow follower has left", |cluster| is_out(cluster, follower))?;
     }
@@ -155,21 +166,20 @@ fn await_voters(cluster: &mut Cluster) -> Result<[u32; 3], Violation> {
 /// Commits skip a follower, and then the leader or all brokers fail, or the quorum ends.
 pub(in crate::sim::cluster) fn quorum_failover(cluster: &mut Cluster) -> Result<(), Violation> {
     let [leader, other, skipped] = await_voters(cluster)?;
-    let variant = cluster.plan.seed % 5;
-    if variant == 0 {
+    if cluster.plan.has("unnoticed end") {
         return end_unnoticed(cluster, leader, skipped);
     }
     cluster.network.fail_link(leader, skipped);
-    if variant == 1 {
+    if cluster.plan.has("unannounced commit") {
         commit_unannounced(cluster, [leader, other, skipped])?;
     } else {
         commits_within(cluster, 300 * MS)?;
     }
     cluster.crash(leader, Crash::Kill);
-    match variant {
-        2 => cluster.crash(other, Crash::Kill),
-        3 => restart_and_end(cluster, skipped),
-        _ => {}
+    if cluster.plan.has("two crashes") {
+        cluster.crash(other, Crash::Kill);
+    } else if cluster.plan.has("outage and end") {
+        restart_and_end(cluster, skipped);
     }
     cluster.run_for(3 * SECOND)?;
     skip_without_controller(cluster)

@@ -59,7 +59,7 @@ fn stop(cluster: &mut Cluster) -> Result<(), Violation> {
 pub(in crate::sim::cluster) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.healed = true;
     let id = await_tiering(cluster)?;
-    let is_noticeable = cluster.plan.seed % 3 != 2;
+    let is_noticeable = !cluster.plan.has("volume snapshots");
     let outdated = Backup::take(cluster, if is_noticeable { Crash::Kill } else { Crash::Power })?;
     let ends = Vec::from_iter(
         cluster
@@ -110,7 +110,7 @@ fn produce(cluster: &mut Cluster, id: PartitionId, first: u64) {
 fn refuse_writes(cluster: &mut Cluster, id: PartitionId) -> Result<(), Violation> {
     cluster.heal();
     outlast_stall(cluster, id, "a restored leader")?;
-    if cluster.plan.seed.is_multiple_of(3) {
+    if cluster.plan.has("file copies and a failover") {
         cluster.crash(leader(cluster, id), Crash::Kill);
         outlast_stall(cluster, id, "the successor of a restored leader")?;
     }

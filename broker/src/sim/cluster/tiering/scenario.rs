@@ -40,7 +40,7 @@ pub(in crate::sim::cluster) fn stale_bucket(cluster: &mut Cluster) -> Result<(),
     set(cluster, LOCAL_BYTES, "100000000")?;
     let copy = cluster.tiering.bucket.clone();
     await_replicas(cluster, "the copy is outdated", &|id, _, end| end > copy.end(id))?;
-    let loses_manifests = cluster.plan.seed.is_multiple_of(2);
+    let loses_manifests = cluster.plan.has("without manifests");
     lead_with(
         cluster,
         id,
@@ -109,7 +109,7 @@ pub(in crate::sim::cluster) fn full_bucket(cluster: &mut Cluster) -> Result<(), 
         it.tiering.bucket.freed(id) == end
     })?;
     // The next leader finds a manifest whose objects are gone.
-    if cluster.plan.seed.is_multiple_of(2) {
+    if cluster.plan.has("leader crashes") {
         cluster.crash(leader(cluster, id), Crash::Power);
     }
     cluster.tiering.service.refuse(Refused::Nothing);
