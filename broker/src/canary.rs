@@ -435,6 +435,8 @@ pub enum Mutant {
     UnreadTailStaysEligible,
     /// A follower that cannot read its last batches waits for their commit, although each commit needs it.
     UnreadTailBlocksCommit,
+    /// A new leader takes every log start in the bucket for inherited, so its sweeps keep deleted objects.
+    EveryStartIsInherited,
 }
 
 #[cfg(feature = "canary")]

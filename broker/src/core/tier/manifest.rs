@@ -8,6 +8,7 @@ use ringfence_engine::types::{LeaderEpoch, Offset};
 use serde::{Deserialize, Serialize};
 
 use super::bucket::{Prefix, TierError};
+use crate::canary::Mutant;
 use crate::protocol::native::ClusterId;
 
 /// A topic, and the cluster that owns it.
@@ -222,6 +223,8 @@ impl Manifest {
             true => (span.start, span.is_start_inherited) = (start, self.start > 0),
             false => span.delete_below(start),
         }
+        span.is_start_inherited |=
+            Mutant::EveryStartIsInherited.is_on() && span.start == start && self.start > 0;
         (span.end, span.bytes) = (Offset(self.end()), self.bytes());
         span.newest_ms = self
             .entries

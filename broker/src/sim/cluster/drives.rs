@@ -150,6 +150,7 @@ fn bays(cluster: &mut Cluster, node: u32) -> &mut Bays {
 /// Gives a node that is down an empty drive, which its next start is asked to use.
 pub(super) fn replace(cluster: &mut Cluster, node: u32, drive: u16) {
     cluster.count("drive replaced");
+    super::tiering::inherited::on_directory_replaced(cluster, node);
     *disk(cluster, node, drive) = SimDisk::new(cluster.rng.bits(), SimConfig::default());
     let bays = bays(cluster, node);
     // A start without the request, in case the last one had it.

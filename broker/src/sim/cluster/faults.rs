@@ -127,6 +127,7 @@ impl Cluster {
             return super::drives::replace(self, node, (seed % u64::from(self.plan.drives())) as u16);
         }
         self.judge.requests.on_directory_lost(node);
+        super::tiering::inherited::on_directory_replaced(self, node);
         if let Some(host) = self.hosts.get_mut(&node) {
             let mut disk = SimDisk::new(seed, SimConfig::default());
             disk.pass_time(self.now);

@@ -16,7 +16,7 @@ use super::compaction::Keyed;
 use super::recovered::{Log, Recovered};
 use super::refusals::Refusals;
 use super::tiering::checks::{self as tier_checks, Starts};
-use super::{Cluster, RETENTION_BYTES, SECOND, SimEvent, TICK_NS};
+use super::{Cluster, RETENTION_BYTES, SECOND, Scenario, SimEvent, TICK_NS};
 use crate::core::metadata::records::PartitionRecord;
 use crate::sim::Violation;
 use crate::sim::batch;
@@ -141,12 +141,14 @@ impl Judge {
         *known = end.max(*known);
     }
 
-    /// Returns the highest high watermark that any replica has reported.
+    /// Returns the highest high watermark that any replica has reported, or that an acknowledgement implies.
     pub(super) fn committed(&self, partition: PartitionId) -> u64 {
         let leaderships = self.leaderships.iter().filter(|((id, _), _)| *id == partition);
+        let promised = self.promised.get(&partition).and_then(BTreeMap::last_key_value);
         leaderships
             .map(|(_, (_, watermark))| *watermark)
             .chain(self.served.get(&partition).copied())
+            .chain(promised.map(|(offset, _)| offset + 1))
             .max()
             .unwrap_or(0)
     }
@@ -231,6 +233,7 @@ impl Cluster {
         for at in self.partitions() {
             let Some(record) = self.record(at) else { continue };
             self.judge.recorded(at, &record)?;
+            self.check_commit_rule(at, &record)?;
             self.check_joined(at, &record)?;
             if self.now % (5 * SECOND) < TICK_NS {
                 self.log_replicas(at, &record);
@@ -242,6 +245,17 @@ impl Cluster {
         }
         self.release_data_lost();
         Ok(())
+    }
+
+    /// The other checks let one voter lack records, so a partition may have voters only if the run has asked for them.
+    fn check_commit_rule(&self, at: PartitionId, record: &PartitionRecord) -> Result<(), Violation> {
+        let is_requested = self.plan.has_quorum() || self.plan.scenario == Some(Scenario::QuorumFailover);
+        match record.has_voters() && !is_requested {
+            true => Err(Violation(format!(
+                "{at} has voters, and nobody asked for quorum commit"
+            ))),
+            false => Ok(()),
+        }
     }
 
     /// Checks that no ISR member lacks committed records, or at most one voter.

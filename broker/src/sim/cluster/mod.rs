@@ -738,6 +738,7 @@ impl Cluster {
             }
             SimEvent::Tick => {
                 tiering::faults::end_expired(self)?;
+                tiering::inherited::observe(self);
                 self.tick();
                 self.schedule(TICK_NS, SimEvent::Tick);
             }

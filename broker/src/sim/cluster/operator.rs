@@ -134,6 +134,7 @@ impl Cluster {
         }
         self.data_lost.insert(node);
         self.judge.requests.on_directory_lost(node);
+        super::tiering::inherited::on_directory_replaced(self, node);
     }
 }
 

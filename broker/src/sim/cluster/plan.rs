@@ -144,6 +144,7 @@ impl Plan {
                     | Scenario::StaleBucket
                     | Scenario::PausedUploads
                     | Scenario::FullBucket
+                    | Scenario::RefusedDeletions
                     | Scenario::RestoredBesideBucket
             )
         )

@@ -125,7 +125,7 @@ pub enum Scenario {
     DeposedController,
     /// One broker's default retention is lowered at run time. The others overrule it, so it must never apply.
     OverruledDefault,
-    /// A healthy cluster is distant, busy or restarted, as the seed decides. Whatever acts by itself must leave it alone.
+    /// A healthy cluster is distant, busy or restarted. Whatever acts by itself must leave it alone.
     OrdinaryDay,
     /// A broker of a cluster in several zones is slow or loses packets. It is evicted, but no ISR is left in one zone.
     SickInZones,
@@ -143,10 +143,12 @@ pub enum Scenario {
     FullBucket,
     /// All disks and the store return from a backup that is older than the bucket, and then from a current one.
     RestoredBesideBucket,
-    /// A healthy cluster under a steady load acknowledges in one round trip. Seeds 1 to 19 choose its size and its kind of topic.
+    /// A healthy cluster under a steady load acknowledges in one round trip. Its variants differ in size and kind of topic.
     RoundTrips,
     /// A follower returns without knowing that its last batches are committed. It or the leader has a bad sector there.
     UnreadableTail,
+    /// The bucket refuses to delete trimmed objects, and their leader crashes. Its successor's sweep must find them.
+    RefusedDeletions,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -188,6 +190,7 @@ impl Cluster {
             Scenario::StaleBucket => tiering::scenario::stale_bucket(self),
             Scenario::PausedUploads => tiering::scenario::paused_uploads(self),
             Scenario::FullBucket => tiering::scenario::full_bucket(self),
+            Scenario::RefusedDeletions => tiering::scenario::refused_deletions(self),
             Scenario::RestoredBesideBucket => tiering::backups::run(self),
             Scenario::Unmounted => super::unmounted::run(self),
             Scenario::TwoRestored => super::two_restored::run(self),

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringfence_engine::types::{PartitionId, TopicId};
 
+use super::inherited::InheritedStarts;
 use crate::core::tier::memory::MemoryBucket;
 use crate::core::tier::register::decode;
 use crate::core::tier::{Entry, Index, Manifest, Op, Reply, TierError, TopicPrefix};
@@ -197,7 +198,7 @@ impl Bucket {
     }
 
     /// Sweeps keep an object that a later manifest may add, or that may be all that is left of its records.
-    fn is_kept(&self, key: &str, inherited_start: &dyn Fn(PartitionId) -> Option<u64>) -> bool {
+    fn is_kept(&self, key: &str, inherited: &InheritedStarts) -> bool {
         let Some((id, Name::Object { first, number })) = parse(key) else {
             return false;
         };
@@ -207,9 +208,10 @@ impl Bucket {
                 .entries
                 .first()
                 .is_some_and(|it| it.first <= first);
+            let start = latest.manifest.start;
             latest.manifest.end() <= first
                 || (latest.number < number && is_current)
-                || (!is_current && Some(first) < inherited_start(id))
+                || (!is_current && first < start && inherited.is_inherited(id, start))
         })
     }
 
@@ -218,7 +220,7 @@ impl Bucket {
         &self,
         topics: &[TopicId],
         ignores_others: bool,
-        inherited_start: &dyn Fn(PartitionId) -> Option<u64>,
+        inherited: &InheritedStarts,
     ) -> Result<Option<String>, Violation> {
         let (own, mut named) = (
             Vec::from_iter(topics.iter().map(TopicId::to_string)),
@@ -232,7 +234,7 @@ impl Bucket {
             );
         }
         let is_orphan = |key: &&String| match own.iter().any(|topic| key.starts_with(topic)) {
-            true => key.contains("/objects/") && !named.contains(*key) && !self.is_kept(key, inherited_start),
+            true => key.contains("/objects/") && !named.contains(*key) && !self.is_kept(key, inherited),
             false => key.contains("/partitions/") && !ignores_others,
         };
         Ok(self.objects.keys("").find(is_orphan).cloned())

@@ -153,12 +153,11 @@ pub(in crate::sim::cluster) fn finish(cluster: &mut Cluster) -> Result<(), Viola
     let deadline = cluster.now + CONVERGENCE_NS / 3;
     let topics = Vec::from_iter(cluster.client_topics().map(|(id, _)| id));
     // A restore of the store may have lost a deletion.
-    while let Some(key) = cluster
-        .tiering
-        .bucket
-        .orphan(&topics, cluster.judge.expects_strays, &|id| {
-            inherited_start(cluster, id)
-        })?
+    while let Some(key) =
+        cluster
+            .tiering
+            .bucket
+            .orphan(&topics, cluster.judge.expects_strays, &cluster.tiering.inherited)?
     {
         if cluster.now > deadline {
             return Err(Violation(format!("the bucket keeps the orphan {key}")));
@@ -166,12 +165,6 @@ pub(in crate::sim::cluster) fn finish(cluster: &mut Cluster) -> Result<(), Viola
         cluster.run_for(SECOND / 2)?;
     }
     Ok(())
-}
-
-/// The leader's start, unless it knows that earlier records were deleted on purpose.
-fn inherited_start(cluster: &Cluster, id: PartitionId) -> Option<u64> {
-    let (_, span) = replica(cluster, id, cluster.record(id)?.leader?)?;
-    span.is_start_inherited.then_some(span.start.0)
 }
 
 pub(super) fn read_again(cluster: &mut Cluster) -> Result<(), Violation> {

@@ -4,6 +4,7 @@ pub(super) mod backups;
 mod bucket;
 pub(super) mod checks;
 pub(super) mod faults;
+pub(super) mod inherited;
 pub(super) mod scenario;
 mod service;
 mod wrong_bucket;
@@ -14,6 +15,7 @@ use ringfence_engine::types::{PartitionId, ShardId};
 
 use self::bucket::Bucket;
 use self::faults::Faults;
+use self::inherited::InheritedStarts;
 use self::service::{Fate, Service};
 use self::wrong_bucket::WrongBucket;
 use super::mailbox::Delivery;
@@ -60,6 +62,7 @@ pub(super) struct Tiering {
     service: Service,
     wrong: Option<WrongBucket>,
     faults: Faults,
+    inherited: InheritedStarts,
 }
 
 impl Tiering {
@@ -70,6 +73,7 @@ impl Tiering {
             service: Service::new(plan),
             wrong: begins_wrong.then(|| WrongBucket::new(1 + (plan.seed % 3) as u32, Bucket::default())),
             faults: Faults::new(plan),
+            inherited: InheritedStarts::default(),
         }
     }
 

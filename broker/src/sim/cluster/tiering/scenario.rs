@@ -94,15 +94,10 @@ pub(in crate::sim::cluster) fn full_bucket(cluster: &mut Cluster) -> Result<(), 
     cluster.start(old);
     cluster.converge()?;
     read_again(cluster)?;
-    cluster.judge.deletions.of(id).request(end);
-    let trim = RecordDeletion {
-        partition: id,
-        before: Some(Offset(end)),
-    };
-    // One follower learns of it late, but stays in the ISR.
+    // One follower learns of the trim late, but stays in the ISR.
     let node = leader(cluster, id);
     cluster.network.fail_link(node, node % 3 + 1);
-    cluster.send_requests(node, [Request::DeleteRecords(vec![trim])]);
+    trim(cluster, id, end);
     cluster.run_for(400 * MS)?;
     cluster.network.heal(cluster.now);
     expect(cluster, "a trim frees the full bucket", |it| {
@@ -114,6 +109,32 @@ pub(in crate::sim::cluster) fn full_bucket(cluster: &mut Cluster) -> Result<(), 
     }
     cluster.tiering.service.refuse(Refused::Nothing);
     expect(cluster, "uploads resume", |it| it.tiering.bucket.end(id) > end)
+}
+
+/// [`Scenario::RefusedDeletions`](crate::sim::cluster::Scenario::RefusedDeletions).
+pub(in crate::sim::cluster) fn refused_deletions(cluster: &mut Cluster) -> Result<(), Violation> {
+    cluster.healed = true;
+    let id = await_tiering(cluster)?;
+    cluster.converge()?;
+    cluster.tiering.service.refuse(Refused::Deletions);
+    let end = cluster.tiering.bucket.end(id);
+    trim(cluster, id, end);
+    expect(cluster, "the manifest drops the objects", |it| {
+        it.tiering.bucket.start(id) >= end
+    })?;
+    // Only the leader's memory still lists them.
+    cluster.crash(leader(cluster, id), Crash::Kill);
+    cluster.tiering.service.refuse(Refused::Nothing);
+    Ok(())
+}
+
+fn trim(cluster: &mut Cluster, id: PartitionId, end: u64) {
+    cluster.judge.deletions.of(id).request(end);
+    let deletion = RecordDeletion {
+        partition: id,
+        before: Some(Offset(end)),
+    };
+    cluster.send_requests(leader(cluster, id), [Request::DeleteRecords(vec![deletion])]);
 }
 
 /// Returns the first partition.
