@@ -437,6 +437,12 @@ pub enum Mutant {
     UnreadTailBlocksCommit,
     /// A new leader takes every log start in the bucket for inherited, so its sweeps keep deleted objects.
     EveryStartIsInherited,
+    /// Retention by size deletes from the bucket by an estimate of the records that are not uploaded yet.
+    BucketTrustsEstimatedSize,
+    /// A committed fetch goes on past a listed transaction whose abort marker is purged.
+    PurgedMarkerHidesCommits,
+    /// A new controller takes a broker that lost power for a survivor, and does not wait for the others.
+    UnverifiedBrokerEndsWait,
 }
 
 #[cfg(feature = "canary")]

@@ -175,6 +175,10 @@ pub enum Mutant {
     ReplayWritesNotSynced,
     /// Retention deletes local records of a tiered log, and leaves its start below them.
     RetentionLeavesGap,
+    /// A rebuilt producer table lacks the batches that were copied during its rebuild.
+    RebuildSkipsCopies,
+    /// A transaction table is rebuilt before its partition is opened, and waits for ever for its first read.
+    RebuildPrecedesOpening,
 }
 
 #[cfg(any(test, feature = "canary"))]

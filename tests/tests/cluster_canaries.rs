@@ -7,7 +7,7 @@
 #[path = "cluster_canaries/seeds.rs"]
 mod seeds;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use ringfence_broker::canary::{self, Canary as Replica, Mutant};
 use ringfence_broker::config::{TopicConfig, TopicSettings};
@@ -23,16 +23,16 @@ use ringfence_broker::replica::strangers::Strangers;
 use ringfence_engine::canary::{Canary as Store, Mutant as Engine};
 use ringfence_engine::store::PartitionView;
 use ringfence_engine::types::{LeaderEpoch, Offset, PartitionId};
-use ringfence_tests::cluster::{Canary, Compaction, Plan, Scenario, Transactions, run};
+use ringfence_tests::cluster::{Canary, Compaction, Plan, Scenario, Transactions};
+use seeds::{PANIC, assert_catches};
 
-/// Faults of a simulated run, and runs among which one has to find the bug.
+/// Faults of a simulated run.
 const FAULTS: u64 = 25;
-const SEEDS: u64 = 3_000;
 
 const LAG: u64 = 1_000_000_000;
 
-/// A seed that finds the canary, and what it saw. That one passes without it.
-fn simulated(canary: Canary) -> Option<String> {
+/// Any violation or assertion counts.
+fn assert_noticed(canary: Canary) {
     let scenario = match canary {
         Canary::Replica(Replica::LastBackLeads) => Some(Scenario::LostTail),
         Canary::Replica(Replica::CutReplicaLeads) => Some(Scenario::LyingDisk),
@@ -48,19 +48,8 @@ fn simulated(canary: Canary) -> Option<String> {
         Canary::Mutant(Mutant::NewLeaderKeepsFetching) => Some(Scenario::ElectedInBackoff),
         _ => None,
     };
-    seeds::search(canary, SEEDS, |seed| {
-        let plan = Plan::new(seed, FAULTS).with_scenario(scenario);
-        let broken = plan.with_canary(Some(canary));
-        let found = match std::panic::catch_unwind(|| run(broken)) {
-            Ok(Ok(_)) => return None,
-            Ok(Err(violation)) => violation.to_string(),
-            Err(_) => "an assertion of the broker".to_owned(),
-        };
-        if let Err(violation) = run(plan) {
-            panic!("seed {seed} without any bug: {violation}");
-        }
-        Some(format!("seed {seed}: {found:.200}"))
-    })
+    let plan_of = |seed| Plan::new(seed, FAULTS).with_scenario(scenario);
+    assert_catches(canary, plan_of, &["", PANIC]);
 }
 
 /// Node 1 leads epoch 6; nodes 1 and 2 of three are in sync.
@@ -319,48 +308,32 @@ fn timeline(canary: Canary) -> Option<(Replica, Timeline)> {
     Some((canary, timeline))
 }
 
-/// Whether the timeline fails with the canary, and only with it.
-fn told(canary: Replica, timeline: Timeline) -> Option<String> {
+/// The timeline must fail with the canary, and only with it.
+fn assert_told(canary: Replica, timeline: Timeline) {
     canary::set(None);
     timeline().expect("nothing is wrong without any bug");
     canary::set(Some(canary));
     let found = timeline().err();
     canary::set(None);
-    found
-}
-
-fn caught(canary: Canary) -> Option<String> {
-    if let Some((canary, timeline)) = timeline(canary) {
-        return told(canary, timeline);
-    }
-    simulated(canary)
+    println!(
+        "{canary:?}: {}",
+        found.unwrap_or_else(|| panic!("nothing noticed {canary:?}"))
+    );
 }
 
 #[test]
 fn every_canary_is_caught() {
     let store = [Canary::Store(Store::AckBeforeSync)];
-    let replicas = Replica::ALL.map(Canary::Replica);
-    let canaries = Mutex::new(store.into_iter().chain(replicas));
-    let next = || canaries.lock().expect("nobody panics with it").next();
-    let missed = Mutex::new(Vec::new());
-    let search = || {
-        while let Some(canary) = next() {
-            match caught(canary) {
-                Some(how) => println!("{canary:?}: {how}"),
-                None => missed.lock().expect("nobody panics with it").push(canary),
-            }
+    for canary in store.into_iter().chain(Replica::ALL.map(Canary::Replica)) {
+        match timeline(canary) {
+            Some((canary, timeline)) => assert_told(canary, timeline),
+            None => assert_noticed(canary),
         }
-    };
-    // A canary is that of its thread.
-    let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(search))));
-    let missed = missed.into_inner().expect("the searches are over");
-    assert!(missed.is_empty(), "nothing noticed {missed:?}");
+    }
 }
 
 fn assert_caught(mutant: Mutant) {
-    let how = simulated(Canary::Mutant(mutant));
-    println!("{mutant:?}: {}", how.expect("no seed noticed it"));
+    assert_noticed(Canary::Mutant(mutant));
 }
 
 #[test]
@@ -374,7 +347,7 @@ fn retention_without_a_session_is_caught() {
 }
 
 #[test]
-fn outdated_settings_and_rights_are_caught_by_the_first_seed() {
+fn outdated_settings_and_rights_are_caught() {
     let (broker, engine) = (Canary::Mutant, Canary::Engine);
     let [retention, grants] =
         [Scenario::AwaitedRetention, Scenario::LateGrants].map(|it| RECORDS.with_scenario(Some(it)));
@@ -398,13 +371,7 @@ fn outdated_settings_and_rights_are_caught_by_the_first_seed() {
             "within the raised lag",
         ),
     ] {
-        let found = run(mode.with_seed(1).with_canary(Some(canary)))
-            .err()
-            .map(|it| it.to_string());
-        assert!(
-            found.as_ref().is_some_and(|it| it.contains(symptom)),
-            "{canary:?}: {found:?}"
-        );
+        assert_mode_catches(canary, mode, symptom);
     }
 }
 
@@ -483,7 +450,6 @@ fn bugs_of_the_group_coordinator_are_caught() {
 fn each_scenario_of_transactions_catches_its_bugs() {
     use Transactions::*;
     let (broker, engine) = (Canary::Mutant, Canary::Engine);
-    let mut missed = Vec::new();
     for (scenario, canary, symptom) in [
         (LateWrite, broker(Mutant::TransactionSkipsAdmission), ""),
         (LostRegistration, broker(Mutant::AckBeforeRegistration), ""),
@@ -522,19 +488,8 @@ fn each_scenario_of_transactions_catches_its_bugs() {
             "its group has offset",
         ),
     ] {
-        let found = seeds::search(canary, 99, |seed| {
-            let plan = GROUPS.with_seed(seed).with_transactions(Some(scenario));
-            let violation = run(plan.with_canary(Some(canary))).err()?.to_string();
-            violation.contains(symptom).then_some((plan, violation))
-        });
-        let Some((plan, violation)) = found else {
-            missed.push(canary);
-            continue;
-        };
-        println!("{canary:?}: seed {}: {violation}", plan.seed);
-        run(plan).expect("the seed passes without the bug");
+        assert_mode_catches(canary, GROUPS.with_transactions(Some(scenario)), symptom);
     }
-    assert!(missed.is_empty(), "no seed catches {missed:?}");
 }
 
 #[test]
@@ -583,22 +538,12 @@ fn bugs_of_moves_and_follower_reads_are_caught() {
     }
 }
 
-/// Some seed of the script must fail with one of the symptoms, and pass without the bug.
 fn assert_compaction_catches(canary: Canary, script: Compaction, symptoms: &[&str]) {
-    let mut others = Vec::new();
-    for seed in 1..=20 {
-        let plan = Plan::new(seed, 12).with_compaction(Some(script));
-        let canary = Some(canary);
-        match run(plan.with_canary(canary)).map_err(|violation| violation.to_string()) {
-            Err(found) if symptoms.iter().any(|symptom| found.contains(symptom)) => {
-                println!("{canary:?}: seed {seed}: {found}");
-                run(plan).expect("the seed passes without the bug");
-                return;
-            }
-            other => others.extend(other.err()),
-        }
-    }
-    panic!("no seed of {script:?} shows {symptoms:?} with {canary:?}; other violations: {others:?}");
+    assert_catches(
+        canary,
+        |seed| RECORDS.with_seed(seed).with_compaction(Some(script)),
+        symptoms,
+    );
 }
 
 #[test]
@@ -662,14 +607,14 @@ fn unchecked_transfers_of_tiered_storage_are_caught() {
 
 #[test]
 fn bugs_in_failovers_of_tiered_storage_are_caught() {
-    let scripted = TIERED.with_scenario(Some(Scenario::Tiered));
+    let [tiered, deposed] = [Scenario::Tiered, Scenario::DeposedUploader].map(|it| scripted(it, &[]));
     assert_tiering_catches(&[
-        (Mutant::LeaderAwaitsBucket, scripted, "beside a stalled bucket"),
-        (Mutant::TailLacksProducers, scripted, "knows the producers"),
-        (Mutant::UncleanLeaderSkipsBucket, scripted, ""),
+        (Mutant::LeaderAwaitsBucket, tiered, "beside a stalled bucket"),
+        (Mutant::TailLacksProducers, tiered, "knows the producers"),
+        (Mutant::UncleanLeaderSkipsBucket, tiered, ""),
         (
             Mutant::DeposedLeaderUploads,
-            scripted,
+            deposed,
             "does not continue the history",
         ),
     ]);
@@ -677,11 +622,26 @@ fn bugs_in_failovers_of_tiered_storage_are_caught() {
 
 #[test]
 fn bugs_in_deletions_of_tiered_storage_are_caught() {
-    let retaining = TIERED.with_scenario(Some(Scenario::PausedUploads));
+    let [retaining, refusing, uneven] = [
+        Scenario::PausedUploads,
+        Scenario::RefusedDeletions,
+        Scenario::UnevenBatches,
+    ]
+    .map(|it| scripted(it, &[]));
     assert_tiering_catches(&[
         (Mutant::BucketKeepsTooLittle, retaining, "bytes left of"),
-        (Mutant::DeletionSkipsBucket, TIERED, "were deleted"),
-        (Mutant::OrphansStay, TIERED, "orphan"),
+        (
+            Mutant::BucketTrustsEstimatedSize,
+            uneven,
+            "less than retention.bytes",
+        ),
+        (
+            Mutant::DeletionSkipsBucket,
+            TIERED.with_variants(&["deleted records"]),
+            "were deleted",
+        ),
+        (Mutant::OrphansStay, refusing, "orphan"),
+        (Mutant::EveryStartIsInherited, refusing, "orphan"),
     ]);
 }
 
@@ -695,60 +655,51 @@ fn an_open_transaction_in_tiered_storage_is_caught() {
 
 fn assert_tiering_catches(cases: &[(Mutant, Plan, &str)]) {
     for &(mutant, plan, symptom) in cases {
-        let canary = Canary::Mutant(mutant);
-        let seed = seeds::search(canary, 100, |seed| {
-            // The simulated clients panic at a batch that fails its checksum.
-            let result = std::panic::catch_unwind(|| run(plan.with_seed(seed).with_canary(Some(canary))));
-            let found = result.map_or(Some(String::new()), |it| {
-                it.err().map(|violation| violation.to_string())
-            })?;
-            println!("{mutant:?}: seed {seed}: {found:.200}");
-            found.contains(symptom).then_some(seed)
-        });
-        run(plan.with_seed(seed.unwrap_or_else(|| panic!("no seed catches {mutant:?}"))))
-            .expect("the seed passes without the bug");
+        // The simulated clients panic at a batch that fails its checksum.
+        let symptoms = if symptom.is_empty() {
+            &["", PANIC][..]
+        } else {
+            &[symptom]
+        };
+        assert_catches(Canary::Mutant(mutant), |seed| plan.with_seed(seed), symptoms);
     }
 }
 
 #[test]
 fn misplaced_trust_in_a_bucket_is_caught() {
-    for (mutant, scenario, symptom) in [
+    for (mutant, mode, symptom) in [
         (
             Mutant::AnyBucketIsTrusted,
-            Scenario::WrongBucket,
+            scripted(Scenario::WrongBucket, &[]),
             "neither on its disk",
         ),
         (
             Mutant::FollowerTrustsLeadersBucket,
-            Scenario::WrongBucket,
+            scripted(Scenario::WrongBucket, &[]),
             "its own bucket lacks",
         ),
         (
             Mutant::AbsenceIsEmptyHistory,
-            Scenario::StaleBucket,
+            scripted(Scenario::StaleBucket, &["without manifests"]),
             "nobody deleted beyond",
         ),
         (
             Mutant::ConfirmedEndIsForgotten,
-            Scenario::StaleBucket,
+            scripted(Scenario::StaleBucket, &["with manifests"]),
             "neither on its disk",
         ),
         (
             Mutant::RestoredLeaderSkipsBucket,
-            Scenario::RestoredBesideBucket,
+            scripted(Scenario::RestoredBesideBucket, &["file copies"]),
             "offsets that the bucket holds",
         ),
         (
             Mutant::EqualEpochsProveEqualLogs,
-            Scenario::RestoredBesideBucket,
+            scripted(Scenario::RestoredBesideBucket, &["volume snapshots"]),
             "the bucket has others",
         ),
     ] {
-        assert_mode_catches(
-            Canary::Mutant(mutant),
-            RECORDS.with_scenario(Some(scenario)),
-            symptom,
-        );
+        assert_mode_catches(Canary::Mutant(mutant), mode, symptom);
     }
 }
 
@@ -789,21 +740,12 @@ fn compaction_that_passes_over_damage_is_caught() {
     assert_compaction_catches(canary, Compaction::Damage, &["is lost", "blocked"]);
 }
 
-/// Some random seed of the mode must fail with the symptom, and pass without the bug.
 fn assert_mode_catches(canary: Canary, mode: Plan, symptom: &str) {
-    assert_plans_catch(canary, |seed| mode.with_seed(seed), symptom);
+    assert_catches(canary, |seed| mode.with_seed(seed), &[symptom]);
 }
 
-fn assert_plans_catch(canary: Canary, plan_of: impl Fn(u64) -> Plan, symptom: &str) {
-    let found = seeds::search(canary, 200, |seed| {
-        let plan = plan_of(seed);
-        let violation = run(plan.with_canary(Some(canary))).err()?;
-        println!("{canary:?}: seed {seed}: {violation}");
-        violation.to_string().contains(symptom).then_some(plan)
-    });
-    let plan = found.unwrap_or_else(|| panic!("no seed shows '{symptom}' with {canary:?}"));
-    println!("{canary:?}: seed {}", plan.seed);
-    run(plan).expect("the seed passes without the bug");
+const fn scripted(scenario: Scenario, variants: &'static [&'static str]) -> Plan {
+    RECORDS.with_scenario(Some(scenario)).with_variants(variants)
 }
 
 const RECORDS: Plan = Plan::new(0, 12);
@@ -812,16 +754,15 @@ const COMPACTION: Plan = RECORDS.with_compaction(Some(Compaction::Random));
 
 #[test]
 fn the_simulator_reports_broken_invariants() {
-    let scripted = |scenario| RECORDS.with_scenario(Some(scenario));
     for (canary, mode, rule) in [
         (
             Canary::Replica(Replica::EligibleBelowMinimum),
-            scripted(Scenario::LoweredMinimum),
+            scripted(Scenario::LoweredMinimum, &[]),
             "eligible only while",
         ),
         (
             Canary::Mutant(Mutant::NewLeaderKeepsFetching),
-            scripted(Scenario::ElectedInBackoff),
+            scripted(Scenario::ElectedInBackoff, &[]),
             "fetches only while it follows",
         ),
         (
@@ -835,10 +776,7 @@ fn the_simulator_reports_broken_invariants() {
             "only for a committed decision",
         ),
     ] {
-        let plan = mode.with_canary(Some(canary)).with_invariants(true);
-        let is_reported =
-            |seed| run(plan.with_seed(seed)).is_err_and(|violation| violation.to_string().contains(rule));
-        assert!((1..20).any(is_reported), "no seed shows '{rule}' with {canary:?}");
+        assert_mode_catches(canary, mode.with_invariants(true), rule);
     }
 }
 
@@ -847,7 +785,7 @@ fn a_full_leader_that_stays_is_caught_in_every_mode() {
     for mode in [RECORDS, GROUPS, COMPACTION] {
         assert_mode_catches(
             Canary::Mutant(Mutant::ExhaustedLeaderStays),
-            mode,
+            mode.with_variants(&["full disks"]),
             "a full leader hands over",
         );
     }
@@ -858,13 +796,13 @@ fn limits_that_apply_to_stored_data_are_caught_in_every_mode() {
     for mode in [RECORDS, COMPACTION] {
         assert_mode_catches(
             Canary::Engine(Engine::JournalLimitsCopies),
-            mode,
+            mode.with_variants(&["lowered limits"]),
             "has copied the stored batches",
         );
     }
     assert_mode_catches(
         Canary::Mutant(Mutant::LimitAppliesToStoredGroups),
-        GROUPS,
+        GROUPS.with_variants(&["lowered limits"]),
         "above the lowered limit",
     );
 }
@@ -935,38 +873,44 @@ fn ignoring_missing_records_is_caught() {
 
 #[test]
 fn a_truncation_of_the_last_copy_is_caught() {
-    let mode = RECORDS.with_scenario(Some(Scenario::TwoRestored));
-    for canary in [
-        Canary::Mutant(Mutant::TruncatesWithoutSaving),
-        Canary::Mutant(Mutant::SaveSkipsErrors),
-        Canary::Engine(Engine::DivergedNotSynced),
+    for (canary, variants) in [
+        (Canary::Mutant(Mutant::TruncatesWithoutSaving), &["reads work"]),
+        (Canary::Mutant(Mutant::SaveSkipsErrors), &["read outage"]),
+        (Canary::Engine(Engine::DivergedNotSynced), &["reads work"]),
     ] {
-        assert_mode_catches(canary, mode, "the last copy");
+        assert_mode_catches(canary, scripted(Scenario::TwoRestored, variants), "the last copy");
     }
 }
 
 #[test]
 fn a_fork_within_an_epoch_is_caught() {
-    let mode = RECORDS.with_scenario(Some(Scenario::ResumedSnapshot));
-    for mutant in [
-        Mutant::SkipsForkCheck,
-        Mutant::ForkCheckSkipsErrors,
-        Mutant::ForkCheckPassesUnread,
+    for (mutant, variants, symptom) in [
+        (
+            Mutant::SkipsForkCheck,
+            &["leader crashes", "reads work"][..],
+            "differ",
+        ),
+        (Mutant::ForkCheckSkipsErrors, &["short read outage"], "differ"),
+        (Mutant::ForkCheckPassesUnread, &["long read outage"], "differ"),
+        (
+            Mutant::EarlierForkFollowsLeader,
+            &["leader stays", "short read outage"],
+            "belongs to",
+        ),
     ] {
-        assert_mode_catches(Canary::Mutant(mutant), mode, "differ");
+        assert_mode_catches(
+            Canary::Mutant(mutant),
+            scripted(Scenario::ResumedSnapshot, variants),
+            symptom,
+        );
     }
-    assert_mode_catches(
-        Canary::Mutant(Mutant::EarlierForkFollowsLeader),
-        mode,
-        "belongs to",
-    );
     let mode = RECORDS.with_compaction(Some(Compaction::CompactedFork));
     assert_mode_catches(Canary::Mutant(Mutant::ForkCheckTrustsCompacted), mode, "on node");
 }
 
 #[test]
 fn a_restart_that_forgets_the_high_watermark_is_caught() {
-    let mode = RECORDS.with_scenario(Some(Scenario::UndetectedRestore));
+    let mode = scripted(Scenario::UndetectedRestore, &["followers crash"]);
     assert_mode_catches(
         Canary::Engine(Engine::ReplayForgetsWatermarks),
         mode,
@@ -984,7 +928,11 @@ fn changes_that_are_overtaken_or_discarded_are_caught() {
             overtaken,
             "nobody deleted beyond",
         ),
-        (Mutant::ResponsePrecedesEffect, RECORDS, "precedes its effect"),
+        (
+            Mutant::ResponsePrecedesEffect,
+            RECORDS.with_variants(&["changing settings"]),
+            "precedes its effect",
+        ),
         (Mutant::HigherSerialReplacesCopy, late, "nobody deleted beyond"),
         (Mutant::AlteredTopicIgnoresCopy, late, "nobody deleted beyond"),
     ] {
@@ -1063,7 +1011,7 @@ fn restored_metadata_that_is_believed_is_caught() {
     for mode in [RECORDS, GROUPS, COMPACTION] {
         assert_mode_catches(
             Canary::Replica(Replica::BackupUnnoticed),
-            mode,
+            mode.with_variants(&["store restores"]),
             "the restore is noticed",
         );
     }
@@ -1071,77 +1019,93 @@ fn restored_metadata_that_is_believed_is_caught() {
 
 #[test]
 fn bugs_of_quorum_commit_are_caught() {
-    let mode = RECORDS.with_scenario(Some(Scenario::QuorumFailover));
-    for mutant in [
-        Mutant::VoterLeadsUncompared,
-        Mutant::LoneVoterLeads,
-        Mutant::QuorumEndsBelowEpochStart,
-        Mutant::QuorumSkipsWhileEnding,
+    for (mutant, variants, symptom) in [
+        (Mutant::VoterLeadsUncompared, &["one crash"][..], ""),
+        (Mutant::LoneVoterLeads, &["two crashes"], ""),
+        (Mutant::QuorumEndsBelowEpochStart, &["unannounced commit"], ""),
+        (Mutant::QuorumSkipsWhileEnding, &["unnoticed end"], ""),
     ] {
-        assert_mode_catches(Canary::Mutant(mutant), mode, "");
+        assert_mode_catches(
+            Canary::Mutant(mutant),
+            scripted(Scenario::QuorumFailover, variants),
+            symptom,
+        );
     }
 }
 
 #[test]
 fn a_rollback_that_a_new_controller_overlooks_is_caught() {
-    let mode = RECORDS.with_scenario(Some(Scenario::ResumedAlone));
+    let mode = scripted(Scenario::ResumedAlone, &["controller is lost"]);
     assert_mode_catches(Canary::Mutant(Mutant::CountsEndWithController), mode, "");
 }
 
 #[test]
 fn a_forked_leader_that_wins_every_comparison_is_caught() {
-    for (mutant, scenario, symptom) in [
-        (Mutant::DisputedLeaderIsTrusted, Scenario::ResumedAlone, "in sync"),
+    for (mutant, mode, symptom) in [
+        (
+            Mutant::DisputedLeaderIsTrusted,
+            scripted(Scenario::ResumedAlone, &["quorum commit", "leader forks"]),
+            "in sync",
+        ),
         (
             Mutant::ForkOutvotesLastVoter,
-            Scenario::ResumedSnapshot,
+            scripted(
+                Scenario::ResumedSnapshot,
+                &["quorum commit", "two voters are left"],
+            ),
             "elections do not end",
         ),
     ] {
-        assert_mode_catches(Canary::Mutant(mutant), with_quorum(scenario), symptom);
+        assert_mode_catches(Canary::Mutant(mutant), mode, symptom);
     }
-}
-
-fn with_quorum(scenario: Scenario) -> Plan {
-    // This seed switches quorum commit on.
-    RECORDS
-        .with_scenario(Some(scenario))
-        .with_seed(5)
-        .with_sick_brokers()
 }
 
 #[test]
 fn a_repair_that_gives_up_a_followers_records_is_caught() {
-    let mode = RECORDS.with_scenario(Some(Scenario::DamagedWinner));
+    let mode = scripted(Scenario::DamagedWinner, &["bad sector"]);
     assert_mode_catches(Canary::Mutant(Mutant::GivesUpPartialCopy), mode, "differ");
 }
 
 #[test]
 fn a_give_up_of_more_than_every_replica_has_lost_is_caught() {
-    let mode = RECORDS.with_scenario(Some(Scenario::SharedDamage));
-    for mutant in [Mutant::GivesUpBeyondSharedDamage, Mutant::GivesUpDuringOutage] {
-        assert_mode_catches(Canary::Mutant(mutant), mode, "although a replica had it");
+    for (mutant, variants) in [
+        (Mutant::GivesUpBeyondSharedDamage, &["random faults"]),
+        (Mutant::GivesUpDuringOutage, &["outage of all followers"]),
+    ] {
+        assert_mode_catches(
+            Canary::Mutant(mutant),
+            scripted(Scenario::SharedDamage, variants),
+            "although a replica had it",
+        );
     }
 }
 
 #[test]
 fn a_give_up_beside_a_partial_copy_and_a_retrying_producer_is_checked() {
-    let mode = RECORDS.with_scenario(Some(Scenario::PartialCopy));
-    for (canary, symptom) in [
-        (Canary::Mutant(Mutant::GivesUpUnasked), "differ"),
-        (Canary::Mutant(Mutant::DamagedLeaderBlocksIsr), "each ISR has 3"),
+    for (canary, variants, symptom) in [
+        (
+            Canary::Mutant(Mutant::GivesUpUnasked),
+            &["bad sector"][..],
+            "differ",
+        ),
+        (
+            Canary::Mutant(Mutant::DamagedLeaderBlocksIsr),
+            &["commits need three", "lost file"],
+            "each ISR has 3",
+        ),
         (
             Canary::Engine(Engine::GivenUpBatchIsDuplicate),
+            &["lost file"],
             "is not acknowledged",
         ),
     ] {
-        assert_mode_catches(canary, mode, symptom);
+        assert_mode_catches(canary, scripted(Scenario::PartialCopy, variants), symptom);
     }
 }
 
 #[test]
 fn a_restored_follower_that_replaces_an_unreadable_leader_is_caught() {
-    let mode = RECORDS.with_scenario(Some(Scenario::UnreadableWinner));
+    let mode = scripted(Scenario::UnreadableWinner, &["intact follower is late"]);
     assert_mode_catches(
         Canary::Mutant(Mutant::UnverifiedFollowerTakesOver),
         mode,
@@ -1151,41 +1115,104 @@ fn a_restored_follower_that_replaces_an_unreadable_leader_is_caught() {
 
 #[test]
 fn a_follower_that_waits_for_a_bad_sector_is_caught() {
-    let mode = RECORDS.with_scenario(Some(Scenario::UnreadableTail));
-    for mutant in [
-        Mutant::FollowerAwaitsBadSector,
-        Mutant::ForkCheckForgetsErrors,
-        Mutant::UnreadTailStaysEligible,
-        Mutant::UnreadTailBlocksCommit,
+    for (mutant, variants, symptom) in [
+        (
+            Mutant::FollowerAwaitsBadSector,
+            &["on the leader"][..],
+            "the follower rejoins",
+        ),
+        (
+            Mutant::ForkCheckForgetsErrors,
+            &["on a follower"],
+            "the follower rejoins",
+        ),
+        (
+            Mutant::UnreadTailStaysEligible,
+            &["on an eligible follower"],
+            "the follower rejoins",
+        ),
+        (
+            Mutant::UnreadTailBlocksCommit,
+            &["uncommitted"],
+            "the follower rejoins",
+        ),
     ] {
-        assert_mode_catches(Canary::Mutant(mutant), mode, "the follower rejoins");
+        assert_mode_catches(
+            Canary::Mutant(mutant),
+            scripted(Scenario::UnreadableTail, variants),
+            symptom,
+        );
     }
 }
 
 #[test]
 fn a_fork_that_outvotes_the_committed_records_is_caught() {
-    let mode = with_quorum(Scenario::ResumedSnapshot);
-    for mutant in [
-        Mutant::UnconfirmedTailIsSent,
-        Mutant::QuorumEndsUnconfirmed,
-        Mutant::JoinPrecedesConfirmation,
-        Mutant::CommittedForkPasses,
-        Mutant::ForkAwaitsIdleLeader,
+    for (mutant, variants, symptom) in [
+        (
+            Mutant::UnconfirmedTailIsSent,
+            &[
+                "quorum commit",
+                "all return",
+                "leader stays",
+                "reads work",
+                "skipped follower stays",
+            ][..],
+            "",
+        ),
+        (
+            Mutant::QuorumEndsUnconfirmed,
+            &[
+                "quorum commit",
+                "all return",
+                "leader stays",
+                "reads work",
+                "skipped follower stays",
+            ],
+            "",
+        ),
+        (
+            Mutant::JoinPrecedesConfirmation,
+            &[
+                "quorum commit",
+                "all return",
+                "reads work",
+                "skipped follower leaves",
+            ],
+            "",
+        ),
+        (
+            Mutant::CommittedForkPasses,
+            &["quorum commit", "both sides commit"],
+            "",
+        ),
+        (
+            Mutant::ForkAwaitsIdleLeader,
+            &["quorum commit", "both sides commit"],
+            "",
+        ),
     ] {
-        assert_mode_catches(Canary::Mutant(mutant), mode, "");
+        assert_mode_catches(
+            Canary::Mutant(mutant),
+            scripted(Scenario::ResumedSnapshot, variants),
+            symptom,
+        );
     }
 }
 
 #[test]
 fn bugs_with_several_drives_are_caught() {
     let mode = Plan::new(0, 0).with_scenario(Some(Scenario::Drives));
-    for (mutant, symptom) in [
-        (Mutant::IgnoresDriveId, ""),
-        (Mutant::TrustsReturnedDrive, ""),
-        (Mutant::EmptyDirectoryIsDrive, "unmounted"),
-        (Mutant::SlowDriveEvictsBroker, "affects the others"),
+    for (mutant, variants, symptom) in [
+        (Mutant::IgnoresDriveId, &["replaced drive"][..], ""),
+        (Mutant::TrustsReturnedDrive, &["rolled-back drive"], ""),
+        (Mutant::EmptyDirectoryIsDrive, &["rolled-back drive"], "unmounted"),
+        (
+            Mutant::SlowDriveEvictsBroker,
+            &["slow drive"],
+            "affects the others",
+        ),
     ] {
-        assert_mode_catches(Canary::Mutant(mutant), mode, symptom);
+        assert_mode_catches(Canary::Mutant(mutant), mode.with_variants(variants), symptom);
     }
 }
 
@@ -1197,17 +1224,29 @@ fn blaming_one_of_equally_slow_brokers_is_caught() {
 
 #[test]
 fn bugs_of_share_groups_are_caught() {
-    for (mutant, symptom) in [
-        (Mutant::ShareConfirmsBeforeStore, "delivered again"),
-        (Mutant::ShareStoresLocksAsFinished, "has skipped"),
-        (Mutant::ShareStoreIgnoresToken, "has skipped"),
-        (Mutant::ShareCloseReleasesAll, "locks overlap"),
-        (Mutant::ShareDeliversAborted, "an aborted read"),
-        (Mutant::ShareLocksNeverExpire, "reach the end"),
-        (Mutant::ShareResetsAddedPartition, "has skipped (2,"),
-        (Mutant::ShareStartsOnlyFetched, "start offset in every partition"),
+    for (mutant, variants, symptom) in [
+        (Mutant::ShareConfirmsBeforeStore, &[][..], "delivered again"),
+        (Mutant::ShareStoresLocksAsFinished, &[], "has skipped"),
+        (Mutant::ShareStoreIgnoresToken, &["offset resets"], "has skipped"),
+        (Mutant::ShareCloseReleasesAll, &[], "locks overlap"),
+        (Mutant::ShareDeliversAborted, &[], "an aborted read"),
+        (Mutant::ShareLocksNeverExpire, &[], "reach the end"),
+        (
+            Mutant::ShareResetsAddedPartition,
+            &["growing topic"],
+            "has skipped (2,",
+        ),
+        (
+            Mutant::ShareStartsOnlyFetched,
+            &["growing topic"],
+            "start offset in every partition",
+        ),
     ] {
-        assert_mode_catches(Canary::Mutant(mutant), RECORDS.with_share_group(true), symptom);
+        assert_mode_catches(
+            Canary::Mutant(mutant),
+            RECORDS.with_share_group(true).with_variants(variants),
+            symptom,
+        );
     }
 }
 
@@ -1247,39 +1286,62 @@ fn breaking_a_rule_of_the_session_is_caught() {
 
 #[test]
 fn a_second_round_trip_is_noticed() {
-    // The seed is the case: one partition, 16 of them, large batches, and a catch-up under load.
-    for (mutant, seed, symptom) in [
-        (Mutant::FetchNeverStaysOpen, 1, "above the limit"),
-        (Mutant::FetchNeverStaysOpen, 4, "above the limit"),
-        (Mutant::CreditIsKept, 2, "gets error 7"),
-        (Mutant::CatchUpIgnoresDistance, 15, "does not catch up"),
-        (Mutant::JoinerIsNeverAwaited, 15, "does not catch up"),
+    for (mutant, variants, symptom) in [
+        (
+            Mutant::FetchNeverStaysOpen,
+            &["one partition"][..],
+            "above the limit",
+        ),
+        (Mutant::FetchNeverStaysOpen, &["16 partitions"], "above the limit"),
+        (Mutant::CreditIsKept, &["large batches"], "gets error 7"),
+        (
+            Mutant::CatchUpIgnoresDistance,
+            &["busy catch-up"],
+            "does not catch up",
+        ),
+        (
+            Mutant::JoinerIsNeverAwaited,
+            &["busy catch-up"],
+            "does not catch up",
+        ),
     ] {
-        let plan = Plan::new(seed, 0).with_scenario(Some(Scenario::RoundTrips));
-        let violation = run(plan.with_canary(Some(Canary::Mutant(mutant)))).expect_err("it is too slow");
-        println!("{mutant:?}: {violation}");
-        assert!(violation.to_string().contains(symptom));
+        assert_mode_catches(
+            Canary::Mutant(mutant),
+            scripted(Scenario::RoundTrips, variants),
+            symptom,
+        );
     }
 }
 
 #[test]
 fn a_commit_of_pushed_records_before_their_sync_is_noticed() {
-    let found = simulated(Canary::Mutant(Mutant::AppendedCountsAsSynced));
-    println!("AppendedCountsAsSynced: {}", found.expect("no seed finds it"));
+    assert_caught(Mutant::AppendedCountsAsSynced);
 }
 
 #[test]
 fn harm_to_a_healthy_cluster_is_noticed() {
-    for (mutant, symptom) in [
-        (Mutant::DistanceIsSlowness, "one distant broker"),
-        (Mutant::EvictionIgnoresRacks, "a zone has dropped out"),
-        (Mutant::EvictionChasesLoad, "a hot partition"),
-        (Mutant::CatchingUpIsSlowness, "a catch-up"),
-        (Mutant::DialingOutProvesReach, "late names"),
+    for (mutant, variants, symptom) in [
+        (
+            Mutant::DistanceIsSlowness,
+            &["one distant broker"][..],
+            "one distant broker",
+        ),
+        (
+            Mutant::EvictionIgnoresRacks,
+            &["a saturated link"],
+            "a zone has dropped out",
+        ),
+        (
+            Mutant::EvictionChasesLoad,
+            &["a hot partition"],
+            "a hot partition",
+        ),
+        (Mutant::CatchingUpIsSlowness, &["a catch-up"], "a catch-up"),
+        (Mutant::DialingOutProvesReach, &["late names"], "late names"),
     ] {
         assert_mode_catches(
             Canary::Mutant(mutant),
-            RECORDS.with_scenario(Some(Scenario::OrdinaryDay)),
+            scripted(Scenario::OrdinaryDay, variants),
             symptom,
         );
     }
@@ -1291,13 +1353,22 @@ fn bugs_in_the_code_of_large_clusters_are_caught() {
         (Mutant::SlicedProduceIsOvertaken, "OutOfOrderSequence"),
         (Mutant::SlicedUpdateEndsEarly, "does not come together"),
         (Mutant::PagedUpdateSkipsRecord, "does not come together"),
-        (Mutant::EarlyPageReportsLogs, "can still grow"),
         (Mutant::DeferredFetchIsForgotten, "does not come together"),
     ] {
-        assert_plans_catch(
+        assert_mode_catches(
             Canary::Mutant(mutant),
-            |seed| RECORDS.with_seed(seed).with_scale(),
+            scripted(Scenario::SlicedWork, &[]),
             symptom,
         );
     }
+}
+
+#[test]
+fn a_report_of_logs_before_the_end_of_an_update_is_caught() {
+    let mode = scripted(Scenario::PagedRecovery, &[]);
+    assert_mode_catches(
+        Canary::Mutant(Mutant::EarlyPageReportsLogs),
+        mode,
+        "can still grow",
+    );
 }

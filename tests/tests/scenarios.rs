@@ -5,22 +5,20 @@ use clap::ValueEnum;
 use ringfence_tests::cluster::{Compaction, Plan, Scenario, Transactions, run};
 
 fn told(scenario: Scenario, seeds: u64) {
+    told_with(scenario, &[], seeds);
+}
+
+/// The seeds choose only among the variants that are not named.
+fn told_with(scenario: Scenario, variants: &'static [&'static str], seeds: u64) {
     for seed in 1..=seeds {
         let plan = Plan::new(seed, 0).with_scenario(Some(scenario));
-        if let Err(violation) = run(plan) {
-            panic!("{scenario:?} with seed {seed}: {violation}");
+        if let Err(violation) = run(plan.with_variants(variants)) {
+            panic!("{scenario:?} {variants:?} with seed {seed}: {violation}");
         }
     }
 }
 
-fn with_sick_brokers(scenario: Scenario, faults: u64, seeds: impl IntoIterator<Item = u64>) {
-    for seed in seeds {
-        let plan = Plan::new(seed, faults).with_scenario(Some(scenario));
-        if let Err(violation) = run(plan.with_sick_brokers()) {
-            panic!("{scenario:?} with seed {seed}: {violation}");
-        }
-    }
-}
+const QUORUM: &str = "quorum commit";
 
 #[test]
 fn a_run_depends_only_on_its_seed() {
@@ -109,7 +107,8 @@ fn a_member_keeps_the_rules_of_its_session() {
 
 #[test]
 fn mounting_the_drives_undoes_a_start_without_them() {
-    with_sick_brokers(Scenario::Unmounted, 0, 2..=7);
+    told(Scenario::Unmounted, 3);
+    told_with(Scenario::Unmounted, &[QUORUM], 3);
 }
 
 #[test]
@@ -127,31 +126,56 @@ fn a_leader_that_resumes_old_memory_costs_no_record() {
 
 #[test]
 fn quorum_commit_outlasts_outages_restores_and_resumed_memory() {
-    use Scenario::{LyingDisk, Outage, Restored, ResumedSnapshot};
-    for scenario in [Outage, LyingDisk, Restored, ResumedSnapshot] {
-        // These seeds switch quorum commit on.
-        with_sick_brokers(scenario, 0, [6, 10, 16, 28, 32, 60, 64, 128]);
+    for scenario in [Scenario::Outage, Scenario::LyingDisk, Scenario::Restored] {
+        told_with(scenario, &[QUORUM], 8);
+    }
+    for variants in [
+        &[QUORUM, "all return", "reads work"][..],
+        &[QUORUM, "all return", "short read outage"],
+        &[QUORUM, "all return", "long read outage"],
+        &[QUORUM, "all return", "skipped follower leaves"],
+    ] {
+        told_with(Scenario::ResumedSnapshot, variants, 2);
     }
 }
 
 #[test]
 fn the_last_intact_replica_keeps_its_records_after_the_others_went_on() {
-    with_sick_brokers(Scenario::ResumedSnapshot, 40, [6_513_328, 6_513_360]);
+    told_with(
+        Scenario::ResumedSnapshot,
+        &[QUORUM, "both sides commit", "skipped follower stays"],
+        1,
+    );
+    told_with(
+        Scenario::ResumedSnapshot,
+        &[QUORUM, "both sides commit", "skipped follower leaves"],
+        1,
+    );
 }
 
 #[test]
 fn a_rolled_back_leader_waits_for_the_last_intact_replica() {
-    with_sick_brokers(Scenario::ResumedAlone, 0, 1..=8);
+    told(Scenario::ResumedAlone, 4);
+    told_with(Scenario::ResumedAlone, &[QUORUM], 4);
 }
 
 #[test]
 fn a_rolled_back_leader_loses_to_the_only_other_voter() {
-    with_sick_brokers(Scenario::ResumedSnapshot, 40, [130, 150]);
+    told_with(
+        Scenario::ResumedSnapshot,
+        &[QUORUM, "two voters are left", "controller stays"],
+        1,
+    );
+    told_with(
+        Scenario::ResumedSnapshot,
+        &[QUORUM, "two voters are left", "controller is lost"],
+        1,
+    );
 }
 
 #[test]
 fn a_hiccup_does_not_keep_a_healed_broker_out() {
-    with_sick_brokers(Scenario::SlowBroker, 40, [6_618_006, 6_618_027]);
+    told_with(Scenario::SlowBroker, &["hiccup", "slow follower"], 2);
 }
 
 #[test]
@@ -209,8 +233,18 @@ fn damage_where_the_followers_end_costs_no_committed_record() {
     told(Scenario::DamagedWinner, 8);
     told(Scenario::UnreadableWinner, 2);
     told(Scenario::PartialCopy, 6);
-    with_sick_brokers(Scenario::UnreadableWinner, 40, [8, 6_814_052, 7_020_205]);
-    with_sick_brokers(Scenario::DamagedWinner, 40, [15, 6_630_158, 6_660_857, 6_706_670]);
+    told_with(
+        Scenario::UnreadableWinner,
+        &[QUORUM, "intact follower is early"],
+        2,
+    );
+    told_with(
+        Scenario::UnreadableWinner,
+        &[QUORUM, "intact follower is late"],
+        1,
+    );
+    told_with(Scenario::DamagedWinner, &[QUORUM, "restored follower"], 1);
+    told_with(Scenario::DamagedWinner, &[QUORUM, "bad sector"], 3);
 }
 
 #[test]
@@ -306,30 +340,6 @@ fn compaction_survives_a_power_cut_at_every_step_of_a_swap() {
     compacted(Compaction::SwapSteps, 2);
 }
 
-/// Clusters that once found a bug: number, what was told, what it was.
-const FOUND: [(u64, Option<Scenario>, &str); 2] = [
-    (
-        911_448,
-        None,
-        "a producer table that was built again lacked what was copied meanwhile: the new leader stored a retry twice",
-    ),
-    (
-        2_140,
-        Some(Scenario::LyingDisk),
-        "the controller died after an outage, and the next one had the first to speak lead, whose disk had lost records",
-    ),
-];
-
-#[test]
-fn seeds_that_once_failed_pass() {
-    for (seed, scenario, was) in FOUND {
-        let plan = Plan::new(seed, 12).with_scenario(scenario).with_plain(true);
-        if let Err(violation) = run(plan) {
-            panic!("seed {seed}: {violation}; once it was: {was}");
-        }
-    }
-}
-
 #[test]
 fn transactions_stay_whole_in_each_scenario() {
     for scenario in Transactions::value_variants() {
@@ -376,28 +386,22 @@ fn a_cluster_from_a_backup_leaves_a_newer_bucket_intact() {
 
 #[test]
 fn an_estimated_size_deletes_nothing_from_the_bucket() {
-    for seed in [6_994_892, 6_996_857] {
-        run(Plan::new(seed, 12)
-            .with_tiering(true)
-            .with_sick_brokers()
-            .with_hosted_controller()
-            .with_large_hosts())
-        .expect("no violation");
-    }
+    told(Scenario::UnevenBatches, 2);
 }
 
-/// A replica restarts with a stale transaction table, which it cannot rebuild before its partition is opened.
 #[test]
-fn a_restart_after_a_repair_leaves_no_transaction_hanging() {
-    let plan = Plan::new(1_454_397, 40).with_rot(true).with_groups(true);
-    run(plan.with_transactions(Some(Transactions::Random))).expect("no violation");
+fn a_deposed_leader_adds_nothing_to_the_bucket() {
+    told(Scenario::DeposedUploader, 1);
 }
 
-/// A repair brings in batches whose abort markers are purged, while the leader still lists those transactions.
 #[test]
-fn a_repair_from_a_cleaner_replica_hides_no_commit() {
-    let plan = Plan::new(1_462_887, 40).with_rot(true).with_groups(true);
-    run(plan.with_transactions(Some(Transactions::Random))).expect("no violation");
+fn sliced_and_deferred_work_gets_done() {
+    told(Scenario::SlicedWork, 1);
+}
+
+#[test]
+fn a_sweep_finds_the_objects_that_an_earlier_leader_could_not_delete() {
+    told(Scenario::RefusedDeletions, 2);
 }
 
 #[test]
@@ -479,11 +483,7 @@ fn a_skipped_follower_costs_no_record() {
     told(Scenario::QuorumFailover, 10);
 }
 
-/// After the metadata was lost, an update takes several pages, and the old leader commits until the last one.
 #[test]
 fn logs_are_compared_only_once_their_brokers_have_the_whole_update() {
-    let plan = Plan::new(7_000_198, 40)
-        .with_sick_brokers()
-        .with_hosted_controller();
-    run(plan.with_large_hosts().with_scale()).expect("no violation");
+    told(Scenario::PagedRecovery, 2);
 }

@@ -21,6 +21,7 @@
 //!   that never became durable.
 //! - Memory use is one table and one read of about [`STEP`] bytes.
 
+use crate::canary::Mutant;
 use crate::config::StoreConfig;
 use crate::error::{AppendError, ReadError};
 use crate::formats::producers::{ProducerTable, decode_file, encode_file};
@@ -124,9 +125,11 @@ impl Store {
     pub(crate) fn rebuild_producers(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         let max_producers = self.cfg.producers;
         // A log that is recovered, but not opened yet, cannot be read.
+        let is_readable =
+            |log: &Log| self.find_no(log.id) == Some(no) || Mutant::RebuildPrecedesOpening.is_on();
         let begins = self
             .log(no)
-            .is_some_and(|log| log.wants_rebuild() && self.find_no(log.id) == Some(no));
+            .is_some_and(|log| log.wants_rebuild() && is_readable(log));
         let Some(log) = self.log_mut(no).filter(|_| begins) else {
             return;
         };
@@ -238,6 +241,11 @@ impl Store {
                 self.abandon_rebuild(no);
                 return;
             }
+            let end = if Mutant::RebuildSkipsCopies.is_on() {
+                rebuild.committed
+            } else {
+                end
+            };
             if rebuild.next >= end {
                 self.rebuild_done(now, no, out);
                 return;

@@ -27,6 +27,7 @@ mod prerequisites;
 mod producer_limit;
 mod progress;
 mod reading;
+mod rebuilds;
 mod remote_span;
 mod restoring;
 mod scale;

@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 
 use super::SHORT_SESSION_NS;
 use super::brokers::Brokers;
+use crate::canary::Mutant;
 use crate::ordered::CollectTree;
 use crate::protocol::native::NodeId;
 
@@ -59,7 +60,7 @@ impl Takeover {
     /// A registered incarnation has sent its first heartbeat of this term.
     pub(super) fn on_survivor(&mut self, is_unverified: bool) {
         self.has_survivor = true;
-        self.has_unverified_survivor |= is_unverified;
+        self.has_unverified_survivor |= is_unverified && !Mutant::UnverifiedBrokerEndsWait.is_on();
     }
 
     pub(super) fn is_complete(&self) -> bool {

@@ -66,8 +66,14 @@ impl Policy {
             true => Some(view.high_watermark),
             false => env.store.stable_offset(id, view.high_watermark),
         };
+        let estimate = env
+            .store
+            .bytes_between(id, Offset(manifest.end()), view.high_watermark);
         // These count as in the store's own retention.
-        let only_local = env.store.segment_bytes_from(id, Offset(manifest.end()));
+        let only_local = match Mutant::BucketTrustsEstimatedSize.is_on() {
+            true => estimate,
+            false => env.store.segment_bytes_from(id, Offset(manifest.end())),
+        };
         Some(Policy {
             view,
             span: env.store.remote_span(id)?,
@@ -86,10 +92,7 @@ impl Policy {
             } else {
                 Retention::default()
             },
-            end_position: manifest.end_position()
-                + env
-                    .store
-                    .bytes_between(id, Offset(manifest.end()), view.high_watermark),
+            end_position: manifest.end_position() + estimate,
             least_end_position: manifest.end_position() + only_local,
             now_ms: env.time.earliest(),
         })

@@ -1,6 +1,7 @@
 //! The orders of events that the simulator rarely reaches: late messages, and epochs that run out.
 
 mod memory;
+mod rig;
 
 use std::sync::Arc;
 
@@ -187,6 +188,33 @@ fn a_deposed_coordinator_admits_nobody() {
         shown(gates.on_response(key(), Ok(stamp(1, 9)), fenced_at(2))),
         "a:16"
     );
+}
+
+/// Its successor may have given the producer that epoch.
+#[test]
+fn a_deposed_coordinator_refuses_nobody_by_its_old_state() {
+    let mut rig = rig::Rig::new(1 << 20);
+    let known = rig.init("t").unwrap();
+    let add = || TransactionRequest::Add {
+        id: "t".into(),
+        producer: Producer {
+            epoch: known.epoch + 1,
+            ..known
+        },
+        partitions: partitions(1),
+    };
+    assert!(rig.call(add()).is_err_and(|error| !error.is_transient()));
+    rig.is_deposed = true;
+    assert!(rig.try_call(add()).is_none(), "it responds from old state");
+}
+
+#[test]
+#[cfg(feature = "canary")]
+#[should_panic(expected = "it responds from old state")]
+fn a_response_of_a_deposed_coordinator_is_caught() {
+    use crate::canary::Mutant;
+    Mutant::set(Some(Mutant::DeposedCoordinatorResponds));
+    a_deposed_coordinator_refuses_nobody_by_its_old_state();
 }
 
 fn partitions(count: i32) -> Vec<(String, i32)> {

@@ -46,7 +46,8 @@ pub(super) struct Administrator {
 impl Administrator {
     pub(super) fn new(plan: Plan) -> Administrator {
         let mut rng = FaultRng::new(plan.seed.rotate_left(41) ^ 0xad31);
-        let is_enabled = !plan.plain && !plan.is_scripted() && plan.faults > 0 && rng.odds(1, 2);
+        let is_enabled = plan.insists_on("changing settings")
+            || (!plan.plain && !plan.is_scripted() && plan.faults > 0 && rng.odds(1, 2));
         Administrator {
             rng,
             next_at: if is_enabled { 0 } else { u64::MAX },

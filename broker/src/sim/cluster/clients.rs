@@ -105,7 +105,9 @@ impl Clients {
         let profile = Profile::of(plan);
         let may_delete =
             !plan.plain && plan.scenario.is_none() && profile.is_none_or(|profile| profile.deletes);
-        let deletes = (may_delete && rng.odds(1, 2)) || plan.scenario == Some(Scenario::StaleStart);
+        let deletes = (may_delete && rng.odds(1, 2))
+            || plan.insists_on("deleted records")
+            || plan.scenario == Some(Scenario::StaleStart);
         let mut roles: Vec<Box<dyn Role>> = Vec::new();
         for &at in partitions {
             if !plan.has_wide_produces() {

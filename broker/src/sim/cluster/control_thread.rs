@@ -153,7 +153,7 @@ impl Cluster {
             && !self.isolated.contains(&node)
             && !self.is_lost(20)
         {
-            let (delay, heartbeat) = (self.jitter.between(50_000, 10 * MS), Box::new(heartbeat));
+            let (delay, heartbeat) = (self.jitter.between(50_000, 12 * MS), Box::new(heartbeat));
             self.schedule(delay, SimEvent::Session { from, heartbeat });
         }
     }

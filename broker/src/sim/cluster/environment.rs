@@ -80,6 +80,8 @@ impl Environment {
         ];
         let drill = match plan.has_clock_drill {
             true => Some(Drill::RacingClocks),
+            false if plan.insists_on("full disks") => Some(Drill::FullDisks),
+            false if plan.insists_on("lowered limits") => Some(Drill::LoweredLimits),
             false => rng.pick(&drills).filter(|_| is_enabled),
         };
         Environment {

@@ -178,6 +178,10 @@ impl Load {
         })
     }
 
+    pub(super) fn set_value_bytes(&mut self, bytes: usize) {
+        self.value.resize(bytes, 1);
+    }
+
     pub(super) fn first_partition(&self) -> PartitionId {
         self.first
     }

@@ -145,6 +145,8 @@ impl Plan {
                     | Scenario::PausedUploads
                     | Scenario::FullBucket
                     | Scenario::RefusedDeletions
+                    | Scenario::DeposedUploader
+                    | Scenario::UnevenBatches
                     | Scenario::RestoredBesideBucket
             )
         )
@@ -230,7 +232,8 @@ impl Plan {
     }
 
     pub(super) fn has_wide_produces(&self) -> bool {
-        self.is_wide && !self.groups && self.compaction.is_none()
+        (self.is_wide && !self.groups && self.compaction.is_none())
+            || self.scenario == Some(Scenario::SlicedWork)
     }
 
     /// With one, every fault of its replicas hits every group. With eight, several share a shard and its sweeps.
@@ -266,7 +269,10 @@ impl Plan {
 
     /// Whether a [load](super::load) runs, on equal brokers with default settings.
     pub(super) fn has_load(&self) -> bool {
-        Case::of(self).is_some() || Condition::of(self).is_some_and(|it| it.is_bulk)
+        matches!(
+            self.scenario,
+            Some(Scenario::RoundTrips | Scenario::UnevenBatches)
+        ) || Condition::of(self).is_some_and(|it| it.is_bulk)
     }
 
     pub(super) fn disk(&self) -> SimConfig {

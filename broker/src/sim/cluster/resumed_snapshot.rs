@@ -14,6 +14,9 @@ use super::{Cluster, EPOCH_MS, MS, Plan, SECOND, SimEvent};
 use crate::protocol::native::{Acks, ProduceBatch, ProduceRequest, Request};
 use crate::sim::Violation;
 
+/// More records than any leader forgets.
+const LONG_FORK: u64 = 500;
+
 /// Returns a snapshot of the cluster under load, and the leader and the followers of the first partition.
 fn take_snapshot(cluster: &mut Cluster) -> Result<(Cluster, u32, Vec<u32>), Violation> {
     let mut snapshot = Cluster::boot(cluster.plan)?;
@@ -48,7 +51,7 @@ pub(super) fn run_without_witness(cluster: &mut Cluster) -> Result<(), Violation
     resume(cluster, snapshot, leader);
     cluster.run_for(5 * MS)?;
     if forks {
-        let count = *cluster.rng.pick(&[1, 500]);
+        let count = *cluster.rng.pick(&[1, LONG_FORK]);
         write_fork(cluster, leader, count)?;
     }
     cluster.isolated.clear();
@@ -62,7 +65,8 @@ pub(super) fn run_without_witness(cluster: &mut Cluster) -> Result<(), Violation
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Ending {
     AllReturn,
-    BothSidesCommit,
+    /// The others go on without the intact replica, after a fork of so many records.
+    IntactIsDown(u64),
     TwoVoters,
 }
 
@@ -71,7 +75,8 @@ impl Ending {
         match plan.has_quorum() {
             true => plan.choose([
                 ("all return", Ending::AllReturn),
-                ("both sides commit", Ending::BothSidesCommit),
+                ("both sides commit", Ending::IntactIsDown(LONG_FORK)),
+                ("others go on idle", Ending::IntactIsDown(0)),
                 ("two voters are left", Ending::TwoVoters),
             ]),
             false => Ending::AllReturn,
@@ -85,7 +90,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     let (id, ending) = (cluster.partitions()[0], Ending::of(cluster.plan));
     let view = |cluster: &Cluster| cluster.hosts[&leader].process.as_ref()?.view(id);
     let load = match ending {
-        Ending::BothSidesCommit => SECOND,
+        Ending::IntactIsDown(_) => SECOND,
         _ => *cluster.rng.pick(&[0, 50, 1_000]) * MS,
     };
     commit_more(cluster, [leader, followers[0]], load, ending)?;
@@ -105,7 +110,9 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     }
     match ending {
         Ending::AllReturn => return_with_fork(cluster, leader, &followers, lacks_witness),
-        Ending::BothSidesCommit => commit_both_sides(cluster, [leader, followers[0], followers[1]]),
+        Ending::IntactIsDown(fork) => {
+            go_on_without_intact(cluster, [leader, followers[0], followers[1]], fork)
+        }
         Ending::TwoVoters => leave_two_voters(cluster, leader, followers[0]),
     }
 }
@@ -161,7 +168,10 @@ fn return_with_fork(
         cluster.plan.has("leader crashes"),
         !cluster.plan.has("reads work"),
     );
-    let count = *cluster.rng.pick(&[1, 2, 4, 100]);
+    let count = match cluster.plan.has("long fork") {
+        true => LONG_FORK,
+        false => *cluster.rng.pick(&[1, 2, 4, 100]),
+    };
     write_fork(cluster, leader, count)?;
     let (id, nodes) = (cluster.partitions()[0], cluster.nodes());
     if fails_reads {
@@ -174,7 +184,12 @@ fn return_with_fork(
     // The skipped follower comes first, and must not commit the fork with the leader.
     if cluster.plan.has_quorum() {
         cluster.network.fail_link(followers[1], leader);
-        cluster.run_for(400 * MS)?;
+        // A late one has left the ISR by then, but is still waited for.
+        let delay = cluster.plan.choose([
+            ("intact follower is early", 400),
+            ("intact follower is late", 1_300),
+        ]);
+        cluster.run_for(delay * MS)?;
         cluster.network.heal(cluster.now);
     }
     if fails_reads {
@@ -200,10 +215,14 @@ fn return_with_fork(
     Ok(())
 }
 
-/// The only intact replica is down until the others have committed a longer fork. It must notice that when it returns.
-fn commit_both_sides(cluster: &mut Cluster, [resumed, skipped, intact]: [u32; 3]) -> Result<(), Violation> {
+/// The only intact replica is down until the others have committed all that they have. It must notice the loss when it returns.
+fn go_on_without_intact(
+    cluster: &mut Cluster,
+    [resumed, skipped, intact]: [u32; 3],
+    fork: u64,
+) -> Result<(), Violation> {
     let id = cluster.partitions()[0];
-    write_fork(cluster, resumed, 500)?;
+    write_fork(cluster, resumed, fork)?;
     cluster.run_for(300 * MS)?;
     cluster.heal();
     cluster.crash(intact, Crash::Kill);
@@ -222,7 +241,7 @@ fn commit_both_sides(cluster: &mut Cluster, [resumed, skipped, intact]: [u32; 3]
 
 /// The skipped follower's disk is replaced, so the intact replica alone must prevail against a longer fork.
 fn leave_two_voters(cluster: &mut Cluster, resumed: u32, skipped: u32) -> Result<(), Violation> {
-    write_fork(cluster, resumed, 500)?;
+    write_fork(cluster, resumed, LONG_FORK)?;
     cluster.crash(skipped, Crash::Kill);
     cluster.wipe(skipped);
     cluster.count("two voters left");

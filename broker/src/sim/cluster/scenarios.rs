@@ -149,6 +149,14 @@ pub enum Scenario {
     UnreadableTail,
     /// The bucket refuses to delete trimmed objects, and their leader crashes. Its successor's sweep must find them.
     RefusedDeletions,
+    /// A segment begins with a large uploaded batch and ends with many small ones, whose estimated size exceeds the retention.
+    UnevenBatches,
+    /// The store is lost under load, and the update that ends the old roles takes several pages.
+    PagedRecovery,
+    /// A leader's upload is held up until its successor has written a manifest.
+    DeposedUploader,
+    /// Brokers with several topics restart in turn, and every threshold of the core is as low as it can be.
+    SlicedWork,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -191,6 +199,10 @@ impl Cluster {
             Scenario::PausedUploads => tiering::scenario::paused_uploads(self),
             Scenario::FullBucket => tiering::scenario::full_bucket(self),
             Scenario::RefusedDeletions => tiering::scenario::refused_deletions(self),
+            Scenario::UnevenBatches => tiering::uneven_batches::run(self),
+            Scenario::SlicedWork => super::thresholds::restart_in_turn(self),
+            Scenario::PagedRecovery => self.lose_store_under_load(),
+            Scenario::DeposedUploader => tiering::scenario::deposed_uploader(self),
             Scenario::RestoredBesideBucket => tiering::backups::run(self),
             Scenario::Unmounted => super::unmounted::run(self),
             Scenario::TwoRestored => super::two_restored::run(self),

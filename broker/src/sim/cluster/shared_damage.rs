@@ -34,7 +34,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<(), Violation> {
     let lost = damage_all(cluster, at, &offsets);
     cluster.heal();
     for round in 0..MAX_ROUNDS {
-        give_up(cluster, at, round < FAULTY_ROUNDS)?;
+        give_up(cluster, at, round)?;
         let (given_up, damaged): (Vec<Damage>, Vec<Damage>) =
             losses(cluster, at).partition(|loss| loss.cause == Cause::GivenUp);
         let given_up = BTreeSet::from_iter(given_up.into_iter().flat_map(|loss| loss.offsets));
@@ -99,7 +99,7 @@ fn damage_all(cluster: &mut Cluster, at: PartitionId, offsets: &Range<u64>) -> B
 }
 
 /// The operator starts all replicas, and then gives up the damage.
-fn give_up(cluster: &mut Cluster, at: PartitionId, has_fault: bool) -> Result<(), Violation> {
+fn give_up(cluster: &mut Cluster, at: PartitionId, round: u32) -> Result<(), Violation> {
     let node = cluster.rng.between(1, 3) as u32;
     let faults = [
         Disruption::DiskOutage,
@@ -107,13 +107,15 @@ fn give_up(cluster: &mut Cluster, at: PartitionId, has_fault: bool) -> Result<()
         Disruption::PowerCut,
         Disruption::ControllerCrash,
     ];
-    let fault = has_fault.then(|| *cluster.rng.pick(&faults));
-    if let Some(disk) = cluster
-        .disk_of(node)
-        .filter(|_| fault == Some(Disruption::DiskOutage))
-    {
-        let outage = Fault::new(FaultKind::Error(DiskError::Io(5)), When::From(0));
-        disk.add_fault(outage.class(FileClass::Segment).kind(OpKind::Read));
+    let (fault, failing) = match round == 0 && cluster.plan.has("outage of all followers") {
+        true => (Some(Disruption::DiskOutage), cluster.nodes()),
+        false => (
+            (round < FAULTY_ROUNDS).then(|| *cluster.rng.pick(&faults)),
+            vec![node],
+        ),
+    };
+    if fault == Some(Disruption::DiskOutage) {
+        failing.iter().for_each(|node| begin_outage(cluster, *node));
     }
     cluster.expect("all brokers are registered", |cluster| {
         cluster.hosts.values().all(|host| host.session.is_some())
@@ -132,9 +134,16 @@ fn give_up(cluster: &mut Cluster, at: PartitionId, has_fault: bool) -> Result<()
         Some(Disruption::DiskOutage) | None => {}
     }
     cluster.run_for(4 * SECOND)?;
-    end_outage(cluster, node);
+    failing.iter().for_each(|node| end_outage(cluster, *node));
     cluster.heal();
     cluster.run_for(SECOND)
+}
+
+fn begin_outage(cluster: &mut Cluster, node: u32) {
+    if let Some(disk) = cluster.disk_of(node) {
+        let outage = Fault::new(FaultKind::Error(DiskError::Io(5)), When::From(0));
+        disk.add_fault(outage.class(FileClass::Segment).kind(OpKind::Read));
+    }
 }
 
 fn end_outage(cluster: &mut Cluster, node: u32) {

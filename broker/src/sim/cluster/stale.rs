@@ -97,6 +97,16 @@ impl Cluster {
         })
     }
 
+    pub(super) fn lose_store_under_load(&mut self) -> Result<(), Violation> {
+        self.await_leader()?;
+        let empty = store::Backup::default();
+        self.expect("the brokers have the metadata", |cluster| {
+            cluster.may_restore_store(&empty)
+        })?;
+        store::restore(&mut environment::Clients(self), empty)?;
+        self.await_isr(3)
+    }
+
     pub(super) fn restore_retention(&mut self) -> Result<(), Violation> {
         let (last, others) = self.await_leader()?;
         self.set_retention(Some(RETENTION_MS))?;

@@ -34,7 +34,8 @@ impl StoreOperator {
     pub(super) fn new(plan: Plan) -> StoreOperator {
         let mut rng = FaultRng::new(plan.seed.rotate_left(17) ^ 0x5707e);
         StoreOperator {
-            is_enabled: !plan.plain && !plan.is_scripted() && rng.odds(1, 2),
+            is_enabled: plan.insists_on("store restores")
+                || (!plan.plain && !plan.is_scripted() && rng.odds(1, 2)),
             rng,
             backup: None,
             restores: 0,

@@ -21,7 +21,10 @@ pub(super) fn draw(plan: Plan) -> Tuning {
             .with(Threshold::ProduceBatches, 1)
             .with(Threshold::FetchPartitions, 1);
     }
-    if plan.scenario == Some(Scenario::DeposedController) {
+    if matches!(
+        plan.scenario,
+        Some(Scenario::DeposedController | Scenario::PagedRecovery)
+    ) {
         tuning = tuning.with(Threshold::PageRecords, 1);
     }
     if plan.has_small_thresholds {
@@ -29,7 +32,27 @@ pub(super) fn draw(plan: Plan) -> Tuning {
             tuning = tuning.with(threshold, threshold.smallest() + rng.pick(&[0, 0, 1, 2]));
         }
     }
+    if plan.scenario == Some(Scenario::SlicedWork) {
+        let smallest = Threshold::ALL
+            .into_iter()
+            .fold(tuning, |tuning, it| tuning.with(it, it.smallest()));
+        // With 0 every produce queues, and none could overtake another.
+        tuning = smallest.with(Threshold::ProduceBatches, 1);
+    }
     tuning
+}
+
+/// Runs [`Scenario::SlicedWork`].
+pub(super) fn restart_in_turn(cluster: &mut Cluster) -> Result<(), Violation> {
+    cluster.healed = true;
+    cluster.run_for(SECOND)?;
+    for node in cluster.nodes() {
+        cluster.crash(node, Crash::Kill);
+        cluster.run_for(3 * SECOND / 2)?;
+        cluster.start(node);
+        cluster.run_for(SECOND)?;
+    }
+    Ok(())
 }
 
 /// Has a broker return that was left behind, so that all its fork checks read from its disk at once. After random faults, nearly

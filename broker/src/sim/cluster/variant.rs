@@ -7,7 +7,14 @@ use super::round_trips::Case;
 use super::{Plan, Scenario};
 
 /// What a plan of any kind can insist on. Otherwise these are drawn where they take effect.
-const FEATURES: [&str; 1] = ["quorum commit"];
+const FEATURES: [&str; 6] = [
+    "quorum commit",
+    "full disks",
+    "lowered limits",
+    "deleted records",
+    "store restores",
+    "changing settings",
+];
 
 /// Variants of which a run takes one. The seeds take them in turn, and move on after `stride` seeds.
 struct Choice {
@@ -32,7 +39,9 @@ const RESUMED_SNAPSHOT: &[Choice] = &[
             "long read outage",
         ],
     ),
-    // The last two choices need quorum commit.
+    choice(3, &["short fork", "short fork", "long fork"]),
+    // The other choices need quorum commit.
+    choice(5, &["intact follower is early", "intact follower is late"]),
     choice(64, &["skipped follower stays", "skipped follower leaves"]),
     choice(
         32,
@@ -40,7 +49,9 @@ const RESUMED_SNAPSHOT: &[Choice] = &[
             "all return",
             "all return",
             "all return",
+            "all return",
             "both sides commit",
+            "others go on idle",
             "two voters are left",
         ],
     ),
@@ -66,6 +77,10 @@ const PARTIAL_COPY: &[Choice] = &[
         ],
     ),
 ];
+const SHARED_DAMAGE: &[Choice] = &[choice(
+    1,
+    &["outage of all followers", "random faults", "random faults"],
+)];
 const UNREADABLE_TAIL: &[Choice] = &[choice(
     1,
     &[
@@ -152,6 +167,7 @@ fn choices(plan: &Plan) -> &'static [Choice] {
         Scenario::DamagedWinner => DAMAGED_WINNER,
         Scenario::UnreadableWinner => UNREADABLE_WINNER,
         Scenario::PartialCopy => PARTIAL_COPY,
+        Scenario::SharedDamage => SHARED_DAMAGE,
         Scenario::UnreadableTail => UNREADABLE_TAIL,
         Scenario::TwoRestored => TWO_RESTORED,
         Scenario::UndetectedRestore => UNDETECTED_RESTORE,
@@ -246,7 +262,7 @@ mod tests {
         for mode in scripted.chain([Plan::new(0, 0).with_share_group(true)]) {
             for variant in choices(&mode).iter().flat_map(|it| it.variants) {
                 let takes = |seed| mode.with_seed(seed).has(variant);
-                assert!((1..=200).any(takes), "{:?}: {variant}", mode.scenario);
+                assert!((1..=250).any(takes), "{:?}: {variant}", mode.scenario);
             }
         }
     }

@@ -350,13 +350,23 @@ fn a_new_controller_waits_for_all_brokers_that_lost_power() {
     }
     rig.take_over();
     rig.run(3);
-    assert_eq!(rig.record(id, 0).leader, None, "node 3 may have lost something");
+    let decided = (rig.controller.has_taken_over(), rig.record(id, 0).leader);
+    assert_eq!(decided, (false, None), "node 3 may have lost something");
     for node in [1, 2] {
         rig.start(node, node as u8);
         rig.brokers.get_mut(&node).unwrap().end = 9;
     }
     rig.run(10);
     assert!(rig.record(id, 0).leader.is_some_and(|node| node != 3));
+}
+
+#[test]
+#[cfg(feature = "canary")]
+#[should_panic(expected = "node 3 may have lost something")]
+fn a_new_controller_that_hurries_after_an_outage_is_caught() {
+    use crate::canary::Mutant;
+    Mutant::set(Some(Mutant::UnverifiedBrokerEndsWait));
+    a_new_controller_waits_for_all_brokers_that_lost_power();
 }
 
 #[test]

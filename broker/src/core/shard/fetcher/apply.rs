@@ -110,7 +110,7 @@ impl Fetcher {
             Probed::Passed => self.apply_step(cx, from, Step::Again, fetched),
             Probed::Comparing => self.apply_step(cx, from, Step::Rest, fetched),
             Probed::Forked(fork) => {
-                self.on_fetched(cx, &part.partition, from, &fork.as_response(fetched.epoch, part))
+                self.on_fetched(cx, &part.partition, from, &fork.as_response(fetched.epoch, part));
             }
             Probed::LeaderUnreadable => self.claim_unreadable(cx, from, fetched.slot),
             Probed::OwnUnreadable => self.withdraw(cx, from, fetched),

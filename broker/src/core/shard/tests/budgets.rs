@@ -39,7 +39,7 @@ fn new_producers_are_refused_only_in_crowded_partitions() {
     assert_eq!(rig.stats(0).budget_used_percent.get(), 75);
 }
 
-fn append(partition: PartitionId, batch: &[u8]) -> AppendRequest {
+pub(super) fn append(partition: PartitionId, batch: &[u8]) -> AppendRequest {
     AppendRequest {
         token: u64::MAX,
         partition,
@@ -50,7 +50,7 @@ fn append(partition: PartitionId, batch: &[u8]) -> AppendRequest {
     }
 }
 
-fn transactional(producer_id: i64, sequence: i32) -> Vec<u8> {
+pub(super) fn transactional(producer_id: i64, sequence: i32) -> Vec<u8> {
     let mut builder = BatchBuilder::new();
     builder.producer(producer_id, 0, sequence).transactional();
     builder.push(NewRecord::default()).unwrap();

@@ -14,6 +14,7 @@ mod kafka;
 mod leaders;
 mod meter;
 mod open_fetches;
+mod purged_markers;
 mod replica_repair;
 mod replicas;
 mod request_limits;

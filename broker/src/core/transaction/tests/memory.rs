@@ -1,121 +1,12 @@
 //! `transaction.memory.bytes`, held against the allocator's count.
 
-use ringfence_engine::batch;
-use ringfence_engine::io::buf::BufSlice;
-use ringfence_engine::types::ShardId;
-
+use super::rig::Rig;
 use super::*;
-use crate::core::metadata_cache::NodeInfo;
-use crate::settings::BrokerSettings;
 use crate::settings::memory::StateKind;
 
 const LIMIT: usize = 1 << 20;
 
-/// A coordinator over a log in memory.
-struct Rig {
-    coordinator: TransactionCoordinator,
-    metadata: MetadataCache,
-    now: Now,
-    log: BTreeMap<Offset, BufSlice>,
-    end: Offset,
-}
-
 impl Rig {
-    fn new(limit: usize) -> Rig {
-        Rig::load(limit, BTreeMap::new(), Offset(0))
-    }
-
-    fn load(limit: usize, log: BTreeMap<Offset, BufSlice>, end: Offset) -> Rig {
-        let config = BrokerSettings::of(&BTreeMap::new()).transactions;
-        let mut coordinator =
-            TransactionCoordinator::new(config, Budget::new(StateKind::Transactions, limit));
-        coordinator.lead(&[Term {
-            partition: PartitionId::default(),
-            epoch: LeaderEpoch(1),
-        }]);
-        let mut rig = Rig {
-            coordinator,
-            metadata: MetadataCache::new(NodeInfo::default()),
-            now: NOW,
-            log,
-            end,
-        };
-        rig.settle();
-        rig
-    }
-
-    fn execute(&mut self, operation: LogOperation) -> LogResult {
-        match operation {
-            LogOperation::Read { from, .. } => LogResult::Read {
-                records: self.log.get(&from).cloned().into_iter().collect(),
-                start: Offset(0),
-                end: self.end,
-            },
-            LogOperation::Append(records) => {
-                let mut bytes = records.to_vec();
-                let mut header = batch::validate(&bytes).unwrap();
-                batch::stamp(&mut bytes, &mut header, self.end, LeaderEpoch(1), None);
-                self.log.insert(self.end, BufSlice::copy_of(&bytes));
-                self.end = header.next_offset();
-                LogResult::Appended
-            }
-        }
-    }
-
-    /// Does all that is due, and returns the last response.
-    fn settle(&mut self) -> Option<TransactionResult> {
-        let (now, mut response) = (self.now, None);
-        while self.coordinator.has_outputs() || self.coordinator.next_wake().is_some_and(|at| at <= now.mono)
-        {
-            self.coordinator.poll(now, &self.metadata);
-            for output in self.coordinator.take_outputs() {
-                match output {
-                    Output::Respond(_, result) => response = Some(result),
-                    Output::Log(term, operation) => {
-                        let result = self.execute(operation);
-                        self.coordinator.complete(now, &self.metadata, term, result);
-                    }
-                    Output::WantProducerId(_) => {
-                        let id = self.end.0 as i64;
-                        self.coordinator
-                            .update(now, &self.metadata, 0, |it, cx| it.on_producer_id(cx, id));
-                    }
-                    Output::Marker(..) => panic!("no topic exists"),
-                }
-            }
-        }
-        response
-    }
-
-    fn pass(&mut self, ms: u64) {
-        self.now.mono = self.now.after_ms(ms);
-        self.settle();
-    }
-
-    fn call(&mut self, request: TransactionRequest) -> TransactionResult {
-        let call = TransactionCall {
-            partition: PartitionId::default(),
-            request,
-        };
-        let ticket = Ticket {
-            home: ShardId(0),
-            call: 0,
-        };
-        self.coordinator.handle(self.now, &self.metadata, ticket, call);
-        self.settle().expect("a response")
-    }
-
-    fn init(&mut self, id: &str) -> Result<Producer, GroupError> {
-        match self.call(TransactionRequest::Init {
-            id: id.into(),
-            timeout_ms: 10_000,
-            current: None,
-        })? {
-            TransactionResponse::Producer(producer) => Ok(producer),
-            other => panic!("{other:?}"),
-        }
-    }
-
     fn begin(&mut self, id: &str, partitions: i32) -> Result<(), GroupError> {
         let producer = self.init(id)?;
         let partitions = (0..partitions).map(|index| ("t".repeat(249), index)).collect();

@@ -7,6 +7,7 @@ pub(super) mod faults;
 pub(super) mod inherited;
 pub(super) mod scenario;
 mod service;
+pub(super) mod uneven_batches;
 mod wrong_bucket;
 
 use ringfence_engine::io::buf::BufSlice;
@@ -107,7 +108,7 @@ pub(super) fn submit(cluster: &mut Cluster, (node, shard): (u32, ShardId), token
         let done = Message::BucketDone(token, Box::new(wrong.apply(&op)));
         return cluster.post(5 * MS, node, Delivery::from_control(shard, done));
     }
-    let (fate, delay) = cluster.tiering.service.draw(cluster.now, cluster.healed);
+    let (fate, delay) = cluster.tiering.service.draw(cluster.now, node, cluster.healed);
     if let Fate::Lost | Fate::Late = fate {
         *cluster.summary.faults.entry("bucket request failed").or_default() += 1;
         let failure = Message::BucketDone(token, Box::new(Err(TierError::Bucket("timed out".to_owned()))));

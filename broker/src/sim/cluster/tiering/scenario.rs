@@ -128,6 +128,29 @@ pub(in crate::sim::cluster) fn refused_deletions(cluster: &mut Cluster) -> Resul
     Ok(())
 }
 
+/// [`Scenario::DeposedUploader`](crate::sim::cluster::Scenario::DeposedUploader).
+pub(in crate::sim::cluster) fn deposed_uploader(cluster: &mut Cluster) -> Result<(), Violation> {
+    cluster.healed = true;
+    let id = await_tiering(cluster)?;
+    cluster.await_isr(3)?;
+    let (old, stall_end) = (leader(cluster, id), cluster.now + 10 * SECOND);
+    cluster.tiering.service.stall_node(old, stall_end);
+    cluster.run_for(2 * SECOND)?;
+    cluster.clients.finish();
+    cluster.isolated.insert(old);
+    // Only the old leader, which does not learn of the pause, goes on uploading.
+    set(cluster, COPY_DISABLE, "true")?;
+    cluster.await_isr(2)?;
+    cluster.run_for(SECOND)?;
+    trim(cluster, id, 1);
+    expect(cluster, "the successor writes a manifest", |it| {
+        it.tiering.bucket.start(id) > 0
+    })?;
+    cluster.run_for(stall_end.saturating_sub(cluster.now) + 3 * SECOND)?;
+    cluster.isolated.clear();
+    set(cluster, COPY_DISABLE, "false")
+}
+
 fn trim(cluster: &mut Cluster, id: PartitionId, end: u64) {
     cluster.judge.deletions.of(id).request(end);
     let deletion = RecordDeletion {

@@ -34,6 +34,8 @@ pub(super) struct Service {
     trouble: (Fate, u64),
     trouble_until: u64,
     stalled_until: u64,
+    /// The stall holds up only this node.
+    stalled_node: Option<u32>,
     refused: Refused,
 }
 
@@ -46,6 +48,7 @@ impl Service {
             trouble: (Fate::Served, 1),
             trouble_until: if plan.scripts_bucket() { u64::MAX } else { SECOND },
             stalled_until: 0,
+            stalled_node: None,
             refused: Refused::Nothing,
         }
     }
@@ -55,11 +58,15 @@ impl Service {
     }
 
     pub(super) fn stall(&mut self, until: u64) {
-        self.stalled_until = until;
+        (self.stalled_until, self.stalled_node) = (until, None);
+    }
+
+    pub(super) fn stall_node(&mut self, node: u32, until: u64) {
+        (self.stalled_until, self.stalled_node) = (until, Some(node));
     }
 
     /// The fate and the delay of a new request.
-    pub(super) fn draw(&mut self, now: u64, is_healed: bool) -> (Fate, u64) {
+    pub(super) fn draw(&mut self, now: u64, node: u32, is_healed: bool) -> (Fate, u64) {
         if self.trouble_until <= now {
             self.trouble = (
                 *self.trouble_rng.pick(&[
@@ -84,10 +91,11 @@ impl Service {
         } else {
             10 * MS
         };
-        (
-            fate,
-            self.stalled_until.saturating_sub(now) + self.rng.between(MS, longest),
-        )
+        let stall = match self.stalled_node.is_none_or(|it| it == node) {
+            true => self.stalled_until.saturating_sub(now),
+            false => 0,
+        };
+        (fate, stall + self.rng.between(MS, longest))
     }
 
     fn flip(&mut self, piece: &mut BufSlice) {

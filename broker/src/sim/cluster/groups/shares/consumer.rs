@@ -102,6 +102,13 @@ impl ShareConsumer {
         seen: &mut Deliveries,
         renews: bool,
     ) -> Vec<AcknowledgementBatch> {
+        // No later fault and no closed session releases these locks, so they must expire.
+        if seen.is_draining
+            && !self.held.is_empty()
+            && !std::mem::replace(&mut seen.has_abandoned_locks, true)
+        {
+            self.held.clear();
+        }
         let batches = std::mem::take(&mut self.held).into_iter().filter_map(|offset| {
             let code = match rng.below(if seen.is_draining { 1 } else { 16 }) {
                 _ if renews => RENEW,

@@ -26,6 +26,8 @@ pub(in crate::sim::cluster::groups) struct Deliveries {
     pub(super) moment: Moment,
     /// Clients cause no further trouble.
     pub(super) is_draining: bool,
+    /// One consumer has done so while draining.
+    pub(super) has_abandoned_locks: bool,
     pub(super) is_log_complete: bool,
     pub(super) added_partitions: u32,
     pub(super) events: BTreeMap<&'static str, u64>,
