@@ -179,6 +179,14 @@ pub enum Mutant {
     RebuildSkipsCopies,
     /// A transaction table is rebuilt before its partition is opened, and waits for ever for its first read.
     RebuildPrecedesOpening,
+    /// Deleted records keep their space until the rest of their segment is deleted too.
+    DeletedPrefixKeepsSpace,
+    /// The block in which the remaining records begin is freed with the deleted ones.
+    FreesFirstLiveBlock,
+    /// On a full disk, retention by size counts the bytes that it is about to delete among those that stay.
+    RetentionCutsBelowLimit,
+    /// A stand-in gets its segment's name although it lacks records, and so replaces the file that has returned.
+    StandInReplacesReturnedFile,
 }
 
 #[cfg(any(test, feature = "canary"))]

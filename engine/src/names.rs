@@ -18,6 +18,8 @@ pub const SNAPSHOT_FILES: [&str; 3] = ["checkpoint-a", "checkpoint-b", "checkpoi
 /// Extension of a segment file that a repair is still writing.
 pub(crate) const REFILL: &str = "refill";
 
+/// Extension of the file that holds the known bytes of a segment whose own file is missing or incomplete.
+pub const STAND_IN: &str = "standin";
 /// Extension of a segment file that the cleaner is still writing.
 pub const CLEANING: &str = "cleaning";
 /// Extension of a file with batches that were [saved before a truncation](crate::store::Store::save_diverged). Its name
@@ -130,7 +132,7 @@ pub fn is_partition_file(name: &str) -> bool {
         || ["log", "index", CLEANING, DIVERGED]
             .iter()
             .any(|extension| SegmentName::parse(name, extension).is_some())
-        || ["producers", REFILL]
+        || ["producers", REFILL, STAND_IN]
             .iter()
             .any(|extension| segment_base(name, extension).is_some())
 }

@@ -115,6 +115,9 @@ replace_a_disk() {
 restore_a_broker() {
     on_broker 1
     operate "Back up and restore a broker" 1
+    run_commands "the broker rejoins" "ringfence cluster wait"
+    operate "Back up and restore a broker" 1
+    expect "a second backup lies beside the first" 2 "$(find broker-backup* -mindepth 1 -maxdepth 1 -name node.meta | wc -l)"
     run_commands "the backup replaces the data directory" "ringfence cluster wait
         systemctl stop ringfence
         rm -r $(printf %q "$DATA_DIR")

@@ -79,6 +79,7 @@ def check_tree(name, prefix, unit):
 def check_restarts(program, work):
     """Runs the unit's command with faults that need an operator, and with some that may pass."""
     unit = dict(line.split("=", 1) for line in Path("packaging/ringfence.service").read_text().splitlines() if "=" in line)
+    check("unit: a boot does not wait for it, and a shutdown does", (unit["DefaultDependencies"], unit["Before"]) == ("no", "shutdown.target"))
     check("unit: no path means another than outside it", "PrivateTmp" not in unit and unit["ProtectHome"] == "read-only")
     config = work / "wrong.properties"
     flags = f"--data-dir={work}/restarts --cores=1 --journal-bytes=64MiB"

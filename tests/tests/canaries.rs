@@ -163,6 +163,24 @@ fn forgetting_append_times_is_caught() {
 }
 
 #[test]
+fn freeing_too_little_or_too_much_is_caught() {
+    for (mutant, words) in [
+        (Mutant::DeletedPrefixKeepsSpace, "keep their space"),
+        (Mutant::FreesFirstLiveBlock, "after reopening"),
+        (Mutant::RetentionCutsBelowLimit, "retention took offset"),
+    ] {
+        let violation = violation_with(mutant, Script::Trim);
+        assert!(violation.contains(words), "{mutant:?}: {violation}");
+    }
+}
+
+#[test]
+fn masking_a_returned_file_is_caught() {
+    let violation = violation_with(Mutant::StandInReplacesReturnedFile, Script::PutBack);
+    assert!(violation.contains("but not its records"), "{violation}");
+}
+
+#[test]
 fn a_file_system_that_a_checkpoint_leaves_out_is_caught() {
     let plans = (0..160).map(|seed| Plan {
         seed,

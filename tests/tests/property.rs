@@ -244,3 +244,13 @@ fn a_crash_at_boundaries_of_retention_by_write_time() {
 fn a_crash_at_boundaries_of_a_truncation_during_a_checkpoint() {
     crash_everywhere(Script::SlowJournal, 7);
 }
+
+#[test]
+fn a_crash_at_boundaries_of_freeing_a_deleted_prefix() {
+    crash_everywhere(Script::Trim, 3);
+}
+
+#[test]
+fn a_crash_at_every_boundary_of_a_file_that_returns() {
+    crash_everywhere(Script::PutBack, 1);
+}

@@ -1,6 +1,6 @@
 //! `ringfence topics`: create, list, describe, alter, add-partitions, trim, delete, restore, rebuild.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, Subcommand};
 use ringfence_engine::types::TopicId;
@@ -356,7 +356,7 @@ struct Described {
     found: Vec<(Named, Inspected)>,
     /// The state of its partitions, by index.
     standings: BTreeMap<u32, PartitionStatus>,
-    live: std::collections::BTreeSet<crate::protocol::native::NodeId>,
+    live: BTreeSet<NodeId>,
     sources: Vec<SettingDescribed>,
 }
 
@@ -549,10 +549,22 @@ impl AddPartitions {
     }
 }
 
+/// With more names, one listing is quicker than a refused request for each unknown name.
+const MAX_UNCHECKED_NAMES: usize = 32;
+
 impl Delete {
     async fn run(self) -> Result<(), CliError> {
-        each_topic(&self.names, &self.remote, async |client, name| {
-            self.delete(client, name).await
+        let names = self.names.checked()?;
+        let client = self.remote.connect().await?;
+        let listed = match names.len() > MAX_UNCHECKED_NAMES {
+            true => Some(BTreeSet::from_iter(
+                client.list_topics().await?.into_iter().map(|it| it.name),
+            )),
+            false => None,
+        };
+        for_each(&names, self.remote.json, async |name| match &listed {
+            Some(listed) if !listed.contains(name) => self.unknown(name),
+            _ => self.delete(&client, name).await,
         })
         .await
     }
@@ -567,11 +579,17 @@ impl Delete {
                 object: json!({"name": name, "deleted": true}),
             }),
             Err(error) if error.wire() != Some(WireError::UnknownTopicOrPartition) => Err(error.into()),
-            Err(_) if self.if_exists => Ok(Done {
+            Err(_) => self.unknown(name),
+        }
+    }
+
+    fn unknown(&self, name: &str) -> Result<Done, CliError> {
+        match self.if_exists {
+            true => Ok(Done {
                 text: format!("there is no topic {name}"),
                 object: json!({"name": name, "deleted": false}),
             }),
-            Err(_) => Err(CliError::failed(format!(
+            false => Err(CliError::failed(format!(
                 "topic '{name}' does not exist; `ringfence topics list` shows those that do"
             ))),
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
+use ringfence_engine::limits::MIN_FREED_BYTES;
 use ringfence_engine::types::{Offset, PartitionId};
 use serde_json::json;
 
@@ -85,6 +86,7 @@ impl Trim {
             "Up to {records} records of {all} in {} partition(s) would be deleted.",
             changes.len()
         );
+        explain_space();
         ask(&format!("Trim topic {}?", self.name.as_str()))
     }
 
@@ -162,10 +164,19 @@ impl Trim {
         }
         table.print()?;
         if !self.execute {
+            explain_space();
             eprintln!("Nothing was changed; add --execute to delete the records before NEW-START.");
         }
         Ok(())
     }
+}
+
+fn explain_space() {
+    eprintln!(
+        "note: the space returns after file.delete.delay.ms. About {} MiB per partition may stay unless the disk is nearly full, \
+         or a whole segment if it has a hard link or its file system cannot punch holes.",
+        MIN_FREED_BYTES >> 20
+    );
 }
 
 /// Includes partitions whose leader starts there already: after a timeout, their followers may not.

@@ -103,10 +103,20 @@ impl DiskSpace {
 
     /// Whether the last sample found plenty of space for a shard's segments.
     pub(crate) fn is_ample(&self, shard: ShardId) -> bool {
-        let usage = self
-            .drive_of(shard)
-            .map_or(&self.segments, |(_, drive)| &drive.usage);
-        usage.get().is_some_and(|(_, free)| free >= 4 * AMPLE_BYTES)
+        self.usage_of(shard)
+            .is_some_and(|(_, free)| free >= 4 * AMPLE_BYTES)
+    }
+
+    /// Whether it found the disk nearly full. A shard that nothing writes to would not notice that by itself.
+    pub(crate) fn is_scarce(&self, shard: ShardId) -> bool {
+        self.usage_of(shard)
+            .is_some_and(|(total, free)| free < AMPLE_BYTES.min(total / 10))
+    }
+
+    fn usage_of(&self, shard: ShardId) -> Option<(u64, u64)> {
+        self.drive_of(shard)
+            .map_or(&self.segments, |(_, drive)| &drive.usage)
+            .get()
     }
 
     pub(crate) fn is_offline(&self, shard: ShardId) -> bool {
@@ -222,7 +232,9 @@ impl Usage {
                     free >> 20
                 )
             }
-            _ => format!("{disk} is full; free space, or delete records or topics"),
+            _ => format!(
+                "{disk} is full; free space, or delete records or topics, whose space returns after file.delete.delay.ms"
+            ),
         }
     }
 

@@ -14,7 +14,7 @@ use ringfence_engine::names::LOGS;
 use ringfence_engine::types::{LeaderEpoch, PartitionId, TopicId};
 
 use super::control::entry::{OnEmptyEtcd, create_or_join_cluster, other_cluster};
-use super::datadir::io_error;
+use super::datadir::{if_present, read_if_present};
 use super::runtime::ServeError;
 use crate::core::controller::restored::LEADER_EPOCH_STEP;
 use crate::core::coordinator;
@@ -106,24 +106,21 @@ fn import_single_node(
 
 fn import_logs(logs: &Path, node: u32, stamp: Stamp) -> Result<Transaction, ServeError> {
     let mut topics: BTreeMap<TopicId, Topic> = BTreeMap::new();
-    let entries = match logs.exists() {
-        true => fs::read_dir(logs)
-            .and_then(Iterator::collect)
-            .map_err(io_error("cannot read", logs))?,
-        false => Vec::new(),
-    };
-    for entry in entries {
+    let entries: Option<Vec<_>> = if_present(logs, fs::read_dir(logs).and_then(Iterator::collect))?;
+    for entry in entries.unwrap_or_default() {
         let Some(at) = entry.file_name().to_str().and_then(PartitionId::parse_dir_name) else {
             continue;
         };
+        let meta = read_if_present(&entry.path().join("partition.meta"))?;
+        let epochs = read_if_present(&entry.path().join("leader-epoch-checkpoint"))?.unwrap_or_default();
         let topic = topics
             .entry(at.topic)
-            .or_insert_with(|| found_topic(at.topic, &entry.path()));
+            .or_insert_with(|| found_topic(at.topic, meta));
         let count = topic.partitions.len().max(at.index as usize + 1);
         topic
             .partitions
             .resize(count, PartitionRecord::without_leader(Vec::new()));
-        topic.partitions[at.index as usize] = PartitionRecord::single(node, last_epoch(at, &entry.path()));
+        topic.partitions[at.index as usize] = PartitionRecord::single(node, last_epoch(at, &epochs));
     }
     tracing::warn!(
         topics = topics.len(),
@@ -144,9 +141,8 @@ fn import_logs(logs: &Path, node: u32, stamp: Stamp) -> Result<Transaction, Serv
     Ok(MetadataCopy::import(head, topics.values()))
 }
 
-/// The topic of the partition in `dir`, with settings that delete nothing.
-fn found_topic(id: TopicId, dir: &Path) -> Topic {
-    let meta = fs::read(dir.join("partition.meta")).ok();
+/// The topic of the partition with this `partition.meta`, with settings that delete nothing.
+fn found_topic(id: TopicId, meta: Option<Vec<u8>>) -> Topic {
     let meta = meta.and_then(|file| PartitionMeta::decode(&file).ok());
     let name = meta.map_or_else(|| format!("recovered-{id}"), |meta| meta.topic_name);
     let (settings, partitions) = match crate::settings::is_internal_topic(&name) {
@@ -162,9 +158,8 @@ fn found_topic(id: TopicId, dir: &Path) -> Topic {
     }
 }
 
-fn last_epoch(at: PartitionId, dir: &Path) -> LeaderEpoch {
-    let file = fs::read(dir.join("leader-epoch-checkpoint")).unwrap_or_default();
-    decode_checkpoint(at, &file)
+fn last_epoch(at: PartitionId, file: &[u8]) -> LeaderEpoch {
+    decode_checkpoint(at, file)
         .entries
         .last()
         .map(|entry| entry.epoch)

@@ -100,7 +100,7 @@ fn open_error(dir: &Path) -> impl Fn(io::Error) -> EngineError {
 }
 
 fn lock(dir: &Path) -> Result<File, EngineError> {
-    if dir.join("node.meta").exists() {
+    if dir.join("node.meta").try_exists().map_err(open_error(dir))? {
         return Err(EngineError::BrokerDirectory(dir.to_owned()));
     }
     let file =

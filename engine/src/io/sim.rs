@@ -679,6 +679,14 @@ impl SimDisk {
                 self.tree.file_mut(inode).resize(seq, len);
                 Ok(Done::Ok)
             }
+            DiskOp::Allocate {
+                pos: super::FREE_FRONT,
+                len,
+                ..
+            } => {
+                self.tree.file_mut(inode).free_front(seq, len);
+                Ok(Done::Ok)
+            }
             DiskOp::Allocate { pos, len, .. } => {
                 match self.config.reserves_all {
                     true => self.take_bytes(len)?,

@@ -8,6 +8,7 @@ use crate::config::StoreConfig;
 use crate::io::FileIds;
 use crate::partition::compaction::Compaction;
 use crate::partition::damage::Damage;
+use crate::partition::deleted_prefix::DeletedPrefix;
 use crate::partition::log::Log;
 use crate::partition::segment::Segment;
 use crate::partition::task::Task;
@@ -29,6 +30,10 @@ pub(crate) struct Conditions {
     pub(crate) write_bytes: usize,
     pub(crate) checkpoints_begun: u64,
     pub(crate) checkpoints_completed: u64,
+    /// The next one cannot complete until something is freed.
+    pub(crate) are_checkpoints_blocked: bool,
+    /// The most bytes to free at once.
+    pub(crate) shrink_bytes: u64,
 }
 
 pub(crate) struct Context<'a> {
@@ -97,6 +102,12 @@ impl<'a> Context<'a> {
     pub(super) fn forget_damage(&mut self, no: LogNo, damage: &Damage) {
         if let Some(log) = self.log_mut(no) {
             log.damage.retain(|known| known != damage);
+        }
+    }
+
+    pub(super) fn set_deleted_prefix(&mut self, no: LogNo, prefix: DeletedPrefix) {
+        if let Some(log) = self.log_mut(no) {
+            log.set_deleted_prefix(prefix);
         }
     }
 

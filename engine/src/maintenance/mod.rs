@@ -3,8 +3,10 @@
 pub(crate) mod cleaner;
 pub(crate) mod inventory;
 pub(crate) mod prerequisites;
+pub(crate) mod reclaim;
 pub mod removal;
 pub mod retention;
+pub(crate) mod returns;
 pub mod scrub;
 
 mod context;

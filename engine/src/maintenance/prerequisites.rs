@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use super::retention::Step;
 use crate::partition::log::Log;
-use crate::partition::segment::Segment;
+use crate::partition::segment::{IndexState, Segment};
 use crate::types::{LogNo, Offset};
 
 /// Indexes that are loaded at once.
@@ -39,6 +39,8 @@ struct Loads {
     examination: Examination,
     /// The segment that is needed, and some that follow it.
     bases: Vec<Offset>,
+    /// The needed segment's age was known before, so that does not show whether the load has succeeded.
+    needs_intervals: bool,
 }
 
 impl Loads {
@@ -92,6 +94,7 @@ impl Prerequisites {
         self.loading.push(Loads {
             examination,
             bases: bases.clone(),
+            needs_intervals: log.segment(base).is_some_and(|it| it.max_timestamp().is_some()),
         });
         bases
     }
@@ -102,7 +105,11 @@ impl Prerequisites {
         while let Some(at) = self.loading.iter().position(has_ended) {
             let loads = self.loading.remove(at);
             let needed = loads.segments(logs).next();
-            if needed.is_some_and(|it| it.max_timestamp().is_some()) {
+            let is_loaded = |it: &Segment| match loads.needs_intervals {
+                true => matches!(it.index, IndexState::Ready(_)),
+                false => it.max_timestamp().is_some(),
+            };
+            if needed.is_some_and(is_loaded) {
                 let width = MAX_LOADS.min(2 * loads.examination.width);
                 return Some(Examination {
                     width,

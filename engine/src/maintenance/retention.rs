@@ -6,8 +6,9 @@ use super::prerequisites::Missing;
 use crate::canary::Mutant;
 use crate::clock::WallTime;
 use crate::config::StoreConfig;
+use crate::partition::damage::{Cause, Damage};
 use crate::partition::log::{Listing, Log, LogState};
-use crate::partition::segment::SegmentState;
+use crate::partition::segment::{IndexState, Segment, SegmentState};
 use crate::types::{Now, Offset};
 
 /// Partitions examined in one tick.
@@ -170,18 +171,72 @@ impl<'a> RetainedLog<'a> {
         ((start > log.log_start).then_some(start), missing)
     }
 
+    /// Like [`RetainedLog::new_start`], but it goes on into the first segment that stays, as far as whole index intervals
+    /// are beyond the limits. On a full disk, that segment may never grow enough to be rolled.
+    pub(crate) fn new_start_within_segment(&self, time: WallTime) -> (Option<Offset>, Option<Missing>) {
+        let (log, (start, missing)) = (self.0, self.new_start(time));
+        let from = start.unwrap_or(log.log_start);
+        let Some(at) = log.segment_at(from).filter(|_| missing.is_none()) else {
+            return (start, missing);
+        };
+        let segment = &log.segments[at];
+        let total: u64 = log.segments.range(at..).map(|s| s.end().0).sum();
+        let is_too_much = |end: u64| {
+            log.settings
+                .retention_bytes
+                .is_some_and(|most| total - end >= most)
+        };
+        let keep = self.retention_ms(time);
+        let IndexState::Ready(builder) = &segment.index else {
+            // Reloading every evicted index in every round would cost more than it can free.
+            let may_be_old = |keep| segment.summary.is_none() || time.age(segment.first_append_ms) > keep;
+            let is_needed = is_too_much(0) || keep.is_some_and(may_be_old);
+            return (start, is_needed.then_some(Missing::Index(segment.base)));
+        };
+        let keep = keep.filter(|_| log.has_known_age(segment, time));
+        let first = builder
+            .index()
+            .find_offset(from)
+            .map_or(segment.end(), |it| it.pos);
+        let due = builder
+            .index()
+            .covering_range(first, segment.end())
+            .take_while(|it| {
+                let deleted = if Mutant::RetentionCutsBelowLimit.is_on() {
+                    it.pos
+                } else {
+                    it.end
+                };
+                let is_expired = keep
+                    .is_some_and(|keep| it.max_timestamp > 0 && time.has_outlived(it.max_timestamp, keep));
+                it.next <= log.high_watermark && (is_too_much(deleted.0) || is_expired)
+            });
+        (due.last().map(|it| it.next).or(start), None)
+    }
+
+    /// `None` also while older records in the bucket are not expired.
+    fn retention_ms(&self, time: WallTime) -> Option<u64> {
+        let (log, span) = (self.0, self.0.tiering.span());
+        log.settings
+            .retention_ms
+            .filter(|keep| !span.is_some_and(|it| it.holds_back(log.log_start, *keep, time)))
+    }
+
+    /// Whether the file after the segment's own is missing. Its records are newer, and it may return.
+    fn ends_in_gap(&self, segment: &Segment) -> bool {
+        let last = Offset(segment.next.0.saturating_sub(1));
+        let is_gap =
+            |it: &Damage| it.cause == Cause::Missing && it.segment == segment.base && it.bytes.is_empty();
+        segment.base < segment.next
+            && self.0.damage_at(last).is_some_and(is_gap)
+            && self.0.given_up_at(last).is_none()
+    }
+
     fn is_expired(&self, base: Offset, time: WallTime) -> Result<bool, Missing> {
         let log = self.0;
-        let Some(keep) = log.settings.retention_ms else {
+        let Some(keep) = self.retention_ms(time) else {
             return Ok(false);
         };
-        if log
-            .tiering
-            .span()
-            .is_some_and(|it| it.holds_back(log.log_start, keep, time))
-        {
-            return Ok(false);
-        }
         // If a timestamp is missing, or lies in the future because of a client's clock, the time of the last append
         // decides. If that is unknown too, the segment expires with the next one, which is newer.
         let mut newest = -1;
@@ -190,10 +245,11 @@ impl<'a> RetainedLog<'a> {
             .range(log.segments.partition_point(|s| s.base < base)..)
         {
             let stated = segment.max_timestamp().ok_or(Missing::Index(segment.base))?;
-            if log.has_known_age(segment, time) {
+            let is_whole = !self.ends_in_gap(segment);
+            if is_whole && log.has_known_age(segment, time) {
                 return Ok(time.has_outlived(newest.max(stated), keep));
             }
-            if segment.last_append_ms > 0 {
+            if is_whole && segment.last_append_ms > 0 {
                 return Ok(time.age(segment.last_append_ms) > keep);
             }
             newest = newest.max(if stated > time.earliest() { -1 } else { stated });

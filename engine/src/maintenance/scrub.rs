@@ -206,7 +206,7 @@ impl Scrub {
         let next_action = next_action(cx.log(no), &scan);
         if matches!(
             next_action,
-            Action::Wait | Action::List | Action::Load | Action::Open
+            Action::Wait | Action::List | Action::Search | Action::Load | Action::Open
         ) {
             self.due = now.mono.saturating_add(WAIT_NS);
         }
@@ -226,6 +226,13 @@ impl Scrub {
             Action::List => {
                 scan.listed = true;
                 cx.push(no, Task::ListSegments);
+            }
+            Action::Search => {
+                // Returned segments may precede the one that it has entered.
+                scan.searched = true;
+                self.leave_segment(&mut scan, cx);
+                scan.enter(Offset(0));
+                cx.push(no, Task::SearchReturns);
             }
             Action::Load => {
                 scan.loaded = true;

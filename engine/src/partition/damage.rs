@@ -19,7 +19,8 @@ use crate::types::{LeaderEpoch, Offset, Pos};
 /// Why a range is not served as it was written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
-    /// Recovery found its bytes damaged in the journal or in an extent, and replaced them with zeros.
+    /// Recovery found its bytes damaged in the journal or in an extent, or the file of its unsealed segment was missing.
+    /// Zeros have its place.
     Lost,
     /// Its bytes in the segment file are corrupt.
     Rotten,
@@ -34,7 +35,7 @@ pub enum Cause {
 impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Cause::Lost => "damaged before a checkpoint had it, and lost at a start",
+            Cause::Lost => "neither the journal nor the segment file had it at a start",
             Cause::Rotten => "the segment file holds other bytes than were written",
             Cause::Missing => "no segment file holds it",
             Cause::Unreadable => "the device does not read it",

@@ -466,7 +466,7 @@ impl IndexLoader<'_> {
     /// Handles invalid bytes at the builder's end; `bytes` is the part that was read. The damage extends to the next
     /// plausible batch. The scan continues there, so a wrong guess is harmless.
     fn scan_failed(&mut self, why: &str, bytes: &[u8]) -> Next {
-        if self.skip_known_damage() || self.discard_index_file() {
+        if self.skip_deleted_prefix() || self.skip_known_damage() || self.discard_index_file() {
             return self.scan();
         }
         let Some((end, next)) = self.find_damage_end(bytes) else {
@@ -476,6 +476,18 @@ impl IndexLoader<'_> {
         let (segment, at, to) = (damage.segment.0, damage.bytes.start, end.0);
         tracing::error!(segment, at, to, "segment scan stopped: {why}");
         Next::Damaged(damage)
+    }
+
+    /// Skips the rest of a prefix whose blocks were freed. Returns whether the scan was in one.
+    fn skip_deleted_prefix(&mut self) -> bool {
+        let (segment, load) = (&self.log.segments[self.at], &mut *self.load);
+        let (end, next) = self.log.readable_from(segment.base);
+        // With -1 for its timestamp, the hole would make the segment's age unknown.
+        let skipped = load.builder.end() < end && end <= segment.end() && load.builder.add_hole(end, next, 0);
+        if skipped {
+            load.needed = 0;
+        }
+        skipped
     }
 
     /// Skips known damage at the scan position. Returns whether there was any.

@@ -17,10 +17,11 @@ use crate::formats::index::SegmentKey;
 use crate::formats::producers::ProducerTable;
 use crate::io::DiskError;
 use crate::limits::BLOCK;
-use crate::names::{CLEANING, DIVERGED, REFILL, SegmentName, segment_base};
+use crate::names::{CLEANING, DIVERGED, REFILL, STAND_IN, SegmentName, segment_base};
 use crate::partition::append_times::AppendTimes;
 use crate::partition::compaction::Compaction;
 use crate::partition::damage::{Damage, GivenUp};
+use crate::partition::deleted_prefix::DeletedPrefix;
 use crate::partition::held::Held;
 use crate::partition::producer_rebuild::Rebuild;
 use crate::partition::repair::in_place::Restoring;
@@ -133,6 +134,15 @@ pub struct Log {
     pub(crate) is_clearing: bool,
     /// The known files of batches that were saved before a truncation.
     pub(crate) diverged: Vec<SegmentName>,
+    pub(crate) deleted_prefix: Option<DeletedPrefix>,
+    /// The segments whose bytes are in a [stand-in](super::stand_in).
+    pub(crate) stand_ins: Vec<Offset>,
+    /// Stand-ins of an earlier run, until their segments are opened. A later listing must not adopt an unused one.
+    pub(crate) spare_stand_ins: Vec<Offset>,
+    /// The log end that recovery found.
+    pub(crate) recovered_end: Offset,
+    /// A search for [returned files](super::returned) is queued or under way.
+    pub(crate) is_searched: bool,
     pub listing: Listing,
     /// Recovery dropped segments whose files may still exist under their original names. The next listing renames those
     /// files for deletion.
@@ -247,6 +257,11 @@ impl Log {
             compaction: Compaction::default(),
             is_clearing: false,
             diverged: Vec::new(),
+            deleted_prefix: None,
+            stand_ins: Vec::new(),
+            spare_stand_ins: Vec::new(),
+            recovered_end: Offset(0),
+            is_searched: false,
             listing: Listing::Known,
             leftovers: false,
             vouched: Vec::new(),
@@ -400,6 +415,8 @@ impl Log {
         let is_outside = |d: &Damage| d.offsets.end <= offsets.start.0 || offsets.end.0 <= d.offsets.start;
         self.damage.retain(is_outside);
         self.unreadable.retain(is_outside);
+        self.deleted_prefix
+            .take_if(|prefix| offsets.contains(&prefix.segment));
         self.trusted_producers
             .retain(|base| *base == offsets.start || !offsets.contains(base));
         replaced
@@ -413,6 +430,8 @@ impl Log {
                 .is_some_and(|name| !is_known(name) || self.stale_indexes.contains(&name.base()))
             || segment_base(file, "producers").is_some_and(|base| self.segment(base).is_none())
             || segment_base(file, REFILL).is_some()
+            || segment_base(file, STAND_IN)
+                .is_some_and(|base| !self.has_stand_in(base) && !self.may_need_stand_in(base))
             || SegmentName::parse(file, CLEANING).is_some()
     }
 
@@ -458,7 +477,7 @@ impl Log {
     /// Finishes recovery and marks the directory's contents as unknown. If more than one segment is unsealed, files of
     /// truncated or unused segments may lie between them.
     pub fn recovered(&mut self) {
-        self.durable_start = self.log_start;
+        (self.durable_start, self.recovered_end) = (self.log_start, self.log_end());
         self.forget_below_start();
         self.listing = Listing::Unknown;
         self.leftovers |= self.segments.len() > 1 || !self.stale_indexes.is_empty();
@@ -598,7 +617,7 @@ impl Log {
             base: active.base,
         };
         let old = active.first_append_ms > 0 && time.age(active.first_append_ms) >= self.roll_ms();
-        end.0 > self.roll_bytes() || !key.fits(end, next) || old
+        end.0 > self.roll_bytes() || !key.fits(end, next) || old || self.has_stand_in(active.base)
     }
 
     fn roll_ms(&self) -> u64 {
@@ -732,6 +751,7 @@ impl Log {
         log.oldest = entry.oldest;
         log.fenced = entry.damaged.then_some(FenceReason::Damaged);
         log.damage = entry.damage.clone();
+        log.restore_deleted_prefix();
         // The snapshot lists pending commands last, whatever their offsets.
         for range in &entry.given_up {
             log.give_up(range.offsets.clone(), range.since_ms);
@@ -794,6 +814,7 @@ impl Log {
         self.producers.clear();
         self.trusted_producers.clear();
         self.vouched.clear();
+        self.deleted_prefix = None;
         self.drop_damage_below(Offset(u64::MAX));
         self.oldest = offset;
         self.log_start = offset;
@@ -819,10 +840,12 @@ impl Log {
         let segment = self
             .segment(base)
             .filter(|_| matches!(extension, "log" | "index"));
-        self.path_of(
-            segment.map_or(SegmentName::plain(base), Segment::file_name),
-            extension,
-        )
+        match segment.map_or(SegmentName::plain(base), Segment::file_name) {
+            name if extension == "log" && name.generation() == 0 && self.has_stand_in(base) => {
+                self.path_of(name, STAND_IN)
+            }
+            name => self.path_of(name, extension),
+        }
     }
 
     pub(crate) fn path_of(&self, name: SegmentName, extension: &str) -> String {
@@ -872,6 +895,7 @@ impl Log {
         self.compaction.truncate(offset);
         self.trusted_producers.retain(|base| *base <= segment);
         self.vouched.retain(|base| *base <= segment);
+        self.deleted_prefix.take_if(|prefix| offset < prefix.next);
         self.oldest = self.oldest.min(segment);
         self.log_start = self.log_start.min(offset);
         self.durable_start = self.durable_start.min(offset);

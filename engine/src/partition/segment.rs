@@ -818,6 +818,17 @@ impl Segment {
         }
     }
 
+    /// The length that the file has at least.
+    pub(crate) fn in_file(&self) -> Pos {
+        let extent = self.extents.iter().rfind(|extent| extent.written);
+        extent.map_or(self.written, |extent| extent.to).min(self.end())
+    }
+
+    /// Whether no operation uses the file or its name.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.readers == 0 && !self.is_loading() && self.file != FileState::Opening
+    }
+
     /// Bytes accepted and not yet in the file.
     #[must_use]
     pub fn dirty(&self) -> u64 {

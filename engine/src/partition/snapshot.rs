@@ -16,6 +16,7 @@ use crate::io::buf::{AppendBuf, BufSlice};
 use crate::limits::{BLOCK, FORMAT_VERSION};
 pub use crate::names::SNAPSHOT_FILES;
 use crate::partition::damage::{Cause, Damage, GivenUp};
+use crate::partition::deleted_prefix::DeletedPrefix;
 use crate::partition::log::Log;
 use crate::partition::segment::{Segment, SegmentState};
 use crate::types::{LeaderEpoch, Lsn, Offset, PartitionId, Pos, Term, TopicId};
@@ -197,9 +198,13 @@ fn vouched_segments(log: &Log, open: &[&Segment]) -> Vec<Offset> {
 }
 
 fn encode_damage(log: &Log, out: &mut Vec<u8>) {
-    let mut kept: Vec<&Damage> = log
-        .damage
+    let deleted = log
+        .deleted_prefix
+        .filter(|it| it.segment >= log.oldest)
+        .map(DeletedPrefix::as_damage);
+    let mut kept: Vec<&Damage> = deleted
         .iter()
+        .chain(&log.damage)
         .filter(|damage| damage.is_kept() && !log.is_bad_sector(damage))
         .collect();
     kept.extend(log.lost_in_missing_files());

@@ -2,6 +2,7 @@
 //! order.
 
 use crate::error::{CommandError, FenceReason};
+use crate::io::buf::BufSlice;
 use crate::io::scheduler::IoClass;
 use crate::io::{DiskOp, FileId};
 use crate::names::SegmentName;
@@ -23,6 +24,8 @@ pub(crate) enum Purpose {
     ScrubWrite {
         segment: Offset,
     },
+    Reclaim,
+    Returns,
     RepairInPlace,
     RepairNewFile,
     Cleaner(Job),
@@ -67,6 +70,13 @@ pub(crate) enum Task {
     Read(Job, ReadRequest),
     Roll,
     Scrub,
+    SearchReturns,
+    /// Repairs the beginning of a lost range with verified batches. With `is_in_place`, the segment has them already.
+    Recall {
+        lost: Damage,
+        batches: BufSlice,
+        is_in_place: bool,
+    },
     RecordHorizon,
     /// Ends the cleaner's file swap, with the new segment if its file is committed.
     EndSwap(Option<Box<Segment>>),

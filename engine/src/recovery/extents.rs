@@ -12,6 +12,9 @@ use crate::formats::batch::{BatchHeader, HEADER_BYTES, peek};
 use crate::io::{DiskOp, FileClass, FileId, OpenHow};
 use crate::journal::{ExtentPlace, PlacedBatch, RedoRecord};
 use crate::limits::BLOCK;
+use crate::partition::damage::Damage;
+use crate::partition::log::Log;
+use crate::partition::returned::fill_in;
 use crate::partition::segment::Extent;
 use crate::types::{Offset, PartitionId, Pos};
 
@@ -28,6 +31,8 @@ pub(super) struct Found<'a> {
     /// The blocks that are already in the segment. Write-back never overwrites them, even if the batch is lost, because
     /// the bytes on disk may still be salvageable.
     pub(super) extent: Option<Extent>,
+    /// The bytes after those blocks. They complete the batch if its file returns.
+    pub(super) rest: &'a [u8],
 }
 
 /// The bytes of a frame, which may be damaged.
@@ -134,6 +139,7 @@ impl ExtentFiles {
                 to: place.to,
                 written: true,
             }),
+            rest: if frame.whole { &rest[HEADER_BYTES..] } else { &[] },
             bytes: None,
         };
         let segment = (batch.partition, batch.segment);
@@ -149,6 +155,40 @@ impl ExtentFiles {
             }
         }
         Ok(found)
+    }
+
+    /// A snapshot carries zeros for the extents of a file that was missing. If it has returned, its batches take their
+    /// place, or write-back would overwrite them.
+    pub(super) fn recall_carried(
+        &mut self,
+        files: &mut Files<'_>,
+        log: &mut Log,
+    ) -> Result<(), RecoverError> {
+        for at in 0..log.segments.len() {
+            let (base, start) = (log.segments[at].base, log.segments[at].tail.start());
+            let is_carried = |it: &&Damage| {
+                it.segment == base
+                    && it.bytes.start >= start.0
+                    && it.bytes.end - it.bytes.start >= ExtentPlace::LEAST as u64
+            };
+            let mut tail = None;
+            for lost in log.recallable_ranges().filter(is_carried) {
+                let (from, to) = (Pos(lost.bytes.start), Pos(lost.bytes.end));
+                let Some(found) = self.read(files, (log.id, base), from, to)? else {
+                    continue;
+                };
+                let carried = &log.segments[at].tail;
+                let mut bytes = carried.copy_of(from, to);
+                fill_in(&mut bytes, &found);
+                let intact = &bytes[..log.intact_front(lost, &bytes)];
+                let tail = tail.get_or_insert_with(|| carried.copy_of(start, carried.end()));
+                tail[(from.0 - start.0) as usize..][..intact.len()].copy_from_slice(intact);
+            }
+            if let Some(tail) = tail {
+                log.segments[at].tail.replace(start, &tail);
+            }
+        }
+        Ok(())
     }
 
     /// Whether the segment's file exists.

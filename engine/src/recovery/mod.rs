@@ -254,6 +254,8 @@ pub(crate) struct Snapshots {
     pub(crate) stopped: Vec<PartitionId>,
     pub(crate) spans: HashMap<PartitionId, RemoteSpan>,
     pub(crate) older_used: bool,
+    /// The paths of those that were missing or empty.
+    created: Vec<String>,
 }
 
 fn open_snapshots(files: &mut Files<'_>, cfg: &StoreConfig) -> Result<Snapshots, RecoverError> {
@@ -277,6 +279,7 @@ fn open_snapshots(files: &mut Files<'_>, cfg: &StoreConfig) -> Result<Snapshots,
         stopped: Vec::new(),
         spans: HashMap::new(),
         older_used: false,
+        created: Vec::new(),
     };
     let mut headers = Vec::new();
     for (slot, name) in SNAPSHOT_FILES.into_iter().enumerate() {
@@ -284,6 +287,7 @@ fn open_snapshots(files: &mut Files<'_>, cfg: &StoreConfig) -> Result<Snapshots,
         let Some((file, len)) = files.open(&path, how)? else {
             continue;
         };
+        snapshots.created.extend((len == 0).then(|| path.clone()));
         let len = files.preallocate(&path, file, len)?;
         files.one(&path, DiskOp::Sync { file })?;
         (snapshots.files[slot], snapshots.lens[slot]) = (file, len);
@@ -545,7 +549,18 @@ fn replay_shard(
     if !cfg.has(Canary::NoDirectorySync) {
         files.one(&dir, DiskOp::SyncDir { path: dir.clone() })?;
     }
-    let replayed = replay::run(files, &cfg, grain, ring, &snapshots, budget, now)?;
+    let replayed = replay::run(files, &cfg, grain, ring, &snapshots, budget, now);
+    if matches!(replayed, Err(RecoverError::Damaged { .. })) {
+        // Empty files would hide which ones have to be put back.
+        files.disk.run(
+            snapshots
+                .created
+                .drain(..)
+                .map(|path| DiskOp::Unlink { path })
+                .collect(),
+        )?;
+    }
+    let replayed = replayed?;
     snapshots.entries = Vec::new();
     // Every startup writes a frame before it serves, so a journal that was in use is never empty.
     if snapshots.number == 0 && replayed.report.frames == 0 {

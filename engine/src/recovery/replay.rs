@@ -272,7 +272,8 @@ pub(super) fn run(
 
 fn note_written(log: &mut Log) {
     log.segments.iter_mut().for_each(Segment::pass_extents);
-    log.expects_dir |= log.segments.iter().any(|s| s.written > Pos(0));
+    let has_lost_extents = !log.damage.is_empty() && log.segments.iter().any(|s| !s.extents.is_empty());
+    log.expects_dir |= has_lost_extents || log.segments.iter().any(|s| s.written > Pos(0));
 }
 
 fn run_once(
@@ -318,6 +319,11 @@ fn run_once(
         unproven: Unproven::new(applied),
         report,
     };
+    for entry in snapshots.entries.iter().filter(|entry| !entry.damage.is_empty()) {
+        replay
+            .extents
+            .recall_carried(files, &mut replay.state.log(entry.id).0)?;
+    }
     replay.frames(files)?;
     replay.extents.close(files)?;
     if let Some(failed) = replay.ring.sync_failed.take() {
@@ -896,7 +902,7 @@ impl State {
         let (log, _) = self.log(id);
         match record {
             RedoRecord::Append { batch } | RedoRecord::Extent { batch } => {
-                append_to(log, batch, &found, wall_ms)
+                append_to(log, batch, &found, wall_ms);
             }
             RedoRecord::EpochStart { epoch, start, .. } => {
                 // An epoch that is not above the table's was captured by the snapshot already.
@@ -1042,6 +1048,9 @@ fn append_to(log: &mut Log, batch: &PlacedBatch, found: &Found<'_>, now_ms: i64)
         Some(bytes) => append_bytes(log, bytes, batch.next, now_ms),
         None => {
             record_loss(log, batch.next, start.plus(u64::from(batch.len)));
+            if let Some(extent) = found.extent.filter(|_| !found.rest.is_empty()) {
+                log.active_mut().tail.replace(extent.to, found.rest);
+            }
             // The producer's next sequence still follows the lost batch.
             if let Some(header) = &found.header {
                 log.producers.record(header, batch.base, now_ms);

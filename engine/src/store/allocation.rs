@@ -6,12 +6,10 @@
 //! (`docs/internals/storage.md`).
 
 use crate::canary::Mutant;
-use crate::formats::index::{Resync, Stretch};
 use crate::io::{DiskError, DiskOp, FileClass, FileId, OpenHow};
 use crate::limits::{BLOCK, MAX_SEGMENT_BYTES};
-use crate::partition::damage::{Cause, Damage};
 use crate::partition::log::{DirState, Listing, Log, LogState};
-use crate::partition::segment::{FileState, IndexState, Segment, SegmentState};
+use crate::partition::segment::{FileState, Segment, SegmentState};
 use crate::store::{Ops, Outbox, Pending};
 use crate::types::{LogNo, Now, Offset, Pos, staggered};
 
@@ -98,7 +96,7 @@ pub(super) fn need(log: &Log, base: Offset, may_open: bool, is_probe: bool) -> N
         (DirState::Made, FileState::Closed) if !may_open => Need::Descriptor,
         // The file must exist if bytes were written to it; otherwise it may be created.
         (DirState::Made, FileState::Closed) => Need::File {
-            create: segment.written == Pos(0),
+            create: segment.in_file() == Pos(0),
         },
         (DirState::Made, FileState::Open(_)) => {
             let is_active = base == log.active().base;
@@ -163,8 +161,8 @@ pub(super) fn has_unwritten(log: &Log) -> bool {
     log.segments.iter().any(|s| s.dirty() > 0 || !s.is_written())
 }
 
-/// Begins to open the segment's file as `file`.
-pub(super) fn open(log: &mut Log, base: Offset, file: FileId, create: bool) -> DiskOp {
+/// Begins to open `path` as the segment's file.
+pub(super) fn open(log: &mut Log, base: Offset, path: String, file: FileId, create: bool) -> DiskOp {
     if let Some(segment) = log.segment_mut(base) {
         segment.file = FileState::Opening;
     }
@@ -173,11 +171,7 @@ pub(super) fn open(log: &mut Log, base: Offset, file: FileId, create: bool) -> D
         create,
         write: true,
     };
-    DiskOp::Open {
-        file,
-        path: log.path(base, "log"),
-        how,
-    }
+    DiskOp::Open { file, path, how }
 }
 
 /// Begins to allocate `from..to`, unless the log backs off or the file is not open.
@@ -211,56 +205,6 @@ pub(super) fn extended(segment: &mut Segment, to: Pos, error: Option<DiskError>)
         Some(_) => return false,
     };
     true
-}
-
-/// Returns what is lost with a missing file: everything before the first whole batch that is in memory.
-pub(super) fn lost_with_file(log: &Log, segment: &Segment) -> Damage {
-    let held = segment.tail.start();
-    let indexed = match &segment.index {
-        IndexState::Ready(builder) => builder
-            .index()
-            .covering(held)
-            .map(|interval| (interval.end, interval.next)),
-        _ => None,
-    };
-    // Replay has reported the extents of a missing file as damage, and their blocks may have been evicted since.
-    let replayed = log
-        .damage
-        .iter()
-        .filter(|damage| {
-            damage.segment == segment.base && damage.cause == Cause::Lost && !damage.bytes.is_empty()
-        })
-        .map(|damage| (Pos(damage.bytes.end), Offset(damage.offsets.end)));
-    let ends = replayed.chain(indexed).chain([segment.began]);
-    let (end, next) = ends
-        .filter(|(end, _)| *end >= held)
-        .fold((segment.end(), segment.next), Ord::min);
-    let (end, next) = first_batch_in_memory(log, segment, end, next).unwrap_or((end, next));
-    Damage {
-        offsets: segment.base.0..next.0,
-        segment: segment.base,
-        bytes: 0..end.0,
-        cause: Cause::Lost,
-        since_ms: 0,
-    }
-}
-
-/// Searches the bytes in memory for batches that lead up to a known boundary. No other replica may have them.
-fn first_batch_in_memory(log: &Log, segment: &Segment, end: Pos, next: Offset) -> Option<(Pos, Offset)> {
-    let held = segment.tail.start();
-    // The search skips the first byte, so one stands in for those that are lost.
-    let from = Pos(held.0.checked_sub(1).filter(|_| held < end)?);
-    let bytes = [&[u8::MAX][..], &segment.tail.copy_of(held, end)].concat();
-    let stretch = Stretch {
-        first: segment.base,
-        next,
-        len: bytes.len() as u64,
-        epochs: &log.epochs,
-    };
-    match stretch.resync(&bytes) {
-        Resync::At { skip, next } => Some((from.plus(skip), next)),
-        Resync::More { .. } | Resync::Nothing => None,
-    }
 }
 
 /// Rounds `to` up to whole blocks, and caps it at the segment size.

@@ -8,7 +8,6 @@ use crate::journal::commit::Effect;
 use crate::journal::{Body, RedoRecord};
 use crate::partition::damage::{Cause, Damage, GivenUp};
 use crate::partition::log::Log;
-use crate::partition::log::LogState;
 use crate::partition::segment::SegmentState;
 use crate::store::writeback::Usage;
 use crate::store::{Outbox, Store};
@@ -59,11 +58,7 @@ impl Store {
     pub(crate) fn note_unreadable(&mut self, now: Now, no: LogNo, damage: Damage, out: &mut Outbox) {
         let base = damage.segment;
         self.note_damage(now, no, damage);
-        let is_open =
-            |log: &&Log| log.state == LogState::Open && log.fenced.is_none() && log.active().base == base;
-        if self.log(no).filter(is_open).is_some() {
-            self.roll(no, out);
-        }
+        self.roll_if_active(no, base, out);
     }
 
     /// Records the missing file of a sealed segment as damage; the partition stays available. Returns false if the

@@ -7,16 +7,17 @@ mod derived;
 
 use crate::canary::Canary;
 use crate::config::StoreConfig;
+use crate::error::FenceReason;
 use crate::io::{DiskOp, FileId};
 use crate::maintenance::removal::{Removal, Rename, Waiter};
 use crate::names::SegmentName;
-use crate::partition::log::{Listing, Log};
+use crate::partition::log::{DirState, Listing, Log};
 use crate::partition::segment::{FileState, NameState, Segment, SegmentState};
 use crate::stats::StoreStats;
 use crate::store::read::open_files::{CROWDED_OPEN_SEALED, MAX_OPEN_SEALED, OpenFiles};
 use crate::store::small_files::SmallFiles;
 use crate::store::{Ops, Outbox, Pending, Store, allocation, log_in};
-use crate::types::{LogNo, Offset};
+use crate::types::{LogNo, Offset, Pos};
 
 /// The part of a store that file operations may change.
 pub(super) struct LogFiles<'a> {
@@ -59,7 +60,59 @@ impl LogFiles<'_> {
         };
         let file = self.ops.files.take();
         let op = self.ops.id(Pending::OpenSegment { log: no, base, file });
-        out.ops.push((op, allocation::open(log, base, file, create)));
+        let path = log.path(base, "log");
+        out.ops
+            .push((op, allocation::open(log, base, path, file, create)));
+    }
+
+    /// Opens the stand-in of an unsealed segment whose own file is missing or incomplete. Returns whether it may have one.
+    pub(super) fn open_stand_in(&mut self, no: LogNo, base: Offset, out: &mut Outbox) -> bool {
+        // The directory may be missing too, and must not be recreated.
+        let Some(log) = log_in(self.logs, no).filter(|log| {
+            log.segment(base)
+                .is_some_and(|segment| segment.state() != SegmentState::Sealed)
+                && log.dir != DirState::Making
+                && log.fenced != Some(FenceReason::FilesMissing)
+        }) else {
+            return false;
+        };
+        let (file, path) = (self.ops.files.take(), log.stand_in_path(base));
+        let op = self.ops.id(Pending::StandIn {
+            log: no,
+            base,
+            file,
+            is_open: false,
+        });
+        out.ops.push((op, allocation::open(log, base, path, file, true)));
+        true
+    }
+
+    /// Removes the stand-in of an earlier run, unless the segment that was just opened uses it.
+    pub(super) fn drop_spare_stand_in(&mut self, no: LogNo, base: Offset, out: &mut Outbox) {
+        let Some(log) = self.log_mut(no).filter(|log| log.spare_stand_ins.contains(&base)) else {
+            return;
+        };
+        log.spare_stand_ins.retain(|other| *other != base);
+        if !log.has_stand_in(base) {
+            let path = log.stand_in_path(base);
+            self.set_aside(no, path, false, None, out);
+        }
+    }
+
+    /// Gives up the stand-in of an active segment that a truncation has emptied.
+    pub(super) fn drop_empty_stand_in(&mut self, no: LogNo, out: &mut Outbox) {
+        let Some(log) = self.log_mut(no).filter(|log| log.active().end() == Pos(0)) else {
+            return;
+        };
+        let Some(path) = log.take_stand_in(log.active().base) else {
+            return;
+        };
+        let active = log.active_mut();
+        (active.allocated, active.name) = (Pos(0), NameState::Unsynced);
+        if let Some(file) = active.take_file() {
+            self.close_file(file, out);
+        }
+        self.set_aside(no, path, false, None, out);
     }
 
     pub(super) fn close_file(&mut self, file: FileId, out: &mut Outbox) {
@@ -196,11 +249,13 @@ impl LogFiles<'_> {
         out: &mut Outbox,
     ) {
         self.stats.segments_removed += 1;
-        let Some(log) = self.log(no) else { return };
+        let Some(log) = self.log_mut(no) else { return };
+        let stand_in = log.take_stand_in(name.base());
         let producers = with_producers.then(|| log.path(name.base(), "producers"));
         for path in [log.path_of(name, "log"), log.path_of(name, "index")]
             .into_iter()
             .chain(producers)
+            .chain(stand_in)
         {
             self.set_aside(no, path, false, None, out);
         }

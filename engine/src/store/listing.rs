@@ -10,12 +10,14 @@ use std::cmp::Reverse;
 
 use crate::error::FenceReason;
 use crate::io::{DirEntry, DiskError, Done};
-use crate::names::{SegmentName, deleted_from, is_partition_file};
+use crate::names::{STAND_IN, SegmentName, deleted_from, is_partition_file, segment_base};
 use crate::partition::damage::{Cause, Damage};
 use crate::partition::log::{Listing, Log};
+use crate::partition::returned::segment_files;
 use crate::partition::segment::Segment;
+use crate::partition::stand_in::is_complete;
 use crate::store::{Outbox, Store};
-use crate::types::{LogNo, Now, Offset};
+use crate::types::{LogNo, Now, Offset, Pos};
 
 impl Store {
     pub(crate) fn listed(&mut self, now: Now, no: LogNo, result: Result<Done, DiskError>, out: &mut Outbox) {
@@ -49,8 +51,13 @@ impl Store {
         let leftovers = leftovers(log, &names, &superseded);
         let superseded = superseded.iter().map(|name| log.path_of(*name, "log")).collect();
         let missing = missing_below(log);
+        let stand_ins = names
+            .iter()
+            .filter_map(|entry| segment_base(&entry.name, STAND_IN));
+        log.spare_stand_ins = stand_ins.filter(|base| log.may_need_stand_in(*base)).collect();
         log.request_epoch_checkpoint();
         log.stale_indexes.clear();
+
         for name in names.iter().filter(|n| deleted_from(&n.name).is_some()) {
             self.queue_removal(format!("{dir}/{}", name.name), false, now.mono);
         }
@@ -81,11 +88,9 @@ fn adopt_segments(log: &mut Log, names: &[DirEntry]) -> Vec<SegmentName> {
     let first_known = log.segments[0].base;
     let vouched = std::mem::take(&mut log.vouched);
     let is_live = |base: Offset| vouched.first().is_none_or(|first| base < *first) || vouched.contains(&base);
-    let mut found: Vec<(SegmentName, u64)> = names
-        .iter()
-        .filter_map(|n| Some((SegmentName::parse(&n.name, "log")?, n.len)))
-        .filter(|(name, _)| (log.oldest..first_known).contains(&name.base()) && is_live(name.base()))
-        .collect();
+    let mut found = segment_files(names);
+    let stand_ins = substitute_stand_ins(names, &mut found);
+    found.retain(|(name, _)| (log.oldest..first_known).contains(&name.base()) && is_live(name.base()));
     found.sort_unstable_by_key(|(name, _)| (name.base(), Reverse(name.generation())));
     let mut superseded = Vec::new();
     found.dedup_by(|(later, _), (kept, _)| {
@@ -99,9 +104,37 @@ fn adopt_segments(log: &mut Log, names: &[DirEntry]) -> Vec<SegmentName> {
             log.append_times.merge(&(name.base()..end), &[]);
         }
         log.segments.push_front(Segment::listed(name, next, len));
+        log.stand_ins
+            .extend(stand_ins.contains(&name).then_some(name.base()));
+        // The file was incomplete when its end was found damaged.
+        log.damage.retain(|it| {
+            it.cause != Cause::Rotten
+                || it.segment != name.base()
+                || it.offsets.end < next.0
+                || it.bytes.end >= len
+        });
         next = name.base();
     }
     superseded
+}
+
+/// Puts the stand-ins among `names` in the place of their segments' files, unless those are complete. Returns them.
+fn substitute_stand_ins(names: &[DirEntry], files: &mut Vec<(SegmentName, u64)>) -> Vec<SegmentName> {
+    let mut used = Vec::new();
+    for entry in names.iter().filter(|entry| entry.len > 0) {
+        let Some(name) = segment_base(&entry.name, STAND_IN).map(SegmentName::plain) else {
+            continue;
+        };
+        if !files
+            .iter()
+            .any(|(own, len)| *own == name && is_complete(*len, Pos(entry.len)))
+        {
+            files.retain(|(own, _)| *own != name);
+            files.push((name, entry.len));
+            used.push(name);
+        }
+    }
+    used
 }
 
 /// Returns the files that belong to no segment, such as those whose rename the last crash undid.

@@ -7,6 +7,7 @@ use crate::io::scheduler::IoClass;
 use crate::io::{DiskError, Done};
 use crate::maintenance::cleaner::Cleaner;
 use crate::maintenance::prerequisites::{Examination, Missing};
+use crate::maintenance::reclaim::Reclaim;
 use crate::maintenance::retention::{RetainedLog, Step};
 use crate::maintenance::scrub::{Scrub, ScrubView};
 use crate::maintenance::{Conditions, Context};
@@ -16,10 +17,17 @@ use crate::partition::repair::in_place::RepairableRange;
 use crate::partition::task::{Purpose, Task};
 use crate::store::read::JobKind;
 use crate::store::writeback::Usage;
-use crate::store::{Outbox, Pending, Store, StoreEvent, report_failure};
+use crate::store::{Outbox, Pending, Store, StoreEvent, log_in, report_failure};
 use crate::types::{LogNo, Now, Offset, PartitionId};
 
 const MAX_WRITE_BYTES: u64 = 2 << 20;
+
+/// The jobs that work through a [`Context`].
+struct Jobs<'a> {
+    scrub: &'a mut Scrub,
+    cleaner: &'a mut Cleaner,
+    reclaim: &'a mut Reclaim,
+}
 
 impl Store {
     /// Requests a scrub of a partition, unless one that began at or after `since_ms` (wall clock) is complete. Returns
@@ -156,6 +164,18 @@ impl Store {
         self.retention.may_delete(now)
     }
 
+    /// Frees the space of deleted records also in a segment that still has others. The driver must support the second
+    /// form of [`DiskOp::Allocate`](crate::io::DiskOp::Allocate). While space `is_scarce` or the disk is full, retention
+    /// deletes parts of segments too. Repeat the call when that changes.
+    #[doc(hidden)]
+    pub fn reclaim_space(&mut self, is_scarce: bool) {
+        self.reclaim.enable(is_scarce);
+    }
+
+    fn needs_every_block(&self) -> bool {
+        self.reclaim.is_urgent(self.is_disk_full())
+    }
+
     pub(super) fn run_retention(&mut self, now: Now, out: &mut Outbox) {
         if self.fenced.is_some() {
             return;
@@ -164,7 +184,7 @@ impl Store {
             return;
         };
         let time = self.wall_time(now);
-        let step = if self.is_disk_full() {
+        let step = if self.is_disk_full() || self.needs_every_block() {
             Step::Delete
         } else {
             slice.step
@@ -177,6 +197,9 @@ impl Store {
             }
             self.apply_retention(now, Examination::new(no, step), out);
             self.maintain_transactions(now, no, out);
+            if let Some(log) = log_in(&mut self.logs, no).filter(|log| log.served) {
+                self.returns.poll(no, log);
+            }
             self.close_idle_file(time, no, out);
             self.release_sealed_tails(time, no);
         }
@@ -188,8 +211,7 @@ impl Store {
 
     #[cold]
     pub(super) fn resume_examinations(&mut self, now: Now, out: &mut Outbox) {
-        while self.fenced.is_none()
-            && !self.stop.has_begun()
+        while !self.is_halted()
             && let Some(examination) = self.prerequisites.next_ready(&self.logs)
         {
             self.apply_retention(now, examination, out);
@@ -197,7 +219,7 @@ impl Store {
         }
     }
 
-    /// Shows the logs to the cleaner, and finds out the ages of their active segments.
+    /// Shows the logs to the cleaner, looks for their deleted prefixes, and finds out the ages of their active segments.
     fn finish_examinations(&mut self, now: Now, examinations: &[Examination], out: &mut Outbox) {
         let (time, mut needs) = (self.wall_time(now), Vec::new());
         if self.retention.may_delete(now) {
@@ -206,6 +228,15 @@ impl Store {
                     examinations
                         .iter()
                         .filter_map(|it| Some((*it, cleaner.examine(now, it.log, cx)?))),
+                );
+            });
+        }
+        if let Some(min_bytes) = self.reclaim.min_bytes(self.is_disk_full()) {
+            self.with_jobs(now, out, |jobs, cx| {
+                // The cleaner reads a segment to its end, even if the log start passes it.
+                let idle = examinations.iter().filter(|it| !jobs.cleaner.is_reading(it.log));
+                needs.extend(
+                    idle.filter_map(|it| Some((*it, jobs.reclaim.examine(now, it.log, min_bytes, cx)?))),
                 );
             });
         }
@@ -260,11 +291,13 @@ impl Store {
 
     fn apply_retention(&mut self, now: Now, examination: Examination, out: &mut Outbox) {
         let (no, step, time) = (examination.log, examination.step, self.wall_time(now));
+        let min_freed = self.reclaim.min_bytes(self.is_disk_full());
         let Some(log) = self.log_mut(no) else { return };
         log.complete_append_times(time);
+        let is_large = min_freed.is_some_and(|bytes| log.active().end().0 >= bytes);
         // Only sealed segments are removed, and the deleted records in the active one may be the only space that can be
         // freed. Nor would a quiet tiered log ever leave the disk.
-        if log.is_all_deleted() && (log.tiering.generation.is_some() || self.is_disk_full()) {
+        if log.is_all_deleted() && (is_large || log.tiering.generation.is_some() || self.is_disk_full()) {
             self.roll(no, out);
         }
         let Some(log) = self.retained(no) else { return };
@@ -276,7 +309,10 @@ impl Store {
         }
         let (start, missing) = self
             .retained(no)
-            .map(|log| log.new_start(time))
+            .map(|log| match self.needs_every_block() {
+                true => log.new_start_within_segment(time),
+                false => log.new_start(time),
+            })
             .unwrap_or_default();
         match start.filter(|_| step == Step::Delete) {
             Some(start) if self.retention.may_delete(now) && self.commit.has_command_room() => {
@@ -290,8 +326,15 @@ impl Store {
         }
     }
 
+    #[inline]
+    pub(super) fn pump_reclaim(&mut self, now: Now, out: &mut Outbox) {
+        if self.reclaim.is_due(now) && !self.is_halted() {
+            self.with_jobs(now, out, |jobs, cx| jobs.reclaim.poll(now, cx));
+        }
+    }
+
     pub(super) fn pump_inventory(&mut self, now: Now, out: &mut Outbox) {
-        if self.fenced.is_some() || self.stop.has_begun() {
+        if self.is_halted() {
             return;
         }
         while let Some((no, tasks)) = self.inventory.advance(&self.logs, &mut self.ops.files) {
@@ -301,10 +344,24 @@ impl Store {
         }
     }
 
+    #[inline]
+    pub(super) fn pump_returns(&mut self, now: Now, out: &mut Outbox) {
+        let is_halted = self.is_halted();
+        while !self.returns.is_idle()
+            && let Some((no, tasks)) = self
+                .returns
+                .advance(&mut self.logs, &mut self.ops.files, is_halted)
+        {
+            tasks
+                .into_iter()
+                .for_each(|task| self.perform(now, no, task, out));
+        }
+    }
+
     pub(super) fn pump_scrub(&mut self, now: Now, out: &mut Outbox) {
         let is_periodic = self.cfg.scrub_bytes_per_second > 0;
-        if self.scrub.is_due(now, is_periodic) && self.fenced.is_none() && !self.stop.has_begun() {
-            self.with_context(now, out, |scrub, _, cx| scrub.poll(now, cx));
+        if self.scrub.is_due(now, is_periodic) && !self.is_halted() {
+            self.with_jobs(now, out, |jobs, cx| jobs.scrub.poll(now, cx));
         }
     }
 
@@ -324,19 +381,24 @@ impl Store {
     ) {
         match purpose {
             Purpose::Inventory => self.inventory.completed(result),
+            Purpose::Returns => {
+                self.returns.completed(result);
+                self.pump_returns(now, out);
+            }
             Purpose::ScrubRead { segment, from, to } => {
-                self.with_context(now, out, |scrub, _, cx| {
-                    scrub.read_done((no, segment), (from, to), result, cx);
+                self.with_jobs(now, out, |jobs, cx| {
+                    jobs.scrub.read_done((no, segment), (from, to), result, cx);
                 });
             }
             Purpose::ScrubWrite { segment } => {
-                self.with_context(now, out, |scrub, _, cx| {
-                    scrub.write_done((no, segment), &result, cx);
+                self.with_jobs(now, out, |jobs, cx| {
+                    jobs.scrub.write_done((no, segment), &result, cx);
                 });
             }
             Purpose::Cleaner(job) => {
                 self.with_cleaner(now, out, |cleaner, cx| cleaner.disk_completed(job, &result, cx));
             }
+            Purpose::Reclaim => self.with_jobs(now, out, |jobs, cx| jobs.reclaim.completed(now, &result, cx)),
             Purpose::RepairInPlace => {
                 let stamped = self.stamped(now);
                 _ = self.with_repair(now, no, out, |repair| repair.in_place_completed(stamped, result));
@@ -353,15 +415,15 @@ impl Store {
         out: &mut Outbox,
         step: impl FnOnce(&mut Cleaner, &mut Context<'_>) -> T,
     ) -> T {
-        self.with_context(now, out, |_, cleaner, cx| step(cleaner, cx))
+        self.with_jobs(now, out, |jobs, cx| step(jobs.cleaner, cx))
     }
 
     /// Runs one step of a job, then performs its tasks.
-    fn with_context<T>(
+    fn with_jobs<T>(
         &mut self,
         now: Now,
         out: &mut Outbox,
-        step: impl FnOnce(&mut Scrub, &mut Cleaner, &mut Context<'_>) -> T,
+        step: impl FnOnce(Jobs<'_>, &mut Context<'_>) -> T,
     ) -> T {
         let conditions = self.conditions(now);
         let mut cx = Context::new(
@@ -371,7 +433,12 @@ impl Store {
             &mut self.ops.files,
             conditions,
         );
-        let result = step(&mut self.scrub, &mut self.cleaner, &mut cx);
+        let jobs = Jobs {
+            scrub: &mut self.scrub,
+            cleaner: &mut self.cleaner,
+            reclaim: &mut self.reclaim,
+        };
+        let result = step(jobs, &mut cx);
         for (no, task) in cx.into_tasks() {
             self.perform(now, no, task, out);
         }
@@ -381,7 +448,7 @@ impl Store {
     fn conditions(&mut self, now: Now) -> Conditions {
         Conditions {
             time: self.wall_time(now),
-            is_halted: self.fenced.is_some() || self.stop.has_begun(),
+            is_halted: self.is_halted(),
             may_delete: self.retention.may_delete(now),
             has_journal_room: self.commit.has_command_room(),
             is_contended: self.io.is_contended(),
@@ -392,6 +459,8 @@ impl Store {
             }) as usize,
             checkpoints_begun: self.checkpoint.begun(),
             checkpoints_completed: self.checkpoint.completed(),
+            are_checkpoints_blocked: self.checkpoint.is_blocked(),
+            shrink_bytes: self.io.shrink_bytes(),
         }
     }
 
@@ -459,6 +528,21 @@ impl Store {
             Task::Scrub => {
                 let since_ms = self.wall_time(now).steady();
                 self.scrub.request(no, since_ms);
+            }
+            Task::SearchReturns => {
+                if let Some(log) = log_in(&mut self.logs, no) {
+                    self.returns.request(no, log);
+                }
+            }
+            Task::Recall {
+                lost,
+                batches,
+                is_in_place,
+            } => {
+                let stamped = self.stamped(now);
+                self.with_repair(now, no, out, |repair| {
+                    repair.recall(stamped, &lost, &batches, is_in_place);
+                });
             }
             Task::RecordHorizon => self.record_horizon(now, no),
             Task::EndSwap(segment) => self.end_swap(now, no, segment.map(|segment| *segment), out),

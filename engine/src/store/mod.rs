@@ -15,6 +15,7 @@
 //! - Partition deletion: appends stop; `Drop` durable; I/O drains; directory renamed; reported.
 //! - File removal: renamed to `*-delete`; two checkpoints; `file.delete.delay.ms`; shrunk in steps; unlinked. Freeing
 //!   gigabytes at once would stall the journal.
+//! - Freeing a segment's deleted prefix: `LogStart` durable; `file.delete.delay.ms`; sealed; two checkpoints; hole punched.
 //! - Checkpoint: capture; write-back; pending renames; `syncfs`; device flush; journal durable up to the capture;
 //!   snapshot written and synced; journal reused.
 //! - Compaction: horizon raised; two checkpoints; new file synced; renamed; directory synced; readers drain; old files
@@ -69,8 +70,10 @@ use crate::journal::{Body, RedoRecord};
 use crate::maintenance::cleaner::Cleaner;
 use crate::maintenance::inventory::Inventory;
 use crate::maintenance::prerequisites::Prerequisites;
+use crate::maintenance::reclaim::Reclaim;
 use crate::maintenance::removal::Removal;
 use crate::maintenance::retention::Retention;
+use crate::maintenance::returns::Returns;
 use crate::maintenance::scrub::Scrub;
 use crate::partition::held::Held;
 pub use crate::partition::log::PartitionView;
@@ -202,11 +205,13 @@ pub struct Store {
     open_files: OpenFiles,
     pub(crate) removal: Removal,
     pub(crate) pending_removals: PendingRemovals,
+    reclaim: Reclaim,
     pub(crate) retention: Retention,
     prerequisites: Prerequisites,
     pub(crate) scrub: Scrub,
     pub(crate) cleaner: Cleaner,
     pub(crate) inventory: Inventory,
+    returns: Returns,
     pub(crate) stalls: Stalls,
     pub(crate) shortages: ShortageWatch,
     /// Logs whose waiting appends wait for room in the journal or in memory, in order.
@@ -234,6 +239,7 @@ impl Store {
         Store {
             clock: None,
             last_reading: None,
+            reclaim: Reclaim::default(),
             retention: Retention::default(),
             prerequisites: Prerequisites::default(),
             stalls: Stalls::new(cfg.stall_ns),
@@ -262,6 +268,7 @@ impl Store {
             pending_removals: PendingRemovals::default(),
             scrub: Scrub::default(),
             inventory: Inventory::default(),
+            returns: Returns::default(),
             admission: VecDeque::new(),
             truncations: Vec::new(),
             waiting_bytes: 0,
@@ -378,6 +385,7 @@ impl Store {
         if let Some(log) = self.logs[no.0 as usize].as_deref_mut() {
             if !log.served {
                 self.inventory.add(no, log);
+                self.returns.add(no, log);
             }
             log.name = name.into();
             log.settings = settings;
@@ -395,6 +403,13 @@ impl Store {
                 self.inventory.add(LogNo(no), log);
             }
         }
+    }
+
+    /// Looks for missing files that have returned every few seconds, and not only in a scrub. Call it before any
+    /// partition is created.
+    #[doc(hidden)]
+    pub fn watch_for_returned_files(&mut self) {
+        self.returns.watch();
     }
 
     /// Changes the settings of a partition, effective from the next append and retention check.
@@ -651,15 +666,16 @@ impl Store {
         match pending {
             Pending::Journal => self.journal_done(now, op, result, out),
             Pending::MakeDir { log } => self.directory_made(now, log, result, out),
+            Pending::UnmakeDir { log } => self.directory_unmade(log),
             Pending::OpenSegment { log, base, file } => {
                 self.segment_opened(now, log, base, file, result, out);
             }
-            Pending::Recreate {
+            Pending::StandIn {
                 log,
                 base,
                 file,
                 is_open,
-            } => self.recreate_step(now, (log, base), file, is_open, result, out),
+            } => self.stand_in_step(now, (log, base), file, is_open, result, out),
             Pending::Allocate { log, base, to } => self.allocated(now, log, base, to, result, out),
             Pending::WriteBack { piece, then_sync } => {
                 if !(then_sync && result.is_ok() && self.sync_written(piece, out)) {
@@ -812,11 +828,18 @@ impl Store {
         self.pump_stop(now, out);
         self.pump_write_back(now, out);
         self.pump_removal(now, out);
+        self.pump_reclaim(now, out);
         self.pump_inventory(now, out);
+        self.pump_returns(now, out);
         self.pump_scrub(now, out);
         self.pump_cleaner(now, out);
         self.io.dispatch(&mut out.ops);
         self.measure_device(now);
+    }
+
+    /// Whether the shard is fenced or stopping, so that no background work begins.
+    fn is_halted(&self) -> bool {
+        self.fenced.is_some() || self.stop.has_begun()
     }
 
     fn is_journal_open(&self) -> bool {
@@ -886,11 +909,10 @@ impl Store {
                 .filter(|_| self.fenced.is_none() && !self.stop.is_finishing()),
             self.retention.next_wake().filter(|_| self.fenced.is_none()),
             self.removal.next_wake(),
+            self.reclaim.next_wake().filter(|_| !self.is_halted()),
             self.reads.next_wake(),
             self.cleaner.next_wake(),
-            self.scrub
-                .next_wake()
-                .filter(|_| self.fenced.is_none() && !self.stop.has_begun()),
+            self.scrub.next_wake().filter(|_| !self.is_halted()),
             self.stall_due(),
             self.shortages.next_wake().filter(|_| self.watches_shortages()),
             self.io.next_wake(),

@@ -17,6 +17,8 @@ pub(crate) enum Pending {
     Journal,
     /// Making a partition's directory.
     MakeDir { log: LogNo },
+    /// Removing it again, because it should have existed.
+    UnmakeDir { log: LogNo },
     /// Opening a segment file.
     OpenSegment { log: LogNo, base: Offset, file: FileId },
     /// Allocating a segment's space up to `to`.
@@ -27,8 +29,8 @@ pub(crate) enum Pending {
     SyncWritten { piece: Piece },
     /// A direct write of an extent, up to `end`.
     Extent { extent: Run, end: Pos },
-    /// Recreating the file of an open segment, and then allocating its space.
-    Recreate {
+    /// Opening a segment's stand-in, and then allocating its space.
+    StandIn {
         log: LogNo,
         base: Offset,
         file: FileId,
@@ -68,7 +70,8 @@ impl Pending {
         match self {
             Pending::MakeDir { log }
             | Pending::OpenSegment { log, .. }
-            | Pending::Recreate { log, .. }
+            | Pending::UnmakeDir { log }
+            | Pending::StandIn { log, .. }
             | Pending::Allocate { log, .. }
             | Pending::Extent {
                 extent: Run { log, .. },

@@ -137,14 +137,15 @@ impl Store {
             self.files().list_segments(no, out);
             return;
         }
+        let (_, first) = log.readable_from(log.segments[0].base);
         log.rebuild = Some(Box::new(Rebuild {
             step: Step::Batches,
             table: ProducerTable::new(max_producers),
             transactions: log.wants_transactions().then(Default::default),
             committed: log.high_watermark,
-            first: log.segments[0].base,
-            next: log.segments[0].base,
-            complete: log.segments[0].base == Offset(0),
+            first,
+            next: first,
+            complete: first == Offset(0),
             pending_read: None,
             is_processing: false,
             repaired_batches: Vec::new(),

@@ -10,14 +10,15 @@ use crate::io::{DiskError, DiskOp, Done, FileClass, FileId};
 use crate::limits::BLOCK;
 use crate::partition::log::{DirState, Listing, Log, LogState};
 use crate::partition::segment::{FileState, SegmentState};
-use crate::store::allocation::{self, Need, lost_with_file};
+use crate::store::allocation::{self, Need};
 use crate::store::first_writes::Spare;
 use crate::store::shutdown::ShutdownPhase;
 use crate::store::small_files::SmallKind;
 use crate::store::writeback::{Piece, Step, URGENT_SHARE, Usage};
-use crate::store::{Outbox, Pending, Store};
+use crate::store::{Outbox, Pending, Store, log_in};
 use crate::types::{LogNo, Now, Offset, PartitionId, Pos};
 
+const B: u64 = BLOCK as u64;
 /// Each keeps its descriptor until a checkpoint.
 const MAX_UNSYNCED_SEALED: usize = 1024;
 /// A partition without appends closes its file after this long, or sooner once most descriptors are in use.
@@ -101,10 +102,13 @@ impl Store {
         let node = self.cfg.node;
         let Some(log) = self.log_mut(no) else { return };
         match result {
-            // The snapshot or journal refers to files in the directory, but it did not exist.
+            // The snapshot or journal refers to files in the directory, but it did not exist. An empty one would be in
+            // the way of the real one, and the next start would take it for that.
             Ok(_) if log.expects_dir => {
-                log.dir = DirState::Unknown;
-                self.fence_partition(no, FenceReason::FilesMissing, out);
+                let remove = DiskOp::RemoveDir { path: log.dir() };
+                out.ops
+                    .push((self.ops.id(Pending::UnmakeDir { log: no }), remove));
+                self.fence_for_missing_files(no, out);
             }
             Err(DiskError::Exists) if log.expects_dir => self.directory_ready(now, no, out),
             // A crash may have left the directory without `partition.meta`.
@@ -148,6 +152,12 @@ impl Store {
         }
     }
 
+    pub(crate) fn directory_unmade(&mut self, no: LogNo) {
+        if let Some(log) = self.log_mut(no) {
+            log.dir = DirState::Unknown;
+        }
+    }
+
     /// Continues once the directory and its `partition.meta` exist.
     pub(crate) fn directory_ready(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         if let Some(log) = self.log_mut(no) {
@@ -180,6 +190,7 @@ impl Store {
         result: Result<Done, DiskError>,
         out: &mut Outbox,
     ) {
+        let is_own = self.log(no).is_some_and(|log| !log.has_stand_in(base));
         let segment = self.log_mut(no).and_then(|log| log.segment_mut(base));
         let Some(segment) = segment else {
             // The segment was removed meanwhile by retention, truncation or deletion.
@@ -190,6 +201,14 @@ impl Store {
             return;
         };
         match result {
+            // It may be a copy that is still being made, which would overwrite new bytes.
+            Ok(Done::Opened { len })
+                if is_own && segment.state() != SegmentState::Sealed && Pos(len) < segment.in_file() =>
+            {
+                segment.file = FileState::Closed;
+                self.files().close_file(file, out);
+                self.segment_open_failed(now, no, base, DiskError::NotFound, out);
+            }
             Ok(done) => {
                 segment.file = FileState::Open(file);
                 if let Done::Opened { len } = done {
@@ -197,7 +216,10 @@ impl Store {
                 }
                 if segment.state() == SegmentState::Sealed {
                     self.files().note_sealed_open(no, base, out);
+                } else if segment.found < segment.end() && segment.allocated == Pos(0) {
+                    self.leave_rewritten_segment(no, base, out);
                 }
+                self.files().drop_spare_stand_in(no, base, out);
                 if let Some(log) = self.log_mut(no).filter(|log| log.is_displaced) {
                     log.is_displaced = allocation::lacks_storage(log);
                 }
@@ -212,19 +234,29 @@ impl Store {
         }
     }
 
+    /// Recovery had all that the segment's file lacks. The original may still be put back over it, so new records go to
+    /// another file.
+    fn leave_rewritten_segment(&mut self, no: LogNo, base: Offset, out: &mut Outbox) {
+        if self.returns.is_watching() && self.log(no).is_some_and(|log| base < log.recovered_end) {
+            self.roll_if_active(no, base, out);
+        }
+    }
+
     fn segment_open_failed(&mut self, now: Now, no: LogNo, base: Offset, error: DiskError, out: &mut Outbox) {
+        if error == DiskError::NotFound && self.files().open_stand_in(no, base, out) {
+            return;
+        }
         self.drive_index_load(now, no, base, out, |loader| loader.on_segment_file(false));
         let is_missing = matches!(error, DiskError::NotFound | DiskError::DANGLING_LINK)
             && self.note_missing_segment(now, no, base);
         self.resume_reads(now, no, base, Some(error), out);
-        if is_missing {
+        // An unsealed segment gets here while its directory is missing, or is being checked.
+        if is_missing || error == DiskError::NotFound {
             return;
         }
         let segment = self.log(no).and_then(|log| log.segment(base));
         let is_sealed = segment.is_some_and(|segment| segment.state() == SegmentState::Sealed);
-        if error == DiskError::NotFound {
-            self.recreate_segment(now, no, base, out);
-        } else if error == DiskError::DANGLING_LINK {
+        if error == DiskError::DANGLING_LINK {
             self.fence_partition(no, FenceReason::FilesMissing, out);
         } else if is_sealed && error != DiskError::TooManyFiles {
             // An unreadable sealed segment does not imply that writes fail, so no shortage begins.
@@ -234,41 +266,8 @@ impl Store {
         }
     }
 
-    /// Recreates the missing file of an unsealed segment whose directory still exists. Bytes that only the file held
-    /// become damage, which another replica may repair. Bytes in memory are written back again.
-    fn recreate_segment(&mut self, now: Now, no: LogNo, base: Offset, out: &mut Outbox) {
-        let Some(log) = self.log(no) else { return };
-        // A reader that received the error may have truncated the segment, or reopened its file.
-        let Some(segment) = log
-            .segment(base)
-            .filter(|segment| segment.file == FileState::Closed)
-        else {
-            return;
-        };
-        let lost = lost_with_file(log, segment);
-        self.note_damage(now, no, lost);
-        self.files().invalidate_index(no, base);
-        let file = self.ops.files.take();
-        let Some(log) = self.log_mut(no) else { return };
-        let open = allocation::open(log, base, file, true);
-        if let Some(segment) = log.segment_mut(base) {
-            segment.index_distrusted = true;
-            let before = segment.dirty();
-            segment.forget_written();
-            let added = Usage::dirty(segment.dirty() - before);
-            self.write_back.add(added);
-        }
-        let op = self.ops.id(Pending::Recreate {
-            log: no,
-            base,
-            file,
-            is_open: false,
-        });
-        out.ops.push((op, open));
-    }
-
-    /// Handles a completed step of recreating a file. The file gets its former length before any read.
-    pub(crate) fn recreate_step(
+    /// Handles a completed step of opening a stand-in. It gets the segment's length before any read.
+    pub(crate) fn stand_in_step(
         &mut self,
         now: Now,
         (no, base): (LogNo, Offset),
@@ -279,22 +278,33 @@ impl Store {
     ) {
         let segment = self.log_mut(no).and_then(|log| log.segment_mut(base));
         let Some(segment) = segment else { return };
-        let len = segment.end().ceil(BLOCK as u64).0;
+        let end = segment.end().ceil(B);
         match result {
+            Ok(Done::Opened { len }) if len > 0 && len >= segment.in_file().0 => {
+                self.adopt_stand_in(now, (no, base), file, Some(len), out);
+            }
             Ok(_) if is_open => {
-                segment.allocated = Pos(len);
-                self.segment_opened(now, no, base, file, Ok(Done::Opened { len }), out);
-                // Persist the damage, so that the next recovery knows about it.
-                self.request_checkpoint();
+                segment.allocated = end;
+                self.adopt_stand_in(now, (no, base), file, None, out);
             }
             Ok(_) => {
-                let op = self.ops.id(Pending::Recreate {
+                // The part that only the missing file has takes no space, so that the file still fits on the disk.
+                let end = end.max(Pos(B)).0;
+                let pos = segment.tail.start().floor(B).0.min(end - B);
+                let op = self.ops.id(Pending::StandIn {
                     log: no,
                     base,
                     file,
                     is_open: true,
                 });
-                out.ops.push((op, DiskOp::Allocate { file, pos: 0, len }));
+                out.ops.push((
+                    op,
+                    DiskOp::Allocate {
+                        file,
+                        pos,
+                        len: end - pos,
+                    },
+                ));
             }
             Err(error) => {
                 segment.file = FileState::Closed;
@@ -304,13 +314,70 @@ impl Store {
                 }
                 self.drive_index_load(now, no, base, out, |loader| loader.on_segment_file(false));
                 self.resume_reads(now, no, base, Some(error), out);
-                match error {
-                    DiskError::NoSpace | DiskError::TooManyFiles => {
-                        self.allocation_failed(now, no, error, out);
-                    }
-                    _ => self.fence_partition(no, FenceReason::FilesMissing, out),
+                match error.is_exhaustion() {
+                    true => self.allocation_failed(now, no, error, out),
+                    false => self.fence_for_missing_files(no, out),
                 }
             }
+        }
+    }
+
+    /// Records the bytes that only the segment's own file has as damage, and writes those in memory back again. `found`
+    /// is the length of a stand-in from an earlier run.
+    fn adopt_stand_in(
+        &mut self,
+        now: Now,
+        (no, base): (LogNo, Offset),
+        file: FileId,
+        found: Option<u64>,
+        out: &mut Outbox,
+    ) {
+        let Some((log, segment)) = self.log(no).and_then(|log| Some((log, log.segment(base)?))) else {
+            return;
+        };
+        tracing::error!(partition = %log.id, topic = %log.name,
+            "{} is missing or incomplete; put it back, and its records are served again", log.own_path(base));
+        let len = found.unwrap_or(segment.allocated.0);
+        if let Some(lost) = log
+            .lost_with_file(segment)
+            .filter(|_| found.is_none() || !log.knows_stand_in(segment))
+        {
+            self.note_damage(now, no, lost);
+        }
+        self.files().invalidate_index(no, base);
+        let Some(log) = log_in(&mut self.logs, no) else {
+            return;
+        };
+        log.take_stand_in(base);
+        log.stand_ins.push(base);
+        self.returns.request(no, log);
+        if let Some(segment) = log.segment_mut(base) {
+            segment.index_distrusted = true;
+            let before = segment.dirty();
+            segment.forget_written();
+            self.write_back.add(Usage::dirty(segment.dirty() - before));
+        }
+        self.roll_if_active(no, base, out);
+        self.segment_opened(now, no, base, file, Ok(Done::Opened { len }), out);
+        // Persist the damage, so that the next recovery knows about it.
+        self.request_checkpoint();
+    }
+
+    /// Fences a partition whose directory, or the target of a link, is gone.
+    pub(super) fn fence_for_missing_files(&mut self, no: LogNo, out: &mut Outbox) {
+        if let Some(log) = self.log(no).filter(|log| log.fenced.is_none()) {
+            tracing::error!(partition = %log.id, topic = %log.name,
+                "cannot find or use {}; put it back and restart. If it is lost for good, create it empty instead", log.dir());
+        }
+        self.fence_partition(no, FenceReason::FilesMissing, out);
+    }
+
+    /// Rolls, unless the segment at `base` is closed already or the log takes no appends now.
+    pub(super) fn roll_if_active(&mut self, no: LogNo, base: Offset, out: &mut Outbox) {
+        let is_active =
+            |log: &Log| log.state == LogState::Open && log.fenced.is_none() && log.active().base == base;
+        if self.log(no).is_some_and(is_active) {
+            self.roll(no, out);
         }
     }
 

@@ -28,8 +28,10 @@ mod producer_limit;
 mod progress;
 mod reading;
 mod rebuilds;
+mod reclaiming;
 mod remote_span;
 mod restoring;
+mod returning;
 mod scale;
 mod scrub;
 mod shortages;
@@ -125,7 +127,8 @@ impl Rig {
             ..cfg
         };
         let now = now_of(&disk);
-        let (store, report) = Store::recover(&mut disk, cfg.clone(), now)?;
+        let (mut store, report) = Store::recover(&mut disk, cfg.clone(), now)?;
+        PREPARE.get()(&mut store);
         let mut rig = Rig {
             disk,
             store,
@@ -371,6 +374,8 @@ impl Rig {
 thread_local! {
     /// By how much the host's clock is wrong.
     static CLOCK_ERROR_MS: std::cell::Cell<i64> = const { std::cell::Cell::new(0) };
+    /// What the owner does to each recovered store before it creates the partitions.
+    static PREPARE: std::cell::Cell<fn(&mut Store)> = const { std::cell::Cell::new(|_| ()) };
 }
 
 fn now_of(disk: &SimDisk) -> Now {

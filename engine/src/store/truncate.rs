@@ -524,6 +524,7 @@ impl Store {
         let stale: Vec<String> = stale.into_iter().map(|base| log.path(base, "index")).collect();
         self.pending_removals.truncating.retain(|(other, _)| *other != no);
         self.set_aside_truncated(no, out);
+        self.files().drop_empty_stand_in(no, out);
         for path in stale {
             self.files().set_aside(no, path, false, None, out);
         }

@@ -1,6 +1,7 @@
 //! Drives a node through a seeded random workload and compares every result with the model.
 
 mod events;
+mod files;
 mod operator;
 mod reopen;
 mod workload;
@@ -71,6 +72,14 @@ impl Plan {
     #[must_use]
     pub fn is_spread(&self) -> bool {
         self.seed % 16 == 12
+    }
+
+    /// Returns whether the store looks for returned files, and frees every deleted block as on a nearly full disk.
+    fn tends_files(&self) -> bool {
+        match self.script {
+            Some(script) => matches!(script, Script::Trim | Script::PutBack),
+            None => self.seed.is_multiple_of(5),
+        }
     }
 
     /// A script without faults, crashed at a boundary.
@@ -154,6 +163,8 @@ pub(super) struct Runner {
     crash_again: Option<u64>,
     /// The corruption to inject at the next restart.
     rot: Option<Rot>,
+    /// A file that gets another name at the next restart.
+    renaming: Option<files::Renaming>,
     /// Segment allocations fail in the next incarnation.
     no_space: bool,
     /// The journal is corrupted at most once per run, because one flip could hide another.
@@ -222,6 +233,7 @@ impl Runner {
             shard_fenced: false,
             crash_again: None,
             rot: None,
+            renaming: None,
             no_space: false,
             has_rotted: false,
             awaiting_epoch: BTreeMap::new(),
@@ -533,6 +545,9 @@ impl Runner {
             *self.summary.faults.entry(format!("{rot:?}")).or_default() += 1;
         }
         disk.clear_faults();
+        if let Some(renaming) = self.renaming.take() {
+            renaming.apply(&mut disk);
+        }
         if std::mem::take(&mut self.no_space) {
             let full = Fault::new(FaultKind::Error(DiskError::NoSpace), When::From(0));
             disk.add_fault(full.kind(OpKind::Allocate).class(FileClass::Segment));
@@ -590,6 +605,12 @@ impl Runner {
                     }
                     if self.plan.is_spread() {
                         node.call_all(|store, _, _| store.check_files());
+                    }
+                    if self.plan.tends_files() {
+                        node.call_all(|store, _, _| {
+                            store.watch_for_returned_files();
+                            store.reclaim_space(true);
+                        });
                     }
                     if self.plan.script.is_none() {
                         node.disk.stop_at(None);

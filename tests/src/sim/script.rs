@@ -65,11 +65,15 @@ pub enum Script {
     SlowJournal,
     /// Batches that are merged into runs, while earlier runs are in flight.
     Runs,
+    /// A trim and retention on a nearly full disk, which free the space of a partition's only segment.
+    Trim,
+    /// The active segment's file is missing at a start, and returns after more appends.
+    PutBack,
 }
 
 impl Script {
     /// All of them.
-    pub const ALL: [Script; 21] = [
+    pub const ALL: [Script; 23] = [
         Script::Append,
         Script::Roll,
         Script::Truncate,
@@ -91,12 +95,14 @@ impl Script {
         Script::Ageing,
         Script::SlowJournal,
         Script::Runs,
+        Script::Trim,
+        Script::PutBack,
     ];
 
     /// Returns the profile whose guarantees apply to the script.
     pub(super) fn profile(self) -> Profile {
         match self {
-            Script::RottenFrame | Script::GiveUp => Profile::Decay,
+            Script::RottenFrame | Script::GiveUp | Script::PutBack => Profile::Decay,
             _ => Profile::Calm,
         }
     }
@@ -131,6 +137,8 @@ impl Script {
             Script::Ageing => ageing(runner),
             Script::SlowJournal => slow_journal(runner),
             Script::Runs => runs(runner),
+            Script::Trim => trim(runner),
+            Script::PutBack => put_back(runner),
         }
     }
 }
@@ -237,6 +245,44 @@ fn retain(runner: &mut Runner) -> Result<(), Violation> {
     runner.append_values(a, &[bytes(6_000, 1)], -1)?;
     runner.drain()?;
     runner.pass_time(200_000_000)
+}
+
+fn trim(runner: &mut Runner) -> Result<(), Violation> {
+    let limited = LogSettings {
+        retention_bytes: Some(100_000),
+        ..settings()
+    };
+    let (a, b) = (
+        runner.create_as("a", settings())?,
+        runner.create_as("b", limited)?,
+    );
+    for round in 0..5 {
+        for partition in [a, b] {
+            runner.append_values(partition, &[bytes(70_000, round)], 1)?;
+        }
+        runner.drain()?;
+    }
+    runner.raise_log_start(a, runner.end_of(a).saturating_sub(2))?;
+    runner.drain()?;
+    runner.check_space_returned()?;
+    runner.append_values(a, &[bytes(500, 5)], 1)?;
+    runner.drain()
+}
+
+fn put_back(runner: &mut Runner) -> Result<(), Violation> {
+    let a = runner.create_as("a", settings())?;
+    for round in 0..4 {
+        runner.append_values(a, &[bytes(9_000, round)], -1)?;
+        runner.drain()?;
+        if round == 2 {
+            runner.checkpoint()?;
+        }
+    }
+    runner.take_first_segment(a)?;
+    runner.append_values(a, &[bytes(5_000, 4)], -1)?;
+    runner.drain()?;
+    runner.pass_time(100_000_000)?;
+    runner.return_first_segment(a)
 }
 
 fn drop_and_make_again(runner: &mut Runner) -> Result<(), Violation> {
@@ -586,6 +632,8 @@ impl fmt::Display for Script {
             Script::Ageing => "ageing",
             Script::SlowJournal => "slow-journal",
             Script::Runs => "runs",
+            Script::Trim => "trim",
+            Script::PutBack => "put-back",
         })
     }
 }

@@ -63,6 +63,40 @@ pub(super) fn replay_journal(release: Release) {
     assert!(contents(&setup.start()) == before);
 }
 
+/// The release finds the first remaining batch through the index, or else through the snapshot.
+pub(super) fn open_freed_prefix(release: Release) {
+    let dir = scratch();
+    let mut setup = Setup::new(dir.path()).small().cores("1");
+    setup = setup
+        .config("file.delete.delay.ms", "0")
+        .config("log.retention.check.interval.ms", "100");
+    let mut new = setup.start();
+    new.run("topics create t", "");
+    let line = format!("{}\n", "x".repeat(50_000));
+    (0..42).for_each(|_| _ = new.run("produce t", &line));
+    new.run("topics trim t --before 40 --execute", "");
+    let mut partitions = fs::read_dir(setup.data.join("logs")).expect("readable").flatten();
+    let segment = partitions
+        .next()
+        .expect("a partition")
+        .path()
+        .join(format!("{:020}.log", 0));
+    wait_until("the hole", || {
+        fs::read(&segment).expect("it stays")[1_900_000] == 0
+    });
+    assert!(new.stop().success());
+    setup.program = release.program();
+    for loses_index in [false, true] {
+        if loses_index {
+            fs::remove_file(segment.with_extension("index")).expect("an index");
+        }
+        let mut old = setup.start();
+        assert!(old.run("consume t", "") == line.repeat(2));
+        assert!(!old.run("scrub t", "").contains("DAMAGE"));
+        assert!(old.stop().success());
+    }
+}
+
 /// The snapshot of a stopped replica has a mark among its append times. Replica 3 stops because both others are restored.
 pub(super) fn open_stopped_replica(release: Release) {
     let mut members = Members::start("compat", 3, |setup| {

@@ -122,6 +122,11 @@ for_releases! {
     a_release_copies_a_rewritten_segment: repair::copy_rewritten_segment;
 }
 
+for_releases! {
+    [sixth: Sixth]
+    a_release_opens_a_segment_with_a_hole: downgrade::open_freed_prefix;
+}
+
 // This release lacks share groups.
 for_releases! {
     [third: Third]

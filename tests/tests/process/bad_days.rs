@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use super::{Fixture, partition, plain, setup, values};
 
 /// A user without rights.
-const NOBODY: [&str; 5] = [
+pub(super) const NOBODY: [&str; 5] = [
     "setpriv",
     "--reuid=65534",
     "--regid=65534",
@@ -261,7 +261,7 @@ fn an_address_in_use() {
 }
 
 /// A broker that another user may run: program, data and output where that user can reach them.
-fn for_nobody(dir: &TempDir, wrapper: &[&str]) -> Setup {
+pub(super) fn for_nobody(dir: &TempDir, wrapper: &[&str]) -> Setup {
     let open = |path: &Path, mode| {
         fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("the folder is ours");
     };

@@ -261,6 +261,33 @@ fn a_scenario_hits_one_drive_and_a_replica_stays_on_its_own() {
 }
 
 #[test]
+fn a_drive_that_was_replaced_while_unmounted_returns_without_an_unclean_election() {
+    let Some(mut cluster) = Members::start("replaced_while_unmounted", 1, with_two_drives) else {
+        return;
+    };
+    let topic = cluster.create_copied("t", 2, 1, &[]);
+    cluster.wait_in_sync(topic, 2);
+    let at = partition(topic, log_dirs(cluster.node(1))[1].1[0] as u32);
+    assert_eq!(produce(cluster.node(1), at.index as i32), (0, 0));
+    assert!(cluster.node(1).stop().success());
+    let setup = cluster.node(1).setup.clone();
+    let [_, b] = drives(&setup);
+    fs::rename(&b, b.with_extension("away")).expect("a rename");
+    *cluster.node(1) = setup
+        .clone()
+        .args(&["--replace-dir", &b.display().to_string()])
+        .start();
+    wait_until("the partition has no leader", || cluster.leader(at).is_none());
+    assert!(cluster.node(1).stop().success());
+    fs::rename(&b, b.with_extension("covered")).expect("a rename");
+    fs::rename(b.with_extension("away"), &b).expect("a rename");
+    *cluster.node(1) = setup.start();
+    wait_until("the election", || cluster.leader(at) == Some(1));
+    assert_eq!(values_of(&cluster.read(at)), [b"value"]);
+    assert!(cluster.record(at).is_some_and(|record| !record.unclean));
+}
+
+#[test]
 fn replacing_a_drive_copies_only_its_partitions() {
     let Some(mut cluster) = Members::start("replacing_a_drive", 3, |setup| with_two_drives(patient(setup)))
     else {

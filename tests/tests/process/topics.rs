@@ -450,3 +450,23 @@ fn the_name_of_kafkas_metadata_log_is_reserved() {
         .expect("a response");
     assert_eq!(response.topics[0].error_code, UnknownTopicOrPartition.code());
 }
+
+#[test]
+fn deleting_many_unknown_topics_takes_no_request_for_each() {
+    let f = Fixture::new();
+    f.broker.run("topics create t77 other", "");
+    let names = Vec::from_iter((0..10_000).map(|i| format!("t{i}"))).join(" ");
+    let results = super::json(&f.broker, &format!("topics delete --if-exists {names}"));
+    let deleted = results
+        .as_array()
+        .expect("an array")
+        .iter()
+        .filter(|it| it["deleted"] == true);
+    assert_eq!(Vec::from_iter(deleted.map(|it| &it["name"])), ["t77"]);
+    super::assert_refused(
+        &f.broker,
+        &format!("topics delete other {names}"),
+        "10000 of 10001 failed",
+    );
+    assert!(!f.broker.output().contains("admin request refused"));
+}

@@ -1,6 +1,7 @@
 //! Without blocks or inodes, a broker with hundreds of partitions stops, starts, reads and deletes, and then takes writes.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 
 use ringfence_engine::types::PartitionId;
 use ringfence_tests::batch::{self, Producer};
@@ -98,6 +99,63 @@ fn deletions_free_a_volume_without_inodes() {
     for kind in [FileSystem::Ext4, FileSystem::Xfs] {
         if can_have(kind, "deletions_free_a_volume_without_inodes") {
             deletions_free(kind, Volume::take_inodes);
+        }
+    }
+}
+
+fn deletions_free_the_only_segments(kind: FileSystem) {
+    const RECORDS: u64 = 240;
+    let mut f = Fixture::new(kind);
+    assert!(f.broker.stop().success());
+    let setup = f
+        .broker
+        .setup
+        .clone()
+        .config("log.retention.check.interval.ms", "100");
+    f.broker = setup.config("file.delete.delay.ms", "100").start();
+    let (mut native, record) = (
+        f.connect(),
+        batch::build(&[&vec![b'v'; 50_000]], 1, Producer::NONE),
+    );
+    let partitions = ["limited", "trimmed"].map(|name| {
+        let topic = native
+            .create_topic(name, 1, &[("retention.ms", "-1")])
+            .expect("a good topic");
+        let at = PartitionId { topic, index: 0 };
+        (0..RECORDS).for_each(|_| _ = native.produce(at, &record).expect("there is space"));
+        at
+    });
+    let commands = [
+        "topics alter limited --config retention.bytes=1MB",
+        "topics trim trimmed --before -5 --execute",
+    ];
+    for (at, command) in partitions.into_iter().zip(commands) {
+        top_up(&f.ground.path().join("ballast"));
+        f.broker.run(command, "");
+        let segment = f
+            .broker
+            .setup
+            .data
+            .join("logs")
+            .join(at.dir_name())
+            .join(format!("{:020}.log", 0));
+        wait_until("the space returns", || {
+            fs::metadata(&segment).expect("it stays").blocks() * 512 < 2 << 20
+        });
+    }
+    f.wait_for_service(5);
+    f.broker.kill_and_restart();
+    f.check();
+    for at in partitions {
+        assert_eq!(f.connect().read_all(at, RECORDS - 5).len(), 5 * record.len());
+    }
+}
+
+#[test]
+fn deletions_free_a_volume_that_single_segments_have_filled() {
+    for kind in [FileSystem::Ext4, FileSystem::Xfs] {
+        if can_have(kind, "deletions_free_a_volume_that_single_segments_have_filled") {
+            deletions_free_the_only_segments(kind);
         }
     }
 }

@@ -22,8 +22,8 @@ pub(super) fn examine_single(config: &Config, dir: &Path) -> Option<Finding> {
     Some(finding("drives", Verdict::Fail, error.to_string()))
 }
 
-pub(super) fn examine(dirs: &[PathBuf], metadata: Option<&Path>) -> Vec<Finding> {
-    let mut findings = assignments(dirs, metadata)
+pub(super) fn examine(dirs: &[PathBuf], metadata: Option<&Path>, is_member: bool) -> Vec<Finding> {
+    let mut findings = assignments(dirs, metadata, is_member)
         .unwrap_or_else(|error| vec![finding("drives", Verdict::Fail, error.to_string())]);
     let mut warn = |found: &str, fix: &str| {
         findings.push(Finding {
@@ -46,9 +46,16 @@ pub(super) fn examine(dirs: &[PathBuf], metadata: Option<&Path>) -> Vec<Finding>
     findings
 }
 
-fn assignments(dirs: &[PathBuf], metadata: Option<&Path>) -> Result<Vec<Finding>, DrivesError> {
+fn assignments(
+    dirs: &[PathBuf],
+    metadata: Option<&Path>,
+    is_member: bool,
+) -> Result<Vec<Finding>, DrivesError> {
     let survey = Survey::of(dirs, metadata, &[])?;
     let mut set = survey.record(0, 0)?;
+    if is_member {
+        set.readmit_replaced(&survey.dirs);
+    }
     let assignments = set.assign(set.node(), &survey.dirs, 0)?;
     let findings = assignments.into_iter().enumerate().map(|(number, assignment)| {
         let (verdict, state) = match assignment.label {

@@ -25,11 +25,11 @@ use ringfence_engine::io::probe::{self, Finding, Needs, Verdict};
 use serde_json::{Value, json};
 
 use super::output::{self, CliError, line};
-use crate::server::datadir::layout;
+use crate::server::datadir::{self, layout};
 use crate::server::runtime::{check_sizes, examine_host, needed_descriptors};
 use crate::server::sizing::{Machine, default_shards};
 use crate::server::tls::Certificates;
-use crate::settings::{Config, Exposure};
+use crate::settings::{Config, Exposure, MetadataChoice};
 use configuration::{checked, existing};
 use host::Host;
 use process::Process;
@@ -77,10 +77,13 @@ impl Doctor {
 
     pub(super) fn run(&self) -> Result<(), CliError> {
         let dirs = self.data_dirs();
-        if let Some(dir) = dirs.iter().find(|dir| !dir.is_dir()).map(|dir| dir.display()) {
-            return Err(CliError::failed(format!(
-                "{dir} is not a directory; create it, or name another with --data-dir"
-            )));
+        for dir in &dirs {
+            if !datadir::is_dir(dir).map_err(|error| CliError::failed(error.to_string()))? {
+                return Err(CliError::failed(format!(
+                    "{} is not a directory; create it, or name another with --data-dir",
+                    dir.display()
+                )));
+            }
         }
         let host = Host::new(Path::new("/"), self.pid);
         let process = Process::find(&host, self.pid, self.config.as_deref()).ok_or_else(|| {
@@ -170,7 +173,12 @@ impl Doctor {
                 .flat_map(|dir| examine_layout(dir)),
         );
         if dirs.len() > 1 {
-            findings.extend(drives::examine(&dirs, settings.metadata_dir.as_deref()));
+            let is_member = config.is_some_and(|it| matches!(it.metadata, MetadataChoice::Etcd(_)));
+            findings.extend(drives::examine(
+                &dirs,
+                settings.metadata_dir.as_deref(),
+                is_member,
+            ));
         } else if let Some(config) = config {
             findings.extend(drives::examine_single(config, &dirs[0]));
         }

@@ -47,6 +47,13 @@ impl Discarded {
         }
     }
 
+    /// Whether a journal tells what is discarded of this segment's partition. None does for a copy of its directory.
+    pub(super) fn knows_segment(&mut self, path: &Path) -> bool {
+        self.of_segment(path);
+        super::partition_of(path).is_some_and(|partition| self.held.contains_key(&partition))
+            && std::path::absolute(path).is_ok_and(|path| path.starts_with(&self.data_dir))
+    }
+
     /// For each partition, the last offsets, whose records may not be in their segments yet.
     pub(super) fn held(&mut self, data_dir: &Path) -> BTreeMap<PartitionId, Range<u64>> {
         if self.data_dir != data_dir {

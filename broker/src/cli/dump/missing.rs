@@ -61,9 +61,10 @@ pub(super) fn of_snapshot(report: &mut Report, path: &Path, entries: &[Entry]) -
     let Some(logs) = path.ancestors().nth(4).map(|data| data.join("logs")) else {
         return Ok(());
     };
-    if !logs.is_dir() {
-        return Ok(());
-    }
+    match logs.metadata() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        found => found?,
+    };
     let data_dir = std::path::absolute(logs.with_file_name("."))?;
     for entry in entries {
         let is_needed =

@@ -21,12 +21,13 @@ use std::time::Duration;
 
 use clap::Args;
 use ringfence_engine::meta::PartitionMeta;
-use ringfence_engine::names::SegmentName;
+use ringfence_engine::names::{STAND_IN, SegmentName};
 use ringfence_engine::snapshot::SNAPSHOT_FILES;
 use ringfence_engine::types::{Offset, PartitionId};
 use serde_json::{Map, Value, json};
 
 use super::output::CliError;
+use crate::server::datadir::is_inaccessible;
 use discarded::{Discarded, Ranges};
 use unwritten::SegmentEnds;
 use walk::{collect, mark_deleted};
@@ -106,7 +107,7 @@ impl Kind {
         let (_, extension) = name.rsplit_once('.')?;
         let base = SegmentName::parse(name, extension)?.base();
         match extension {
-            "log" => Some(Kind::Segment(base)),
+            "log" | STAND_IN => Some(Kind::Segment(base)),
             "index" => Some(Kind::Index(base)),
             "producers" => Some(Kind::Producers),
             "diverged" => Some(Kind::Diverged { is_named: true }),
@@ -164,6 +165,7 @@ impl Dump {
             records: self.records,
             path: PathBuf::new(),
             problems: 0,
+            inaccessible: 0,
             files: 0,
             findings: Vec::new(),
             discarded: Discarded::default(),
@@ -182,6 +184,10 @@ impl Dump {
         }
         report.out.flush()?;
         match (self.verify, report.problems) {
+            (true, _) if report.inaccessible > 0 => Err(CliError::failed(format!(
+                "{} of {} files could not be checked; repeat the command as the user that runs the broker, or as root",
+                report.inaccessible, report.files
+            ))),
             (false, _) | (_, 0) => Ok(()),
             (true, problems) => Err(CliError::failed(format!(
                 "{problems} problems in {} files; damaged ranges of a partition are fetched again from another replica, \
@@ -206,13 +212,14 @@ fn partition_of(path: &Path) -> Option<PartitionId> {
     })
 }
 
-/// Whether a broker holds the lock of the data directory above `path`.
+/// Whether a broker may hold the lock of the data directory above `path`.
 fn is_served(path: &Path) -> bool {
     let path = std::path::absolute(path).unwrap_or_default();
-    let mut locks = path
-        .ancestors()
-        .filter_map(|dir| fs::File::open(dir.join("lock")).ok());
-    locks.any(|lock| matches!(lock.try_lock_shared(), Err(fs::TryLockError::WouldBlock)))
+    path.ancestors()
+        .any(|dir| match fs::File::open(dir.join("lock")) {
+            Ok(lock) => matches!(lock.try_lock_shared(), Err(fs::TryLockError::WouldBlock)),
+            Err(error) => is_inaccessible(&error),
+        })
 }
 
 /// Prints what is found.
@@ -224,6 +231,8 @@ struct Report {
     /// The current file.
     path: PathBuf,
     problems: u64,
+    /// Files that this process may not read.
+    inaccessible: u64,
     files: u64,
     /// With --verify: the problems of this file, until its check is over.
     findings: Vec<String>,
@@ -275,7 +284,9 @@ impl Report {
     }
 
     fn verify_file(&mut self, path: &Path, kind: Kind) -> Result<(), CliError> {
+        let inaccessible = self.inaccessible;
         let verdict = match self.lasting_problems(path, kind)? {
+            _ if self.inaccessible > inaccessible => return Ok(()),
             None => "changing",
             Some(causes) if causes.is_empty() => "ok",
             Some(causes) => return causes.iter().try_for_each(|cause| self.damage(cause)),
@@ -328,6 +339,10 @@ impl Report {
         match looked {
             Ok(()) => {}
             Err(DumpError::Output(error)) => return Err(error),
+            Err(DumpError::Unreadable(error)) if is_inaccessible(&error) => {
+                self.inaccessible += 1;
+                self.write("unreadable", vec![("cause", json!(error.to_string()))])?;
+            }
             Err(DumpError::Unreadable(error)) => self.problem(format!("cannot be read: {error}"))?,
         }
         Ok(std::mem::take(&mut self.findings))

@@ -1,6 +1,7 @@
 //! Segments: walks the batches from position 0 up to the first invalid one.
 
 use std::fs::{self, File};
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
@@ -10,6 +11,7 @@ use ringfence_engine::limits::{BLOCK, MAX_BATCH_BYTES};
 use ringfence_engine::names::SegmentName;
 use ringfence_engine::transactions::Marker;
 use ringfence_engine::types::{Offset, PartitionId, Pos};
+use rustix::fs::{SeekFrom, seek};
 use serde_json::json;
 
 use super::{DumpError, Report, bytes_value, missing, partition_of};
@@ -34,6 +36,7 @@ pub(super) fn dump(report: &mut Report, path: &Path, base: Offset) -> Result<(),
     let index = partition.and_then(|partition| read_index(path, partition, base));
     let sealed = index.as_ref().and_then(|read| read.seal);
     let indexed = index.as_ref().map_or(base, |read| read.index.next_offset());
+    let start = walk.skip_freed_front(report, path)?;
     let fault = walk.run_past_discarded(report, indexed)?;
     let (end, next) = (walk.builder.end(), walk.builder.next_offset());
     report.item(
@@ -55,7 +58,7 @@ pub(super) fn dump(report: &mut Report, path: &Path, base: Offset) -> Result<(),
         compare_name(report, path, next)?;
     }
     if let (Some(read), true) = (&index, report.verify) {
-        compare_index(report, &file, key, read, len)?;
+        compare_index(report, &file, key, read, start..len)?;
         if let Some(seal) = read.seal {
             missing::check_next_segment(report, path, seal)?;
         }
@@ -93,6 +96,32 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
+    /// Skips the zeros that deleted records leave at the beginning of a file, if no journal tells where the log starts.
+    /// Returns the position of the first batch.
+    fn skip_freed_front(&mut self, report: &mut Report, path: &Path) -> Result<u64, DumpError> {
+        if self.read(0, BLOCK)?.iter().any(|byte| *byte != 0) || report.discarded.knows_segment(path) {
+            return Ok(0);
+        }
+        let from = self.builder.next_offset();
+        let Some((pos, base)) = self.find_batch(|_| true)? else {
+            return Ok(0);
+        };
+        if !self.builder.add_hole(pos, base, -1) {
+            return Ok(0);
+        }
+        // A broker leaves a hole. Zeros that take space are damage, or come from a copy that has filled the hole.
+        match seek(self.file, SeekFrom::Data(0)).is_ok_and(|data| data > 0) {
+            true => report.item(
+                "discarded",
+                vec![("base_offset", json!(from.0)), ("next_offset", json!(base.0))],
+            )?,
+            false => report.problem(format!(
+                "at 0: zeros are in the place of offsets {from}..{base}, unless those were deleted"
+            ))?,
+        }
+        Ok(pos.0)
+    }
+
     /// As [`Self::run`], but continues behind discarded offsets. The segment reaches at least `indexed`.
     fn run_past_discarded(
         &mut self,
@@ -111,22 +140,34 @@ impl Walk<'_> {
                 "discarded",
                 vec![("base_offset", json!(from.0)), ("next_offset", json!(to))],
             )?;
-            match self.find_batch(Offset(to))? {
-                Some(pos) if self.builder.add_hole(pos, Offset(to), -1) => {}
+            // A log start may lie within a batch.
+            match self.find_batch(|header| (header.base_offset.0..header.next_offset().0).contains(&to))? {
+                Some((pos, base)) if self.builder.add_hole(pos, base, -1) => {}
                 _ => return Ok((to < indexed.0).then_some(fault)),
             }
         }
         Ok(None)
     }
 
-    /// The position of the batch with this base offset, after the part already walked.
-    fn find_batch(&self, base: Offset) -> std::io::Result<Option<Pos>> {
+    /// The position and base offset of the first `wanted` batch after the one at which the walk has stopped.
+    fn find_batch(&self, wanted: impl Fn(&BatchHeader) -> bool) -> std::io::Result<Option<(Pos, Offset)>> {
         const CHUNK: usize = 1 << 20;
-        let is_header = |head: &[u8]| head.starts_with(&base.0.to_be_bytes()) && batch::peek(head).is_some();
+        let (after, zeros) = (self.builder.next_offset(), vec![0; CHUNK + HEADER_BYTES]);
+        let is_wanted = |header: &BatchHeader| {
+            header.base_offset > after
+                && self.builder.key().fits(Pos(0), header.next_offset())
+                && wanted(header)
+        };
         for pos in (self.builder.end().0..self.len).step_by(CHUNK) {
             let bytes = self.read(pos, CHUNK + HEADER_BYTES)?;
-            if let Some(at) = bytes.windows(HEADER_BYTES).position(is_header) {
-                return Ok(Some(Pos(pos + at as u64)));
+            if bytes == zeros {
+                continue;
+            }
+            let mut heads = (pos..).zip(bytes.windows(HEADER_BYTES));
+            if let Some((at, header)) =
+                heads.find_map(|(at, head)| Some((at, batch::peek(head).filter(is_wanted)?)))
+            {
+                return Ok(Some((Pos(at), header.base_offset)));
             }
         }
         Ok(None)
@@ -293,9 +334,9 @@ fn compare_index(
     file: &File,
     key: SegmentKey,
     read: &index::IndexRead,
-    len: u64,
+    Range { start, end: len }: Range<u64>,
 ) -> Result<(), DumpError> {
-    for interval in read.index.iter() {
+    for interval in read.index.iter().filter(|interval| interval.pos.0 >= start) {
         let offsets = interval.first.0..interval.next.0;
         if interval.end.0 > len {
             if report.discarded_here().overlaps(offsets) {

@@ -15,6 +15,7 @@ use serde_json::json;
 
 use super::{DumpError, Report, missing, partition_of};
 use crate::cli::hex;
+use crate::server::datadir::is_inaccessible;
 
 /// For files that store two copies of their content.
 const DAMAGED_COPY: &str = "one of its two copies is damaged; the next start writes it again";
@@ -178,13 +179,15 @@ pub(super) fn snapshot(report: &mut Report, path: &Path) -> Result<(), DumpError
         Snapshot::Unused => report.item("unused", vec![])?,
         Snapshot::Good(header, entries) => {
             show(report, &header, &entries)?;
-            if report.verify && is_newest(path, &header) {
+            if report.verify && is_newest(path, &header)? {
                 missing::of_snapshot(report, path, &entries)?;
             }
         }
         Snapshot::Bad(cause) => {
-            let mut siblings = SNAPSHOT_FILES.map(|name| path.with_file_name(name)).into_iter();
-            if siblings.any(|sibling| matches!(read_snapshot(&sibling), Ok(Snapshot::Good(..)))) {
+            if other_snapshots(path)?
+                .into_iter()
+                .any(|other| matches!(other, Snapshot::Good(..)))
+            {
                 report.item("being written, or torn", vec![("cause", json!(cause))])?;
             } else {
                 report.problem(format!("{cause}, and no other can be used either"))?;
@@ -195,11 +198,26 @@ pub(super) fn snapshot(report: &mut Report, path: &Path) -> Result<(), DumpError
 }
 
 /// Whether no other snapshot of the shard is newer.
-fn is_newest(path: &Path, header: &SnapshotHeader) -> bool {
-    let mut siblings = SNAPSHOT_FILES.map(|name| path.with_file_name(name)).into_iter();
-    !siblings.any(|sibling| {
-        matches!(read_snapshot(&sibling), Ok(Snapshot::Good(other, _)) if other.number > header.number)
-    })
+fn is_newest(path: &Path, header: &SnapshotHeader) -> Result<bool, DumpError> {
+    let is_newer =
+        |other: &Snapshot| matches!(other, Snapshot::Good(other, _) if other.number > header.number);
+    Ok(!other_snapshots(path)?.iter().any(is_newer))
+}
+
+/// Nothing can be concluded from a snapshot while another, which may be better, is inaccessible.
+fn other_snapshots(path: &Path) -> Result<Vec<Snapshot>, DumpError> {
+    let mut found = Vec::new();
+    for other in SNAPSHOT_FILES
+        .map(|name| path.with_file_name(name))
+        .iter()
+        .filter(|other| *other != path)
+    {
+        match read_snapshot(other) {
+            Err(error) if is_inaccessible(&error) => return Err(error.into()),
+            result => found.extend(result.ok()),
+        }
+    }
+    Ok(found)
 }
 
 pub(super) fn good_snapshot(path: &Path) -> Option<(SnapshotHeader, Vec<Entry>)> {

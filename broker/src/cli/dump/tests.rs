@@ -30,6 +30,7 @@ fn problems(path: &Path) -> u64 {
         records: false,
         path: PathBuf::new(),
         problems: 0,
+        inaccessible: 0,
         files: 0,
         findings: Vec::new(),
         discarded: Discarded::default(),

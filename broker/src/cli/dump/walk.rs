@@ -10,6 +10,7 @@ use ringfence_engine::removal::DELETE_SUFFIX;
 
 use super::Kind;
 use crate::ordered::SharedSort;
+use crate::server::datadir;
 use crate::server::datadir::layout::{self, MARKER};
 
 /// The files that a path stands for, sorted. One that is named by itself is read even if it is superseded.
@@ -70,7 +71,7 @@ impl Walk {
         if !self.visited.insert(dir.canonicalize()?) {
             return Ok(());
         }
-        let is_data_dir = ["node.meta", crate::server::datadir::drives::LABEL]
+        let is_data_dir = ["node.meta", datadir::drives::LABEL]
             .iter()
             .any(|name| dir.join(name).exists());
         if is_data_dir {
@@ -81,9 +82,18 @@ impl Walk {
             || ["partition.meta", MARKER]
                 .iter()
                 .any(|name| dir.join(name).exists());
-        for entry in fs::read_dir(dir)? {
+        let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", dir.display()));
+        for entry in fs::read_dir(dir).map_err(named)? {
             let path = entry?.path();
-            if !path.is_dir() {
+            let is_ours = path
+                .file_name()
+                .and_then(|name| name.to_str())
+                .is_some_and(names::is_directory);
+            let is_dir = match datadir::is_dir(&path) {
+                Err(error) if is_ours && Kind::of(&path).is_none() => return Err(io::Error::other(error)),
+                found => found.unwrap_or(false),
+            };
+            if !is_dir {
                 self.found.extend(Kind::of(&path).map(|kind| (path, kind)));
             } else if is_searched(&path, is_inside) {
                 match self.enter(&path, is_inside) {

@@ -14,6 +14,7 @@ use crate::ordered::Tree;
 use crate::protocol::native::PartitionStatus;
 use crate::settings::deletion::Tightening;
 
+pub(super) const RETENTION: &str = "retention";
 /// A partition that has not been searched by then counts in full.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_LOOKUPS: usize = 64;
@@ -129,12 +130,12 @@ fn causes(
     // Records differ in size, so nearly all of them may lie in the excess.
     let by_size = |limit: u64| {
         let excess = share(all, log.bytes.saturating_sub(limit), log.bytes);
-        ("retention", excess, if log.max_bytes > limit { all } else { 0 })
+        (RETENTION, excess, if log.max_bytes > limit { all } else { 0 })
     };
     [
         retention_ms.map(|_| {
             (
-                "retention",
+                RETENTION,
                 expired,
                 if found.has_future_records { all } else { expired },
             )

@@ -161,6 +161,9 @@ fn confirm(report: Result<Report, CliError>, question: &str) -> Result<Vec<Strin
     ask(question).map(|()| Vec::new())
 }
 
+const WHOLE_SEGMENTS: &str = "retention deletes whole segments unless the disk is nearly full, so up to segment.bytes of \
+    these records per partition keep their space for now; `ringfence topics trim` frees it sooner";
+
 struct Report {
     forecast: Forecast,
     losses: Vec<Loss>,
@@ -171,8 +174,11 @@ impl Report {
         Report::count(&endpoint.client, forecast(endpoint, resource, edit).await?).await
     }
 
-    async fn count(client: &Client, forecast: Forecast) -> Result<Report, CliError> {
+    async fn count(client: &Client, mut forecast: Forecast) -> Result<Report, CliError> {
         let losses = losses::estimate(client, &forecast.tightenings).await?;
+        if losses.iter().any(|loss| loss.causes.contains(losses::RETENTION)) {
+            forecast.notes.push(WHOLE_SEGMENTS.to_owned());
+        }
         Ok(Report { forecast, losses })
     }
 

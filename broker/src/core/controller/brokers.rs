@@ -740,7 +740,10 @@ impl Brokers {
     /// Whether a broker awaits admission with the replica in this directory.
     pub(super) fn arrives_with(&self, node: u32, at: PartitionId, directory: Directory) -> bool {
         self.arriving(node).is_some_and(|broker| {
-            broker.pending.incarnations.contains(&directory.incarnation)
+            let has_run = |incarnation| broker.pending.incarnations.contains(&incarnation);
+            // A broker that is no backup gives a replaced drive its id back only if that drive is unchanged.
+            let has_swapped_back = broker.has_new_drive(at) && has_run(broker.pending.admitted_incarnation);
+            (has_run(directory.incarnation) || has_swapped_back)
                 && broker.drives.of_partition(at) == directory.drive
         })
     }

@@ -29,6 +29,15 @@ struct Member {
     is_new: bool,
     /// The last start was asked to replace it. A request that stays in a unit file must not act again.
     was_requested: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    replaced: Option<Replaced>,
+}
+
+/// The drive that a member last replaced. It may only have been unmounted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Replaced {
+    id: DriveId,
+    tokens: Vec<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,6 +146,13 @@ impl DriveSet {
                 }),
             }
         };
+        // It may hide the record, and the other drives would then seem to have lost theirs.
+        if let Some(unreadable) = dirs
+            .iter()
+            .find(|dir| matches!(dir.content, Content::Unreadable(_)))
+        {
+            member(unreadable)?;
+        }
         let drives = dirs.iter().map(member).collect::<Result<_, _>>()?;
         Ok(DriveSet {
             id: random,
@@ -151,6 +167,22 @@ impl DriveSet {
 
     pub(crate) fn node(&self) -> u32 {
         self.node
+    }
+
+    /// Accepts replaced drives that have returned unchanged, under their former ids. Only a member of a cluster may: its
+    /// controller sees the change of id, while a single node would silently hide the records on the replacement.
+    pub(crate) fn readmit_replaced(&mut self, dirs: &[Directory]) {
+        for dir in dirs {
+            if let Content::Labelled(label) = dir.content
+                && let Some(member) = self.drives.get_mut(usize::from(label.drive))
+                && member
+                    .replaced
+                    .as_ref()
+                    .is_some_and(|it| it.id == label.id && it.tokens.contains(&label.token))
+            {
+                member.tokens.push(label.token);
+            }
+        }
     }
 
     /// Assigns the directories, in the order of the drives. The record must be durable before any label is written.
@@ -198,7 +230,16 @@ impl DriveSet {
 
     /// Notes that the label of `dir` is durable. Until then, a drive that it replaces is still accepted.
     pub(crate) fn confirm(&mut self, dir: &Directory, label: Label) {
-        self.drives[usize::from(label.drive)] = Member {
+        let member = &mut self.drives[usize::from(label.drive)];
+        let replaced = match member.is_new || member.id == label.id {
+            true => member.replaced.take(),
+            false => Some(Replaced {
+                id: member.id,
+                tokens: std::mem::take(&mut member.tokens),
+            }),
+        };
+        *member = Member {
+            replaced,
             id: label.id,
             path: dir.path.clone(),
             tokens: vec![label.token],

@@ -76,6 +76,21 @@ fn only_a_new_request_replaces_a_drive() {
 }
 
 #[test]
+fn a_replaced_drive_gets_its_id_back_only_if_it_is_the_latest_state() {
+    let mut host = Host::new(1);
+    let older = host.dirs[1].content.clone();
+    let id = host.second(older.clone(), false).unwrap();
+    let latest = host.dirs[1].content.clone();
+    assert_ne!(host.second(Content::Empty, true), Ok(id));
+    assert!(host.clone().second(latest.clone(), false).is_err());
+    for (content, expected) in [(older, None), (latest, Some(id))] {
+        host.dirs[1].content = content.clone();
+        host.set.readmit_replaced(&host.dirs);
+        assert_eq!(host.second(content, false).ok(), expected);
+    }
+}
+
+#[test]
 fn a_failed_replacement_changes_nothing() {
     let mut host = Host::new(1);
     let (old, id) = (host.dirs[1].content.clone(), host.set.id_of(1));

@@ -3,8 +3,6 @@
 //! With several drives, identity and metadata are in a directory of their own, the *home*. A drive therefore holds records but
 //! no `node.meta`, which earlier releases refuse.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::channel;
 use std::thread;
@@ -13,7 +11,7 @@ use std::time::{Duration, Instant};
 use ringfence_engine::recovery::JOURNAL_SET;
 use thiserror::Error;
 
-use super::{DataDirError, NODE_META, layout, replace};
+use super::{DataDirError, NODE_META, exists, layout, may_exist, read_if_present, replace};
 use crate::core::drives::identity::{Content, Directory, DriveSet, Label, Mismatch, Outage};
 use crate::core::metadata::records::{decode, encode};
 use crate::settings::Config;
@@ -39,6 +37,10 @@ pub(crate) enum DrivesError {
     OnlyDriveMissing { dir: PathBuf, outage: Outage },
     #[error("the list of drives in {0} is damaged; restore that directory from a backup")]
     DamagedRecord(PathBuf),
+    #[error("{0} has a broker's identity, but not its list of drives; put drives.json back")]
+    MissingRecord(PathBuf),
+    #[error(transparent)]
+    Unreadable(#[from] DataDirError),
     #[error("no drive is usable: {0}")]
     AllOffline(String),
 }
@@ -70,19 +72,26 @@ pub(crate) fn absolute(path: &Path) -> PathBuf {
     PathBuf::from_iter(&std::path::absolute(path).unwrap_or_else(|_| path.to_owned()))
 }
 
-fn content(dir: &Path) -> Content {
-    match fs::read(dir.join(LABEL)) {
-        Ok(bytes) => decode::<Label>(LABEL, &bytes)
-            .ok()
-            .filter(|label| !label.has_journals || dir.join(JOURNAL_SET).exists())
-            .map_or(Content::Unlabelled, Content::Labelled),
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Content::Unreadable(format!("cannot read it: {error}"))
-        }
-        Err(_) if dir.join(NODE_META).exists() => Content::Whole,
-        Err(_) if dir.join(JOURNAL_SET).exists() || layout::holds_records(dir) => Content::Unlabelled,
-        Err(_) => Content::Empty,
-    }
+fn content(dir: &Path) -> Result<Content, DataDirError> {
+    let has_journals = || exists(&dir.join(JOURNAL_SET));
+    Ok(
+        match read_if_present(&dir.join(LABEL))?.map(|bytes| decode::<Label>(LABEL, &bytes)) {
+            Some(Ok(label)) if !label.has_journals || has_journals()? => Content::Labelled(label),
+            Some(_) => Content::Unlabelled,
+            None if exists(&dir.join(NODE_META))? => Content::Whole,
+            None if has_journals()? || layout::holds_records(dir)? => Content::Unlabelled,
+            None => Content::Empty,
+        },
+    )
+}
+
+/// Whether a drive has the home; `None` if that cannot be seen.
+fn has_home(dir: &Path) -> Option<bool> {
+    let mut found = RECORDS.iter().map(|name| exists(&dir.join(HOME).join(name)));
+    found
+        .find(|it| !matches!(it, Ok(false)))
+        .unwrap_or(Ok(false))
+        .ok()
 }
 
 /// Whether a broker has been started on these directories before.
@@ -90,36 +99,36 @@ pub(crate) fn has_run(config: &Config) -> bool {
     find_home(config).is_some()
 }
 
-/// The directory that has the broker's identity and metadata.
+/// The directory that has the broker's identity and metadata, or else one that cannot be read and so may have them.
 pub(crate) fn find_home(config: &Config) -> Option<PathBuf> {
     let settings = config.settings();
     let dirs = settings.metadata_dir.into_iter().chain(settings.data_dirs);
     let search = |dir: PathBuf| {
         move || {
-            [dir.join(HOME), dir]
+            let homes = [dir.join(HOME), dir]
                 .into_iter()
-                .find(|it| it.join(NODE_META).exists())
+                .filter(|it| may_exist(&it.join(NODE_META)));
+            Vec::from_iter(homes.map(|home| (exists(&home.join(NODE_META)).is_err(), home)))
         }
     };
-    within_deadline(dirs.map(search))
-        .into_iter()
-        .flatten()
-        .flatten()
-        .next()
+    let found = within_deadline(dirs.map(search)).into_iter().flatten().flatten();
+    found
+        .min_by_key(|(is_unreadable, _)| *is_unreadable)
+        .map(|(_, home)| home)
 }
 
 /// Refuses to serve one of several drives, its mount point or their home as a whole broker.
 pub(crate) fn check_alone(dir: &Path, metadata: Option<&Path>) -> Result<(), DrivesError> {
-    let content = content(dir);
+    let content = content(dir)?;
     let parents = [dir]
         .into_iter()
         .chain(metadata)
         .filter(|_| content != Content::Whole);
     let mut homes = parents.map(|it| it.join(HOME)).chain([dir.to_owned()]);
-    let stored = match (&content, homes.find_map(|home| read_record(&home).ok()?)) {
+    let stored = match (&content, homes.find_map(|home| read_record(&home).transpose())) {
         (Content::Labelled(label), _) => label.drives.into(),
-        (_, Some(set)) => set.count(),
-        _ => return Ok(()),
+        (_, Some(set)) => set?.count(),
+        (_, None) => return Ok(()),
     };
     Err(Mismatch::Count { stored, given: 1 }.into())
 }
@@ -144,17 +153,16 @@ impl Survey {
         }
         let found = within_deadline(paths.iter().cloned().map(|path| {
             move || {
-                (
-                    content(&path),
-                    RECORDS.iter().any(|name| path.join(HOME).join(name).exists()),
-                    path.canonicalize().ok(),
-                )
+                let content = content(&path).map_err(|error| error.to_string())?;
+                Ok((content, has_home(&path), path.canonicalize().ok()))
             }
         }));
         let (mut dirs, mut home, mut targets) = (Vec::<Directory>::new(), metadata, Vec::new());
+        let mut unreadable_home = None;
         for (path, found) in paths.iter().zip(found) {
-            let (content, has_home, target) =
-                found.unwrap_or_else(|reason| (Content::Unreadable(reason), false, None));
+            let (content, has_home, target) = found
+                .and_then(|found| found)
+                .unwrap_or_else(|reason| (Content::Unreadable(reason), Some(false), None));
             let (replaces, name) = (replacements.contains(path), path.display().to_string());
             if let Some(at) = targets
                 .iter()
@@ -162,7 +170,8 @@ impl Survey {
             {
                 return Err(Mismatch::Repeated(dirs[at].path.clone(), name).into());
             }
-            home = home.or(has_home.then_some(path));
+            home = home.or((has_home == Some(true)).then_some(path));
+            unreadable_home = unreadable_home.or(has_home.is_none().then_some(path.as_path()));
             targets.push(target);
             dirs.push(Directory {
                 path: name,
@@ -172,7 +181,7 @@ impl Survey {
         }
         Ok(Survey {
             dirs,
-            home: home.unwrap_or(&paths[0]).join(HOME),
+            home: home.or(unreadable_home).unwrap_or(&paths[0]).join(HOME),
         })
     }
 
@@ -180,8 +189,8 @@ impl Survey {
     pub(crate) fn record(&self, node: u32, random: u64) -> Result<DriveSet, DrivesError> {
         match read_record(&self.home)? {
             Some(set) => Ok(set),
-            None if self.home.join(NODE_META).exists() => Err(DrivesError::DamagedRecord(self.home.clone())),
-            None if self.home.with_file_name(NODE_META).exists() => {
+            None if exists(&self.home.join(NODE_META))? => Err(DrivesError::MissingRecord(self.home.clone())),
+            None if exists(&self.home.with_file_name(NODE_META))? => {
                 Err(Mismatch::Whole(self.home.with_file_name("").display().to_string()).into())
             }
             None => Ok(DriveSet::new(node, &self.dirs, random)?),
@@ -189,13 +198,20 @@ impl Survey {
     }
 }
 
+/// One readable copy is enough. Only if both were read are they known to be damaged.
 fn read_record(home: &Path) -> Result<Option<DriveSet>, DrivesError> {
-    let set = RECORDS
-        .iter()
-        .find_map(|name| decode(name, &fs::read(home.join(name)).ok()?).ok());
-    match set.is_none() && RECORDS.iter().any(|name| home.join(name).exists()) {
-        true => Err(DrivesError::DamagedRecord(home.to_owned())),
-        false => Ok(set),
+    let (mut unreadable, mut is_damaged) = (None, false);
+    for name in RECORDS {
+        match read_if_present(&home.join(name)).map(|bytes| Some(decode(name, &bytes?))) {
+            Ok(Some(Ok(set))) => return Ok(Some(set)),
+            Ok(found) => is_damaged |= found.is_some(),
+            Err(error) => unreadable = unreadable.or(Some(error)),
+        }
+    }
+    match unreadable {
+        Some(error) => Err(error.into()),
+        None if is_damaged => Err(DrivesError::DamagedRecord(home.to_owned())),
+        None => Ok(None),
     }
 }
 

@@ -216,7 +216,7 @@ impl DataDir {
     /// identity.
     pub fn identity(&self, node: u32) -> Result<Option<NodeMeta>, DataDirError> {
         let Some(meta) = self.read(NODE_META, NodeMeta::decode)? else {
-            return match self.path.join(JOURNAL_SET).exists() || layout::holds_records(&self.path) {
+            return match exists(&self.path.join(JOURNAL_SET))? || layout::holds_records(&self.path)? {
                 true => Err(DataDirError::Missing {
                     path: self.path.join(NODE_META),
                 }),
@@ -238,8 +238,9 @@ impl DataDir {
         Ok(Some(meta))
     }
 
+    /// Also true if that is unknown: [`DataDir::identity`] then tells why.
     pub(crate) fn has_identity(&self) -> bool {
-        self.path.join(NODE_META).exists()
+        may_exist(&self.path.join(NODE_META))
     }
 
     /// The reserve is created after the identity, so in a new directory a file of that name and another size is not
@@ -293,10 +294,8 @@ impl DataDir {
         decode: impl Fn(&[u8]) -> Result<T, MetaError>,
     ) -> Result<Option<T>, DataDirError> {
         let path = self.path.join(name);
-        let bytes = match fs::read(&path) {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(source) => return Err(io_error("cannot read", &path)(source)),
+        let Some(bytes) = read_if_present(&path)? else {
+            return Ok(None);
         };
         match decode(&bytes) {
             Ok(value) => Ok(Some(value)),
@@ -346,6 +345,53 @@ pub(crate) fn try_lock(file: &File) -> io::Result<bool> {
 pub(crate) fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DataDirError {
     let path = path.to_path_buf();
     move |source| DataDirError::Io { what, path, source }
+}
+
+/// Turns the absence of `path` into `None`. Any other error says nothing about what is there.
+pub(crate) fn if_present<T>(path: &Path, result: io::Result<T>) -> Result<Option<T>, DataDirError> {
+    match result {
+        Err(error)
+            if matches!(
+                error.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+            ) =>
+        {
+            Ok(None)
+        }
+        result => result.map(Some).map_err(io_error("cannot read", path)),
+    }
+}
+
+pub(crate) fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>, DataDirError> {
+    if_present(path, fs::read(path))
+}
+
+/// Unlike [`Path::exists`], this does not take an error for absence.
+pub(crate) fn exists(path: &Path) -> Result<bool, DataDirError> {
+    Ok(if_present(path, path.metadata())?.is_some())
+}
+
+/// Unlike [`Path::is_dir`], this does not take an error for absence.
+pub(crate) fn is_dir(path: &Path) -> Result<bool, DataDirError> {
+    Ok(if_present(path, path.metadata())?.is_some_and(|found| found.is_dir()))
+}
+
+/// Whether the cause lies with this process or the mount, and not with the file's contents or its disk.
+pub(crate) fn is_inaccessible(error: &io::Error) -> bool {
+    let causes = [
+        Errno::ACCESS,
+        Errno::PERM,
+        Errno::ROFS,
+        Errno::MFILE,
+        Errno::NFILE,
+        Errno::NOMEM,
+    ];
+    Errno::from_io_error(error).is_some_and(|errno| causes.contains(&errno))
+}
+
+/// For a caller that goes on to use `path`, and so meets the error itself.
+pub(crate) fn may_exist(path: &Path) -> bool {
+    exists(path).unwrap_or(true)
 }
 
 /// Creates `path` and its missing parents, and syncs the parent of each.

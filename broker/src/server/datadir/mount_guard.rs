@@ -2,13 +2,12 @@
 //!
 //! Such a broker keeps its metadata in that directory. A small file below `metadata.log.dir` records that it has one.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
 use super::drives::{DrivesError, HOME, absolute};
-use super::{NODE_META, make_dirs, replace};
+use super::{DataDirError, NODE_META, make_dirs, may_exist, read_if_present, replace};
 use crate::core::drives::identity::Outage;
 use crate::core::metadata::records::{decode, encode};
 use crate::protocol::native::NodeId;
@@ -52,8 +51,10 @@ impl MountGuard {
                 was_requested: !replacements.is_empty(),
             },
         };
-        let is_empty = matches!(dir.join(NODE_META).try_exists(), Ok(false));
-        let outage = match guard.stored().filter(|_| is_empty) {
+        if may_exist(&dir.join(NODE_META)) {
+            return Ok(Some(guard));
+        }
+        let outage = match guard.stored()? {
             Some(_) if replacements.is_empty() => Outage::Empty,
             Some(last) if last.was_requested => Outage::RequestSpent,
             _ => return Ok(Some(guard)),
@@ -62,14 +63,14 @@ impl MountGuard {
     }
 
     /// A damaged file still shows that the broker has run.
-    fn stored(&self) -> Option<Record> {
-        let bytes = fs::read(self.home.join(&self.file)).ok()?;
-        Some(decode(&self.file, &bytes).unwrap_or_default())
+    fn stored(&self) -> Result<Option<Record>, DataDirError> {
+        let bytes = read_if_present(&self.home.join(&self.file))?;
+        Ok(bytes.map(|bytes| decode(&self.file, &bytes).unwrap_or_default()))
     }
 
     /// To be called once the directory has its identity, and before the broker serves.
     pub(crate) fn arm(&self) {
-        if self.stored() == Some(self.record) {
+        if self.stored().is_ok_and(|stored| stored == Some(self.record)) {
             return;
         }
         // Not fatal: releases before 0.4.0 never touch this path, so it need not be writable.

@@ -112,6 +112,7 @@ pub(super) fn run_shard(setup: ShardSetup, events: &Sender<ThreadEvent>) -> Resu
     if let Some(store) = store.recovered() {
         store.log_as(id);
         store.check_files();
+        store.watch_for_returned_files();
         store.share_device(setup.drive.queue.clone());
     }
     let shards = setup.endpoint.endpoints() - 1;
@@ -270,9 +271,9 @@ impl Driver {
     }
 
     fn review_drive(&mut self) {
-        self.shard
-            .store_mut()
-            .set_ample_space(self.space.is_ample(self.id));
+        let store = self.shard.store_mut();
+        store.set_ample_space(self.space.is_ample(self.id));
+        store.reclaim_space(self.space.is_scarce(self.id));
         if self.id.0 < self.space.drive_count() {
             self.stats.file_system_syncs.set(self.drive.ring.syncs.count());
         }

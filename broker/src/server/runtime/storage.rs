@@ -26,8 +26,8 @@ use crate::server::datadir::mount_guard::MountGuard;
 use crate::server::datadir::{DataDir, DataDirError};
 use crate::server::sizing::JournalDisk;
 use crate::server::sizing::device::BlockDevice;
-use crate::settings::Config;
 use crate::settings::live::LiveSettings;
+use crate::settings::{Config, MetadataChoice};
 
 /// A locked directory of journals and segments.
 struct OpenDrive {
@@ -117,6 +117,9 @@ impl Storage {
     fn of_several(config: &Config, survey: &Survey, home: DataDir) -> Result<Storage, ServeError> {
         let token = u128::from_be_bytes(random("generating a token")?) as u64;
         let mut set = survey.record(config.node_id, token).map_err(refusal)?;
+        if matches!(config.metadata, MetadataChoice::Etcd(_)) {
+            set.readmit_replaced(&survey.dirs);
+        }
         let assignments = set.assign(config.node_id, &survey.dirs, token).map_err(refusal)?;
         drives::write_record(home.path(), &set)?;
         let path = |it: &Assignment| survey.dirs[it.directory].path.clone();
@@ -289,7 +292,7 @@ impl OpenDrive {
     fn labelled(path: &Path, label: Label, config: &Config) -> Result<OpenDrive, ServeError> {
         let data = DataDir::open(path)?;
         // Only once: the probe fails on a full disk, where a drive must still start.
-        if !layout::holds_records(path) {
+        if !layout::holds_records(path)? {
             data.check_unused()?;
             super::check_findings(probe::examine_storage(path))?;
         }

@@ -30,6 +30,7 @@ use ringfence_engine::io::uring::SharedSyncs;
 use crate::core::metadata::memory::Memory;
 use crate::core::metadata::records::PARTITIONS;
 use crate::core::metadata::{Commit, MetadataError, MetadataStore, Transaction, Version, Versioned};
+use crate::server::datadir::{io_error, is_inaccessible, may_exist};
 pub(crate) use write_behind::Write;
 
 /// Key -> (version, value).
@@ -76,6 +77,8 @@ fn named(path: &Path) -> impl Fn(String) -> MetadataError {
 /// Why a file cannot be opened.
 enum Unusable {
     InUse,
+    /// Its contents may well be intact, so it must not be replaced.
+    Inaccessible(MetadataError),
     Because(String),
 }
 
@@ -86,10 +89,10 @@ struct Opened {
 }
 
 impl Embedded {
-    /// Whether the metadata file at `path` or its copy exists.
+    /// Whether the metadata file at `path` or its copy exists, or an error hides that.
     #[must_use]
     pub fn exists(path: &Path) -> bool {
-        path.exists() || copy_of(path).exists()
+        may_exist(path) || may_exist(&copy_of(path))
     }
 
     /// Opens or creates the file, and repairs it if the last process was killed. A file that is damaged, missing or
@@ -104,6 +107,9 @@ impl Embedded {
         let (main, copy) = (open_checked(path), open_checked(&copy_of(path)));
         let (main, copy) = match (main, copy) {
             (Err(Unusable::InUse), _) | (_, Err(Unusable::InUse)) => return Err(MetadataError::InUse),
+            (Err(Unusable::Inaccessible(error)), _) | (_, Err(Unusable::Inaccessible(error))) => {
+                return Err(error);
+            }
             (Ok(main), Ok(copy)) if main.contents.revision() < copy.contents.revision() => {
                 drop(main);
                 (
@@ -279,8 +285,16 @@ fn open_in_memory(path: &Path) -> Result<Database, DatabaseError> {
 /// Opens a file and checks every page of it.
 fn open_checked(path: &Path) -> Result<Opened, Unusable> {
     let because = |error: String| Unusable::Because(error);
-    if !path.exists() {
-        return Err(because("it is missing".to_owned()));
+    match File::options().read(true).write(true).open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            return Err(because("it is missing".to_owned()));
+        }
+        Err(error) if is_inaccessible(&error) => {
+            return Err(Unusable::Inaccessible(storage(io_error("cannot open", path)(
+                error,
+            ))));
+        }
+        _ => {}
     }
     reserve::renew(path);
     ringfence_engine::io::blocks::own(path);
@@ -331,6 +345,7 @@ fn replace(path: &Path, source: &Memory, reason: &str) -> Result<Opened, Metadat
     write_new(path, source, &SharedSyncs::default())?;
     open_checked(path).map_err(|error| match error {
         Unusable::InUse => MetadataError::InUse,
+        Unusable::Inaccessible(error) => error,
         Unusable::Because(reason) => named(path)(reason),
     })
 }

@@ -255,6 +255,13 @@ impl IndexBuilder {
         self.max_timestamp
     }
 
+    /// The largest timestamp of the intervals that reach beyond `offset`, -1 for none.
+    pub(crate) fn max_timestamp_from(&self, offset: Offset) -> i64 {
+        let closed = self.index.iter().filter(|interval| interval.next > offset);
+        let open = self.open.as_ref().map_or(-1, |open| open.max_timestamp);
+        closed.fold(open, |max, interval| max.max(interval.max_timestamp))
+    }
+
     /// Whether some interval lacks a timestamp, so that the largest timestamp is unreliable.
     #[must_use]
     pub fn is_untimed(&self) -> bool {

@@ -126,6 +126,13 @@ impl Content {
         self.len = self.len.max(pos + len);
     }
 
+    fn free_front(&mut self, blocks: u64) {
+        self.slots
+            .iter_mut()
+            .take(blocks as usize)
+            .for_each(|slot| *slot = Slot::Hole);
+    }
+
     fn allocated(&self) -> u64 {
         let count = self.slots.iter().filter(|slot| !matches!(slot, Slot::Hole));
         count.count() as u64 * BLOCK_U64
@@ -177,6 +184,8 @@ enum SizeChange {
         pos: u64,
         len: u64,
     },
+    /// So many blocks at the beginning became a hole.
+    FreeFront(u64),
 }
 
 #[derive(Debug, Clone)]
@@ -294,6 +303,14 @@ impl SimFile {
         self.size_changes.push((seq, SizeChange::Allocate { pos, len }));
     }
 
+    /// Turns the whole blocks among the first `len` bytes into a hole.
+    pub(super) fn free_front(&mut self, seq: u64, len: u64) {
+        let blocks = len / BLOCK_U64;
+        self.unreadable = self.unreadable.split_off(&blocks);
+        self.visible.free_front(blocks);
+        self.size_changes.push((seq, SizeChange::FreeFront(blocks)));
+    }
+
     /// Makes all changes up to `upto` durable.
     pub(super) fn sync(&mut self, upto: u64) {
         self.commit_size_changes(upto);
@@ -373,6 +390,13 @@ impl SimFile {
                 }
                 SizeChange::Extend(len) => self.durable.len = self.durable.len.max(len),
                 SizeChange::Allocate { pos, len } => self.durable.allocate(pos, len),
+                SizeChange::FreeFront(blocks) => {
+                    self.durable.free_front(blocks);
+                    self.dirty.retain(|block, versions| {
+                        versions.retain(|version| *block >= blocks || version.seq > seq);
+                        !versions.is_empty()
+                    });
+                }
             }
         }
     }

@@ -30,7 +30,7 @@ use super::syncs::SharedSyncs;
 use crate::io::buf::{AppendBuf, BufSlice};
 use crate::io::fault::FaultKind;
 use crate::io::file_systems::{Device, directory_used_by};
-use crate::io::{Completion, DiskError, DiskOp, Done, FileClass, FileId, OpId, OpenHow};
+use crate::io::{Completion, DiskError, DiskOp, Done, FREE_FRONT, FileClass, FileId, OpId, OpenHow};
 use crate::names::DELETE_SUFFIX;
 
 /// The maximum iovecs per write (UIO_MAXIOV). A longer vector continues like a short write.
@@ -90,10 +90,21 @@ struct OpenFile {
     /// Whether this name awaits deletion but the file has another link, such as in a backup. It must not be shrunk
     /// then.
     outlives_deletion: bool,
+    is_link: bool,
     /// A segment under its final name. The journal keeps its new bytes until a checkpoint, so only that relies on a sync.
     is_live_segment: bool,
     /// The path, for matching fault rules; `None` without an injector.
     path: Option<Rc<str>>,
+}
+
+impl OpenFile {
+    /// A hard link may have been made since the file was opened.
+    fn check_unshared(&self) -> Result<(), DiskError> {
+        match self.is_link || fstat(&*self.fd).map_err(io_error)?.st_nlink > 1 {
+            true => Err(DiskError::LINKED),
+            false => Ok(()),
+        }
+    }
 }
 
 struct InFlightWrite {
@@ -148,6 +159,7 @@ enum Step {
     Resize(Rc<OwnedFd>, u64),
     Allocate {
         fd: Rc<OwnedFd>,
+        mode: i32,
         pos: u64,
         len: u64,
     },
@@ -429,7 +441,7 @@ impl DiskDriver {
             DiskOp::Resize { file, .. }
                 if self.files.get(&file).is_some_and(|open| open.outlives_deletion) =>
             {
-                Err(DiskError::Io(libc::EMLINK))
+                Err(DiskError::LINKED)
             }
             DiskOp::List { path } => self.start_helper(op, |root| {
                 Ok(Work::List(Arc::clone(root), directory_path(&path)?))
@@ -494,8 +506,23 @@ impl DiskDriver {
             DiskOp::Read { file, pos, len } => Step::Read(self.prepare_read(file, pos, len)?),
             DiskOp::Sync { file } => Step::Sync(self.file(file)?.fd),
             DiskOp::Resize { file, len } => Step::Resize(self.file(file)?.fd, len),
+            DiskOp::Allocate {
+                file,
+                pos: FREE_FRONT,
+                len,
+            } => {
+                let open = self.file(file)?;
+                open.check_unshared()?;
+                Step::Allocate {
+                    fd: open.fd,
+                    mode: libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE,
+                    pos: 0,
+                    len,
+                }
+            }
             DiskOp::Allocate { file, pos, len } => Step::Allocate {
                 fd: self.file(file)?.fd,
+                mode: 0,
                 pos,
                 len,
             },
@@ -740,6 +767,7 @@ impl DiskDriver {
             direct: *direct,
             is_live_segment: path.rsplit('.').next() == Some("log"),
             outlives_deletion: is_deleted && (*is_link || stat.st_nlink > 1),
+            is_link: *is_link,
             path: self.faults.as_ref().map(|_| Rc::from(path)),
         };
         // The core never opens one id twice concurrently. If it did, the later completion would win.
@@ -949,9 +977,12 @@ fn entry_of(root: RawFd, step: &mut Step) -> Request {
         Step::Stalled { time, .. } => Request::Timeout(time.0, &raw const time.1),
         Step::Sync(file) => Request::File(file.as_raw_fd(), FileCall::SyncData),
         Step::Resize(file, len) => Request::File(file.as_raw_fd(), FileCall::Truncate(*len)),
-        Step::Allocate { fd, pos, len } => {
-            Request::File(fd.as_raw_fd(), FileCall::Allocate { pos: *pos, len: *len })
-        }
+        &mut Step::Allocate {
+            ref fd,
+            mode,
+            pos,
+            len,
+        } => Request::File(fd.as_raw_fd(), FileCall::Allocate { mode, pos, len }),
         Step::Rename(from, to) => Request::File(root, FileCall::Rename(from.as_ptr(), to.as_ptr())),
         Step::Unlink { path, flags } => Request::File(root, FileCall::Unlink(path.as_ptr(), *flags)),
         Step::MakeDir(path) => Request::File(root, FileCall::MakeDir(path.as_ptr(), DIR_MODE)),

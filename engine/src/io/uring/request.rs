@@ -49,6 +49,7 @@ pub(super) enum FileCall {
     SyncData,
     Truncate(u64),
     Allocate {
+        mode: i32,
         pos: u64,
         len: u64,
     },
@@ -110,7 +111,9 @@ impl FileCall {
             FileCall::Sync => opcode::Fsync::new(fd).build(),
             FileCall::SyncData => opcode::Fsync::new(fd).flags(FsyncFlags::DATASYNC).build(),
             FileCall::Truncate(len) => opcode::Ftruncate::new(fd, len).build(),
-            FileCall::Allocate { pos, len } => opcode::Fallocate::new(fd, len).offset(pos).build(),
+            FileCall::Allocate { mode, pos, len } => {
+                opcode::Fallocate::new(fd, len).offset(pos).mode(mode).build()
+            }
             FileCall::Rename(from, to) => opcode::RenameAt::new(fd, from, fd, to).build(),
             FileCall::Unlink(path, flags) => opcode::UnlinkAt::new(fd, path).flags(flags).build(),
             FileCall::MakeDir(path, mode) => opcode::MkDirAt::new(fd, path).mode(mode).build(),

@@ -285,6 +285,15 @@ impl Cleaner {
         self.splice.as_ref().is_some_and(|(splice, _)| splice.log() == no)
     }
 
+    /// Whether a pass or a splice of this log is under way.
+    pub(crate) fn is_reading(&self, no: LogNo) -> bool {
+        self.is_splicing(no)
+            || self
+                .running
+                .as_ref()
+                .is_some_and(|running| running.queued.log == no)
+    }
+
     /// Takes another replica's batches for a damaged log. `Busy` until its splice has come to them.
     pub(crate) fn splice(
         &mut self,

@@ -36,6 +36,8 @@ pub(super) struct Scan {
     pub(super) needed: u64,
     /// The scan has requested a directory listing.
     pub(super) listed: bool,
+    /// The scan has requested a search for returned files.
+    pub(super) searched: bool,
     /// Set if the scan opened the segment's file: the segment's `submitted` position at that time.
     pub(super) opened: Option<Pos>,
     /// Whether the scan loaded the index, and the number of loads since its last read.
@@ -56,6 +58,7 @@ impl Scan {
             failures: Failures::Nothing,
             needed: 0,
             listed: false,
+            searched: false,
             opened: None,
             loaded: false,
             loads: 0,
@@ -84,6 +87,7 @@ pub(super) enum Action {
     Enter(Offset),
     Wait,
     List,
+    Search,
     Load,
     Open,
     /// Skip to this position.
@@ -201,6 +205,14 @@ pub(super) fn next_action(log: Option<&Log>, scan: &Scan) -> Action {
         Listing::Unknown if log.oldest < log.segments[0].base && !scan.listed => return Action::List,
         Listing::Pending => return Action::Wait,
         _ => {}
+    }
+    if scan.pos == Pos(0) && scan.segment <= log.segments[0].base {
+        if !scan.searched && (log.lacks_file() || log.recallable_ranges().next().is_some()) {
+            return Action::Search;
+        }
+        if log.is_searched {
+            return Action::Wait;
+        }
     }
     let at = log.segments.partition_point(|s| s.base < scan.segment);
     let Some(segment) = log.segments.get(at) else {

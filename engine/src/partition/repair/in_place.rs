@@ -49,7 +49,8 @@ enum Step {
 /// An in-place repair in progress.
 #[derive(Debug)]
 pub struct Restoring {
-    token: u64,
+    /// `None` for batches from a returned file.
+    token: Option<u64>,
     file: FileId,
     step: Step,
     copy: VerifiedCopy,
@@ -268,6 +269,35 @@ impl Repair<'_> {
             return Err(CommandError::Busy);
         }
         let copy = self.log.verify_copy(batches).ok_or(CommandError::NoCopy)?;
+        self.write_in_place(now, Some(token), copy, batches)
+    }
+
+    /// Repairs the beginning of `lost` with verified batches from a returned file. If that fails, the next search finds
+    /// them again.
+    pub(crate) fn recall(&mut self, now: Now, lost: &Damage, batches: &BufSlice, is_in_place: bool) {
+        let Some((last, _)) = batch::batches(batches).map_while(Result::ok).last() else {
+            return;
+        };
+        let copy = VerifiedCopy {
+            segment: lost.segment,
+            first: Offset(lost.offsets.start),
+            next: last.next_offset(),
+            from: Pos(lost.bytes.start),
+            to: Pos(lost.bytes.start + batches.len() as u64),
+        };
+        match is_in_place {
+            true => self.end_in_place(now, None, &copy, batches, Ok(())),
+            false => _ = self.write_in_place(now, None, copy, batches),
+        }
+    }
+
+    fn write_in_place(
+        &mut self,
+        now: Now,
+        token: Option<u64>,
+        copy: VerifiedCopy,
+        batches: &BufSlice,
+    ) -> Result<(), CommandError> {
         let path = self.log.path(copy.segment, "log");
         let segment = self.log.segment_mut(copy.segment).ok_or(CommandError::NoCopy)?;
         let is_writing = !segment.in_flight.is_empty() || !segment.extents.is_empty();
@@ -355,7 +385,7 @@ impl Repair<'_> {
     fn end_in_place(
         &mut self,
         now: Now,
-        token: u64,
+        token: Option<u64>,
         copy: &VerifiedCopy,
         bytes: &[u8],
         result: Result<(), CommandError>,
@@ -365,6 +395,9 @@ impl Repair<'_> {
             self.stats.restored_bytes += copy.to.0 - copy.from.0;
             let is_whole = self.log.clear_repaired_damage(copy);
             self.stats.restored_ranges += u64::from(is_whole);
+            if token.is_none() {
+                self.note_recalled(copy, is_whole);
+            }
             if is_whole || self.log.index_ends_before(copy) {
                 self.tasks
                     .extend([Task::InvalidateIndex(copy.segment), Task::LoadIndex(copy.segment)]);
@@ -373,6 +406,18 @@ impl Repair<'_> {
             // checkpoint, because the last piece may never come: the rest can be truncated or given up.
             self.tasks.push(Task::Checkpoint);
         }
-        self.tasks.push(Task::Done(token, result));
+        self.tasks.extend(token.map(|token| Task::Done(token, result)));
+    }
+
+    /// The index may have one hole for the whole range, and so may its file, which a restart has left unread.
+    fn note_recalled(&mut self, copy: &VerifiedCopy, is_whole: bool) {
+        if let Some(segment) = self.log.segment_mut(copy.segment) {
+            segment.index_distrusted = true;
+        }
+        self.tasks.push(Task::InvalidateIndex(copy.segment));
+        if is_whole {
+            tracing::info!(partition = %self.log.id, topic = %self.log.name, segment = copy.segment.0, to = copy.next.0,
+                "lost offsets were found in their segment's file, and are served again");
+        }
     }
 }

@@ -438,7 +438,7 @@ impl Repair<'_> {
         let Some(segment) = self.replaced_segment() else {
             return true;
         };
-        if segment.readers > 0 || segment.is_loading() || segment.file == FileState::Opening {
+        if !segment.is_idle() {
             return false;
         }
         let base = segment.base;
@@ -539,6 +539,7 @@ impl Repair<'_> {
             // The segment is below the log start by now, and retention does not know its file.
             return self.tasks.push(Task::SetAside(log.path(base, "log")));
         }
+        self.tasks.extend(log.take_stand_in(base).map(Task::SetAside));
         match lost.known {
             Some((old, _)) if old < base => log.replace_segment(old, base, next, end),
             Some(_) => log.damage.retain(|damage| {

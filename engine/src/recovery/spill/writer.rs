@@ -1,7 +1,7 @@
 //! Writes replayed blocks to their segments, many files at a time.
 
 use crate::formats::meta::PartitionMeta;
-use crate::io::{DiskError, DiskOp, FileClass, FileId, OpenHow};
+use crate::io::{DiskError, DiskOp, Done, FileClass, FileId, OpenHow};
 use crate::limits::BLOCK;
 use crate::partition::segment::Segment;
 use crate::recovery::set::write_whole;
@@ -55,7 +55,7 @@ fn open_all<'t, 'a>(
     for target in targets {
         target.segment.pass_extents();
         // A file that should have bytes is never created: the store must find it missing.
-        let create = target.segment.written == Pos(0);
+        let create = target.segment.in_file() == Pos(0);
         if create && !target.expects_dir {
             match make_directory(files, node, target.partition) {
                 Err(RecoverError::Disk { error, .. }) => {
@@ -77,6 +77,12 @@ fn open_all<'t, 'a>(
     let mut open = Vec::new();
     for ((file, target), result) in opening.into_iter().zip(files.disk.run(ops)?) {
         match result {
+            // Nor is an incomplete one extended.
+            Ok(Done::Opened { len }) if Pos(len) < target.segment.in_file() => {
+                target.end = target.segment.written;
+                failures.push((target.partition, DiskError::NotFound));
+                open.push((file, target));
+            }
             Ok(_) => open.push((file, target)),
             Err(error) => {
                 files.ops.files.release(file);

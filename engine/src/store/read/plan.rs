@@ -76,6 +76,12 @@ pub(super) fn next_for_offset(log: &Log, offset: Offset, wanted: ReadSize) -> Ne
     if let Some(damage) = log.damage_at(offset) {
         return refuse_damaged(damage);
     }
+    if let Some(prefix) = log
+        .deleted_prefix
+        .filter(|it| (it.segment..it.next).contains(&offset))
+    {
+        return refuse_damaged(&prefix.as_damage());
+    }
     if offset < log.segments[0].base {
         return match log.listing {
             Listing::Known => refuse(ReadError::Damaged {

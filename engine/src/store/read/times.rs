@@ -15,7 +15,7 @@ pub(in crate::store) enum Target {
     AtOrAfter(i64),
     /// The first one with the largest timestamp below the lookup's limit.
     Max {
-        /// As in Kafka, records below the log start count while their segment lives.
+        /// As in Kafka, records below the log start count while their segment has them.
         with_deleted: bool,
         /// The largest timestamp of the last interval below the limit, once it was read. Its index entry may cover later
         /// batches too.
@@ -37,7 +37,7 @@ impl Target {
             } => {
                 let first = log.segment_at(log.log_start).unwrap_or(0);
                 let from = if with_deleted {
-                    log.log_start.min(log.segments[first].base)
+                    log.log_start.min(log.readable_from(log.segments[first].base).1)
                 } else {
                     log.log_start
                 };
@@ -62,7 +62,11 @@ impl Target {
 fn max_below(log: &Log, first: usize, limit: Offset, in_last_interval: Option<i64>) -> Result<i64, Next> {
     let mut max = in_last_interval.unwrap_or(-1);
     for segment in log.segments.range(first..).take_while(|s| s.base < limit) {
-        if let Some(summary) = segment.summary.filter(|_| segment.next <= limit) {
+        let freed = log.deleted_prefix_of(segment.base).map(|prefix| prefix.next);
+        if let Some(summary) = segment
+            .summary
+            .filter(|_| segment.next <= limit && freed.is_none())
+        {
             max = max.max(summary.max_timestamp);
             continue;
         }
@@ -71,7 +75,7 @@ fn max_below(log: &Log, first: usize, limit: Offset, in_last_interval: Option<i6
             return Err(Next::Wait(Blocked::Index(segment.base)));
         };
         if segment.next <= limit {
-            max = max.max(builder.max_timestamp());
+            max = max.max(freed.map_or(builder.max_timestamp(), |next| builder.max_timestamp_from(next)));
             continue;
         }
         let last = Offset(limit.0 - 1);
@@ -81,6 +85,7 @@ fn max_below(log: &Log, first: usize, limit: Offset, in_last_interval: Option<i6
         let whole = builder
             .index()
             .iter()
+            .skip_while(|interval| Some(interval.next) <= freed)
             .take_while(|interval| interval.next <= limit);
         max = whole.fold(max, |max, interval| max.max(interval.max_timestamp));
     }

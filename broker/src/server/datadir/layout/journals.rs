@@ -13,6 +13,7 @@ use ringfence_engine::recovery::{JOURNAL_SET, journal_dir};
 use ringfence_engine::snapshot::SNAPSHOT_FILES;
 
 use super::{LayoutError, names_in};
+use crate::server::datadir::{DataDirError, is_dir, may_exist, read_if_present};
 
 /// The journals found at startup.
 #[derive(Debug, Default)]
@@ -29,11 +30,11 @@ pub(crate) struct Journals {
 
 impl Journals {
     pub(crate) fn find(data: &Path) -> Result<Journals, LayoutError> {
-        let Some(set) = read_set(data) else {
+        let Some(set) = read_set(data)? else {
             return Ok(Journals::default());
         };
         let shard = |number| data.join(journal_dir(set.generation, number));
-        let is_finished = |dir: PathBuf| SNAPSHOT_FILES.iter().any(|name| dir.join(name).exists());
+        let is_finished = |dir: PathBuf| SNAPSHOT_FILES.iter().any(|name| may_exist(&dir.join(name)));
         let is_complete = (0..set.shards).map(shard).all(is_finished);
         let ring = paths_in(&shard(0), names::is_journal_file)?;
         let unfinished = set.generation + u64::from(is_complete);
@@ -49,8 +50,8 @@ impl Journals {
     }
 }
 
-pub(super) fn read_set(data: &Path) -> Option<JournalSet> {
-    JournalSet::decode(&fs::read(data.join(JOURNAL_SET)).ok()?).ok()
+pub(super) fn read_set(data: &Path) -> Result<Option<JournalSet>, DataDirError> {
+    Ok(read_if_present(&data.join(JOURNAL_SET))?.and_then(|bytes| JournalSet::decode(&bytes).ok()))
 }
 
 fn read_grain(path: &Path) -> Option<usize> {
@@ -68,7 +69,7 @@ pub(super) fn total(files: &[PathBuf], bytes: impl Fn(&fs::Metadata) -> u64) -> 
 }
 
 /// Whether any generation in `dir` has a file.
-pub(super) fn holds_journal(dir: &Path) -> Result<bool, LayoutError> {
+pub(super) fn holds_journal(dir: &Path) -> Result<bool, DataDirError> {
     for generation in numbered(dir)? {
         if !files_of(&generation)?.is_empty() {
             return Ok(true);
@@ -78,7 +79,7 @@ pub(super) fn holds_journal(dir: &Path) -> Result<bool, LayoutError> {
 }
 
 /// The journal files and snapshots of all shards of a generation.
-pub(super) fn files_of(generation: &Path) -> Result<Vec<PathBuf>, LayoutError> {
+pub(super) fn files_of(generation: &Path) -> Result<Vec<PathBuf>, DataDirError> {
     let mut files = Vec::new();
     for shard in numbered(generation)? {
         files.extend(paths_in(&shard, names::is_shard_file)?);
@@ -88,12 +89,14 @@ pub(super) fn files_of(generation: &Path) -> Result<Vec<PathBuf>, LayoutError> {
 }
 
 /// The generation or shard directories in `dir`.
-pub(super) fn numbered(dir: &Path) -> Result<Vec<PathBuf>, LayoutError> {
-    paths_in(dir, |name| {
-        names::number(name).is_some() && dir.join(name).is_dir()
-    })
+pub(super) fn numbered(dir: &Path) -> Result<Vec<PathBuf>, DataDirError> {
+    let mut found = Vec::new();
+    for path in paths_in(dir, |name| names::number(name).is_some())? {
+        found.extend(is_dir(&path)?.then_some(path));
+    }
+    Ok(found)
 }
 
-fn paths_in(dir: &Path, wanted: impl Fn(&str) -> bool) -> Result<Vec<PathBuf>, LayoutError> {
+fn paths_in(dir: &Path, wanted: impl Fn(&str) -> bool) -> Result<Vec<PathBuf>, DataDirError> {
     Ok(names_in(dir, wanted)?.iter().map(|name| dir.join(name)).collect())
 }

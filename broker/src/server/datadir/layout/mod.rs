@@ -19,7 +19,7 @@ use ringfence_engine::types::PartitionId;
 use rustix::fs::{AtFlags, CWD, FileType, StatxAttributes, StatxFlags, statvfs, statx};
 use thiserror::Error;
 
-use super::{DataDir, DataDirError};
+use super::{DataDir, DataDirError, if_present, may_exist};
 use crate::ordered::{SharedSort, Tree};
 pub(crate) use journals::Journals;
 pub(crate) use ownership::{MARKER, Ownership};
@@ -122,7 +122,7 @@ pub(crate) fn device(path: &Path) -> Option<u64> {
 /// The subdirectory `name` of `data`, or `data` itself if that does not exist yet.
 pub(crate) fn home_of(data: &Path, name: &str) -> PathBuf {
     Some(data.join(name))
-        .filter(|path| path.exists())
+        .filter(|path| may_exist(path))
         .unwrap_or_else(|| data.to_owned())
 }
 
@@ -134,10 +134,9 @@ pub(crate) fn space(path: &Path) -> Option<(u64, u64)> {
 }
 
 /// Whether `data` holds a journal or a partition. Empty directories may be mount points prepared for a first start.
-pub(crate) fn holds_records(data: &Path) -> bool {
-    let is_occupied = |found: Result<bool, LayoutError>| found.unwrap_or(true);
-    is_occupied(journals::holds_journal(&data.join(JOURNAL)))
-        || is_occupied(names_in(&data.join(LOGS), names::is_partition_dir).map(|found| !found.is_empty()))
+pub(crate) fn holds_records(data: &Path) -> Result<bool, DataDirError> {
+    Ok(journals::holds_journal(&data.join(JOURNAL))?
+        || !names_in(&data.join(LOGS), names::is_partition_dir)?.is_empty())
 }
 
 /// The directories that the engine is going to use, parents first. Looks at no segment.
@@ -146,7 +145,7 @@ fn parts(data: &Path) -> Result<Vec<Part>, LayoutError> {
         refuse_dangling(&data.join(name))?;
     }
     let mut paths = vec![JOURNAL.to_owned(), LOGS.to_owned()];
-    if let Some(set) = journals::read_set(data) {
+    if let Some(set) = journals::read_set(data)? {
         let generation = format!("{JOURNAL}/{}", set.generation);
         paths.push(generation.clone());
         paths.extend((0..set.shards).map(|shard| format!("{generation}/{shard}")));
@@ -198,21 +197,10 @@ pub(crate) fn refuse_dangling(path: &Path) -> Result<(), LayoutError> {
 }
 
 /// The `wanted` names in `dir`, sorted; none if it is missing or not a directory.
-fn names_in(dir: &Path, wanted: impl Fn(&str) -> bool) -> Result<Vec<String>, LayoutError> {
-    let entries = match fs::read_dir(dir) {
-        Err(error)
-            if matches!(
-                error.kind(),
-                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
-            ) =>
-        {
-            return Ok(Vec::new());
-        }
-        result => result.map_err(failed("cannot read", dir))?,
-    };
+fn names_in(dir: &Path, wanted: impl Fn(&str) -> bool) -> Result<Vec<String>, DataDirError> {
     let mut found = Vec::new();
-    for entry in entries {
-        let name = entry.map_err(failed("cannot read", dir))?.file_name();
+    for entry in if_present(dir, fs::read_dir(dir))?.into_iter().flatten() {
+        let name = entry.map_err(super::io_error("cannot read", dir))?.file_name();
         found.extend(name.into_string().ok().filter(|name| wanted(name)));
     }
     found.order();

@@ -7,8 +7,8 @@
 //! Order: the record accepts the new token beside the old ones; the markers get it; the record drops the old ones.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs::File;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use ringfence_engine::names::{self, JOURNAL, LOGS};
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::{LayoutError, Part, failed, names_in, remove_file, sync_dir};
 use crate::ordered::CollectTree;
 use crate::server::control::random_id;
-use crate::server::datadir;
+use crate::server::datadir::{self, read_if_present};
 
 /// Name of the marker in a linked or mounted directory.
 pub(crate) const MARKER: &str = "ringfence.owner";
@@ -179,12 +179,5 @@ impl Ownership {
     fn save(&self) -> Result<(), LayoutError> {
         let bytes = serde_json::to_vec_pretty(&self.record).expect("strings are valid JSON");
         Ok(datadir::replace(&self.data, RECORD, &bytes)?)
-    }
-}
-
-fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>, LayoutError> {
-    match fs::read(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        result => result.map(Some).map_err(failed("cannot read", path)),
     }
 }

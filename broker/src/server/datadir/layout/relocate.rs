@@ -14,7 +14,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::journals::{files_of, holds_journal, numbered, read_set, total};
 use super::{LayoutError, MARKER, Ownership, failed, part, remove_file, space, sync_dir};
-use crate::server::datadir::make_dirs;
+use crate::server::datadir::{exists, if_present, is_dir, make_dirs};
 
 pub(super) const MOVING: &str = "journal.moving";
 const COPY_BUFFER: usize = 1 << 20;
@@ -22,7 +22,7 @@ const COPY_BUFFER: usize = 1 << 20;
 /// Links to a journal that the operator has moved to `target`, or whose disk is mounted there now.
 pub(super) fn adopt(data: &Path, target: &Path, ownership: &Ownership) -> Result<(), LayoutError> {
     let journal = data.join(JOURNAL);
-    if journal.exists() || read_set(data).is_none() || !holds_journal(target)? {
+    if exists(&journal)? || read_set(data)?.is_none() || !holds_journal(target)? {
         return Ok(());
     }
     ownership.refuse_foreign(target)?;
@@ -37,10 +37,10 @@ pub(super) fn move_journal(
     ownership: &mut Ownership,
 ) -> Result<bool, LayoutError> {
     let (journal, moving) = (data.join(JOURNAL), data.join(MOVING));
-    let generation = read_set(data).map(|set| set.generation.to_string());
+    let generation = read_set(data)?.map(|set| set.generation.to_string());
     make_dirs(target)?;
     // Recovery reports a journal without its set.
-    if is_same(&journal, target) || (generation.is_none() && holds_journal(&journal)?) {
+    if is_same(&journal, target)? || (generation.is_none() && holds_journal(&journal)?) {
         return Ok(false);
     }
     let files = generation.map_or(Ok(Vec::new()), |name| files_of(&journal.join(name)))?;
@@ -57,7 +57,7 @@ pub(super) fn move_journal(
             &target.join(file.strip_prefix(&journal).expect("it was found there")),
         )?;
     }
-    let how = if journal.exists() {
+    let how = if exists(&journal)? {
         RenameFlags::EXCHANGE
     } else {
         RenameFlags::empty()
@@ -125,13 +125,15 @@ fn copy(from: &Path, to: &Path) -> Result<(), LayoutError> {
 /// Deletes what a move leaves behind, whether it finished or not.
 pub(super) fn clean_up(data: &Path, ownership: &Ownership) -> Result<(), LayoutError> {
     let (journal, moving) = (data.join(JOURNAL), data.join(MOVING));
-    if moving.symlink_metadata().is_err() {
+    if if_present(&moving, moving.symlink_metadata())?.is_none() {
         return Ok(());
     }
     // A killed process may have exchanged the names without syncing them.
     sync_dir(data)?;
-    if moving.is_dir() && !is_same(&moving, &journal) && ownership.refuse_foreign(&moving).is_ok() {
-        if let Some(set) = read_set(data).filter(|_| journal.exists()) {
+    if is_dir(&moving)? && !is_same(&moving, &journal)? && ownership.refuse_foreign(&moving).is_ok() {
+        if let Some(set) = read_set(data)?
+            && exists(&journal)?
+        {
             for generation in 1..=set.generation + 1 {
                 remove_generation(&moving.join(generation.to_string()))?;
             }
@@ -160,7 +162,9 @@ fn remove_generation(generation: &Path) -> Result<(), LayoutError> {
     Ok(())
 }
 
-fn is_same(a: &Path, b: &Path) -> bool {
-    let identity = |path: &Path| path.metadata().ok().map(|dir| (dir.dev(), dir.ino()));
-    identity(a).is_some() && identity(a) == identity(b)
+fn is_same(a: &Path, b: &Path) -> Result<bool, LayoutError> {
+    let identity =
+        |path: &Path| if_present(path, path.metadata()).map(|dir| dir.map(|dir| (dir.dev(), dir.ino())));
+    let first = identity(a)?;
+    Ok(first.is_some() && first == identity(b)?)
 }

@@ -130,7 +130,9 @@ unsafe fn execute(fd: RawFd, call: FileCall) -> isize {
             FileCall::Sync => libc::fsync(fd),
             FileCall::SyncData => libc::fdatasync(fd),
             FileCall::Truncate(len) => libc::ftruncate(fd, len.cast_signed()),
-            FileCall::Allocate { pos, len } => libc::fallocate(fd, 0, pos.cast_signed(), len.cast_signed()),
+            FileCall::Allocate { mode, pos, len } => {
+                libc::fallocate(fd, mode, pos.cast_signed(), len.cast_signed())
+            }
             FileCall::Rename(from, to) => libc::renameat(fd, from, fd, to),
             FileCall::Unlink(path, flags) => libc::unlinkat(fd, path, flags),
             FileCall::MakeDir(path, mode) => libc::mkdirat(fd, path, mode),

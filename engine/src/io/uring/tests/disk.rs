@@ -210,6 +210,26 @@ fn allocation_extends_the_file() {
 }
 
 #[test]
+fn the_front_of_a_file_is_freed_unless_it_has_another_link() {
+    let dir = TempDir::new().unwrap();
+    let (path, link) = (dir.path().join("segment"), dir.path().join("backup"));
+    std::fs::write(&path, [7; 16_384]).unwrap();
+    let mut disk = reactor(dir.path());
+    opened(&mut disk, open("segment", FileClass::Segment));
+    let free = DiskOp::Allocate {
+        file: FILE,
+        pos: crate::io::FREE_FRONT,
+        len: 8_192,
+    };
+    std::fs::hard_link(&path, &link).unwrap();
+    assert_eq!(run(&mut disk, free.clone()).err(), Some(DiskError::LINKED));
+    assert!(std::fs::read(&link).unwrap() == [7; 16_384]);
+    std::fs::remove_file(&link).unwrap();
+    ok(&mut disk, free);
+    assert!(std::fs::read(&path).unwrap() == [[0; 8_192], [7; 8_192]].concat());
+}
+
+#[test]
 fn misuse_is_an_error_of_that_operation() {
     let dir = TempDir::new().unwrap();
     let mut disk = reactor(dir.path());
