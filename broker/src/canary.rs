@@ -443,6 +443,10 @@ pub enum Mutant {
     PurgedMarkerHidesCommits,
     /// A new controller takes a broker that lost power for a survivor, and does not wait for the others.
     UnverifiedBrokerEndsWait,
+    /// A recovery adopts the deletions and the shorter limits of metadata that the replicas have not followed.
+    RecoveryAdoptsDeletions,
+    /// The controller merges a clone's copy of the metadata before it refuses the clone.
+    RefusedCloneIsMerged,
 }
 
 #[cfg(feature = "canary")]

@@ -1018,6 +1018,18 @@ fn restored_metadata_that_is_believed_is_caught() {
 }
 
 #[test]
+fn a_recovery_that_deletes_for_a_clone_is_caught() {
+    let mode = RECORDS.with_scenario(Some(Scenario::Cloned));
+    for (mutant, symptom) in [
+        (Mutant::RecoveryAdoptsDeletions, "nobody deleted beyond"),
+        (Mutant::RecoveryAdoptsDeletions, "nobody deleted on this cluster"),
+        (Mutant::RefusedCloneIsMerged, "changes the metadata: true"),
+    ] {
+        assert_mode_catches(Canary::Mutant(mutant), mode, symptom);
+    }
+}
+
+#[test]
 fn bugs_of_quorum_commit_are_caught() {
     for (mutant, variants, symptom) in [
         (Mutant::VoterLeadsUncompared, &["one crash"][..], ""),

@@ -71,6 +71,11 @@ fn a_store_from_a_backup_costs_nothing() {
 }
 
 #[test]
+fn a_clone_at_the_wrong_store_deletes_nothing() {
+    told(Scenario::Cloned, 8);
+}
+
+#[test]
 fn a_stale_last_replica_does_not_lead() {
     told(Scenario::StaleFork, 10);
     told(Scenario::StaleStart, 10);

@@ -9,7 +9,6 @@ use super::output::{self, CliError, Done, Table, or_dash};
 use super::preview::{Endpoint, Preview, Resource, source};
 use crate::ordered::SharedSort;
 use crate::protocol::kafka::topics::SettingDescribed;
-use crate::protocol::native::NodeId;
 use crate::settings::describe::Origin;
 use crate::settings::forecast::{Edit, meaning};
 use crate::settings::{is_alias, live, suggestion};
@@ -137,16 +136,11 @@ impl Target {
     async fn resolve(&self) -> Result<(u32, Endpoint), CliError> {
         let client = self.remote.connect().await?;
         let first = client.any_connection().await?.hello().node.0;
-        let Some(node) = self.broker.filter(|node| *node != first) else {
-            return Ok((first, Endpoint::any(&client).await?));
-        };
-        let unknown = || {
-            CliError::failed(format!(
-                "broker {node} is not in the cluster, or is down; see `ringfence cluster`"
-            ))
-        };
-        let address = client.topology().address(NodeId(node)).ok_or_else(unknown)?;
-        Ok((node, Endpoint { client, address }))
+        let any = Endpoint::any(&client).await?;
+        match self.broker.filter(|node| *node != first) {
+            Some(node) => Ok((node, any.of_broker(node)?)),
+            None => Ok((first, any)),
+        }
     }
 
     async fn list(&self, keys: &[String], all: bool) -> Result<(), CliError> {

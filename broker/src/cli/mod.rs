@@ -31,6 +31,7 @@ mod preview;
 mod produce;
 mod quotas;
 mod reassign;
+mod recovery;
 mod repair;
 mod restore;
 mod scrub;
@@ -105,6 +106,7 @@ enum Command {
     Reassign(reassign::Reassign),
     Scrub(scrub::Scrub),
     Repair(repair::Repair),
+    Recovery(recovery::Recovery),
     Dump(dump::Dump),
     Fault(fault::Fault),
     Doctor(doctor::Doctor),
@@ -218,6 +220,7 @@ fn run(command: Command) -> Result<(), CliError> {
         Command::Reassign(reassign) => on_runtime(reassign.run()),
         Command::Scrub(scrub) => on_runtime(scrub.run()),
         Command::Repair(repair) => on_runtime(repair.run()),
+        Command::Recovery(recovery) => on_runtime(recovery.run()),
         Command::Dump(dump) => dump.run(),
         Command::Fault(fault) => on_runtime(fault.run()),
         Command::Doctor(doctor) => doctor.run(),

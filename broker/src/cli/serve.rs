@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::Args;
 use ringfence_engine::io::probe::{self, Finding};
@@ -138,6 +139,7 @@ impl Serve {
         let log = Log::start(Arc::clone(&writer));
         let host = Program {
             file: self.config.clone(),
+            has_file_settings: AtomicBool::new(false),
             flags: self.flags(),
             log,
         };
@@ -271,16 +273,17 @@ fn joined<const N: usize>(addresses: [Option<String>; N]) -> Option<String> {
 
 /// A broker's settings from its file, the environment and `flags`, for every command that needs them.
 pub(super) fn read_settings(file: Option<&Path>, flags: Layer) -> Result<Config, ConfigError> {
-    let mut layers = Vec::new();
-    if let Some(path) = file {
-        layers.push(read_file(path)?);
-    }
+    settings_over(file.map(read_file).transpose()?, flags)
+}
+
+fn settings_over(file: Option<Layer>, flags: Layer) -> Result<Config, ConfigError> {
+    let mut layers = Vec::from_iter(file);
     layers.push(Layer::from_os_env(std::env::vars_os())?);
     layers.push(flags);
     Config::reporting(&layers, usize::MAX)
 }
 
-fn read_file(path: &Path) -> Result<Layer, ConfigError> {
+pub(super) fn read_file(path: &Path) -> Result<Layer, ConfigError> {
     let bytes = std::fs::read(path).map_err(|error| ConfigError::Unreadable {
         path: path.display().to_string(),
         reason: error.to_string(),
@@ -290,13 +293,21 @@ fn read_file(path: &Path) -> Result<Layer, ConfigError> {
 
 struct Program {
     file: Option<PathBuf>,
+    has_file_settings: AtomicBool,
     flags: Layer,
     log: Log,
 }
 
 impl Host for Program {
     fn read_settings(&self) -> Result<Config, ConfigError> {
-        read_settings(self.file.as_deref(), self.flags.clone())
+        let file = self.file.as_deref().map(read_file).transpose()?;
+        let has_settings = file.as_ref().is_some_and(|it| !it.entries.is_empty());
+        self.has_file_settings.store(has_settings, Ordering::Relaxed);
+        settings_over(file, self.flags.clone())
+    }
+
+    fn has_file_settings(&self) -> bool {
+        self.has_file_settings.load(Ordering::Relaxed)
     }
 
     fn set_log_levels(&self, levels: Option<&LogLevels>) {

@@ -97,10 +97,15 @@ impl Client {
 
     /// Deletes a topic and its records.
     pub async fn delete_topic(&self, name: &str) -> Result<(), ClientError> {
+        self.delete_topic_with_id(name, TopicId::default()).await
+    }
+
+    /// Fails if the name belongs to another topic by now. The default id stands for any.
+    pub(crate) async fn delete_topic_with_id(&self, name: &str, id: TopicId) -> Result<(), ClientError> {
         check_strings([name].into_iter())?;
         let request = Request::DeleteTopic(DeleteTopic {
             name: name.to_owned(),
-            id: TopicId::default(),
+            id,
         });
         call!(self, request, Response::DeleteTopic => ())
     }

@@ -90,6 +90,11 @@ impl Rule {
         self.row.show(defaults)
     }
 
+    /// The value that applies unless a broker is configured.
+    pub(crate) fn built_in(&self) -> &'static str {
+        self.row.default
+    }
+
     /// `None` for an invalid value.
     pub(crate) fn rank_of(&self, text: &str) -> Option<u64> {
         let mut values = TopicValues::default();

@@ -26,7 +26,7 @@ pub(super) enum Deletes {
 }
 
 impl Deletes {
-    fn is_limit(self) -> bool {
+    pub(super) fn is_limit(self) -> bool {
         match self {
             Deletes::ByAge | Deletes::BySize | Deletes::ByPolicy | Deletes::ByCompaction => true,
             Deletes::Never

@@ -32,6 +32,13 @@ impl StoredSettings {
         self.0.get(&scope).unwrap_or(&NONE)
     }
 
+    /// The layers that apply to a broker.
+    pub(super) fn of_broker(&self, node: u32) -> impl Iterator<Item = &Overrides> {
+        [Scope::Broker(node), Scope::Cluster]
+            .into_iter()
+            .map(|scope| self.of(scope))
+    }
+
     pub(crate) fn set(&mut self, scope: Scope, settings: Overrides) {
         self.0.insert(scope, settings);
     }
@@ -161,7 +168,7 @@ fn why_unknown(name: &str) -> String {
 }
 
 /// `base` with the live settings among `overrides`.
-fn overlay(base: &Config, overrides: &Overrides) -> Config {
+pub(crate) fn overlay(base: &Config, overrides: &Overrides) -> Config {
     let mut draft = Draft {
         config: base.clone(),
         ..Draft::default()

@@ -10,6 +10,7 @@ use super::{Durability, TopicConfig, TopicConfigError, TopicSettings, is_interna
 pub(crate) const URL: &str = "remote.storage.url";
 pub(crate) const OPTIONS: &str = "remote.storage.options";
 pub(crate) const ENABLE: &str = "remote.storage.enable";
+pub(super) const DELETE_ON_DISABLE: &str = "remote.log.delete.on.disable";
 /// Holds a [`TierState`]. Only brokers and `topics restore` set it, and it is never described.
 pub(crate) const STATE: &str = "remote.storage.state";
 const SCHEMES: [&str; 4] = ["s3", "gs", "az", "file"];

@@ -1,6 +1,7 @@
 //! Ringfence against a real etcd that is large, full, frozen, shared, restored, lost or changes its users.
 
 mod compaction;
+mod copies;
 mod failover;
 mod recovery;
 mod restore;

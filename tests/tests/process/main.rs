@@ -34,6 +34,7 @@ mod layout;
 mod leaderless;
 mod live_settings;
 mod log_start;
+mod lost_file;
 mod many_cores;
 mod monitoring;
 mod mounts;

@@ -1,13 +1,16 @@
 //! Tries each subject of a broker's [list of problems](crate::core::health), as a broker that started now would find it.
 
 use std::error::Error;
+use std::path::Path;
 
 use ringfence_engine::io::probe::{Finding, Verdict};
 
 use super::{bucket, finding};
+use crate::cli::serve::read_file;
 use crate::client::executor;
 use crate::core::health::{Impact, Problem, Subject};
-use crate::server::datadir::drives::has_run;
+use crate::server::datadir::drives::{find_home, has_run};
+use crate::server::datadir::given_limits::GivenLimitsFile;
 use crate::server::oauth;
 use crate::server::store::etcd::Etcd;
 use crate::server::tls::Certificates;
@@ -15,7 +18,11 @@ use crate::settings::etcd::EtcdConfig;
 use crate::settings::{Config, MetadataChoice, durability};
 
 /// `certificates` is `None` if they cannot be loaded, which has its own finding.
-pub(super) fn examine(config: &Config, certificates: Option<&Certificates>) -> Vec<Finding> {
+pub(super) fn examine(
+    config: &Config,
+    file: Option<&Path>,
+    certificates: Option<&Certificates>,
+) -> Vec<Finding> {
     let check = |subject| match subject {
         Subject::Etcd => Vec::from_iter(etcd(config)),
         // They are examined with the host, which needs no valid settings.
@@ -28,6 +35,7 @@ pub(super) fn examine(config: &Config, certificates: Option<&Certificates>) -> V
             .map(|it| of_problem(&it))
             .collect(),
         Subject::Durability => unmet_durability(config),
+        Subject::Recovery => Vec::from_iter(file.and_then(|file| lost_defaults(config, file))),
     };
     Subject::ALL.into_iter().flat_map(check).collect()
 }
@@ -61,6 +69,29 @@ async fn probe(config: &EtcdConfig) -> Result<(), Box<dyn Error>> {
     let store = Etcd::connect(config).await?;
     store.probe_write().await.map_err(|failure| failure.to_string())?;
     Ok(())
+}
+
+/// The changes of topics are in the metadata, which only a running broker reads.
+fn lost_defaults(config: &Config, file: &Path) -> Option<Finding> {
+    let name = Subject::Recovery.label();
+    let has_settings = !read_file(file).ok()?.entries.is_empty();
+    let mut limits = match GivenLimitsFile::open(&find_home(config)?, !has_settings) {
+        Ok(stored) => stored.limits(),
+        Err(error) => return Some(finding(name, Verdict::Warn, error.to_string())),
+    };
+    limits.read(&config.given, has_settings);
+    let kept = Vec::from_iter(limits.kept().iter().map(|(key, value)| format!("{key}={value}"))).join(", ");
+    (!kept.is_empty()).then(|| Finding {
+        fix: "put the file's settings back, or decide with `ringfence recovery`".to_owned(),
+        ..finding(
+            name,
+            Verdict::Warn,
+            format!(
+                "{} has no settings, so the broker keeps its former {kept}",
+                file.display()
+            ),
+        )
+    })
 }
 
 fn token_keys(config: &Config) -> Vec<Finding> {

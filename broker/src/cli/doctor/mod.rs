@@ -97,7 +97,11 @@ impl Doctor {
         findings.extend(self.examine_machine(&host, &process, config.as_ref(), dirs));
         if let Some(config) = &config {
             let certificates = Certificates::load(config);
-            findings.extend(dependencies::examine(config, certificates.as_ref().ok()));
+            findings.extend(dependencies::examine(
+                config,
+                self.config.as_deref(),
+                certificates.as_ref().ok(),
+            ));
             match certificates {
                 Ok(certificates) => findings.extend(self.examine_security(config, &certificates)),
                 Err(error) => findings.push(finding("configuration", Verdict::Fail, error.to_string())),

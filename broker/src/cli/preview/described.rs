@@ -10,6 +10,7 @@ use crate::protocol::kafka::topics::{
     AlterConfigsResponse, ConfigResource, DescribeConfigsRequest, DescribeConfigsResponse,
     IncrementalAlterConfigsRequest, ResourceToAlter, SettingChange, SettingDescribed,
 };
+use crate::protocol::native::NodeId;
 use crate::settings::deletion::deleting_keys;
 use crate::settings::describe::{Origin, remark};
 use crate::settings::forecast::{BrokerLayers, Edit, TopicView, meaning};
@@ -68,6 +69,15 @@ impl Endpoint {
         Ok(Endpoint {
             client: client.clone(),
             address,
+        })
+    }
+
+    pub(in crate::cli) fn of_broker(&self, node: u32) -> Result<Endpoint, CliError> {
+        let address = self.client.topology().address(NodeId(node));
+        let unknown = format!("broker {node} is not in the cluster, or is down; see `ringfence cluster`");
+        Ok(Endpoint {
+            client: self.client.clone(),
+            address: address.ok_or_else(|| CliError::failed(unknown))?,
         })
     }
 
@@ -166,7 +176,7 @@ impl Endpoint {
         Ok(brokers)
     }
 
-    async fn layers(&self, node: u32) -> Result<BrokerLayers, CliError> {
+    pub(in crate::cli) async fn layers(&self, node: u32) -> Result<BrokerLayers, CliError> {
         let mut layers = BrokerLayers {
             node,
             ..BrokerLayers::default()

@@ -85,16 +85,62 @@ pub(super) async fn confirm_deletion(client: &Client, name: &str) -> Result<(), 
         Err(error) => Err(error.into()),
         Ok(topic) => {
             let mut forecast = Forecast::default();
-            let all = Tightening {
-                deletes_topic: true,
-                is_tiered: has_flag(&topic, tier::ENABLE),
-                ..Tightening::default()
-            };
-            forecast.tightenings.insert(topic.name, all);
+            forecast
+                .tightenings
+                .insert(topic.name.clone(), deletion_of(&topic));
             Report::count(client, forecast).await
         }
     };
     confirm(report, &format!("Delete topic {name}?")).map(drop)
+}
+
+fn deletion_of(topic: &TopicDescription) -> Tightening {
+    Tightening {
+        deletes_topic: true,
+        is_tiered: has_flag(topic, tier::ENABLE),
+        ..Tightening::default()
+    }
+}
+
+/// Several changes that are previewed together.
+#[derive(Default)]
+pub(super) struct Plan<'a> {
+    pub(super) edits: Vec<(Resource<'a>, Edit)>,
+    /// The topics whose records in the bucket would go.
+    pub(super) emptied: Vec<&'a str>,
+    pub(super) deleted: Vec<&'a str>,
+}
+
+impl Plan<'_> {
+    /// The records that would be deleted.
+    pub(super) async fn preview(&self, endpoint: &Endpoint) -> Result<Done, CliError> {
+        let report = self.report(endpoint).await?;
+        Ok(Done {
+            text: report.text(),
+            object: json!(report.losses),
+        })
+    }
+
+    pub(super) async fn confirm(&self, endpoint: &Endpoint, question: &str) -> Result<(), CliError> {
+        confirm(self.report(endpoint).await, question).map(drop)
+    }
+
+    async fn report(&self, endpoint: &Endpoint) -> Result<Report, CliError> {
+        let mut all = Forecast::default();
+        for (resource, edit) in self.edits.iter().rev() {
+            all.tightenings
+                .extend(forecast(endpoint, *resource, edit).await?.tightenings);
+        }
+        for name in &self.emptied {
+            let tightening = all.tightenings.entry((*name).to_owned()).or_default();
+            (tightening.empties_bucket, tightening.is_tiered) = (true, true);
+        }
+        for name in &self.deleted {
+            let topic = endpoint.client.describe_topic(name).await?;
+            all.tightenings.insert(topic.name.clone(), deletion_of(&topic));
+        }
+        Report::count(&endpoint.client, all).await
+    }
 }
 
 /// The order of arguments must not decide whether records are deleted.

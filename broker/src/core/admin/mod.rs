@@ -3,6 +3,7 @@
 //! It is sans-IO: it takes shard events and emits control commands. A change is durable in the metadata before a shard
 //! learns of it, and its response waits until every shard has made its part durable.
 
+mod held;
 mod relay;
 mod report;
 mod requests;
@@ -112,6 +113,7 @@ pub(crate) struct AdminService<S> {
     copy: MetadataCopy,
     /// This broker's problems, as figures of its report.
     problems: Vec<MetricValue>,
+    held: held::HeldTopics,
     /// Deleted replicas that the controller must be told of.
     dropped: Vec<PartitionsDropped>,
     suspects: FailedReplicas,
@@ -158,6 +160,7 @@ impl<S: MetadataStore> AdminService<S> {
             followed: FollowedRecord::default(),
             copy: MetadataCopy::default(),
             problems: Vec::new(),
+            held: held::HeldTopics::default(),
             dropped: Vec::new(),
             suspects: FailedReplicas::default(),
             is_verified: false,
@@ -290,6 +293,7 @@ impl<S: MetadataStore> AdminService<S> {
     }
 
     fn send_topics(&mut self, job: Job, topics: Vec<Arc<Topic>>, commands: &mut Commands) {
+        self.held.on_changed(&topics);
         let token = self.open(job);
         let epoch = self.epoch;
         commands.extend(self.shards().map(|shard| {
@@ -319,6 +323,11 @@ impl<S: MetadataStore> AdminService<S> {
 
     pub(crate) fn copy(&self) -> &MetadataCopy {
         &self.copy
+    }
+
+    /// The topics' held changes, if they have changed since the last call.
+    pub(crate) fn take_held(&mut self) -> Option<Vec<crate::core::health::Held>> {
+        self.held.take_if_changed()
     }
 
     pub(crate) fn set_problems(&mut self, figures: Vec<MetricValue>) {
@@ -437,6 +446,8 @@ impl<S: MetadataStore> AdminService<S> {
             tracing::warn!(%error, "cannot mark the data directory as holding share groups; do not downgrade this broker");
         }
         Self::note_settings(&mut self.catalog, &update.topics);
+        self.held.on_changed(&update.topics);
+        self.held.retain(|id| records.topic(id).is_some());
         if !self.is_verified && records.are_replicas_verified(self.node.node.0) {
             self.catalog.mark_verified()?;
             self.is_verified = true;

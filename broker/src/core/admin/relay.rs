@@ -10,6 +10,7 @@ use crate::core::metadata::view::Records;
 use crate::protocol::native::{AlterTopic, NodeId, ReassignRequest, Request, Response};
 use crate::settings::TopicConfig;
 use crate::settings::goal::MIN_ISR;
+use crate::settings::held::{CONFIRM, DISCARD};
 
 /// What a successful request does to the metadata.
 #[derive(Debug)]
@@ -109,6 +110,13 @@ fn has_target(record: &PartitionRecord, wanted: &[NodeId]) -> bool {
 
 /// Whether repeating the request would change nothing.
 fn reflects(config: &TopicConfig, request: &AlterTopic) -> bool {
+    if request
+        .set
+        .iter()
+        .any(|it| [CONFIRM, DISCARD].contains(&&*it.key))
+    {
+        return config.held.is_none();
+    }
     let mut altered = config.clone();
     // The controller replaces a removed minimum ISR, and waits for the brokers itself.
     let mut unset = request.unset.iter().filter(|key| *key != MIN_ISR);

@@ -23,7 +23,7 @@ use crate::core::planner::Availability;
 use crate::core::wire::{Heartbeat, ShardHealth};
 use crate::ordered::CollectTree;
 use crate::protocol::error::WireError;
-use crate::protocol::native::{BrokerInfo, DiskId, NodeId};
+use crate::protocol::native::{BrokerInfo, DiskId, NodeId, Refusal};
 
 /// A broker's state in the controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -123,6 +123,14 @@ impl Broker {
             && (self.disconnected || self.state == BrokerState::Known);
         let is_owner = is_same || is_restart || Mutant::CloneDisplacesOwner.is_on();
         may_be_running && !(is_owner && self.is_on_disk_of(request))
+    }
+
+    fn already_runs(&self) -> String {
+        let BrokerInfo { node, host, port, .. } = &self.info;
+        format!(
+            "node {node} already runs at {host}:{port}, with another data directory or another copy of this one; stop that \
+             process, or choose another node.id and an empty data directory"
+        )
     }
 
     fn is_alive(&self) -> bool {
@@ -233,6 +241,19 @@ impl Brokers {
         self.all.insert(node, broker);
     }
 
+    /// Refuses a second process beside one that has been heard in this term.
+    pub(super) fn check_duplicate(&self, now: u64, session: u64, request: &Heartbeat) -> Result<(), Refusal> {
+        match self.get(request.broker.node.0) {
+            Some(known) if known.first_heartbeat_at.is_some() && known.excludes(now, session, request) => {
+                Err(Refusal::because(
+                    WireError::DuplicateBrokerRegistration,
+                    known.already_runs(),
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Handles a heartbeat. `now` and the timeout `session` are in monotonic nanoseconds.
     pub(super) fn on_heartbeat(&mut self, now: u64, session: u64, request: &Heartbeat) -> HeartbeatOutcome {
         let node = request.broker.node.0;
@@ -246,12 +267,10 @@ impl Brokers {
             let same_disk = known.is_on_disk_of(request);
             if known.excludes(now, session, request) {
                 self.contested = true;
-                let BrokerInfo { host, port, .. } = &known.info;
-                let message = format!(
-                    "node {node} already runs at {host}:{port}, with another data directory or another copy of this one; stop that \
-                     process, or choose another node.id and an empty data directory"
+                return HeartbeatOutcome::Refused(
+                    WireError::DuplicateBrokerRegistration,
+                    known.already_runs(),
                 );
-                return HeartbeatOutcome::Refused(WireError::DuplicateBrokerRegistration, message);
             }
             let is_resumable = known.admitted || known.state == BrokerState::Arriving;
             if known.info.generation == request.broker.generation && same_disk && is_resumable {

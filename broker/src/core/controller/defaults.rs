@@ -308,7 +308,7 @@ impl ClusterDefaults {
         }
     }
 
-    fn prevailing(&self, key: &'static str) -> Option<u64> {
+    pub(super) fn prevailing(&self, key: &'static str) -> Option<u64> {
         if Mutant::CleanupDefaultIsLocal.is_on() && key == POLICY {
             return None;
         }

@@ -315,9 +315,15 @@ impl Controller {
             let Some(stored) = self.topics.get(&id) else {
                 continue;
             };
-            let topic = topics
-                .entry(id)
-                .or_insert_with(|| self.defaults.topic_for(node, &stored.topic));
+            let topic = topics.entry(id).or_insert_with(|| TopicUpdate {
+                held: stored
+                    .topic
+                    .config
+                    .held
+                    .clone()
+                    .filter(|_| self.brokers.newcomers().reads_extension(node)),
+                ..self.defaults.topic_for(node, &stored.topic)
+            });
             if let Some(index) = index {
                 let mut record = stored.topic.partitions[index as usize].clone();
                 record.before.retain(|_| self.defaults.knows_sources(node));

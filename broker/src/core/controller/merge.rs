@@ -2,7 +2,10 @@
 //!
 //! The copy is newer, so its topics, settings and assignments win. Nothing is removed for being absent from it. A
 //! *late* copy, which arrives after another was merged, does not override what has been decided since.
+//!
+//! Unless the replicas have [followed](super::provenance) the copy, it passes a [`Gate`].
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 
 use ringfence_engine::types::TopicId;
@@ -21,11 +24,35 @@ use crate::core::metadata::records::{
 };
 use crate::core::metadata::topic::Topic;
 use crate::core::metadata::{Transaction, Version};
+use crate::settings::TopicConfig;
+use crate::settings::held::{Cause, Limits};
 
 /// Leaves room for the suffix of a renamed topic.
 const MAX_STEM: usize = 230;
 
+/// Keeps every record that the replicas of either history keep.
+pub(super) struct Gate {
+    /// The store's topics also keep their names and replicas.
+    pub(super) is_disputed: bool,
+    pub(super) stored_defaults: Limits,
+    pub(super) copied_defaults: Limits,
+}
+
+impl Gate {
+    /// The defaults of either history may come to apply to the `merged` settings.
+    fn admit(&self, merged: &mut TopicConfig, stored: Option<&TopicConfig>, copied: Option<&TopicConfig>) {
+        for (config, defaults) in [(stored, &self.stored_defaults), (copied, &self.copied_defaults)] {
+            let Some(config) = config else { continue };
+            for applied in [&self.stored_defaults, &self.copied_defaults] {
+                merged.keep_limits(Cause::BrokerCopy, applied, &defaults.under(config));
+            }
+            merged.keep_tiering(Cause::BrokerCopy, config);
+        }
+    }
+}
+
 pub(super) struct Merge<'a> {
+    gate: Option<Gate>,
     controller: &'a Controller,
     /// The recovery that the copy is late for.
     late: Option<&'a Recovery>,
@@ -35,8 +62,13 @@ pub(super) struct Merge<'a> {
 }
 
 impl<'a> Merge<'a> {
-    pub(super) fn new(controller: &'a Controller, late: Option<&'a Recovery>) -> Merge<'a> {
+    pub(super) fn new(
+        controller: &'a Controller,
+        late: Option<&'a Recovery>,
+        gate: Option<Gate>,
+    ) -> Merge<'a> {
         Merge {
+            gate,
             controller,
             late,
             names: controller.names.clone(),
@@ -47,26 +79,75 @@ impl<'a> Merge<'a> {
     /// The transactions, to be committed in order. The records are valid after each.
     pub(super) fn transactions(mut self, copy: &MetadataCopy) -> VecDeque<Transaction> {
         let controller = self.controller;
-        for stored in controller
+        let holds_deletions = self.gate.is_some() && !Mutant::RecoveryAdoptsDeletions.is_on();
+        let (deleted, kept): (Vec<_>, Vec<_>) = controller
             .topics
             .values()
-            .filter(|stored| copy.is_deleted(stored.topic.id))
-        {
-            self.delete(stored);
-        }
-        let (known, new): (Vec<_>, Vec<_>) = copy
+            .partition(|stored| copy.is_deleted(stored.topic.id) && !holds_deletions);
+        deleted.into_iter().for_each(|stored| self.delete(stored));
+        let new = copy
             .topics()
-            .partition(|(id, _)| controller.topics.contains_key(id));
+            .filter(|(id, _)| !controller.topics.contains_key(id));
         // New topics first: they may rename a known one.
         let renamed: Vec<TopicId> = new
-            .into_iter()
-            .filter(|(id, _)| !controller.deletions.contains_key(id) && !controller.restore.is_deleted(*id))
-            .filter_map(|(id, copied)| self.create(id, copied, copy))
+            .filter_map(|(id, copied)| self.recover(id, copied, copy))
             .collect();
-        for (id, copied) in known.into_iter().filter(|(id, _)| !renamed.contains(id)) {
-            self.update(&controller.topics[&id], copied, copy);
+        for stored in kept.into_iter().filter(|it| !renamed.contains(&it.topic.id)) {
+            match copy.topic(stored.topic.id) {
+                Some(copied) => self.update(stored, copied, copy),
+                None => self.protect(stored, copy),
+            }
         }
         self.steps
+    }
+
+    fn is_disputed(&self) -> bool {
+        self.gate.as_ref().is_some_and(|gate| gate.is_disputed)
+    }
+
+    /// The settings of a topic that the copy lacks or has deleted.
+    fn protected(&self, topic: &Topic, copy: &MetadataCopy) -> TopicConfig {
+        let mut config = topic.config.clone();
+        if let Some(gate) = &self.gate {
+            gate.admit(&mut config, Some(&topic.config), None);
+            if copy.is_deleted(topic.id) {
+                config.keep_topic(Cause::BrokerCopy);
+            }
+        }
+        config
+    }
+
+    fn protect(&mut self, stored: &StoredTopic, copy: &MetadataCopy) {
+        let config = self.protected(&stored.topic, copy);
+        if config != stored.topic.config {
+            let (mut stored, mut transaction) = (stored.clone(), Transaction::default());
+            stored.topic.config = config;
+            put_topic(&mut transaction, &stored);
+            self.steps.push_back(transaction);
+        }
+    }
+
+    /// Adds a topic that the store lacks, unless the store has deleted it. That deletion may be of an earlier topic with this id,
+    /// or from another history, and is then held back. Returns the topic that was renamed for it.
+    fn recover(&mut self, id: TopicId, copied: &CopiedTopic, copy: &MetadataCopy) -> Option<TopicId> {
+        let (deletion, mut copied) = (self.controller.deletions.get(&id), Cow::Borrowed(copied));
+        if deletion.is_some() || self.controller.restore.is_deleted(id) {
+            let is_restored = copied.record.settings.tier_state().restored.is_some();
+            let is_foreign = deletion.is_some() && self.is_disputed();
+            if !is_restored && !is_foreign {
+                return None;
+            }
+            copied.to_mut().record.settings.keep_topic(Cause::BrokerCopy);
+        }
+        if let Some(deletion) = deletion {
+            let chunks = (0..deletion.partitions.div_ceil(CHUNK)).map(|chunk| partitions_key(id, chunk));
+            for key in chunks.chain([tombstone_key(id)]) {
+                let mut transaction = Transaction::default();
+                transaction.remove(key);
+                self.steps.push_back(transaction);
+            }
+        }
+        self.create(id, &copied, copy)
     }
 
     fn is_altered(&self, id: TopicId) -> bool {
@@ -95,11 +176,11 @@ impl<'a> Merge<'a> {
     fn create(&mut self, id: TopicId, copied: &CopiedTopic, copy: &MetadataCopy) -> Option<TopicId> {
         let rival = self.names.get(&copied.name).copied();
         // A partial copy may have stray logs of a deleted topic.
-        let displaced = rival.filter(|rival| {
+        let displaced = rival.filter(|_| !self.is_disputed()).filter(|rival| {
             !self.is_altered(*rival) && !copy.head.is_partial && self.controller.topics.contains_key(rival)
         });
         if let Some(rival) = displaced {
-            self.rename(rival);
+            self.rename(rival, copy);
         }
         let name = match rival == displaced {
             true => copied.name.clone(),
@@ -121,6 +202,9 @@ impl<'a> Merge<'a> {
             displaced: Default::default(),
             busy: false,
         };
+        if let Some(gate) = &self.gate {
+            gate.admit(&mut stored.topic.config, None, Some(&copied.record.settings));
+        }
         self.assign(&mut stored, copied, copy);
         self.names.insert(name, id);
         self.steps.extend(
@@ -131,8 +215,9 @@ impl<'a> Merge<'a> {
         displaced
     }
 
-    fn rename(&mut self, id: TopicId) {
+    fn rename(&mut self, id: TopicId, copy: &MetadataCopy) {
         let mut stored = self.controller.topics[&id].clone();
+        stored.topic.config = self.protected(&stored.topic, copy);
         let mut transaction = Transaction::default();
         transaction.remove(topic_key(&stored.topic.name));
         (stored.topic.name, stored.version) = (recovered_name(&stored.topic.name, id), Version(0));
@@ -145,6 +230,15 @@ impl<'a> Merge<'a> {
         if !copy.head.is_partial {
             let alterations = &self.controller.alterations;
             stored.topic.config = alterations.over(&original.topic, &copied.record.settings, copy);
+        }
+        if let Some(gate) = &self.gate {
+            let config = &mut stored.topic.config;
+            config.held = config.held.take().or_else(|| original.topic.config.held.clone());
+            gate.admit(
+                config,
+                Some(&original.topic.config),
+                Some(&copied.record.settings),
+            );
         }
         if self.is_altered(id) {
             stored.topic.config.goal = original.topic.config.goal;
@@ -178,6 +272,11 @@ impl<'a> Merge<'a> {
     /// Gives a topic the partitions and replicas of its copy.
     fn assign(&self, stored: &mut StoredTopic, copied: &CopiedTopic, copy: &MetadataCopy) {
         let topic = &mut stored.topic;
+        let disputed = if self.is_disputed() {
+            topic.partitions.len() as u32
+        } else {
+            0
+        };
         let count = topic.partitions.len().max(copied.partitions.len());
         topic
             .partitions
@@ -197,8 +296,14 @@ impl<'a> Merge<'a> {
             }
             if copy.head.is_partial {
                 add_holder(record, assignment, holder.copied());
-            } else if stored.moved.is_after(index, copy) && !Mutant::LateCopyUndoesMove.is_on() {
-                let merged = moved_from(assignment, record, |node| self.has_left(node, copy));
+            } else if (stored.moved.is_after(index, copy) || index < disputed)
+                && !Mutant::LateCopyUndoesMove.is_on()
+            {
+                let mut merged = moved_from(assignment, record, |node| self.has_left(node, copy));
+                // No operator has moved these away, and each may have records that no other log has.
+                if index < disputed && !stored.moved.is_after(index, copy) {
+                    merged.removing.retain(|node| record.removing.contains(node));
+                }
                 if !merged.matches(record) {
                     *record = reassigned(record, &merged);
                     record.before = origin(assignment, &merged);
@@ -250,7 +355,7 @@ fn recovered_name(name: &str, id: TopicId) -> String {
     tracing::warn!(
         topic = name,
         renamed,
-        "two topics have this name; renaming the older one"
+        "two topics have this name; renaming one of them"
     );
     renamed
 }

@@ -39,6 +39,7 @@ mod partition_admin;
 pub(crate) mod partition_machine;
 mod placement;
 mod preferred;
+mod provenance;
 mod registrar;
 pub(crate) mod replica_machine;
 pub(crate) mod restored;

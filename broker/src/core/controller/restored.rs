@@ -5,6 +5,7 @@
 //! then lose their leader and ISR, and are elected by [comparison](super::elections::comparison) once all their replicas have reported. Retention and
 //! compaction wait until every broker has been heard, because a missing one may know newer settings.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeSet, VecDeque};
 
 use ringfence_engine::types::TopicId;
@@ -12,7 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use super::balancer::{GOALS, Goals};
 use super::changes::Item;
-use super::merge::Merge;
+use super::merge::{Gate, Merge};
+use super::provenance::{Provenance, Witnesses};
 use super::writes::Write;
 use super::{Controller, Outbox};
 use crate::canary::{self, Canary, Mutant};
@@ -22,10 +24,11 @@ use crate::core::metadata::records::{
 };
 use crate::core::metadata::stamp::{Notice, Stamp};
 use crate::core::metadata::{MetadataError, Transaction, Version, Versioned};
-use crate::core::wire::Heartbeat;
+use crate::core::wire::{Heartbeat, Profile};
 use crate::ordered::CollectTree;
 use crate::protocol::error::WireError;
 use crate::protocol::native::{ControllerEpoch, Refusal};
+use crate::settings::held::Limits;
 
 /// Key of the [`Recovery`].
 const RECOVERY: &str = "recovery";
@@ -75,6 +78,15 @@ impl Recovery {
     }
 }
 
+/// A copy, and what is known of the broker that has sent it.
+#[derive(Debug, Default)]
+struct SentCopy {
+    copy: MetadataCopy,
+    node: u32,
+    profile: Profile,
+    is_stranger: bool,
+}
+
 /// The phase of a controller that has detected a restore.
 #[derive(Debug)]
 enum Restore {
@@ -82,7 +94,7 @@ enum Restore {
     Collecting {
         followed: ControllerEpoch,
         until: u64,
-        copy: Option<MetadataCopy>,
+        best: Option<Box<SentCopy>>,
     },
     /// Commits these transactions one by one, then resigns.
     Writing(VecDeque<Transaction>),
@@ -98,6 +110,7 @@ pub(super) struct RestoreState {
     start_revision: Option<Version>,
     /// Set once a restore is detected.
     phase: Option<Restore>,
+    witnesses: Witnesses,
     /// The restore happened during this term.
     has_lost_writes: bool,
     /// Records from the backup still name leaders.
@@ -181,6 +194,14 @@ impl RestoreState {
         }
     }
 
+    /// A topic that is restored from the bucket has the id that it had when it was deleted.
+    pub(super) fn note_returned(&mut self, id: TopicId, transaction: &mut Transaction) {
+        if self.is_deleted(id) {
+            self.on_deletion_refused(id);
+            transaction.put(RECOVERY, encode(&self.recovery));
+        }
+    }
+
     pub(super) fn note_drain(&mut self, node: u32) {
         self.requested_drains.insert(node);
     }
@@ -224,8 +245,16 @@ impl Controller {
     /// Refuses a heartbeat while restored metadata is reconciled, or because it shows that this is necessary.
     pub(super) fn check_history(&mut self, now: u64, request: &Heartbeat) -> Result<(), Refusal> {
         let (node, stamp) = (request.broker.node.0, request.stamp);
-        if self.is_store_behind(request, stamp) && !canary::has(Canary::BackupUnnoticed) {
-            self.collect(now, request, stamp.is_some());
+        let is_behind = self.is_store_behind(request, stamp) && !canary::has(Canary::BackupUnnoticed);
+        let is_stranger = self.is_stranger(request);
+        if is_behind && !Mutant::RefusedCloneIsMerged.is_on() {
+            self.check_clone(now, request, is_stranger)?;
+        }
+        if !is_stranger && self.brokers.is_registered(node) && stamp.is_some_and(|it| it.revision > 0) {
+            self.restore.witnesses.note(node, !is_behind);
+        }
+        if is_behind {
+            self.collect(now, request, is_stranger);
             let message = "etcd lacks metadata that this broker has seen; sending the controller its copy";
             return Err(Refusal::because(MetadataCopy::WANTED, message));
         }
@@ -240,6 +269,58 @@ impl Controller {
             None => self.sessions.stamped.remove(&node),
         };
         Ok(())
+    }
+
+    /// Whether the store knows this id at another address, or knows only other brokers.
+    fn is_stranger(&self, request: &Heartbeat) -> bool {
+        let (sender, node) = (&request.broker, request.broker.node.0);
+        let is_known = match self.brokers.get(node) {
+            Some(known) => (&known.info.host, known.info.port) == (&sender.host, sender.port),
+            None => self.topics.is_empty() || !self.restore.awaited().is_empty(),
+        };
+        !is_known && request.stamp.is_some_and(|it| !it.is_import())
+    }
+
+    /// Whether a stranger must be a clone. During a recovery, the brokers in session may be the outdated ones.
+    fn is_refuted(&self, node: u32) -> bool {
+        self.restore.awaited().is_empty()
+            && self.restore.witnesses.refute(node, self.brokers.nodes().count())
+            && !Mutant::RefusedCloneIsMerged.is_on()
+    }
+
+    /// Refuses the copy of a broker that would be refused itself, or that belongs to a clone of the cluster.
+    fn check_clone(&mut self, now: u64, request: &Heartbeat, is_stranger: bool) -> Result<(), Refusal> {
+        let node = request.broker.node.0;
+        self.brokers.check_duplicate(now, self.session_ns(), request)?;
+        if !is_stranger || !self.is_refuted(node) {
+            return Ok(());
+        }
+        let message = format!(
+            "node {node} has metadata from another etcd, while the brokers here follow this one, so it belongs to a copy of this \
+             cluster; give it that copy's etcd, or an empty data directory. If this etcd is from a backup, stop the other brokers \
+             and start this one first"
+        );
+        Err(Refusal::because(WireError::DuplicateBrokerRegistration, message))
+    }
+
+    fn provenance(&self, sent: &SentCopy) -> Provenance {
+        let support = match self.restore.awaited().contains(&sent.node) {
+            true => Ordering::Less,
+            false => self.restore.witnesses.support_for_store(),
+        };
+        let has_recovered = sent.copy.head.stamp.epoch > self.epoch.0 + CONTROLLER_STEP / 2;
+        match (support, has_recovered) {
+            _ if sent.is_stranger => Provenance::Disputed,
+            (Ordering::Greater, _) | (Ordering::Equal, true) => Provenance::Disputed,
+            (Ordering::Equal, false) | (Ordering::Less, true) => Provenance::Doubtful,
+            (Ordering::Less, false) => Provenance::Own,
+        }
+    }
+
+    fn awaits_witnesses(&self, sent: &SentCopy) -> bool {
+        let registered = self.brokers.nodes().count();
+        (sent.is_stranger || !self.restore.awaited().contains(&sent.node))
+            && self.restore.witnesses.are_awaited(sent.is_stranger, registered)
     }
 
     /// Whether a broker has seen metadata that the store lacks.
@@ -273,21 +354,34 @@ impl Controller {
         }
     }
 
-    /// Suspends decisions, and keeps the newest copy that brokers send.
-    fn collect(&mut self, now: u64, request: &Heartbeat, has_copy: bool) {
+    /// Suspends decisions, and keeps the newest copy that brokers send. A stranger's comes last.
+    fn collect(&mut self, now: u64, request: &Heartbeat, is_stranger: bool) {
         self.takeover.revoke();
-        let timeout = if has_copy { self.session_ns() } else { 0 };
+        let timeout = request.stamp.map_or(0, |_| self.session_ns());
         let restore = self.restore.phase.get_or_insert(Restore::Collecting {
             followed: request.followed,
             until: now + timeout,
-            copy: None,
+            best: None,
         });
-        if let Restore::Collecting { followed, copy, .. } = restore {
+        if let Restore::Collecting { followed, best, .. } = restore {
             *followed = request.followed.max(*followed);
-            let mut sent = request.copy.as_deref().cloned();
-            sent.iter_mut().for_each(MetadataCopy::drop_inherited);
-            let copies = copy.take().into_iter().chain(sent);
-            *copy = copies.max_by_key(|copy| (!copy.head.is_partial, copy.head.stamp.position()));
+            let sent = request.copy.as_deref().cloned().map(|mut copy| {
+                copy.drop_inherited();
+                Box::new(SentCopy {
+                    copy,
+                    node: request.broker.node.0,
+                    profile: request.profile.clone(),
+                    is_stranger,
+                })
+            });
+            let copies = best.take().into_iter().chain(sent);
+            *best = copies.max_by_key(|it| {
+                (
+                    !it.is_stranger,
+                    !it.copy.head.is_partial,
+                    it.copy.head.stamp.position(),
+                )
+            });
         }
     }
 
@@ -314,11 +408,19 @@ impl Controller {
             return;
         }
         let mut steps = match self.restore.phase.take() {
+            // It came before the brokers that refute it. Its next heartbeat is refused.
+            Some(Restore::Collecting { best: Some(sent), .. })
+                if sent.is_stranger && self.is_refuted(sent.node) =>
+            {
+                return;
+            }
             Some(Restore::Collecting {
                 followed,
                 until,
-                copy,
-            }) if copy.is_some() || now >= until => self.plan(followed, &copy.unwrap_or_default()),
+                best,
+            }) if now >= until || best.as_ref().is_some_and(|it| !self.awaits_witnesses(it)) => {
+                self.plan(followed, &best.unwrap_or_default())
+            }
             Some(Restore::Writing(steps)) => steps,
             waiting => return self.restore.phase = waiting,
         };
@@ -331,7 +433,8 @@ impl Controller {
 
     /// The transactions that merge a copy. The first sets the floor and the last marks the copy as merged, so an
     /// interruption anywhere is safe.
-    fn plan(&mut self, followed: ControllerEpoch, copy: &MetadataCopy) -> VecDeque<Transaction> {
+    fn plan(&mut self, followed: ControllerEpoch, sent: &SentCopy) -> VecDeque<Transaction> {
+        let (copy, gate) = (&sent.copy, self.gate(sent));
         let is_late = self.restore.recovery.floor > 0 && followed.0 <= self.restore.recovery.epoch;
         if is_late {
             self.note_altered();
@@ -339,7 +442,7 @@ impl Controller {
             self.begin_recovery(followed, copy.head.leader_epoch);
             self.restore.recovery.is_manual = copy.head.is_partial;
         }
-        let merge = Merge::new(self, is_late.then_some(&self.restore.recovery));
+        let merge = Merge::new(self, is_late.then_some(&self.restore.recovery), gate);
         let mut steps = match Mutant::RestoreIgnoresCopies.is_on() {
             true => VecDeque::new(),
             false => merge.transactions(copy),
@@ -364,6 +467,16 @@ impl Controller {
         self.defaults.recover(copy, &mut last);
         steps.push_back(last);
         steps
+    }
+
+    fn gate(&self, sent: &SentCopy) -> Option<Gate> {
+        let provenance = self.provenance(sent);
+        let prevailing = |key: &str| Some(sent.copy.defaults.as_ref()?.ranks.get(key)?.0);
+        (provenance != Provenance::Own && !sent.copy.head.is_partial).then(|| Gate {
+            is_disputed: provenance == Provenance::Disputed,
+            stored_defaults: Limits::new(|key| self.defaults.prevailing(key)),
+            copied_defaults: Limits::new(|key| prevailing(key).or(sent.profile.get(key))),
+        })
     }
 
     /// Starts a recovery: the floor rises above all known leader epochs, and every broker must report again.

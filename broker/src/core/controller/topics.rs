@@ -28,6 +28,7 @@ use crate::protocol::native::{
 use crate::settings::TopicConfig;
 use crate::settings::compaction::Cleanup;
 use crate::settings::goal::{Factors, MIN_ISR};
+use crate::settings::held::HoldRequest;
 use crate::settings::tier::{self, TierSupport};
 use crate::settings::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 
@@ -236,7 +237,10 @@ impl Controller {
             busy: false,
         };
         self.names.insert(request.name.clone(), id);
-        let steps = steps_of(&stored, 0, &self.tuning);
+        let mut steps = steps_of(&stored, 0, &self.tuning);
+        if let Some((last, _)) = steps.back_mut() {
+            self.restore.note_returned(id, last);
+        }
         self.begin(call, steps, Finish::Create(Box::new(stored)), out);
         Ok(Outcome::Started)
     }
@@ -439,13 +443,12 @@ impl Controller {
         let refused = |error: TopicError| refuse(&error);
         let mut changed = stored.clone();
         let topic = &mut changed.topic;
-        for key in &request.unset {
-            topic.config.unset(key).map_err(|error| refused(error.into()))?;
+        let set = Vec::from_iter(request.set.iter().map(|it| (&*it.key, &*it.value)));
+        if let Some(hold) = HoldRequest::parse(&set, topic.id).map_err(|error| refused(error.into()))? {
+            return self.serve_hold_request(call, changed.topic, &hold, out);
         }
-        for setting in &request.set {
-            let set = topic.config.set(&setting.key, &setting.value);
-            set.map_err(|error| refused(error.into()))?;
-        }
+        let altered = topic.config.alter(set, request.unset.iter().map(String::as_str));
+        altered.map_err(|error| refused(error.into()))?;
         let factor = topic.replication_factor();
         self.check_features(&topic.config)?;
         if topic.config.applied().all(|(key, _)| key != MIN_ISR) {
@@ -468,12 +471,32 @@ impl Controller {
             .map_err(refused)?;
         check_replicas(&topic.settings, factor, u16::MAX).map_err(refused)?;
         self.check_memory(Some(TopicShape::of(&stored.topic)), TopicShape::of(topic))?;
-        Ok(
-            match self.store_config(Some((call, request)), changed.topic.id, changed.topic.config, out) {
-                true => Outcome::Started,
-                false => Outcome::Busy,
-            },
-        )
+        Ok(self.store_change(call, request, changed.topic, out))
+    }
+
+    fn serve_hold_request(
+        &mut self,
+        call: u64,
+        mut topic: Topic,
+        request: &HoldRequest,
+        out: &mut Outbox,
+    ) -> Result<Outcome> {
+        let keys = topic.config.serve_hold_request(request, self.defaults.agreed());
+        // They count as an operator's changes, which no late copy undoes.
+        let decided = AlterTopic {
+            name: topic.name.clone(),
+            set: Vec::new(),
+            unset: keys.map_err(|error| refuse(&error.into()))?,
+        };
+        topic.settings = topic.config.over(self.defaults.agreed());
+        Ok(self.store_change(call, &decided, topic, out))
+    }
+
+    fn store_change(&mut self, call: u64, request: &AlterTopic, topic: Topic, out: &mut Outbox) -> Outcome {
+        match self.store_config(Some((call, request)), topic.id, topic.config, out) {
+            true => Outcome::Started,
+            false => Outcome::Busy,
+        }
     }
 
     /// Starts to write a topic's settings, unless another write of the topic is pending. Returns whether it started.

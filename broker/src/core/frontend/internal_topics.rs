@@ -11,6 +11,7 @@ use crate::protocol::error::WireError;
 use crate::protocol::native::{
     Acks, AlterTopic, CreateTopic, FetchPartition, Isolation, ProduceBatch, Refusal, Request,
 };
+use crate::settings::held::HoldRequest;
 use crate::settings::{KRAFT_TOPIC, is_internal_topic};
 
 /// The size of each read while the coordinator loads a partition.
@@ -62,7 +63,7 @@ pub(super) fn admit(request: &Request<BufSlice>) -> Result<(), Refusal> {
         Request::AddPartitions(topic) => &topic.name,
         Request::AlterTopic(change) => {
             let mut keys = change.set.iter().map(|setting| &setting.key).chain(&change.unset);
-            if keys.all(|key| is_adjustable(key)) {
+            if keys.all(|key| is_adjustable(key) || HoldRequest::is_key(key)) {
                 return Ok(());
             }
             &change.name

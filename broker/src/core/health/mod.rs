@@ -3,10 +3,12 @@
 //! A new dependency is a new [`Subject`]. The compiler then asks for its source in the broker and its check in `doctor`.
 
 mod bucket;
+mod held;
 
 use std::fmt;
 
 pub(crate) use self::bucket::BucketHealth;
+pub(crate) use self::held::{Held, Target};
 use crate::protocol::native::MetricValue;
 
 /// Earlier releases do not show a figure with a slash in its name.
@@ -23,16 +25,19 @@ pub(crate) enum Subject {
     Certificate,
     /// The replicas and syncs that its settings ask for.
     Durability,
+    /// The [gate](crate::settings::held) of recoveries.
+    Recovery,
 }
 
 impl Subject {
-    pub(crate) const ALL: [Subject; 6] = [
+    pub(crate) const ALL: [Subject; 7] = [
         Subject::Etcd,
         Subject::Drive,
         Subject::Bucket,
         Subject::TokenKeys,
         Subject::Certificate,
         Subject::Durability,
+        Subject::Recovery,
     ];
 
     pub(crate) fn label(self) -> &'static str {
@@ -43,6 +48,7 @@ impl Subject {
             Subject::TokenKeys => "token_keys",
             Subject::Certificate => "certificate",
             Subject::Durability => "durability",
+            Subject::Recovery => "recovery",
         }
     }
 
@@ -55,6 +61,7 @@ impl Subject {
             Subject::TokenKeys => "cannot read the token keys",
             Subject::Certificate => "has a certificate problem",
             Subject::Durability => "is less durable than configured",
+            Subject::Recovery => "holds back a deletion",
         }
     }
 }

@@ -21,6 +21,7 @@ use super::topic_memory::{TopicBudget, TopicShape, TopicTotal};
 use super::validation::{TopicError, TopicLimits, authorize_deletion, check_replicas, check_stored_name};
 use super::{Commit, MetadataError, MetadataStore, Transaction, Version};
 use crate::protocol::native::AddPartitions;
+use crate::settings::held::HoldRequest;
 use crate::settings::min_isr::MinIsrDefault;
 use crate::settings::tier::TierSupport;
 use crate::settings::{TopicConfig, TopicSettings};
@@ -281,20 +282,17 @@ impl<S: MetadataStore> Catalog<S> {
     ) -> Result<Arc<Topic>, TopicError> {
         let (mut record, version) = self.record(name)?;
         let stored = record.settings.clone();
-        for key in unset {
-            record.settings.unset(key)?;
+        let (id, set) = (topic_id(name, &record.id)?, Vec::from_iter(set));
+        if let Some(request) = HoldRequest::parse(&set, id)? {
+            record.settings.serve_hold_request(&request, self.defaults())?;
+        } else {
+            record.settings.alter(set, unset)?;
+            self.limits.check_change(&stored, &record.settings)?;
+            let settings = self.resolve(name, &mut record.settings.clone());
+            record
+                .settings
+                .change_tier((id, name), &stored, &settings, self.tier_support)?;
         }
-        for (key, value) in set {
-            record.settings.set(key, value)?;
-        }
-        self.limits.check_change(&stored, &record.settings)?;
-        let settings = self.resolve(name, &mut record.settings.clone());
-        record.settings.change_tier(
-            (topic_id(name, &record.id)?, name),
-            &stored,
-            &settings,
-            self.tier_support,
-        )?;
         let topic = self.assemble(name, record.clone())?;
         check_replicas(&topic.settings, topic.replication_factor(), NODES)?;
         let shape = TopicShape::of(&topic);

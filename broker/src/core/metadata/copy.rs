@@ -91,7 +91,7 @@ impl CopiedTopic {
         let own = &self.record.settings;
         self.name == topic.name
             && (own.goal == topic.config.goal && own.overrides().eq(topic.config.overrides()))
-            && own.inherited() == topic.config.inherited()
+            && (own.inherited() == topic.config.inherited() && own.held == topic.config.held)
             && self.partitions.len() == topic.partitions.len()
             && std::iter::zip(&self.partitions, &topic.partitions).all(|(own, record)| own.matches(record))
     }
@@ -230,6 +230,7 @@ impl MetadataCopy {
         self.head.leader_epoch = epochs.fold(self.head.leader_epoch, u32::max);
         let id = topic.id.to_string();
         if !self.topics.get(&id).is_some_and(|known| known.matches(topic)) {
+            self.forget_deletion(&id);
             let copied = CopiedTopic::of(topic);
             self.unsaved
                 .insert(format!("{TOPICS}{id}"), Some(encode(&copied)));
@@ -243,8 +244,17 @@ impl MetadataCopy {
         }
     }
 
+    /// A topic that is restored from the bucket has its former id.
+    fn forget_deletion(&mut self, id: &str) {
+        if let Some(at) = self.deleted.ids.iter().position(|other| other == id) {
+            self.deleted.ids.remove(at);
+            self.unsaved
+                .insert(DELETED.to_owned(), Some(encode(&self.deleted)));
+        }
+    }
+
     fn note_deleted(&mut self, id: TopicId) {
-        if !self.is_deleted(id) {
+        if !self.deleted.ids.contains(&id.to_string()) {
             let ids = &mut self.deleted.ids;
             ids.push_front(id.to_string());
             ids.truncate(MAX_DELETED);
@@ -270,6 +280,10 @@ impl MetadataCopy {
         topics.filter_map(|(id, topic)| Some((TopicId::parse(id)?, topic)))
     }
 
+    pub(crate) fn topic(&self, id: TopicId) -> Option<&CopiedTopic> {
+        self.topics.get(&id.to_string())
+    }
+
     /// The registered brokers. Even one without replicas may have a newer copy.
     pub(crate) fn brokers(&self) -> &BTreeSet<u32> {
         &self.brokers.nodes
@@ -280,8 +294,10 @@ impl MetadataCopy {
         Some(self.brokers.latest_term).filter(|latest| (1..=*latest).contains(&self.head.stamp.term))
     }
 
+    /// Releases up to 0.5.0 left a restored topic among the deleted ones.
     pub(crate) fn is_deleted(&self, id: TopicId) -> bool {
-        self.deleted.ids.contains(&id.to_string())
+        let id = id.to_string();
+        self.deleted.ids.contains(&id) && !self.topics.contains_key(&id)
     }
 
     /// Leaves each topic with what its record in etcd had, so that a recovery does not turn defaults into overrides.
@@ -293,5 +309,30 @@ impl MetadataCopy {
                 config.inherit(MIN_ISR, &min_isr.value, ValueSource::Default);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::{TopicConfig, TopicSettings};
+
+    #[test]
+    fn a_topic_that_returns_under_its_id_is_no_longer_deleted() {
+        let topic = Topic {
+            id: TopicId([1; 16]),
+            name: "t".to_owned(),
+            config: TopicConfig::default(),
+            settings: TopicSettings::default(),
+            partitions: Vec::new(),
+        };
+        let mut copy = MetadataCopy::default();
+        copy.note_deleted(topic.id);
+        assert!(copy.is_deleted(topic.id));
+        copy.put(&topic);
+        assert_eq!(copy.deleted, Deleted::default());
+        // As 0.5.0 left it.
+        copy.note_deleted(topic.id);
+        assert!(!copy.is_deleted(topic.id));
     }
 }

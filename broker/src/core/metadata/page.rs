@@ -13,6 +13,7 @@ use crate::core::metadata::unreached::UnreachedBrokers;
 use crate::ordered::CollectTree;
 use crate::protocol::native::{ControllerEpoch, Setting, TopicGone};
 use crate::settings::goal::ReplicaGoal;
+use crate::settings::held::HeldChange;
 use crate::settings::{Inherited, TopicConfig, TopicSettings};
 
 #[derive(Debug, Clone, Default)]
@@ -59,6 +60,7 @@ pub(crate) struct TopicUpdate {
     /// What the topic would inherit without its override.
     pub(crate) fallbacks: Vec<(String, Inherited)>,
     pub(crate) goal: Option<ReplicaGoal>,
+    pub(crate) held: Option<Box<HeldChange>>,
     pub(crate) partition_count: u32,
     /// By index.
     pub(crate) partitions: Vec<(u32, PartitionRecord)>,
@@ -95,7 +97,7 @@ impl TopicUpdate {
             tracing::warn!(topic = %self.name, %error, "invalid topic settings from the controller");
             TopicConfig::default()
         });
-        config.goal = self.goal;
+        (config.goal, config.held) = (self.goal, self.held);
         config.fallbacks = self.fallbacks.into_iter().collect_tree();
         config.replace_inherited(self.inherited.into_iter().collect_tree());
         let mut partitions = known.map_or_else(Vec::new, |known| known.partitions);

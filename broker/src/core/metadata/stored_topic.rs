@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::records::TopicRecord;
 use crate::settings::goal::ReplicaGoal;
+use crate::settings::held::HeldChange;
 use crate::settings::{Inheritance, TopicConfig};
 
 #[derive(Serialize, Deserialize)]
@@ -16,15 +17,18 @@ pub(super) struct StoredTopic {
     replica_goal: Option<ReplicaGoal>,
     #[serde(default, skip_serializing_if = "Inheritance::is_empty")]
     inherited: Inheritance,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    held: Option<Box<HeldChange>>,
 }
 
 impl From<TopicRecord> for StoredTopic {
     fn from(record: TopicRecord) -> StoredTopic {
-        let (settings, inherited) = record.settings.into_stored();
+        let (mut settings, inherited) = record.settings.into_stored();
         StoredTopic {
             id: record.id,
             partitions: record.partitions,
             replica_goal: settings.goal,
+            held: settings.held.take(),
             settings,
             inherited,
             created_ms: record.created_ms,
@@ -35,6 +39,7 @@ impl From<TopicRecord> for StoredTopic {
 impl From<StoredTopic> for TopicRecord {
     fn from(mut stored: StoredTopic) -> TopicRecord {
         stored.settings.goal = stored.replica_goal;
+        stored.settings.held = stored.held;
         stored.settings.replace_inherited(stored.inherited);
         TopicRecord {
             id: stored.id,

@@ -2,13 +2,15 @@
 //!
 //! A new value gets a named field here. Readers skip the fields that they do not know, and give missing ones their default.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::{Heartbeat, Reach};
 use crate::core::metadata::page::MetadataPage;
 use crate::core::metadata::unreached::UnreachedBrokers;
+use crate::ordered::CollectTree;
+use crate::settings::held::HeldChange;
 
 /// Controllers before 0.4.0 ignore it.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,18 +51,29 @@ impl HeartbeatExtension {
 pub(super) struct UpdateExtension {
     unreached: UnreachedBrokers,
     slow_broker_keeps_rack: bool,
+    /// By the name of a topic in the page.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    held: BTreeMap<String, Box<HeldChange>>,
 }
 
 impl UpdateExtension {
     pub(super) fn of(page: &MetadataPage) -> Option<UpdateExtension> {
         let slow_broker_keeps_rack = page.slow.is_some_and(|it| it.keeps_rack);
-        (!page.unreached.is_empty() || slow_broker_keeps_rack).then(|| UpdateExtension {
+        let topics = page.topics.iter();
+        let held: BTreeMap<_, _> = topics
+            .filter_map(|it| it.held.clone().map(|held| (it.name.clone(), held)))
+            .collect_tree();
+        (!page.unreached.is_empty() || slow_broker_keeps_rack || !held.is_empty()).then(|| UpdateExtension {
+            held,
             slow_broker_keeps_rack,
             unreached: page.unreached.clone(),
         })
     }
 
-    pub(super) fn add_to(self, page: &mut MetadataPage) {
+    pub(super) fn add_to(mut self, page: &mut MetadataPage) {
+        for topic in &mut page.topics {
+            topic.held = self.held.remove(&topic.name);
+        }
         page.unreached = self.unreached;
         if let Some(slow) = &mut page.slow {
             slow.keeps_rack = self.slow_broker_keeps_rack;

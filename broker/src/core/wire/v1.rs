@@ -675,6 +675,7 @@ impl From<TopicState> for TopicUpdate {
             inherited: take_json(&mut topic.settings, INHERITED),
             fallbacks: take_json(&mut topic.settings, FALLBACK),
             goal: take_json(&mut topic.settings, GOAL).pop().map(|(_, goal)| goal),
+            held: None,
             settings: topic.settings,
             partition_count: topic.count,
             partitions: partitions.collect(),

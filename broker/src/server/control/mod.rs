@@ -38,6 +38,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Notify, oneshot};
 
+use self::security::direct::{ClusterStore, DirectAccess};
 use super::console::{Console, OwnBroker};
 use super::http::{self, Health};
 use super::runtime::ServeError;
@@ -59,6 +60,7 @@ use crate::core::metadata::catalog::Catalog;
 use crate::core::metadata::rollback::RolledBack;
 use crate::core::metadata::shutdown::StoppedLogs;
 use crate::core::metadata_cache::NodeInfo;
+use crate::core::metadata_cache::broker_info;
 use crate::core::security::registry::Mirror;
 use crate::core::security::state::ListenersRecord;
 use crate::core::stats::ShardStats;
@@ -369,6 +371,7 @@ impl Control {
                 control.on_task(task)?;
             }
             control.turn()?;
+            control.publish_held_topics();
         }
         // The next start would trust the logs after a clean shutdown.
         if control.is_rolled_back {
@@ -495,6 +498,7 @@ impl Control {
                     source,
                 })?;
                 if matches!(event, ShardEvent::Report { .. }) {
+                    self.publish_held_topics();
                     self.admin_service.set_problems(self.health.figures());
                 }
                 self.admin_service
@@ -518,7 +522,13 @@ impl Control {
                 Rc::clone(&self.controller_link),
             );
             let (settings, budget) = (Arc::clone(&self.node.settings), self.budgets.security.clone());
-            let service = SecurityService::new(etcd, tasks, settings, mirror, link, budget);
+            let member = etcd.map(|etcd| ClusterStore {
+                etcd,
+                broker: broker_info(&self.node),
+                has_run: self.admin_service.copy().exists(),
+            });
+            let direct = DirectAccess::new(member, tasks.clone(), Rc::clone(&mirror));
+            let service = SecurityService::new(direct, tasks, settings, mirror, link, budget);
             spawn_local(service.run(calls));
         }
     }
@@ -574,6 +584,12 @@ impl Control {
         Ok(())
     }
 
+    fn publish_held_topics(&mut self) {
+        if let Some(held) = self.admin_service.take_held() {
+            self.health.problems.set_held_topics(held);
+        }
+    }
+
     fn on_reloaded(&mut self, is_taken: bool) {
         if is_taken {
             self.publisher.on_reloaded(self.settings.current());
@@ -582,6 +598,10 @@ impl Control {
     }
 
     fn apply_settings(&mut self) {
+        if self.settings.yield_to_stored() {
+            self.publisher.on_reloaded(self.settings.current());
+        }
+        self.health.problems.set_held_defaults(self.settings.held());
         let (live, mut commands) = (self.settings.current(), Commands::new());
         for shard in (0..self.shard_count()).map(ShardId) {
             self.send_message(shard, Message::Settings(Arc::clone(&live)));

@@ -150,7 +150,7 @@ fn bootstrap(settings: &Settings, state: &SecurityState, edits: &mut Vec<Edit>) 
 
 impl SecurityService {
     pub(super) fn new(
-        etcd: Option<Etcd>,
+        direct: DirectAccess,
         tasks: mpsc::UnboundedSender<Task>,
         settings: Arc<Settings>,
         mirror: SharedMirror,
@@ -158,7 +158,7 @@ impl SecurityService {
         memory: budget::Budget,
     ) -> SecurityService {
         SecurityService {
-            direct: DirectAccess::new(etcd, tasks.clone(), Rc::clone(&mirror)),
+            direct,
             mirror,
             link,
             tasks,

@@ -1,11 +1,16 @@
 //! Keeps the node's live settings current: from the metadata store, and from its file on SIGHUP.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::settings::live::LiveSettings;
+use crate::core::health::{Held, Target};
+use crate::server::datadir::DataDirError;
+use crate::server::datadir::given_limits::GivenLimitsFile;
+use crate::settings::kept::GivenLimits;
+use crate::settings::live::{LiveSettings, Reloaded, overlay};
 use crate::settings::log_levels::LogLevels;
 use crate::settings::{Config, ConfigError};
 
@@ -13,11 +18,46 @@ use crate::settings::{Config, ConfigError};
 pub(crate) trait Host: Send + Sync {
     /// Reads file, environment and flags again.
     fn read_settings(&self) -> Result<Config, ConfigError>;
+    /// Whether the last reading found a file with any setting.
+    fn has_file_settings(&self) -> bool;
     /// `None` restores the default.
     fn set_log_levels(&self, levels: Option<&LogLevels>);
 }
 
+/// Adds the defaults that a missing configuration file would take away.
+pub(crate) struct DefaultsGate {
+    file: GivenLimitsFile,
+    limits: GivenLimits,
+    /// The last reading, without them.
+    read: Config,
+}
+
+impl DefaultsGate {
+    /// A program that runs the broker as a library has no file to lose.
+    pub(crate) fn open(
+        home: &Path,
+        read: &Config,
+        host: Option<&dyn Host>,
+    ) -> Result<DefaultsGate, DataDirError> {
+        let has_file_settings = host.is_none_or(Host::has_file_settings);
+        let file = GivenLimitsFile::open(home, !has_file_settings)?;
+        let mut gate = DefaultsGate {
+            limits: file.limits(),
+            file,
+            read: read.clone(),
+        };
+        gate.limits.read(&read.given, has_file_settings);
+        gate.file.save(&gate.limits);
+        Ok(gate)
+    }
+
+    pub(crate) fn config(&self) -> Config {
+        overlay(&self.read, self.limits.kept())
+    }
+}
+
 pub(crate) struct SettingsService {
+    gate: DefaultsGate,
     current: watch::Sender<Arc<LiveSettings>>,
     /// `None` where the broker is a library of another program.
     host: Option<Arc<dyn Host>>,
@@ -25,8 +65,13 @@ pub(crate) struct SettingsService {
 }
 
 impl SettingsService {
-    pub(crate) fn new(settings: LiveSettings, host: Option<Box<dyn Host>>) -> SettingsService {
+    pub(crate) fn new(
+        settings: LiveSettings,
+        gate: DefaultsGate,
+        host: Option<Box<dyn Host>>,
+    ) -> SettingsService {
         SettingsService {
+            gate,
             current: watch::Sender::new(Arc::new(settings)),
             host: host.map(Arc::from),
             reading: None,
@@ -63,7 +108,7 @@ impl SettingsService {
             Err(error) => Err(error.to_string()),
         };
         self.reading = None;
-        let found = match fresh.and_then(|fresh| self.current().reload(&fresh)) {
+        let found = match fresh.and_then(|fresh| self.reload(fresh)) {
             Ok(found) => found,
             Err(error) => {
                 tracing::error!("SIGHUP: nothing was changed, because the settings are invalid: {error}");
@@ -82,6 +127,41 @@ impl SettingsService {
         }
         self.publish(Arc::new(found.settings));
         true
+    }
+
+    /// Changes nothing if the settings are refused.
+    fn reload(&mut self, read: Config) -> Result<Reloaded, String> {
+        let mut limits = GivenLimits::new(self.gate.limits.last().clone());
+        limits.read(
+            &read.given,
+            self.host.as_deref().is_none_or(Host::has_file_settings),
+        );
+        let reloaded = self.current().reload(&overlay(&read, limits.kept()))?;
+        self.gate.file.save(&limits);
+        (self.gate.limits, self.gate.read) = (limits, read);
+        Ok(reloaded)
+    }
+
+    /// Drops the kept defaults that a stored setting has replaced. Returns whether the current settings have changed.
+    pub(super) fn yield_to_stored(&mut self) -> bool {
+        let current = self.current();
+        if !self
+            .gate
+            .limits
+            .yield_to(current.stored(), current.config().node_id)
+        {
+            return false;
+        }
+        self.gate.file.save(&self.gate.limits);
+        let reloaded = current.reload(&self.gate.config());
+        reloaded.map(|it| self.publish(Arc::new(it.settings))).is_ok()
+    }
+
+    pub(super) fn held(&self) -> Option<Held> {
+        self.gate.limits.held().map(|change| Held {
+            target: Target::Broker(self.gate.read.node_id),
+            change,
+        })
     }
 
     pub(super) fn publish(&self, settings: Arc<LiveSettings>) {

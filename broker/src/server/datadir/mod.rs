@@ -5,6 +5,7 @@
 //! space so that a node can start on a full disk.
 
 pub(crate) mod drives;
+pub(crate) mod given_limits;
 pub(crate) mod layout;
 pub(crate) mod mount_guard;
 

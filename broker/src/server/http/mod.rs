@@ -30,7 +30,7 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 use ringfence_engine::types::ShardId;
 
-use crate::core::health::{Impact, Problem};
+use crate::core::health::{Held, Impact, Problem};
 use crate::core::space::DiskSpace;
 use crate::core::stats::ShardStats;
 use crate::protocol::native::MetricValue;
@@ -147,11 +147,13 @@ impl Health {
             .blocker_metrics()
             .into_iter()
             .map(|name| MetricValue { name, value: 1 });
+        let held = self.problems.held();
         self.problems
             .list()
             .iter()
             .map(Problem::figure)
             .chain(blockers)
+            .chain(held.iter().map(Held::figure))
             .collect()
     }
 

@@ -13,7 +13,7 @@ use ringfence_engine::types::ShardId;
 
 use super::encoding::encode_value;
 use super::metadata::MetadataHealth;
-use crate::core::health::{Impact, Problem, Subject};
+use crate::core::health::{Held, Impact, Problem, Subject};
 use crate::core::space::{DiskSpace, UNREADABLE};
 use crate::core::stats::{Kind, ShardStats};
 use crate::protocol::error::WireError;
@@ -29,6 +29,8 @@ pub(crate) struct Problems {
     metadata: MetadataHealth,
     gateway: Arc<Gateway>,
     unmet_durability: Mutex<Vec<String>>,
+    held_topics: Mutex<Vec<Held>>,
+    held_defaults: Mutex<Option<Held>>,
 }
 
 impl Problems {
@@ -44,15 +46,36 @@ impl Problems {
             metadata,
             gateway,
             unmet_durability: Mutex::default(),
+            held_topics: Mutex::default(),
+            held_defaults: Mutex::default(),
         }
     }
 
     pub(crate) fn configure(&self, config: &Config) {
-        let (unmet, mut known) = (durability::unmet(config), self.unmet_durability());
+        let (unmet, mut known) = (durability::unmet(config), lock(&self.unmet_durability));
         for cause in unmet.iter().filter(|it| !known.contains(it)) {
             tracing::warn!("{cause}");
         }
         *known = unmet;
+    }
+
+    pub(crate) fn set_held_topics(&self, held: Vec<Held>) {
+        Held::problems(&held).iter().for_each(|it| tracing::warn!("{it}"));
+        *lock(&self.held_topics) = held;
+    }
+
+    pub(crate) fn set_held_defaults(&self, held: Option<Held>) {
+        if std::mem::replace(&mut *lock(&self.held_defaults), held.clone()) != held {
+            Held::problems(held.as_slice())
+                .iter()
+                .for_each(|it| tracing::warn!("{it}"));
+        }
+    }
+
+    pub(super) fn held(&self) -> Vec<Held> {
+        let mut all = lock(&self.held_topics).clone();
+        all.extend(lock(&self.held_defaults).clone());
+        all
     }
 
     pub(crate) fn list(&self) -> Vec<Problem> {
@@ -110,7 +133,8 @@ impl Problems {
             }
             Subject::TokenKeys => self.gateway.token_problems(),
             Subject::Certificate => self.gateway.certificates.problems(),
-            Subject::Durability => each(Impact::Warning, &self.unmet_durability()),
+            Subject::Durability => each(Impact::Warning, &lock(&self.unmet_durability)),
+            Subject::Recovery => Held::problems(&self.held()),
         }
     }
 
@@ -153,12 +177,10 @@ impl Problems {
             error.name()
         ))
     }
+}
 
-    fn unmet_durability(&self) -> MutexGuard<'_, Vec<String>> {
-        self.unmet_durability
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Collector for Problems {

@@ -68,7 +68,7 @@ use crate::core::metadata_cache::NodeInfo;
 use crate::core::shard::NodeResources;
 use crate::core::stats::ShardStats;
 use crate::protocol::native::{ClusterId, DiskId, NodeId};
-use crate::server::control::settings::{Host, SettingsService};
+use crate::server::control::settings::{DefaultsGate, Host, SettingsService};
 use crate::server::store::embedded::Embedded;
 use crate::settings::live::{LiveSettings, StoredSettings};
 use crate::settings::{Config, MetadataChoice, durability, is_loopback};
@@ -238,6 +238,9 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
     let advertised = ports.record(config.node_id)?;
     let probes = (recovers || !data.has_identity()).then(|| EarlyProbes::start(&admin, config, &gateway));
     let (mut catalog, boot, disk) = open_metadata(data, config, recovers, restart.power_cuts())?;
+    let gate = DefaultsGate::open(data.path(), config, host.as_deref())?;
+    let config = &gate.config();
+    catalog.set_defaults(config.topic_defaults.clone());
     catalog.set_budget(TopicBudget::new(&budgets));
     if let (true, MetadataChoice::Etcd(etcd)) = (recovers, &config.metadata) {
         recovery::prepare(data.path(), etcd, config.node_id, &mut catalog, &boot)?;
@@ -285,6 +288,7 @@ pub(crate) fn serve_with(config: &Config, options: Options) -> Result<(), ServeE
         settings: SettingsService::new(
             LiveSettings::new(config.clone(), StoredSettings::default(), max_batch)
                 .on_host(host_defaults(config, owners, &store, &budgets)),
+            gate,
             host,
         ),
         endpoint: endpoints.pop().expect("the mesh has one corner more than shards"),

@@ -10,6 +10,7 @@ use super::{
     Inheritance, Inherited, TOPIC_KEYS, TopicKey, TopicOptions, TopicSettings, TopicValues, ValueSource,
 };
 use crate::settings::goal::{MIN_ISR, ReplicaGoal};
+use crate::settings::held::HeldChange;
 use crate::settings::inert::InertKey;
 use crate::settings::memory::TOPIC_MEMORY;
 use crate::settings::suggestion;
@@ -51,6 +52,9 @@ pub struct TopicConfig {
     /// Stored and sent apart from the settings: older brokers discard all of them when one is unknown.
     #[serde(skip)]
     pub(crate) goal: Option<ReplicaGoal>,
+    /// What a recovery would have changed. Stored and sent apart from the settings, like the goal.
+    #[serde(skip)]
+    pub(crate) held: Option<Box<HeldChange>>,
     /// Retention and compaction wait: the metadata was restored, and a missing broker may know newer settings.
     #[serde(skip)]
     pub(crate) is_suspended: bool,
@@ -75,6 +79,7 @@ impl fmt::Debug for TopicConfig {
             .field("inherited", &self.inherited)
             .field("fallbacks", &self.fallbacks)
             .field("goal", &self.goal)
+            .field("held", &self.held)
             .field("is_suspended", &self.is_suspended)
             .finish()
     }
@@ -139,6 +144,23 @@ impl TopicConfig {
         let was_set = self.overrides.remove(key).is_some();
         self.parse_options();
         Ok(was_set)
+    }
+
+    /// Applies an operator's change.
+    pub(crate) fn alter<'a>(
+        &mut self,
+        set: impl IntoIterator<Item = (&'a str, &'a str)>,
+        unset: impl IntoIterator<Item = &'a str>,
+    ) -> Result<(), TopicConfigError> {
+        for key in unset {
+            self.unset(key)?;
+            self.release(key);
+        }
+        for (key, value) in set {
+            self.set(key, value)?;
+            self.release(key);
+        }
+        Ok(())
     }
 
     fn note_min_isr(&mut self, key: &str, is_derived: bool) {

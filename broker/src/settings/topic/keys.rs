@@ -96,7 +96,7 @@ pub(in crate::settings) const TOPIC_KEYS: &[TopicKey] = &[
     key("remote.log.copy.disable", Boolean, "false", Deletes::ByUploading,
         "Pauses uploads and local retention.",
         field!(options.tier.is_copy_disabled, truth)),
-    key("remote.log.delete.on.disable", Boolean, "false", Deletes::Never,
+    key(tier::DELETE_ON_DISABLE, Boolean, "false", Deletes::Never,
         "Allows remote.storage.enable=false, which deletes the records in the bucket.",
         field!(options.tier.deletes_on_disable, truth)),
 ];

@@ -208,7 +208,7 @@ impl Cluster {
         self.flush_controller();
     }
 
-    fn delete_topic(&mut self) {
+    pub(super) fn delete_topic(&mut self) {
         let request = Request::DeleteTopic(DeleteTopic {
             name: self.wanted.name.clone(),
             id: self.topic,

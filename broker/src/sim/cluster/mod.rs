@@ -10,6 +10,7 @@ mod administrator;
 mod balancing;
 mod broker_session;
 mod clients;
+mod cloned;
 mod compaction;
 mod conditions;
 mod control;
@@ -1005,7 +1006,10 @@ impl Cluster {
                 0 => None,
                 count => Some(format!("{count} deletions are not over")),
             });
-            let problem = problem.or_else(|| self.unsettled_change());
+            let held = self
+                .confirm_held()
+                .map(|name| format!("a change of topic {name} is held back"));
+            let problem = problem.or(held).or_else(|| self.unsettled_change());
             let problem = problem.or_else(|| self.lagging_voter());
             match problem.or_else(|| self.clients.unfinished()) {
                 None if self.control.illegal() > 0 => {

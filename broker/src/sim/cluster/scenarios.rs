@@ -157,6 +157,8 @@ pub enum Scenario {
     DeposedUploader,
     /// Brokers with several topics restart in turn, and every threshold of the core is as low as it can be.
     SlicedWork,
+    /// A clone of the cluster deletes records, and then one of its brokers gets the original's store. The original keeps them.
+    Cloned,
 }
 
 /// How long a starved follower's disk stalls, and how long it works between stalls.
@@ -185,6 +187,7 @@ impl Cluster {
             Scenario::LateDefaults => super::rebuilt_host::run_during_recovery(self),
             Scenario::LatePassword => super::administrator::scenarios::repeat_password(self),
             Scenario::AwaitedDurability => super::administrator::scenarios::await_durability(self),
+            Scenario::Cloned => super::cloned::run(self),
             Scenario::LostFrame => super::lost_frame::run(self),
             Scenario::PartialRestore => super::partial_restore::run(self, true),
             Scenario::UndetectedRestore => super::partial_restore::run(self, false),

@@ -126,7 +126,7 @@ impl Cluster {
     }
 
     /// Changes `retention.ms`, and gives the running brokers time to learn of it.
-    fn set_retention(&mut self, ms: Option<u64>) -> Result<(), Violation> {
+    pub(super) fn set_retention(&mut self, ms: Option<u64>) -> Result<(), Violation> {
         while self
             .topics()
             .iter()

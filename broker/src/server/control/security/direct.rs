@@ -9,6 +9,7 @@ use crate::core::metadata::{Commit, MetadataError, MetadataStore, Versioned};
 use crate::core::security::registry::{Batch, Budget, Edit, Listing, Source, VERSION, Writer};
 use crate::core::security::scram;
 use crate::core::security::state::PREFIX;
+use crate::protocol::native::BrokerInfo;
 use crate::server::store::embedded::Embedded;
 use crate::server::store::etcd::Etcd;
 
@@ -20,9 +21,28 @@ pub(in crate::server::control) async fn list(etcd: &Etcd) -> Result<Listing, Met
         .map_err(ended)?
 }
 
-pub(super) struct DirectAccess {
+/// A cluster's etcd, and the broker that is joining it.
+pub(in crate::server::control) struct ClusterStore {
+    pub(in crate::server::control) etcd: Etcd,
+    pub(in crate::server::control) broker: BrokerInfo,
+    /// It has been a member of a cluster, and so has a copy of a registry.
+    pub(in crate::server::control) has_run: bool,
+}
+
+impl ClusterStore {
+    /// Whether the broker may be a clone, which the controller would refuse.
+    async fn is_stranger(&self) -> Result<bool, MetadataError> {
+        let registered = self.etcd.brokers().await?;
+        Ok(match registered.get(&self.broker.node.0) {
+            Some(known) => (&known.host, known.port) != (&self.broker.host, self.broker.port),
+            None => self.has_run && !registered.is_empty(),
+        })
+    }
+}
+
+pub(in crate::server::control) struct DirectAccess {
     /// `None` on a single node.
-    etcd: Option<Etcd>,
+    cluster: Option<ClusterStore>,
     tasks: mpsc::UnboundedSender<Task>,
     mirror: SharedMirror,
     /// The version key as of the mirror; `None` if that is not known.
@@ -31,13 +51,13 @@ pub(super) struct DirectAccess {
 }
 
 impl DirectAccess {
-    pub(super) fn new(
-        etcd: Option<Etcd>,
+    pub(in crate::server::control) fn new(
+        cluster: Option<ClusterStore>,
         tasks: mpsc::UnboundedSender<Task>,
         mirror: SharedMirror,
     ) -> DirectAccess {
         DirectAccess {
-            etcd,
+            cluster,
             tasks,
             mirror,
             version: None,
@@ -46,7 +66,7 @@ impl DirectAccess {
     }
 
     pub(super) fn etcd(&self) -> Option<&Etcd> {
-        self.etcd.as_ref()
+        self.cluster.as_ref().map(|it| &it.etcd)
     }
 
     /// Whether the mirror has been merged with the store.
@@ -75,14 +95,14 @@ impl DirectAccess {
     }
 
     async fn load(&mut self) -> Result<(), MetadataError> {
-        let version = match &self.etcd {
+        let version = match self.etcd() {
             Some(etcd) => etcd.read(VERSION).await?,
             None => self.local(|store| store.read(VERSION)).await?,
         };
         if self.version == Some(version) {
             return Ok(());
         }
-        let listing = match &self.etcd {
+        let listing = match self.etcd() {
             Some(etcd) => list(etcd).await?,
             None => {
                 self.local(|store| Listing::of(PREFIX, &store.list(PREFIX)?))
@@ -97,6 +117,13 @@ impl DirectAccess {
     /// False after a conflict.
     async fn write_back(&mut self) -> Result<bool, MetadataError> {
         while let Some(batch) = self.next_maintenance() {
+            // It offers its changes once it is admitted. A refused broker changes nothing.
+            let is_joining = self.mirror.borrow().source() == Source::Unknown;
+            if let Some(cluster) = self.cluster.as_ref().filter(|_| is_joining)
+                && cluster.is_stranger().await?
+            {
+                break;
+            }
             if !self.commit(batch).await? {
                 return Ok(false);
             }
@@ -109,7 +136,7 @@ impl DirectAccess {
             return None;
         }
         let mirror = self.mirror.borrow();
-        mirror.offer().or_else(|| match self.etcd {
+        mirror.offer().or_else(|| match self.etcd() {
             _ if self.lacks_head => Some(mirror.registry().batch()),
             // Only the controller knows whether a copy is outstanding.
             Some(_) => None,
@@ -119,7 +146,7 @@ impl DirectAccess {
 
     /// False if someone else has written since the last refresh. Once the first part is written, the rest follows regardless.
     pub(super) async fn write(&mut self, edits: &[Edit]) -> Result<bool, MetadataError> {
-        let budget = if self.etcd.is_some() {
+        let budget = if self.cluster.is_some() {
             Budget::TRANSACTION
         } else {
             Budget::UNLIMITED
@@ -157,7 +184,7 @@ impl DirectAccess {
             nonce: u64::from_le_bytes(scram::random().as_chunks().0[0]),
         };
         let transaction = batch.transaction(guard.unwrap_or_default(), &writer);
-        let commit = match &self.etcd {
+        let commit = match self.etcd() {
             Some(etcd) => etcd.commit(transaction, None).await?,
             None => self.local(|store| store.commit(transaction)).await?,
         };

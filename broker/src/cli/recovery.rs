@@ -1,0 +1,241 @@
+//! `ringfence recovery`: shows, confirms or discards the changes that a recovery has held back.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use clap::Args;
+use ringfence_engine::types::TopicId;
+use serde_json::json;
+
+use super::Remote;
+use super::confirmation::Confirmation;
+use super::output::{CliError, Done, Table};
+use super::preview::{Endpoint, Plan, Resource};
+use crate::client::Client;
+use crate::core::health::{Held, Target};
+use crate::settings::forecast::{Edit, meaning};
+use crate::settings::held::{CONFIRM, DISCARD, HeldChange};
+use crate::settings::{agreement, tier, units};
+
+/// A broker that takes longer counts as down.
+const BROKER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Show, confirm or discard the deletions that a recovery has held back
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  ringfence recovery                    what is held back, and how many records it would delete
+  ringfence recovery --discard          keep the records, and the settings that apply now
+  ringfence recovery orders --confirm   apply the held change of one topic
+
+A recovery never deletes records that the replicas were keeping. It holds such a change back until you decide.")]
+pub(super) struct Recovery {
+    /// Only these topics [default: all topics, and the brokers' defaults]
+    topics: Vec<String>,
+    /// Apply the held changes, which deletes the records that are shown
+    #[arg(long, conflicts_with = "discard")]
+    confirm: bool,
+    /// Drop the held changes, and keep the settings that apply now
+    #[arg(long)]
+    discard: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
+    #[command(flatten)]
+    remote: Remote,
+}
+
+impl Recovery {
+    pub(super) async fn run(self) -> Result<(), CliError> {
+        let client = self.remote.connect().await?;
+        let (endpoint, all) = (Endpoint::any(&client).await?, self.find(&client).await?);
+        let (mut text, mut object) = (
+            table(&all),
+            json!({"held": all.iter().map(to_json).collect::<Vec<_>>()}),
+        );
+        if all.is_empty() {
+            text = "No change is held back.".to_owned();
+        } else if self.discard {
+            for held in &all {
+                discard(&endpoint, held).await?;
+            }
+            text += "Discarded. The present settings stay, and no record is deleted.";
+        } else if self.confirm {
+            if self.confirmation.is_needed(self.remote.json) {
+                eprint!("{}", std::mem::take(&mut text));
+                plan(&all).confirm(&endpoint, "Apply these changes?").await?;
+            }
+            for held in &all {
+                confirm(&endpoint, held).await?;
+            }
+            text += "Confirmed.";
+        } else {
+            let preview = plan(&all).preview(&endpoint).await?;
+            text += &format!(
+                "\n{}Nothing was changed. Add --confirm to apply this, or --discard to keep the records.",
+                preview.text
+            );
+            object["deletes"] = preview.object;
+        }
+        Done { text, object }.print(self.remote.json)
+    }
+
+    /// Asks every running broker, because each knows only its own defaults.
+    async fn find(&self, client: &Client) -> Result<Vec<Held>, CliError> {
+        let info = client.look(BROKER_TIMEOUT).await?.info;
+        let figures = info.shards.iter().flat_map(|shard| &shard.figures);
+        let found: BTreeMap<_, _> = figures
+            .filter_map(Held::of_figure)
+            .map(|it| (it.target.clone(), it))
+            .collect();
+        let has_name = |held: &Held, wanted: &String| matches!(&held.target, Target::Topic { name, .. } if name == wanted);
+        if let Some(name) = self
+            .topics
+            .iter()
+            .find(|name| !found.values().any(|it| has_name(it, name)))
+        {
+            return Err(CliError::failed(format!(
+                "no change of topic '{name}' is held back; `ringfence recovery` lists those that are"
+            )));
+        }
+        let is_chosen =
+            |held: &Held| self.topics.is_empty() || self.topics.iter().any(|name| has_name(held, name));
+        Ok(found.into_values().filter(is_chosen).collect())
+    }
+}
+
+fn to_json(held: &Held) -> serde_json::Value {
+    let (topic, broker) = match &held.target {
+        Target::Topic { name, .. } => (Some(name), None),
+        Target::Broker(node) => (None, Some(node)),
+    };
+    json!({
+        "topic": topic,
+        "broker": broker,
+        "cause": held.change.cause,
+        "deletes_topic": held.change.deletes_topic,
+        "settings": shown(&held.change).collect::<BTreeMap<_, _>>(),
+    })
+}
+
+fn shown(change: &HeldChange) -> impl Iterator<Item = (&String, &Option<String>)> {
+    change.settings.iter().filter(|(key, _)| *key != tier::STATE)
+}
+
+fn table(all: &[Held]) -> String {
+    let mut table = Table::new(&["OF", "HELD BACK", "COMES FROM"]);
+    for Held { target, change } in all {
+        let settings = shown(change).map(|(key, value)| match value {
+            Some(value) => format!("{key}={}", units::readable(key, value)),
+            None => format!("the default of {key}"),
+        });
+        let deletions = [
+            change.deletes_topic.then_some("the topic's deletion"),
+            change
+                .settings
+                .contains_key(tier::STATE)
+                .then_some("emptying the bucket"),
+        ];
+        let changes = Vec::from_iter(deletions.into_iter().flatten().map(str::to_owned).chain(settings));
+        let target = match target {
+            Target::Topic { name, .. } => format!("topic {name}"),
+            Target::Broker(node) => format!("broker {node}"),
+        };
+        table.row(vec![target, changes.join(", "), change.cause.origin().to_owned()]);
+    }
+    table.text()
+}
+
+/// Stores the built-in value of each of a broker's held defaults.
+fn built_in(change: &HeldChange) -> Edit {
+    let value = |key: &String| Some((key.clone(), agreement::rule(meaning(key))?.built_in().to_owned()));
+    Edit {
+        set: change.settings.keys().filter_map(value).collect(),
+        unset: Vec::new(),
+    }
+}
+
+fn plan(all: &[Held]) -> Plan<'_> {
+    let (mut plan, mut defaults) = (Plan::default(), BTreeMap::new());
+    for Held { target, change } in all {
+        let Target::Topic { name, .. } = target else {
+            defaults.extend(built_in(change).set);
+            continue;
+        };
+        let mut edit = Edit::default();
+        for (key, value) in shown(change) {
+            match value {
+                Some(value) => edit.set.push((key.clone(), value.clone())),
+                None => edit.unset.push(key.clone()),
+            }
+        }
+        plan.edits.push((Resource::Topic(name), edit));
+        plan.emptied
+            .extend(change.settings.contains_key(tier::STATE).then_some(&**name));
+        plan.deleted.extend(change.deletes_topic.then_some(&**name));
+    }
+    // Each broker's default is overruled by the next one's, so only all together show the effect.
+    if !defaults.is_empty() {
+        let set = defaults.into_iter().collect();
+        plan.edits.push((
+            Resource::Brokers(None),
+            Edit {
+                set,
+                unset: Vec::new(),
+            },
+        ));
+    }
+    plan
+}
+
+async fn confirm(endpoint: &Endpoint, held: &Held) -> Result<(), CliError> {
+    match &held.target {
+        Target::Topic { name, id } if held.change.deletes_topic => {
+            let id = TopicId::parse(id).ok_or_else(|| CliError::failed(format!("'{id}' is no topic id")))?;
+            Ok(endpoint.client.delete_topic_with_id(name, id).await?)
+        }
+        Target::Topic { name, id } => request(endpoint, name, CONFIRM, id).await,
+        Target::Broker(node) => {
+            // A stored value makes the broker forget the one that it kept. It must not go on hiding the file.
+            let (resource, unset) = (
+                Resource::Brokers(Some(*node)),
+                held.change.settings.keys().cloned().collect(),
+            );
+            let broker = endpoint.of_broker(*node)?;
+            broker.alter(resource, &built_in(&held.change)).await?;
+            broker
+                .alter(
+                    resource,
+                    &Edit {
+                        set: Vec::new(),
+                        unset,
+                    },
+                )
+                .await
+        }
+    }
+}
+
+async fn discard(endpoint: &Endpoint, held: &Held) -> Result<(), CliError> {
+    match &held.target {
+        Target::Topic { name, id } => request(endpoint, name, DISCARD, id).await,
+        Target::Broker(node) => {
+            let broker = endpoint.of_broker(*node)?;
+            let mut kept = broker.layers(*node).await?.file;
+            kept.retain(|name, _| {
+                held.change
+                    .settings
+                    .keys()
+                    .any(|key| meaning(key) == meaning(name))
+            });
+            let edit = Edit {
+                set: kept.into_iter().collect(),
+                unset: Vec::new(),
+            };
+            broker.alter(Resource::Brokers(Some(*node)), &edit).await
+        }
+    }
+}
+
+async fn request(endpoint: &Endpoint, topic: &str, key: &str, id: &str) -> Result<(), CliError> {
+    let set = vec![(key.to_owned(), id.to_owned())];
+    Ok(endpoint.client.alter_topic(topic, set, Vec::new()).await?)
+}
